@@ -545,6 +545,7 @@ impl Guest {
     fn input(&self, command: Json) -> RunInput {
         RunInput {
             endpoint: EndpointName::from("billing"),
+            decoded: Arc::default(),
             message: Arc::new(Message {
                 message_id: Some("m-1".into()),
                 session_id: Some("s-1".into()),

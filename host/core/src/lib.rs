@@ -8,6 +8,7 @@
 pub mod action;
 pub mod circuit;
 pub mod effect;
+pub mod format;
 pub mod identity;
 pub mod ids;
 pub mod machine;

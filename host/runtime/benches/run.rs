@@ -143,6 +143,7 @@ fn input(event_type: &sprag_core::ids::EventType) -> RunInput {
     message.set_property("Priority", Value::Int(3));
     RunInput {
         endpoint: EndpointName::from("billing"),
+        decoded: Arc::default(),
         message_id: message.message_id.clone(),
         event_id: "order-4711".into(),
         event_type: event_type.clone(),

@@ -427,6 +427,7 @@ fn nothing() -> RunInput {
     }
     RunInput {
         endpoint: EndpointName::from(""),
+        decoded: Arc::default(),
         message: Arc::new(Message::default()),
         message_id: None,
         event_id: EventId::from(""),

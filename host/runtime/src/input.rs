@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sprag_core::{
+    format::Decoded,
     ids::{EndpointName, EntityName, EventId, EventType, MessageId, SessionId},
     message::Message,
     run::{End, UnitOfWork, Version},
@@ -19,6 +20,8 @@ pub use sprag_core::message::Trace;
 pub struct RunInput {
     pub endpoint: EndpointName,
     pub message: Arc<Message>,
+    /// What the endpoint's format makes of the message.
+    pub decoded: Arc<Decoded>,
     /// The delivery's id as its sender gave it; none when the broker made one up (P29).
     pub message_id: Option<MessageId>,
     pub event_id: EventId,

@@ -3,6 +3,7 @@
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 use sprag_core::{
+    format::FormatConfig,
     ids::{EndpointName, EntityName},
     retry::RetryPolicy,
 };
@@ -82,6 +83,7 @@ pub struct EndpointConfig {
     /// The name under which handlers are granted SQL in the endpoint's store. None: it has none (its inbox is not of mode `transaction`).
     pub sql: Option<Arc<str>>,
     pub retry: Option<RetryPolicy>,
+    pub formats: FormatConfig,
     /// Default 3 (P23).
     pub host_ended_limit: u32,
     /// Messages of completed events are kept, too (P38).

@@ -629,6 +629,7 @@ impl Way<'_> {
         let Self { endpoint, arrival, .. } = self;
         RunInput {
             endpoint: endpoint.config.name.clone(),
+            decoded: Arc::default(),
             message: Arc::clone(&arrival.message),
             message_id: arrival.message_id.clone(),
             event_id: arrival.event_id.clone(),

@@ -128,6 +128,7 @@ impl Host {
                     concurrency: SESSIONS,
                     inbox: kept.inbox.then(InboxConfig::default),
                     retry: None,
+                    formats: Default::default(),
                     host_ended_limit: 3,
                     keep_bodies: false,
                     destinations: Arc::new(Anywhere),

@@ -58,6 +58,7 @@ pub(crate) fn wasi() -> Arc<Handler> {
 pub(crate) fn input(body: &str) -> RunInput {
     RunInput {
         endpoint: EndpointName::from("billing"),
+        decoded: Arc::default(),
         message: Arc::new(Message {
             message_id: Some("m-1".into()),
             session_id: Some("s-1".into()),

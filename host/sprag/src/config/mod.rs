@@ -204,6 +204,7 @@ pub(crate) struct Endpoint {
     pub publish: Option<Vec<EntityName>>,
     pub resolver: Option<EntityName>,
     pub host_ended_limit: u32,
+    pub formats: sprag_core::format::FormatConfig,
     pub keep_bodies: bool,
     /// None: it has none.
     pub circuit: Option<circuit::Settings>,

@@ -155,6 +155,7 @@ impl Parts {
             }),
             sql: endpoint.has_sql().then(|| endpoint.store.name().into()),
             retry: endpoint.retry.clone(),
+            formats: endpoint.formats.clone(),
             host_ended_limit: endpoint.host_ended_limit,
             keep_bodies: endpoint.keep_bodies,
             resolver: endpoint.resolver.clone(),

@@ -385,6 +385,7 @@ impl World {
             concurrency: setup.concurrency,
             inbox: Some(InboxConfig { lease: setup.lease, ..setup.remembers.clone() }),
             retry: setup.retry.clone(),
+            formats: Default::default(),
             host_ended_limit: 3,
             keep_bodies: false,
             resolver: setup.resolver.map(Into::into),

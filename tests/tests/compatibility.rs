@@ -1,0 +1,1 @@
+//! Data, components and interfaces of the released version.

@@ -1,0 +1,1 @@
+//! A running host whose handler files, secrets and certificates change.

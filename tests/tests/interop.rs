@@ -1,0 +1,1 @@
+//! Other producers' message formats, through the real process.

@@ -1,0 +1,1 @@
+//! Repairing failures: concurrent actions, unsupported events, a full engine.
