@@ -96,15 +96,22 @@ impl Registry {
 
     /// An exact type beats `*` (P28).
     pub fn resolve(&self, endpoint: &EndpointName, event_type: &EventType) -> Resolution {
+        self.resolve_first(endpoint, std::slice::from_ref(event_type))
+    }
+
+    /// Resolves a message whose type has several names, most specific first. The first name with an exact claim wins,
+    /// then `*`.
+    pub fn resolve_first(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolution {
         let table = self.table.load();
         let Some(route) = table.routes.get(endpoint) else {
             return Resolution::NotReady(NotReady::NoEndpoint(endpoint.clone()));
         };
-        if let Some(handler) = route.exact.get(event_type) {
+        if let Some(handler) = names.first().and_then(|name| route.exact.get(name)) {
             return Resolution::Handler(handler.clone());
         }
-        match (route.readiness(), &route.any) {
-            // A missing handler may claim this very type, which would beat the `*` of another.
+        let fallback = names.iter().skip(1).find_map(|name| route.exact.get(name)).or(route.any.as_ref());
+        match (route.readiness(), fallback) {
+            // A missing handler may claim the first name, which would beat both a later name and `*`.
             (Err(why), _) => Resolution::NotReady(why),
             (Ok(()), Some(handler)) => Resolution::Handler(handler.clone()),
             (Ok(()), None) => Resolution::Unclaimed,
