@@ -1,39 +1,23 @@
 //! Message formats: what a wire message means, and how a published message is written.
 
+mod config;
+mod dotnet;
+mod selector;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::{
+    config::{Format, FormatConfig, PublishFormat},
+    dotnet::dotnet_value,
+    selector::Selector,
+};
 use crate::{
     ids::{EndpointName, EntityName, EventId, EventType, MessageId},
     message::{Message, Properties, Trace},
     time::Timestamp,
 };
-
-/// A producer's convention for where a message keeps its type, id and payload.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Format {
-    /// No envelope: the type is the `EventTypeId` property or the subject, and the body is the payload.
-    #[default]
-    Plain,
-    NimBus,
-}
-
-impl Format {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Plain => "plain",
-            Self::NimBus => "nimbus",
-        }
-    }
-}
-
-/// An endpoint's format settings.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub struct FormatConfig {
-    /// None: the format is detected for each message.
-    pub format: Option<Format>,
-}
 
 /// What a format makes of a message. A field that is `None` is as the wire message has it.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -71,4 +55,17 @@ pub struct PublishContext<'a> {
     /// The message that was being handled, and its decoded form.
     pub cause: &'a Message,
     pub decoded_cause: &'a Decoded,
+}
+
+/// Rewrites a published message, which the runtime builds in the plain format.
+pub fn encode(_message: &mut Message, format: PublishFormat, _context: &PublishContext<'_>) -> Result<(), String> {
+    match format {
+        PublishFormat::Plain => Ok(()),
+        other => Err(format!("publishing as {} is not implemented", other.name())),
+    }
+}
+
+/// Tells an operator why a message has no event type, and how to give it one.
+pub fn missing_type_reason(message: &Message) -> String {
+    format!("the message has no event type; set `type_from`. Properties: {:?}", message.properties.keys())
 }
