@@ -1,76 +1,97 @@
 #!/usr/bin/env bash
-# Everything one does with this repository. `./x help` lists it.
+# Builds, tests and packages Sprag. `./x help` lists the commands.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
-# Compilers for guests, shared build results of guests and notes of this script. Safe to delete.
+# Downloaded tools, handler build output and logs. Safe to delete.
 work="$PWD/.work"
+mkdir -p "$work"
 export SPRAG_TOOLS="${SPRAG_TOOLS:-$work/tools}"
 export SPRAG_GUEST_TARGET="${SPRAG_GUEST_TARGET:-$SPRAG_TOOLS/rust}"
 target="${CARGO_TARGET_DIR:-$PWD/target}"
-sprag="$target/release/sprag"
+sprag="$target/debug/sprag"
 shop=samples/shop
 
 usage() {
   cat <<'TEXT'
-./x demo [--exit] [--keep]     build the shop, run it, send its events, show what became of them; leaves it running
-                               --exit: then mend the one that failed, check everything, stop, and end with a summary
-                               --keep: go on with the data folder of the last time
-./x test [FILTER...]           everything that must hold, from nothing; arguments go to cargo nextest
-./x screenshots                the photographs of the web console in docs/screenshots, anew
-./x check                      formatting and lints, warnings refused
-./x bench [--quick] [--json FILE] [--only PART]   the benchmark that docs/performance.md reports
-./x soak                       the long forms of the tests: thousands of kills, millions of rows
-./x setup                      only what the others do first: install what is missing, build the guests
-./x help                       this
+./x demo [--exit] [--keep]    Build and run the shop sample, send it orders and show the results
+      --exit                  then resubmit the failed order, check the results and stop
+      --keep                  keep the data of the previous run
+./x test [PART...]            Run all checks, or only the named parts:
+      rust                    unit, integration and process tests
+      guests                  tests of the Rust handler SDK and the shop sample
+      azure                   the Azure Service Bus SDKs against the embedded broker
+      api                     the HTTP API under a fuzzer
+      browser                 the web console in Chromium
+      oidc                    tokens from an OpenID Connect provider
+      deploy                  the systemd unit and the Kubernetes manifests
+      lint                    formatting, linters and type checks
+./x test FILTER...            Run matching Rust tests; the arguments go to cargo nextest
+./x check                     The same as ./x test lint
+./x soak                      Run the long forms of the tests
+./x bench [--quick] [--json FILE] [--only PART]
+                              Run the benchmarks of docs/performance.md
+./x screenshots               Regenerate docs/screenshots
+./x setup                     Build sprag and the handlers that the tests use
 
-The first run installs what is missing: Debian packages when run as root or with sudo, compilers for guests into .work/tools.
+Missing tools are installed on first use: Debian packages (as root or with sudo), and the rest into .work/.
 TEXT
 }
 
-# --- Saying what happens -------------------------------------------------------------------------------------------------------
+# --- Output ---
 
-if [ -t 2 ] && [ -z "${NO_COLOR:-}" ]; then bold=$'\e[1m' dim=$'\e[2m' red=$'\e[31m' green=$'\e[32m' plain=$'\e[0m'; else bold='' dim='' red='' green='' plain=''; fi
+if [ -t 2 ] && [ -z "${NO_COLOR:-}" ]; then
+  bold=$'\e[1m' dim=$'\e[2m' red=$'\e[31m' green=$'\e[32m' plain=$'\e[0m'
+else
+  bold='' dim='' red='' green='' plain=''
+fi
 
-say() { printf '%s\n' "$*" >&2; }
-die() { say "${red}x: $*${plain}"; exit 1; }
+log() { printf '%s\n' "$*" >&2; }
+die() { log "${red}x: $*${plain}"; exit 1; }
 
 times=()
-# step TITLE COMMAND...: runs it, says how long it took, and remembers that for the summary.
-step() {
-  local title=$1 started=$EPOCHREALTIME status took
+failed=()
+
+# try_step TITLE COMMAND...: runs and times the command. A failure is recorded in `failed`.
+try_step() {
+  local title=$1 started=$SECONDS status
   shift
-  say "${bold}▶ $title${plain}"
-  # `"$@" || status=$?` would switch off errexit within it, and a step of several commands would go on after one that failed.
+  log "${bold}▶ $title${plain}"
+  # `"$@" || status=$?` would disable errexit inside the command, which would then continue after a failure.
   set +e
   (set -e; "$@")
   status=$?
   set -e
-  took=$(seconds_since "$started")
-  times+=("$(printf '%8s s  %s' "$took" "$title")")
-  if [ "$status" -ne 0 ]; then
-    say "${red}✗ $title${plain} ${dim}(after $took s)${plain}"
-    return "$status"
+  local took=$((SECONDS - started))
+  times+=("$(printf '%6s s  %s' "$took" "$title")")
+  if [ "$status" -eq 0 ]; then
+    log "${green}✓ $title${plain} ${dim}($took s)${plain}"
+  else
+    log "${red}✗ $title${plain} ${dim}(exit code $status after $took s)${plain}"
+    failed+=("$title")
   fi
-  say "${green}✓ $title${plain} ${dim}($took s)${plain}"
 }
 
-seconds_since() { awk -v a="$1" -v b="$EPOCHREALTIME" 'BEGIN { printf "%.1f", b - a }'; }
+exit_if_failed() { [ "${#failed[@]}" -eq 0 ] || die "failed:$(printf ' "%s"' "${failed[@]}")"; }
+
+# step TITLE COMMAND...: a step that later steps depend on.
+step() {
+  try_step "$@"
+  exit_if_failed
+}
 
 show_times() {
   [ "${#times[@]}" -gt 0 ] || return 0
-  say
-  say "${bold}Time${plain}"
-  printf '%s\n' "${times[@]}" >&2
-  mkdir -p "$work"
-  printf '%s\n' "${times[@]}" >"$work/times.txt"
+  log
+  log "${bold}Time${plain}"
+  printf '%s\n' "${times[@]}" | tee "$work/times.txt" >&2
 }
 
-# --- What is needed ----------------------------------------------------------------------------------------------------------
+# --- Prerequisites ---
 
 have() { command -v "$1" >/dev/null 2>&1; }
 
-# apt PACKAGE...: installs Debian packages, if that can be done here.
+# apt PACKAGE...: installs Debian packages. Fails without apt-get or without permission.
 apt() {
   have apt-get || return 1
   local as=()
@@ -78,94 +99,90 @@ apt() {
     sudo -n true 2>/dev/null || return 1
     as=(sudo -n)
   fi
-  say "  installing by apt: $*"
+  log "  installing with apt: $*"
   if [ -z "${apt_updated:-}" ]; then
-    "${as[@]}" apt-get update -qq >&2 || say "  apt-get update failed; trying with the lists that are there"
+    "${as[@]}" apt-get update -qq >&2 || log "  apt-get update failed; using the existing package lists"
     apt_updated=yes
   fi
   "${as[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >&2
 }
 
-# Whether this machine's Rust compiles for WebAssembly, in one of the two ways that `sprag build` knows.
+# Whether one of the two Rust toolchains that `sprag build` supports can compile for WebAssembly.
 rust_for_wasm() {
   [ -d "$(rustc --print target-libdir --target wasm32-unknown-unknown 2>/dev/null)" ] ||
     { [ -x /usr/bin/cargo ] && [ -e /usr/lib/rustlib/src/rust/library/std/Cargo.toml ] && have wasm-ld-19; }
 }
 
-install_missing() {
-  have cargo || die "Rust is missing: https://rustup.rs installs it"
+install_compilers() {
+  have cargo || die "Rust is missing: install it from https://rustup.rs"
   have cc || apt gcc libc6-dev || die "a C compiler is missing: install gcc or clang"
-  if ! have node || ! have npm; then apt nodejs npm || die "Node.js and npm are missing (for handlers in JavaScript): https://nodejs.org"; fi
-  have python3 || apt python3 || die "Python is missing (for handlers in Python)"
-  python3 -c 'import ensurepip, venv' 2>/dev/null || apt python3-venv || die "Python's venv module is missing: install python3-venv"
+  { have node && have npm; } || apt nodejs npm || die "Node.js and npm are missing: see https://nodejs.org"
+  have python3 || apt python3 || die "Python is missing: install python3"
+  python3 -c 'import ensurepip, venv' 2>/dev/null || apt python3-venv ||
+    die "Python's venv module is missing: install python3-venv"
   if ! rust_for_wasm; then
-    # The usual way, where rustup reaches its server; else Debian's second toolchain, with the standard library compiled along.
-    if have rustup && timeout 120 rustup target add wasm32-unknown-unknown >&2; then :; else
-      apt rustc-web cargo-web rust-web-src lld-19 || true
-    fi
-    rust_for_wasm || die "no Rust for WebAssembly: rustup target add wasm32-unknown-unknown, or on Debian apt-get install rustc-web cargo-web rust-web-src lld-19"
+    # Without access to rustup's server, Debian's toolchain compiles the standard library from source.
+    local debian=(rustc-web cargo-web rust-web-src lld-19)
+    { have rustup && timeout 120 rustup target add wasm32-unknown-unknown >&2; } || apt "${debian[@]}" || true
+    rust_for_wasm ||
+      die "Rust cannot target WebAssembly: run 'rustup target add wasm32-unknown-unknown', or install ${debian[*]}"
   fi
 }
 
-# What only tests need.
-install_for_tests() {
-  install_nextest
-  [ -n "${SPRAG_TEST_POSTGRES:-}" ] || install_postgresql
-  install_chromium
-  install_collector
-  # Manual pages are rendered, the unit for systemd is read, and containers are made of namespaces.
-  have groff || apt groff || die "groff is missing: install groff"
-  have systemd-analyze || apt systemd || die "systemd-analyze is missing: install systemd"
-  have unshare || apt util-linux || die "unshare is missing: install util-linux"
+# install_test_tools PART...
+install_test_tools() {
+  local part
+  for part; do
+    case $part in
+      rust)
+        have cargo-nextest || cargo install --locked cargo-nextest
+        [ -n "${SPRAG_TEST_POSTGRES:-}" ] || install_postgresql
+        install_collector
+        # The tests render man pages and run the host in namespaces.
+        have groff || apt groff || die "groff is missing: install groff"
+        have unshare || apt util-linux || die "unshare is missing: install util-linux"
+        install_systemd
+        ;;
+      azure | lint) install_openssl_headers ;;
+      browser) install_chromium ;;
+      deploy) install_systemd ;;
+    esac
+  done
 }
 
-# A collector of OpenTelemetry, for tests/tests/otlp.rs. Its package has the program in it.
+install_systemd() { have systemd-analyze || apt systemd || die "systemd-analyze is missing: install systemd"; }
+
+# An OpenTelemetry collector for tests/tests/otlp.rs. The wheel contains the executable.
 install_collector() {
   [ -z "${SPRAG_COLLECTOR:-}" ] && [ ! -x "$work/collector/rotel/rotel-agent" ] || return 0
   rm -rf "$work/collector"
   python3 -m venv "$work/collector/venv"
-  "$work/collector/venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-deps --target "$work/collector" rotel==0.0.1a15 ||
-    die "the collector for tests could not be installed: install PyPI's rotel, and name its rotel-agent in SPRAG_COLLECTOR"
+  "$work/collector/venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-deps \
+    --target "$work/collector" rotel==0.0.1a15 ||
+    die "cannot install the OpenTelemetry collector: install rotel from PyPI and set SPRAG_COLLECTOR to its rotel-agent"
 }
 
-# A PostgreSQL that tests and a benchmark start themselves (host/databases/src/test_server).
+# Tests and benchmarks start their own server (host/databases/src/test_server).
 install_postgresql() {
   have postgres || compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || apt postgresql ||
-    die "PostgreSQL's server programs are missing: install postgresql, or (for tests) set SPRAG_TEST_POSTGRES to a server's URL"
+    die "the PostgreSQL server is missing: install postgresql, or (for tests) set SPRAG_TEST_POSTGRES to a server's URL"
 }
 
-# The web console is tested, and photographed, in a real browser.
 install_chromium() {
   [ -n "${SPRAG_CHROMIUM:-}" ] || have chromium || have chromium-browser || have google-chrome || apt chromium ||
-    die "Chromium is missing: install chromium, or set SPRAG_CHROMIUM to a browser of its kind"
+    die "Chromium is missing: install chromium, or set SPRAG_CHROMIUM to a compatible browser"
 }
 
-install_nextest() {
-  have cargo-nextest || cargo install --locked cargo-nextest
+# Only the azservicebus crate needs OpenSSL, through its HTTP client.
+install_openssl_headers() {
+  { have pkg-config && pkg-config --exists openssl; } || apt libssl-dev pkg-config ||
+    die "the OpenSSL headers are missing (the azservicebus crate needs them): install libssl-dev and pkg-config"
 }
 
-# --- Guests -------------------------------------------------------------------------------------------------------------------
+# --- Building ---
 
-# Options of every build. With SPRAG_UNOPTIMISED, as in CI, our own crates are compiled without optimisation: the tests of the worker alone take 16 s
-# instead of 6 minutes to compile, and all tests together some minutes longer to run. What they depend on is compiled as ever.
-cargo_options=()
-if [ -n "${SPRAG_UNOPTIMISED:-}" ]; then
-  for manifest in host/*/Cargo.toml tests/Cargo.toml; do
-    cargo_options+=(--config "profile.release.package.$(sed -n 's/^name = "\(.*\)"$/\1/p' "$manifest" | head -n 1).opt-level=0")
-  done
-fi
-
-# Every build of ours selects the whole workspace: cargo chooses the features of dependencies by what is selected, and another selection
-# would compile wasmtime once more.
-compile() { cargo build --release --quiet --workspace --bins --examples "${cargo_options[@]}"; }
-
-# build_handlers OUT PROJECT...: `sprag build`, by a small program.
-build_handlers() {
-  local out=$1
-  shift
-  compile
-  "$target/release/examples/build" "$@" --out "$out"
-}
+# build_handlers OUT PROJECT...
+build_handlers() { "$sprag" build "${@:2}" --out "$1"; }
 
 build_guests() {
   guests/test/build
@@ -174,165 +191,157 @@ build_guests() {
   build_handlers samples/bank/handlers samples/bank/src
 }
 
-setup() {
-  step 'what is missing is installed' install_missing
-  step 'sprag is compiled' compile
-  step 'guests' build_guests
+# build_all [CARGO OPTION...]. Cargo derives the features of dependencies from the selected packages and targets.
+# `--workspace --examples` selects the same features as the tests, so that nothing is compiled twice.
+build_all() {
+  step 'Compile sprag' cargo build --workspace --bins --examples "$@"
+  step 'Build test and sample handlers' build_guests
 }
 
-# --- Verbs ----------------------------------------------------------------------------------------------------------------------
+run_setup() {
+  step 'Install compilers' install_compilers
+  build_all
+}
 
+# --- Tests ---
+
+all_parts=(rust guests azure api browser oidc deploy lint)
+
+test_rust() { cargo nextest run --workspace "$@"; }
+
+# Separate Cargo workspaces.
+test_guests() {
+  local cargo_test=(cargo test --release --quiet --target-dir "$SPRAG_GUEST_TARGET")
+  "${cargo_test[@]}" --manifest-path guests/rust/Cargo.toml --all-features
+  "${cargo_test[@]}" --manifest-path "$shop/src/orders/Cargo.toml"
+}
+
+# test_azure [SECONDS [SUITE...]]: each SDK runs for SECONDS while the broker is killed and connections are cut.
+test_azure() { SPRAG_SOAK=${1:-10} SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" "${@:2}"; }
+
+test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-ledger.wasm; }
+test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
+test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
+test_deploy() { SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"; }
+test_lint() { cargo fmt --all --check; }
+
+# Every part runs even after another has failed, so that one run reports all failures.
 run_test() {
-  setup
-  step 'what tests need is installed' install_for_tests
-  step 'compiled' cargo nextest run --release --workspace "${cargo_options[@]}" --no-run
-  step 'tests' cargo nextest run --release --workspace "${cargo_options[@]}" --no-fail-fast --status-level slow --final-status-level fail "$@"
-  # What nextest does not run: examples in documentation, and the guests' own tests, which are workspaces of their own.
-  step 'documentation examples' cargo test --release --quiet --doc --workspace "${cargo_options[@]}"
-  step 'SDK and sample' guest_tests
-  step "Azure's SDKs" azure_sdks
-  step 'API fuzzer' fuzz_api
-  step 'console in Chromium' in_browser
-  step 'tokens of an identity provider' with_identities
-  step 'deployment files' deployment_files
+  local parts=() part
+  while [ $# -gt 0 ] && [[ " ${all_parts[*]} " == *" $1 "* ]]; do
+    parts+=("$1")
+    shift
+  done
+  if [ $# -gt 0 ]; then
+    [ "${parts[*]:-rust}" = rust ] || die "test: unknown part '$1'; the parts are: ${all_parts[*]}"
+    parts=(rust)
+  fi
+  [ "${#parts[@]}" -gt 0 ] || parts=("${all_parts[@]}")
+
+  step 'Install compilers' install_compilers
+  step 'Install test tools' install_test_tools "${parts[@]}"
+  [ "${parts[*]}" = lint ] || build_all
+  [[ " ${parts[*]} " != *" rust "* ]] || step 'Compile tests' cargo test --workspace --no-run --quiet
+  for part in "${parts[@]}"; do
+    try_step "Test: $part" "test_$part" "$@"
+    # nextest does not run documentation examples.
+    [ "$part" != rust ] || [ $# -gt 0 ] || try_step 'Test: rust documentation' cargo test --workspace --doc --quiet
+  done
+  exit_if_failed
 }
 
-# The API with tokens of a real provider of OpenID Connect.
-with_identities() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
-
-# The files in docs/deploy by those who know their form: systemd, and the schemas of Kubernetes. tests/tests/deploy.rs does what they say.
-deployment_files() { SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"; }
-
-# The web console of a real host, in a real browser: tests/browser/run has the options.
-in_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
+run_check() { run_test lint; }
 
 run_screenshots() {
-  setup
-  step 'a browser' install_chromium
-  step 'screenshots' in_browser --screenshots docs/screenshots
+  run_setup
+  step 'Install Chromium' install_chromium
+  step 'Take screenshots' test_browser --screenshots docs/screenshots
 }
 
-# The official SDKs of Azure Service Bus and the crate azservicebus, at pinned versions, against the embedded broker: suites, and a soak with
-# kills and cut connections. SPRAG_SOAK: how many seconds the soak takes for each SDK.
-azure_sdks() {
-  openssl_headers
-  SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/release/examples" "$@"
+# The optional features change the features of shared dependencies, so they get their own target directory.
+optional_features=(--target-dir "$work/azservicebus" -p sprag-servicebus --features 'azservicebus,azure-identity')
+
+run_soak() {
+  run_setup
+  step 'Install test tools' install_test_tools rust azure
+  SPRAG_SOAK=1 try_step 'Soak: rust' test_rust --profile soak "$@"
+  try_step 'Soak: azure' test_azure 300 soak
+  try_step 'Test: optional features' cargo nextest run "${optional_features[@]}"
+  SPRAG_FUZZ_EXAMPLES=500 SPRAG_FUZZ_SEED="${SPRAG_FUZZ_SEED:-$RANDOM}" try_step 'Soak: api' test_api
+  exit_if_failed
 }
 
-# What the crate azservicebus cannot be compiled without: its HTTP client brings OpenSSL, used or not. Nothing else here does.
-openssl_headers() {
-  { have pkg-config && pkg-config --exists openssl; } || apt libssl-dev pkg-config ||
-    die "OpenSSL's headers are missing (for the tests with the crate azservicebus): install libssl-dev and pkg-config"
-}
-
-guest_tests() {
-  local manifest
-  for manifest in guests/rust/Cargo.toml "$shop/src/orders/Cargo.toml"; do
-    local features=()
-    [ "$manifest" = guests/rust/Cargo.toml ] && features=(--all-features)
-    cargo test --release --quiet --manifest-path "$manifest" --target-dir "$SPRAG_GUEST_TARGET" "${features[@]}"
-  done
-}
-
-run_check() {
-  step 'formatting' cargo fmt --all --check
-  step 'lints' cargo clippy --release --workspace --all-targets --quiet -- -D warnings
-  step 'formatting of the SDK' cargo fmt --manifest-path guests/rust/Cargo.toml --check
-  step "formatting of the suite in Rust" cargo fmt --manifest-path tests/sdk/rust/Cargo.toml --check
-  step 'lints of the SDK' cargo clippy --quiet --manifest-path guests/rust/Cargo.toml --target-dir "$SPRAG_GUEST_TARGET" --all-features -- -D warnings
-  if have cargo-deny; then step 'licences and sources' cargo deny --log-level error check licenses bans sources; fi
-}
+# --- Benchmarks ---
 
 run_bench() {
-  local options=() only='' part=''
+  local options=() part=''
   while [ $# -gt 0 ]; do
     case $1 in
-      # `cargo bench` runs in the package's folder.
-      --json) [ $# -ge 2 ] || die "bench: --json takes a file"; options+=(--json "$(realpath -m "$2")"); shift ;;
-      --only) [ $# -ge 2 ] || die "bench: --only takes a part"; only=yes part=$2; options+=("$1") ;;
+      # `cargo bench` runs in the package's directory.
+      --json) [ $# -ge 2 ] || die "bench: --json needs a file"; options+=(--json "$(realpath -m "$2")"); shift ;;
+      --only) [ $# -ge 2 ] || die "bench: --only needs a part"; part=$2; options+=("$1") ;;
       *) options+=("$1") ;;
     esac
     shift
   done
   if [ "$part" = clients ]; then
-    openssl_headers
-    step 'the two clients for Service Bus' \
-      cargo bench --target-dir "$alternative" -p sprag-servicebus --features "$alternatives" --bench clients -- "${options[@]}"
+    install_openssl_headers
+    step 'Benchmark: Service Bus clients' cargo bench "${optional_features[@]}" --bench clients -- "${options[@]}"
     return
   fi
-  setup
-  # Each has parts of its own. All but the first add their figures to its file.
-  local amqp='^(ready|send|batches|receive|crowd)$' inbox='^(coalescing|purge|hosts)$'
-  [[ ! $part =~ ^(|inbox-cost|coalescing|purge|hosts)$ ]] || step 'a PostgreSQL is there' install_postgresql
-  [[ $part =~ $amqp || $part =~ $inbox ]] || step 'a whole host' cargo bench --workspace --bench speed -- "${options[@]}"
-  [ -n "$only" ] && [[ ! $part =~ $amqp ]] || step 'the broker over AMQP' cargo bench --workspace --bench amqp -- "${options[@]}"
-  if [ -z "$only" ] || [[ $part =~ $inbox ]]; then
-    step 'the inbox on PostgreSQL' cargo bench --workspace --bench inbox -- "${options[@]}"
-  fi
-  [ -n "$only" ] || step 'one run of a handler, against bare wasmtime' cargo bench --workspace --bench run
+  sprag="$target/release/sprag"
+  step 'Install compilers' install_compilers
+  build_all --release
+  # The first benchmark creates the JSON file and the others add to it.
+  local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' bench=(cargo bench --workspace --bench)
+  [[ ! $part =~ ^(|inbox-cost|$inbox)$ ]] || step 'Install PostgreSQL' install_postgresql
+  [[ $part =~ ^($amqp|$inbox)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
+  [[ ! $part =~ ^(|$amqp)$ ]] || step 'Benchmark: AMQP broker' "${bench[@]}" amqp -- "${options[@]}"
+  [[ ! $part =~ ^(|$inbox)$ ]] || step 'Benchmark: PostgreSQL inbox' "${bench[@]}" inbox -- "${options[@]}"
+  [ -n "$part" ] || step 'Benchmark: handler call against plain Wasmtime' "${bench[@]}" run
 }
 
-# What an API fuzzer makes of the OpenAPI document, against a real host.
-fuzz_api() {
-  SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-ledger.wasm
-}
-run_soak() {
-  setup
-  step 'what tests need is installed' install_for_tests
-  # The same tests; what they do many times over, they do as often as this says.
-  step 'soak' env SPRAG_SOAK=1 cargo nextest run --release --workspace -E 'package(sprag-tests) + test(resident_memory_is_flat) + package(sprag-amqp) + test(counts)' --no-fail-fast --status-level slow "$@"
-  step "Azure's SDKs" env SPRAG_SOAK=300 "$0" azure-sdks soak
-  step 'the client azservicebus, identities of Entra' alternative_client
-  step 'API fuzzer' env SPRAG_FUZZ_EXAMPLES=500 SPRAG_FUZZ_SEED="${SPRAG_FUZZ_SEED:-$RANDOM}" "$0" fuzz-api
-}
-
-# What is compiled only when it is asked for: the other client for Service Bus, and identities of Microsoft Entra. With a folder of its own, since it brings
-# features to crates that all share, and they would be compiled again for everything else.
-alternative="$work/azservicebus"
-alternatives=azservicebus,azure-identity
-alternative_client() {
-  openssl_headers
-  cargo nextest run --release --target-dir "$alternative" -p sprag-servicebus --features "$alternatives" --status-level slow
-  # The command's own code for them needs no more than to be right.
-  cargo clippy --release --quiet --target-dir "$alternative" -p sprag --features "$alternatives" -- -D warnings
-}
-
-# --- The demo -------------------------------------------------------------------------------------------------------------------
+# --- Demo ---
 
 in_shop() { "$sprag" "$@" --dir "$shop"; }
 
-# wait_for WHAT SECONDS COMMAND...: until the command succeeds. Gives up when the time is over, or when the host has ended.
+# wait_for SECONDS COMMAND...: polls until the command succeeds, the time is up or the host exits.
 wait_for() {
-  local what=$1 limit=$2 started=$SECONDS
-  shift 2
-  until "$@" >"$work/last-answer" 2>&1; do
-    kill -0 "$host" 2>/dev/null || give_up "the host ended before $what"
-    [ $((SECONDS - started)) -lt "$limit" ] || give_up "after $limit s still not: $what"
-    sleep 0.1
+  local limit=$1 started=$SECONDS reported=$SECONDS
+  shift
+  until "$@" >"$work/last-poll" 2>&1; do
+    kill -0 "$host" 2>/dev/null || die_with_logs "the host exited"
+    [ $((SECONDS - started)) -lt "$limit" ] || die_with_logs "timed out after $limit s"
+    if [ $((SECONDS - reported)) -ge 10 ]; then
+      reported=$SECONDS
+      log "${dim}  still working ($((SECONDS - started)) s)${plain}"
+    fi
+    sleep 0.5
   done
 }
 
-give_up() {
-  say "${dim}the last answer:${plain}"; tail -n 20 "$work/last-answer" >&2
-  say "${dim}the end of $host_log:${plain}"; tail -n 20 "$host_log" >&2
+die_with_logs() {
+  log "${dim}Last result:${plain}"; tail -n 20 "$work/last-poll" >&2
+  log "${dim}End of $host_log:${plain}"; tail -n 20 "$host_log" >&2
   die "$1"
 }
 
-# shop_report WHAT: compares a listing on stdin with what the shop expects.
+# Compares a listing on stdin with the sample's expected results.
 shop_report() { python3 "$shop/report" "$@"; }
 
 ready() { in_shop handlers --json | shop_report ready; }
 
-# All events of the shop: one listing for each endpoint.
-shop_events() { for endpoint in orders payments shipping; do in_shop events --endpoint "$endpoint" --limit 1000 --json; done; }
+shop_events() {
+  for endpoint in orders payments shipping; do in_shop events --endpoint "$endpoint" --limit 1000 --json; done
+}
 
 outcomes_are() { shop_events | shop_report outcomes "$1"; }
 
-# Asks the host to stop and answers its exit code. A host that does not stop in time is killed, and its code says so.
+# Stops the host and returns its exit code. A host that does not stop in time is killed.
 stop_host() {
   local status=0 guard
   kill -TERM "$host" 2>/dev/null || true
-  (sleep 45; kill -KILL "$host" 2>/dev/null) &
+  (sleep 45; kill -KILL "$host") >/dev/null 2>&1 &
   guard=$!
   wait "$host" || status=$?
   kill "$guard" 2>/dev/null || true
@@ -345,62 +354,59 @@ run_demo() {
     case $option in
       --exit) exit_after=yes ;;
       --keep) keep=yes ;;
-      *) die "demo: no such option: $option" ;;
+      *) die "demo: unknown option: $option" ;;
     esac
   done
 
-  step 'what is missing is installed' install_missing
-  step 'sprag is compiled' compile
-  step 'handlers in Rust, JavaScript and Python' build_handlers "$shop/handlers" "$shop/src"
+  step 'Install compilers' install_compilers
+  step 'Compile sprag' cargo build --package sprag --bin sprag
+  step 'Build the Rust, JavaScript and Python handlers' build_handlers "$shop/handlers" "$shop/src"
 
   [ -n "$keep" ] || rm -rf "$shop/.sprag"
-  mkdir -p "$work"
   host_log="$work/demo.log"
   "$sprag" dev "$shop" >"$host_log" 2>&1 &
   host=$!
   trap 'kill -TERM "$host" 2>/dev/null || true' EXIT
-  step 'the host is ready' wait_for 'its handlers are loaded' 180 ready
-  step 'events are sent' in_shop send orders --lines "$shop/events.jsonl"
-  step 'every event is handled, or waits behind the poisoned order' wait_for 'the outcomes are as expected' 120 outcomes_are before
+  step 'Start the host and compile the handlers to native code' wait_for 600 ready
+  step 'Send orders' in_shop send orders --lines "$shop/events.jsonl"
+  step 'Process orders (one fails on purpose)' wait_for 240 outcomes_are before
 
   show_shop
   if [ -n "$exit_after" ]; then
-    local poisoned
+    local poisoned status=0
     poisoned=$(shop_report poisoned)
-    step "the poisoned order is resubmitted, put right" in_shop resubmit "$poisoned" --endpoint orders --body "@$shop/fixed-order.json" --reason 'discount taken back'
-    step 'its customer goes on, in order' wait_for 'everything is resolved' 120 outcomes_are after
-    say
+    step 'Resubmit the failed order with a corrected body' \
+      in_shop resubmit "$poisoned" --endpoint orders --body "@$shop/fixed-order.json" --reason 'discount removed'
+    step 'Process the parked orders' wait_for 240 outcomes_are after
+    log
     shop_events | shop_report table
-    say "${bold}▶ the host stops${plain}"
-    local status=0
+    log "${bold}▶ Stop the host${plain}"
     stop_host || status=$?
     trap - EXIT
-    [ "$status" -eq 0 ] || die "the host ended with exit code $status; its log is $host_log"
+    [ "$status" -eq 0 ] || die "the host exited with code $status; see $host_log"
     show_times
-    say
-    say "${green}demo: as expected${plain}"
+    log
+    log "${green}demo: as expected${plain}"
     return
   fi
 
   show_times
   next_steps
-  say "The host runs until Ctrl-C; its log is $host_log"
+  log "The host runs until you press Ctrl-C. Its log is $host_log"
   trap 'stop_host; exit 0' INT TERM
   wait "$host"
 }
 
+heading() { log; log "${bold}$1${plain} ${dim}($2)${plain}"; }
+
 show_shop() {
-  say
-  say "${bold}What became of the events, by endpoint${plain} ${dim}(sprag events)${plain}"
+  heading 'Outcomes by endpoint' 'sprag events'
   shop_events | shop_report table
-  say
-  say "${bold}Blocked${plain} ${dim}(sprag sessions --blocked)${plain}"
+  heading 'Blocked sessions' 'sprag sessions --blocked'
   in_shop sessions --blocked
-  say
-  say "${bold}Waiting behind it, in order${plain} ${dim}(sprag parked)${plain}"
+  heading 'Parked messages, in order' 'sprag parked'
   in_shop parked --limit 5
-  say
-  say "${bold}Why${plain} ${dim}(sprag events --outcome failed,dead-lettered)${plain}"
+  heading 'Failures' 'sprag events --outcome failed,dead-lettered'
   in_shop events --outcome failed,dead-lettered
 }
 
@@ -409,31 +415,26 @@ next_steps() {
   poisoned=$(shop_report poisoned)
   cat >&2 <<TEXT
 
-${bold}Try next${plain}, in a second terminal:
-  export SPRAG_TOOLS="$SPRAG_TOOLS" PATH="$target/release:\$PATH"; cd $PWD/$shop
-  sprag events show $poisoned                    the order that blocks its customer, and why
-  edit src/orders/src/lib.rs                     expected_total: subtract order.discount_cents
-  sprag build src/orders --out handlers          the host reloads it while it runs
-  sprag resubmit $poisoned --endpoint orders     its customer goes on, in order
-  sprag sessions --blocked                       nobody waits any more
-Or break one: throw an error in src/payments/handler.js, build it, send an order, watch its customer block, and mend it again.
+${bold}Fix the failed order${plain} in a second terminal:
+  export SPRAG_TOOLS="$SPRAG_TOOLS" PATH="$target/debug:\$PATH"; cd "$PWD/$shop"
+  sprag events show $poisoned                    # shows why the order failed
+  \$EDITOR src/orders/src/lib.rs                  # in expected_total, subtract order.discount_cents
+  sprag build src/orders --out handlers          # the running host reloads the handler
+  sprag resubmit $poisoned --endpoint orders     # the customer's parked orders follow, in order
+  sprag sessions --blocked                       # now empty
 TEXT
 }
 
-# --- Which verb -------------------------------------------------------------------------------------------------------------------
+# --- Commands ---
 
-verb=${1:-help}
+command=${1:-help}
 [ $# -eq 0 ] || shift
-case $verb in
+case $command in
   demo) run_demo "$@" ;;
-  setup) setup; show_times ;;
-  # For `soak`.
-  azure-sdks) azure_sdks "$@" ;;
-  fuzz-api) fuzz_api ;;
-  test | check | bench | soak | screenshots)
+  setup | test | check | bench | soak | screenshots)
     trap show_times EXIT
-    "run_$verb" "$@"
+    "run_$command" "$@"
     ;;
   help | -h | --help) usage ;;
-  *) usage >&2; die "no such verb: $verb" ;;
+  *) usage >&2; die "unknown command: $command" ;;
 esac

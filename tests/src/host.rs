@@ -23,7 +23,7 @@ const START_PATIENCE: Duration = Duration::from_secs(300);
 /// How long what should get less may stay as it is.
 const STANDSTILL: Duration = Duration::from_secs(120);
 
-/// `target/release`, where this test was built.
+/// `target/PROFILE`, where this test was built.
 fn built() -> PathBuf {
     let test = std::env::current_exe().expect("a process knows its file");
     test.parent().and_then(Path::parent).expect("tests are built into target/PROFILE/deps").to_owned()
@@ -32,7 +32,7 @@ fn built() -> PathBuf {
 /// The command that is tested. `SPRAG_BINARY` names another build of it (`tests/deploy/static`).
 pub fn binary() -> PathBuf {
     let path = std::env::var_os("SPRAG_BINARY").map_or_else(|| built().join("sprag"), PathBuf::from);
-    assert!(path.exists(), "{} is missing: cargo build --release --workspace", path.display());
+    assert!(path.exists(), "{} is missing: ./x setup builds it", path.display());
     path
 }
 

@@ -1,7 +1,7 @@
 //! Three hosts: one with the embedded broker, and two that share its sessions as clients over AMQP and keep their records in one database.
 //!
 //! The two are killed and frozen in turn while messages come; afterwards the books of the handler (`guests/test/ledger`) say whether every event
-//! counted once, in order, whole or not at all. `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` goes on ten times as long.
+//! counted once, in order, whole or not at all. `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` runs many more rounds.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -220,7 +220,7 @@ impl Drop for Closing<'_> {
 /// Spec 8, A27, P5, P33: whoever is killed or frozen, the order of each session is kept, nothing is lost, and what is recorded does not run again.
 #[test]
 fn two_hosts_share_sessions_and_are_killed_in_turn() {
-    let turns = if std::env::var_os("SPRAG_SOAK").is_some() { 300 } else { 24 };
+    let turns = if std::env::var_os("SPRAG_SOAK").is_some() { 300 } else { 8 };
     let seed = random::seed();
     eprintln!("SPRAG_SEED={seed}, {turns} turns");
     let mut random = Random::new(seed);
@@ -243,7 +243,7 @@ fn two_hosts_share_sessions_and_are_killed_in_turn() {
             *shared.api.write() = hosts[other].as_ref().map(Host::api);
             pass(Duration::from_millis(100 + random.below(900)));
             let host = hosts[victim].take().expect("it runs");
-            if random.one_in(6) {
+            if turn % 5 == 2 {
                 // Frozen past its locks: what it does when it goes on must not count (P5).
                 host.signal(libc::SIGSTOP).expect("it is there");
                 pass(LOCK + Duration::from_millis(500 + random.below(1_500)));

@@ -157,7 +157,8 @@ fn nothing_is_left_for_later() {
         concat!("FIX", "ME"),
         concat!("to", "do!("),
         concat!("unimplemented", "!("),
-        concat!("#[ig", "nore"),
+        // A skipped test must give its reason.
+        concat!("#[ig", "nore]"),
     ];
     for folder in [
         "host",
@@ -174,10 +175,6 @@ fn nothing_is_left_for_later() {
     ] {
         for path in files(folder) {
             if !ends_with(&path, &["rs", "js", "py", "c", "h", "md", "toml", "wit", "sql"]) {
-                continue;
-            }
-            // The rules of the suite that another's client cannot keep, each ignored by name and with its reason.
-            if named(&path) == "host/servicebus/tests/azservicebus.rs" {
                 continue;
             }
             let text = fs::read_to_string(&path).unwrap_or_default();
@@ -216,7 +213,7 @@ fn every_link_of_the_documents_leads_somewhere() {
 /// Paths of this repository that the texts name in backquotes exist.
 #[test]
 fn files_that_the_documents_name_exist() {
-    for document in ["README.md", "ARCHITECTURE.md", "docs/protocol.md"] {
+    for document in ["README.md", "ARCHITECTURE.md", "docs/internals/protocol.md"] {
         let text = fs::read_to_string(root().join(document)).expect("readable");
         for (n, piece) in text.split('`').enumerate() {
             let path = n % 2 == 1
@@ -267,10 +264,10 @@ fn named_tests_exist(document: &str) -> usize {
     checked
 }
 
-/// `docs/promises.md` and `docs/cases.md` name tests that are there.
+/// `docs/internals/promises.md` and `docs/internals/cases.md` name tests that are there.
 #[test]
 fn every_promise_and_every_case_names_tests_that_exist() {
-    for (document, least) in [("docs/promises.md", 15), ("docs/cases.md", 80)] {
+    for (document, least) in [("docs/internals/promises.md", 15), ("docs/internals/cases.md", 80)] {
         let checked = named_tests_exist(document);
         assert!(checked > least, "{document}: the names were looked at: {checked}");
     }
