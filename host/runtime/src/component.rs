@@ -71,6 +71,12 @@ impl Outside {
         self.imports.iter().any(|name| name.starts_with("wasi:http/"))
     }
 
+    /// Every handler imports at least `types`, so its imports name the version that it was built against.
+    pub(crate) fn reads_envelopes(&self) -> bool {
+        let mut imports = self.imports.iter().filter_map(|name| parts(name));
+        imports.any(|(package, _, version)| package == "sprag:handler" && version != "0.1.0")
+    }
+
     pub(crate) fn imports(&self, interface: &str) -> bool {
         self.imports.iter().any(|name| {
             name.strip_prefix("sprag:handler/").is_some_and(|rest| rest.split('@').next() == Some(interface))

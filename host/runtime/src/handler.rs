@@ -66,6 +66,7 @@ pub struct Handler {
     info: Info,
     took: Duration,
     cached: bool,
+    reads_envelopes: bool,
     pre: EverythingPre<RunState>,
     kept: Kept,
     running: AtomicUsize,
@@ -145,6 +146,7 @@ impl Runtime {
             info: Info { event_types: Vec::new() },
             took: Duration::ZERO,
             cached: was_cached,
+            reads_envelopes: outside.reads_envelopes(),
             pre,
             kept: Kept::new(self.inner.kept.clone()),
             running: AtomicUsize::new(0),
@@ -234,6 +236,11 @@ impl Handler {
 
     pub fn info(&self) -> &Info {
         &self.info
+    }
+
+    /// Whether the component was built against a version of the contract that separates payload and envelope.
+    pub fn reads_envelopes(&self) -> bool {
+        self.reads_envelopes
     }
 
     pub fn config(&self) -> &HandlerConfig {
