@@ -27,7 +27,7 @@ usage() {
       deploy                  the systemd unit and the Kubernetes manifests
       lint                    formatting, linters and type checks
 ./x test FILTER...            Run matching Rust tests; the arguments go to cargo nextest
-./x check                     The same as ./x test lint
+./x check                     Run ./x test lint, and cargo-deny if it is installed
 ./x soak                      Run the long forms of the tests
 ./x bench [--quick] [--json FILE] [--only PART]
                               Run the benchmarks of docs/performance.md
@@ -107,9 +107,11 @@ apt() {
   "${as[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >&2
 }
 
+have_rust_target() { [ -d "$(rustc --print target-libdir --target "$1" 2>/dev/null)" ]; }
+
 # Whether one of the two Rust toolchains that `sprag build` supports can compile for WebAssembly.
 rust_for_wasm() {
-  [ -d "$(rustc --print target-libdir --target wasm32-unknown-unknown 2>/dev/null)" ] ||
+  have_rust_target wasm32-unknown-unknown ||
     { [ -x /usr/bin/cargo ] && [ -e /usr/lib/rustlib/src/rust/library/std/Cargo.toml ] && have wasm-ld-19; }
 }
 
@@ -120,13 +122,14 @@ install_compilers() {
   have python3 || apt python3 || die "Python is missing: install python3"
   python3 -c 'import ensurepip, venv' 2>/dev/null || apt python3-venv ||
     die "Python's venv module is missing: install python3-venv"
-  if ! rust_for_wasm; then
-    # Without access to rustup's server, Debian's toolchain compiles the standard library from source.
-    local debian=(rustc-web cargo-web rust-web-src lld-19)
-    { have rustup && timeout 120 rustup target add wasm32-unknown-unknown >&2; } || apt "${debian[@]}" || true
-    rust_for_wasm ||
-      die "Rust cannot target WebAssembly: run 'rustup target add wasm32-unknown-unknown', or install ${debian[*]}"
-  fi
+  local wasm
+  for wasm in wasm32-wasip2 wasm32-unknown-unknown; do
+    have_rust_target "$wasm" || { have rustup && timeout 300 rustup target add "$wasm" >&2; } ||
+      log "  cannot add the Rust target $wasm"
+  done
+  # Without rustup's targets, Debian's toolchain compiles the standard library from source.
+  rust_for_wasm || { apt rustc-web cargo-web rust-web-src lld-19 && rust_for_wasm; } ||
+    die "Rust cannot target WebAssembly: run 'rustup target add wasm32-wasip2 wasm32-unknown-unknown'"
 }
 
 # install_test_tools PART...
@@ -143,7 +146,12 @@ install_test_tools() {
         have unshare || apt util-linux || die "unshare is missing: install util-linux"
         install_systemd
         ;;
-      azure | lint) install_openssl_headers ;;
+      azure) install_openssl_headers ;;
+      lint)
+        install_openssl_headers
+        have shellcheck || apt shellcheck || die "ShellCheck is missing: install shellcheck"
+        { cargo clippy --version && rustfmt --version; } >/dev/null || rustup component add clippy rustfmt
+        ;;
       browser) install_chromium ;;
       deploy) install_systemd ;;
     esac
@@ -223,7 +231,7 @@ test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-le
 test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
 test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
 test_deploy() { SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"; }
-test_lint() { cargo fmt --all --check; }
+test_lint() { tests/lint/run; }
 
 # Every part runs even after another has failed, so that one run reports all failures.
 run_test() {
@@ -250,7 +258,14 @@ run_test() {
   exit_if_failed
 }
 
-run_check() { run_test lint; }
+run_check() {
+  run_test lint
+  if have cargo-deny; then
+    step 'Check dependency licences and sources' cargo deny --log-level error check licenses bans sources
+  else
+    log 'Skipped the dependency check: cargo-deny is not installed'
+  fi
+}
 
 run_screenshots() {
   run_setup
