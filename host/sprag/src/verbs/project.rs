@@ -17,13 +17,17 @@ use crate::{
     output::{self, BAD, FAINT, GOOD, WAITING},
 };
 
-pub(crate) fn new(args: &NewArgs) -> Outcome {
-    let language = match args.lang {
+pub(super) fn language(argument: Language) -> sprag_build::Language {
+    match argument {
         Language::Rust => sprag_build::Language::Rust,
         Language::Javascript => sprag_build::Language::JavaScript,
         Language::Python => sprag_build::Language::Python,
         Language::C => sprag_build::Language::C,
-    };
+    }
+}
+
+pub(crate) fn new(args: &NewArgs) -> Outcome {
+    let language = language(args.lang);
     let with: Vec<Import> = args.with.iter().map(|name| name.parse()).collect::<Result<_, _>>().map_err(refused)?;
     let folder = sprag_build::new(&args.dir, &args.name, language, &with).map_err(refused)?;
     output::line(&folder.display().to_string())?;
@@ -61,7 +65,7 @@ pub(crate) fn build(args: &BuildArgs) -> Outcome {
     Ok(Exit::Done)
 }
 
-fn refused(error: sprag_build::Error) -> Failure {
+pub(super) fn refused(error: sprag_build::Error) -> Failure {
     use sprag_build::Error::{MissingTool, Name, NoProject, NotEmpty, Unsupported};
     match error {
         error @ (NoProject(_) | Name { .. } | NotEmpty(_) | Unsupported(_)) => Failure::usage(error.to_string()),

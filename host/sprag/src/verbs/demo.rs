@@ -1,0 +1,113 @@
+//! `sprag demo`: creates, builds and runs a sample project with the commands that a user would type.
+
+use std::{
+    env, fs,
+    path::Path,
+    process,
+    sync::mpsc::{self, Receiver, RecvTimeoutError},
+    thread,
+    time::Duration,
+};
+
+use clap::Parser as _;
+
+use super::project;
+use crate::{
+    cli::{Cli, Language},
+    failure::{Exit, Failure, Outcome},
+    hostfile::HostFile,
+    output::FAINT,
+};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Creates the directory sprag-demo-LANGUAGE here, or reuses it, and runs until you press Ctrl-C.
+
+Example:
+  sprag demo --lang rust")]
+pub(crate) struct DemoArgs {
+    /// Language of the sample handler
+    #[arg(long, value_enum, default_value = "python")]
+    pub lang: Language,
+}
+
+const MESSAGES_FILE: &str = "messages.jsonl";
+const MESSAGES: &str = r#"{"id": "a1", "session": "a", "type": "Greeting", "body": {"name": "Earth"}}
+{"id": "a1", "session": "a", "type": "Greeting", "body": {"name": "Earth"}}
+{"id": "b1", "session": "b", "type": "Greeting", "body": {"name": ""}}
+{"id": "b2", "session": "b", "type": "Greeting", "body": {"name": "Mars"}}
+"#;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) fn demo(args: &DemoArgs) -> Outcome {
+    let language = project::language(args.lang);
+    let name = format!("sprag-demo-{language}");
+    let io_failure = |error| Failure::failed(format!("cannot use the directory {name}: {error}"));
+    let messages = Path::new(&name).join(MESSAGES_FILE);
+    if messages.exists() {
+        anstream::eprintln!("Reusing {name} and its data. Delete the directory to start again.");
+    } else {
+        echo(&format!("sprag new {name} --lang {language}"));
+        sprag_build::new(Path::new("."), &name, language, &[]).map_err(project::refused)?;
+        fs::write(messages, MESSAGES).map_err(io_failure)?;
+    }
+    echo(&format!("cd {name}"));
+    env::set_current_dir(&name).map_err(io_failure)?;
+    run(&["build"], &[])
+        .map_err(|failure| failure.help("fix this and run `sprag demo` again, or try another --lang"))?;
+
+    let (running, stopped) = mpsc::channel();
+    let sender = thread::spawn(move || {
+        send_messages(&name, &stopped).unwrap_or_else(|failure| {
+            failure.report();
+            failure.exit
+        })
+    });
+    // No fixed ports, so that the demo starts whatever else runs on this machine.
+    let host = run(&["dev", "--build"], &["--console=127.0.0.1:0", "--amqp=off", "--administration=off"]);
+    drop(running);
+    let sent = sender.join().unwrap_or(Exit::Failed);
+    host.map(|exit| if exit == Exit::Done { sent } else { exit })
+}
+
+/// Waits for the host of this process to start, then sends the sample messages.
+fn send_messages(name: &str, stopped: &Receiver<()>) -> Outcome {
+    let host = loop {
+        if stopped.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+            return Ok(Exit::Done);
+        }
+        // Until the host has written its file, the search may find a stale or unreadable one in a parent directory.
+        if let Ok(Some((_, host))) = HostFile::find(Path::new("."))
+            && host.pid == process::id()
+        {
+            break host;
+        }
+    };
+    anstream::eprintln!(
+        r#"
+The demo sends four messages. a1 is sent twice and runs once. b1 has no name, so it fails and blocks
+session b, and b2 is parked behind it. To unblock the session, in a second terminal:
+
+  cd {name}
+  sprag events
+  sprag resubmit b1 --body '{{"name": "Venus"}}' --reason 'name added'
+  sprag console
+
+Edit the handler to rebuild and reload it. Press Ctrl-C to stop.
+"#
+    );
+    // These override SPRAG_HOST and SPRAG_TOKEN, which may name another host.
+    run(&["send", name, "--lines", MESSAGES_FILE], &["--host", &host.address, &format!("--token={}", host.token)])
+}
+
+/// Runs a command inside this process. `hidden` arguments are not printed.
+fn run(shown: &[&str], hidden: &[&str]) -> Outcome {
+    echo(&format!("sprag {}", shown.join(" ")));
+    let cli = Cli::try_parse_from([&["sprag"], shown, hidden].concat());
+    super::run(cli.map_err(|error| Failure::usage(error.to_string()))?)
+}
+
+fn echo(command: &str) {
+    anstream::eprintln!("{FAINT}$ {command}{FAINT:#}");
+}
