@@ -12,6 +12,8 @@ use crate::{
 /// Names of application properties that have a meaning to the host. They are NimBus's, so that both understand each other.
 pub mod property {
     pub const MESSAGE_TYPE: &str = "MessageType";
+    /// Holds a producer's own `MessageType` in retries and other copies, where the host needs that name.
+    pub const PRODUCER_MESSAGE_TYPE: &str = "SpragProducerMessageType";
     pub const EVENT_ID: &str = "EventId";
     pub const EVENT_TYPE_ID: &str = "EventTypeId";
     /// The source id of the event that a stand-in completes.
@@ -412,6 +414,21 @@ impl Message {
     /// What the message asks for. An unknown name is none of ours and counts as an event.
     pub fn message_type(&self) -> MessageType {
         self.text_property(property::MESSAGE_TYPE).and_then(MessageType::from_name).unwrap_or(MessageType::Event)
+    }
+
+    /// The `MessageType` property of a producer that uses this common name for its own purposes.
+    pub fn producer_message_type(&self) -> Option<&Value> {
+        self.property(property::MESSAGE_TYPE)
+            .filter(|value| value.as_str().and_then(MessageType::from_name).is_none())
+            .or_else(|| self.property(property::PRODUCER_MESSAGE_TYPE))
+    }
+
+    /// Removes `MessageType` from a copy. A producer's value stays available through `producer_message_type`.
+    pub fn clear_message_type(&mut self) {
+        if let Some(value) = self.producer_message_type().cloned() {
+            self.set_property(property::PRODUCER_MESSAGE_TYPE, value);
+        }
+        self.properties.remove(property::MESSAGE_TYPE);
     }
 }
 

@@ -1,23 +1,45 @@
 //! Message formats: what a wire message means, and how a published message is written.
+//!
+//! Retries, parked copies and resubmissions have another message id and carry the host's `MessageType`, `EventId`,
+//! `RetryCount` and `EventTypeId`. They must decode like the original, so no format is recognised by these.
 
+mod barewire;
+mod cloudevents;
 mod config;
+mod datacontract;
 mod dotnet;
+mod eventgrid;
+mod ids;
+mod input;
+mod json;
+mod masstransit;
+mod nimbus;
+mod nservicebus;
+mod publish;
+mod rebus;
 mod selector;
+#[cfg(test)]
+mod tests;
+mod wolverine;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::input::Input;
 pub use self::{
     config::{Format, FormatConfig, PublishFormat},
     dotnet::dotnet_value,
+    publish::{PublishContext, encode},
     selector::Selector,
 };
 use crate::{
-    ids::{EndpointName, EntityName, EventId, EventType, MessageId},
-    message::{Message, Properties, Trace},
-    time::Timestamp,
+    ids::{EventId, EventType, MessageId},
+    message::{Message, Properties, Trace, Value, property, uuid_text},
 };
+
+/// Event types are stored, indexed and copied into properties, so an envelope cannot supply one of any size.
+const MAX_TYPE_BYTES: usize = 4096;
 
 /// What a format makes of a message. A field that is `None` is as the wire message has it.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -42,30 +64,170 @@ pub struct Decoded {
 
 /// Reads a wire message.
 pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
-    let event_types = Some(message.event_type()).filter(|name| !name.as_str().is_empty()).into_iter().collect();
-    Decoded { format: config.format.unwrap_or_default(), event_types, ..Decoded::default() }
+    let input = Input::new(message, config.format != Some(Format::Plain));
+    let format = config.format.unwrap_or_else(|| detect(&input));
+    let mut decoded = read(format, &input).unwrap_or_else(|reason| {
+        // A message that has a type of its own and only resembles an envelope is left to the handler of that type.
+        let is_plain =
+            config.format.is_none() && !declares_envelope(&input) && !message.event_type().as_str().is_empty();
+        if is_plain {
+            return Decoded::default();
+        }
+        Decoded {
+            format,
+            malformed: Some(format!("invalid {} message: {reason}", format.name())),
+            ..Decoded::default()
+        }
+    });
+    if decoded.payload.is_none() {
+        decoded.payload = input.unwrapped_body();
+    }
+    merge_wire_types(&mut decoded, message);
+    merge_wire_ids(&mut decoded, message);
+    if let Err(reason) = selector::apply(config, &input, &mut decoded) {
+        decoded.malformed.get_or_insert(reason);
+    }
+    decoded.deduplication_id.take_if(|id| Some(&*id) == message.message_id.as_ref());
+    decoded.correlation_id.take_if(|_| message.correlation_id.is_some());
+    decoded.trace.take_if(|_| message.trace().is_some());
+    decoded
 }
 
-/// The circumstances in which a handler published a message.
-#[derive(Debug, Clone, Copy)]
-pub struct PublishContext<'a> {
-    pub endpoint: &'a EndpointName,
-    pub entity: &'a EntityName,
-    pub now: Timestamp,
-    /// The message that was being handled, and its decoded form.
-    pub cause: &'a Message,
-    pub decoded_cause: &'a Decoded,
-}
-
-/// Rewrites a published message, which the runtime builds in the plain format.
-pub fn encode(_message: &mut Message, format: PublishFormat, _context: &PublishContext<'_>) -> Result<(), String> {
-    match format {
-        PublishFormat::Plain => Ok(()),
-        other => Err(format!("publishing as {} is not implemented", other.name())),
+/// Content type and properties decide before the body does: a framework's payload may itself look like an envelope.
+fn detect(input: &Input<'_>) -> Format {
+    let has = |name| input.message.property(name).is_some();
+    // MassTransit comes early because it copies the headers of a consumed message to the messages it publishes.
+    if cloudevents::is_structured(input) {
+        Format::CloudEvents
+    } else if masstransit::is_declared(input) && !has(barewire::MESSAGE_TYPE) {
+        Format::MassTransit
+    } else if cloudevents::is_binary(input.message) {
+        Format::CloudEvents
+    } else if has(barewire::MESSAGE_TYPE) || input.media_type == barewire::CONTENT_TYPE {
+        Format::BareWire
+    } else if has(nservicebus::MESSAGE_TYPES) || has(nservicebus::MESSAGE_ID) {
+        Format::NServiceBus
+    } else if has(rebus::MESSAGE_TYPE) || has(rebus::MESSAGE_ID) {
+        Format::Rebus
+    } else if has(wolverine::PROTOCOL_VERSION) {
+        Format::Wolverine
+    } else if nimbus::is_declared(input) {
+        Format::NimBus
+    } else {
+        detect_envelope(input).unwrap_or(input.body_format)
     }
 }
 
-/// Tells an operator why a message has no event type, and how to give it one.
+fn detect_envelope(input: &Input<'_>) -> Option<Format> {
+    // Each envelope contains one of these, in camel or Pascal case. Other bodies are never parsed.
+    const MARKERS: [&str; 5] = ["pecversion\"", "pecVersion\"", "ventTime\"", "ventJson\"", masstransit::URN_PREFIX];
+    let text = input.text().ok().filter(|text| MARKERS.iter().any(|marker| text.contains(marker)))?;
+    let (envelope, _) = json::Object::parse_first(text).ok()?;
+    if cloudevents::is_envelope(&envelope) {
+        Some(Format::CloudEvents)
+    } else if eventgrid::is_envelope(&envelope, input.message) {
+        Some(Format::EventGrid)
+    } else if masstransit::is_envelope(&envelope) {
+        Some(Format::MassTransit)
+    } else {
+        nimbus::is_envelope(&envelope).then_some(Format::NimBus)
+    }
+}
+
+fn declares_envelope(input: &Input<'_>) -> bool {
+    [cloudevents::CONTENT_TYPE, masstransit::CONTENT_TYPE, barewire::CONTENT_TYPE].contains(&&*input.media_type)
+        || nimbus::is_declared(input)
+}
+
+fn read(format: Format, input: &Input<'_>) -> Result<Decoded, String> {
+    input.body()?;
+    let decoded = match format {
+        Format::Plain | Format::Jms | Format::DataContract => Decoded::default(),
+        Format::CloudEvents => cloudevents::read(input)?,
+        Format::NimBus => nimbus::read(input)?,
+        Format::BareWire => barewire::read(input)?,
+        Format::MassTransit => masstransit::read(input)?,
+        Format::NServiceBus => nservicebus::read(input),
+        Format::Rebus => rebus::read(input),
+        Format::Wolverine => wolverine::read(input),
+        Format::EventGrid => eventgrid::read(input)?,
+    };
+    decoded.event_types.iter().try_for_each(|name| check_type(name.as_str()))?;
+    Ok(Decoded { format, ..decoded })
+}
+
+fn check_type(name: &str) -> Result<(), String> {
+    if name.len() > MAX_TYPE_BYTES || name.contains(char::is_control) {
+        return Err(format!("the event type has control characters or more than {MAX_TYPE_BYTES} bytes"));
+    }
+    Ok(())
+}
+
+/// A handler may copy the headers or envelope that it received to many new messages. Those then describe the cause,
+/// and must neither route the new messages back to the handler nor make them duplicates of each other.
+fn is_from_handler(message: &Message) -> bool {
+    message.property(property::HOP_COUNT).is_some()
+}
+
+/// Adds the subject as an alias. An `EventTypeId` that the format does not explain was set on purpose and comes first.
+fn merge_wire_types(decoded: &mut Decoded, message: &Message) {
+    let types = &mut decoded.event_types;
+    let is_new = |types: &[EventType], name: &str| !name.is_empty() && types.iter().all(|known| known.as_str() != name);
+    let explicit = message.text_property(property::EVENT_TYPE_ID).unwrap_or_default();
+    let is_retyped = |first: &EventType| {
+        is_from_handler(message) && is_new(types, explicit) && dotnet::class_name(explicit) != Some(first.as_str())
+    };
+    if types.first().is_none_or(is_retyped) {
+        *types = dotnet::with_aliases(message.event_type());
+        return;
+    }
+    let subject = message.subject.as_deref().unwrap_or_default();
+    // Rebus's subject contains the message id.
+    if decoded.format != Format::Rebus && is_new(types, subject) {
+        types.insert(1, subject.into());
+    }
+    if explicit != subject && is_new(types, explicit) {
+        types.insert(0, explicit.into());
+    }
+}
+
+fn merge_wire_ids(decoded: &mut Decoded, message: &Message) {
+    // NimBus keys its inbox, which an endpoint can share, by the transport's id even when it sends CloudEvents.
+    if is_from_handler(message) || (nimbus::has_headers(message) && message.message_id.is_some()) {
+        (decoded.event_id, decoded.deduplication_id) = (None, None);
+    }
+    // NimBus's forwarding rules stamp a UUID on messages of any format, and its Resolver tracks them by it.
+    if let Some(Value::Uuid(id)) = message.property(property::EVENT_ID) {
+        decoded.event_id = Some(uuid_text(id).into());
+    } else if message.text_property(property::EVENT_ID).is_some() {
+        decoded.event_id = None;
+    }
+}
+
+/// Tells an operator why a message has no event type, and how to give it one. Values are left out: they may be secret.
 pub fn missing_type_reason(message: &Message) -> String {
-    format!("the message has no event type; set `type_from`. Properties: {:?}", message.properties.keys())
+    let properties = message.properties.keys().map(|name| &**name).filter(|name| !property::RESERVED.contains(name));
+    let input = Input::new(message, true);
+    let body = match input.text().and_then(json::Object::parse) {
+        Ok(object) => format!("JSON members: {}", list_names(object.names())),
+        Err(reason) => format!("Body: {reason}"),
+    };
+    format!(
+        "the message has no recognisable event type; set `type_from` on the endpoint to a property name or a JSON path \
+         such as \"$.type\". Properties: {}. {body}",
+        list_names(properties)
+    )
+}
+
+fn list_names<'a>(mut names: impl Iterator<Item = &'a str>) -> String {
+    let quote = |name: &str| match name.char_indices().nth(64) {
+        Some((end, _)) => format!("{:?}...", &name[..end]),
+        None => format!("{name:?}"),
+    };
+    let listed = names.by_ref().take(30).map(quote).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 if listed.is_empty() => "none".into(),
+        0 => listed,
+        more => format!("{listed} and {more} more"),
+    }
 }

@@ -2,6 +2,15 @@
 
 use std::{fmt, str::FromStr};
 
+use serde_json::value::RawValue;
+
+use super::{
+    Decoded, FormatConfig, check_type, dotnet,
+    input::{Input, scalar_text},
+    json,
+};
+use crate::message::{Message, property};
+
 /// An application property (`x-event-name`), a system property (`sys.Subject`) or a JSON path (`$.meta.type`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selector {
@@ -76,4 +85,62 @@ fn parse_path(mut path: &str) -> Option<Vec<Step>> {
         path = rest;
     }
     Some(steps)
+}
+
+/// Overrides the type and id with the values that the endpoint's selectors find.
+pub(super) fn apply(config: &FormatConfig, input: &Input<'_>, decoded: &mut Decoded) -> Result<(), String> {
+    if let Some(selector) = &config.type_from {
+        let explain = |reason| format!("cannot read `type_from` ({selector}): {reason}");
+        if let Some(name) = selector.select(input, decoded).map_err(explain)? {
+            check_type(&name).map_err(explain)?;
+            decoded.event_types = dotnet::with_aliases(name.into());
+        }
+    }
+    if let Some(selector) = &config.id_from {
+        let explain = |reason| format!("cannot read `id_from` ({selector}): {reason}");
+        if selector.location == Location::MessageId {
+            (decoded.event_id, decoded.deduplication_id) = (None, None);
+        } else {
+            let id = selector.select(input, decoded).map_err(explain)?;
+            *decoded = std::mem::take(decoded).with_id(id);
+        }
+    }
+    Ok(())
+}
+
+impl Selector {
+    /// Fails if the body is over a limit: it may well hold the value, so a fallback could miss a duplicate.
+    fn select(&self, input: &Input<'_>, decoded: &Decoded) -> Result<Option<String>, String> {
+        let message = input.message;
+        let value = match &self.location {
+            Location::Property => find_property(&self.text, message, decoded),
+            Location::Subject => message.subject.as_deref().map(Into::into),
+            Location::MessageId => message.message_id.as_ref().map(ToString::to_string),
+            Location::CorrelationId => message.correlation_id.as_deref().map(Into::into),
+            Location::ContentType => message.content_type.as_deref().map(Into::into),
+            Location::Json(path) => {
+                json::check_size(input.body()?)?;
+                let in_payload = || follow_path(path, str::from_utf8(decoded.payload.as_ref()?).ok()?);
+                input.text().ok().and_then(|body| follow_path(path, body)).or_else(in_payload)
+            }
+        };
+        Ok(value.filter(|value| !value.trim().is_empty()))
+    }
+}
+
+fn find_property(name: &str, message: &Message, decoded: &Decoded) -> Option<String> {
+    if name == property::MESSAGE_TYPE {
+        return scalar_text(message.producer_message_type()?);
+    }
+    scalar_text(message.property(name).or_else(|| decoded.attributes.get(name))?)
+}
+
+fn follow_path(path: &[Step], mut text: &str) -> Option<String> {
+    for step in path {
+        text = match step {
+            Step::Member(name) => serde_json::from_str::<json::Object<'_>>(text).ok()?.raw(name)?,
+            Step::Index(index) => serde_json::from_str::<Vec<&RawValue>>(text).ok()?.get(*index).copied()?.get(),
+        };
+    }
+    json::scalar_text(text)
 }

@@ -1,0 +1,105 @@
+//! A wire message prepared for the format readers: its body unwrapped and its properties as text.
+
+use std::cell::OnceCell;
+
+use bytes::Bytes;
+
+use super::{Format, datacontract, dotnet_value, json};
+use crate::message::{Body, Message, Trace, Value, uuid_text};
+
+pub(super) struct Input<'a> {
+    pub(super) message: &'a Message,
+    /// The content type in lower case, without parameters.
+    pub(super) media_type: String,
+    /// How the body was wrapped. Any other format can travel inside a JMS text or a DataContract string.
+    pub(super) body_format: Format,
+    body: Result<Bytes, String>,
+    is_unwrapped: bool,
+    transcoded: OnceCell<Option<String>>,
+}
+
+impl<'a> Input<'a> {
+    pub(super) fn new(message: &'a Message, read_datacontract: bool) -> Self {
+        let (body_format, is_value, bytes) = match &message.body {
+            Body::Data(bytes) => (Format::Plain, false, bytes.clone()),
+            Body::Sections(parts) => (Format::Plain, false, parts.concat().into()),
+            // JMS clients send a `TextMessage` as an AMQP string value, with `JMSType` as the subject.
+            Body::Value(Value::String(text)) => (Format::Jms, true, Bytes::copy_from_slice(text.as_bytes())),
+            Body::Value(Value::Binary(bytes)) => (Format::Plain, true, bytes.clone()),
+            Body::None | Body::Value(_) | Body::Lists(_) => (Format::Plain, false, Bytes::new()),
+        };
+        let (body_format, is_unwrapped, body) = match read_datacontract.then(|| datacontract::read(&bytes)).flatten() {
+            Some(content) => (Format::DataContract, true, content),
+            None => (body_format, is_value, Ok(bytes)),
+        };
+        let header = || message.text_property("content-type").or_else(|| message.text_property("Content-Type"));
+        let media_type = media_type(message.content_type.as_deref().or_else(header).unwrap_or_default());
+        Self { message, media_type, body_format, body, is_unwrapped, transcoded: OnceCell::new() }
+    }
+
+    pub(super) fn body(&self) -> Result<&Bytes, String> {
+        self.body.as_ref().map_err(String::clone)
+    }
+
+    /// The body, if it differs from the one on the wire.
+    pub(super) fn unwrapped_body(&self) -> Option<Bytes> {
+        self.body.as_ref().ok().filter(|_| self.is_unwrapped).cloned()
+    }
+
+    /// The body as text, without a byte order mark.
+    pub(super) fn text(&self) -> Result<&str, String> {
+        let body = self.body()?;
+        json::check_size(body)?;
+        let transcode = |bytes, unit| self.transcoded.get_or_init(|| decode_utf16(bytes, unit)).as_deref();
+        let text = match &body[..] {
+            // .NET's `Encoding.Unicode.GetBytes` writes no byte order mark.
+            [0xff, 0xfe, rest @ ..] | rest @ [b'{' | b'[', 0, ..] => transcode(rest, u16::from_le_bytes as fn(_) -> _),
+            [0xfe, 0xff, rest @ ..] => transcode(rest, u16::from_be_bytes),
+            [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest).ok(),
+        };
+        text.ok_or_else(|| "not UTF-8 or UTF-16 text".into())
+    }
+
+    /// The body as one JSON envelope, which may be the only element of an array.
+    pub(super) fn envelope(&self) -> Result<json::Object<'_>, String> {
+        match json::Object::parse_first(self.text()?)? {
+            (envelope, 1) => Ok(envelope),
+            (_, count) => Err(format!("the body is a batch of {count} events; send one event per message")),
+        }
+    }
+
+    pub(super) fn header(&self, name: &str) -> Option<String> {
+        scalar_text(self.message.property(name)?)
+    }
+}
+
+pub(super) fn media_type(content_type: &str) -> String {
+    content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+pub(super) fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
+    let (pairs, []) = bytes.as_chunks() else { return None };
+    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
+}
+
+/// The text of a value that can serve as a name or an id. None if it is blank.
+pub(super) fn scalar_text(value: &Value) -> Option<String> {
+    let text = match value {
+        Value::String(text) | Value::Symbol(text) => text.to_string(),
+        Value::Uuid(bytes) => uuid_text(bytes),
+        // Headers that were bridged from Kafka or RabbitMQ are bytes.
+        Value::Binary(bytes) => str::from_utf8(bytes).ok()?.to_owned(),
+        Value::Described(_) => scalar_text(&dotnet_value(value)?)?,
+        Value::Ulong(number) => number.to_string(),
+        other => other.as_i64()?.to_string(),
+    };
+    (!text.trim().is_empty()).then_some(text)
+}
+
+/// None unless `traceparent` has W3C's form: .NET uses the same headers for its older hierarchical ids.
+pub(super) fn w3c_trace(traceparent: Option<String>, tracestate: Option<String>) -> Option<Trace> {
+    let traceparent = traceparent.filter(|text| {
+        text.split('-').map(str::len).eq([2, 32, 16, 2]) && text.bytes().all(|b| b == b'-' || b.is_ascii_hexdigit())
+    })?;
+    Some(Trace { traceparent, tracestate: tracestate.filter(|text| !text.contains(char::is_control)) })
+}
