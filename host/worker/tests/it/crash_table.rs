@@ -54,14 +54,9 @@ impl Mode {
     /// The effects of the commit of such a run, in their order, as the page calls them.
     fn effects(self, failing: bool) -> &'static [&'static str] {
         match (self, failing) {
-            (Self::Transaction, false) => {
-                &["the store's transaction (record, outcome, SQL, state, messages)", "the delivery is completed"]
-            }
-            (_, false) => &["the store's transaction (record, outcome, state, messages)", "the delivery is completed"],
-            (Self::Lease, true) => &["the store's transaction (outcome, decision)", "the message is a dead letter"],
-            (_, true) => {
-                &["the store's transaction (outcome, decision)", "the session is blocked", "the delivery is completed"]
-            }
+            (_, false) => &["the store commit", "the delivery is completed"],
+            (Self::Lease, true) => &["the store commit", "the message is a dead letter"],
+            (_, true) => &["the store commit", "the session is blocked", "the delivery is completed"],
         }
     }
 }
@@ -162,9 +157,9 @@ fn line(table: &mut String, what: &str, point: &str, seen: &Seen) {
     let runs = if seen.runs == 1 { "once".to_owned() } else { format!("{} times", seen.runs) };
     let effect = if seen.took_effect == 1 { "once" } else { "no" };
     let again = match (seen.runs, seen.duplicates) {
-        (1, 0) => "what was left is carried out, without a run",
-        (1, _) => "it is known as a duplicate",
-        _ => "it runs again: nothing had been changed",
+        (1, 0) => "resumes settlement",
+        (1, _) => "is a duplicate",
+        _ => "runs again",
     };
     writeln!(table, "| {what} | {point} | {again} | {runs} | {effect} | {} |", seen.outcome.name()).expect("text");
 }
@@ -181,7 +176,7 @@ async fn lines(mode: Mode, bench: Bench) -> String {
                 break;
             }
             let point = match number.checked_sub(1) {
-                None => "in the run, or before anything is written".to_owned(),
+                None => "before the store commit".to_owned(),
                 Some(after) => {
                     format!(
                         "after {}",
@@ -201,7 +196,7 @@ async fn lines(mode: Mode, bench: Bench) -> String {
 #[test]
 fn the_page_tells_what_happens() {
     let mut table = String::from(
-        "\n| inbox, and the run | the process dies | the delivery comes again, and | it ran | its unit of work took effect | outcome |\n|---|---|---|---|---|---|\n",
+        "\n| Mode, result | Crash point | Redelivery | Handler ran | Writes applied | Outcome |\n|---|---|---|---|---|---|\n",
     );
     for mode in [Mode::Record, Mode::Transaction, Mode::Lease] {
         let tables = mode.benches().iter().map(|bench| {
