@@ -28,6 +28,25 @@ groups:
         annotations:
           summary: "The engine of {{ $labels.instance }} writes nothing any more"
           description: "The log says why: most often the disk is full. Nothing is accepted until the host is started again."
+      - alert: SpragEngineNearlyFull
+        expr: sprag_engine_used_bytes / sprag_engine_limit_bytes >= 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The engine of {{ $labels.instance }} uses at least 80% of max_size"
+          description: "Resubmit or skip failures, then run sprag purge-events; or raise max_size."
+      - alert: SpragEngineFull
+        expr: sprag_engine_full == 1 or increase(sprag_engine_refused_sends_total[5m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses sends for lack of space"
+          description: "sprag doctor names the limit and how to free space."
+      - alert: SpragUnsupportedEvents
+        expr: sum by (endpoint) (increase(sprag_messages_processed_total{outcome="unsupported"}[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.endpoint }} receives events that have no handler"
+          description: "They are stored until they are resubmitted or skipped. sprag events groups lists them."
       - alert: SpragMessagesFail
         expr: sum by (endpoint) (rate(sprag_messages_processed_total{outcome="failed"}[5m])) > 0.1 * sum by (endpoint) (rate(sprag_messages_processed_total[5m]))
         for: 5m

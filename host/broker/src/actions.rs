@@ -7,7 +7,11 @@ use sprag_core::{
     message::{Value, property},
     time::Timestamp,
 };
-use sprag_store::{ActionRefused, NewAction, query::AuditEntry};
+use sprag_store::{
+    ActionRefused, NewAction,
+    query::AuditEntry,
+    race::{self, ActionSnapshot, Rivals},
+};
 
 use crate::{
     codes,
@@ -23,8 +27,10 @@ pub(crate) fn create(tx: &mut Tx<'_>, wishes: &[NewAction], entry: &AuditEntry) 
     // What could refuse the whole comes before the first write.
     let mut answers = Vec::with_capacity(wishes.len());
     let audit = add_audit(tx, entry)?;
+    let recent = accepted_after(tx.connection, race::oldest_snapshot(wishes))?;
+    let rivals = Rivals::new(&recent);
     for wish in wishes {
-        answers.push(create_one(tx, wish, entry.at, audit)?);
+        answers.push(create_one(tx, wish, &rivals, entry.at, audit)?);
     }
     Ok(answers)
 }
@@ -32,6 +38,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, wishes: &[NewAction], entry: &AuditEntry) 
 fn create_one(
     tx: &mut Tx<'_>,
     wish: &NewAction,
+    rivals: &Rivals<'_>,
     at: Timestamp,
     audit: i64,
 ) -> Result<Result<ActionId, ActionRefused>, Stop> {
@@ -63,6 +70,9 @@ fn create_one(
     if let Some((id, kind, by)) = open {
         let kind = codes::action_of(kind).unwrap_or(ActionKind::Skip);
         return Ok(Err(ActionRefused::Open { id: ActionId(id), kind, by }));
+    }
+    if let Some(refusal) = rivals.refusal(wish) {
+        return Ok(Err(refusal));
     }
     if wish.is_edit {
         // Only the first time: what is changed again is no original.
@@ -118,6 +128,17 @@ const COLUMNS: &str = "SELECT a.id, a.kind, p.name, a.event_id, a.session, a.rea
 
 pub(crate) fn find(connection: &Connection, id: ActionId) -> rusqlite::Result<Option<Action>> {
     connection.prepare_cached(&format!("{COLUMNS} WHERE a.id = ?1"))?.query_row([id.0], read).optional()
+}
+
+fn accepted_after(connection: &Connection, id: ActionId) -> rusqlite::Result<Vec<Action>> {
+    connection.prepare_cached(&format!("{COLUMNS} WHERE a.id > ?1 ORDER BY a.id"))?.query_map([id.0], read)?.collect()
+}
+
+pub(crate) fn snapshot(connection: &Connection) -> rusqlite::Result<ActionSnapshot> {
+    let newest = connection.query_row("SELECT coalesce(max(id), 0) FROM action", [], |row| row.get(0))?;
+    let mut open = connection.prepare_cached(&format!("{COLUMNS} WHERE a.state = 0 AND a.event_id IS NULL"))?;
+    let open_on_sessions = open.query_map([], read)?.collect::<Result<_, _>>()?;
+    Ok(ActionSnapshot { newest: ActionId(newest), open_on_sessions })
 }
 
 pub(crate) fn of_key(connection: &Connection, key: &str) -> rusqlite::Result<Option<ActionId>> {

@@ -14,7 +14,7 @@ use sprag_transport::{EntityInfo, Error, Part, Peeked, Place, Session, SessionIn
 use tokio::sync::Notify;
 
 use crate::{
-    Engine,
+    Engine, capacity,
     entity::{Address, EntityIndex, EntityKind, Letters, TRANSFER_DEAD_LETTER_SUFFIX, Topology},
     index::{Accept, CameFrom, Change, Handed, Index, Pin, Sess, Settled, Shut, Slot},
     messages::{self, Prepared},
@@ -302,7 +302,7 @@ impl Transport for Engine {
             .collect::<Result<Vec<_>, Error>>()?;
         let bytes = prepared.iter().map(Prepared::bytes).sum();
         let sent = self.shared.write(bytes, move |tx| {
-            messages::check_room(tx, at, prepared.iter().map(|message| u64::from(message.size)).sum())?;
+            capacity::check_room(tx, at, prepared.iter().map(|message| u64::from(message.size)).sum())?;
             prepared.iter().map(|message| messages::send(tx, at, message)).collect::<Result<Vec<_>, Stop>>()
         });
         Ok(sent.await?)

@@ -54,8 +54,8 @@ pub(crate) fn action_of(code: i64) -> Option<ActionKind> {
     ActionKind::ALL.into_iter().find(|known| action(*known) == code)
 }
 
-/// The outcomes after which nothing but a resubmission changes an event, for SQL.
-pub(crate) const FINAL: &str = "(1, 4, 5, 6)";
+/// The outcomes that retention applies to, for SQL. An unsupported event is final, but still waits for an operator.
+pub(crate) const RESOLVED: &str = "(1, 4, 5)";
 
 #[cfg(test)]
 mod tests {
@@ -69,7 +69,7 @@ mod tests {
         assert!(HistoryKind::ALL.into_iter().all(|known| history_of(history(known)) == Some(known)));
         assert_eq!(ActionKind::ALL.map(action), [0, 1, 2, 3, 4, 5]);
         assert!(ActionKind::ALL.into_iter().all(|known| action_of(action(known)) == Some(known)));
-        let finals: Vec<i64> = Outcome::ALL.into_iter().filter(|known| known.is_final()).map(outcome).collect();
-        assert_eq!(FINAL, format!("({})", finals.iter().map(i64::to_string).collect::<Vec<_>>().join(", ")));
+        let resolved = [Outcome::Completed, Outcome::Skipped, Outcome::DeadLettered].map(|it| outcome(it).to_string());
+        assert_eq!(RESOLVED, format!("({})", resolved.join(", ")));
     }
 }

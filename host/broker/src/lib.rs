@@ -13,6 +13,7 @@ mod admin;
 mod backup;
 mod broker;
 mod cache;
+mod capacity;
 pub mod client;
 mod codes;
 mod commit;
@@ -48,6 +49,7 @@ use sprag_store::{codec, decision};
 
 pub use admin::{EntityCounts, EntityView, RuleView};
 pub use backup::{Beside, Present, RestoreError, restore};
+pub use capacity::{Capacity, Usage};
 pub use engine::{Engine, FILE};
 pub use entity::{
     DEAD_LETTER_SUFFIX, DeclareError, EntityKind, EntitySpec, EntityStatus, MAX_HOPS, MAX_MESSAGE_ID, MAX_MESSAGE_SIZE,

@@ -117,6 +117,7 @@ fn each_event(
             outcome: read_outcome(row)?,
             endpoint: row.get::<_, String>(16)?.into(),
             duplicates: row.get(17)?,
+            ordinal: row.get(15)?,
             has_message: row.get(18)?,
             open_action: row.get::<_, Option<i64>>(19)?.map(ActionId),
         };
@@ -294,14 +295,14 @@ pub(crate) fn failure_groups(connection: &Connection, filter: &EventFilter) -> R
     let mut groups: std::collections::BTreeMap<String, FailureGroup> = std::collections::BTreeMap::new();
     let mut take = |_: i64, row: EventRow| {
         let key = FailureGroup::key_of_event(&row.endpoint, &row.outcome).filter(|_| filter.takes(&row));
-        if let (Some(key), Some(error)) = (key, &row.outcome.error) {
+        if let (Some(key), Some((kind, text))) = (key, FailureGroup::cause_of(&row.outcome)) {
             let at = row.outcome.at;
             let group = groups.entry(key.clone()).or_insert_with(|| FailureGroup {
                 key,
                 endpoint: row.endpoint.clone(),
                 event_type: row.outcome.event_type.clone(),
-                kind: error.kind.clone(),
-                first_line: FailureGroup::first_line_of(&error.text),
+                kind: kind.to_owned(),
+                first_line: FailureGroup::first_line_of(text),
                 count: 0,
                 oldest: at,
                 newest: at,

@@ -113,28 +113,6 @@ fn fresh_id() -> Result<MessageId, Error> {
     Ok(MessageId::from(format!("{:032x}", u128::from_be_bytes(bytes))))
 }
 
-/// Whether there is room for so many more bytes. For sends only: what ends a message always has room.
-pub(crate) fn check_room(tx: &Tx<'_>, entity: EntityIndex, bytes: u64) -> Result<(), Stop> {
-    if let Some(max) = tx.shared.options.max_size
-        && tx.shared.used_bytes() + bytes > max
-    {
-        return Err(Stop::Full(format!("the engine is full: {} of {max} bytes are in use", tx.shared.used_bytes())));
-    }
-    let entities = &tx.topology.entities;
-    let targets = std::iter::once(entity).chain(entities[entity].subscriptions.iter().copied());
-    for target in targets {
-        let Some(max) = entities[target].spec.max_size else { continue };
-        let used = tx.shared.with_index(|index| index.entities[target].counts.bytes);
-        if used + bytes > max {
-            return Err(Stop::Full(format!(
-                "{} is full: {used} of {max} bytes are in use",
-                entities[target].spec.name
-            )));
-        }
-    }
-    Ok(())
-}
-
 /// Refuses what was meant for an entity that has been removed since.
 fn alive(tx: &Tx<'_>, entity: EntityIndex) -> Result<(), Stop> {
     let target = &tx.topology.entities[entity];

@@ -1,7 +1,7 @@
 //! What is old goes, in pieces that the writer does beside its other work (P38).
 
 use sprag_core::{ids::EndpointName, time::Timestamp};
-use sprag_store::Retention;
+use sprag_store::{EventPurge, Retention};
 
 use crate::{
     codes,
@@ -54,23 +54,15 @@ pub(crate) fn tracking(tx: &mut Tx<'_>, keep: &Retention, limit: u32) -> Result<
 
     let old = format!(
         "SELECT id FROM event WHERE outcome IN {} AND at < ?1 UNION ALL SELECT id FROM event WHERE outcome IS NULL AND at < ?1 LIMIT ?2",
-        codes::FINAL
+        codes::RESOLVED
     );
     for id in ids(tx, &old, outcomes, room)? {
-        // An inbox record that is to be kept for longer than its event gets a row of its own. Its hash is known with the event's.
-        tx.execute(
-            "INSERT INTO inbox (hash, endpoint, recorded_at, message_id) \
-             SELECT hash, endpoint, recorded_at, event_id FROM event WHERE id = ?1 AND recorded_at IS NOT NULL",
-            [id],
-        )?;
-        tx.execute("DELETE FROM history WHERE event = ?1", [id])?;
-        tx.execute("DELETE FROM kept WHERE event = ?1", [id])?;
-        tx.execute("DELETE FROM event WHERE id = ?1", [id])?;
+        delete_event(tx, id)?;
         room -= 1;
     }
     let resolved = format!(
         "SELECT k.event FROM kept k JOIN event e ON e.id = k.event WHERE e.outcome IN {} AND e.at < ?1 LIMIT ?2",
-        codes::FINAL
+        codes::RESOLVED
     );
     for id in ids(tx, &resolved, bodies, room)? {
         tx.execute("DELETE FROM kept WHERE event = ?1", [id])?;
@@ -87,6 +79,39 @@ pub(crate) fn tracking(tx: &mut Tx<'_>, keep: &Retention, limit: u32) -> Result<
         room -= 1;
     }
     Ok(limit - u32::try_from(room).unwrap_or(0))
+}
+
+/// At most `limit` of the events that an operator selected.
+pub(crate) fn selected(tx: &mut Tx<'_>, request: &EventPurge, limit: u32) -> Result<u32, Stop> {
+    let endpoint = tx.local.endpoint(tx.connection, &request.endpoint)?;
+    let outcome = codes::outcome(request.outcome);
+    // Most completed events have no stored message, so CROSS JOIN makes the planner start from those that do.
+    let from = if request.history { "event e" } else { "kept k CROSS JOIN event e ON e.id = k.event" };
+    let sql = format!(
+        "SELECT e.id FROM {from} WHERE e.outcome = {outcome} AND e.endpoint = {endpoint} AND e.at < ?1 LIMIT ?2"
+    );
+    let found = ids(tx, &sql, request.before.0, limit as usize)?;
+    for &id in &found {
+        if request.history {
+            delete_event(tx, id)?;
+        } else {
+            tx.execute("DELETE FROM kept WHERE event = ?1", [id])?;
+        }
+    }
+    Ok(u32::try_from(found.len()).unwrap_or(limit))
+}
+
+fn delete_event(tx: &Tx<'_>, id: i64) -> Result<(), Stop> {
+    // An inbox record that is to be kept for longer than its event gets a row of its own. Its hash is known with the event's.
+    tx.execute(
+        "INSERT INTO inbox (hash, endpoint, recorded_at, message_id) \
+             SELECT hash, endpoint, recorded_at, event_id FROM event WHERE id = ?1 AND recorded_at IS NOT NULL",
+        [id],
+    )?;
+    tx.execute("DELETE FROM history WHERE event = ?1", [id])?;
+    tx.execute("DELETE FROM kept WHERE event = ?1", [id])?;
+    tx.execute("DELETE FROM event WHERE id = ?1", [id])?;
+    Ok(())
 }
 
 fn ids(tx: &Tx<'_>, sql: &str, before: i64, limit: usize) -> Result<Vec<i64>, Stop> {

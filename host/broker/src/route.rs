@@ -10,10 +10,11 @@ use std::sync::Arc;
 use sprag_core::ids::SequenceNumber;
 
 use crate::{
+    capacity::check_room,
     entity::{EntityIndex, MAX_HOPS},
     filter,
     index::{Change, NEVER, Place, Slot, Taken},
-    messages::{self, Prepared, Sender, accept, check_room, delete, name_the_reason, put_row, read_row, unreadable},
+    messages::{self, Prepared, Sender, accept, delete, name_the_reason, put_row, read_row, unreadable},
     writer::{Stop, Tx},
 };
 

@@ -15,6 +15,7 @@ use sprag_core::time::Timestamp;
 
 pub(crate) use crate::cache::{Cache, CachedMessage};
 use crate::{
+    capacity::Refusals,
     entity::Topology,
     index::{Index, Pin, Post},
     known::Known,
@@ -37,6 +38,7 @@ pub(crate) struct Shared {
     pub(crate) declaring: tokio::sync::Mutex<()>,
     closed: OnceLock<String>,
     used_bytes: AtomicU64,
+    pub(crate) refusals: Refusals,
     page_size: u64,
     timer: Timer,
     pub(crate) stats: Counters,
@@ -73,6 +75,7 @@ impl Shared {
             declaring: tokio::sync::Mutex::default(),
             closed: OnceLock::new(),
             used_bytes: AtomicU64::new(0),
+            refusals: Refusals::default(),
             page_size,
             timer: Timer::default(),
             stats: Counters::default(),

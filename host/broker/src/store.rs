@@ -12,10 +12,11 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, Error, NewAction, OutboxRow, Question, Retention, Sql, Store, StoredOutcome, Try, Versioned,
-    Written,
+    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Sql, Store, StoredOutcome,
+    Try, Versioned, Written,
     lease::Leases,
     query::{self, Listing, Page},
+    race::ActionSnapshot,
 };
 
 use crate::{
@@ -175,6 +176,11 @@ impl Store for Engine {
         Ok(self.shared.write(256 * limit as usize, move |tx| purge::tracking(tx, &keep, limit)).await?)
     }
 
+    async fn purge_events(&self, request: &EventPurge, limit: u32) -> Result<u32, Error> {
+        let request = request.clone();
+        Ok(self.shared.write(256 * limit as usize, move |tx| purge::selected(tx, &request, limit)).await?)
+    }
+
     async fn outbox_claim(
         &self,
         endpoints: &[EndpointName],
@@ -228,6 +234,10 @@ impl Store for Engine {
         }
         let bytes = actions.iter().map(|action| 512 + action.control.body.len()).sum();
         Ok(self.shared.write(bytes, move |tx| actions::create(tx, &actions, &audit)).await?)
+    }
+
+    async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {
+        Ok(self.shared.read_long(|connection| Ok(actions::snapshot(connection)?)).await?)
     }
 
     async fn action(&self, id: ActionId) -> Result<Option<Action>, Error> {

@@ -15,7 +15,7 @@ use sprag_store::Written;
 use sprag_transport::CommitError;
 
 use crate::{
-    codes, decision,
+    capacity, codes, decision,
     entity::{EntityIndex, EntityKind},
     leases,
     messages::{self, Prepared},
@@ -325,7 +325,7 @@ pub(crate) fn leave(
     if let Some(at) = target(tx, entity).filter(|_| direct)
         && tx.topology.entities[at].spec.status.sends()
         && tx.topology.entities[at].spec.accepts(&message.message, message.size.into()).is_ok()
-        && messages::check_room(tx, at, message.size.into()).is_ok()
+        && capacity::check_room(tx, at, message.size.into()).is_ok()
         && !waits_in_outbox(tx, entity, message.message.session_id.as_ref())?
     {
         messages::send(tx, at, message)?;

@@ -520,8 +520,9 @@ impl Writer {
             *self.shared.topology.write() = topology;
         }
         self.shared.queue.room.add_permits(released);
-        commands.into_iter().for_each(|(command, stop)| command.answer(stop));
+        // First, so that a health check after a purge sees the freed space.
         self.measure();
+        commands.into_iter().for_each(|(command, stop)| command.answer(stop));
     }
 
     fn refuse_all(&mut self, group: &mut Vec<Queued>, failure: SqlFailure) {

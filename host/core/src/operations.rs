@@ -210,6 +210,7 @@ pub struct EventAction {
 pub struct GroupAction {
     /// [`ActionKind::Resubmit`] or [`ActionKind::Skip`].
     pub kind: ActionKind,
+    /// A group key, or several keys of one endpoint separated by commas.
     pub group: String,
     /// Only failures of this session.
     pub session: Option<SessionId>,
@@ -231,6 +232,19 @@ pub struct SkipSession {
     pub endpoint: Option<EndpointName>,
     pub reason: String,
     pub dry_run: bool,
+}
+
+/// A request to free storage by purging completed and skipped events ahead of their retention.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct PurgeEvents {
+    /// `None`: every endpoint of this host.
+    pub endpoint: Option<EndpointName>,
+    /// Only events that last changed before this time. `None`: up to now.
+    pub before: Option<Timestamp>,
+    /// Delete the events with their history, not only their stored messages.
+    pub history: bool,
+    /// Also delete the stored messages of dead-lettered events.
+    pub dead_lettered: bool,
 }
 
 /// A part of an entity.
@@ -360,6 +374,8 @@ pub trait Operations: Send + Sync + 'static {
     async fn resolve_outbox(&self, id: i64, resolution: OutboxResolution, caller: &Caller) -> Result<Done>;
     /// Deletes an endpoint's inbox rows recorded before a time.
     async fn purge_inbox(&self, endpoint: &EndpointName, before: Timestamp, caller: &Caller) -> Result<Done>;
+    /// Counts the events that were purged. Unresolved events are never touched.
+    async fn purge_events(&self, request: PurgeEvents, caller: &Caller) -> Result<Done>;
     /// Writes a line into the audit trail for something that was done elsewhere, such as a token that was made.
     async fn note(&self, verb: &str, target: &str, caller: &Caller) -> Result<()>;
 

@@ -15,6 +15,7 @@ pub mod inbox;
 pub mod lease;
 pub mod memory;
 pub mod query;
+pub mod race;
 pub mod sql;
 
 use std::time::Duration;
@@ -27,6 +28,7 @@ use sprag_core::{
     effect::{HistoryLine, OutcomeWrite, StoreWrite},
     ids::{ActionId, EndpointName, EntityName, EventId, MessageId, SequenceNumber, SessionId},
     message::Message,
+    outcome::Outcome,
     run::Version,
     time::Timestamp,
 };
@@ -94,6 +96,8 @@ pub struct NewAction {
     pub idempotency_key: Option<String>,
     /// A resubmission whose message the operator has changed: the one that is kept now stays beside whatever is kept after it.
     pub is_edit: bool,
+    /// [`race::ActionSnapshot::newest`] from before the request read the event or session.
+    pub newest_seen: ActionId,
     /// The message that carries the action through the session's loop.
     pub control: Message,
     /// The endpoint's source: `control` is on its way there, with its `SpragActionId`, in the transaction that accepts the action.
@@ -108,6 +112,9 @@ pub enum ActionRefused {
     /// Another action on the event is open (P15): it is the one winner.
     #[error("action {id} ({kind}) by {by} is already open for this event", kind = kind.name())]
     Open { id: ActionId, kind: ActionKind, by: String },
+    /// A competing action was accepted after [`NewAction::newest_seen`]. It may have ended already.
+    #[error("action {id} ({kind}) by {by} was accepted first", kind = kind.name())]
+    Superseded { id: ActionId, kind: ActionKind, by: String },
     #[error("no such event")]
     NoSuchEvent,
 }
@@ -197,6 +204,10 @@ pub trait Store: Send + Sync + 'static {
     /// Deletes at most `limit` rows of tracking that are past their time (P38): bodies, outcomes with history, audit. Answers how many.
     async fn purge_tracking(&self, keep: &Retention, limit: u32) -> Result<u32, Error>;
 
+    /// Purges at most `limit` events ahead of their retention and returns how many. Inbox records, final ids and
+    /// decisions stay, so duplicates are still recognised.
+    async fn purge_events(&self, request: &EventPurge, limit: u32) -> Result<u32, Error>;
+
     /// Claims rows of these endpoints that are due for one relay; a claim lapses after `lease` (P33). Per (entity, session) they come in the order of
     /// writing, none behind one that is claimed, failing or poison, and one that has failed only as the oldest. Rows of other endpoints are another
     /// relay's: a store may be shared by hosts that serve different ones.
@@ -221,12 +232,13 @@ pub trait Store: Send + Sync + 'static {
 
     /// Accepts all of the actions in one transaction, each on its own merits: one open action per event, or per session for a whole
     /// session. Writes `audit` as one entry that names the accepted actions. A key seen before answers with its first action, and sends nothing.
-    /// Answers in the order given.
+    /// An action that has lost a [`race`] is refused. Answers in the order given.
     async fn create_actions(
         &self,
         actions: Vec<NewAction>,
         audit: query::AuditEntry,
     ) -> Result<Vec<Result<ActionId, ActionRefused>>, Error>;
+    async fn action_snapshot(&self) -> Result<race::ActionSnapshot, Error>;
     async fn action(&self, id: ActionId) -> Result<Option<Action>, Error>;
     /// The action that a request with this key was answered with, open or ended.
     async fn action_of_key(&self, key: &str) -> Result<Option<ActionId>, Error>;
@@ -276,10 +288,21 @@ pub struct Retention {
     pub now: Timestamp,
     /// A resolved event's body. Default 7 d.
     pub bodies: Duration,
-    /// Outcomes and history of final events. Default 30 d.
+    /// Outcomes and history of resolved events; an unsupported event is not resolved. Default 30 d.
     pub outcomes: Duration,
     /// Audit. Default 365 d.
     pub audit: Duration,
+}
+
+/// Selects the events for [`Store::purge_events`].
+#[derive(Debug, Clone)]
+pub struct EventPurge {
+    pub endpoint: EndpointName,
+    pub outcome: Outcome,
+    /// Only events that last changed before this time.
+    pub before: Timestamp,
+    /// Delete each event with its history, not only its stored message.
+    pub history: bool,
 }
 
 /// A message number together with the entity that gave it.

@@ -20,10 +20,12 @@ use sprag_core::{
 };
 
 use crate::{
-    ActionRefused, Answer, Error, NewAction, OutboxRow, Question, Retention, Store, Try, Versioned, Written, clock,
+    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Store, Try, Versioned,
+    Written, clock,
     faults::Faults,
     lease::{Leased, Leases},
     query,
+    race::ActionSnapshot,
 };
 use tables::Tables;
 
@@ -126,6 +128,10 @@ impl Store for MemoryStore {
         self.call(Call::Purge, |tables, _| tables.purge_tracking(keep, limit))
     }
 
+    async fn purge_events(&self, request: &EventPurge, limit: u32) -> Result<u32, Error> {
+        self.call(Call::Purge, |tables, _| tables.purge_events(request, limit))
+    }
+
     async fn outbox_claim(
         &self,
         endpoints: &[EndpointName],
@@ -164,6 +170,10 @@ impl Store for MemoryStore {
         audit: query::AuditEntry,
     ) -> Result<Vec<Result<ActionId, ActionRefused>>, Error> {
         self.call(Call::Actions, |tables, now| tables.create_actions(actions, audit, now))
+    }
+
+    async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {
+        self.call(Call::Actions, |tables, _| tables.action_snapshot())
     }
 
     async fn action(&self, id: ActionId) -> Result<Option<Action>, Error> {

@@ -78,7 +78,7 @@ impl EventFilter {
     pub fn takes(&self, row: &EventRow) -> bool {
         let event = &row.outcome;
         let has_text = |part: &String| {
-            event.error.as_ref().is_some_and(|error| error.text.to_lowercase().contains(&part.to_lowercase()))
+            FailureGroup::cause_of(event).is_some_and(|(_, text)| text.to_lowercase().contains(&part.to_lowercase()))
         };
         self.endpoint.as_ref().is_none_or(|endpoint| *endpoint == row.endpoint)
             && self.session.as_ref().is_none_or(|session| event.session.as_ref() == Some(session))
@@ -114,9 +114,11 @@ pub struct EventRow {
     pub has_message: bool,
     /// A resubmission of this event under another id, or the event that this one resubmits.
     pub open_action: Option<ActionId>,
+    /// Rises in the order in which events got their first history entry. Timestamps are too coarse for that.
+    pub ordinal: i64,
 }
 
-/// Events that failed in the same way (spec 9): kind and first line of the error, event type, endpoint. Those that ended among the dead letters count
+/// Events that failed in the same way (spec 9): kind and first line of the error, event type, endpoint. Those that ended as dead letters or unsupported count
 /// too, since an operator can run them again. A filter narrows a group to one session or one version of the component.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FailureGroup {
@@ -136,7 +138,20 @@ pub struct FailureGroup {
 
 impl FailureGroup {
     /// What has become of the events of a group.
-    pub const OUTCOMES: [Outcome; 2] = [Outcome::Failed, Outcome::DeadLettered];
+    pub const OUTCOMES: [Outcome; 3] = [Outcome::Failed, Outcome::DeadLettered, Outcome::Unsupported];
+
+    /// The kind and text under which unsupported events are grouped. They have no stored error.
+    pub const UNSUPPORTED: (&str, &str) = ("unsupported", "no handler for this event type");
+
+    /// The kind and text by which an event is grouped, if it belongs to a group.
+    pub fn cause_of(event: &OutcomeWrite) -> Option<(&str, &str)> {
+        match &event.error {
+            Some(error) => {
+                Self::OUTCOMES.contains(&event.outcome).then_some((error.kind.as_str(), error.text.as_str()))
+            }
+            None => (event.outcome == Outcome::Unsupported).then_some(Self::UNSUPPORTED),
+        }
+    }
 
     /// Of [`FailureGroup::OUTCOMES`], those that a filter asks for.
     pub fn outcomes_of(filter: &EventFilter) -> Vec<Outcome> {
@@ -146,8 +161,8 @@ impl FailureGroup {
 
     /// The key of the group that an event belongs to. None: it has not failed, or nothing says how.
     pub fn key_of_event(endpoint: &EndpointName, event: &OutcomeWrite) -> Option<String> {
-        let error = event.error.as_ref().filter(|_| Self::OUTCOMES.contains(&event.outcome))?;
-        Some(Self::key_of(endpoint.as_str(), event.event_type.as_str(), &error.kind, &error.text))
+        let (kind, text) = Self::cause_of(event)?;
+        Some(Self::key_of(endpoint.as_str(), event.event_type.as_str(), kind, text))
     }
 
     pub fn key_of(endpoint: &str, event_type: &str, kind: &str, text: &str) -> String {

@@ -67,6 +67,12 @@ pub struct Hook {
 pub struct Engine {
     pub file_bytes: u64,
     pub log_bytes: u64,
+    /// The part of the file that holds data and counts towards the limit.
+    pub used_bytes: u64,
+    pub limit_bytes: Option<u64>,
+    /// Sends are being refused because of the limit.
+    pub is_full: bool,
+    pub refused_sends: u64,
     /// Commands that wait for the writer.
     pub queued: u64,
     pub commits: u64,

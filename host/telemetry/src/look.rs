@@ -215,6 +215,18 @@ impl Looking {
         let bytes = || Some(Unit::Bytes);
         page.gauge("sprag_engine_file", "Size of the engine's file", bytes(), engine.file_bytes as f64)?;
         page.gauge("sprag_engine_log", "Size of the engine's write-ahead log", bytes(), engine.log_bytes as f64)?;
+        page.gauge(
+            "sprag_engine_used",
+            "Part of the engine's file that holds data",
+            bytes(),
+            engine.used_bytes as f64,
+        )?;
+        if let Some(limit) = engine.limit_bytes {
+            page.gauge("sprag_engine_limit", "Used size at which the engine refuses sends", bytes(), limit as f64)?;
+        }
+        let full = f64::from(u8::from(engine.is_full));
+        page.gauge("sprag_engine_full", "1 while the engine refuses sends for lack of space", None, full)?;
+        page.counter("sprag_engine_refused_sends", "Sends refused by a size limit", engine.refused_sends)?;
         page.gauge("sprag_engine_queued_commands", "Commands that wait for the writer", None, engine.queued as f64)?;
         let last = engine.last_commit.as_secs_f64();
         page.gauge("sprag_engine_last_commit", "How long the last commit took, one fsync", Some(Unit::Seconds), last)?;

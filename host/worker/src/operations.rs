@@ -11,6 +11,8 @@ mod intake;
 mod letters;
 mod listings;
 mod live;
+mod purge;
+mod race;
 mod rates;
 mod record;
 mod scheduled;
@@ -21,10 +23,10 @@ use std::{fs::File, path::Path, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use sprag_core::{
     ids::{ActionId, EndpointName, EntityName, SequenceNumber, SessionId},
-    message::{Message, Trace},
+    message::{Message, Trace, property},
     operations::{
         AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, InboxFilter, Live, Operations, OutboxFilter,
-        OutboxResolution, Page, Part, PlaceFilter, Result, SessionFilter, SkipSession, TakenBackup,
+        OutboxResolution, Page, Part, PlaceFilter, PurgeEvents, Result, SessionFilter, SkipSession, TakenBackup,
         exchange::{ExportedEvent, Import, Imported},
         mask::Masks,
         record::{RecordCheck, RecordSkipped},
@@ -126,6 +128,7 @@ impl Host {
     /// A message as operators see it.
     fn view_of(&self, message: &Message) -> view::MessageView {
         let mut view = view::MessageView::from(message);
+        view.headers.remove(property::SIGNATURE);
         self.config.masks.hide(&mut view);
         view
     }
@@ -448,6 +451,10 @@ impl Operations for Host {
 
     async fn purge_inbox(&self, endpoint: &EndpointName, before: Timestamp, caller: &Caller) -> Result<view::Done> {
         actions::purge_inbox(self, endpoint, before, caller).await
+    }
+
+    async fn purge_events(&self, request: PurgeEvents, caller: &Caller) -> Result<view::Done> {
+        purge::purge_events(self, request, caller).await
     }
 
     async fn note(&self, verb: &str, target: &str, caller: &Caller) -> Result<()> {

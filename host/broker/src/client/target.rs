@@ -9,7 +9,7 @@ use sprag_core::{
 
 use super::Error;
 use crate::{
-    Engine,
+    Engine, capacity,
     entity::{Entity, EntityIndex, EntityKind},
     messages::{self, Prepared},
     writer::Stop,
@@ -90,7 +90,7 @@ impl Target {
         entity.touch(shared.now());
         let bytes = prepared.iter().map(Prepared::bytes).sum();
         let sent = shared.write(bytes, move |tx| {
-            messages::check_room(tx, at, prepared.iter().map(|message| u64::from(message.size)).sum())?;
+            capacity::check_room(tx, at, prepared.iter().map(|message| u64::from(message.size)).sum())?;
             prepared.iter().map(|message| messages::send(tx, at, message)).collect::<Result<Vec<_>, Stop>>()
         });
         Ok(sent.await?)

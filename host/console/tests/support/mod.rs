@@ -17,7 +17,7 @@ use sprag_core::{
     message::{Body, Message, Trace, Value},
     operations::{
         AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, InboxFilter, Live, Operations, OutboxFilter,
-        OutboxResolution, Page, Part, PlaceFilter, Result, SessionFilter, SkipSession, TakenBackup,
+        OutboxResolution, Page, Part, PlaceFilter, PurgeEvents, Result, SessionFilter, SkipSession, TakenBackup,
         exchange::{ExportedEvent, ExportedFrom, Import, Imported, VERSION},
         record::{LookedAt, Presence, RecordCheck, RecordSkipped, RecordedEnd},
         view::{self, Listing},
@@ -600,6 +600,11 @@ impl Operations for Fake {
     async fn purge_inbox(&self, _: &EndpointName, _: Timestamp, caller: &Caller) -> Result<view::Done> {
         self.note(format!("purge{}", because(caller)));
         Ok(view::Done { count: 5, audit_error: Some("the disk is full".to_owned()) })
+    }
+
+    async fn purge_events(&self, request: PurgeEvents, caller: &Caller) -> Result<view::Done> {
+        self.note(format!("{request:?}{}", because(caller)));
+        Ok(view::Done { count: 3, audit_error: None })
     }
 
     async fn note(&self, verb: &str, target: &str, caller: &Caller) -> Result<()> {

@@ -7,7 +7,11 @@ use sprag_core::{
     ids::{ActionId, Digest},
     time::Timestamp,
 };
-use sprag_store::{ActionRefused, NewAction, query::AuditEntry};
+use sprag_store::{
+    ActionRefused, NewAction,
+    query::AuditEntry,
+    race::{self, ActionSnapshot, Rivals},
+};
 use tokio_postgres::{Row, types::ToSql};
 
 use super::{
@@ -45,6 +49,10 @@ macro_rules! columns {
     };
 }
 const FIND: &str = concat!("SELECT ", columns!(), " FROM sprag_action WHERE id = $1");
+const NEWEST: &str = "SELECT coalesce(max(id), 0) FROM sprag_action";
+const ACCEPTED_AFTER: &str = concat!("SELECT ", columns!(), " FROM sprag_action WHERE id > $1 ORDER BY id");
+const OPEN_ON_SESSIONS: &str =
+    concat!("SELECT ", columns!(), " FROM sprag_action WHERE state = 'open' AND event_id IS NULL");
 const OF_AUDIT: &str =
     concat!("SELECT ", columns!(), ", audit FROM sprag_action WHERE audit = ANY($1::bigint[]) ORDER BY id");
 
@@ -82,8 +90,11 @@ async fn create_alone(connection: Connection<'_>, wishes: &[NewAction], entry: &
     let audit = add_audit(connection, entry).await?;
     let mut answers = Vec::with_capacity(wishes.len());
     let mut controls = Vec::new();
+    let recent = connection.rows(ACCEPTED_AFTER, &[&race::oldest_snapshot(wishes).0]).await?;
+    let recent = recent.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+    let rivals = Rivals::new(&recent);
     for wish in wishes {
-        answers.push(create_one(connection, wish, entry.at, audit, &mut controls).await?);
+        answers.push(create_one(connection, wish, &rivals, entry.at, audit, &mut controls).await?);
     }
     batch::leave(connection, &controls).await?;
     Ok(answers)
@@ -92,6 +103,7 @@ async fn create_alone(connection: Connection<'_>, wishes: &[NewAction], entry: &
 async fn create_one(
     connection: Connection<'_>,
     wish: &NewAction,
+    rivals: &Rivals<'_>,
     at: Timestamp,
     audit: i64,
     controls: &mut Vec<OutgoingRow>,
@@ -110,6 +122,9 @@ async fn create_one(
         let open =
             ActionRefused::Open { id: ActionId(row.try_get(0)?), kind: named(&row, 1, action_of)?, by: text(&row, 2)? };
         return Ok(Err(open));
+    }
+    if let Some(refusal) = rivals.refusal(wish) {
+        return Ok(Err(refusal));
     }
     if wish.is_edit {
         connection.execute(KEEP_ORIGINAL, &[&target]).await?;
@@ -173,6 +188,12 @@ pub(crate) async fn skip_record(
 
 pub(crate) async fn find(connection: Connection<'_>, id: ActionId) -> Result<Option<Action>, Fault> {
     connection.row(FIND, &[&id.0]).await?.map(|row| read(&row)).transpose()
+}
+
+pub(crate) async fn snapshot(connection: Connection<'_>) -> Result<ActionSnapshot, Fault> {
+    let newest = ActionId(id_in(connection.row(NEWEST, &[]).await?)?);
+    let open = connection.rows(OPEN_ON_SESSIONS, &[]).await?;
+    Ok(ActionSnapshot { newest, open_on_sessions: open.iter().map(read).collect::<Result<_, _>>()? })
 }
 
 pub(crate) async fn of_key(connection: Connection<'_>, key: &str) -> Result<Option<ActionId>, Fault> {

@@ -135,7 +135,8 @@ macro_rules! columns {
         "e.hash, e.endpoint, e.event_id, e.message_id, e.source_id, e.session, e.event_type, e.outcome, e.reason, e.error_kind, e.error_text, \
          e.attempts, e.handler, e.digest, e.enqueued_at, e.at, e.kept_header IS NOT NULL, \
          (SELECT count(*) FROM sprag_history h WHERE h.event = e.hash AND h.kind = 'duplicate'), \
-         (SELECT a.id FROM sprag_action a WHERE a.target = e.hash AND a.state = 'open')"
+         (SELECT a.id FROM sprag_action a WHERE a.target = e.hash AND a.state = 'open'), \
+         (SELECT min(h.n) FROM sprag_history h WHERE h.event = e.hash)"
     };
 }
 
@@ -172,6 +173,7 @@ fn read_event(row: &Row) -> Result<EventRow, Fault> {
         endpoint: text(row, 1)?.into(),
         outcome,
         duplicates: count(row, 17)?,
+        ordinal: row.try_get::<_, Option<i64>>(19)?.unwrap_or(0),
         has_message: row.try_get(16)?,
         open_action: row.try_get::<_, Option<i64>>(18)?.map(ActionId),
     })
@@ -359,13 +361,16 @@ pub(crate) async fn failure_groups(
     conditions.add("e.outcome = ANY(?::text[])", names(FailureGroup::outcomes_of(&filter)));
     let sql = format!(
         "SELECT e.endpoint, e.event_type, e.error_kind, coalesce({what}, ''), count(*), min(e.at), max(e.at), e.digest \
-         FROM sprag_event e WHERE e.error_kind IS NOT NULL{} GROUP BY 1, 2, 3, 4, e.digest",
+         FROM sprag_event e WHERE (e.error_kind IS NOT NULL OR e.outcome = 'unsupported'){} GROUP BY 1, 2, 3, 4, e.digest",
         conditions.text
     );
     let mut groups: BTreeMap<String, FailureGroup> = BTreeMap::new();
     for row in conditions.rows(connection, &sql).await? {
         let (endpoint, event_type) = (text(&row, 0)?, text(&row, 1)?);
-        let (kind, error) = (text(&row, 2)?, text(&row, 3)?);
+        let (kind, error) = match optional_text(&row, 2)? {
+            Some(kind) => (kind, text(&row, 3)?),
+            None => (FailureGroup::UNSUPPORTED.0.to_owned(), FailureGroup::UNSUPPORTED.1.to_owned()),
+        };
         let key = FailureGroup::key_of(&endpoint, &event_type, &kind, &error);
         let has_text = |part: &String| error.to_lowercase().contains(&part.to_lowercase());
         let version = digest(&row, 7)?;

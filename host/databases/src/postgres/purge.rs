@@ -7,9 +7,16 @@
 //! [A50]: https://github.com/dotnetcore/CAP/issues/1613
 
 use sprag_core::{ids::EndpointName, time::Timestamp};
-use sprag_store::Retention;
+use sprag_store::{EventPurge, Retention};
 
-use super::{connections::Connection, fault::Fault, text::Text, write::finals};
+use super::{connections::Connection, fault::Fault, text::Text};
+
+/// The outcomes that retention applies to. An unsupported event is final, but still waits for an operator.
+macro_rules! resolved {
+    () => {
+        "('completed', 'skipped', 'dead-lettered')"
+    };
+}
 
 const INBOX: &str = "DELETE FROM sprag_inbox WHERE ctid = ANY (ARRAY(SELECT ctid FROM sprag_inbox \
      WHERE endpoint = $1 AND recorded_at < $2 ORDER BY recorded_at LIMIT $3 FOR UPDATE SKIP LOCKED))";
@@ -23,7 +30,7 @@ const TRACKING: [(&str, Age); 6] = [
     (
         concat!(
             "DELETE FROM sprag_event WHERE hash = ANY (ARRAY(SELECT hash FROM sprag_event WHERE outcome IN ",
-            finals!(),
+            resolved!(),
             " AND at < $1 LIMIT $2 FOR UPDATE SKIP LOCKED))"
         ),
         Age::Outcomes,
@@ -38,7 +45,7 @@ const TRACKING: [(&str, Age); 6] = [
             "UPDATE sprag_event SET kept_session = NULL, kept_header = NULL, kept_body = NULL, \
              original_session = NULL, original_header = NULL, original_body = NULL WHERE hash = ANY (ARRAY(SELECT hash FROM sprag_event \
              WHERE kept_header IS NOT NULL AND at < $1 AND outcome IN ",
-            finals!(),
+            resolved!(),
             " ORDER BY at LIMIT $2 FOR UPDATE SKIP LOCKED))"
         ),
         Age::Bodies,
@@ -101,6 +108,20 @@ pub(crate) async fn tracking(connection: Connection<'_>, keep: Retention, limit:
         room = room.saturating_sub(u32::try_from(gone).unwrap_or(u32::MAX));
     }
     Ok(limit - room)
+}
+
+const SELECTED_EVENTS: &str = "DELETE FROM sprag_event WHERE hash = ANY (ARRAY(SELECT hash FROM sprag_event \
+     WHERE endpoint = $1 AND outcome = $2 AND at < $3 LIMIT $4 FOR UPDATE SKIP LOCKED))";
+const SELECTED_BODIES: &str = "UPDATE sprag_event SET kept_session = NULL, kept_header = NULL, kept_body = NULL, \
+     original_session = NULL, original_header = NULL, original_body = NULL \
+     WHERE hash = ANY (ARRAY(SELECT hash FROM sprag_event \
+     WHERE endpoint = $1 AND outcome = $2 AND at < $3 AND kept_header IS NOT NULL LIMIT $4 FOR UPDATE SKIP LOCKED))";
+
+pub(crate) async fn selected(connection: Connection<'_>, request: EventPurge, limit: u32) -> Result<u32, Fault> {
+    let EventPurge { endpoint, outcome, before, history } = request;
+    let sql = if history { SELECTED_EVENTS } else { SELECTED_BODIES };
+    let count = connection.execute(sql, &[&Text(endpoint), &outcome.name(), &before.0, &i64::from(limit)]).await?;
+    Ok(u32::try_from(count).unwrap_or(limit))
 }
 
 #[cfg(test)]

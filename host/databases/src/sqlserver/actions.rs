@@ -7,7 +7,11 @@ use sprag_core::{
     ids::{ActionId, Digest},
     time::Timestamp,
 };
-use sprag_store::{ActionRefused, NewAction, query::AuditEntry};
+use sprag_store::{
+    ActionRefused, NewAction,
+    query::AuditEntry,
+    race::{self, ActionSnapshot, Rivals},
+};
 use tiberius::Row;
 
 use crate::postgres::write::{Key, OutgoingRow, control, event_key};
@@ -44,6 +48,13 @@ macro_rules! columns {
     };
 }
 const FIND: &str = concat!("SELECT ", columns!(), " FROM #action WHERE id = ?");
+const NEWEST: &str = "SELECT COALESCE(MAX(id), 0) FROM #action";
+const ACCEPTED_AFTER: &str = concat!("SELECT ", columns!(), " FROM #action WHERE id > ? ORDER BY id");
+const OPEN_ON_SESSIONS: &str = concat!(
+    "SELECT ",
+    columns!(),
+    " FROM #action WHERE event_id IS NULL AND id IN (SELECT action_id FROM #open_action)"
+);
 const OF_AUDIT: &str = concat!("SELECT ", columns!(), ", audit FROM #action WHERE audit IN ");
 
 type Accepted = Vec<Result<ActionId, ActionRefused>>;
@@ -84,8 +95,12 @@ async fn create_alone(
     let audit = add_audit(connection, entry).await?;
     let mut answers = Vec::with_capacity(wishes.len());
     let mut controls = Vec::new();
+    let after = race::oldest_snapshot(wishes).0;
+    let recent = connection.rows(Script::of(&names, ACCEPTED_AFTER, vec![after.into()])).await?;
+    let recent = recent.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+    let rivals = Rivals::new(&recent);
     for wish in wishes {
-        answers.push(create_one(connection, &names, wish, entry.at, audit, &mut controls).await?);
+        answers.push(create_one(connection, &names, wish, &rivals, entry.at, audit, &mut controls).await?);
     }
     batch::leave(connection, &names, &controls).await?;
     Ok(answers)
@@ -95,6 +110,7 @@ async fn create_one(
     connection: &mut Connection,
     names: &Names,
     wish: &NewAction,
+    rivals: &Rivals<'_>,
     at: Timestamp,
     audit: i64,
     controls: &mut Vec<(Key, OutgoingRow)>,
@@ -117,6 +133,9 @@ async fn create_one(
             by: text(&row, 2)?,
         };
         return Ok(Err(open));
+    }
+    if let Some(refusal) = rivals.refusal(wish) {
+        return Ok(Err(refusal));
     }
     if wish.is_edit {
         connection.execute(of(KEEP_ORIGINAL)).await?;
@@ -162,6 +181,13 @@ fn id_in(row: Option<Row>) -> Result<i64, Fault> {
 pub(crate) async fn find(connection: &mut Connection, id: ActionId) -> Result<Option<Action>, Fault> {
     let names = connection.names();
     connection.row(Script::of(&names, FIND, vec![id.0.into()])).await?.map(|row| read(&row)).transpose()
+}
+
+pub(crate) async fn snapshot(connection: &mut Connection) -> Result<ActionSnapshot, Fault> {
+    let names = connection.names();
+    let newest = ActionId(id_in(connection.row(Script::of(&names, NEWEST, vec![])).await?)?);
+    let open = connection.rows(Script::of(&names, OPEN_ON_SESSIONS, vec![])).await?;
+    Ok(ActionSnapshot { newest, open_on_sessions: open.iter().map(read).collect::<Result<_, _>>()? })
 }
 
 pub(crate) async fn of_key(connection: &mut Connection, key: &str) -> Result<Option<ActionId>, Fault> {

@@ -94,7 +94,7 @@ const EVENT_CHANGES: &str = "message_id = COALESCE(v.message_id, e.message_id), 
      kept_header = COALESCE(v.kept_header, e.kept_header), kept_body = COALESCE(v.kept_body, e.kept_body)";
 
 /// `kept_at`, as the purge looks for it, where a message is kept.
-const KEPT_AT: &str = concat!("CASE WHEN v.outcome IN ", finals!(), " THEN v.noted_at END");
+const KEPT_AT: &str = "CASE WHEN v.outcome IN ('completed', 'skipped', 'dead-lettered') THEN v.noted_at END";
 
 /// When an outcome may replace a stored one, by the name of its guard.
 const GUARDS: [(&str, &str); 3] = [

@@ -124,7 +124,8 @@ const EVENT_COLUMNS: &str = "hash, endpoint, event_id, message_id, source_id, se
 const EVENT: &str = "e.hash, e.endpoint, e.event_id, e.message_id, e.source_id, e.session_id, e.event_type, e.outcome, e.reason, e.error_kind, \
      e.error_text, e.attempts, e.handler, e.digest, e.enqueued_at, e.noted_at, CASE WHEN e.kept_header IS NULL THEN 0 ELSE 1 END, \
      (SELECT COUNT(*) FROM #history AS h WHERE h.event = e.hash AND h.kind = 'duplicate'), \
-     (SELECT o.action_id FROM #open_action AS o WHERE o.target = e.hash)";
+     (SELECT o.action_id FROM #open_action AS o WHERE o.target = e.hash), \
+     (SELECT MIN(h.n) FROM #history AS h WHERE h.event = e.hash)";
 
 fn failure(row: &Row, first: usize) -> Result<Option<Failure>, Fault> {
     let (kind, text) = (optional_text(row, first)?, optional_text(row, first + 1)?);
@@ -158,6 +159,7 @@ fn read_event(row: &Row) -> Result<EventRow, Fault> {
         endpoint: text(row, 1)?.into(),
         outcome,
         duplicates: count(row, 17)?,
+        ordinal: optional_number(row, 19)?.unwrap_or(0),
         has_message: number(row, 16)? == 1,
         open_action: optional_number(row, 18)?.map(ActionId),
     })
@@ -356,7 +358,10 @@ pub(crate) async fn failure_groups(
     let mut groups: BTreeMap<String, FailureGroup> = BTreeMap::new();
     for row in alike(connection, &filter, &outcomes).await? {
         let (endpoint, event_type) = (text(&row, 0)?, text(&row, 1)?);
-        let (kind, error) = (text(&row, 2)?, text(&row, 3)?);
+        let (kind, error) = match optional_text(&row, 2)? {
+            Some(kind) => (kind, text(&row, 3)?),
+            None => (FailureGroup::UNSUPPORTED.0.to_owned(), FailureGroup::UNSUPPORTED.1.to_owned()),
+        };
         let key = FailureGroup::key_of(&endpoint, &event_type, &kind, &error);
         let has_text = |part: &String| error.to_lowercase().contains(&part.to_lowercase());
         let version = digest(&row, 7)?;
@@ -403,7 +408,7 @@ async fn alike(connection: &mut Connection, filter: &EventFilter, outcomes: &[Ou
     let sql = format!(
         "SELECT g.endpoint, g.event_type, g.kind, g.line, COUNT(*), MIN(g.noted_at), MAX(g.noted_at), g.digest FROM \
          (SELECT e.endpoint, e.event_type, e.error_kind AS kind, {what} AS line, e.noted_at, e.digest FROM #event AS e \
-         WHERE e.outcome IN ({outcomes}) AND e.error_kind IS NOT NULL{conditions}) AS g GROUP BY g.endpoint, DATALENGTH(g.endpoint), g.event_type, DATALENGTH(g.event_type), \
+         WHERE e.outcome IN ({outcomes}) AND (e.error_kind IS NOT NULL OR e.outcome = 'unsupported'){conditions}) AS g GROUP BY g.endpoint, DATALENGTH(g.endpoint), g.event_type, DATALENGTH(g.event_type), \
          g.kind, DATALENGTH(g.kind), g.line, DATALENGTH(g.line), g.digest"
     );
     script.add(&sql, vec![]);

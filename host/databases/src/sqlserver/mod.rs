@@ -37,9 +37,11 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, Error, NewAction, OutboxRow, Question, Retention, Sql, Store, Try, Versioned, Written,
+    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Sql, Store, Try, Versioned,
+    Written,
     lease::Leases,
     query::{self, Listing, Page},
+    race::ActionSnapshot,
 };
 
 pub use options::{OpenError, Options, Url};
@@ -222,6 +224,11 @@ impl Store for SqlServerStore {
         self.connections.call(move |connection| Box::pin(purge::tracking(connection, keep, limit))).await
     }
 
+    async fn purge_events(&self, request: &EventPurge, limit: u32) -> Result<u32, Error> {
+        let request = request.clone();
+        self.connections.call(move |connection| Box::pin(purge::selected(connection, request, limit))).await
+    }
+
     async fn outbox_claim(
         &self,
         endpoints: &[EndpointName],
@@ -268,6 +275,10 @@ impl Store for SqlServerStore {
         self.connections
             .call(move |connection| Box::pin(async move { actions::create(connection, &actions, &audit).await }))
             .await
+    }
+
+    async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {
+        self.connections.call(|connection| Box::pin(actions::snapshot(connection))).await
     }
 
     async fn action(&self, id: ActionId) -> Result<Option<Action>, Error> {

@@ -5,7 +5,7 @@
 //! reads snapshots (nimbus-barewire.md 1.15).
 
 use sprag_core::{ids::EndpointName, time::Timestamp};
-use sprag_store::Retention;
+use sprag_store::{EventPurge, Retention};
 
 use crate::postgres::write::Key;
 
@@ -82,6 +82,8 @@ const BODIES: Old = Old {
     verb: "UPDATE",
     then: "SET kept_session = NULL, kept_header = NULL, kept_body = NULL, kept_at = NULL, \
            original_session = NULL, original_header = NULL, original_body = NULL ",
+    // Earlier versions set `kept_at` for unsupported events too.
+    condition: "outcome <> 'unsupported' AND ",
     time: "kept_at",
     ..rows("#event")
 };
@@ -103,11 +105,10 @@ enum Age {
     Audit,
 }
 
-const TRACKING: [(Old, With, Age); 9] = [
+const TRACKING: [(Old, With, Age); 8] = [
     (events("outcome = 'completed' AND "), With::History, Age::Outcomes),
     (events("outcome = 'skipped' AND "), With::History, Age::Outcomes),
     (events("outcome = 'dead-lettered' AND "), With::History, Age::Outcomes),
-    (events("outcome = 'unsupported' AND "), With::History, Age::Outcomes),
     // Of these only history is known.
     (events("outcome IS NULL AND "), With::History, Age::Outcomes),
     (BODIES, With::Nothing, Age::Bodies),
@@ -163,7 +164,8 @@ pub(crate) async fn tracking(connection: &mut Connection, keep: Retention, limit
         });
         while room > 0 {
             let most = room.min(MOST);
-            let gone = purge(connection, &names, (old, with), most, before).await?;
+            let values = vec![before.0.into(), i64::from(most).into(), before.0.into()];
+            let gone = purge(connection, &names, Script::of(&names, &old.sql(), values), with).await?;
             room = room.saturating_sub(gone);
             if gone < most {
                 break;
@@ -173,14 +175,20 @@ pub(crate) async fn tracking(connection: &mut Connection, keep: Retention, limit
     Ok(limit - room)
 }
 
-async fn purge(
-    connection: &mut Connection,
-    names: &Names,
-    (old, with): (Old, With),
-    most: u32,
-    before: Timestamp,
-) -> Result<u32, Fault> {
-    let script = Script::of(names, &old.sql(), vec![before.0.into(), i64::from(most).into(), before.0.into()]);
+pub(crate) async fn selected(connection: &mut Connection, request: EventPurge, limit: u32) -> Result<u32, Fault> {
+    const SELECTED: &str = "endpoint = ? AND DATALENGTH(endpoint) = DATALENGTH(?) AND outcome = ? AND ";
+    let (old, with) = match request.history {
+        true => (events(SELECTED), With::History),
+        false => (Old { condition: SELECTED, ..BODIES }, With::Nothing),
+    };
+    let names = connection.names();
+    let endpoint = || owned(request.endpoint.as_str());
+    let condition = || [endpoint(), endpoint(), owned(request.outcome.name()), request.before.0.into()];
+    let values = condition().into_iter().chain([i64::from(limit.min(MOST)).into()]).chain(condition()).collect();
+    purge(connection, &names, Script::of(&names, &old.sql(), values), with).await
+}
+
+async fn purge(connection: &mut Connection, names: &Names, script: Script<'_>, with: With) -> Result<u32, Fault> {
     if let With::Nothing = with {
         return Ok(small(connection.execute(script).await?));
     }
@@ -237,11 +245,11 @@ mod tests {
     };
 
     #[test]
-    fn every_final_outcome_is_purged() {
+    fn every_resolved_outcome_is_purged() {
         for outcome in Outcome::ALL {
             let condition = format!("outcome = '{}'", outcome.name());
             let purged = TRACKING.iter().any(|(old, ..)| old.condition.contains(&condition));
-            assert_eq!(purged, outcome.is_final(), "{condition}");
+            assert_eq!(purged, outcome.is_final() && outcome != Outcome::Unsupported, "{condition}");
         }
     }
 
@@ -252,7 +260,7 @@ mod tests {
         SqlServerStore::open(Options::new(fake.url())).await.unwrap();
         // The older half has lost its messages already, but for those that failed.
         let fill = "INSERT INTO sprag.event (hash, endpoint, event_id, event_type, outcome, attempts, enqueued_at, noted_at, id_key, kept_header, kept_at) \
-             SELECT sha256(n::text::bytea), 'e', n::text, 't', o, 1, 0, n, sha256(n::text::bytea), h, CASE WHEN o <> 'failed' AND h IS NOT NULL THEN n END \
+             SELECT sha256(n::text::bytea), 'e', n::text, 't', o, 1, 0, n, sha256(n::text::bytea), h, CASE WHEN o NOT IN ('failed', 'unsupported') AND h IS NOT NULL THEN n END \
              FROM generate_series(1, 30000) n, \
              LATERAL (SELECT (ARRAY['completed', 'skipped', 'dead-lettered', 'unsupported', 'failed', NULL])[n % 6 + 1], \
              CASE WHEN n > 15000 OR n % 6 = 4 THEN '\\x01'::bytea END) AS v(o, h); \

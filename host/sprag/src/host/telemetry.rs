@@ -96,9 +96,14 @@ fn hook(figures: sprag_hooks::Figures) -> sprag_telemetry::Hook {
 
 fn figures(engine: &Engine) -> sprag_telemetry::Engine {
     let stats = engine.stats();
+    let capacity = engine.capacity();
     sprag_telemetry::Engine {
         file_bytes: stats.file_bytes,
         log_bytes: stats.log_bytes,
+        used_bytes: stats.used_bytes.unwrap_or(stats.file_bytes),
+        limit_bytes: capacity.engine.as_ref().map(|usage| usage.limit),
+        is_full: capacity.engine.is_some_and(|usage| usage.is_full),
+        refused_sends: capacity.refused_sends,
         queued: stats.queued as u64,
         commits: stats.commits,
         commands: stats.commands,

@@ -53,8 +53,10 @@ use sprag_core::{
 
 use super::Inbox;
 use crate::{
-    ActionRefused, Answer, Error, NewAction, OutboxRow, Question, Retention, Store, Try, Versioned, Written,
+    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Store, Try, Versioned,
+    Written,
     query::{self, Listing, Page},
+    race::ActionSnapshot,
 };
 
 /// A store with the inbox in another place. Cheap to clone.
@@ -213,6 +215,10 @@ impl Store for InboxBeside {
         self.store.purge_tracking(keep, limit).await
     }
 
+    async fn purge_events(&self, request: &EventPurge, limit: u32) -> Result<u32, Error> {
+        self.store.purge_events(request, limit).await
+    }
+
     async fn outbox_claim(
         &self,
         endpoints: &[EndpointName],
@@ -249,6 +255,10 @@ impl Store for InboxBeside {
         audit: query::AuditEntry,
     ) -> Result<Vec<Result<ActionId, ActionRefused>>, Error> {
         self.store.create_actions(actions, audit).await
+    }
+
+    async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {
+        self.store.action_snapshot().await
     }
 
     async fn action(&self, id: ActionId) -> Result<Option<Action>, Error> {

@@ -69,14 +69,14 @@ impl Tables {
         let mut groups: BTreeMap<String, FailureGroup> = BTreeMap::new();
         for (endpoint, event) in self.matching(filter) {
             let key = FailureGroup::key_of_event(endpoint, &event.outcome);
-            let (Some(key), Some(error)) = (key, &event.outcome.error) else { continue };
+            let (Some(key), Some((kind, text))) = (key, FailureGroup::cause_of(&event.outcome)) else { continue };
             let at = event.outcome.at;
             let group = groups.entry(key.clone()).or_insert_with(|| FailureGroup {
                 key,
                 endpoint: endpoint.clone(),
                 event_type: event.outcome.event_type.clone(),
-                kind: error.kind.clone(),
-                first_line: FailureGroup::first_line_of(&error.text),
+                kind: kind.to_owned(),
+                first_line: FailureGroup::first_line_of(text),
                 count: 0,
                 oldest: at,
                 newest: at,
@@ -208,6 +208,7 @@ impl Tables {
             endpoint: endpoint.clone(),
             outcome: event.outcome.clone(),
             duplicates: u32::try_from(duplicates).unwrap_or(u32::MAX),
+            ordinal: event.ordinal,
             has_message: event.message.is_some(),
             open_action: self.open_action_on_event(endpoint, event_id).map(|action| action.id),
         }
@@ -225,7 +226,7 @@ fn matches(filter: &EventFilter, endpoint: &EndpointName, event: &Event) -> bool
         && filter.until.is_none_or(|until| outcome.at < until)
         && filter.id_prefix.as_ref().is_none_or(|prefix| outcome.event_id.as_str().starts_with(prefix))
         && filter.error_text.as_ref().is_none_or(|part| {
-            outcome.error.as_ref().is_some_and(|error| error.text.to_lowercase().contains(&part.to_lowercase()))
+            FailureGroup::cause_of(outcome).is_some_and(|(_, text)| text.to_lowercase().contains(&part.to_lowercase()))
         })
         && filter.group.as_ref().is_none_or(|key| FailureGroup::key_of_event(endpoint, outcome).as_ref() == Some(key))
 }

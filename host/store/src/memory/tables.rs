@@ -17,8 +17,10 @@ use sprag_core::{
 };
 
 use crate::{
-    ActionRefused, Answer, Error, NewAction, OutboxRow, Question, Retention, StoredOutcome, Try, Versioned, Written,
+    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, StoredOutcome, Try, Versioned,
+    Written,
     query::AuditEntry,
+    race::{self, ActionSnapshot, Rivals},
 };
 
 #[derive(Debug, Default)]
@@ -66,6 +68,7 @@ pub(super) struct Event {
     pub(super) message: Option<Message>,
     /// What `message` was when an operator first changed it.
     pub(super) original: Option<Message>,
+    pub(super) ordinal: i64,
 }
 
 impl Event {
@@ -148,13 +151,13 @@ impl Tables {
         if let Some(end) = write.action {
             self.end_action(end);
         }
-        let mut number = self.counter;
+        let mut number = self.next();
         let endpoint = self.endpoints.entry(name.clone()).or_default();
         if let Some(end) = &write.lease {
             endpoint.end_lease(end, written == Written::Done);
         }
         if let Some(line) = write.history {
-            endpoint.add_line(line);
+            endpoint.add_line(line, number);
         }
         if !decided {
             for id in write.record {
@@ -168,7 +171,7 @@ impl Tables {
                 endpoint.decisions.insert(decision.message_id.clone(), (decision, now));
             }
             if let Some(outcome) = write.outcome {
-                endpoint.put_outcome(outcome);
+                endpoint.put_outcome(outcome, number);
             }
         }
         self.counter = number;
@@ -294,6 +297,26 @@ impl Tables {
         limit - room
     }
 
+    pub(super) fn purge_events(&mut self, request: &EventPurge, limit: u32) -> u32 {
+        let Some(Endpoint { events, history, .. }) = self.endpoints.get_mut(&request.endpoint) else { return 0 };
+        let mut count = 0;
+        events.retain(|id, event| {
+            let is_selected = event.outcome.outcome == request.outcome
+                && event.outcome.at < request.before
+                && (request.history || event.message.is_some());
+            if !is_selected || count == limit {
+                return true;
+            }
+            count += 1;
+            (event.message, event.original) = (None, None);
+            if request.history {
+                history.remove(id);
+            }
+            !request.history
+        });
+        count
+    }
+
     pub(super) fn outbox_claim(
         &mut self,
         endpoints: &[EndpointName],
@@ -391,13 +414,22 @@ impl Tables {
         audit: AuditEntry,
         now: Timestamp,
     ) -> Vec<Result<ActionId, ActionRefused>> {
-        let answers: Vec<_> = wishes.into_iter().map(|wish| self.create_action(wish, audit.at, now)).collect();
+        let after = (Bound::Excluded(race::oldest_snapshot(&wishes)), Bound::Unbounded);
+        let recent: Vec<Action> = self.actions.range(after).map(|(_, action)| action.clone()).collect();
+        let rivals = Rivals::new(&recent);
+        let answers: Vec<_> = wishes.into_iter().map(|wish| self.create_action(wish, &rivals, audit.at, now)).collect();
         let accepted = answers.iter().filter_map(|answer| answer.as_ref().ok().copied()).collect();
         self.add_audit(audit, accepted);
         answers
     }
 
-    fn create_action(&mut self, wish: NewAction, at: Timestamp, now: Timestamp) -> Result<ActionId, ActionRefused> {
+    fn create_action(
+        &mut self,
+        wish: NewAction,
+        rivals: &Rivals<'_>,
+        at: Timestamp,
+        now: Timestamp,
+    ) -> Result<ActionId, ActionRefused> {
         if let Some(first) = wish.idempotency_key.as_ref().and_then(|key| self.by_idempotency_key.get(key)) {
             return Ok(*first);
         }
@@ -412,6 +444,9 @@ impl Tables {
         };
         if let Some(open) = open {
             return Err(ActionRefused::Open { id: open.id, kind: open.kind, by: open.by.clone() });
+        }
+        if let Some(refusal) = rivals.refusal(&wish) {
+            return Err(refusal);
         }
         if let Some(event_id) = wish.event_id.as_ref().filter(|_| wish.is_edit) {
             self.keep_original(&wish.endpoint, event_id);
@@ -473,6 +508,14 @@ impl Tables {
         true
     }
 
+    pub(super) fn action_snapshot(&self) -> ActionSnapshot {
+        let open = self.actions.values().filter(|it| it.state == ActionState::Open && it.event_id.is_none());
+        ActionSnapshot {
+            newest: self.actions.keys().next_back().copied().unwrap_or(ActionId(0)),
+            open_on_sessions: open.cloned().collect(),
+        }
+    }
+
     pub(super) fn action(&self, id: ActionId) -> Option<Action> {
         self.actions.get(&id).cloned()
     }
@@ -503,12 +546,13 @@ fn filled_in(new: OutcomeWrite, stored: &OutcomeWrite) -> OutcomeWrite {
 
 impl Endpoint {
     /// An event of which nothing else is known is pending.
-    fn add_line(&mut self, line: HistoryLine) {
+    fn add_line(&mut self, line: HistoryLine, ordinal: i64) {
         let (id, at) = (line.event_id.clone(), line.at);
         let event = self.events.entry(id.clone()).or_insert_with(|| Event {
             outcome: OutcomeWrite { guard: OutcomeGuard::default(), ..OutcomeWrite::pending(id.clone(), at) },
             message: None,
             original: None,
+            ordinal,
         });
         if event.is_pending() {
             event.outcome.at = event.outcome.at.max(at);
@@ -516,7 +560,7 @@ impl Endpoint {
         self.history.entry(id).or_default().push(line);
     }
 
-    fn put_outcome(&mut self, new: OutcomeWrite) {
+    fn put_outcome(&mut self, new: OutcomeWrite, ordinal: i64) {
         let stored = self.events.get(&new.event_id).filter(|event| !event.is_pending());
         let allowed = match (stored, new.guard) {
             (None, _) | (Some(_), OutcomeGuard::Resubmitted) => true,
@@ -532,7 +576,7 @@ impl Endpoint {
         let outcome = OutcomeWrite { keep: None, guard: OutcomeGuard::default(), ..new };
         match self.events.entry(outcome.event_id.clone()) {
             std::collections::btree_map::Entry::Vacant(place) => {
-                place.insert(Event { outcome, message: keep.map(|message| *message), original: None });
+                place.insert(Event { outcome, message: keep.map(|message| *message), original: None, ordinal });
             }
             std::collections::btree_map::Entry::Occupied(mut place) => {
                 let event = place.get_mut();
@@ -548,7 +592,12 @@ impl Endpoint {
     fn purge(&mut self, bodies: Timestamp, outcomes: Timestamp, room: u32) -> u32 {
         let mut gone = 0;
         let mut whole = Vec::new();
-        let may_go = |event: &Event| event.outcome.outcome.is_final() || event.is_pending();
+        let may_go = |event: &Event| {
+            matches!(
+                event.outcome.outcome,
+                Outcome::Completed | Outcome::Skipped | Outcome::DeadLettered | Outcome::Pending
+            )
+        };
         for (id, event) in self.events.iter_mut().filter(|(_, event)| may_go(event)) {
             if gone == room {
                 break;

@@ -22,7 +22,7 @@ use super::{
 };
 
 /// Prometheus' name, OpenTelemetry's, and its unit (UCUM). `tests/tests/otlp.rs` holds `docs/telemetry.md` to it.
-const NAMES: [(&str, &str, &str); 50] = [
+const NAMES: [(&str, &str, &str); 54] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),
@@ -62,6 +62,10 @@ const NAMES: [(&str, &str, &str); 50] = [
     ("sprag_engine_log_bytes", "sprag.engine.log", "By"),
     ("sprag_engine_queued_commands", "sprag.engine.queued", "{command}"),
     ("sprag_engine_last_commit_seconds", "sprag.engine.last_commit", "s"),
+    ("sprag_engine_used_bytes", "sprag.engine.used", "By"),
+    ("sprag_engine_limit_bytes", "sprag.engine.limit", "By"),
+    ("sprag_engine_full", "sprag.engine.full", "1"),
+    ("sprag_engine_refused_sends_total", "sprag.engine.refused_sends", "{send}"),
     ("sprag_engine_closed", "sprag.engine.closed", "1"),
     ("sprag_engine_commits_total", "sprag.engine.commits", "{commit}"),
     ("sprag_engine_commands_total", "sprag.engine.commands", "{command}"),

@@ -1,6 +1,10 @@
 //! Everything that changes something: accepted here, applied by the session's loop (P13, P15).
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use sprag_core::{
     action::ActionKind,
@@ -14,7 +18,11 @@ use sprag_store::{ActionRefused, NewAction, query};
 use sprag_transport::Transport;
 use tokio::time::Instant;
 
-use super::{Host, convert, exchange, listings, needs_reason, sessions};
+use super::{
+    Host, convert, exchange, listings, needs_reason,
+    race::{self, RaceGuard, Snapshots},
+    sessions,
+};
 use crate::{
     config::EndpointConfig,
     trace::{self, Ending},
@@ -99,6 +107,7 @@ pub(super) async fn act(host: &Host, wish: EventAction, caller: &Caller) -> Resu
         needs_reason("skipping an event", wish.reason.as_deref())?;
     }
     refuse_other_event(&wish.headers)?;
+    let snapshots = Snapshots::take(host, wish.endpoint.as_ref()).await?;
     let (index, row) = listings::find(host, &wish.event, wish.endpoint.as_ref()).await?;
     let endpoint = host.endpoint(&row.endpoint)?;
     // A repeated request is answered like the first, whatever has become of the event since.
@@ -107,12 +116,16 @@ pub(super) async fn act(host: &Host, wish: EventAction, caller: &Caller) -> Resu
     {
         return action(host, ActionId(host.public_id(index, first.0)), Duration::ZERO).await;
     }
-    if let Err(error) = check_state(host, index, wish.kind, &row, wish.again)
-        && !ends_a_stuck_block(endpoint, wish.kind, &row).await?
-    {
-        return Err(error);
+    let guard = snapshots.at(host, endpoint)?;
+    guard.check_event(&row).await?;
+    match check_state(wish.kind, &row, wish.again) {
+        Err(Error::Conflict(_)) if ends_a_stuck_block(endpoint, wish.kind, &row).await? => {
+            guard.check_unblocking(&row).await?
+        }
+        Err(Error::Conflict(text)) => return Err(Error::Conflict(text + &guard.last_on_event(&row).await?)),
+        checked => checked?,
     }
-    let new = new_action(host, index, endpoint, &row, &wish, caller).await?;
+    let new = new_action(host, index, &guard, &row, &wish, caller).await?;
     let target = row.outcome.event_id.to_string();
     let entry = audit_entry(host, wish.kind.name(), endpoint, target, reason_of(&wish), 1, caller);
     let mut answers = create(host, endpoint, vec![new], entry).await?;
@@ -124,21 +137,9 @@ pub(super) async fn act(host: &Host, wish: EventAction, caller: &Caller) -> Resu
 }
 
 /// What P13 allows, said with the state that stands against it (A38).
-pub(super) fn check_state(
-    host: &Host,
-    store: usize,
-    kind: ActionKind,
-    row: &query::EventRow,
-    again: bool,
-) -> Result<()> {
+pub(super) fn check_state(kind: ActionKind, row: &query::EventRow, again: bool) -> Result<()> {
     let event = row.outcome.event_id.as_str();
     let now = row.outcome.outcome;
-    if let Some(id) = row.open_action {
-        return Err(Error::Conflict(format!(
-            "event {event:?} has an open action already: {}",
-            host.public_id(store, id.0)
-        )));
-    }
     let since = format!(
         "event {event:?} is {} since {}{}",
         now.name(),
@@ -157,7 +158,9 @@ pub(super) fn check_state(
         ActionKind::Skip if now == Outcome::DeadLettered => {
             return Err(Error::Conflict(format!("{since}; nothing waits for it, so there is nothing to skip")));
         }
-        ActionKind::Skip => matches!(now, Outcome::Failed | Outcome::Handoff | Outcome::Deferred),
+        ActionKind::Skip => {
+            matches!(now, Outcome::Failed | Outcome::Handoff | Outcome::Deferred | Outcome::Unsupported)
+        }
         // A completion may come after the deadline, while the event still blocks (P14); the loop knows whether it does.
         ActionKind::HandoffComplete => {
             now == Outcome::Handoff
@@ -202,7 +205,7 @@ pub(super) fn own_key(caller: &Caller, of: &str) -> Option<String> {
 async fn new_action(
     host: &Host,
     store: usize,
-    endpoint: &EndpointConfig,
+    guard: &RaceGuard<'_>,
     row: &query::EventRow,
     wish: &EventAction,
     caller: &Caller,
@@ -220,33 +223,33 @@ async fn new_action(
                 "no other message of event {event:?} is kept than the one that ran last; resubmit it without --original"
             )));
         }
-        return resubmit_as(host, endpoint, row, wish, message, caller);
+        return resubmit_as(host, guard, row, wish, message, caller);
     }
     let control = Message { session_id: row.outcome.session.clone(), ..Message::default() };
-    carried_by(control, host, endpoint, row, wish, caller)
+    carried_by(control, host, guard, row, wish, caller)
 }
 
 /// A resubmission with this message of the event.
 pub(super) fn resubmit_as(
     host: &Host,
-    endpoint: &EndpointConfig,
+    guard: &RaceGuard<'_>,
     row: &query::EventRow,
     wish: &EventAction,
     message: Option<Message>,
     caller: &Caller,
 ) -> Result<NewAction> {
-    carried_by(resubmission(message, row, wish)?, host, endpoint, row, wish, caller)
+    carried_by(resubmission(message, row, wish)?, host, guard, row, wish, caller)
 }
 
 fn carried_by(
     mut control: Message,
     host: &Host,
-    endpoint: &EndpointConfig,
+    guard: &RaceGuard<'_>,
     row: &query::EventRow,
     wish: &EventAction,
     caller: &Caller,
 ) -> Result<NewAction> {
-    let event_id = &row.outcome.event_id;
+    let (endpoint, event_id) = (guard.endpoint, &row.outcome.event_id);
     control.message_id = Some(fresh_id()?);
     control.set_property(property::MESSAGE_TYPE, Value::string(wish.kind.message_type().name()));
     control.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
@@ -265,6 +268,7 @@ fn carried_by(
         by: caller.name.clone(),
         idempotency_key: idempotency_key(wish.kind, endpoint, event_id, caller),
         is_edit: wish.body.is_some() || !wish.headers.is_empty(),
+        newest_seen: guard.newest_seen(),
         control,
         source: endpoint.source.clone(),
         store_enqueues: endpoint.store_enqueues,
@@ -357,8 +361,11 @@ pub(super) async fn create(
 
 pub(super) fn refusal(host: &Host, store: usize, refused: ActionRefused) -> Error {
     match refused {
-        ActionRefused::Open { id, kind, by } => Error::Conflict(format!(
-            "action {} ({}) by {by} is already open for this event",
+        ActionRefused::Open { id, kind, by } => {
+            Error::Conflict(format!("action {} ({}) by {by} is already open", host.public_id(store, id.0), kind.name()))
+        }
+        ActionRefused::Superseded { id, kind, by } => Error::Conflict(format!(
+            "action {} ({}) by {by} was accepted first",
             host.public_id(store, id.0),
             kind.name()
         )),
@@ -367,10 +374,15 @@ pub(super) fn refusal(host: &Host, store: usize, refused: ActionRefused) -> Erro
 }
 
 /// The events of a group, as they were at the cut-off.
-async fn group_events(host: &Host, wish: &GroupAction, until: Timestamp) -> Result<Vec<(usize, query::EventRow)>> {
+async fn group_events(
+    host: &Host,
+    wish: &GroupAction,
+    key: &str,
+    until: Timestamp,
+) -> Result<Vec<(usize, query::EventRow)>> {
     let filter = EventFilter {
         outcomes: query::FailureGroup::OUTCOMES.to_vec(),
-        group: Some(wish.group.clone()),
+        group: Some(key.to_owned()),
         session: wish.session.clone(),
         digest: wish.digest.clone(),
         since: wish.since,
@@ -391,8 +403,6 @@ async fn group_events(host: &Host, wish: &GroupAction, until: Timestamp) -> Resu
             }
         }
     }
-    // Oldest first, so that they run in the order in which they failed.
-    found.sort_by_key(|(_, row)| row.outcome.at);
     Ok(found)
 }
 
@@ -415,7 +425,20 @@ pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller
         needs_reason("skipping a group of failures", wish.reason.as_deref())?;
     }
     let cut_off = wish.until.unwrap_or_else(|| host.now());
-    let found = group_events(host, &wish, cut_off).await?;
+    let snapshots = Snapshots::take(host, None).await?;
+    let mut found = Vec::new();
+    for key in wish.group.split(',').collect::<BTreeSet<_>>() {
+        let events = group_events(host, &wish, key, cut_off).await?;
+        // A mistyped key among several would let the other groups overtake the one that was meant.
+        if events.is_empty() && !wish.dry_run {
+            let empty = GroupAction { group: key.to_owned(), ..wish.clone() };
+            let (group, winner) = (group_target(&empty), race::last_in_group(host, &empty).await?);
+            return Err(Error::NotFound(format!("no failures are in group {group:?} until {cut_off}{winner}")));
+        }
+        found.extend(events);
+    }
+    // In order of arrival: a session can have many unsupported events, and they must not overtake each other.
+    found.sort_by_key(|(_, row)| row.ordinal);
     let mut result = view::GroupResult {
         group: wish.group.clone(),
         kind: wish.kind,
@@ -427,14 +450,12 @@ pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller
         events: Vec::new(),
         actions: Vec::new(),
     };
-    let Some((store, first)) = found.first() else {
-        if wish.dry_run {
-            return Ok(result);
-        }
-        return Err(Error::NotFound(format!("no failures are in group {:?} until {cut_off}", group_target(&wish))));
-    };
-    // A group is of one endpoint: its name is part of the key.
+    let Some((store, first)) = found.first() else { return Ok(result) };
+    if found.iter().any(|(_, row)| row.endpoint != first.endpoint) {
+        return Err(Error::Invalid("these groups belong to different endpoints; act on one endpoint at a time".into()));
+    }
     let (store, endpoint) = (*store, host.endpoint(&first.endpoint)?);
+    let guard = snapshots.at(host, endpoint)?;
     let mut actions = Vec::new();
     let mut events: Vec<EventId> = Vec::new();
     for (_, row) in &found {
@@ -448,8 +469,8 @@ pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller
             original: false,
             again: false,
         };
-        let made = match check_state(host, store, wish.kind, row, false) {
-            Ok(()) if !wish.dry_run => new_action(host, store, endpoint, row, &event, caller).await.map(Some),
+        let made = match guard.check_event(row).await.and_then(|()| check_state(wish.kind, row, false)) {
+            Ok(()) if !wish.dry_run => new_action(host, store, &guard, row, &event, caller).await.map(Some),
             Ok(()) if wish.kind == ActionKind::Resubmit && !row.has_message => Err(not_kept(row)),
             Ok(()) => Ok(None),
             Err(error) => Err(error),

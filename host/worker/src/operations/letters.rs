@@ -16,7 +16,10 @@ use sprag_core::{
 use sprag_store::{NewAction, Question};
 use sprag_transport::{Part, Peeked, Transport};
 
-use super::{Host, actions, convert, listings, needs_reason};
+use super::{
+    Host, actions, convert, listings, needs_reason,
+    race::{RaceGuard, Snapshots},
+};
 use crate::{config::EndpointConfig, dead_letters};
 
 /// Letters that are taken together.
@@ -52,11 +55,15 @@ pub(super) async fn replay(
     let (mut back, mut resubmitted, mut stay) = (0, 0, Vec::new());
     while let Some(letters) = next(transport, entity, &mut wanted).await? {
         let (mut numbers, mut actions) = (Vec::new(), Vec::new());
+        let guard = match endpoint {
+            Some(endpoint) => Some(Snapshots::take(host, Some(&endpoint.name)).await?.at(host, endpoint)?),
+            None => None,
+        };
         for letter in letters {
             let number = letter.sequence;
-            match endpoint {
+            match &guard {
                 None => numbers.push(number),
-                Some(endpoint) => match way(host, endpoint, letter, caller).await? {
+                Some(guard) => match way(host, guard, letter, caller).await? {
                     Way::Back => numbers.push(number),
                     Way::Resubmitted(action) => actions.push((number, *action)),
                     Way::Stays(why) => stay.push(why),
@@ -130,7 +137,8 @@ async fn next(
     Ok(None)
 }
 
-async fn way(host: &Host, endpoint: &EndpointConfig, letter: Peeked, caller: &Caller) -> Result<Way> {
+async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller) -> Result<Way> {
+    let endpoint = guard.endpoint;
     let arrival = dead_letters::read(endpoint, &host.config.seal, &letter);
     if !dead_letters::is_of_event(&arrival) {
         return Ok(Way::Back);
@@ -151,7 +159,7 @@ async fn way(host: &Host, endpoint: &EndpointConfig, letter: Peeked, caller: &Ca
         return Ok(Way::Back);
     }
     let event = arrival.event_id.as_str();
-    let (store, row) = match listings::find(host, event, Some(&endpoint.name)).await {
+    let (_, row) = match listings::find(host, event, Some(&endpoint.name)).await {
         Err(Error::NotFound(_)) => return Ok(Way::Stays(format!("event {event:?} has ended and is being forgotten"))),
         found => found?,
     };
@@ -173,9 +181,9 @@ async fn way(host: &Host, endpoint: &EndpointConfig, letter: Peeked, caller: &Ca
         original: false,
         again: false,
     };
-    match actions::check_state(host, store, wish.kind, &row, false) {
+    match guard.check_event(&row).await.and_then(|()| actions::check_state(wish.kind, &row, false)) {
         Ok(()) => {
-            let action = actions::resubmit_as(host, endpoint, &row, &wish, Some(letter.message), caller)?;
+            let action = actions::resubmit_as(host, guard, &row, &wish, Some(letter.message), caller)?;
             Ok(Way::Resubmitted(Box::new(action)))
         }
         Err(Error::Conflict(why)) => Ok(Way::Stays(why)),

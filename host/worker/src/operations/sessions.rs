@@ -18,6 +18,7 @@ use super::{
     convert,
     listings::{self, Cursor},
     needs_reason,
+    race::{self, RaceGuard, Snapshots},
 };
 use crate::{config::EndpointConfig, unreadable};
 
@@ -152,6 +153,8 @@ fn ambiguous(session: &SessionId, found: &[(&EndpointConfig, view::SessionLine, 
 
 pub(super) async fn skip(host: &Host, wish: SkipSession, caller: &Caller) -> Result<view::SessionSkip> {
     needs_reason("skipping a session", Some(&wish.reason))?;
+    let snapshots = Snapshots::take(host, wish.endpoint.as_ref()).await?;
+    let winner = || race::last_in_session(host, wish.endpoint.as_ref(), &wish.session);
     let mut found = everywhere(host, &wish.session, wish.endpoint.as_ref()).await?;
     found.retain(|(_, line, _)| line.blocked_by.is_some() || line.parked > 0 || wish.endpoint.is_some());
     if found.len() > 1 {
@@ -159,8 +162,9 @@ pub(super) async fn skip(host: &Host, wish: SkipSession, caller: &Caller) -> Res
     }
     let Some((endpoint, line, queued)) = found.pop() else {
         return Err(Error::NotFound(format!(
-            "no session {:?} is blocked or has parked messages",
-            wish.session.as_str()
+            "no session {:?} is blocked or has parked messages{}",
+            wish.session.as_str(),
+            winner().await?
         )));
     };
     if is_unreadable(&line) {
@@ -172,9 +176,10 @@ pub(super) async fn skip(host: &Host, wish: SkipSession, caller: &Caller) -> Res
     }
     if line.blocked_by.is_none() && line.parked == 0 {
         return Err(Error::Conflict(format!(
-            "nothing blocks session {:?} of endpoint {:?} and nothing is parked in it",
+            "nothing blocks session {:?} of endpoint {:?} and nothing is parked in it{}",
             wish.session.as_str(),
-            endpoint.name.as_str()
+            endpoint.name.as_str(),
+            winner().await?
         )));
     }
     let mut result = view::SessionSkip {
@@ -182,7 +187,7 @@ pub(super) async fn skip(host: &Host, wish: SkipSession, caller: &Caller) -> Res
         session: wish.session.clone(),
         dry_run: wish.dry_run,
         cut_off: host.now().into(),
-        blocked_by: line.blocked_by.and_then(|block| block.event_id),
+        blocked_by: line.blocked_by.as_ref().and_then(|block| block.event_id.clone()),
         parked: line.parked,
         queued,
         action: None,
@@ -190,9 +195,18 @@ pub(super) async fn skip(host: &Host, wish: SkipSession, caller: &Caller) -> Res
     if wish.dry_run {
         return Ok(result);
     }
+    // A repeated request does not compete with its own action.
+    if let Some(key) = idempotency_key(ActionKind::SkipSession, endpoint, &wish.session, caller)
+        && let Some(first) = endpoint.store.action_of_key(&key).await.map_err(convert::store_error)?
+    {
+        result.action = Some(ActionId(host.public_id(host.store_index(endpoint), first.0)));
+        return Ok(result);
+    }
+    let guard = snapshots.at(host, endpoint)?;
+    guard.check_session(&line).await?;
     // What is queued before the action's message is parked before the loop comes to it: the message is the cut-off.
     let count = u64::from(result.blocked_by.is_some()) + result.parked + result.queued;
-    let id = accept(host, endpoint, ActionKind::SkipSession, &wish.session, &wish.reason, count, caller).await?;
+    let id = accept(host, &guard, ActionKind::SkipSession, &wish.session, &wish.reason, count, caller).await?;
     result.action = Some(id);
     Ok(result)
 }
@@ -206,6 +220,7 @@ pub(super) async fn mend(
     caller: &Caller,
 ) -> Result<view::Action> {
     needs_reason("mending a session", Some(reason))?;
+    let snapshots = Snapshots::take(host, endpoint).await?;
     let mut found = everywhere(host, session, endpoint).await?;
     let is_there = !found.is_empty();
     // Of one that somebody else holds it may not be known here. Who names its endpoint is believed: a state that can be read stays as it is.
@@ -220,20 +235,31 @@ pub(super) async fn mend(
             false => Error::NotFound(format!("there is no session {session:?} with messages or a state")),
         });
     };
-    let id = accept(host, endpoint, ActionKind::MendSession, session, reason, 1, caller).await?;
+    let guard = snapshots.at(host, endpoint)?;
+    let id = accept(host, &guard, ActionKind::MendSession, session, reason, 1, caller).await?;
     actions::action(host, id, Duration::ZERO).await
+}
+
+fn idempotency_key(
+    kind: ActionKind,
+    endpoint: &EndpointConfig,
+    session: &SessionId,
+    caller: &Caller,
+) -> Option<String> {
+    own_key(caller, &format!("{}|{}|{session}", kind.name(), endpoint.name))
 }
 
 /// Accepts an action on a whole session.
 async fn accept(
     host: &Host,
-    endpoint: &EndpointConfig,
+    guard: &RaceGuard<'_>,
     kind: ActionKind,
     session: &SessionId,
     reason: &str,
     count: u64,
     caller: &Caller,
 ) -> Result<ActionId> {
+    let endpoint = guard.endpoint;
     let mut control =
         Message { message_id: Some(fresh_id()?), session_id: Some(session.clone()), ..Message::default() };
     control.set_property(property::MESSAGE_TYPE, Value::string(kind.message_type().name()));
@@ -245,8 +271,9 @@ async fn accept(
         session: Some(session.clone()),
         reason: Some(reason.to_owned()),
         by: caller.name.clone(),
-        idempotency_key: own_key(caller, &format!("{}|{}|{session}", kind.name(), endpoint.name)),
+        idempotency_key: idempotency_key(kind, endpoint, session, caller),
         is_edit: false,
+        newest_seen: guard.newest_seen(),
         control,
         source: endpoint.source.clone(),
         store_enqueues: endpoint.store_enqueues,

@@ -1,0 +1,235 @@
+//! Refuses an action that competes with an earlier one, and names the winner.
+//!
+//! This module covers the actions accepted before a request's snapshot. The store covers those accepted after it; see
+//! [`sprag_store::race`].
+
+use std::time::Duration;
+
+use sprag_core::{
+    action::{Action, ActionKind, ActionState},
+    effect::HistoryLine,
+    ids::{ActionId, EndpointName, EventId, SessionId},
+    operations::{AuditFilter, Error, GroupAction, Result, view},
+    outcome::Outcome,
+};
+use sprag_store::{
+    query::{AuditRow, EventFilter, EventRow, FailureGroup, Page},
+    race::ActionSnapshot,
+};
+
+use super::{Host, convert};
+use crate::config::EndpointConfig;
+
+/// How long actions on a session and on its events exclude each other. Without a bound, one action whose control
+/// message was lost would leave no way to free the session.
+const RACE_WINDOW: Duration = Duration::from_secs(60);
+/// How far back the audit log is searched for the id of a winner that has ended. Only the refusal's text depends on it.
+const AUDIT_ENTRIES: u32 = 200;
+const AUDIT_AGE: Duration = Duration::from_secs(3_600);
+
+/// A snapshot of each store that a request may act on. Take it before reading the event or session.
+pub(super) struct Snapshots(Vec<Option<Result<ActionSnapshot>>>);
+
+impl Snapshots {
+    pub(super) async fn take(host: &Host, endpoint: Option<&EndpointName>) -> Result<Self> {
+        let only = endpoint.map(|name| host.endpoint(name)).transpose()?.map(|endpoint| host.store_index(endpoint));
+        let mut snapshots = vec![None; host.stores.len()];
+        for (index, store) in host.stores.iter().enumerate() {
+            if only.is_none_or(|only| only == index) {
+                // An unavailable store fails only the requests that turn out to need it.
+                snapshots[index] = Some(store.action_snapshot().await.map_err(convert::store_error));
+            }
+        }
+        Ok(Self(snapshots))
+    }
+
+    pub(super) fn at<'h>(mut self, host: &'h Host, endpoint: &'h EndpointConfig) -> Result<RaceGuard<'h>> {
+        let snapshot = self.0.swap_remove(host.store_index(endpoint));
+        Ok(RaceGuard { host, endpoint, snapshot: snapshot.expect("a request acts on the endpoint that it names")? })
+    }
+}
+
+/// Checks one request against the earlier actions at its endpoint.
+pub(super) struct RaceGuard<'h> {
+    host: &'h Host,
+    pub(super) endpoint: &'h EndpointConfig,
+    snapshot: ActionSnapshot,
+}
+
+impl RaceGuard<'_> {
+    pub(super) fn newest_seen(&self) -> ActionId {
+        self.snapshot.newest
+    }
+
+    /// Refuses an action on an event that has an open action, or that an open skip-session is about to skip.
+    pub(super) async fn check_event(&self, row: &EventRow) -> Result<()> {
+        let open = self.open_action(row).await?;
+        let session = row.outcome.session.as_ref().filter(|_| !row.outcome.outcome.is_final());
+        let skip = session.and_then(|session| self.open_skip(session)).filter(|action| self.is_recent(action));
+        open.as_ref().or(skip).map_or(Ok(()), |winner| Err(self.already_open(row, winner)))
+    }
+
+    /// Refuses to skip a session that another action is already unblocking.
+    pub(super) async fn check_session(&self, line: &view::SessionLine) -> Result<()> {
+        if let Some(winner) = self.open_skip(&line.session) {
+            let (session, winner) = (line.session.as_str(), self.name(winner));
+            return Err(Error::Conflict(format!("session {session:?} has an open action already: {winner}")));
+        }
+        let Some(view::BlockedBy { event_id: Some(event), since: Some(since), .. }) = &line.blocked_by else {
+            return Ok(());
+        };
+        let Some(row) = find_row(self.endpoint, event).await? else { return Ok(()) };
+        match self.open_action(&row).await? {
+            // An action from before the block may be parked behind it, and then cannot unblock the session.
+            Some(open) if open.at >= since.0 && self.is_recent(&open) => Err(self.already_open(&row, &open)),
+            _ => self.check_unblocking(&row).await,
+        }
+    }
+
+    /// With a remote broker, an action's outcome is stored before the session is unblocked. Refuses a second action
+    /// in between, when the session only appears to be stuck.
+    pub(super) async fn check_unblocking(&self, row: &EventRow) -> Result<()> {
+        let event = &row.outcome;
+        if !event.outcome.is_final() || self.host.now().since(event.at) >= RACE_WINDOW {
+            return Ok(());
+        }
+        if self.last_operator_entry(row).await?.is_none_or(|entry| entry.at != event.at) {
+            return Ok(());
+        }
+        let text = format!("event {:?} is already {}", event.event_id.as_str(), event.outcome.name());
+        Err(Error::Conflict(text + &self.last_on_event(row).await?))
+    }
+
+    /// The end of a refusal that names the last action on the event. Empty if there was none.
+    pub(super) async fn last_on_event(&self, row: &EventRow) -> Result<String> {
+        let Some(by) = self.last_operator_entry(row).await?.and_then(|entry| entry.by) else {
+            return Ok(String::new());
+        };
+        let event = &row.outcome;
+        let applies = |action: &Action| match &action.event_id {
+            Some(id) => *id == event.event_id,
+            None => {
+                event.outcome == Outcome::Skipped && action.session == event.session && action.reason == event.reason
+            }
+        };
+        let winner = effective(recent_audit(self.host, self.endpoint).await?).find(applies);
+        Ok(winner.map_or_else(|| format!("; {by} acted on it last"), |it| came_first(self.host, self.endpoint, &it)))
+    }
+
+    async fn last_operator_entry(&self, row: &EventRow) -> Result<Option<HistoryLine>> {
+        Ok(history(self.endpoint, &row.outcome.event_id).await?.into_iter().rfind(|entry| entry.by.is_some()))
+    }
+
+    async fn open_action(&self, row: &EventRow) -> Result<Option<Action>> {
+        let Some(id) = row.open_action else { return Ok(None) };
+        self.endpoint.store.action(id).await.map_err(convert::store_error)
+    }
+
+    fn open_skip(&self, session: &SessionId) -> Option<&Action> {
+        self.snapshot.open_on_sessions.iter().find(|action| {
+            action.kind == ActionKind::SkipSession
+                && action.endpoint == self.endpoint.name
+                && action.session.as_ref() == Some(session)
+        })
+    }
+
+    fn is_recent(&self, action: &Action) -> bool {
+        self.host.now().since(action.at) < RACE_WINDOW
+    }
+
+    fn name(&self, action: &Action) -> String {
+        name(self.host, self.endpoint, action)
+    }
+
+    fn already_open(&self, row: &EventRow, winner: &Action) -> Error {
+        let event = row.outcome.event_id.as_str();
+        Error::Conflict(format!("event {event:?} has an open action already: {}", self.name(winner)))
+    }
+}
+
+/// The end of a refusal that names the last action in a session. Empty if there was none lately.
+pub(super) async fn last_in_session(host: &Host, only: Option<&EndpointName>, session: &SessionId) -> Result<String> {
+    let mut winners = Vec::new();
+    for endpoint in &host.config.endpoints {
+        if only.is_none_or(|name| *name == endpoint.name) {
+            let last =
+                effective(recent_audit(host, endpoint).await?).find(|action| action.session.as_ref() == Some(session));
+            winners.extend(last.map(|action| (action.at, came_first(host, endpoint, &action))));
+        }
+    }
+    Ok(winners.into_iter().max().map(|(_, text)| text).unwrap_or_default())
+}
+
+/// The end of a refusal that names the action that has just emptied a group. Empty if there is none.
+pub(super) async fn last_in_group(host: &Host, request: &GroupAction) -> Result<String> {
+    let in_scope = |action: &Action| request.session.is_none() || request.session == action.session;
+    for endpoint in &host.config.endpoints {
+        for entry in recent_audit(host, endpoint).await? {
+            // The actions of one entry come from one request, so the first stands for all.
+            let Some(action) = effective(vec![entry]).find(in_scope) else { continue };
+            for row in affected_events(endpoint, &action).await? {
+                if was_in_group(endpoint, row, &request.group).await? {
+                    return Ok(came_first(host, endpoint, &action));
+                }
+            }
+        }
+    }
+    Ok(String::new())
+}
+
+/// The action's event or, for a whole session, the events that were skipped at the moment when it was applied.
+async fn affected_events(endpoint: &EndpointConfig, action: &Action) -> Result<Vec<EventRow>> {
+    if let Some(event) = &action.event_id {
+        return Ok(find_row(endpoint, event).await?.into_iter().collect());
+    }
+    let ActionState::Applied { at, .. } = action.state else { return Ok(Vec::new()) };
+    let filter = EventFilter {
+        endpoint: Some(endpoint.name.clone()),
+        session: action.session.clone(),
+        outcomes: vec![Outcome::Skipped],
+        since: Some(at),
+        until: Some(at.after(Duration::from_millis(1))),
+        ..EventFilter::default()
+    };
+    Ok(endpoint.store.events(&filter, &Page::default()).await.map_err(convert::store_error)?.items)
+}
+
+/// A resolved event has lost its error, so its former groups are derived from its history.
+async fn was_in_group(endpoint: &EndpointConfig, row: EventRow, group: &str) -> Result<bool> {
+    let mut event = row.outcome;
+    Ok(history(endpoint, &event.event_id).await?.into_iter().any(|entry| {
+        (event.outcome, event.error) = (entry.outcome.unwrap_or(Outcome::Pending), entry.error);
+        FailureGroup::key_of_event(&endpoint.name, &event).is_some_and(|key| key == group)
+    }))
+}
+
+async fn find_row(endpoint: &EndpointConfig, event: &EventId) -> Result<Option<EventRow>> {
+    let rows = endpoint.store.find_events(event.as_str()).await.map_err(convert::store_error)?;
+    Ok(rows.into_iter().find(|row| row.endpoint == endpoint.name && row.outcome.event_id == *event))
+}
+
+async fn history(endpoint: &EndpointConfig, event: &EventId) -> Result<Vec<HistoryLine>> {
+    endpoint.store.history(&endpoint.name, event).await.map_err(convert::store_error)
+}
+
+/// Newest first.
+async fn recent_audit(host: &Host, endpoint: &EndpointConfig) -> Result<Vec<AuditRow>> {
+    let since = Some(host.now().before(AUDIT_AGE));
+    let filter = AuditFilter { endpoint: Some(endpoint.name.clone()), since, ..AuditFilter::default() };
+    let page = Page { after: None, limit: AUDIT_ENTRIES };
+    Ok(endpoint.store.audit(&filter, &page).await.map_err(convert::store_error)?.items)
+}
+
+fn effective(entries: Vec<AuditRow>) -> impl Iterator<Item = Action> {
+    let actions = entries.into_iter().flat_map(|entry| entry.actions);
+    actions.filter(|action| !matches!(action.state, ActionState::Conflict { .. }))
+}
+
+fn name(host: &Host, endpoint: &EndpointConfig, action: &Action) -> String {
+    let id = host.public_id(host.store_index(endpoint), action.id.0);
+    format!("action {id} ({}) by {}", action.kind.name(), action.by)
+}
+
+fn came_first(host: &Host, endpoint: &EndpointConfig, action: &Action) -> String {
+    format!("; {} was accepted first", name(host, endpoint, action))
+}
