@@ -58,6 +58,9 @@ pub struct StoreWrite {
     pub decision: Option<Decision>,
     /// The event's current outcome.
     pub outcome: Option<OutcomeWrite>,
+    /// The event id was free when the store was asked. If the event's row has a source id by now, and that or its session
+    /// differs from the outcome's, another message has taken the id: nothing is written.
+    pub claims_event: bool,
     /// One more line of the event's history.
     pub history: Option<HistoryLine>,
     /// State writes and outgoing messages of a run that succeeded.

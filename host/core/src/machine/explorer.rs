@@ -164,6 +164,7 @@ impl World {
             is_final: ids.iter().any(|id| self.finals.contains(*id)),
             decision: arrival.message_id.as_ref().and_then(|id| self.decisions.get(id)).cloned(),
             outcome: self.outcomes.get(&arrival.event_id).cloned(),
+            owner: None,
         }
     }
 

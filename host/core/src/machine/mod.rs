@@ -23,7 +23,7 @@ use std::time::Duration;
 use crate::{
     action::{Action, ActionState},
     effect::{Commit, Decision, Effect, StoreWrite},
-    ids::{Digest, EndpointName, HandlerName, LeaseOwner},
+    ids::{Digest, EndpointName, EventType, HandlerName, LeaseOwner, MessageId, SessionId},
     message::{MessageType, Origin},
     outcome::Outcome,
     retry::RetryPolicy,
@@ -63,6 +63,16 @@ pub struct Answer {
     pub decision: Option<Decision>,
     /// Only when asked for.
     pub outcome: Option<StoredOutcome>,
+    /// The message that the event's row describes, also while the event is pending. Filled when the outcome is asked for.
+    pub owner: Option<EventOwner>,
+}
+
+/// The message that an event id belongs to. Producers choose event ids, so different messages can claim the same one.
+#[derive(Debug, Clone, PartialEq)]
+pub struct EventOwner {
+    pub source_id: Option<MessageId>,
+    pub session: Option<SessionId>,
+    pub event_type: EventType,
 }
 
 #[derive(Debug, Clone, PartialEq)]
