@@ -12,8 +12,8 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Sql, Store, StoredOutcome,
-    Try, Versioned, Written,
+    ActionRefused, Answer, Error, EventOwner, EventPurge, NewAction, OutboxRow, Question, Retention, Sql, Store,
+    StoredOutcome, Try, Versioned, Written,
     lease::Leases,
     query::{self, Listing, Page},
     race::ActionSnapshot,
@@ -84,16 +84,21 @@ fn check(shared: &Shared, connection: &Connection, question: &Question<'_>) -> R
     }
     if question.outcome {
         let event = question.event_id.as_str();
-        let found: Option<(Option<i64>, u32)> = connection
-            .prepare_cached("SELECT outcome, attempts FROM event INDEXED BY event_hash WHERE hash = ?1 AND endpoint = ?2 AND event_id = ?3")?
-            .query_row((event_hash(question.endpoint.as_str(), event), endpoint, event), |row| {
-                Ok((row.get(0)?, row.get(1)?))
-            })
-            .optional()?;
-        answer.outcome = found.and_then(|(outcome, attempts)| {
-            let outcome = outcome.and_then(codes::outcome_of)?;
-            Some(StoredOutcome { outcome, attempts })
-        });
+        let mut statement = connection.prepare_cached(
+            "SELECT outcome, attempts, iif(flags & ?4, event_id, source_id), session, event_type \
+             FROM event INDEXED BY event_hash WHERE hash = ?1 AND endpoint = ?2 AND event_id = ?3",
+        )?;
+        let hash = event_hash(question.endpoint.as_str(), event);
+        let mut rows = statement.query((hash, endpoint, event, tracking::SOURCE_ID_IS_EVENT_ID))?;
+        if let Some(row) = rows.next()? {
+            let (outcome, attempts): (Option<i64>, u32) = (row.get(0)?, row.get(1)?);
+            answer.outcome = outcome.and_then(codes::outcome_of).map(|outcome| StoredOutcome { outcome, attempts });
+            answer.owner = Some(EventOwner {
+                source_id: row.get::<_, Option<String>>(2)?.map(Into::into),
+                session: row.get::<_, Option<String>>(3)?.map(Into::into),
+                event_type: row.get::<_, String>(4)?.into(),
+            });
+        }
     }
     Ok(answer)
 }

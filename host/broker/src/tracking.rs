@@ -25,7 +25,7 @@ use crate::{
 
 /// Flags of an event's row: the id is there and is the event id.
 const MESSAGE_ID_IS_EVENT_ID: i64 = 1;
-const SOURCE_ID_IS_EVENT_ID: i64 = 2;
+pub(crate) const SOURCE_ID_IS_EVENT_ID: i64 = 2;
 
 /// A [`StoreWrite`] whose messages are ready for their rows.
 #[derive(Debug, Clone)]
@@ -168,6 +168,13 @@ pub(crate) fn examine(
         Some(event_id) => Some(find_event(tx, endpoint, event_hash(name.as_str(), event_id.as_str()), event_id)?),
         None => None,
     };
+    if write.claims_event
+        && !decided
+        && let (Some(Some(head)), Some(claim)) = (&head, &write.outcome)
+        && sprag_store::is_event_taken(&stored_outcome(tx, head.id)?, claim)
+    {
+        return Err(sprag_store::Error::EventTaken.into());
+    }
     let recorded = match write.record.first() {
         // The usual case: the message is its event, and one look has answered for both.
         Some(id) if write.event_id().is_some_and(|event_id| event_id.as_str() == id.as_str()) => {
@@ -560,13 +567,14 @@ pub(crate) fn skip_record(
     Ok(changed == 1)
 }
 
+fn stored_outcome(tx: &Tx<'_>, event: i64) -> Result<OutcomeWrite, Stop> {
+    let sql = format!("SELECT {EVENT_COLUMNS} FROM {EVENT_TABLES} WHERE e.id = ?1");
+    Ok(tx.first(&sql, [event], read_outcome)?.expect("its head was just read"))
+}
+
 /// What the new outcome leaves unsaid stays.
 fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), Stop> {
-    let stored = tx
-        .first(&format!("SELECT {EVENT_COLUMNS} FROM {EVENT_TABLES} WHERE e.id = ?1"), [event], |row| {
-            read_outcome(row)
-        })?
-        .expect("its head was just read");
+    let stored = stored_outcome(tx, event)?;
     let filled = OutcomeWrite {
         message_id: new.message_id.clone().or(stored.message_id),
         source_id: new.source_id.clone().or(stored.source_id),

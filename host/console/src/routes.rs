@@ -6,6 +6,7 @@ mod actions;
 mod backup;
 mod exchange;
 mod listings;
+mod storage;
 mod tokens;
 
 use std::{net::SocketAddr, sync::Arc};
@@ -125,7 +126,7 @@ impl FromRequestParts<Arc<Shared>> for By {
 }
 
 pub(crate) fn app(shared: Arc<Shared>) -> Router {
-    let api = backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new())))));
+    let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
     let (routes, document) = api
         .stream::<live::LiveAsked, LiveEvent, _, _>(
             "/live",

@@ -91,6 +91,8 @@ pub(crate) enum Verb {
     Peek(PeekArgs),
     /// Delete an endpoint's old inbox records
     PurgeInbox(PurgeInboxArgs),
+    /// Free storage by deleting the stored messages of resolved events
+    PurgeEvents(crate::verbs::purge::PurgeEventsArgs),
     /// Copy what a running host keeps into a file
     Backup(crate::verbs::backup::BackupArgs),
     /// Make a data folder of a backup, while no host runs it
@@ -559,7 +561,7 @@ pub(crate) fn now() -> Timestamp {
     Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
-fn ago(text: &str) -> Result<Timestamp, String> {
+pub(crate) fn ago(text: &str) -> Result<Timestamp, String> {
     moment(text, |now, duration| now.before(duration))
 }
 

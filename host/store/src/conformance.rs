@@ -7,6 +7,7 @@
 //! Every rule names the case or protocol rule that it checks. A rule may use [`sample`] and the trait, nothing else.
 
 pub mod actions;
+pub mod claims;
 pub mod identity;
 pub mod inbox;
 pub mod leases;
@@ -100,6 +101,12 @@ macro_rules! store_conformance {
             actions::a_record_is_skipped_as_it_was_seen
             actions::what_an_operator_changed_stays_as_it_was_too
             actions::audit_shows_who_when_why
+            actions::an_action_that_ended_after_the_snapshot_still_wins
+            actions::unrelated_and_ineffective_actions_do_not_compete
+            claims::a_taken_event_id_refuses_the_whole_write
+            claims::a_row_without_a_source_id_can_be_claimed
+            claims::concurrent_claims_have_one_winner
+            listings::unsupported_events_form_groups_in_order_of_arrival
             listings::two_thousand_five_hundred_events_without_loss_or_repeat
             listings::events_come_newest_first
             listings::events_are_filtered
@@ -121,6 +128,7 @@ macro_rules! store_conformance {
             purge::resolved_bodies_go_and_unresolved_stay
             purge::old_outcomes_go_with_their_history
             purge::old_audit_goes
+            purge::an_early_purge_takes_only_its_selection_and_keeps_deduplication
         );
     };
     (@rules $make:path, $options:tt, $($module:ident :: $rule:ident)*) => {

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-pub use sprag_core::machine::{Answer, StoredOutcome};
+pub use sprag_core::machine::{Answer, EventOwner, StoredOutcome};
 use sprag_core::{
     action::{Action, ActionKind},
     effect::{HistoryLine, OutcomeWrite, StoreWrite},
@@ -47,6 +47,9 @@ pub enum Error {
     /// The lease under which the write was decided is no longer its owner's. Nothing was written.
     #[error("the lease on the message was lost")]
     LeaseLost,
+    /// The write claims an event id that another message has taken since the check. Nothing was written.
+    #[error("another message has taken the event id")]
+    EventTaken,
     /// The store has stopped writing until it is opened again (a failed fsync, a full disk).
     #[error("the store takes no more writes until it is opened again: {0}")]
     Closed(String),
@@ -72,6 +75,11 @@ pub struct Question<'a> {
     pub inbox: bool,
     /// The event's stored outcome is wanted too: for stand-ins and repeated deliveries.
     pub outcome: bool,
+}
+
+/// Whether an event's row belongs to another message than the one that claims it.
+pub fn is_event_taken(stored: &OutcomeWrite, claim: &OutcomeWrite) -> bool {
+    stored.source_id.is_some() && (stored.source_id != claim.source_id || stored.session != claim.session)
 }
 
 /// What became of a write.
@@ -156,6 +164,7 @@ pub struct Versioned {
 /// - `unit.reads` are checked in the transaction; if one does not hold, nothing is written ([`Error::StateConflict`], P4).
 /// - `lease` with an owner that does not hold it any more: nothing is written ([`Error::LeaseLost`]). A lapsed one that nobody has taken over is held.
 ///   The lease of a write that was decided before is over, however it was to end.
+/// - `claims_event` is checked in the transaction, whatever the guard ([`Error::EventTaken`]), unless the write was decided before.
 /// - An outcome obeys its guard; a history line is always added.
 /// - An event with a history and no outcome is pending. It is listed and found as such; to every other question it has no outcome, and any outcome replaces it.
 /// - A call that has begun runs to its end even if the caller stops waiting.

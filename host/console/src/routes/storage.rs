@@ -3,10 +3,16 @@
 use axum::{Json, extract::State};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use sprag_core::{ids::EndpointName, operations::{PurgeEvents, time::Time, view::Done}};
+use sprag_core::{
+    ids::EndpointName,
+    operations::{PurgeEvents, time::Time, view::Done},
+};
 
 use super::{Answer, By, Input, Ops};
-use crate::{access::Role, api::{Api, Nothing, Place}};
+use crate::{
+    access::Role,
+    api::{Api, Nothing, Place},
+};
 
 pub(super) fn add(api: Api) -> Api {
     let says = "Free storage by deleting the stored messages of completed and skipped events";

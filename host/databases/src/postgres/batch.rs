@@ -12,7 +12,10 @@
 use std::{collections::HashSet, time::Duration};
 
 use sprag_store::Written;
-use tokio_postgres::types::ToSql;
+use tokio_postgres::{
+    error::{DbError, SqlState},
+    types::ToSql,
+};
 
 use super::{
     connections::{Around, Connection, Step, Value, borrowed, end_of_idle},
@@ -58,6 +61,9 @@ const RECORD_NEW: &str = record!("");
 const RECORD: &str = record!(" ON CONFLICT (hash) DO NOTHING RETURNING hash");
 
 /// What the new outcome leaves unsaid stays.
+///
+/// `$20` lists the events that are claimed. COMMIT is pipelined behind this statement, so a lost claim has to abort the
+/// transaction on the server. Plain SQL cannot raise an error, hence the division by zero.
 macro_rules! put_events {
     ($guard:expr) => {
         concat!(
@@ -74,8 +80,11 @@ macro_rules! put_events {
              enqueued_at = CASE WHEN EXCLUDED.enqueued_at = 0 THEN e.enqueued_at ELSE EXCLUDED.enqueued_at END, at = EXCLUDED.at, \
              kept_session = CASE WHEN EXCLUDED.kept_header IS NULL THEN e.kept_session ELSE EXCLUDED.kept_session END, \
              kept_header = coalesce(EXCLUDED.kept_header, e.kept_header), kept_body = coalesce(EXCLUDED.kept_body, e.kept_body) \
-             WHERE e.outcome IS NULL",
-            $guard
+             WHERE CASE WHEN e.hash = ANY($20::bytea[]) AND e.source_id IS NOT NULL \
+             AND (e.source_id, e.session) IS DISTINCT FROM (EXCLUDED.source_id, EXCLUDED.session) \
+             THEN e.attempts / 0 = 0 ELSE e.outcome IS NULL",
+            $guard,
+            " END"
         )
     };
 }
@@ -247,7 +256,10 @@ async fn rest(
     for (guard, sql) in PUT_EVENTS {
         let some: Vec<&Event> = events.iter().copied().filter(|event| event.guard == guard).collect();
         if !some.is_empty() {
-            steps.push(Step { sql, values: event_columns(&some) });
+            let claims: Vec<&Event> = some.iter().copied().filter(|event| event.is_claim).collect();
+            let mut values = event_columns(&some);
+            values.extend(columns!(&claims, hash));
+            steps.push(Step { sql, values });
         }
     }
     let written: HashSet<&Key> = events.iter().map(|event| &event.hash).collect();
@@ -269,7 +281,10 @@ async fn rest(
     }
     // Where something was read, what the database has of it is looked at before the commit.
     let around = if reads.is_empty() { Around::Commit } else { Around::Nothing };
-    let answers = connection.together(around, &steps).await?;
+    let answers = connection.together(around, &steps).await.map_err(|fault| match &fault {
+        Fault::Sql(error) if error.as_db_error().is_some_and(is_lost_claim) => Fault::EventTaken,
+        _ => fault,
+    })?;
     for (write, first) in reads {
         if !write.state.still_holds(&answers[first..])? {
             return Err(Fault::Conflict);
@@ -280,6 +295,11 @@ async fn rest(
         .map(|standing| if standing.applies() { Written::Done } else { Written::AlreadyDecided })
         .collect();
     Ok((written, around))
+}
+
+/// A handler's deferred trigger can divide by zero at COMMIT too, but its error has a call stack.
+fn is_lost_claim(error: &DbError) -> bool {
+    *error.code() == SqlState::DIVISION_BY_ZERO && error.where_().is_none()
 }
 
 /// Locks the leases that are to end, and takes the keys; begins the transaction before, where `around` says so.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use sprag_core::effect::Decision;
-use sprag_store::{Answer, StoredOutcome, decision};
+use sprag_store::{Answer, EventOwner, StoredOutcome, decision};
 use tokio_postgres::Row;
 
 use crate::calls::Asked;
@@ -11,7 +11,7 @@ use crate::calls::Asked;
 use super::{
     connections::Connection,
     fault::Fault,
-    text::text,
+    text::{optional_text, text},
     write::{Key, outcome_of},
 };
 
@@ -20,14 +20,16 @@ use super::{
 // A look-up with `LIMIT 1` for each id, and neither a plain join nor `= ANY`: where the server takes the table for small it answers those by reading the
 // table whole, with a plan that is kept while the table grows. On tables that are new, until they are analysed for the first time, that made a check as slow
 // as the table is long (measured: docs/performance.md).
-const CHECK: &str = "SELECT 'inbox', q.hash, NULL::text, NULL::bytea, NULL::bigint FROM unnest($1::bytea[]) AS q(hash), \
+const CHECK: &str = "SELECT 'inbox', q.hash, NULL::text, NULL::bytea, NULL::bigint, NULL::text, NULL::text, NULL::text \
+     FROM unnest($1::bytea[]) AS q(hash), \
      LATERAL (SELECT 1 FROM sprag_inbox WHERE hash = q.hash LIMIT 1) i \
-     UNION ALL SELECT 'final', q.hash, NULL, NULL, NULL FROM unnest($2::bytea[]) AS q(hash), \
+     UNION ALL SELECT 'final', q.hash, NULL, NULL, NULL, NULL, NULL, NULL FROM unnest($2::bytea[]) AS q(hash), \
      LATERAL (SELECT 1 FROM sprag_final WHERE hash = q.hash LIMIT 1) f \
-     UNION ALL SELECT 'decision', q.hash, d.outcome, d.rest, NULL FROM unnest($3::bytea[]) AS q(hash), \
+     UNION ALL SELECT 'decision', q.hash, d.outcome, d.rest, NULL, NULL, NULL, NULL FROM unnest($3::bytea[]) AS q(hash), \
      LATERAL (SELECT outcome, rest FROM sprag_decision WHERE hash = q.hash LIMIT 1) d \
-     UNION ALL SELECT 'event', q.hash, e.outcome, NULL, e.attempts FROM unnest($4::bytea[]) AS q(hash), \
-     LATERAL (SELECT outcome, attempts FROM sprag_event WHERE hash = q.hash LIMIT 1) e WHERE e.outcome IS NOT NULL";
+     UNION ALL SELECT 'event', q.hash, e.outcome, NULL, e.attempts, e.source_id, e.session, e.event_type \
+     FROM unnest($4::bytea[]) AS q(hash), \
+     LATERAL (SELECT outcome, attempts, source_id, session, event_type FROM sprag_event WHERE hash = q.hash LIMIT 1) e";
 
 /// A number that is small and not negative, in a column of `bigint`.
 pub(crate) fn count(row: &Row, column: usize) -> Result<u32, Fault> {
@@ -58,16 +60,24 @@ impl<'r> Found<'r> {
             }
             _ => None,
         };
-        let outcome = match self.get("event", event.as_ref()) {
-            Some(row) => Some(StoredOutcome { outcome: outcome_of(&text(row, 2)?)?, attempts: count(row, 4)? }),
-            None => None,
-        };
+        let (mut outcome, mut owner) = (None, None);
+        if let Some(row) = self.get("event", event.as_ref()) {
+            if let Some(name) = optional_text(row, 2)? {
+                outcome = Some(StoredOutcome { outcome: outcome_of(&name)?, attempts: count(row, 4)? });
+            }
+            owner = Some(EventOwner {
+                source_id: optional_text(row, 5)?.map(Into::into),
+                session: optional_text(row, 6)?.map(Into::into),
+                event_type: text(row, 7)?.into(),
+            });
+        }
         Ok(Answer {
             own_recorded: inbox && self.get("inbox", own).is_some(),
             source_recorded: inbox && self.get("inbox", source).is_some(),
             is_final: self.get("final", own).or(self.get("final", source)).is_some(),
             decision,
             outcome,
+            owner,
         })
     }
 }

@@ -101,6 +101,8 @@ pub(crate) struct Event {
     pub(crate) kept_header: Option<Vec<u8>>,
     pub(crate) kept_body: Option<Vec<u8>>,
     pub(crate) guard: &'static str,
+    /// See [`StoreWrite::claims_event`].
+    pub(crate) is_claim: bool,
 }
 
 #[derive(Debug)]
@@ -181,7 +183,7 @@ impl DecisionRow {
 }
 
 impl Event {
-    pub(crate) fn new(endpoint: &EndpointName, outcome: OutcomeWrite) -> Result<Self, Error> {
+    pub(crate) fn new(endpoint: &EndpointName, outcome: OutcomeWrite, is_claim: bool) -> Result<Self, Error> {
         let (kept_header, kept_body) = outcome.keep.as_deref().map(encoded).transpose()?.unzip();
         let (error_kind, error_text) = outcome.error.map(|error| (Text(error.kind), Text(error.text))).unzip();
         Ok(Self {
@@ -205,6 +207,7 @@ impl Event {
             kept_header,
             kept_body,
             guard: guard_name(outcome.guard),
+            is_claim,
         })
     }
 }
@@ -291,7 +294,7 @@ impl Prepared {
             records: rows(write.record),
             finals: rows(write.finals),
             decision,
-            event: write.outcome.map(|outcome| Event::new(endpoint, outcome)).transpose()?,
+            event: write.outcome.map(|outcome| Event::new(endpoint, outcome, write.claims_event)).transpose()?,
             line: write.history.map(|line| Line::new(endpoint, line)),
             outgoing,
             state: StateChange::new(endpoint, write.unit.reads, write.unit.writes),

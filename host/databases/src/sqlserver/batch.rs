@@ -83,15 +83,23 @@ const EVENT_VALUES: usize = 23;
 
 /// What the new outcome leaves unsaid stays.
 const EVENT_CHANGES: &str = "message_id = COALESCE(v.message_id, e.message_id), source_id = COALESCE(v.source_id, e.source_id), \
-     session_id = COALESCE(v.session_id, e.session_id), \
      message_key = CASE WHEN v.message_id IS NULL THEN e.message_key ELSE v.message_key END, \
      source_key = CASE WHEN v.source_id IS NULL THEN e.source_key ELSE v.source_key END, \
-     session_key = COALESCE(v.session_key, e.session_key), \
      event_type = CASE WHEN v.event_type = '' THEN e.event_type ELSE v.event_type END, outcome = v.outcome, reason = v.reason, \
      error_kind = v.error_kind, error_text = v.error_text, attempts = v.attempts, handler = COALESCE(v.handler, e.handler), \
      digest = COALESCE(v.digest, e.digest), enqueued_at = CASE WHEN v.enqueued_at = 0 THEN e.enqueued_at ELSE v.enqueued_at END, \
      noted_at = v.noted_at, kept_session = CASE WHEN v.kept_header IS NULL THEN e.kept_session ELSE v.kept_session END, \
      kept_header = COALESCE(v.kept_header, e.kept_header), kept_body = COALESCE(v.kept_body, e.kept_body)";
+
+const KEEP_SESSION: &str =
+    "session_id = COALESCE(v.session_id, e.session_id), session_key = COALESCE(v.session_key, e.session_key)";
+const CLAIM_SESSION: &str = "session_id = v.session_id, session_key = v.session_key";
+
+/// 1 if the row `e` belongs to another message than the claim `v`. Compares hashes, because text comparison ignores
+/// trailing spaces.
+const IS_TAKEN: &str = "CASE WHEN e.source_id IS NULL THEN 0 \
+     WHEN v.source_id IS NOT NULL AND COALESCE(e.source_key, e.id_key) = COALESCE(v.source_key, v.id_key) \
+     AND (e.session_key = v.session_key OR (e.session_key IS NULL AND v.session_key IS NULL)) THEN 0 ELSE 1 END";
 
 /// `kept_at`, as the purge looks for it, where a message is kept.
 const KEPT_AT: &str = "CASE WHEN v.outcome IN ('completed', 'skipped', 'dead-lettered') THEN v.noted_at END";
@@ -217,7 +225,10 @@ async fn within(connection: &mut Connection, batch: &[Prepared], unit: Unit) -> 
         rest.scripts.push(end_action(&names, end));
     }
     for script in together(rest.scripts) {
-        connection.execute(script).await?;
+        // The only rows that these statements return are lost claims.
+        if !connection.rows(script).await?.is_empty() {
+            return Err(Fault::EventTaken);
+        }
     }
     let told = |standing: &Standing| if standing.applies() { Written::Done } else { Written::AlreadyDecided };
     Ok(standings.iter().map(told).collect())
@@ -282,23 +293,37 @@ struct Rest<'a> {
 
 impl<'a> Rest<'a> {
     fn events(&mut self, names: &'a Names, events: &[&'a Keyed]) {
-        for (guard, condition) in GUARDS {
-            let some: Vec<&Keyed> = events.iter().copied().filter(|event| event.row.guard == guard).collect();
+        for ((guard, condition), is_claim) in GUARDS.into_iter().flat_map(|guard| [(guard, false), (guard, true)]) {
+            let (session, unless_taken) =
+                if is_claim { (CLAIM_SESSION, format!(" AND {IS_TAKEN} = 0")) } else { (KEEP_SESSION, String::new()) };
+            let some: Vec<&Keyed> = events
+                .iter()
+                .copied()
+                .filter(|event| event.row.guard == guard && event.row.is_claim == is_claim)
+                .collect();
             for part in some.chunks(rows_together(EVENT_VALUES)) {
                 let mut script = Script::new(names);
                 let table = script.table(EVENT_ROW, part.iter().map(|event| event_row(event)));
                 script.add(
                     &format!(
-                        "UPDATE e SET {EVENT_CHANGES}, \
+                        "UPDATE e SET {EVENT_CHANGES}, {session}, \
                          kept_at = CASE WHEN v.kept_header IS NOT NULL OR e.kept_header IS NOT NULL THEN {KEPT_AT} END \
                          FROM #event AS e INNER JOIN {table} AS v({EVENT_COLUMNS}) ON e.hash = v.hash \
-                         WHERE e.outcome IS NULL{condition}; \
+                         WHERE (e.outcome IS NULL{condition}){unless_taken}; \
                          INSERT INTO #event ({EVENT_COLUMNS}, kept_at) \
                          SELECT {EVENT_COLUMNS}, CASE WHEN v.kept_header IS NOT NULL THEN {KEPT_AT} END FROM {table} AS v({EVENT_COLUMNS}) \
                          WHERE v.endpoint IS NOT NULL AND NOT EXISTS (SELECT 1 FROM #event AS t WHERE t.hash = v.hash) ORDER BY v.hash;"
                     ),
                     vec![],
                 );
+                // After the insert, so that a row which another host committed in between is seen too.
+                if is_claim {
+                    let lost = format!(
+                        " SELECT e.hash FROM #event AS e INNER JOIN {table} AS v({EVENT_COLUMNS}) ON e.hash = v.hash \
+                         WHERE {IS_TAKEN} = 1;"
+                    );
+                    script.add(&lost, vec![]);
+                }
                 self.scripts.push(script);
             }
         }

@@ -1,7 +1,7 @@
 //! What is known about deliveries: any number of questions in one round trip.
 
 use sprag_core::effect::Decision;
-use sprag_store::{Answer, StoredOutcome, decision};
+use sprag_store::{Answer, EventOwner, StoredOutcome, decision};
 use tiberius::Row;
 
 use crate::calls::Asked;
@@ -14,7 +14,8 @@ use super::{
 
 /// Every part is a look-up by a unique key, so no question has more than one row.
 const ASK: &str = "SELECT q.n, CASE WHEN io.IdentityHash IS NULL THEN 0 ELSE 1 END, CASE WHEN ir.IdentityHash IS NULL THEN 0 ELSE 1 END, \
-     CASE WHEN fo.hash IS NULL AND fr.hash IS NULL THEN 0 ELSE 1 END, d.outcome, d.rest, e.outcome, e.attempts FROM ";
+     CASE WHEN fo.hash IS NULL AND fr.hash IS NULL THEN 0 ELSE 1 END, d.outcome, d.rest, e.outcome, e.attempts, \
+     e.source_id, e.session_id, e.event_type FROM ";
 const OF: &str = " AS q(n, own, source, event) LEFT JOIN #inbox AS io ON io.IdentityHash = q.own LEFT JOIN #inbox AS ir ON ir.IdentityHash = q.source \
      LEFT JOIN #final AS fo ON fo.hash = q.own LEFT JOIN #final AS fr ON fr.hash = q.source \
      LEFT JOIN #decision AS d ON d.hash = q.own LEFT JOIN #event AS e ON e.hash = q.event \
@@ -33,12 +34,15 @@ fn read(asked: Asked, row: &Row) -> Result<Answer, Fault> {
         Some(outcome) => Some(StoredOutcome { outcome: outcome_of(&outcome)?, attempts: count(row, 7)? }),
         None => None,
     };
+    let (source_id, session) = (optional_text(row, 8)?.map(Into::into), optional_text(row, 9)?.map(Into::into));
+    let owner = optional_text(row, 10)?.map(|name| EventOwner { source_id, session, event_type: name.into() });
     Ok(Answer {
         own_recorded: asked.inbox && number(row, 1)? == 1,
         source_recorded: asked.inbox && number(row, 2)? == 1,
         is_final: number(row, 3)? == 1,
         decision,
         outcome,
+        owner,
     })
 }
 

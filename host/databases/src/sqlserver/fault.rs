@@ -42,6 +42,8 @@ pub(crate) enum Fault {
     /// The lease under which the write was decided is somebody else's now.
     #[error("the lease was lost")]
     LeaseLost,
+    #[error("another message has taken the event id")]
+    EventTaken,
     /// The unit of work does not go with what the claim has found (P35).
     #[error("the unit of work is dropped")]
     Dropped,
@@ -93,7 +95,12 @@ impl Fault {
                 told.class() >= ENDS_CONNECTION || AWAY.contains(&told.code())
             }
             Self::Sql(_) | Self::NoAnswer => true,
-            Self::Conflict | Self::LeaseLost | Self::Dropped | Self::Invalid(_) | Self::Unreadable(_) => false,
+            Self::Conflict
+            | Self::LeaseLost
+            | Self::EventTaken
+            | Self::Dropped
+            | Self::Invalid(_)
+            | Self::Unreadable(_) => false,
         }
     }
 
@@ -107,19 +114,33 @@ impl Fault {
                     })
             }
             Self::NoAnswer => false,
-            Self::Conflict | Self::LeaseLost | Self::Dropped | Self::Invalid(_) | Self::Unreadable(_) => true,
+            Self::Conflict
+            | Self::LeaseLost
+            | Self::EventTaken
+            | Self::Dropped
+            | Self::Invalid(_)
+            | Self::Unreadable(_) => true,
         }
     }
 
     /// The connection is as it was before the call, so the next call may have it (A31).
     pub(crate) fn leaves_connection_clean(&self) -> bool {
-        matches!(self, Self::Conflict | Self::LeaseLost | Self::Dropped | Self::Invalid(_) | Self::Unreadable(_))
+        matches!(
+            self,
+            Self::Conflict
+                | Self::LeaseLost
+                | Self::EventTaken
+                | Self::Dropped
+                | Self::Invalid(_)
+                | Self::Unreadable(_)
+        )
     }
 
     pub(crate) fn into_error(self) -> Error {
         match self {
             Self::Conflict | Self::Dropped => Error::StateConflict,
             Self::LeaseLost => Error::LeaseLost,
+            Self::EventTaken => Error::EventTaken,
             Self::Invalid(text) => Error::Invalid(text),
             Self::NoAnswer => Error::Unavailable("the database did not answer in time".to_owned()),
             Self::Unreadable(text) => Error::Unavailable(format!("a row of the database cannot be read: {text}")),

@@ -103,7 +103,11 @@ impl Prepared {
             records: rows(write.record),
             finals: rows(write.finals),
             decision,
-            event: write.outcome.map(|outcome| Event::new(endpoint, outcome)).transpose()?.map(Keyed::new),
+            event: write
+                .outcome
+                .map(|outcome| Event::new(endpoint, outcome, write.claims_event))
+                .transpose()?
+                .map(Keyed::new),
             line: write.history.map(|line| Line::new(endpoint, line)),
             outgoing,
             endpoint_key: digest_key(endpoint.as_str()),

@@ -199,3 +199,9 @@ async fn hosts_lease_messages_to_themselves() {
     }
     assert_eq!(runs, 50, "each message once");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_hosts_race_on_one_event_id() {
+    let (one, database) = fresh().await;
+    sprag_store::conformance::claims::race(&[one, Arc::new(open(database.url()).await)]).await;
+}

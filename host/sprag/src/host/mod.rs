@@ -15,6 +15,7 @@ mod network;
 pub(crate) mod parts;
 mod say;
 mod service;
+mod storage;
 mod telemetry;
 
 use std::{
@@ -227,7 +228,10 @@ async fn start(plan: &mut Plan) -> Result<Started, Failure> {
         rates,
         beside: {
             let (engine, hooks, clients) = (engine.clone(), hooks.view(), network.checks());
-            Arc::new(move || [vec![writes(&engine)], clients.clone(), loaded.checks(), hooks.checks()].concat())
+            Arc::new(move || {
+                [vec![writes(&engine), storage::check(&engine)], clients.clone(), loaded.checks(), hooks.checks()]
+                    .concat()
+            })
         },
         clock: crate::cli::now,
     }));

@@ -14,8 +14,14 @@ const ENTITY_ADVICE: &str = "Process its messages, drop its dead letters, or rai
 pub(super) fn check(engine: &Engine) -> HealthCheck {
     let capacity = engine.capacity();
     let entities = capacity.entities.iter().map(|(name, usage)| warning(name.as_str(), usage, ENTITY_ADVICE));
-    let warnings: Vec<String> = capacity.engine.iter().map(|usage| warning("the engine", usage, ENGINE_ADVICE))
-        .chain(entities).chain([disk_warning(engine)]).flatten().collect();
+    let warnings: Vec<String> = capacity
+        .engine
+        .iter()
+        .map(|usage| warning("the engine", usage, ENGINE_ADVICE))
+        .chain(entities)
+        .chain([disk_warning(engine)])
+        .flatten()
+        .collect();
     let reason = (!warnings.is_empty()).then(|| warnings.join(". Also, "));
     // The host stays ready: a load balancer that removed it would cut off the consumers and operators who free space.
     HealthCheck { name: "storage".to_owned(), ok: reason.is_none(), needed: false, reason }

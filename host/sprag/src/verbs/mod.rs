@@ -9,6 +9,7 @@ mod explain;
 mod list;
 pub(crate) mod manual;
 mod project;
+pub(crate) mod purge;
 mod schema;
 mod send;
 mod serve;
@@ -63,6 +64,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::MendSession(args) => act::mend_session(&args),
         Verb::Handoff(args) => act::handoff(args),
         Verb::PurgeInbox(args) => act::purge_inbox(&args),
+        Verb::PurgeEvents(args) => purge::purge_events(&args),
         Verb::Backup(args) => backup::backup(&args),
         Verb::Restore(args) => backup::restore(&args),
         Verb::Token(verb) => token::token(verb),

@@ -2,9 +2,20 @@
 
 use clap::Args;
 use serde_json::json;
-use sprag_core::{operations::{time::Time, view::{Done, Health}}, time::Timestamp};
+use sprag_core::{
+    operations::{
+        time::Time,
+        view::{Done, Health},
+    },
+    time::Timestamp,
+};
 
-use crate::{cli::{PlainArgs, ago}, client::Client, failure::{Exit, Failure, Outcome}, output};
+use crate::{
+    cli::{PlainArgs, ago},
+    client::Client,
+    failure::{Exit, Failure, Outcome},
+    output,
+};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -29,6 +29,7 @@ fn wish(kind: ActionKind, event: &str, by: &str) -> NewAction {
         by: by.into(),
         idempotency_key: None,
         is_edit: false,
+        newest_seen: ActionId(i64::MAX),
         control: sprag_core::message::Message {
             session_id: Some("customer-1".into()),
             ..sample::message(&format!("{by}-{event}"))
@@ -309,4 +310,44 @@ pub async fn audit_shows_who_when_why(store: &Subject) {
     let actions = &of(&skip)[0].actions;
     assert_eq!(actions.len(), 1);
     assert_eq!((actions[0].id, &actions[0].state), (id, &ActionState::Applied { text: "skipped".into(), at: at(200) }));
+}
+
+/// The winner is accepted and ends between the loser's read and its insert, and the event is still failed.
+pub async fn an_action_that_ended_after_the_snapshot_still_wins(store: &Subject) {
+    write(store, only(failed("e1", "trap", "boom"))).await;
+    let snapshot = async || store.action_snapshot().await.expect("a snapshot");
+    let kinds = [ActionKind::Resubmit, ActionKind::Skip, ActionKind::HandoffFail, ActionKind::SkipSession];
+    let request = |kind, by, newest_seen| match kind {
+        ActionKind::SkipSession => NewAction { newest_seen, ..whole_session("customer-1", by) },
+        _ => NewAction { newest_seen, ..wish(kind, "e1", by) },
+    };
+    for kind in kinds {
+        let seen = snapshot().await.newest;
+        let id = create_one(store, request(kind, "first", seen)).await.expect("earlier rounds do not compete");
+        let during = snapshot().await;
+        assert_eq!((during.newest, during.open_on_sessions.len()), (id, usize::from(kind == ActionKind::SkipSession)));
+        end(store, id, applied("done")).await;
+        assert_eq!(snapshot().await.open_on_sessions, []);
+        for answer in create(store, kinds.map(|kind| request(kind, "second", seen)).into()).await {
+            assert_eq!(answer, Err(ActionRefused::Superseded { id, kind, by: "first".into() }));
+        }
+    }
+    assert_eq!(store.outbox(&Page::default()).await.expect("the outbox").items.len(), kinds.len());
+}
+
+pub async fn unrelated_and_ineffective_actions_do_not_compete(store: &Subject) {
+    for event in ["e1", "e2"] {
+        write(store, only(failed(event, "trap", "boom"))).await;
+    }
+    let newest_seen = store.action_snapshot().await.expect("a snapshot").newest;
+    let id = create_one(store, wish(ActionKind::Resubmit, "e1", "first")).await.expect("accepted");
+    end(store, id, ActionResult::Conflict { text: "too large".into() }).await;
+    for request in [
+        whole_session("customer-2", "second"),
+        NewAction { endpoint: "other".into(), ..whole_session("customer-1", "second") },
+        wish(ActionKind::Skip, "e2", "second"),
+        wish(ActionKind::Skip, "e1", "second"),
+    ] {
+        create_one(store, NewAction { newest_seen, ..request }).await.expect("accepted");
+    }
 }

@@ -538,3 +538,24 @@ pub async fn empty_listings(store: &Subject) {
     assert_eq!(store.failure_groups(&EventFilter::default()).await.expect("an answer"), []);
     assert_eq!(store.find_events("nothing").await.expect("an answer"), []);
 }
+
+/// The rows have no error, different reasons and the same timestamps.
+pub async fn unsupported_events_form_groups_in_order_of_arrival(store: &Subject) {
+    let ids = ["c", "a", "e", "b", "d"];
+    for id in ids {
+        let row = OutcomeWrite { reason: Some(format!("reason {id}")), ..outcome(id, Outcome::Unsupported) };
+        write(store, StoreWrite { history: Some(line(id, HistoryKind::Decided)), ..only(row) }).await;
+    }
+    write(store, StoreWrite { history: Some(line("c", HistoryKind::Duplicate)), ..StoreWrite::default() }).await;
+    write(store, only(OutcomeWrite { event_type: "other".into(), ..outcome("f", Outcome::Unsupported) })).await;
+    for error_text in [None, Some("No handler".to_owned())] {
+        let filter = EventFilter { error_text, ..EventFilter::default() };
+        let groups = store.failure_groups(&filter).await.expect("the groups");
+        let shown: Vec<_> = groups.iter().map(|it| (it.kind.as_str(), it.event_type.as_str(), it.count)).collect();
+        assert_eq!(shown, [("unsupported", "order-placed", 5), ("unsupported", "other", 1)]);
+        let filter = EventFilter { group: Some(groups[0].key.clone()), ..filter };
+        let mut rows = store.events(&filter, &Page::default()).await.expect("the members").items;
+        rows.sort_by_key(|row| row.ordinal);
+        assert_eq!(rows.iter().map(|row| row.outcome.event_id.as_str()).collect::<Vec<_>>(), ids);
+    }
+}

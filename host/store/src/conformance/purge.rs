@@ -11,10 +11,10 @@ use sprag_core::{
 
 use super::{
     Subject,
-    sample::{at, endpoint, failed, is_recorded, line, message, only, outcome, record, write},
+    sample::{ask, at, endpoint, failed, is_recorded, line, message, only, outcome, record, write},
 };
 use crate::{
-    Retention,
+    EventPurge, Retention,
     query::{AuditEntry, InboxFilter, Page},
 };
 
@@ -113,7 +113,7 @@ pub async fn resolved_bodies_go_and_unresolved_stay(store: &Subject) {
         )
         .await;
     }
-    for unresolved in [Outcome::Failed, Outcome::Deferred, Outcome::Handoff] {
+    for unresolved in [Outcome::Failed, Outcome::Deferred, Outcome::Handoff, Outcome::Unsupported] {
         write(store, keeping(outcome(unresolved.name(), unresolved))).await;
     }
     let kept = |event: String| async move {
@@ -128,7 +128,7 @@ pub async fn resolved_bodies_go_and_unresolved_stay(store: &Subject) {
         assert!(!row.has_message);
     }
     purge_tracking(store, at(4_000 * DAY), 2).await;
-    for unresolved in [Outcome::Failed, Outcome::Deferred, Outcome::Handoff] {
+    for unresolved in [Outcome::Failed, Outcome::Deferred, Outcome::Handoff, Outcome::Unsupported] {
         assert!(kept(unresolved.name().into()).await, "{unresolved:?}");
         assert_eq!(store.find_events(unresolved.name()).await.expect("an answer").len(), 1, "{unresolved:?}");
     }
@@ -190,4 +190,34 @@ pub async fn old_audit_goes(store: &Subject) {
         .collect();
     left.sort_unstable();
     assert_eq!(left, ["e-300", "e-400", "e-500"]);
+}
+
+pub async fn an_early_purge_takes_only_its_selection_and_keeps_deduplication(store: &Subject) {
+    let stored = |id: &str, result, seconds| StoreWrite {
+        record: vec![id.into()],
+        finals: vec![id.into()],
+        history: Some(line(id, HistoryKind::Run)),
+        ..only(OutcomeWrite { keep: Some(Box::new(message(id))), at: at(seconds), ..outcome(id, result) })
+    };
+    for id in ["a", "b", "c"] {
+        write(store, stored(id, Outcome::Skipped, 1)).await;
+    }
+    write(store, stored("young", Outcome::Skipped, 5)).await;
+    write(store, stored("failed", Outcome::Failed, 1)).await;
+    let other = format!("{} ", endpoint()).into();
+    store.write(&other, stored("elsewhere", Outcome::Skipped, 1)).await.expect("written");
+    let has_message = async |id: &str| store.find_events(id).await.expect("found").pop().map(|row| row.has_message);
+    for (history, left) in [(false, Some(false)), (true, None)] {
+        let request = EventPurge { endpoint: endpoint(), outcome: Outcome::Skipped, before: at(5), history };
+        for count in [2, 1, 0] {
+            assert_eq!(store.purge_events(&request, 2).await.expect("purged"), count);
+        }
+        assert_eq!(has_message("a").await, left);
+        assert_eq!(store.history(&endpoint(), &"a".into()).await.expect("the history").is_empty(), history);
+        for id in ["young", "failed", "elsewhere"] {
+            assert_eq!(has_message(id).await, Some(true), "{id}");
+        }
+        let duplicate = ask(store, &endpoint(), "a", None).await;
+        assert!(duplicate.own_recorded && duplicate.is_final);
+    }
 }

@@ -24,6 +24,7 @@ async fn outbox_len(store: &Subject) -> usize {
 /// P35: record, finality, decision, outcome, history, state and outgoing messages commit together.
 pub async fn all_parts_of_a_write_are_there_together(store: &Subject) {
     let whole = StoreWrite {
+        claims_event: true,
         record: vec!["source".into(), "own".into()],
         finals: vec!["source".into()],
         decision: Some(decision("own", Outcome::Completed)),

@@ -17,8 +17,8 @@ use sprag_core::{
 };
 
 use crate::{
-    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, StoredOutcome, Try, Versioned,
-    Written,
+    ActionRefused, Answer, Error, EventOwner, EventPurge, NewAction, OutboxRow, Question, Retention, StoredOutcome,
+    Try, Versioned, Written, is_event_taken,
     query::AuditEntry,
     race::{self, ActionSnapshot, Rivals},
 };
@@ -121,6 +121,11 @@ impl Tables {
                 .get(question.event_id)
                 .filter(|event| question.outcome && !event.is_pending())
                 .map(|event| StoredOutcome { outcome: event.outcome.outcome, attempts: event.outcome.attempts }),
+            owner: endpoint.events.get(question.event_id).filter(|_| question.outcome).map(|event| EventOwner {
+                source_id: event.outcome.source_id.clone(),
+                session: event.outcome.session.clone(),
+                event_type: event.outcome.event_type.clone(),
+            }),
         }
     }
 
@@ -133,6 +138,11 @@ impl Tables {
             .decision
             .as_ref()
             .is_some_and(|new| found.is_some_and(|it| it.decisions.contains_key(&new.message_id)));
+        if let Some(claim) = write.outcome.as_ref().filter(|_| write.claims_event && !decided)
+            && self.event(name, &claim.event_id).is_some_and(|stored| is_event_taken(&stored.outcome, claim))
+        {
+            return Err(Error::EventTaken);
+        }
         let recorded = write.record.first().is_some_and(|id| found.is_some_and(|it| it.inbox.contains_key(id)));
         let event_id = write
             .outcome

@@ -8,6 +8,7 @@ use std::{
 
 use sprag_core::{
     action::ActionKind,
+    format,
     ids::{ActionId, EndpointName, EntityName, EventId, MessageId},
     message::{Message, MessageType, Trace, Value, property},
     operations::{Caller, Error, EventAction, EventFilter, GroupAction, Result, view},
@@ -225,7 +226,14 @@ async fn new_action(
         }
         return resubmit_as(host, guard, row, wish, message, caller);
     }
-    let control = Message { session_id: row.outcome.session.clone(), ..Message::default() };
+    // The retry of a failed handoff is made from this message, so it has to carry the event's body.
+    let kept = match wish.kind {
+        ActionKind::HandoffFail => {
+            host.stores[store].kept_message(&row.endpoint, &row.outcome.event_id).await.map_err(convert::store_error)?
+        }
+        _ => None,
+    };
+    let control = if kept.is_some() { resubmission(kept, row, wish)? } else { empty_message(row) };
     carried_by(control, host, guard, row, wish, caller)
 }
 
@@ -253,7 +261,6 @@ fn carried_by(
     control.message_id = Some(fresh_id()?);
     control.set_property(property::MESSAGE_TYPE, Value::string(wish.kind.message_type().name()));
     control.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
-    control.set_property(property::EVENT_TYPE_ID, Value::string(row.outcome.event_type.as_str()));
     let source = row.outcome.source_id.as_ref().or(row.outcome.message_id.as_ref());
     if let Some(source) = source.filter(|_| !wish.again) {
         control.set_property(property::INBOX_MESSAGE_ID, Value::string(source.as_str()));
@@ -275,6 +282,13 @@ fn carried_by(
     })
 }
 
+/// A message with only the session and type of the event.
+fn empty_message(row: &query::EventRow) -> Message {
+    let mut message = Message { session_id: row.outcome.session.clone(), ..Message::default() };
+    message.set_property(property::EVENT_TYPE_ID, Value::string(row.outcome.event_type.as_str()));
+    message
+}
+
 fn not_kept(row: &query::EventRow) -> Error {
     let event = row.outcome.event_id.as_str();
     Error::Conflict(format!("the message of event {event:?} is not kept any more; give it a body"))
@@ -285,7 +299,7 @@ fn resubmission(kept: Option<Message>, row: &query::EventRow, wish: &EventAction
     let mut message = match (kept, &wish.body) {
         (Some(message), _) => message,
         // With a body of the operator's own the event can be made anew from what is known of it.
-        (None, Some(_)) => Message { session_id: row.outcome.session.clone(), ..Message::default() },
+        (None, Some(_)) => empty_message(row),
         (None, None) => return Err(not_kept(row)),
     };
     if let Some(body) = &wish.body {
@@ -540,6 +554,10 @@ pub(super) async fn copy_to(
     let id = fresh_id()?;
     message.message_id = Some(id.clone());
     message.set_property(property::EVENT_ID, Value::string(row.outcome.event_id.as_str()));
+    // The envelope's id would make the copy a duplicate. A signed event is identified by its own message id.
+    if format::decode(&message, &target.formats).deduplication_id.is_some() {
+        host.config.seal.sign(&mut message);
+    }
     target.transport.enqueue(&target.source, message.clone()).await.map_err(convert::transport_error)?;
     let (original, copy) = ((&row.endpoint, &row.outcome.event_id), (&target.source, &message));
     exchange::link_copy(host, original, copy, format!("a copy was sent to {to}"), caller).await;

@@ -16,6 +16,7 @@ pub(super) fn store_error(error: sprag_store::Error) -> Error {
         error @ sprag_store::Error::Closed(_) => Error::Full(error.to_string()),
         error @ (sprag_store::Error::Unavailable(_)
         | sprag_store::Error::StateConflict
+        | sprag_store::Error::EventTaken
         | sprag_store::Error::LeaseLost) => Error::Unavailable(error.to_string()),
     }
 }

@@ -117,7 +117,10 @@ impl RaceGuard<'_> {
     }
 
     async fn last_operator_entry(&self, row: &EventRow) -> Result<Option<HistoryLine>> {
-        Ok(history(self.endpoint, &row.outcome.event_id).await?.into_iter().rfind(|entry| entry.by.is_some()))
+        Ok(history(self.endpoint, &row.outcome.event_id)
+            .await?
+            .into_iter()
+            .rfind(|entry| entry.by.is_some() && entry.outcome.is_some()))
     }
 
     async fn open_action(&self, row: &EventRow) -> Result<Option<Action>> {
