@@ -1,10 +1,14 @@
-//! The URL: what libpq's says about TLS, and the rest for the driver.
+//! The database's address: a URL, a libpq connection string or an Npgsql connection string.
 //!
-//! The driver knows three of libpq's `sslmode`s and no `sslrootcert`; both are taken out of the URL here, so that a URL that `psql` takes means
-//! the same to us.
+//! The driver knows three of libpq's `sslmode`s and no `sslrootcert`, so both are handled here. Errors never quote a
+//! value, because any part of a malformed address may belong to the password.
 
-use std::path::PathBuf;
+mod libpq;
+mod npgsql;
 
+use std::{collections::BTreeMap, path::PathBuf};
+
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use tokio_postgres::config::{Host, SslMode};
 
 use super::options::{OpenError, Options};
@@ -25,14 +29,22 @@ pub(crate) enum TlsMode {
 }
 
 impl TlsMode {
-    const ALL: [(&str, Self); 5] = [
+    const ALL: [(&str, Self); 6] = [
         ("disable", Self::Disable),
+        // libpq tries plain text first; the driver can only try TLS first.
+        ("allow", Self::Prefer),
         ("prefer", Self::Prefer),
         ("require", Self::Require),
         ("verify-ca", Self::VerifyCa),
         ("verify-full", Self::VerifyFull),
     ];
 }
+
+/// Keywords and values, under libpq's names.
+type Settings = Vec<(String, String)>;
+
+const EXPECTED: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE with special characters percent-encoded, \
+    `host=HOST user=USER ...` or `Host=HOST;Username=USER;...`";
 
 /// A URL, read.
 pub(crate) struct Address {
@@ -43,46 +55,88 @@ pub(crate) struct Address {
 
 impl Address {
     pub(crate) fn read(options: &Options) -> Result<Self, OpenError> {
-        let wrong = |text: &str| OpenError::Options(text.to_owned());
-        let url = options.url.reveal();
-        if !["postgres://", "postgresql://"].iter().any(|scheme| url.starts_with(scheme)) {
-            return Err(wrong(
-                "the URL of a PostgreSQL database begins with postgres://, as in postgres://user:password@host:5432/database?sslmode=verify-full",
-            ));
+        Self::parse(options.url.reveal().trim(), options)
+            .map_err(|cause| OpenError::Options(format!("invalid PostgreSQL connection string: {cause}")))
+    }
+
+    fn parse(text: &str, options: &Options) -> Result<Self, String> {
+        if ["postgres://", "postgresql://"].iter().any(|scheme| text.starts_with(scheme)) {
+            let (base, query) = text.split_once('?').unwrap_or((text, ""));
+            let settings = query.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
+                let (key, value) = pair.split_once('=').ok_or(EXPECTED)?;
+                let value = percent_decode_str(value).decode_utf8().map_err(|_| EXPECTED)?;
+                Ok((key.to_owned(), value.into_owned()))
+            });
+            return Self::build(Some(base), &settings.collect::<Result<_, String>>()?, options);
         }
-        let (base, query) = url.split_once('?').unwrap_or((url, ""));
-        let (mut mode, mut roots, mut rest) = (TlsMode::Prefer, options.extra_roots.clone(), Vec::new());
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            match pair.split_once('=') {
-                Some(("sslmode", value)) => {
+        if text.split_once('=').is_none_or(|(key, _)| key.contains([':', '"', '\''])) {
+            return Err(EXPECTED.to_owned());
+        }
+        // A password may contain the other syntax's separator, so both are tried.
+        let build = |settings: Settings| Self::build(None, &settings, options);
+        match (libpq::parse(text).and_then(build), npgsql::parse(text).and_then(build)) {
+            (Ok(_), Ok(_)) => Err("it is valid in both libpq and Npgsql syntax; use a postgres:// URL".to_owned()),
+            (Ok(address), _) | (_, Ok(address)) => Ok(address),
+            (_, Err(cause)) if text.contains(';') => Err(format!("{cause} (read as Npgsql syntax)")),
+            (Err(cause), _) => Err(format!("{cause} (read as libpq syntax)")),
+        }
+    }
+
+    /// `url` is the part of a URL before its query.
+    fn build(url: Option<&str>, written: &Settings, options: &Options) -> Result<Self, String> {
+        let mut settings = Vec::new();
+        for (index, (key, value)) in written.iter().enumerate() {
+            settings.extend(libpq::translate(index, key, value)?);
+        }
+        if url.is_none() {
+            // The last value of a repeated keyword counts, and an empty value means the default.
+            settings = BTreeMap::from_iter(settings).into_iter().filter(|(_, value)| !value.is_empty()).collect();
+        }
+        let (mut mode, mut roots, mut system_roots) = (None, options.extra_roots.clone(), false);
+        let mut for_driver = url.map(|url| format!("{url}?")).unwrap_or_default();
+        for (key, value) in settings {
+            match (key, value) {
+                ("sslmode", _) => {
                     let known = TlsMode::ALL.into_iter().find(|(name, _)| *name == value);
-                    mode = known.map(|(_, mode)| mode).ok_or_else(|| {
-                        let names = TlsMode::ALL.map(|(name, _)| name).join(", ");
-                        OpenError::Options(format!("sslmode in the database's URL is one of {names}"))
-                    })?;
+                    let names = TlsMode::ALL.map(|(name, _)| name).join(", ");
+                    mode = Some(known.ok_or_else(|| format!("`sslmode` must be one of {names}"))?.1);
                 }
-                Some(("sslrootcert", value)) => roots.push(unescape(value)?.into()),
-                _ => rest.push(pair),
+                ("sslrootcert", "system") => system_roots = true,
+                ("sslrootcert", _) => roots.push(value.into()),
+                _ => {
+                    let setting = format!("{key}='{}' ", value.replace('\\', r"\\").replace('\'', r"\'"));
+                    setting.parse::<tokio_postgres::Config>().map_err(|_| format!("invalid or unsupported `{key}`"))?;
+                    for_driver += &match url {
+                        Some(_) => format!("{key}={}&", utf8_percent_encode(value, NON_ALPHANUMERIC)),
+                        None => setting,
+                    };
+                }
             }
         }
-        if mode == TlsMode::Require && !roots.is_empty() {
-            mode = TlsMode::VerifyCa;
-        }
-        let plain = if rest.is_empty() { base.to_owned() } else { format!("{base}?{}", rest.join("&")) };
+        let mode = match mode {
+            None | Some(TlsMode::VerifyFull) if system_roots => TlsMode::VerifyFull,
+            _ if system_roots => return Err("`sslrootcert=system` requires `sslmode=verify-full`".to_owned()),
+            Some(TlsMode::Require) if !roots.is_empty() => TlsMode::VerifyCa,
+            mode => mode.unwrap_or(TlsMode::Prefer),
+        };
         // The driver's own error can repeat a part of the URL, so it goes nowhere.
-        let mut config: tokio_postgres::Config = plain.parse().map_err(|_| {
-            wrong("the database's URL cannot be read: it is postgres://user:password@host:port/database?option=value, with other characters in the parts written as %XX")
-        })?;
+        let mut config: tokio_postgres::Config = for_driver.parse().map_err(|_| EXPECTED)?;
+        if config.get_hosts().is_empty() {
+            let addresses: Vec<String> = config.get_hostaddrs().iter().map(ToString::to_string).collect();
+            for address in addresses {
+                config.host(address);
+            }
+        }
         config.ssl_mode(match mode {
             TlsMode::Disable => SslMode::Disable,
             TlsMode::Prefer => SslMode::Prefer,
             TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => SslMode::Require,
         });
         if config.get_hosts().is_empty() {
-            return Err(wrong("the database's URL names no host"));
+            return Err("the host is missing".to_owned());
         }
         if config.get_user().is_none() {
-            return Err(wrong("the database's URL names no user"));
+            return Err("the user is missing".to_owned());
         }
         if config.get_application_name().is_none() {
             config.application_name("sprag");
@@ -118,26 +172,6 @@ impl Address {
     }
 }
 
-/// `%XX` in a value of the URL.
-fn unescape(text: &str) -> Result<String, OpenError> {
-    let wrong =
-        || OpenError::Options("sslrootcert in the database's URL has a % that no two hex digits follow".to_owned());
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, more)) = rest.split_first() {
-        rest = more;
-        if *first == b'%' {
-            let digits = rest.split_at_checked(2).ok_or_else(wrong)?;
-            let code = std::str::from_utf8(digits.0).ok().and_then(|digits| u8::from_str_radix(digits, 16).ok());
-            bytes.push(code.ok_or_else(wrong)?);
-            rest = digits.1;
-        } else {
-            bytes.push(*first);
-        }
-    }
-    String::from_utf8(bytes).map_err(|_| wrong())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -165,6 +199,20 @@ mod tests {
     }
 
     #[test]
+    fn connection_strings_mean_the_same_as_the_url() {
+        let expected = read("postgres://me:a%3B%20%27%5C%3D@one:1,[::1]:2/shop?sslmode=verify-full").unwrap();
+        for text in [
+            r"host=one,::1 port = 1,2 dbname=shop user=me password='a; \'\\=' sslmode=verify-full",
+            r"password=a;\ '\\= host=old host=one,::1 port=1,2 dbname=shop user=me sslrootcert=system options=''",
+            r#"Server=one:1, ::1;Port=2;Database=shop;User Id=me;Password="a; '\=";Ssl Mode=VerifyFull;"#,
+            r"host=one:1,[::1]:2; db = shop; uid=me; pwd='a; ''\=' ; sslmode=verifyfull; Maximum Pool Size=5",
+        ] {
+            let address = read(text).unwrap();
+            assert_eq!((&address.config, address.mode), (&expected.config, expected.mode), "{text}");
+        }
+    }
+
+    #[test]
     fn what_is_named() {
         let address = read("postgresql://me:pass@one:1,two:2/").unwrap();
         assert_eq!(
@@ -185,7 +233,14 @@ mod tests {
             "postgres://u:hush@h:port/d",
             "postgres://u:hush@h/d?hush=hush",
             "postgres://u:hush@h/d?sslmode=hush",
-            "postgres://u:hush@h/d?sslrootcert=%hush",
+            "postgres://u:hush@h/d?sslrootcert=%ffhush",
+            "host=h user=u password=a hush=b",
+            "host=h user=u password='hush",
+            "Host=h;Username=u;Password=a;hush=b",
+            "Host=h;Username=u;Password='a'hush",
+            "Host=h;Username=u;Port=hush",
+            "Host=h Password=hush;Username=u",
+            "Host=h;Username=u;SSL Key=hush",
             "postgres://u:hush@/d",
             "postgres://h/d?password=hush",
         ] {
