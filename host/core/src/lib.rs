@@ -11,6 +11,7 @@ pub mod effect;
 pub mod format;
 pub mod identity;
 pub mod ids;
+pub mod input;
 pub mod machine;
 pub mod message;
 pub mod operations;

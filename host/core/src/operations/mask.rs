@@ -1,10 +1,15 @@
 //! What operators do not see of a payload, by configured paths. Handlers get everything.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
-use serde_json::Value as Json;
+use serde_json::value::RawValue;
 
-use super::view::MessageView;
+use super::view::{MessageView, base64_decode};
+use crate::{
+    format::{self, FormatConfig},
+    input::{json, text},
+    message::Message,
+};
 
 /// What stands in place of a hidden value.
 pub const HIDDEN: &str = "***";
@@ -36,37 +41,93 @@ impl Masks {
         self.0.is_empty()
     }
 
+    /// The message as operators see it. Paths apply to the body, and to the payload that `formats` find inside it.
+    pub fn view<'f>(&self, message: &Message, formats: impl IntoIterator<Item = &'f FormatConfig>) -> MessageView {
+        let original = MessageView::from(message);
+        if self.is_empty() {
+            return original;
+        }
+        let mut view = original.clone();
+        self.hide(&mut view);
+        let payload = formats.into_iter().find_map(|config| format::decode(message, config).payload);
+        let Some(payload) = payload.filter(|payload| !payload.is_empty()) else { return view };
+        let payload = text::decode(&payload).unwrap_or_default();
+        match self.apply(&payload) {
+            Some((_, paths)) if paths.is_empty() => {}
+            Some((masked, paths)) if original.body.as_ref().is_some_and(|body| body.contains(&*payload)) => {
+                view.body = original.body.map(|body| body.replace(&*payload, &masked));
+                self.hide(&mut view);
+                view.masked.retain(|path| !paths.contains(path));
+                view.masked.extend(paths);
+            }
+            // The envelope holds the payload escaped or encoded, so only the payload can be shown safely.
+            Some((masked, paths)) if view.masked.is_empty() => (view.body, view.masked) = (Some(masked), paths),
+            _ => hide_body(&mut view),
+        }
+        view
+    }
+
     /// Hides what the paths name, and notes which did. A payload that is no JSON has no paths, so it is hidden as a whole: what cannot be looked into is
     /// not shown by chance.
     pub fn hide(&self, view: &mut MessageView) {
         if self.is_empty() || (view.body.is_none() && view.body_base64.is_none()) {
             return;
         }
-        let Some(mut json) = view.body.as_deref().and_then(|text| serde_json::from_str::<Json>(text).ok()) else {
-            (view.body, view.body_base64, view.masked) = (None, None, vec!["$".to_owned()]);
-            return;
-        };
-        let hit = self.0.iter().filter(|path| hide(&mut json, &path.steps));
-        view.masked = hit.map(|path| path.text.clone()).collect();
-        if !view.masked.is_empty() {
-            view.body = Some(json.to_string());
+        let bytes = view.body.clone().map(String::into_bytes).or_else(|| base64_decode(view.body_base64.as_ref()?));
+        match bytes.and_then(|bytes| self.apply(&text::decode(&bytes).ok()?)) {
+            Some((_, paths)) if paths.is_empty() => {}
+            Some((masked, paths)) => (view.body, view.body_base64, view.masked) = (Some(masked), None, paths),
+            None => hide_body(view),
         }
+    }
+
+    /// Replaces the matching values and nothing else. Returns the paths that matched, or None for invalid JSON.
+    fn apply(&self, document: &str) -> Option<(String, Vec<String>)> {
+        let root = serde_json::from_str(document).ok()?;
+        let (mut ranges, mut paths) = (Vec::<Range<usize>>::new(), Vec::new());
+        for path in self.0.iter() {
+            let values = path.steps.iter().try_fold(vec![root], |values, step| step.select(&values)).ok()?;
+            paths.extend(values.first().map(|_| path.text.clone()));
+            for value in values {
+                let start = value.get().as_ptr().addr() - document.as_ptr().addr();
+                ranges.push(start..start + value.get().len());
+            }
+        }
+        ranges.sort_by_key(|range| range.start);
+        let (mut masked, mut copied) = (String::new(), 0);
+        for range in ranges {
+            // A value inside one that is already hidden needs nothing more.
+            if range.start >= copied {
+                masked.extend([&document[copied..range.start], "\"", HIDDEN, "\""]);
+                copied = range.end;
+            }
+        }
+        Some((masked + &document[copied..], paths))
     }
 }
 
-/// Whether there was anything to hide.
-fn hide(json: &mut Json, steps: &[Step]) -> bool {
-    let Some((step, rest)) = steps.split_first() else {
-        *json = Json::String(HIDDEN.to_owned());
-        return true;
-    };
-    let below = |json: &mut Json| hide(json, rest);
-    match (step, json) {
-        (Step::Name(name), Json::Object(members)) => members.get_mut(name).is_some_and(below),
-        (Step::Index(at), Json::Array(items)) => items.get_mut(*at).is_some_and(below),
-        (Step::All, Json::Array(items)) => items.iter_mut().map(below).filter(|hit| *hit).count() > 0,
-        (Step::All, Json::Object(members)) => members.values_mut().map(below).filter(|hit| *hit).count() > 0,
-        _ => false,
+fn hide_body(view: &mut MessageView) {
+    (view.body, view.body_base64, view.masked) = (None, None, vec!["$".to_owned()]);
+}
+
+impl Step {
+    /// The children that this step selects. Names ignore case, so that a producer's naming style exposes nothing.
+    fn select<'a>(&self, parents: &[&'a RawValue]) -> serde_json::Result<Vec<&'a RawValue>> {
+        let mut selected = Vec::new();
+        for parent in parents {
+            let items = || serde_json::from_str::<Vec<&RawValue>>(parent.get());
+            match (self, parent.get().bytes().next()) {
+                (Self::Name(name), Some(b'{')) => {
+                    let members = json::members(parent)?.into_iter();
+                    selected.extend(members.filter(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value));
+                }
+                (Self::All, Some(b'{')) => selected.extend(json::members(parent)?.into_iter().map(|(_, value)| value)),
+                (Self::All, Some(b'[')) => selected.extend(items()?),
+                (Self::Index(index), Some(b'[')) => selected.extend(items()?.get(*index).copied()),
+                _ => {}
+            }
+        }
+        Ok(selected)
     }
 }
 
@@ -102,7 +163,7 @@ impl Path {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::{Body, Message};
+    use crate::message::Body;
 
     fn masked(paths: &[&str], body: Body) -> (Option<String>, Vec<String>) {
         let mut view = MessageView::from(&Message { body, ..Message::default() });
@@ -117,14 +178,14 @@ mod tests {
         for (paths, shown) in [
             (
                 &["$.card.number"][..],
-                r#"{"a b":1,"card":{"number":"***","owner":"Ada"},"items":[{"price":3},{"price":4}]}"#,
+                r#"{"card":{"number":"***","owner":"Ada"},"items":[{"price":3},{"price":4}],"a b":1}"#,
             ),
             (
                 &["$.items[*].price", "$['a b']"],
-                r#"{"a b":"***","card":{"number":"4111","owner":"Ada"},"items":[{"price":"***"},{"price":"***"}]}"#,
+                r#"{"card":{"number":"4111","owner":"Ada"},"items":[{"price":"***"},{"price":"***"}],"a b":"***"}"#,
             ),
-            (&["$.items[1]"], r#"{"a b":1,"card":{"number":"4111","owner":"Ada"},"items":[{"price":3},"***"]}"#),
-            (&["$.card.*"], r#"{"a b":1,"card":{"number":"***","owner":"***"},"items":[{"price":3},{"price":4}]}"#),
+            (&["$.items[1]"], r#"{"card":{"number":"4111","owner":"Ada"},"items":[{"price":3},"***"],"a b":1}"#),
+            (&["$.card.*"], r#"{"card":{"number":"***","owner":"***"},"items":[{"price":3},{"price":4}],"a b":1}"#),
             (&["$"], r#""***""#),
         ] {
             let (got, by) = masked(paths, Body::Data(body.into()));
@@ -141,6 +202,29 @@ mod tests {
         }
         assert_eq!(masked(&["$.card"], Body::None), (None, vec![]));
         assert_eq!(masked(&[], Body::Data("<card/>".into())), (Some("<card/>".to_owned()), vec![]));
+    }
+
+    #[test]
+    fn masking_changes_only_the_hidden_values() {
+        let body = r#"{ "z": 1234567890.123456789012, "card": {"a": 1}, "Card": 2, "c\u0061rd": 3, "a": 19.90 }"#;
+        let expected =
+            r#"{ "z": 1234567890.123456789012, "card": "***", "Card": "***", "c\u0061rd": "***", "a": 19.90 }"#;
+        let with_bom = format!("\u{feff}{body}");
+        let utf16: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [body.into(), with_bom.into(), utf16.into()] {
+            assert_eq!(masked(&["$.card.a", "$.card"], Body::Data(bytes)).0.as_deref(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn paths_apply_to_the_payload_inside_an_envelope() {
+        let envelope = |data: &str| format!(r#"{{"specversion":"1.0","type":"T","source":"/s","id":"1",{data}}}"#);
+        let shown = |data: &str| {
+            let message = Message { body: Body::Data(envelope(data).into()), ..Message::default() };
+            Masks::new(["$.card"]).unwrap().view(&message, [&FormatConfig::default()]).body.unwrap()
+        };
+        assert_eq!(shown(r#""data":{"card":4}"#), envelope(r#""data":{"card":"***"}"#));
+        assert_eq!(shown(r#""data_base64":"eyJjYXJkIjo0fQ==""#), r#"{"card":"***"}"#);
     }
 
     #[test]

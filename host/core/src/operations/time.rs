@@ -45,9 +45,22 @@ impl schemars::JsonSchema for Time {
 impl<'de> Deserialize<'de> for Time {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        parse(&text)
-            .map(Self)
-            .ok_or_else(|| de::Error::custom(format!("{text:?} is not a time like 2026-11-29T12:00:00Z")))
+        text.parse().map_err(de::Error::custom)
+    }
+}
+
+impl std::str::FromStr for Time {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        parse(text).map(Self).ok_or_else(|| {
+            let mut in_utc = ["Z", ":00Z", "T00:00:00Z"].into_iter().map(|ending| format!("{text}{ending}"));
+            match in_utc.find(|completed| parse(completed).is_some()) {
+                Some(utc) => format!("{text:?} has no time zone; write {utc:?} for UTC, or give an offset"),
+                None => format!("{text:?} is not a time like 2026-11-29T12:00:00Z"),
+            }
+        })
     }
 }
 
@@ -89,9 +102,14 @@ pub fn parse(text: &str) -> Option<Timestamp> {
     }
     let offset_minutes = match bytes.get(at)? {
         b'Z' | b'z' if bytes.len() == at + 1 => 0,
-        sign @ (b'+' | b'-') if bytes.len() == at + 6 => {
-            mark(at + 3, b":")?;
-            let (hours, minutes) = (number(at + 1, at + 3)?, number(at + 4, at + 6)?);
+        sign @ (b'+' | b'-') => {
+            let hours = number(at + 1, at + 3)?;
+            // ISO 8601 also allows `+01`, which PostgreSQL prints, and `+0100`, which strftime prints.
+            let minutes = match bytes[at + 3..] {
+                [] => 0,
+                [_, _] | [b':', _, _] => number(bytes.len() - 2, bytes.len())?,
+                _ => return None,
+            };
             if hours > 23 || minutes > 59 {
                 return None;
             }
@@ -126,7 +144,13 @@ mod tests {
     #[test]
     fn offsets_and_fractions() {
         let noon = parse("2026-11-29T12:00:00Z").expect("a time");
-        for text in ["2026-11-29T14:00:00+02:00", "2026-11-29t06:30:00.0-05:30", "2026-11-29 12:00:00.000999z"] {
+        for text in [
+            "2026-11-29T14:00:00+02:00",
+            "2026-11-29 14:00:00+02",
+            "2026-11-29T17:30:00+0530",
+            "2026-11-29t06:30:00.0-05:30",
+            "2026-11-29 12:00:00.000999z",
+        ] {
             assert_eq!(parse(text), Some(noon), "{text}");
         }
         assert_eq!(parse("2026-11-29T12:00:00.5Z"), Some(Timestamp(noon.0 + 500)));

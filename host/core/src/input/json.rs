@@ -1,0 +1,197 @@
+//! Deserializes JSON written by users. It differs from `serde_json` in four ways:
+//!
+//! - Field names match in any case: `content_type`, `contentType` and `ContentType` are the same field.
+//! - An id may be an integer.
+//! - A repeated key, or a number that would be rounded, is an error.
+//! - Errors name the field.
+//!
+//! Map keys and [`RawValue`] fields are left exactly as written.
+
+use std::{collections::HashMap, fmt};
+
+use serde::{
+    Deserialize, Deserializer,
+    de::{
+        DeserializeSeed, Error as _, IntoDeserializer, MapAccess, Visitor,
+        value::{SeqDeserializer, StrDeserializer},
+    },
+};
+use serde_json::{Error, value::RawValue};
+
+/// Parses a JSON document. Only syntax errors carry a line and column.
+pub fn from_str<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, Error> {
+    from_raw(serde_json::from_str(text)?)
+}
+
+pub fn from_raw<'a, T: Deserialize<'a>>(raw: &'a RawValue) -> Result<T, Error> {
+    T::deserialize(Lenient { raw, is_id: false })
+}
+
+/// Reads the value of an object's member `name`.
+pub fn from_member<'a, T: Deserialize<'a>>(name: &str, raw: &'a RawValue) -> Result<T, Error> {
+    T::deserialize(Lenient::member(name, raw)).map_err(|error| in_member(name, &error))
+}
+
+/// An object's members in their written order, including repeated keys.
+pub fn members(object: &RawValue) -> Result<Vec<(String, &RawValue)>, Error> {
+    struct Collector;
+
+    impl<'a> Visitor<'a> for Collector {
+        type Value = Vec<(String, &'a RawValue)>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a JSON object")
+        }
+
+        fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+            std::iter::from_fn(|| map.next_entry().transpose()).collect()
+        }
+    }
+    object.deserialize_map(Collector)
+}
+
+/// An object's members, renamed to the known name that `rename` returns. Fails if two have the same name.
+pub fn unique_members(
+    object: &RawValue,
+    rename: impl Fn(&str) -> Option<&'static str>,
+) -> Result<Vec<(String, &RawValue)>, Error> {
+    let mut spellings = HashMap::new();
+    let check = |(key, value): (String, _)| {
+        let name = rename(&key).unwrap_or(&key).to_owned();
+        match spellings.insert(name.clone(), key.clone()) {
+            Some(first) => Err(Error::custom(format!("the keys {first:?} and {key:?} set the same field; remove one"))),
+            None => Ok((name, value)),
+        }
+    };
+    members(object)?.into_iter().map(check).collect()
+}
+
+/// An error's message without its line and column, for errors in a fragment of a document.
+pub fn cause(error: &Error) -> String {
+    let position = format!(" at line {} column {}", error.line(), error.column());
+    error.to_string().trim_end_matches(&position).to_owned()
+}
+
+fn in_member(name: &str, error: &Error) -> Error {
+    Error::custom(format!("`{}`: {}", name.escape_debug(), cause(error)))
+}
+
+/// A name without case or word separators. A leading separator counts, so that `_id` is not `id`.
+fn fold(name: &str) -> impl Iterator<Item = u8> {
+    let letters = name.bytes().enumerate().filter(|(index, byte)| *index == 0 || !b"_-".contains(byte));
+    letters.map(|(_, byte)| byte.to_ascii_lowercase())
+}
+
+/// The number as a double, unless that changes one of its digits.
+fn exact_double(number: &str) -> Option<f64> {
+    let digits = |text: &str| {
+        let mantissa: String = text.chars().take_while(|c| !"eE".contains(*c)).filter(char::is_ascii_digit).collect();
+        mantissa.trim_matches('0').to_owned()
+    };
+    let (double, written): (f64, _) = (number.parse().ok()?, digits(number));
+    let precision = usize::from(u8::try_from(written.len().saturating_sub(1)).ok()?);
+    [format!("{double:e}"), format!("{double:.precision$e}")].iter().any(|it| digits(it) == written).then_some(double)
+}
+
+struct Lenient<'a> {
+    raw: &'a RawValue,
+    is_id: bool,
+}
+
+impl<'a> Lenient<'a> {
+    fn member(name: &str, raw: &'a RawValue) -> Self {
+        Self { raw, is_id: matches!(name, "id" | "session" | "subject") || name.ends_with("_id") }
+    }
+
+    fn number(&self) -> Option<&'a str> {
+        Some(self.raw.get()).filter(|text| text.starts_with(|c: char| c == '-' || c.is_ascii_digit()))
+    }
+}
+
+impl<'a> IntoDeserializer<'a, Error> for Lenient<'a> {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
+}
+
+impl<'a> Deserializer<'a> for Lenient<'a> {
+    type Error = Error;
+
+    fn deserialize_any<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
+        let Some(number) = self.number().filter(|it| it.parse::<i64>().is_err() && it.parse::<u64>().is_err()) else {
+            return self.raw.deserialize_any(visitor);
+        };
+        let rounded = || Error::custom(format!("{number} would be rounded to 64 bits; put it in quotes"));
+        visitor.visit_f64(exact_double(number).ok_or_else(rounded)?)
+    }
+
+    fn deserialize_string<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
+        match self.number().filter(|_| self.is_id) {
+            Some(number) if number.contains(['.', 'e', 'E']) => {
+                Err(Error::custom(format!("{number} is ambiguous as an id; write an integer or put it in quotes")))
+            }
+            Some(integer) => visitor.visit_str(integer),
+            None => self.raw.deserialize_string(visitor),
+        }
+    }
+
+    fn deserialize_option<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
+        if self.raw.get() == "null" { visitor.visit_none() } else { visitor.visit_some(self) }
+    }
+
+    fn deserialize_seq<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
+        let items = Vec::<&RawValue>::deserialize(self.raw)?;
+        visitor.visit_seq(SeqDeserializer::new(items.into_iter().map(|raw| Self { raw, is_id: false })))
+    }
+
+    fn deserialize_map<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_struct("", &[], visitor)
+    }
+
+    fn deserialize_struct<V: Visitor<'a>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        let field = |key: &str| fields.iter().copied().find(|field| fold(field).eq(fold(key)));
+        visitor.visit_map(MemberAccess(unique_members(self.raw, field)?.into_iter()))
+    }
+
+    /// `RawValue` arrives here, and needs `serde_json`'s own deserializer. Mark wrappers `#[serde(transparent)]`.
+    fn deserialize_newtype_struct<V: Visitor<'a>>(self, name: &'static str, visitor: V) -> Result<V::Value, Error> {
+        self.raw.deserialize_newtype_struct(name, visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'a>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.raw.deserialize_enum(name, variants, visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        <V: Visitor<'a>>
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str bytes byte_buf unit unit_struct tuple tuple_struct
+        identifier ignored_any
+    }
+}
+
+struct MemberAccess<'a>(std::vec::IntoIter<(String, &'a RawValue)>);
+
+impl<'a> MapAccess<'a> for MemberAccess<'a> {
+    type Error = Error;
+
+    fn next_key_seed<K: DeserializeSeed<'a>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
+        self.0.as_slice().first().map(|(name, _)| seed.deserialize(StrDeserializer::new(name))).transpose()
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'a>>(&mut self, seed: V) -> Result<V::Value, Error> {
+        let (name, raw) = self.0.next().expect("serde reads a key before its value");
+        seed.deserialize(Lenient::member(&name, raw)).map_err(|error| in_member(&name, &error))
+    }
+}
