@@ -178,8 +178,9 @@ impl Api {
             "responses": answers,
         });
         let body = B::json_schema(&mut self.schemas).to_value();
-        if body["properties"].as_object().is_some_and(|properties| !properties.is_empty()) {
-            let needed = body["required"].as_array().is_some_and(|required| !required.is_empty());
+        let is_array = body["type"] == "array";
+        if is_array || body["properties"].as_object().is_some_and(|properties| !properties.is_empty()) {
+            let needed = is_array || body["required"].as_array().is_some_and(|required| !required.is_empty());
             let schema = self.schemas.subschema_for::<B>().to_value();
             operation["requestBody"] =
                 json!({ "required": needed, "content": { "application/json": { "schema": schema } } });

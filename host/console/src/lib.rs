@@ -7,6 +7,7 @@
 
 mod access;
 mod api;
+pub mod duration;
 mod gate;
 mod idempotency;
 mod limit;

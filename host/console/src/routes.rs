@@ -26,6 +26,7 @@ use axum::{
 use serde::de::DeserializeOwned;
 use sprag_core::{
     ids::EntityName,
+    input::{json, text},
     operations::{Caller, Operations, view::LiveEvent},
     time::Timestamp,
 };
@@ -164,10 +165,10 @@ pub(crate) async fn wrong_method(request: Request) -> Problem {
     Problem::new(WRONG_METHOD, format!("{} is not what {} takes", request.method(), request.uri().path()))
 }
 
-/// A JSON body whose mistakes are problems. No body counts as `{}`.
-struct Input<T>(T);
+/// A request body, decoded from UTF-8 or UTF-16.
+struct TextBody(String);
 
-impl<T: DeserializeOwned> FromRequest<Arc<Shared>> for Input<T> {
+impl FromRequest<Arc<Shared>> for TextBody {
     type Rejection = Problem;
 
     async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<Self, Problem> {
@@ -177,14 +178,24 @@ impl<T: DeserializeOwned> FromRequest<Arc<Shared>> for Input<T> {
             }
             other => Problem::new(BAD_REQUEST, other.body_text()),
         })?;
-        let text = match std::str::from_utf8(&bytes) {
-            Ok(text) if text.trim().is_empty() => "{}",
-            Ok(text) => text,
-            Err(error) => return Err(Problem::new(BAD_REQUEST, format!("the request is not UTF-8: {error}"))),
-        };
-        serde_json::from_str(text)
-            .map(Self)
-            .map_err(|error| Problem::new(BAD_REQUEST, format!("the request is not what this takes: {error}")))
+        let text = text::decode(&bytes).map_err(invalid_body)?;
+        Ok(Self(text.into_owned()))
+    }
+}
+
+fn invalid_body(error: impl std::fmt::Display) -> Problem {
+    Problem::new(BAD_REQUEST, format!("invalid request body: {error}"))
+}
+
+/// A JSON body whose mistakes are problems. No body counts as `{}`.
+struct Input<T>(T);
+
+impl<T: DeserializeOwned> FromRequest<Arc<Shared>> for Input<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<Self, Problem> {
+        let TextBody(text) = TextBody::from_request(request, shared).await?;
+        json::from_str(if text.trim().is_empty() { "{}" } else { &text }).map(Self).map_err(invalid_body)
     }
 }
 

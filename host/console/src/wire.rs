@@ -1,11 +1,16 @@
 //! A message as a sender writes it in JSON: our own shape, or a CloudEvent.
 
+mod cloud_event;
+pub mod reader;
+mod utf8;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value as Json;
+use serde_json::{Value as Json, value::RawValue};
 use sprag_core::{
     identity,
+    input::json,
     message::{Body, Message, MessageType, Value, property},
     operations::{
         time::Time,
@@ -13,21 +18,24 @@ use sprag_core::{
     },
 };
 
-/// Our own shape. A body that is no text is sent as JSON.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+/// A message to send. Field names match in any case, and ids may be integers.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewMessage {
-    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "type", alias = "event_type", skip_serializing_if = "Option::is_none")]
     pub event_type: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(alias = "message_id", skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(alias = "session_id", skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
+    /// A string is sent as its text. Any other value is sent as JSON, exactly as written.
+    #[schemars(with = "Option<Json>")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub body: Option<Json>,
+    pub body: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body_base64: Option<String>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, alias = "application_properties", deserialize_with = "null_as_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, Json>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
@@ -46,20 +54,19 @@ pub struct NewMessage {
 }
 
 impl NewMessage {
-    /// One line of a file: our own shape, or a CloudEvent (told by `specversion`).
-    pub fn from_line(line: &str) -> Result<Self, String> {
-        let json: Json = serde_json::from_str(line).map_err(|error| format!("not JSON: {error}"))?;
-        let Json::Object(object) = json else { return Err("not a JSON object".to_owned()) };
-        if object.contains_key("specversion") {
-            return cloud_event(object);
+    /// Reads a message, or a CloudEvent if the object has a `specversion`.
+    pub fn from_json(raw: &RawValue) -> Result<Self, String> {
+        let members = json::members(raw).map_err(|_| "not a JSON object")?;
+        if members.iter().any(|(key, _)| key.eq_ignore_ascii_case("specversion")) {
+            return cloud_event::read(raw);
         }
-        serde_json::from_value(Json::Object(object)).map_err(|error| error.to_string())
+        json::from_raw(raw).map_err(|error| json::cause(&error))
     }
 
     /// Text as text, anything else as base64.
     pub fn set_body(&mut self, bytes: Vec<u8>) {
         match String::from_utf8(bytes) {
-            Ok(text) => self.body = Some(Json::String(text)),
+            Ok(text) => self.body = Some(text_body(&text)),
             Err(error) => self.body_base64 = Some(base64(error.as_bytes())),
         }
     }
@@ -85,11 +92,13 @@ impl NewMessage {
         }
         message.body = match (self.body, self.body_base64) {
             (Some(_), Some(_)) => return Err("a message has `body` or `body_base64`, not both".to_owned()),
-            (None, None) | (Some(Json::Null), None) => Body::None,
-            (Some(Json::String(text)), None) => Body::Data(text.into()),
+            (None, None) => Body::None,
+            (Some(text), None) if text.get().starts_with('"') => {
+                Body::Data(json::from_member::<String>("body", &text).map_err(|error| error.to_string())?.into())
+            }
             (Some(json), None) => {
                 message.content_type.get_or_insert_with(|| "application/json".into());
-                Body::Data(json.to_string().into())
+                Body::Data(json.get().to_owned().into())
             }
             (None, Some(text)) => Body::Data(base64_decode(&text).ok_or("`body_base64` is not base64")?.into()),
         };
@@ -147,69 +156,61 @@ fn header_value(json: &Json) -> Option<Value> {
     })
 }
 
-/// Attributes become `cloudEvents:` headers as in the AMQP binding; the type also becomes the event type, so that filters see it. The
-/// session is the extension `sessionid`, else the subject.
-fn cloud_event(mut object: serde_json::Map<String, Json>) -> Result<NewMessage, String> {
-    let text = |name: &str, needed: bool| match object.get(name) {
-        Some(Json::String(text)) if !text.is_empty() => Ok(Some(text.clone())),
-        None | Some(Json::Null) if !needed => Ok(None),
-        None | Some(Json::Null) => Err(format!("a CloudEvent needs `{name}`")),
-        Some(_) => Err(format!("`{name}` of a CloudEvent is a text that is not empty")),
-    };
-    match text("specversion", true)?.as_deref() {
-        Some("1.0") => {}
-        other => return Err(format!("CloudEvents {} is not supported; 1.0 is", other.unwrap_or_default())),
-    }
-    let id = text("id", true)?;
-    let event_type = text("type", true)?;
-    text("source", true)?;
-    let subject = text("subject", false)?;
-    let content_type = text("datacontenttype", false)?;
-    let body_base64 = text("data_base64", false)?;
-    let session = match object.remove("sessionid") {
-        None | Some(Json::Null) => subject,
-        Some(Json::String(session)) => Some(session),
-        Some(Json::Number(session)) => Some(session.to_string()),
-        Some(_) => return Err("`sessionid` is a text".to_owned()),
-    };
-    let body = object.remove("data");
-    object.remove("data_base64");
-    object.remove("datacontenttype");
-    let body = match body {
-        // JSON data stays JSON, even when it is a text, unless its content type says that it is something else.
-        Some(Json::String(text)) if content_type.as_deref().is_none_or(is_json) => {
-            Some(Json::String(Json::String(text).to_string()))
-        }
-        other => other,
-    };
-    let content_type =
-        content_type.or_else(|| (body.is_some() && body_base64.is_none()).then(|| "application/json".to_owned()));
-    let mut headers = BTreeMap::new();
-    for (name, value) in object {
-        let name = match name.as_str() {
-            property::TRACEPARENT | property::TRACESTATE => name,
-            _ => format!("cloudEvents:{name}"),
-        };
-        headers.insert(name, value);
-    }
-    Ok(NewMessage { event_type, id, session, body, body_base64, headers, content_type, ..NewMessage::default() })
+fn text_body(text: &str) -> Box<RawValue> {
+    serde_json::value::to_raw_value(text).expect("a string is valid JSON")
 }
 
-fn is_json(content_type: &str) -> bool {
-    let media = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    media.ends_with("/json") || media.ends_with("+json")
+/// .NET, Go and PowerShell write an unset dictionary as null.
+fn null_as_empty<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, Json>, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn parse(line: &str) -> Result<Message, String> {
+        reader::MessageReader::new(line.as_bytes()).unwrap().read()?.unwrap().message?.into_message()
+    }
+
+    #[test]
+    fn keys_match_in_any_case_and_ids_may_be_integers() {
+        let expected = message(r#"{"type":"T","id":"123456789012345678901234","session":"-4","content_type":"a/b"}"#);
+        for line in [
+            r#"{"Type":"T","ID":123456789012345678901234,"Session":-4,"ContentType":"a/b","Headers":null,"Body":null}"#,
+            r#"{"eventType":"T","messageId":123456789012345678901234,"SessionId":-4,"content-type":"a/b"}"#,
+        ] {
+            assert_eq!(message(line), expected);
+        }
+        assert_eq!(
+            message(r#"{"SpecVersion":"1.0","Type":"T","Source":"/s","Id":7,"Subject":4,"Data":[1.0]}"#),
+            message(r#"{"specversion":"1.0","type":"T","source":"/s","id":"7","subject":"4","data":[1.0]}"#)
+        );
+    }
+
+    #[test]
+    fn ambiguous_values_name_the_field() {
+        for (line, expected) in [
+            (r#"{"id":"a","Id":"b"}"#, r#"the keys "id" and "Id" set the same field"#),
+            (r#"{"id":"a","messageId":"b"}"#, "duplicate field `id`"),
+            (r#"{"session":1.7e21}"#, "`session`: 1.7e21 is ambiguous"),
+            (r#"{"type":true}"#, "`type`: invalid type"),
+            (r#"{"headers":{"n":1234567890.123456789012}}"#, "`n`: 1234567890.123456789012 would be rounded"),
+            (r#"{"headers":{"n":1e999}}"#, "would be rounded"),
+            (r#"{"at":"2026-12-01 08:00:00"}"#, "has no time zone"),
+        ] {
+            assert!(wrong(line).contains(expected), "{line}: {}", wrong(line));
+        }
+        let sent = message(r#"{"headers":{"a":19.90,"A":0.10000000000000001}}"#);
+        assert_eq!([sent.property("a"), sent.property("A")], [Some(&Value::Double(19.9)), Some(&Value::Double(0.1))]);
+    }
+
     fn message(line: &str) -> Message {
-        NewMessage::from_line(line).and_then(NewMessage::into_message).unwrap_or_else(|error| panic!("{line}: {error}"))
+        parse(line).unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
     fn wrong(line: &str) -> String {
-        NewMessage::from_line(line).and_then(NewMessage::into_message).expect_err(line)
+        parse(line).expect_err(line)
     }
 
     #[test]

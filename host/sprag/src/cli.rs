@@ -7,6 +7,7 @@ use sprag_core::{operations, outcome::Outcome, time::Timestamp};
 
 use crate::{client::HostArgs, config};
 
+pub(crate) mod id;
 mod listings;
 
 pub(crate) use listings::*;
@@ -36,6 +37,8 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
+    /// Create, build and run a sample handler
+    Demo(crate::verbs::demo::DemoArgs),
     /// Make a handler project that builds and runs as it is
     New(NewArgs),
     /// Compile handlers of any supported language into components
@@ -273,13 +276,13 @@ pub(crate) struct SendArgs {
     /// Queue or topic
     pub entity: String,
     /// Event type
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = id::parse)]
     pub event_type: Option<String>,
     /// Message id [default: a new one]
-    #[arg(long)]
+    #[arg(long, value_parser = id::parse)]
     pub id: Option<String>,
     /// Session
-    #[arg(long)]
+    #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
     /// Body: a text, @FILE, or - for standard input
     #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true)]
@@ -338,7 +341,7 @@ pub(crate) struct GroupArgs {
     #[arg(long, value_name = "KEY", conflicts_with = "event")]
     pub group: Option<String>,
     /// With --group: only failures of this session
-    #[arg(long, requires = "group")]
+    #[arg(long, requires = "group", value_parser = id::parse)]
     pub session: Option<String>,
     /// With --group: only failures of the version whose digest starts like this
     #[arg(long, requires = "group")]
@@ -363,11 +366,14 @@ Examples:
   sprag resubmit --group 3f2a9c01d4e5b677 --digest 9c01d4 --dry-run")]
 pub(crate) struct ResubmitArgs {
     /// Event id or message id
-    #[arg(required_unless_present = "group")]
+    #[arg(required_unless_present = "group", value_parser = id::parse)]
     pub event: Option<String>,
     /// With another body: a text, @FILE, or - for standard input
     #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true, conflicts_with = "group")]
     pub body: Option<String>,
+    /// Send the bytes of --body unchanged, whatever their encoding
+    #[arg(long, requires = "body")]
+    pub binary: bool,
     /// With this header added or changed; can be repeated
     #[arg(long = "header", value_name = "K=V", conflicts_with = "group")]
     pub headers: Vec<String>,
@@ -393,7 +399,7 @@ pub(crate) struct ResubmitArgs {
 #[command(after_help = "Example:\n  sprag skip order-17 --reason 'customer is gone'")]
 pub(crate) struct SkipArgs {
     /// Event id or message id
-    #[arg(required_unless_present = "group")]
+    #[arg(required_unless_present = "group", value_parser = id::parse)]
     pub event: Option<String>,
     /// Why
     #[arg(long)]
@@ -407,6 +413,7 @@ pub(crate) struct SkipArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  sprag skip-session customer-3 --reason 'account closed' --dry-run")]
 pub(crate) struct SkipSessionArgs {
+    #[arg(value_parser = id::parse)]
     pub session: String,
     /// Why
     #[arg(long)]
@@ -421,6 +428,7 @@ pub(crate) struct SkipSessionArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  sprag mend-session customer-3 --reason 'left over from the old consumer'")]
 pub(crate) struct MendSessionArgs {
+    #[arg(value_parser = id::parse)]
     pub session: String,
     /// Why
     #[arg(long)]
@@ -446,6 +454,7 @@ pub(crate) enum HandoffVerb {
 #[derive(Debug, Args)]
 pub(crate) struct HandoffEndArgs {
     /// Event id or message id
+    #[arg(value_parser = id::parse)]
     pub event: String,
     /// What happened
     #[arg(long)]
@@ -481,7 +490,7 @@ pub(crate) struct PeekArgs {
     #[arg(long, value_enum, default_value = "active")]
     pub part: PartArg,
     /// Of this session
-    #[arg(long)]
+    #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
     #[command(flatten)]
     pub page: PagedArgs,
@@ -570,13 +579,12 @@ fn from_now(text: &str) -> Result<Timestamp, String> {
 }
 
 fn moment(text: &str, apply: impl Fn(Timestamp, Duration) -> Timestamp) -> Result<Timestamp, String> {
-    if let Some(at) = operations::time::parse(text) {
-        return Ok(at);
+    if text.trim_start().trim_start_matches('-').contains(['-', '/']) {
+        return text.parse::<operations::time::Time>().map(|time| time.0);
     }
-    match config::parse_duration(text) {
-        Ok(duration) => Ok(apply(now(), duration)),
-        Err(_) => Err(format!("{text:?} is neither a time such as 2026-11-29T12:00:00Z nor a duration such as 10m")),
-    }
+    let duration = config::parse_duration(text)
+        .map_err(|error| format!("{error}. A time such as 2026-11-29T12:00:00Z is also accepted"))?;
+    Ok(apply(now(), duration))
 }
 
 #[cfg(test)]

@@ -83,7 +83,7 @@ impl Client {
             }
         };
         let token = match (&args.token, found) {
-            (Some(token), _) => token.clone(),
+            (Some(token), _) => token.trim_start_matches('\u{feff}').trim().to_owned(),
             (None, Ok(Some((_, file)))) if file.address == base => file.token,
             (None, _) => {
                 return Err(Failure::usage(format!("there is no token for {base}"))
@@ -219,7 +219,7 @@ impl Client {
 }
 
 fn url(host: &str) -> String {
-    let host = host.trim_end_matches('/');
+    let host = host.trim().trim_end_matches('/');
     if host.contains("://") { host.to_owned() } else { format!("http://{host}") }
 }
 

@@ -9,6 +9,7 @@ use sprag_core::{
     outcome::Outcome,
 };
 
+pub(crate) use crate::cli::id::quote as id;
 use crate::failure::Failure;
 
 pub(crate) const ERROR: Style = AnsiColor::Red.on_default().bold();
@@ -30,7 +31,10 @@ pub(crate) fn of_outcome(outcome: Outcome) -> Style {
 /// Says that something was done and is not in the audit trail.
 pub(crate) fn unaudited(why: Option<&str>) {
     if let Some(why) = why {
-        anstream::eprintln!("{WAITING}not in the audit trail{WAITING:#}, though it was done: {why}");
+        anstream::eprintln!(
+            "{WAITING}warning:{WAITING:#} the action succeeded but is not in the audit log: {}",
+            safe(why)
+        );
     }
 }
 
@@ -40,14 +44,23 @@ pub(crate) struct Cell(pub String, pub Style);
 impl<T: ToString> From<Option<T>> for Cell {
     fn from(value: Option<T>) -> Self {
         match value {
-            Some(value) => Self(value.to_string(), PLAIN),
+            Some(value) => cell(value),
             None => Self("-".to_owned(), FAINT),
         }
     }
 }
 
 pub(crate) fn cell(value: impl ToString) -> Cell {
-    Cell(value.to_string(), PLAIN)
+    Cell(one_line(&value.to_string()), PLAIN)
+}
+
+/// A value that commands accept as an argument. It is never shortened.
+pub(crate) fn id_cell(value: impl AsRef<str>) -> Cell {
+    Cell(id(value.as_ref()), PLAIN)
+}
+
+pub(crate) fn optional_id_cell(value: Option<impl AsRef<str>>) -> Cell {
+    value.map_or_else(|| Cell::from(None::<&str>), id_cell)
 }
 
 pub(crate) fn time(at: Time) -> Cell {
@@ -83,7 +96,7 @@ impl Table {
         let mut widths: Vec<usize> = self.heads.iter().map(|head| head.chars().count()).collect();
         for row in &mut self.rows {
             for (cell, width) in row.iter_mut().zip(&mut widths) {
-                cell.0 = one_line(&cell.0);
+                cell.0 = cell.0.replace(is_control, " ");
                 *width = (*width).max(cell.0.chars().count());
             }
         }
@@ -92,7 +105,7 @@ impl Table {
             let last = row.len() - 1;
             for (index, (Cell(text, style), width)) in row.iter().zip(&widths).enumerate() {
                 let padding = if index == last { 0 } else { width - text.chars().count() + 2 };
-                write!(out, "{style}{text}{style:#}{:padding$}", "")?;
+                write!(out, "{style}{text}{style:#}{}", " ".repeat(padding))?;
             }
             writeln!(out)?;
         }
@@ -102,7 +115,7 @@ impl Table {
 
 /// A text that cannot move the cursor, colour the screen or fill it.
 pub(crate) fn one_line(text: &str) -> String {
-    let clean: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    let clean = text.replace(is_control, " ");
     if clean.chars().count() <= WIDEST {
         return clean;
     }
@@ -111,12 +124,35 @@ pub(crate) fn one_line(text: &str) -> String {
 
 /// The same for text of several lines: line breaks stay.
 pub(crate) fn safe(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() && c != '\n' && c != '\t' { '\u{fffd}' } else { c }).collect()
+    text.replace("\r\n", "\n").replace(|c| is_control(c) && c != '\n' && c != '\t', "\u{fffd}")
+}
+
+/// Control characters, and invisible characters that break or reorder a line.
+pub(crate) fn is_control(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{200b}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
+}
+
+/// Escapes the control characters that JSON allows unescaped. The value stays the same.
+pub(crate) fn escape_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        if c > ' ' && is_control(c) {
+            escaped += &format!("\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
 }
 
 pub(crate) fn json(value: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value).map_err(|error| Failure::failed(error.to_string()))?;
-    line(&text)
+    line(&escape_json(&text))
+}
+
+/// One line of JSON Lines.
+pub(crate) fn json_line(value: &impl Serialize) -> Result<(), Failure> {
+    line(&escape_json(&serde_json::to_string(value).map_err(|error| Failure::failed(error.to_string()))?))
 }
 
 /// A line on stdout. A reader that has gone away ends the verb quietly, as with any filter.
@@ -148,7 +184,7 @@ pub(crate) fn listing<T: Serialize>(
     table.write(&mut text).map_err(|error| Failure::failed(error.to_string()))?;
     line(String::from_utf8_lossy(&text).trim_end())?;
     if let Some(next) = &listing.next {
-        anstream::eprintln!("there may be more: --after {next}");
+        anstream::eprintln!("next page: --after {}", id(next));
     }
     Ok(())
 }

@@ -10,11 +10,11 @@ use axum::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{json, value::RawValue};
 use sprag_core::{
     action::ActionKind,
     ids::{ActionId, EndpointName, EntityName, SequenceNumber, SessionId},
-    message::{Trace, property},
+    message::{Message, Trace, property},
     operations::{
         EventAction, EventFilter, GroupAction, OutboxResolution, Page, SkipSession,
         time::Time,
@@ -22,13 +22,13 @@ use sprag_core::{
     },
 };
 
-use super::{Answer, Asked, By, Input, MOST_MESSAGES, Named, Ops, Shared};
+use super::{Answer, Asked, By, Input, MOST_MESSAGES, Named, Ops, Shared, TextBody, invalid_body};
 use crate::{
     access::Role,
     api::{Api, Nothing, Place},
     idempotency::Unkept,
     problem::{BAD_REQUEST, Problem},
-    wire::NewMessage,
+    wire::{NewMessage, reader::MessageReader},
 };
 
 /// Longest that a request waits for an action.
@@ -71,6 +71,10 @@ pub(super) fn add(api: Api) -> Api {
     )
     .get::<Wait, Action, _, _>("/actions/{number}", "getAction", "How an action stands", action)
     .post::<Nothing, SendInput, AllSent, _, _>(place("/send", "send", "Send messages, all or none"), send)
+    .post::<Why, Vec<MessageInput>, AllSent, _, _>(
+        place("/send/{entity}", "sendFile", "Send a JSON array, a CloudEvents batch or JSON Lines atomically"),
+        send_file,
+    )
     .post::<Nothing, CancelInput, Done, _, _>(
         place("/scheduled/cancel", "cancelScheduled", "Cancel a scheduled message or retry"),
         cancel_scheduled,
@@ -115,29 +119,56 @@ pub(super) fn add(api: Api) -> Api {
 struct SendInput {
     entity: EntityName,
     reason: Option<String>,
-    #[schemars(length(min = 1, max = 1_000))]
-    messages: Vec<NewMessage>,
+    #[schemars(with = "Vec<MessageInput>", length(min = 1, max = 1_000))]
+    messages: Vec<Box<RawValue>>,
+}
+
+/// A message, or a CloudEvent in the JSON format.
+#[derive(JsonSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "only its schema is used")]
+enum MessageInput {
+    Message(Box<NewMessage>),
+    CloudEvent { specversion: String, id: String, source: String, r#type: String, data: Option<serde_json::Value> },
 }
 
 async fn send(State(shared): Ops, by: By, headers: HeaderMap, Input(input): Input<SendInput>) -> Answer<AllSent> {
-    if input.messages.is_empty() || input.messages.len() > MOST_MESSAGES {
-        return Err(Problem::new(
-            BAD_REQUEST,
-            format!("a send has 1 to {MOST_MESSAGES} messages, not {}", input.messages.len()),
-        ));
-    }
+    let messages = read_batch(input.messages.iter().enumerate().map(|(index, raw)| {
+        let message = NewMessage::from_json(raw).and_then(NewMessage::into_message);
+        message.map_err(|error| format!("message {}: {error}", index + 1))
+    }))?;
     shared.entity_of(&by.access, &input.entity).await?;
-    let mut messages = Vec::with_capacity(input.messages.len());
-    for (index, message) in input.messages.into_iter().enumerate() {
-        messages.push(
-            message
-                .into_message()
-                .map_err(|error| Problem::new(BAD_REQUEST, format!("message {}: {error}", index + 1)))?,
-        );
-    }
     let caller = by.because(input.reason);
-    let within = trace_of(&headers);
-    Ok(Json(shared.operations.send(&input.entity, messages, within.as_ref(), &caller).await?))
+    Ok(Json(shared.operations.send(&input.entity, messages, trace_of(&headers).as_ref(), &caller).await?))
+}
+
+async fn send_file(
+    State(shared): Ops,
+    Named(entity): Named<EntityName>,
+    Asked(why): Asked<Why>,
+    by: By,
+    headers: HeaderMap,
+    TextBody(text): TextBody,
+) -> Answer<AllSent> {
+    shared.entity_of(&by.access, &entity).await?;
+    let messages = read_file(&text)?;
+    Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(why.reason)).await?))
+}
+
+fn read_file(text: &str) -> Result<Vec<Message>, Problem> {
+    let mut reader = MessageReader::new(text.as_bytes()).map_err(invalid_body)?;
+    read_batch(std::iter::from_fn(|| reader.read().transpose()).map(|record| {
+        let record = record?;
+        record.message.and_then(NewMessage::into_message).map_err(|error| format!("{}: {error}", record.position))
+    }))
+}
+
+fn read_batch(messages: impl Iterator<Item = Result<Message, String>>) -> Result<Vec<Message>, Problem> {
+    let batch: Vec<_> = messages.take(MOST_MESSAGES + 1).collect::<Result<_, _>>().map_err(invalid_body)?;
+    if !(1..=MOST_MESSAGES).contains(&batch.len()) {
+        return Err(invalid_body(format!("a request must contain 1 to {MOST_MESSAGES} messages")));
+    }
+    Ok(batch)
 }
 
 /// The trace context of a request.
@@ -152,7 +183,9 @@ fn trace_of(headers: &HeaderMap) -> Option<Trace> {
 struct ActionInput {
     endpoint: Option<EndpointName>,
     reason: Option<String>,
-    body: Option<serde_json::Value>,
+    /// Replacement body. A string is sent as its text, any other value as JSON exactly as written.
+    #[schemars(with = "Option<serde_json::Value>")]
+    body: Option<Box<RawValue>>,
     body_base64: Option<String>,
     /// Headers that are added or changed.
     #[serde(default)]
@@ -167,8 +200,9 @@ struct ActionInput {
 }
 
 /// The same with a reason: nothing is skipped without one.
-#[derive(Deserialize, JsonSchema)]
+#[derive(JsonSchema)]
 #[schemars(transform = with_reason)]
+#[expect(dead_code, reason = "only its schema is used")]
 struct SkipEventInput(ActionInput);
 
 /// Says of a body with an optional `reason` that it is needed.
@@ -270,17 +304,11 @@ async fn until<T>(work: impl Future<Output = T>, stop: impl Future<Output = ()>)
     }
 }
 
-/// `10`, `10s` or `500ms`.
+/// A number of seconds, or a duration.
 fn waiting(wait: Wait) -> Result<Duration, Problem> {
     let Some(text) = wait.wait else { return Ok(Duration::ZERO) };
-    let parsed = match text.strip_suffix("ms") {
-        Some(millis) => millis.parse().ok().map(Duration::from_millis),
-        None => text.strip_suffix('s').unwrap_or(&text).parse().ok().map(Duration::from_secs),
-    };
-    match parsed {
-        Some(wait) => Ok(wait.min(LONGEST_WAIT)),
-        None => Err(Problem::new(BAD_REQUEST, format!("`wait` is a time such as 10s, not {text:?}"))),
-    }
+    let wait = text.parse().map(Duration::from_secs).or_else(|_| crate::duration::parse(&text));
+    Ok(wait.map_err(|error| Problem::new(BAD_REQUEST, format!("`wait`: {error}")))?.min(LONGEST_WAIT))
 }
 
 macro_rules! event_action {
@@ -297,18 +325,9 @@ macro_rules! event_action {
     };
 }
 event_action!(resubmit, ActionKind::Resubmit);
+event_action!(skip, ActionKind::Skip);
 event_action!(handoff_complete, ActionKind::HandoffComplete);
 event_action!(handoff_fail, ActionKind::HandoffFail);
-
-async fn skip(
-    State(shared): Ops,
-    Named(id): Named<String>,
-    Asked(wait): Asked<Wait>,
-    by: By,
-    Input(SkipEventInput(input)): Input<SkipEventInput>,
-) -> Result<Response, Problem> {
-    act(&shared, by, ActionKind::Skip, id, input, wait).await
-}
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -335,8 +354,9 @@ fn begun(is_dry_run: bool, result: impl Serialize) -> Response {
 }
 
 /// The same with a reason: no group is skipped without one.
-#[derive(Deserialize, JsonSchema)]
+#[derive(JsonSchema)]
 #[schemars(transform = with_reason)]
+#[expect(dead_code, reason = "only its schema is used")]
 struct SkipGroupInput(GroupInput);
 
 async fn act_on_group(
@@ -347,9 +367,12 @@ async fn act_on_group(
     input: GroupInput,
 ) -> Result<Response, Problem> {
     if let Some(only) = &by.access.endpoint {
-        let filter = EventFilter { endpoint: Some(only.clone()), group: Some(group.clone()), ..EventFilter::default() };
-        if !shared.operations.groups(filter, Page::default()).await?.items.iter().any(|own| own.key == group) {
-            return Err(by.access.limited(only, "a group that is not one of it"));
+        for key in group.split(',') {
+            let filter =
+                EventFilter { endpoint: Some(only.clone()), group: Some(key.to_owned()), ..EventFilter::default() };
+            if !shared.operations.groups(filter, Page::default()).await?.items.iter().any(|own| own.key == key) {
+                return Err(by.access.limited(only, "groups of other endpoints"));
+            }
         }
     }
     let action = GroupAction {
@@ -379,7 +402,7 @@ async fn group_skip(
     State(shared): Ops,
     Named(key): Named<String>,
     by: By,
-    Input(SkipGroupInput(input)): Input<SkipGroupInput>,
+    Input(input): Input<GroupInput>,
 ) -> Result<Response, Problem> {
     act_on_group(&shared, by, ActionKind::Skip, key, input).await
 }

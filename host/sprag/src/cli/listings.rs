@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use sprag_core::{outcome::Outcome, time::Timestamp};
 
-use super::{ago, outcome};
+use super::{ago, id, outcome};
 use crate::client::HostArgs;
 
 /// What every listing takes.
@@ -22,7 +22,7 @@ pub(crate) struct PagedArgs {
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub limit: u32,
     /// What follows an earlier part: its `next`
-    #[arg(long, value_name = "CURSOR")]
+    #[arg(long, value_name = "CURSOR", value_parser = id::parse)]
     pub after: Option<String>,
     #[command(flatten)]
     pub plain: PlainArgs,
@@ -34,10 +34,10 @@ pub(crate) struct EventFilterArgs {
     #[arg(long)]
     pub endpoint: Option<String>,
     /// Of this session
-    #[arg(long)]
+    #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
     /// Of this event type
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = id::parse)]
     pub event_type: Option<String>,
     /// With this outcome; several with commas
     #[arg(long, value_delimiter = ',', value_parser = outcome)]
@@ -49,7 +49,7 @@ pub(crate) struct EventFilterArgs {
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub until: Option<Timestamp>,
     /// Whose id starts like this
-    #[arg(long)]
+    #[arg(long, value_parser = id::parse)]
     pub id: Option<String>,
     /// Whose error contains this
     #[arg(long, value_name = "TEXT")]
@@ -93,6 +93,7 @@ pub(crate) enum EventsVerb {
     /// Show one event, its history and its message
     Show {
         /// Event id or message id
+        #[arg(value_parser = id::parse)]
         id: String,
         /// Its endpoint, when several have the id
         #[arg(long)]
@@ -113,7 +114,7 @@ pub(crate) struct SessionsArgs {
     #[arg(long)]
     pub entity: Option<String>,
     /// Only this one
-    #[arg(long)]
+    #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
     /// Only those that wait for an event, or to be mended
     #[arg(long)]
@@ -132,10 +133,10 @@ pub(crate) struct PlaceArgs {
     #[arg(long)]
     pub entity: Option<String>,
     /// Of this session
-    #[arg(long)]
+    #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
     /// Of this event type
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = id::parse)]
     pub event_type: Option<String>,
     /// Parked, dead or due since: a time, or ago such as 1h
     #[arg(long, value_name = "TIME", value_parser = ago)]
@@ -227,7 +228,7 @@ pub(crate) struct InboxArgs {
     #[arg(long)]
     pub endpoint: Option<String>,
     /// This message id
-    #[arg(long = "message", alias = "message-id", value_name = "ID")]
+    #[arg(long = "message", alias = "message-id", value_name = "ID", value_parser = id::parse)]
     pub message_id: Option<String>,
     /// Recorded since: a time, or ago such as 1h
     #[arg(long, value_name = "TIME", value_parser = ago)]
@@ -254,7 +255,7 @@ pub(crate) struct OutboxListArgs {
     #[arg(long)]
     pub endpoint: Option<String>,
     /// Of this session
-    #[arg(long)]
+    #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
     /// Published since: a time, or ago such as 1h
     #[arg(long, value_name = "TIME", value_parser = ago)]
@@ -282,7 +283,7 @@ pub(crate) struct AuditArgs {
     #[arg(long)]
     pub verb: Option<String>,
     /// What it was done to, or the start of it: an event, a session, a group, a queue, a token
-    #[arg(long)]
+    #[arg(long, value_parser = id::parse)]
     pub target: Option<String>,
     /// Since: a time, or ago such as 1d
     #[arg(long, value_name = "TIME", value_parser = ago)]
@@ -300,7 +301,7 @@ pub(crate) struct HandlersArgs {
     #[arg(long)]
     pub endpoint: Option<String>,
     /// For this event type
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = id::parse)]
     pub event_type: Option<String>,
     #[command(flatten)]
     pub plain: PlainArgs,

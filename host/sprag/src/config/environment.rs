@@ -60,6 +60,8 @@ pub(super) fn overlay<'i>(source: &Source<'i>, root: &mut DeTable<'i>, variables
         let set = match &variable.value {
             None => Err(Refused(read::BAD_VALUE, "it is not UTF-8".to_owned())),
             Some(value) => {
+                // An environment file with Windows line endings leaves a carriage return on each value.
+                let value = value.trim_end_matches('\r');
                 let path: Vec<&str> = variable.name[PREFIX.len()..].split(BETWEEN).collect();
                 Given { name: &variable.name, value, span: span.clone() }.set(root, &keys::ROOT, PREFIX, &path)
             }
@@ -218,6 +220,11 @@ impl<'i> Given<'i> {
             Kind::Secret if text.starts_with("env:") || text.starts_with("file:") => DeValue::String(text.into()),
             // The secret itself never enters the tree: it is read where it is.
             Kind::Secret => DeValue::String(format!("env:{}", self.name).into()),
+            Kind::Bool => DeValue::Boolean(text.to_ascii_lowercase().parse().map_err(|_| self.bad(key))?),
+            Kind::Duration(..) | Kind::Bytes(..) | Kind::Choice(_) | Kind::Address | Kind::AddressOrOff => {
+                // Docker's environment files keep the quotes around a value.
+                DeValue::String(text.trim_matches(['"', '\'']).into())
+            }
             Kind::Names | Kind::Texts if !is_list => {
                 let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
                 DeValue::Array(items.map(|item| self.spanned(DeValue::String(item.into()))).collect())
@@ -350,8 +357,8 @@ config = { currency = "EUR", Rate = 3 }
         let config = with(&[
             ("SPRAG_HOST__CONSOLE", "127.0.0.1:9"),
             ("SPRAG_HOST__CONSOLE_NAMES", "sprag, sprag.example.com"),
-            ("SPRAG_HOST__WATCH", "true"),
-            ("SPRAG_HOST__SHUTDOWN_GRACE", "5s"),
+            ("SPRAG_HOST__WATCH", "True"),
+            ("SPRAG_HOST__SHUTDOWN_GRACE", "\"00:00:05\""),
             ("SPRAG_EMBEDDED__LISTEN", "off"),
             (
                 "SPRAG_EMBEDDED__TLS",
@@ -363,10 +370,10 @@ config = { currency = "EUR", Rate = 3 }
             ("SPRAG_ENDPOINT__BILLING__INBOX__RETENTION", "30d"),
             ("SPRAG_ENDPOINT__BILLING__RETRY__ATTEMPTS", "7"),
             ("SPRAG_ENDPOINT__BILLING__RETRY__RULES", "[{ kind = \"trap\", attempts = 1 }]"),
-            ("SPRAG_HANDLER__PAYMENT__CONFIG__CURRENCY", "NOK"),
+            ("SPRAG_HANDLER__PAYMENT__CONFIG__CURRENCY", "NOK\r"),
             ("SPRAG_HANDLER__PAYMENT__CONFIG__RATE", "4"),
             ("SPRAG_HANDLER__PAYMENT__CONFIG__NEW_ONE", "1"),
-            ("SPRAG_HANDLER__PAYMENT__LIMITS__MEMORY", "128MiB"),
+            ("SPRAG_HANDLER__PAYMENT__LIMITS__MEMORY", "128Mi"),
         ])
         .unwrap_or_else(|wrong| panic!("{wrong}"));
         assert_eq!((config.host.console.port(), config.host.watch), (9, true));

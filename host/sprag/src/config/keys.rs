@@ -3,6 +3,7 @@
 
 use super::{
     circuit::CIRCUIT,
+    formats::{FORMAT, ID_FROM, PUBLISH_FORMAT, TYPE_FROM},
     identity::OIDC,
     store::STORE,
     telemetry::TELEMETRY,
@@ -508,6 +509,10 @@ pub(crate) static ENDPOINT: Section = Section {
             "3",
             "Runs that end with the process before the event fails as `host-ended`.",
         ),
+        FORMAT,
+        PUBLISH_FORMAT,
+        TYPE_FROM,
+        ID_FROM,
         KEEP_BODIES,
         optional(
             "circuit",

@@ -5,7 +5,9 @@
 
 mod circuit;
 mod environment;
+mod formats;
 mod identity;
+mod json;
 mod keys;
 mod names;
 mod parse;
@@ -316,8 +318,7 @@ impl Config {
             file: file.to_owned(),
             findings: vec![Finding { at: None, variable: None, code, text }],
         };
-        let bytes = std::fs::read(file).map_err(|error| wrong(read::SYNTAX, format!("cannot be read: {error}")))?;
-        let text = String::from_utf8(bytes).map_err(|error| wrong(read::SYNTAX, format!("is not UTF-8: {error}")))?;
+        let text = units::read_text(file).map_err(|error| wrong(read::SYNTAX, format!("cannot be read: {error}")))?;
         let base = match file.parent() {
             Some(parent) if parent != Path::new("") => parent.to_owned(),
             _ => PathBuf::from("."),

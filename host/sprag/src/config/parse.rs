@@ -20,7 +20,9 @@ use super::{
     Config, Embedded, Endpoint, Finding, Host, Inbox, Listen, Mode, Queue, ServiceBus, SharedKey, StoreRef, Tls, Topic,
     circuit,
     environment::{self, Variable},
+    formats::read_formats,
     identity::read_oidc,
+    json::to_json,
     keys::{self, Section},
     names::{Places, check_inboxes, check_names, check_sql, check_stores},
     nearest,
@@ -222,7 +224,7 @@ fn read_host(table: &Table<'_, '_>, base: &Path) -> Host {
         max_size: table.bytes("max_size").expect(DECLARED),
         watch: table.boolean("watch").expect(DECLARED),
         purge: table.boolean("purge").expect(DECLARED),
-        control_key: table.secret("control_key"),
+        control_key: table.signing_key("control_key"),
         masks: tracking::read_masks(table),
     }
 }
@@ -534,7 +536,7 @@ fn read_endpoint(table: &Table<'_, '_>, stores: &Stores, places: &mut Places) ->
         allow_volatile: table.boolean("allow_volatile").expect(DECLARED),
         publish,
         resolver: resolver.map(|(name, _)| name),
-        formats: Default::default(),
+        formats: read_formats(table),
         host_ended_limit: count(table, "host_ended_limit"),
         keep_bodies: table.boolean("keep_bodies").expect(DECLARED),
         circuit: table.table("circuit").map(|circuit| circuit::read_circuit(&circuit)),
@@ -708,28 +710,11 @@ fn read_free(table: &Table<'_, '_>, base: &Path) -> Option<BTreeMap<String, Stri
                     continue;
                 }
             },
-            other => json(other).to_string(),
+            other => to_json(other),
         };
         entries.insert(name.get_ref().to_string(), text);
     }
     Some(entries)
-}
-
-fn json(value: &DeValue<'_>) -> serde_json::Value {
-    match value {
-        DeValue::String(text) => text.as_ref().into(),
-        DeValue::Integer(number) => i64::from_str_radix(&number.as_str().replace('_', ""), number.radix())
-            .map_or_else(|_| number.to_string().into(), Into::into),
-        DeValue::Float(number) => number.as_str().parse::<f64>().map_or_else(|_| number.to_string().into(), Into::into),
-        DeValue::Boolean(flag) => (*flag).into(),
-        DeValue::Datetime(at) => at.to_string().into(),
-        DeValue::Array(items) => items.iter().map(|item| json(item.get_ref())).collect(),
-        DeValue::Table(entries) => entries
-            .iter()
-            .map(|(name, value)| (name.get_ref().to_string(), json(value.get_ref())))
-            .collect::<serde_json::Map<_, _>>()
-            .into(),
-    }
 }
 
 /// A queue or subscription with every setting at its default.

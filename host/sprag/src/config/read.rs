@@ -200,6 +200,11 @@ impl<'a, 'i> Table<'a, 'i> {
         })
     }
 
+    /// A string, converted by `parse`. An error is reported at the key's value.
+    pub(crate) fn parse_text<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+        parse(&self.text(name)?).map_err(|error| self.bad(name, self.span_of(name).unwrap_or_default(), error)).ok()
+    }
+
     pub(crate) fn boolean(&self, name: &str) -> Option<bool> {
         self.read(name, |value, _| {
             value.as_bool().ok_or_else(|| format!("expected true or false, not {}", described(value)))
@@ -285,6 +290,19 @@ impl<'a, 'i> Table<'a, 'i> {
     /// A secret by reference; never written in the file itself.
     pub(crate) fn secret(&self, name: &str) -> Option<String> {
         self.secret_in(name, self.written(name)?)
+    }
+
+    /// A secret that signs stored messages. A UTF-8 byte order mark in its file is part of the key: without it,
+    /// messages that were signed before an upgrade would fail verification.
+    pub(crate) fn signing_key(&self, name: &str) -> Option<String> {
+        const BOM: &str = "\u{feff}";
+        let key = self.secret(name)?;
+        let file =
+            self.written(name)?.get_ref().as_str()?.strip_prefix("file:").map(|file| self.source.base.join(file));
+        let has_bom = |file: std::path::PathBuf| {
+            file.is_file() && std::fs::read(file).is_ok_and(|bytes| bytes.starts_with(BOM.as_bytes()))
+        };
+        Some(if file.is_some_and(has_bom) { format!("{BOM}{key}") } else { key })
     }
 
     /// The same, of a value that stands at or within the key.

@@ -2,21 +2,24 @@
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
+pub(crate) use sprag_console::duration::parse as duration;
+use sprag_core::input::text::decode;
 use sprag_runtime::Limits;
 
-/// `30s`, `5m`, `7d`, `1h 30m`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
-        .map_err(|error| format!("{text:?} is not a duration such as \"30s\", \"5m\" or \"7d\" ({error})"))
-}
-
-/// `64MiB`, `1GB`, `512B`. A number without a unit is refused: nobody should have to guess.
+/// `64MiB`, `1GB`, `512B`, or a Kubernetes quantity: `64Mi`, `1G`, `129e6`. A bare number is refused.
 pub(crate) fn bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size such as \"64MiB\" or \"1GB\"");
-    if !text.ends_with(['B', 'b']) {
-        return Err(wrong());
+    let invalid = || format!("{text:?} is not a size such as \"64MiB\", \"64Mi\" or \"1GB\"");
+    let value = text.trim();
+    // Kubernetes reads `64m` as 0.064 bytes and rejects the other three; Docker and the JVM read powers of 1024.
+    if value.ends_with(['m', 'g', 't', 'K']) {
+        return Err(format!("{}: its unit could be binary or decimal", invalid()));
     }
-    text.parse::<bytesize::ByteSize>().map(|size| size.as_u64()).map_err(|_| wrong())
+    let value = match value.parse::<f64>() {
+        Ok(number) if value.contains(['e', 'E']) => format!("{}B", number.ceil()),
+        Ok(_) => return Err(format!("{}: the unit is missing", invalid())),
+        Err(_) => value.to_owned(),
+    };
+    value.parse::<bytesize::ByteSize>().map(|size| size.as_u64()).map_err(|_| invalid())
 }
 
 /// A duration as one would write it.
@@ -66,10 +69,15 @@ pub(crate) fn reference(text: &str, base: &Path) -> Option<Result<String, String
     }
     let path = base.join(text.strip_prefix("file:")?);
     Some(
-        std::fs::read_to_string(&path)
+        read_text(&path)
             .map(|content| content.trim_end_matches(['\r', '\n']).to_owned())
             .map_err(|error| format!("cannot read {}: {error}", path.display())),
     )
+}
+
+/// Reads a UTF-8 or UTF-16 file.
+pub(crate) fn read_text(path: &Path) -> std::io::Result<String> {
+    Ok(decode(&std::fs::read(path)?).map_err(std::io::Error::other)?.into_owned())
 }
 
 #[cfg(test)]
@@ -81,7 +89,10 @@ mod tests {
         assert_eq!(bytes("64MiB"), Ok(64 << 20));
         assert_eq!(bytes("1KB"), Ok(1_000));
         assert_eq!(bytes("0B"), Ok(0));
-        for text in ["64", "64M", "MiB", "-1B", "64 Mib!"] {
+        for (text, size) in [("64Mi", 64 << 20), ("1.5Gi", 3 << 29), ("129M", 129_000_000), ("129e6", 129_000_000)] {
+            assert_eq!(bytes(text), Ok(size), "{text}");
+        }
+        for text in ["64", "64m", "1,5GB", "-1e3", "MiB", "-1B", "64 Mib!"] {
             assert!(bytes(text).is_err(), "{text}");
         }
     }

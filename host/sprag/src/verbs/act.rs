@@ -7,7 +7,7 @@ use sprag_core::{
     ids::ActionId,
     operations::{
         time::Time,
-        view::{Action, Copied, Done, EndpointTurned, GroupResult, SessionSkip},
+        view::{Action, Copied, Done, EndpointTurned, GroupResult, SessionSkip, base64},
     },
 };
 
@@ -19,7 +19,7 @@ use crate::{
     client::{Client, encode},
     failure::{Exit, Failure, Outcome},
     output::{self, BAD, GOOD, WAITING},
-    verbs::send::{body_json, headers},
+    verbs::send::{headers, read_body},
 };
 
 pub(crate) fn resubmit(args: ResubmitArgs) -> Outcome {
@@ -32,8 +32,7 @@ pub(crate) fn resubmit(args: ResubmitArgs) -> Outcome {
         "endpoint": args.follow.endpoint, "reason": args.reason, "again": args.again, "to": args.to, "headers": headers(&args.headers)?,
     });
     if let Some(body) = &args.body {
-        let (name, value) = body_json(body, false)?;
-        input[name] = value;
+        input["body_base64"] = base64(&read_body(body, args.binary)?).into();
     }
     if args.original {
         input["original"] = true.into();
@@ -79,20 +78,21 @@ pub(crate) fn skip_session(args: SkipSessionArgs) -> Outcome {
     let client = Client::connect(&args.follow.host)?;
     let input = json!({ "endpoint": args.follow.endpoint, "reason": args.reason, "dry_run": args.dry_run });
     let skip: SessionSkip = client.post(&format!("sessions/{}/skip", encode(&args.session)), &[], &input)?;
-    let blocker = skip
-        .blocked_by
-        .as_ref()
-        .map_or_else(|| "no blocking event".to_owned(), |event| format!("event {event}, which blocks it"));
+    let blocker = skip.blocked_by.as_ref().map_or_else(
+        || "no blocking event".to_owned(),
+        |event| format!("the blocking event {}", output::id(event.as_str())),
+    );
     let takes = format!("{blocker}, {} parked and {} queued until {}", skip.parked, skip.queued, skip.cut_off);
+    let session = output::id(skip.session.as_str());
     let Some(id) = skip.action else {
         if args.follow.json {
             output::json(&skip)?;
         } else {
-            output::line(&format!("would skip in session {} of {}: {takes}", skip.session, skip.endpoint))?;
+            output::line(&format!("would skip in session {session} of {}: {takes}", skip.endpoint))?;
         }
         return Ok(Exit::Done);
     };
-    anstream::eprintln!("skipping in session {} of {}: {takes}", skip.session, skip.endpoint);
+    anstream::eprintln!("skipping in session {session} of {}: {takes}", skip.endpoint);
     if args.follow.no_wait {
         if args.follow.json {
             output::json(&skip)?;
@@ -151,7 +151,8 @@ pub(crate) fn purge_inbox(args: &PurgeInboxArgs) -> Outcome {
 }
 
 fn deadline(follow: &FollowArgs) -> Instant {
-    Instant::now() + follow.timeout
+    // An `Instant` overflows on very long timeouts; 136 years is as good as no limit.
+    Instant::now() + follow.timeout.min(Duration::from_secs(u32::MAX.into()))
 }
 
 fn on_event(client: &Client, event: &str, verb: &str, input: &Value, follow: &FollowArgs) -> Outcome {
@@ -232,7 +233,7 @@ fn on_group(
             output::json(&result)?;
         } else {
             for event in &result.events {
-                output::line(&output::one_line(event.as_str()))?;
+                output::line(&output::id(event.as_str()))?;
             }
             anstream::eprintln!("would {verb} {} failures until {}", result.count, result.cut_off);
             tell_refused(&result);
@@ -266,6 +267,6 @@ fn on_group(
 
 fn tell_refused(result: &GroupResult) {
     for refused in &result.refused {
-        anstream::eprintln!("  {}: {}", output::one_line(refused.event_id.as_str()), output::safe(&refused.text));
+        anstream::eprintln!("  {}: {}", output::id(refused.event_id.as_str()), output::safe(&refused.text));
     }
 }

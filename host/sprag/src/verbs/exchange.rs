@@ -8,14 +8,15 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{json, value::RawValue};
+use sprag_core::input;
 use sprag_core::operations::{
     exchange::{ExportedEvent, Imported},
     record::{Presence, RecordCheck, RecordSkipped},
 };
 
 use crate::{
-    cli::{PlaceArgs, PlainArgs},
+    cli::{PlaceArgs, PlainArgs, id},
     client::{Client, HostArgs, encode},
     failure::{Exit, Failure, Outcome},
     output::{self, Cell, FAINT, GOOD, WAITING, cell},
@@ -56,6 +57,7 @@ pub(crate) enum ParkedVerb {
 #[derive(Debug, Args)]
 pub(crate) struct RecordArgs {
     /// Event id or message id
+    #[arg(value_parser = id::parse)]
     pub event: String,
     /// Its endpoint, when several have the id
     #[arg(long)]
@@ -68,6 +70,7 @@ pub(crate) struct RecordArgs {
 #[command(after_help = "Example:\n  sprag export order-17 --out order-17.json")]
 pub(crate) struct ExportArgs {
     /// Event id or message id
+    #[arg(value_parser = id::parse)]
     pub event: String,
     /// Its endpoint, when several have the id
     #[arg(long)]
@@ -111,8 +114,8 @@ pub(crate) fn check_record(args: &RecordArgs) -> Outcome {
     let event = &check.event;
     output::line(&format!(
         "{} of {} is {} since {}",
-        output::one_line(event.event_id.as_str()),
-        output::one_line(event.endpoint.as_str()),
+        output::id(event.event_id.as_str()),
+        output::id(event.endpoint.as_str()),
         event.outcome.name(),
         event.updated_at
     ))?;
@@ -143,7 +146,10 @@ pub(crate) fn check_record(args: &RecordArgs) -> Outcome {
     output::line(String::from_utf8_lossy(&text).trim_end())?;
     match &check.why_not {
         Some(why) => anstream::eprintln!("its record cannot be skipped: {}", output::safe(why)),
-        None => anstream::eprintln!("its record can be skipped: sprag parked skip-record {} --reason R", args.event),
+        None => anstream::eprintln!(
+            "its record can be skipped: sprag parked skip-record {} --reason R",
+            output::id(&args.event)
+        ),
     }
     Ok(Exit::Done)
 }
@@ -156,7 +162,10 @@ pub(crate) fn skip_record(args: &RecordArgs, reason: &str) -> Outcome {
     if args.plain.json {
         output::json(&skipped)?;
     } else {
-        anstream::eprintln!("the record of {} is skipped; nothing else was touched", skipped.event.event_id);
+        anstream::eprintln!(
+            "the record of {} is skipped; nothing else was touched",
+            output::id(skipped.event.event_id.as_str())
+        );
     }
     Ok(Exit::Done)
 }
@@ -164,7 +173,10 @@ pub(crate) fn skip_record(args: &RecordArgs, reason: &str) -> Outcome {
 pub(crate) fn export(args: &ExportArgs) -> Outcome {
     let input = json!({ "endpoint": args.endpoint, "unmasked": args.unmasked });
     let path = format!("events/{}/export", encode(&args.event));
-    let exported: ExportedEvent = Client::connect(&args.host)?.post(&path, &[], &input)?;
+    let response: Box<RawValue> = Client::connect(&args.host)?.post(&path, &[], &input)?;
+    // `serde_json` alone can change the last digit of a header that is a double.
+    let exported: ExportedEvent = input::json::from_raw(&response)
+        .map_err(|error| Failure::failed(format!("cannot read the host's export: {error}")).code("SPR0303"))?;
     if !exported.masked.is_empty() {
         anstream::eprintln!(
             "hidden in it: {}; it cannot be imported. An owner gets all of it with --unmasked",
@@ -187,22 +199,24 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
 
 pub(crate) fn import(args: &ImportArgs) -> Outcome {
     let wrong = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", args.file.display()));
-    let text = if args.file.as_os_str() == "-" {
-        let mut text = String::new();
-        io::stdin().read_to_string(&mut text).map(|_| text)
+    let bytes = if args.file.as_os_str() == "-" {
+        let mut bytes = Vec::new();
+        io::stdin().read_to_end(&mut bytes).map(|_| bytes)
     } else {
-        std::fs::read_to_string(&args.file)
+        std::fs::read(&args.file)
     };
-    let text = text.map_err(|error| wrong(&error))?;
-    let file: ExportedEvent =
-        serde_json::from_str(&text).map_err(|error| wrong(&format!("not what `sprag export` writes: {error}")))?;
+    let bytes = bytes.map_err(|error| wrong(&error))?;
+    let text = input::text::decode(&bytes).map_err(|error| wrong(&error))?;
+    let file: ExportedEvent = input::json::from_str(&text).map_err(|error| {
+        wrong(&format!("not an exported event: {error}")).help("to send a file of messages, use `sprag send --file`")
+    })?;
     let input = json!({ "file": file, "to": args.to, "keep_id": args.keep_id });
     let imported: Imported = Client::connect(&args.plain.host)?.post("import", &[], &input)?;
     output::unaudited(imported.audit_error.as_deref());
     if args.plain.json {
         output::json(&imported)?;
     } else {
-        anstream::eprintln!("sent to {} as event {}", imported.endpoint, imported.event_id);
+        anstream::eprintln!("sent to {} as event {}", imported.endpoint, output::id(imported.event_id.as_str()));
     }
     Ok(Exit::Done)
 }

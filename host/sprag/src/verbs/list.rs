@@ -1,16 +1,21 @@
 //! The listings, and the small changes that belong to one of them.
 
-use std::{collections::HashSet, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Duration,
+};
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use sprag_core::{
+    input::text,
     operations::{
         Part,
         time::Time,
         view::{
             AuditLine, DeadLetter, Done, Endpoint, Event, EventDetail, EventRef, Group, Handler, InboxLine, Listing,
             MessageView, OutboxLine, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage, SessionLine,
+            base64_decode,
         },
     },
     outcome::Outcome as EventOutcome,
@@ -24,7 +29,7 @@ use crate::{
     },
     client::{Client, HostArgs, encode},
     failure::{Exit, Failure, Outcome},
-    output::{self, Cell, FAINT, WAITING, cell, time},
+    output::{self, Cell, FAINT, WAITING, cell, id_cell, optional_id_cell, time},
 };
 
 type Query = Vec<(&'static str, String)>;
@@ -113,14 +118,17 @@ pub(crate) fn events(args: EventsArgs) -> Outcome {
             &["GROUP", "COUNT", "ENDPOINT", "TYPE", "KIND", "ERROR", "NEWEST", "VERSIONS"],
             |group: &Group| {
                 vec![
-                    cell(&group.key),
+                    id_cell(&group.key),
                     cell(group.count),
-                    cell(&group.endpoint),
-                    cell(&group.event_type),
+                    id_cell(&group.endpoint),
+                    id_cell(&group.event_type),
                     cell(&group.kind),
                     cell(&group.first_line),
                     time(group.newest_at),
-                    cell(group.digests.iter().map(|digest| short(Some(digest))).collect::<Vec<_>>().join(" ")),
+                    Cell(
+                        group.digests.iter().map(|digest| short(Some(digest))).collect::<Vec<_>>().join(" "),
+                        output::PLAIN,
+                    ),
                 ]
             },
         ),
@@ -139,10 +147,10 @@ fn list_events(args: &EventListArgs) -> Outcome {
         &["EVENT", "ENDPOINT", "SESSION", "TYPE", "OUTCOME", "RUNS", "CHANGED", "WHY"],
         |event: &Event| {
             vec![
-                cell(&event.event_id),
-                cell(&event.endpoint),
-                Cell::from(event.session.as_ref()),
-                cell(&event.event_type),
+                id_cell(&event.event_id),
+                id_cell(&event.endpoint),
+                optional_id_cell(event.session.as_ref()),
+                id_cell(&event.event_type),
                 outcome_cell(event.outcome),
                 cell(event.attempts),
                 time(event.updated_at),
@@ -152,22 +160,56 @@ fn list_events(args: &EventListArgs) -> Outcome {
     )
 }
 
+/// The only event id that starts with `prefix`.
+fn complete_id(client: &Client, prefix: &str, filter: &Query, missing: Failure) -> Result<String, Failure> {
+    let mut ids = BTreeSet::new();
+    let mut after = None;
+    loop {
+        let mut query = filter.clone();
+        add(&mut query, "id", Some(prefix));
+        add(&mut query, "after", after);
+        let page: Listing<Event> = client.get("events", &query)?;
+        ids.extend(page.items.into_iter().map(|event| event.event_id.to_string()));
+        if ids.len() > 1 {
+            return Err(
+                missing.help(format!("several ids start with it; see `sprag events --id {}`", output::id(prefix)))
+            );
+        }
+        after = page.next;
+        if after.is_none() {
+            let id = ids.pop_first().ok_or(missing)?;
+            anstream::eprintln!("showing the only event whose id starts with {}", output::id(prefix));
+            return Ok(id);
+        }
+    }
+}
+
 fn show(id: &str, endpoint: Option<&String>, plain: &PlainArgs) -> Outcome {
     let mut query = Query::new();
     add(&mut query, "endpoint", endpoint);
-    let detail: EventDetail = Client::connect(&plain.host)?.get(&format!("events/{}", encode(id)), &query)?;
+    let client = Client::connect(&plain.host)?;
+    let get = |id: &str| client.get::<EventDetail>(&format!("events/{}", encode(id)), &query);
+    let detail = match get(id) {
+        // A script that waits for `order-1` must not be given `order-17`, so --json needs the whole id.
+        Err(missing) if missing.code.as_deref() == Some("SPR0201") && !plain.json => {
+            get(&complete_id(&client, id, &query, missing)?)?
+        }
+        result => result?,
+    };
     if plain.json {
         output::json(&detail)?;
         return Ok(Exit::Done);
     }
     let event = &detail.event;
     let style = output::of_outcome(event.outcome);
-    let or_none = |text: Option<String>| text.map_or_else(|| "-".to_owned(), |text| output::safe(&text));
+    let or_none = |text: Option<String>| {
+        text.map_or_else(|| "-".to_owned(), |text| output::safe(&text).replace('\n', "\n             "))
+    };
     for (name, value) in [
-        ("event", output::safe(event.event_id.as_str())),
-        ("endpoint", output::safe(event.endpoint.as_str())),
-        ("session", or_none(event.session.as_ref().map(ToString::to_string))),
-        ("type", output::safe(event.event_type.as_str())),
+        ("event", output::id(event.event_id.as_str())),
+        ("endpoint", output::id(event.endpoint.as_str())),
+        ("session", optional_id_cell(event.session.as_ref()).0),
+        ("type", output::id(event.event_type.as_str())),
         ("outcome", format!("{style}{}{style:#}", event.outcome.name())),
         ("reason", or_none(event.reason.clone())),
         ("error", or_none(event.error.as_ref().map(|error| format!("{}: {}", error.kind, error.text)))),
@@ -175,8 +217,8 @@ fn show(id: &str, endpoint: Option<&String>, plain: &PlainArgs) -> Outcome {
         ("runs again", or_none(detail.retry_at.map(|at| at.to_string()))),
         ("duplicates", detail.duplicates.to_string()),
         ("handler", or_none(event.handler.as_ref().map(|name| format!("{name} {}", short(event.digest.as_deref()))))),
-        ("message id", or_none(event.message_id.as_ref().map(ToString::to_string))),
-        ("source id", or_none(detail.source_id.as_ref().map(ToString::to_string))),
+        ("message id", optional_id_cell(event.message_id.as_ref()).0),
+        ("source id", optional_id_cell(detail.source_id.as_ref()).0),
         ("group", or_none(detail.group.clone())),
         ("trace", or_none(detail.trace_id.clone())),
         ("open action", or_none(detail.open_action.map(|id| id.to_string()))),
@@ -196,7 +238,7 @@ fn show(id: &str, endpoint: Option<&String>, plain: &PlainArgs) -> Outcome {
             Cell::from(line.queued_ms.map(|ms| format!("{ms} ms"))),
             Cell::from(line.took_ms.map(|ms| format!("{ms} ms"))),
             Cell::from(line.digest.as_deref().map(|digest| short(Some(digest)))),
-            Cell::from(line.by.as_ref()),
+            optional_id_cell(line.by.as_ref()),
             match (&line.error, &line.reason) {
                 (Some(error), Some(reason)) => cell(format!("{reason}; {}: {}", error.kind, error.text)),
                 (Some(error), None) => cell(format!("{}: {}", error.kind, error.text)),
@@ -229,14 +271,21 @@ fn show(id: &str, endpoint: Option<&String>, plain: &PlainArgs) -> Outcome {
 
 fn show_message(message: &MessageView) -> Result<(), Failure> {
     for (name, value) in &message.headers {
-        output::line(&format!("{FAINT}{}:{FAINT:#} {}", output::safe(name), output::safe(&value.to_string())))?;
+        output::line(&format!("{FAINT}{}:{FAINT:#} {}", name.escape_debug(), output::escape_json(&value.to_string())))?;
     }
-    match (&message.body, &message.body_base64) {
-        (Some(body), _) => output::line(&output::safe(body)),
+    match (body_text(message), &message.body_base64) {
+        (Some(body), _) => output::line(&output::safe(&body)),
         (None, Some(_)) => output::line(&format!("({} bytes that are no text; see --json)", message.body_bytes)),
         (None, None) if message.body_bytes > 0 => output::line("(hidden)"),
         (None, None) => output::line("(no body)"),
     }
+}
+
+/// The body, if it is UTF-8 or UTF-16 text.
+fn body_text(message: &MessageView) -> Option<String> {
+    let bytes =
+        message.body.clone().map(String::into_bytes).or_else(|| base64_decode(message.body_base64.as_ref()?))?;
+    text::decode(&bytes).ok().map(Into::into)
 }
 
 fn write_table(table: output::Table) -> Result<(), Failure> {
@@ -256,12 +305,12 @@ fn show_relations(detail: &EventDetail) -> Result<(), Failure> {
     let none = || Cell::from(None::<&str>);
     if let Some(cause) = &detail.cause {
         let events = became(cause.events.as_deref());
-        table.row(vec![cell("came from"), cell(&cause.message_id), none(), none(), none(), events]);
+        table.row(vec![cell("came from"), id_cell(&cause.message_id), none(), none(), none(), events]);
     }
     for other in &detail.elsewhere {
         table.row(vec![
             cell("also"),
-            cell(&other.event_id),
+            id_cell(&other.event_id),
             none(),
             none(),
             none(),
@@ -272,9 +321,9 @@ fn show_relations(detail: &EventDetail) -> Result<(), Failure> {
         for sent in &line.published {
             table.row(vec![
                 cell("sent"),
-                Cell::from(sent.message_id.as_ref()),
-                cell(&sent.entity),
-                cell(&sent.event_type),
+                optional_id_cell(sent.message_id.as_ref()),
+                id_cell(&sent.entity),
+                id_cell(&sent.event_type),
                 time(sent.due_at.unwrap_or(line.at)),
                 became(sent.events.as_deref()),
             ]);
@@ -315,9 +364,9 @@ pub(crate) fn sessions(args: &SessionsArgs) -> Outcome {
             let event = block.and_then(|block| block.event_id.as_ref());
             let kind = block.map(|block| &*block.kind).or(session.blocked.is_none().then_some("unknown"));
             vec![
-                cell(&session.session),
-                cell(&session.endpoint),
-                event.map_or_else(|| Cell::from(None::<String>), |event| Cell(event.to_string(), WAITING)),
+                id_cell(&session.session),
+                id_cell(&session.endpoint),
+                event.map_or_else(|| Cell::from(None::<String>), |event| Cell(output::id(event.as_str()), WAITING)),
                 Cell::from(kind),
                 block.and_then(|block| block.since).map_or_else(|| Cell::from(None::<String>), time),
                 cell(session.parked),
@@ -344,11 +393,11 @@ pub(crate) fn parked(args: &PlaceArgs) -> Outcome {
         &["EVENT", "ENDPOINT", "SESSION", "PLACE", "TYPE", "PARKED"],
         |message: &ParkedMessage| {
             vec![
-                cell(&message.event_id),
-                cell(&message.endpoint),
-                Cell::from(message.session.as_ref()),
+                id_cell(&message.event_id),
+                id_cell(&message.endpoint),
+                optional_id_cell(message.session.as_ref()),
                 Cell::from(message.position),
-                cell(&message.event_type),
+                id_cell(&message.event_type),
                 message.parked_at.map_or_else(|| Cell::from(None::<String>), time),
             ]
         },
@@ -377,12 +426,12 @@ pub(crate) fn scheduled(args: ScheduledArgs) -> Outcome {
             vec![
                 message.due_at.map_or_else(|| Cell::from(None::<String>), time),
                 cell(&message.kind),
-                cell(&message.event_id),
-                Cell::from(message.endpoint.as_ref()),
-                Cell::from(message.session.as_ref()),
-                cell(&message.event_type),
+                id_cell(&message.event_id),
+                optional_id_cell(message.endpoint.as_ref()),
+                optional_id_cell(message.session.as_ref()),
+                id_cell(&message.event_type),
                 Cell::from(message.attempt),
-                cell(&message.entity),
+                id_cell(&message.entity),
                 cell(message.sequence_number),
             ]
         },
@@ -419,11 +468,11 @@ pub(crate) fn dead_letters(args: DeadLettersArgs) -> Outcome {
         |letter: &DeadLetter| {
             vec![
                 letter.dead_at.map_or_else(|| Cell::from(None::<String>), time),
-                cell(&letter.event_id),
-                cell(&letter.entity),
+                id_cell(&letter.event_id),
+                id_cell(&letter.entity),
                 cell(letter.sequence_number),
-                Cell::from(letter.session.as_ref()),
-                cell(&letter.event_type),
+                optional_id_cell(letter.session.as_ref()),
+                id_cell(&letter.event_type),
                 Cell::from(letter.reason.as_ref()),
                 Cell::from(letter.description.as_ref()),
             ]
@@ -445,8 +494,8 @@ pub(crate) fn inbox(args: &InboxArgs) -> Outcome {
         &["MESSAGE", "ENDPOINT", "STATE", "RECORDED", "EXPIRES", "OWNER"],
         |row: &InboxLine| {
             vec![
-                cell(&row.message_id),
-                cell(&row.endpoint),
+                id_cell(&row.message_id),
+                id_cell(&row.endpoint),
                 cell(&row.state),
                 time(row.recorded_at),
                 row.expires_at.map_or_else(|| Cell::from(None::<&str>), time),
@@ -473,7 +522,7 @@ pub(crate) fn handlers(args: &HandlersArgs) -> Outcome {
                 _ => WAITING,
             };
             vec![
-                cell(&handler.name),
+                id_cell(&handler.name),
                 Cell(handler.state.clone(), style),
                 Cell::from(handler.digest.as_deref().map(|digest| short(Some(digest)))),
                 cell(handler.event_types.join(" ")),
@@ -499,9 +548,9 @@ pub(crate) fn endpoints(args: &PlainArgs) -> Outcome {
         |endpoint: &Endpoint| {
             let style = if endpoint.state == "running" { output::GOOD } else { WAITING };
             vec![
-                cell(&endpoint.endpoint),
+                id_cell(&endpoint.endpoint),
                 Cell(endpoint.state.clone(), style),
-                cell(&endpoint.source),
+                id_cell(&endpoint.source),
                 Cell::from(endpoint.inbox.as_ref()),
                 Cell::from(endpoint.active),
                 Cell::from(endpoint.scheduled),
@@ -531,10 +580,10 @@ pub(crate) fn audit(args: &AuditArgs) -> Outcome {
         |row: &AuditLine| {
             vec![
                 time(row.at),
-                cell(&row.by),
+                id_cell(&row.by),
                 cell(&row.verb),
-                Cell::from(row.endpoint.as_ref()),
-                cell(&row.target),
+                optional_id_cell(row.endpoint.as_ref()),
+                id_cell(&row.target),
                 cell(row.count),
                 cell(row.actions.open),
                 cell(row.actions.applied),
@@ -574,10 +623,10 @@ pub(crate) fn outbox(args: OutboxArgs) -> Outcome {
         |row: &OutboxLine| {
             vec![
                 cell(row.id),
-                cell(&row.endpoint),
-                cell(&row.entity),
-                Cell::from(row.message_id.as_ref()),
-                Cell::from(row.event_id.as_ref()),
+                id_cell(&row.endpoint),
+                id_cell(&row.entity),
+                optional_id_cell(row.message_id.as_ref()),
+                optional_id_cell(row.event_id.as_ref()),
                 time(row.created_at),
                 cell(row.tries),
                 if row.poison { Cell("poison".to_owned(), output::BAD) } else { cell("waiting") },
@@ -602,12 +651,12 @@ pub(crate) fn peek(args: &PeekArgs) -> Outcome {
         |peeked: &PeekedMessage| {
             vec![
                 cell(peeked.sequence_number),
-                Cell::from(peeked.message.message_id.as_ref()),
-                Cell::from(peeked.message.session.as_ref()),
+                optional_id_cell(peeked.message.message_id.as_ref()),
+                optional_id_cell(peeked.message.session.as_ref()),
                 time(peeked.enqueued_at),
                 cell(peeked.delivery_count),
                 cell(peeked.message.body_bytes),
-                Cell::from(peeked.message.body.as_ref()),
+                Cell::from(body_text(&peeked.message)),
             ]
         },
     )
@@ -640,7 +689,7 @@ pub(crate) fn tail(args: &TailArgs) -> Outcome {
                 continue;
             }
             if args.plain.json {
-                output::line(&serde_json::to_string(event).map_err(|error| Failure::failed(error.to_string()))?)?;
+                output::json_line(event)?;
             } else {
                 output::line(&event_line(event))?;
             }
@@ -660,9 +709,9 @@ fn event_line(event: &Event) -> String {
         "{FAINT}{}{FAINT:#} {style}{:<13}{style:#} {} {} {} {}",
         event.updated_at,
         event.outcome.name(),
-        output::one_line(event.endpoint.as_str()),
-        event.session.as_ref().map_or_else(|| "-".to_owned(), |session| output::one_line(session.as_str())),
-        output::one_line(event.event_id.as_str()),
+        output::id(event.endpoint.as_str()),
+        event.session.as_ref().map_or_else(|| "-".to_owned(), |session| output::id(session.as_str())),
+        output::id(event.event_id.as_str()),
         output::one_line(&why(event).0),
     )
 }

@@ -3,6 +3,7 @@
 mod act;
 pub(crate) mod backup;
 mod check;
+pub(crate) mod demo;
 mod doctor;
 pub(crate) mod exchange;
 mod explain;
@@ -25,6 +26,7 @@ use crate::{
 
 pub(crate) fn run(cli: Cli) -> Outcome {
     match cli.verb {
+        Verb::Demo(args) => demo::demo(&args),
         Verb::New(args) => project::new(&args),
         Verb::Build(args) => project::build(&args),
         Verb::Dev(args) => serve::dev(&args),

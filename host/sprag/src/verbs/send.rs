@@ -3,15 +3,22 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, BufRead, BufReader, IsTerminal as _, Read},
+    io::{self, IsTerminal as _, Read},
     path::Path,
     time::{Duration, Instant},
 };
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use serde_json::{Value, json};
-use sprag_console::wire::{self, NewMessage};
-use sprag_core::operations::{time::Time, view::AllSent};
+use serde::{Serialize, de::IgnoredAny};
+use serde_json::Value;
+use sprag_console::wire::{
+    self, NewMessage,
+    reader::{MessageReader, Position, Record},
+};
+use sprag_core::{
+    input::text,
+    operations::{time::Time, view::AllSent},
+};
 
 use crate::{
     cli::SendArgs,
@@ -25,8 +32,14 @@ const LARGEST_BODY: u64 = 16 << 20;
 /// A batch goes out when it has this many messages or bytes.
 const BATCH: usize = 500;
 const BATCH_BYTES: usize = 4 << 20;
-/// Longest line, with room for a body in base64.
-const LONGEST_LINE: u64 = 24 << 20;
+
+/// Serialized directly: a detour through `serde_json::Value` would round the numbers in a body.
+#[derive(Serialize)]
+struct SendRequest<'a> {
+    entity: &'a str,
+    messages: Vec<&'a NewMessage>,
+    reason: Option<&'a str>,
+}
 
 pub(crate) fn send(args: SendArgs) -> Outcome {
     if let Some(file) = &args.lines {
@@ -43,16 +56,11 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
         ..NewMessage::default()
     };
     if let Some(body) = &args.body {
-        let (name, value) = body_json(body, args.binary)?;
-        match (name, value) {
-            ("body", value) => message.body = Some(value),
-            (_, Value::String(text)) => message.body_base64 = Some(text),
-            _ => unreachable!("a body in base64 is a text"),
-        }
+        message.set_body(read_body(body, args.binary)?);
     }
     message.clone().into_message().map_err(Failure::usage)?;
     let client = Client::connect(&args.host)?;
-    let input = json!({ "entity": args.entity, "messages": [message], "reason": args.reason });
+    let input = SendRequest { entity: &args.entity, messages: vec![&message], reason: args.reason.as_deref() };
     let sent: AllSent = client.post("send", &[], &input)?;
     output::unaudited(sent.audit_error.as_deref());
     let Some(sent) = sent.messages.items.first() else {
@@ -62,8 +70,8 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
         output::json(sent)?;
     } else {
         let number = sent.sequence_number.map(|number| format!(" as number {number}")).unwrap_or_default();
-        let id = sent.message_id.as_ref().map(|id| output::one_line(id.as_str())).unwrap_or_default();
-        anstream::eprintln!("sent {id} to {}{number}", output::one_line(&args.entity));
+        let id = sent.message_id.as_ref().map(|id| output::id(id.as_str())).unwrap_or_default();
+        anstream::eprintln!("sent {id} to {}{number}", output::id(&args.entity));
     }
     Ok(Exit::Done)
 }
@@ -80,32 +88,33 @@ pub(crate) fn headers(arguments: &[String]) -> Result<BTreeMap<String, Value>, F
     arguments.iter().map(header).collect()
 }
 
-/// The body argument as the API's `body` or `body_base64`.
-pub(crate) fn body_json(argument: &str, binary: bool) -> Result<(&'static str, Value), Failure> {
+/// The body that a `--body` argument stands for. Without `binary`, it is UTF-8.
+pub(crate) fn read_body(argument: &str, binary: bool) -> Result<Vec<u8>, Failure> {
     let bytes = match argument {
-        "-" => read_body(io::stdin().lock(), "standard input")?,
+        "-" => read_limited(io::stdin().lock(), "standard input")?,
         file if file.starts_with('@') => {
             let path = Path::new(&file[1..]);
             let opened = File::open(path)
                 .map_err(|error| Failure::usage(format!("cannot read the body from {}: {error}", path.display())))?;
-            read_body(opened, &path.display().to_string())?
+            read_limited(opened, &path.display().to_string())?
         }
-        text => return Ok(("body", Value::String(text.to_owned()))),
+        text => text.into(),
     };
-    match String::from_utf8(bytes) {
-        Ok(text) => Ok(("body", Value::String(text))),
-        Err(error) if binary => {
-            Ok(("body_base64", Value::String(sprag_core::operations::view::base64(error.as_bytes()))))
+    if binary {
+        return Ok(bytes);
+    }
+    let is_utf8 = str::from_utf8(&bytes).is_ok();
+    match text::decode(&bytes) {
+        // JSON parsers reject a byte order mark. Other UTF-8 text, such as CSV for Excel, may need it.
+        Ok(text) if !is_utf8 || serde_json::from_str::<IgnoredAny>(&text).is_ok() => Ok(text.as_bytes().to_vec()),
+        Err(error) if !is_utf8 => {
+            Err(Failure::usage(format!("invalid body: {error}")).help("add --binary to send the bytes unchanged"))
         }
-        Err(error) => {
-            let at = error.utf8_error().valid_up_to();
-            Err(Failure::usage(format!("the body is not UTF-8 text (byte {at})"))
-                .help("add --binary to send it as it is"))
-        }
+        _ => Ok(bytes),
     }
 }
 
-fn read_body(from: impl Read, name: &str) -> Result<Vec<u8>, Failure> {
+fn read_limited(from: impl Read, name: &str) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     from.take(LARGEST_BODY + 1)
         .read_to_end(&mut bytes)
@@ -121,7 +130,7 @@ fn read_body(from: impl Read, name: &str) -> Result<Vec<u8>, Failure> {
 
 /// A line that waits to be sent.
 struct Pending {
-    number: u64,
+    position: Position,
     message: NewMessage,
 }
 
@@ -136,13 +145,13 @@ struct Sender<'a> {
 }
 
 fn lines(args: &SendArgs, file: &Path) -> Outcome {
-    let (reader, size): (Box<dyn BufRead>, _) = if file == Path::new("-") {
+    let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", file.display()));
+    let (input, size): (Box<dyn Read>, _) = if file == Path::new("-") {
         (Box::new(io::stdin().lock()), None)
     } else {
-        let opened =
-            File::open(file).map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
+        let opened = File::open(file).map_err(unreadable)?;
         let size = opened.metadata().ok().map(|metadata| metadata.len());
-        (Box::new(BufReader::with_capacity(1 << 20, opened)), size)
+        (Box::new(opened), size)
     };
     let mut sender = Sender {
         client: Client::connect(&args.host)?,
@@ -153,7 +162,8 @@ fn lines(args: &SendArgs, file: &Path) -> Outcome {
         bad: 0,
         progress: Progress::new(size),
     };
-    let ended = sender.all(reader);
+    let reader = MessageReader::new(sender.progress.bar.wrap_read(input)).map_err(unreadable);
+    let ended = reader.and_then(|reader| sender.all(reader));
     sender.progress.end();
     let (sent, bad) = (sender.sent, sender.bad);
     if let Err(mut failure) = ended {
@@ -162,42 +172,27 @@ fn lines(args: &SendArgs, file: &Path) -> Outcome {
     }
     anstream::eprintln!(
         "sent {sent} to {}{}",
-        output::one_line(&args.entity),
+        output::id(&args.entity),
         if bad == 0 { String::new() } else { format!(", {bad} lines left out") }
     );
     Ok(if bad == 0 { Exit::Done } else { Exit::Failed })
 }
 
 impl Sender<'_> {
-    fn all(&mut self, mut reader: Box<dyn BufRead>) -> Result<(), Failure> {
-        let mut line = Vec::new();
-        for number in 1.. {
-            line.clear();
-            let read = reader
-                .by_ref()
-                .take(LONGEST_LINE)
-                .read_until(b'\n', &mut line)
-                .map_err(|error| Failure::failed(format!("line {number} cannot be read: {error}")))?;
-            if read == 0 {
-                break;
-            }
-            self.progress.read(read as u64);
-            if read as u64 == LONGEST_LINE && !line.ends_with(b"\n") {
-                self.flush()?;
-                return Err(Failure::usage(format!("line {number} is longer than {} MiB", LONGEST_LINE >> 20)));
-            }
-            let parsed = match std::str::from_utf8(&line) {
-                Ok(text) if text.trim().is_empty() => continue,
-                Ok(text) => {
-                    NewMessage::from_line(text).and_then(|message| message.clone().into_message().map(|_| message))
+    fn all(&mut self, mut reader: MessageReader<'_>) -> Result<(), Failure> {
+        while let Some(record) = reader.read().transpose() {
+            let Record { position, size, message } = match record {
+                Ok(record) => record,
+                Err(error) => {
+                    self.flush()?;
+                    return Err(Failure::usage(error));
                 }
-                Err(error) => Err(format!("not UTF-8 (byte {})", error.valid_up_to() + 1)),
             };
-            match parsed {
+            match message.and_then(|message| message.clone().into_message().map(|_| message)) {
                 Ok(mut message) => {
                     message.id.get_or_insert_with(|| hostfile::random_hex(16));
-                    self.pending.push(Pending { number, message });
-                    self.pending_bytes += read;
+                    self.pending.push(Pending { position, message });
+                    self.pending_bytes += size;
                     if self.pending.len() >= BATCH || self.pending_bytes >= BATCH_BYTES {
                         self.flush()?;
                     }
@@ -205,15 +200,15 @@ impl Sender<'_> {
                 Err(error) => {
                     // What came before the bad line goes out, so that the count in the message is true.
                     self.flush()?;
-                    self.wrong(number, &error)?;
+                    self.wrong(position, &error)?;
                 }
             }
         }
         self.flush()
     }
 
-    fn wrong(&mut self, number: u64, error: &str) -> Result<(), Failure> {
-        let text = format!("line {number}: {error}");
+    fn wrong(&mut self, position: Position, error: &str) -> Result<(), Failure> {
+        let text = format!("{position}: {}", error.replace(output::is_control, " "));
         if !self.args.keep_going {
             return Err(Failure::usage(text).help("--keep-going leaves such lines out"));
         }
@@ -233,31 +228,31 @@ impl Sender<'_> {
             // All or none was accepted. One by one shows which line it is.
             Err(failure) if failure.exit == Exit::Usage && batch.len() > 1 => {
                 for one in batch {
-                    let number = one.number;
+                    let position = one.position;
                     if let Err(failure) = self.post(&[one]) {
                         if failure.exit != Exit::Usage {
                             return Err(failure);
                         }
-                        self.wrong(number, &failure.text)?;
+                        self.wrong(position, &failure.text)?;
                     }
                 }
                 Ok(())
             }
-            Err(failure) if failure.exit == Exit::Usage => self.wrong(batch[0].number, &failure.text),
+            Err(failure) if failure.exit == Exit::Usage => self.wrong(batch[0].position, &failure.text),
             Err(failure) => Err(failure),
         }
     }
 
     fn post(&mut self, batch: &[Pending]) -> Result<(), Failure> {
         let messages: Vec<&NewMessage> = batch.iter().map(|pending| &pending.message).collect();
-        let input = json!({ "entity": self.args.entity, "messages": messages, "reason": self.args.reason });
+        let input = SendRequest { entity: &self.args.entity, messages, reason: self.args.reason.as_deref() };
         let AllSent { messages: sent, audit_error } = self.client.post("send", &[], &input)?;
         self.progress.bar.suspend(|| output::unaudited(audit_error.as_deref()));
         self.sent += sent.items.len() as u64;
         self.progress.sent(self.sent);
         if self.args.json {
             for one in &sent.items {
-                output::line(&serde_json::to_string(one).map_err(|error| Failure::failed(error.to_string()))?)?;
+                output::json_line(one)?;
             }
         }
         Ok(())
@@ -285,10 +280,6 @@ impl Progress {
         };
         bar.set_draw_target(if terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() });
         Self { bar, told: Instant::now(), terminal }
-    }
-
-    fn read(&self, bytes: u64) {
-        self.bar.inc(bytes);
     }
 
     fn sent(&mut self, sent: u64) {

@@ -5,7 +5,7 @@ use sprag_core::operations::view::LiveEvent;
 use crate::{
     cli::TailArgs,
     client::Client,
-    failure::{Exit, Failure, Outcome},
+    failure::{Exit, Outcome},
     output::{self, BAD, FAINT, GOOD, PLAIN, WAITING, one_line},
 };
 
@@ -13,11 +13,7 @@ pub(crate) fn signals(args: &TailArgs) -> Outcome {
     let client = Client::connect(&args.plain.host)?;
     let query: Vec<_> = args.filter.endpoint.iter().map(|endpoint| ("endpoint", endpoint.clone())).collect();
     client.stream("live", &query, |event: LiveEvent| {
-        if args.plain.json {
-            output::line(&serde_json::to_string(&event).map_err(|error| Failure::failed(error.to_string()))?)
-        } else {
-            output::line(&line(&event))
-        }
+        if args.plain.json { output::json_line(&event) } else { output::line(&line(&event)) }
     })?;
     // A stream ends with its host, or with the token that it was asked for with.
     match client.get::<serde_json::Value>("me", &[]) {
@@ -39,15 +35,15 @@ fn line(event: &LiveEvent) -> String {
     };
     let error = event.error.as_ref().map(|error| format!("{}: {}", error.kind, error.text));
     let parts = [
-        event.endpoint.as_ref().map(ToString::to_string),
-        event.session.as_ref().map(ToString::to_string),
-        event.event_id.as_ref().map(ToString::to_string),
-        event.event_type.as_ref().map(ToString::to_string),
-        event.handler.as_ref().map(|handler| format!("by {handler}")),
-        error,
-        event.text.clone(),
+        event.endpoint.as_ref().map(|id| output::id(id.as_str())),
+        event.session.as_ref().map(|id| output::id(id.as_str())),
+        event.event_id.as_ref().map(|id| output::id(id.as_str())),
+        event.event_type.as_ref().map(|id| output::id(id.as_str())),
+        event.handler.as_ref().map(|handler| format!("by {}", output::id(handler.as_str()))),
+        error.as_deref().map(one_line),
+        event.text.as_deref().map(one_line),
     ];
-    let parts: Vec<String> = parts.into_iter().flatten().map(|part| one_line(&part)).collect();
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
     format!("{FAINT}{}{FAINT:#} {style}{:<18}{style:#} {}", event.at, event.kind, parts.join(" "))
 }
 
@@ -74,6 +70,6 @@ mod tests {
             retry_in_ms: None,
         };
         let text = anstream::adapter::strip_str(&line(&event)).to_string();
-        assert_eq!(text, "1970-01-01T00:00:00.000Z session_blocked    billing a [31m failure");
+        assert_eq!(text, r#"1970-01-01T00:00:00.000Z session_blocked    billing '"a\u001b[31m"' failure"#);
     }
 }

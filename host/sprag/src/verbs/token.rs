@@ -22,6 +22,8 @@ pub(crate) enum TokenVerb {
     Create(CreateArgs),
     /// Revoke a token at once
     Revoke {
+        /// Token name
+        #[arg(value_parser = crate::cli::id::parse)]
         name: String,
         #[command(flatten)]
         host: HostArgs,
@@ -39,7 +41,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "NAME")]
     pub endpoint: Option<String>,
     /// How long it lives, such as 12h or 90d [default: until it is revoked]
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = crate::config::parse_duration)]
     pub expires: Option<Duration>,
     /// The token and what is known of it as JSON
     #[arg(long)]
@@ -78,7 +80,7 @@ pub(crate) fn token(verb: TokenVerb) -> Outcome {
             &["NAME", "ROLE", "ENDPOINT", "CREATED", "BY", "EXPIRES"],
             |row: &TokenLine| {
                 vec![
-                    cell(&row.name),
+                    output::id_cell(&row.name),
                     cell(row.role.name()),
                     row.endpoint.as_ref().map_or_else(|| cell("all"), cell),
                     time(row.created_at),

@@ -2,6 +2,7 @@
 
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, Published, StoreWrite},
+    format,
     ids::{EndpointName, EntityName, EventId},
     message::{Message, Value, property},
     operations::{
@@ -92,8 +93,13 @@ pub(super) async fn import(host: &Host, wish: Import, caller: &Caller) -> Result
     if event_id.as_str() != message_id.as_str() {
         message.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
     }
-    if message.text_property(property::EVENT_TYPE_ID).is_none() && !file.event.event_type.as_str().is_empty() {
+    let decoded = format::decode(&message, &endpoint.formats);
+    if decoded.event_types.is_empty() && !file.event.event_type.as_str().is_empty() {
         message.set_property(property::EVENT_TYPE_ID, Value::string(file.event.event_type.as_str()));
+    }
+    // A signed message is identified by its new message id. The id in its envelope would make it a duplicate.
+    if !keep_id && (decoded.deduplication_id.is_some() || decoded.event_id.is_some()) {
+        host.config.seal.sign(&mut message);
     }
     let left = Published::of([(&endpoint.source, &message)].into_iter());
     endpoint.transport.enqueue(&endpoint.source, message).await.map_err(convert::transport_error)?;
