@@ -43,13 +43,14 @@ mod committer {
     sprag_transport::committer_conformance!(bench);
 }
 
-/// Once a run, on the namespace of the environment. Without one there is nothing to sweep; [`only_what_is_old_and_ours_is_swept`] shows that it works.
+/// Cleans up the namespace that the environment names.
 #[tokio::test]
+#[ignore = "needs a Service Bus namespace in SPRAG_TEST_SERVICEBUS"]
 async fn what_killed_runs_left_is_swept() {
-    let Some(place) = Place::of_environment() else { return };
-    for name in place.sweep().await {
-        eprintln!("{name} was left by another run, and is removed");
-    }
+    let place = Place::of_environment().expect("SPRAG_TEST_SERVICEBUS is set");
+    let removed = place.sweep().await;
+    let remaining = place.sweep().await;
+    assert!(remaining.is_empty(), "removed {removed:?}, but {remaining:?} remained");
 }
 
 /// A namespace on a thread of its own: what is dropped waits for it, and would wait for ever on the same one.

@@ -316,7 +316,11 @@ async fn who_else_could_take_it_is_named() {
         [error("topic billing"), error("subscription billing/audit"), error("subscription billing/billing"),],
         "{found:?}"
     );
-    assert!(found[0].text.contains("(P19)") && found[1].text.contains("(P21)") && found[2].text.contains("all-orders"));
+    assert!(
+        found[0].text.contains("parked messages expire")
+            && found[1].text.contains("could take what")
+            && found[2].text.contains("all-orders")
+    );
 
     let report = topology::apply(client, &wanted, &mut |_| {}).await.expect("it is applied");
     assert_eq!(report.done.iter().map(ToString::to_string).collect::<Vec<_>>(), ["update ttl of topic billing"]);

@@ -212,7 +212,11 @@ async fn with_a_conflict_nothing_is_changed() {
     assert_eq!(conflicts.iter().map(|it| it.setting).collect::<Vec<_>>(), ["requires_session", "duplicate_detection"]);
     assert_eq!(report.done, []);
     let text = error.to_string();
-    for part in ["queue billing: it has no sessions, and it needs them", "give the endpoint another name", "(P25)"] {
+    for part in [
+        "queue billing: it has no sessions, and it needs them",
+        "give the endpoint another name",
+        "duplicate detection",
+    ] {
         assert!(text.contains(part), "{part}: {text}");
     }
     assert_eq!(engine.all_entities(), before);

@@ -84,14 +84,15 @@ fn a_folder_others_can_write_to_is_refused() {
 
 #[test]
 fn somebody_elses_folder_is_refused() {
-    // Only root can make one; without root there is nothing to test.
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("cache");
     fs::create_dir(&folder).unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)).unwrap();
-    if std::os::unix::fs::chown(&folder, Some(12_345), None).is_err() {
-        return;
-    }
+    // Only root can give a folder away. For any other user, a system folder has a different owner already.
+    let (folder, owner) = match std::os::unix::fs::chown(&folder, Some(12_345), None) {
+        Ok(()) => (folder, 12_345),
+        Err(_) => ("/usr".into(), 0),
+    };
     let Err(error) = with_cache(&folder) else { panic!("it was accepted") };
-    assert!(error.to_string().contains("belongs to user 12345"), "{error}");
+    assert!(error.to_string().contains(&format!("belongs to user {owner}")), "{error}");
 }

@@ -65,7 +65,7 @@ fn of_change(change: Change, all: &mut Vec<Problem>) {
     match change {
         Change::Create { path, .. } => {
             let what_for = match &path {
-                path if is_parked(path) => ", and without it a blocked session has nowhere to put what waits (P19)",
+                path if is_parked(path) => ", and without it a blocked session has nowhere to put what waits",
                 Path::Subscription { .. } => ", and without it nothing that is published arrives",
                 _ => "",
             };
@@ -97,13 +97,13 @@ fn of_setting(path: &Path, is: &Setting, wanted: &Setting) -> Problem {
         (Setting::ForwardTo(_), Setting::ForwardTo(Some(target))) => (
             Error,
             format!(
-                "it does not forward into {target} ({is}): retries and parked messages of the endpoint could reach other subscribers (P21)"
+                "it does not forward into {target} ({is}): retries and parked messages of the endpoint could reach other subscribers"
             ),
             APPLY.to_owned(),
         ),
         (Setting::ForwardTo(Some(target)), _) => (
             Error,
-            format!("it forwards to {target}, and so holds nothing that its endpoint could receive (P21)"),
+            format!("it forwards to {target}, and so holds nothing that its endpoint could receive"),
             APPLY.to_owned(),
         ),
         // Whoever counts with more than the broker gives loses locks and deliveries that it still believes in.
@@ -115,15 +115,15 @@ fn of_setting(path: &Path, is: &Setting, wanted: &Setting) -> Problem {
             let severity = if is < wanted { Error } else { Warning };
             let parked = *wanted == super::MOST_DELIVERIES;
             let remedy = if parked { APPLY.to_owned() } else { or_configure };
-            (severity, format!("{differs}; the last delivery is told by the configured one (P22)"), remedy)
+            (severity, format!("{differs}; the last delivery is told by the configured one"), remedy)
         }
         // A topic's own holds for whatever comes through it.
         (Setting::TimeToLive(_), _) if is_parked(path) || matches!(path, Path::Topic(_)) => {
-            (Error, format!("{is}: parked messages expire before their session is resolved (P19)"), APPLY.to_owned())
+            (Error, format!("{is}: parked messages expire before their session is resolved"), APPLY.to_owned())
         }
         (Setting::TimeToLive(_), _) => (Warning, format!("{is}: what waits that long expires"), APPLY.to_owned()),
         (Setting::DeadLetterOnExpiry(_), _) => {
-            (Error, "what expires is dropped, where nobody sees it (P19)".to_owned(), APPLY.to_owned())
+            (Error, "expired messages are discarded; enable dead-lettering on expiration".to_owned(), APPLY.to_owned())
         }
         (Setting::AutoDeleteOnIdle(_), _) => {
             (Error, format!("{is}: it is removed with all it holds when nobody uses it for so long"), APPLY.to_owned())

@@ -192,7 +192,7 @@ fn fixed(path: &Path, wanted: &Setting) -> Conflict {
         Setting::RequiresSession(true) => "it has no sessions, and it needs them",
         Setting::RequiresSession(_) => "it requires sessions, and must not",
         Setting::DuplicateDetection(_) => {
-            "it has duplicate detection, which swallows retries and parked messages that keep their id (P25)"
+            "it has duplicate detection, which swallows retries and parked messages that keep their id"
         }
         _ => "it is partitioned, and must not be",
     };

@@ -20,7 +20,7 @@ pub(super) fn reached(wanted: &[Wanted], current: &Current) -> Vec<Problem> {
                     continue;
                 }
                 let text = format!(
-                    "its rule \"{rule}\" could take what the endpoint of this topic sends to itself: retries, triggers and parked messages (P21)"
+                    "its rule \"{rule}\" could take what the endpoint of this topic sends to itself: retries, triggers and parked messages"
                 );
                 let remedy = format!(
                     "Change the rule {} so that it asks for From IS NULL or for a To of its own, joined by AND only, or remove it; `topology apply` leaves it.",

@@ -59,7 +59,7 @@ fn each_problem_is_named_with_what_to_do() {
                 true
             },
             Error,
-            "could reach other subscribers (P21)",
+            "could reach other subscribers",
             "topology apply",
         ),
         (
@@ -93,7 +93,7 @@ fn each_problem_is_named_with_what_to_do() {
             },
             Error,
             "queue billing.deferred: it has duplicate detection",
-            "(P25)",
+            "duplicate detection",
         ),
         (
             |it, _| {
