@@ -8,12 +8,15 @@
 mod calls;
 pub mod cosmos;
 pub mod postgres;
+mod rotation;
 pub mod sqlserver;
 #[cfg(feature = "test-server")]
 pub mod test_server;
 mod together;
 mod trust;
 mod url;
+
+pub use rotation::UrlSource;
 
 /// What an administrator runs where hosts may not make their tables.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,6 +10,7 @@ mod token;
 
 use std::{fmt, sync::Arc};
 
+use parking_lot::RwLock;
 use sprag_core::time::Timestamp;
 use subtle::ConstantTimeEq;
 
@@ -137,7 +138,7 @@ pub enum Denied {
 #[derive(Debug, Clone)]
 pub struct Access {
     /// None: everybody may do everything.
-    keys: Option<Arc<[Key]>>,
+    keys: Option<Arc<RwLock<Vec<Key>>>>,
 }
 
 impl Access {
@@ -153,7 +154,14 @@ impl Access {
 
     /// Nobody may do anything without one of these.
     pub fn with_keys(keys: impl IntoIterator<Item = Key>) -> Self {
-        Self { keys: Some(keys.into_iter().collect()) }
+        Self { keys: Some(Arc::new(RwLock::new(keys.into_iter().collect()))) }
+    }
+
+    /// Replaces the keys for all clones. Existing grants stay valid until they expire, and open access stays open.
+    pub fn replace_keys(&self, keys: Vec<Key>) {
+        if let Some(current) = &self.keys {
+            *current.write() = keys;
+        }
     }
 
     /// Who has the emulator's connection string may do everything.
@@ -183,6 +191,7 @@ impl Access {
 
     fn check_read(&self, token: Token, now: Timestamp) -> Result<Grant, Denied> {
         let Some(keys) = &self.keys else { return Ok(Grant::everything()) };
+        let keys = keys.read();
         let named = |key: &&Key| token.names(&key.name) && covers(&key.path, &token.path);
         let mut candidates = keys.iter().filter(named).peekable();
         if candidates.peek().is_none() {
@@ -202,7 +211,7 @@ impl Access {
     pub fn check_plain(&self, name: &str, key: &str) -> Result<Grant, Denied> {
         let Some(keys) = &self.keys else { return Ok(Grant::everything()) };
         let mut known = false;
-        for candidate in keys.iter().filter(|candidate| candidate.name == name) {
+        for candidate in keys.read().iter().filter(|candidate| candidate.name == name) {
             known = true;
             if candidate.secrets().any(|secret| secret.ct_eq(key.as_bytes()).into()) {
                 let expires_at = Timestamp(i64::MAX);

@@ -8,4 +8,4 @@ pub mod administration;
 pub mod amqp;
 mod listening;
 
-pub use listening::TlsError;
+pub use listening::{Certificate, TlsError};

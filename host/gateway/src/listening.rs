@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{
     TlsAcceptor,
@@ -28,8 +29,33 @@ pub struct TlsError {
     pub problem: String,
 }
 
+/// A listener's certificate and private key. Clones share them.
+#[derive(Clone)]
+pub struct Certificate {
+    chain: PathBuf,
+    key: PathBuf,
+    current: Arc<Mutex<TlsAcceptor>>,
+}
+
+impl Certificate {
+    pub(crate) fn load(chain: &Path, key: &Path) -> Result<Self, TlsError> {
+        Ok(Self { chain: chain.to_owned(), key: key.to_owned(), current: Arc::new(Mutex::new(acceptor(chain, key)?)) })
+    }
+
+    /// Re-reads both files for new connections. On error, the previous pair stays in use.
+    pub fn reload(&self) -> Result<(), TlsError> {
+        let reloaded = acceptor(&self.chain, &self.key)?;
+        *self.current.lock() = reloaded;
+        Ok(())
+    }
+
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+        self.current.lock().clone()
+    }
+}
+
 /// Of PEM files: the certificate with those that lead to its authority, and its private key.
-pub(crate) fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, TlsError> {
+fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, TlsError> {
     let problem = |file: &Path, problem: String| TlsError { file: file.to_owned(), problem };
     let certificates = CertificateDer::pem_file_iter(certificate)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)

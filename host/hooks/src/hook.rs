@@ -170,9 +170,12 @@ impl Hook {
     }
 }
 
+/// Replaced when secrets are reloaded.
+pub(crate) type SharedPost = Arc<Mutex<Arc<Post>>>;
+
 /// How signals leave.
 pub(crate) enum Way {
-    Web(Arc<Post>),
+    Web(SharedPost),
     Entity { transport: Arc<dyn Transport>, entity: EntityName },
 }
 
@@ -180,7 +183,8 @@ impl Way {
     pub(crate) fn new(to: &To) -> Result<Self, Error> {
         Ok(match to {
             To::Web { address, secrets, timeout, authorities } => {
-                Self::Web(Arc::new(Post::new(address.clone(), secrets.clone(), *timeout, authorities)?))
+                let post = Post::new(address.clone(), secrets.clone(), *timeout, authorities)?;
+                Self::Web(Arc::new(Mutex::new(Arc::new(post))))
             }
             To::Entity { transport, entity, .. } => {
                 Self::Entity { transport: Arc::clone(transport), entity: entity.clone() }
@@ -198,7 +202,7 @@ impl Way {
     async fn send(&self, told: &Arc<[Told]>, hook: &Hook) -> Result<(), Fault> {
         match self {
             Self::Web(post) => {
-                let (post, told, at) = (Arc::clone(post), Arc::clone(told), (hook.clock)());
+                let (post, told, at) = (Arc::clone(&post.lock()), Arc::clone(told), (hook.clock)());
                 let posted = move || told.iter().try_for_each(|told| post.run(told, at));
                 tokio::task::spawn_blocking(posted)
                     .await

@@ -14,7 +14,12 @@ mod post;
 mod signature;
 mod told;
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use sprag_core::{
     ids::{EndpointName, EntityName},
@@ -25,7 +30,7 @@ use sprag_transport::Transport;
 use sprag_worker::signal::{Attention, Lifecycle, Signals};
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
-use hook::{Hook, Sorter, Way};
+use hook::{Hook, SharedPost, Sorter, Way};
 
 pub use post::Address;
 pub use signature::Secret;
@@ -95,6 +100,7 @@ pub struct Figures {
 pub struct Hooks {
     hooks: Arc<[Arc<Hook>]>,
     ways: JoinSet<()>,
+    reloader: Reloader,
     closing: watch::Sender<bool>,
     _attention: Option<Attention>,
 }
@@ -103,6 +109,28 @@ pub struct Hooks {
 #[derive(Clone)]
 pub struct View(Arc<[Arc<Hook>]>);
 
+/// Replaces the URLs, secrets and CA certificates of running webhooks.
+#[derive(Clone, Default)]
+pub struct Reloader(BTreeMap<String, SharedPost>);
+
+impl Reloader {
+    /// Applies from the next attempt on, also to queued notifications. On error, nothing changes.
+    pub fn reload(
+        &self,
+        name: &str,
+        address: &Address,
+        secrets: &[Secret],
+        timeout: Duration,
+        ca_files: &[PathBuf],
+    ) -> Result<(), Error> {
+        let post = post::Post::new(address.clone(), secrets.to_vec(), timeout, ca_files)?;
+        if let Some(current) = self.0.get(name) {
+            *current.lock() = Arc::new(post);
+        }
+        Ok(())
+    }
+}
+
 impl Hooks {
     /// Tells from now on.
     pub fn start(configs: Vec<Config>, signals: &Signals, clock: fn() -> Timestamp) -> Result<Self, Error> {
@@ -110,8 +138,12 @@ impl Hooks {
         let mut ways = JoinSet::new();
         let mut hooks = Vec::with_capacity(configs.len());
         let wants_all = configs.iter().any(|config| config.signals.contains(&Lifecycle::Received));
+        let mut reloader = Reloader::default();
         for config in configs {
             let way = Way::new(&config.to)?;
+            if let Way::Web(post) = &way {
+                reloader.0.insert(config.name.clone(), Arc::clone(post));
+            }
             let (hook, waiting) = Hook::new(config, clock);
             ways.spawn(hook::run(Arc::clone(&hook), waiting, way, closing.subscribe()));
             hooks.push(hook);
@@ -120,7 +152,11 @@ impl Hooks {
         if !hooks.is_empty() {
             signals.observe(Arc::new(Sorter(Arc::clone(&hooks))));
         }
-        Ok(Self { hooks, ways, closing, _attention: wants_all.then(|| signals.attention()) })
+        Ok(Self { hooks, ways, reloader, closing, _attention: wants_all.then(|| signals.attention()) })
+    }
+
+    pub fn reloader(&self) -> Reloader {
+        self.reloader.clone()
     }
 
     pub fn view(&self) -> View {

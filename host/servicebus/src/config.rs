@@ -48,6 +48,8 @@ impl EntitySettings {
 #[derive(Clone)]
 pub struct Config {
     pub connection: ConnectionString,
+    /// Where to re-read the connection string, so that its key can be rotated. Ignored with `tokens`.
+    pub connection_source: Option<crate::ConnectionSource>,
     /// In place of the connection string's credential.
     pub tokens: Option<Arc<dyn TokenSource>>,
     /// The entities that this host serves or lists. Others can be sent to.
@@ -73,6 +75,7 @@ impl Config {
     pub fn new(connection: ConnectionString) -> Self {
         Self {
             connection,
+            connection_source: None,
             tokens: None,
             entities: Vec::new(),
             nimbus: Vec::new(),

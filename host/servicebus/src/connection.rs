@@ -37,6 +37,7 @@ use crate::{
     ear::{Heard, Listening},
     fault::Fault,
     requests::Requests,
+    rotation::Rotation,
     sender::Sender,
     tls::Tls,
     token::TokenSource,
@@ -46,6 +47,7 @@ use crate::{
 pub(crate) struct Client {
     pub(crate) config: Config,
     tokens: Arc<dyn TokenSource>,
+    rotation: Option<Rotation>,
     tls: Option<Tls>,
     state: tokio::sync::Mutex<Dialling>,
     /// Before every name: another host may have the same process id, and a link of the same name would be taken for ours.
@@ -113,6 +115,8 @@ impl Client {
             false => Some(Tls::new(&config)?),
         };
         let tokens = config.tokens.clone().unwrap_or_else(|| Arc::new(config.connection.credential.clone()));
+        let source = config.connection_source.clone().filter(|_| config.tokens.is_none());
+        let rotation = source.map(|source| Rotation::new(source, config.connection.clone()));
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(crate::BuildError::Random)?;
         let process = random.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -120,6 +124,7 @@ impl Client {
         Ok(Self {
             config,
             tokens,
+            rotation,
             tls,
             state: tokio::sync::Mutex::new(state),
             process,
@@ -355,8 +360,27 @@ impl Connection {
     }
 
     async fn show(self: &Arc<Self>, path: &str) -> Result<(), Fault> {
+        let Some(rotation) = &self.client.rotation else { return self.put_token(path, &*self.client.tokens).await };
+        let latest = rotation.latest().await;
+        if latest != rotation.accepted() {
+            match self.put_token(path, &latest).await {
+                Ok(()) => {
+                    rotation.accept(latest);
+                    return Ok(());
+                }
+                Err(fault) => rotation.report(fault.to_string()),
+            }
+            self.put_token(path, &rotation.accepted()).await?;
+            // The broker may get the new key later than the file did.
+            self.show_again_later(path);
+            return Ok(());
+        }
+        self.put_token(path, &latest).await
+    }
+
+    async fn put_token(self: &Arc<Self>, path: &str, tokens: &dyn TokenSource) -> Result<(), Fault> {
         let audience = format!("sb://{}/{path}", self.client.config.connection.host);
-        let token = self.client.tokens.token(&audience).await?;
+        let token = tokens.token(&audience).await?;
         let mut cbs = self.cbs.lock().await;
         let open = match cbs.as_ref().filter(|open| open.is_open()) {
             Some(open) => Arc::clone(open),
@@ -410,10 +434,18 @@ async fn to_its_end<T: Send + 'static>(
 
 /// Shows every token of a connection anew before it ends (A16), for as long as the connection lives.
 async fn refresh(connection: Weak<Connection>) {
+    let mut credential = None;
     loop {
         let Some(connection) = connection.upgrade() else { return };
         if connection.is_dead() {
             return;
+        }
+        if let Some(rotation) = &connection.client.rotation {
+            let previous = credential.take().unwrap_or_else(|| rotation.accepted());
+            if *credential.insert(rotation.latest().await) != previous {
+                // Revoking a key can invalidate its tokens before they expire.
+                connection.shown.lock().values_mut().for_each(|shown| shown.renew_at = Instant::now());
+            }
         }
         let due = match connection.due() {
             Ok(due) => due,

@@ -48,6 +48,11 @@ pub enum Malformed {
 }
 
 impl ConnectionString {
+    /// Whether the two differ in nothing but their credentials.
+    pub fn has_same_target(&self, other: &Self) -> bool {
+        *self == Self { credential: self.credential.clone(), ..other.clone() }
+    }
+
     pub fn parse(text: &str) -> Result<Self, Malformed> {
         let (mut endpoint, mut name, mut key, mut signature, mut entity) = (None, None, None, None, None);
         let mut plain = false;

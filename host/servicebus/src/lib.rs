@@ -33,6 +33,7 @@ mod message;
 mod parked;
 mod plain;
 mod requests;
+mod rotation;
 mod sender;
 mod session;
 mod settle;
@@ -48,6 +49,7 @@ pub use connection_string::{ConnectionString, Credential, Malformed};
 pub use deferred::Deferred;
 #[cfg(feature = "azure-identity")]
 pub use identity::{Identity, IdentityError};
+pub use rotation::ConnectionSource;
 pub use token::{Token, TokenError, TokenSource};
 pub use transport::{Counts, ServiceBus};
 

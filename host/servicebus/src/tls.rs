@@ -2,6 +2,7 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio_rustls::{
     TlsConnector,
@@ -15,7 +16,10 @@ use tokio_rustls::{
 
 use crate::{BuildError, config::Config};
 
-pub(crate) struct Tls(TlsConnector);
+pub(crate) struct Tls {
+    connector: Mutex<TlsConnector>,
+    ca_files: Vec<PathBuf>,
+}
 
 /// The platform's authorities, and those in these files (PEM). Platforms have some that rustls does not take; the others do.
 pub(crate) fn authorities(extra: &[PathBuf]) -> Result<Vec<CertificateDer<'static>>, BuildError> {
@@ -43,20 +47,36 @@ pub(crate) fn authorities(extra: &[PathBuf]) -> Result<Vec<CertificateDer<'stati
 
 impl Tls {
     pub(crate) fn new(config: &Config) -> Result<Self, BuildError> {
+        Ok(Self { connector: Mutex::new(Self::connector(&config.extra_roots)?), ca_files: config.extra_roots.clone() })
+    }
+
+    /// Re-reads the CA files, and keeps the previous certificates if that fails.
+    async fn reload(&self) -> io::Result<TlsConnector> {
+        if !self.ca_files.is_empty() {
+            let files = self.ca_files.clone();
+            match tokio::task::spawn_blocking(move || Self::connector(&files)).await? {
+                Ok(connector) => *self.connector.lock() = connector,
+                Err(error) => tracing::warn!("{error}; the previous CA certificates stay in use"),
+            }
+        }
+        Ok(self.connector.lock().clone())
+    }
+
+    fn connector(ca_files: &[PathBuf]) -> Result<TlsConnector, BuildError> {
         let mut roots = RootCertStore::empty();
         // Each of them was taken before.
-        let (_taken, _passed_over) = roots.add_parsable_certificates(authorities(&config.extra_roots)?);
+        let (_taken, _passed_over) = roots.add_parsable_certificates(authorities(ca_files)?);
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| BuildError::Tls(error.to_string()))?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Ok(Self(TlsConnector::from(Arc::new(config))))
+        Ok(TlsConnector::from(Arc::new(config)))
     }
 
     pub(crate) async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        self.0.connect(name, stream).await.map_err(|error| match advice(&error) {
+        self.reload().await?.connect(name, stream).await.map_err(|error| match advice(&error) {
             Some(advice) => io::Error::other(format!("{error}: {advice}")),
             None => error,
         })

@@ -41,7 +41,8 @@ struct State {
 
 pub(super) struct Keys {
     issuer: String,
-    agent: Agent,
+    agent: Mutex<Agent>,
+    ca_files: Vec<PathBuf>,
     state: Mutex<State>,
     /// Held by whoever asks the issuer.
     asking: tokio::sync::Mutex<()>,
@@ -49,14 +50,10 @@ pub(super) struct Keys {
 
 impl Keys {
     pub(super) fn new(issuer: &str, authorities: &[PathBuf]) -> Result<Self, Error> {
-        let builder = match issuer.starts_with("https://") {
-            true => sprag_http::secure(LIMIT, authorities)?,
-            // On this machine only: the configuration has refused others.
-            false => sprag_http::plain(LIMIT),
-        };
         Ok(Self {
             issuer: issuer.to_owned(),
-            agent: builder.build().into(),
+            agent: Mutex::new(build_agent(issuer, authorities)?),
+            ca_files: authorities.to_vec(),
             state: Mutex::default(),
             asking: tokio::sync::Mutex::default(),
         })
@@ -115,7 +112,13 @@ impl Keys {
 
     /// With the turn to ask.
     async fn ask_now(&self) -> Result<usize, Error> {
-        let (agent, issuer) = (self.agent.clone(), self.issuer.clone());
+        if !self.ca_files.is_empty() {
+            match build_agent(&self.issuer, &self.ca_files) {
+                Ok(agent) => *self.agent.lock() = agent,
+                Err(error) => tracing::warn!("[oidc]: {error}; the previous CA certificates stay in use"),
+            }
+        }
+        let (agent, issuer) = (self.agent.lock().clone(), self.issuer.clone());
         let answer = tokio::task::spawn_blocking(move || ask(&agent, &issuer)).await.unwrap_or_else(|error| {
             Err(Error::Unreachable { what: "keys", url: self.issuer.clone(), problem: error.to_string() })
         });
@@ -137,6 +140,15 @@ impl Keys {
             }
         }
     }
+}
+
+fn build_agent(issuer: &str, ca_files: &[PathBuf]) -> Result<Agent, Error> {
+    let builder = match issuer.starts_with("https://") {
+        true => sprag_http::secure(LIMIT, ca_files)?,
+        // On this machine only: the configuration has refused others.
+        false => sprag_http::plain(LIMIT),
+    };
+    Ok(builder.build().into())
 }
 
 /// Discovery, then the keys. Blocking.

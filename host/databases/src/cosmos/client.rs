@@ -4,6 +4,7 @@
 //! nothing. So what got no answer is sent again, too, within the call's time.
 
 use std::{
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -30,6 +31,7 @@ use super::{
     options::{OpenError, Options},
     signature,
 };
+use crate::rotation::{Connector, Rotating};
 
 /// Of the interface. Newer ones add what an inbox has no use for.
 const VERSION: &str = "2018-12-31";
@@ -149,9 +151,31 @@ pub(crate) struct Place {
     pub(crate) container: String,
 }
 
-pub(crate) struct Client {
+struct Login {
     http: Http,
-    account: Account,
+    options: Options,
+}
+
+impl Connector for Login {
+    fn rebuild(&self, url: Option<&str>) -> Result<Self, String> {
+        let mut options = self.options.clone();
+        if let Some(url) = url {
+            options.account = Account::parse(url).map_err(|error| error.to_string())?;
+        }
+        Ok(Self { http: Http::new(&options).map_err(|error| error.to_string())?, options })
+    }
+
+    fn target(&self) -> String {
+        self.options.target()
+    }
+
+    fn ca_files(&self) -> &[PathBuf] {
+        &self.options.extra_roots
+    }
+}
+
+pub(crate) struct Client {
+    login: Rotating<Login>,
     place: Place,
     room: Arc<Semaphore>,
     time_limit: Duration,
@@ -166,12 +190,25 @@ enum Next {
     Again { pause: Duration, because: Fault },
 }
 
+impl Next {
+    /// A failure that a rotated key or CA file could explain.
+    fn login_failure(&self) -> Option<String> {
+        match self {
+            Self::Take(Answer { status: status @ (401 | 403), .. }) => {
+                Some(format!("the account returned status {status}"))
+            }
+            Self::Again { because: Fault::NoAnswer(error), .. } => Some(error.clone()),
+            _ => None,
+        }
+    }
+}
+
 impl Client {
     pub(crate) fn new(options: &Options) -> Result<Self, OpenError> {
         options.check()?;
+        let login = Login { http: Http::new(options)?, options: options.clone() };
         Ok(Self {
-            http: Http::new(options)?,
-            account: options.account.clone(),
+            login: Rotating::new(login, None, options.url_source.clone()),
             place: Place {
                 at: options.account.base.clone(),
                 database: options.database.clone(),
@@ -221,10 +258,23 @@ impl Client {
     }
 
     async fn attempt(&self, request: &Request, tries: u32) -> Result<Next, Fault> {
-        let sent = self.signed(request).await?;
+        let current = self.login.current();
+        let next = self.send(&current.connector, request, tries).await?;
+        if next.login_failure().is_none() {
+            return Ok(next);
+        }
+        let rotated = self.login.try_changed(&current, |new| async move {
+            let next = self.send(&new.connector, request, tries).await.map_err(|fault| fault.to_string())?;
+            next.login_failure().map_or(Ok(next), Err)
+        });
+        Ok(rotated.await.unwrap_or(next))
+    }
+
+    async fn send(&self, login: &Login, request: &Request, tries: u32) -> Result<Next, Fault> {
+        let sent = self.signed(&login.options.account, request).await?;
         let closed = || Fault::NoAnswer("the host ends".to_owned());
         let permit = Arc::clone(&self.room).acquire_owned().await.map_err(|_| closed())?;
-        let http = self.http.clone();
+        let http = login.http.clone();
         let received = tokio::task::spawn_blocking(move || {
             let received = http.run(sent);
             drop(permit);
@@ -261,13 +311,13 @@ impl Client {
         }
     }
 
-    async fn signed(&self, request: &Request) -> Result<Sent, Fault> {
+    async fn signed(&self, account: &Account, request: &Request) -> Result<Sent, Fault> {
         let (kind, link, path) = self.named(&request.on);
         let date = signature::date(now());
-        let authorization = match &self.account.credential {
+        let authorization = match &account.credential {
             Credential::Key(key) => signature::with_key(key, request.method.as_str(), kind, &link, &date),
             Credential::Tokens(tokens) => {
-                let token = tokens.token(&self.account.scope()).await.map_err(Fault::NoToken)?;
+                let token = tokens.token(&account.scope()).await.map_err(Fault::NoToken)?;
                 signature::with_token(&token)
             }
         };

@@ -8,6 +8,8 @@ use super::account::Account;
 #[derive(Debug, Clone)]
 pub struct Options {
     pub account: Account,
+    /// Where to re-read the connection string, so that credentials can be rotated.
+    pub url_source: Option<crate::UrlSource>,
     /// Default `MessageDatabase`, as NimBus has it.
     pub database: String,
     /// Default `inbox`, as NimBus has it.
@@ -31,6 +33,7 @@ impl Options {
     pub fn new(account: Account) -> Self {
         Self {
             account,
+            url_source: None,
             database: "MessageDatabase".to_owned(),
             container: "inbox".to_owned(),
             auto_create_container: true,
@@ -40,6 +43,11 @@ impl Options {
             time_limit: Duration::from_secs(20),
             extra_roots: Vec::new(),
         }
+    }
+
+    /// The account's address, without credentials.
+    pub fn target(&self) -> String {
+        self.account.base.clone()
     }
 
     pub(crate) fn check(&self) -> Result<(), OpenError> {

@@ -4,6 +4,7 @@
 //! lent again: nobody knows what is still on its way, or whether a transaction is open (A31).
 
 use std::{
+    path::PathBuf,
     pin::Pin,
     sync::{Arc, Weak},
     task::{Context, Poll},
@@ -11,20 +12,23 @@ use std::{
 };
 
 use deadpool_postgres::{
-    Hook, HookError, Manager, ManagerConfig, Object, Pool, PoolError, QueueMode, RecyclingMethod, Runtime, TimeoutType,
+    ConfigConnectImpl, Connect, Hook, HookError, Manager, ManagerConfig, Object, Pool, PoolError, QueueMode,
+    RecyclingMethod, Runtime, TimeoutType,
 };
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use parking_lot::Mutex;
 use sprag_store::Error;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, task::JoinHandle};
 use tokio_postgres::{Row, error::SqlState, types::ToSql};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{
     address::{Address, TlsMode},
     fault::{Fault, Peer},
-    options::{OpenError, Options},
+    options::{OpenError, Options, Url},
     tls,
 };
+use crate::rotation::{Connector, Rotating};
 
 /// Values for a statement's places.
 pub(crate) type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
@@ -63,6 +67,62 @@ const IDLE: Duration = Duration::from_secs(4);
 /// A server that has no connection left is asked for one this often, by all callers together.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
 
+struct Login {
+    options: Options,
+    address: Address,
+    tls: ConfigConnectImpl<MakeRustlsConnect>,
+}
+
+impl Login {
+    fn new(options: Options) -> Result<Self, OpenError> {
+        let address = Address::read(&options)?;
+        Ok(Self { tls: ConfigConnectImpl { tls: tls::connector(&address)? }, address, options })
+    }
+}
+
+impl Connector for Login {
+    fn rebuild(&self, url: Option<&str>) -> Result<Self, String> {
+        let url = url.map_or_else(|| self.options.url.clone(), Url::new);
+        Self::new(Options { url, ..self.options.clone() }).map_err(|error| error.to_string())
+    }
+
+    fn target(&self) -> String {
+        self.options.target().unwrap_or_default()
+    }
+
+    fn ca_files(&self) -> &[PathBuf] {
+        &self.address.roots
+    }
+}
+
+impl Connect for Rotating<Login> {
+    fn connect(
+        &self,
+        _: &tokio_postgres::Config,
+    ) -> BoxFuture<'_, Result<(tokio_postgres::Client, JoinHandle<()>), tokio_postgres::Error>> {
+        Box::pin(async move {
+            let current = self.current();
+            let rotated = self.try_changed(&current, |new| async move {
+                let Login { address, tls, .. } = &new.connector;
+                tls.connect(&address.config).await.map_err(|error| peer(address).refused(&error).to_string())
+            });
+            match rotated.await {
+                Some(connection) => Ok(connection),
+                None => current.connector.tls.connect(&current.connector.address.config).await,
+            }
+        })
+    }
+}
+
+fn peer(address: &Address) -> Peer {
+    Peer {
+        at: address.at(),
+        user: address.user(),
+        database: address.database(),
+        encrypted: address.mode != TlsMode::Disable,
+    }
+}
+
 impl Connections {
     pub(crate) fn new(options: &Options) -> Result<Self, OpenError> {
         if options.pool_size == 0 {
@@ -71,17 +131,11 @@ impl Connections {
         if options.statement_timeout < Duration::from_millis(1) || options.connect_timeout < Duration::from_millis(1) {
             return Err(OpenError::Options("a time-out of a database is at least a millisecond".to_owned()));
         }
-        let address = Address::read(options)?;
-        let tls = tls::connector(&address)?;
-        let peer = Peer {
-            at: address.at(),
-            user: address.user(),
-            database: address.database(),
-            encrypted: address.mode != TlsMode::Disable,
-        };
+        let login = Login::new(options.clone())?;
+        let (peer, config) = (peer(&login.address), login.address.config.clone());
+        let login = Rotating::new(login, Some(options.url.reveal()), options.url_source.clone());
         let settings = settings(options);
-        let manager =
-            Manager::from_config(address.config, tls, ManagerConfig { recycling_method: RecyclingMethod::Fast });
+        let manager = Manager::from_connect(config, login, ManagerConfig { recycling_method: RecyclingMethod::Fast });
         let pool = Pool::builder(manager)
             .max_size(options.pool_size)
             // The same few are used again, and the others can be given back.

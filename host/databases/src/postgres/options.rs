@@ -8,6 +8,8 @@ pub use crate::url::Url;
 #[derive(Debug, Clone)]
 pub struct Options {
     pub url: Url,
+    /// Where to re-read the connection string, so that credentials can be rotated.
+    pub url_source: Option<crate::UrlSource>,
     /// Authorities beside the platform's, in PEM. The URL's `sslrootcert` is one more.
     pub extra_roots: Vec<PathBuf>,
     /// Connections at most. At least as many as the endpoints' concurrency where handlers use SQL (P36).
@@ -23,9 +25,16 @@ pub struct Options {
 }
 
 impl Options {
+    /// The server and database, without credentials. `None` if the URL is malformed.
+    pub fn target(&self) -> Option<String> {
+        let address = super::address::Address::read(self).ok()?;
+        Some(format!("{}/{}", address.at(), address.database()))
+    }
+
     pub fn new(url: impl Into<String>) -> Self {
         Self {
             url: Url::new(url),
+            url_source: None,
             extra_roots: Vec::new(),
             pool_size: 16,
             auto_create_table: true,

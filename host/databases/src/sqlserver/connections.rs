@@ -5,6 +5,7 @@
 //! which a waiter that goes away does not take with it (A32).
 
 use std::{
+    path::PathBuf,
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
@@ -22,11 +23,12 @@ use tracing::{instrument::WithSubscriber as _, subscriber::NoSubscriber};
 use super::{
     address::Address,
     fault::{Fault, NO_TRANSACTION, NoConnection, Peer},
-    options::{OpenError, Options},
+    options::{OpenError, Options, Url},
     script::{Names, Script},
     tls,
     wire::{self, Pulse, Tls, Wire},
 };
+use crate::rotation::{Connector, Rotating};
 
 /// How often a statement outside of a transaction is tried that others were in the way of.
 const TRIES: u32 = 5;
@@ -37,8 +39,7 @@ const MOST_HOPS: usize = 3;
 pub(crate) struct Connections(Arc<Inner>);
 
 struct Inner {
-    address: Address,
-    tls: Option<Tls>,
+    login: Rotating<Login>,
     names: Names,
     peer: Peer,
     room: Arc<Semaphore>,
@@ -75,6 +76,34 @@ const IDLE: Duration = Duration::from_secs(4);
 
 pub(crate) const BEGIN: &str = "BEGIN TRANSACTION";
 
+struct Login {
+    options: Options,
+    address: Address,
+    tls: Option<Tls>,
+}
+
+impl Login {
+    fn new(options: Options) -> Result<Self, OpenError> {
+        let address = Address::read(&options)?;
+        Ok(Self { tls: tls::of(&address)?, address, options })
+    }
+}
+
+impl Connector for Login {
+    fn rebuild(&self, url: Option<&str>) -> Result<Self, String> {
+        let url = url.map_or_else(|| self.options.url.clone(), Url::new);
+        Self::new(Options { url, ..self.options.clone() }).map_err(|error| error.to_string())
+    }
+
+    fn target(&self) -> String {
+        self.options.target().unwrap_or_default()
+    }
+
+    fn ca_files(&self) -> &[PathBuf] {
+        &self.address.roots
+    }
+}
+
 impl Connections {
     pub(crate) fn new(options: &Options) -> Result<Self, OpenError> {
         if options.pool_size == 0 || options.pool_size > Semaphore::MAX_PERMITS {
@@ -84,16 +113,15 @@ impl Connections {
             return Err(OpenError::Options("a time-out of a database is at least a millisecond".to_owned()));
         }
         let names = Names::new(options)?;
-        let address = Address::read(options)?;
-        let tls = tls::of(&address)?;
+        let login = Login::new(options.clone())?;
+        let address = &login.address;
         let peer = Peer {
             at: address.at(),
             user: address.user.clone(),
             database: address.database.clone().unwrap_or_else(|| "(the login's own)".to_owned()),
         };
         Ok(Self(Arc::new(Inner {
-            address,
-            tls,
+            login: Rotating::new(login, Some(options.url.reveal()), options.url_source.clone()),
             names,
             peer,
             room: Arc::new(Semaphore::new(options.pool_size)),
@@ -226,10 +254,21 @@ impl Connections {
     }
 
     async fn connect(&self) -> Result<Connection, NoConnection> {
+        let current = self.0.login.current();
+        let rotated = self.0.login.try_changed(&current, |new| async move {
+            self.connect_as(&new.connector).await.map_err(|error| self.0.peer.no_connection(&error).to_string())
+        });
+        match rotated.await {
+            Some(connection) => Ok(connection),
+            None => self.connect_as(&current.connector).await,
+        }
+    }
+
+    async fn connect_as(&self, login: &Login) -> Result<Connection, NoConnection> {
         let connecting = async {
-            let (mut host, mut port) = (self.0.address.host.clone(), self.0.address.port);
+            let (mut host, mut port) = (login.address.host.clone(), login.address.port);
             for _ in 0..MOST_HOPS {
-                match self.connect_to(&host, port).await {
+                match self.connect_to(login, &host, port).await {
                     Err(NoConnection::Login(tiberius::error::Error::Routing { host: next, port: its })) => {
                         (host, port) = (next, its);
                     }
@@ -242,9 +281,9 @@ impl Connections {
         timeout(self.0.connect_timeout, connecting).await.unwrap_or(Err(NoConnection::TimedOut))
     }
 
-    async fn connect_to(&self, host: &str, port: u16) -> Result<Connection, NoConnection> {
-        let address = &self.0.address;
-        let (wire, pulse) = wire::open(host, port, self.0.tls.as_ref()).await?;
+    async fn connect_to(&self, login: &Login, host: &str, port: u16) -> Result<Connection, NoConnection> {
+        let address = &login.address;
+        let (wire, pulse) = wire::open(host, port, login.tls.as_ref()).await?;
         let mut config = Config::new();
         config.host(host);
         config.port(port);

@@ -9,6 +9,8 @@ pub use crate::url::Url;
 pub struct Options {
     /// `mssql://user:password@host:port/database?encrypt=true`, or an ADO.NET connection string.
     pub url: Url,
+    /// Where to re-read the connection string, so that credentials can be rotated.
+    pub url_source: Option<crate::UrlSource>,
     /// The schema of the host's own tables.
     pub schema: String,
     /// Schema and name of the inbox's table, which may be shared with NimBus.
@@ -33,9 +35,16 @@ pub struct Options {
 }
 
 impl Options {
+    /// The server and database, without credentials. `None` if the URL is malformed.
+    pub fn target(&self) -> Option<String> {
+        let address = super::address::Address::read(self).ok()?;
+        Some(format!("{}/{}", address.at(), address.database.as_deref().unwrap_or_default()))
+    }
+
     pub fn new(url: impl Into<String>) -> Self {
         Self {
             url: Url::new(url),
+            url_source: None,
             schema: "sprag".to_owned(),
             inbox_schema: "nimbus".to_owned(),
             inbox_table: "InboxMessages".to_owned(),

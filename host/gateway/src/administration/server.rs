@@ -23,7 +23,7 @@ use tokio_rustls::TlsAcceptor;
 use super::router;
 use crate::{
     access::Access,
-    listening::{self, TLS_HANDSHAKE, TlsError},
+    listening::{self, Certificate, TLS_HANDSHAKE, TlsError},
 };
 
 /// How often entities are looked for that nobody uses any more.
@@ -80,7 +80,7 @@ impl Server {
         if !address.ip().is_loopback() && tls.is_none() {
             return Err(BindError::BeyondLoopback(address));
         }
-        let tls = tls.map(|(certificate, key)| listening::acceptor(&certificate, &key)).transpose()?;
+        let tls = tls.map(|(certificate, key)| Certificate::load(&certificate, &key)).transpose()?;
         let failed = |source: std::io::Error| match source.kind() {
             std::io::ErrorKind::AddrInUse => BindError::PortTaken(address),
             _ => BindError::Listen { address, source },
@@ -89,6 +89,10 @@ impl Server {
         let address = listener.local_addr().map_err(failed)?;
         let door = Door { listener, tls, takes_plain: address.ip().is_loopback(), opening: JoinSet::new() };
         Ok(Self { door, address, names: names.into() })
+    }
+
+    pub fn certificate(&self) -> Option<Certificate> {
+        self.door.tls.clone()
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -129,7 +133,7 @@ async fn remove_idle(engine: Engine) -> Infallible {
 /// Where connections come in. One that is slow to say how it speaks holds up no other.
 struct Door {
     listener: TcpListener,
-    tls: Option<TlsAcceptor>,
+    tls: Option<Certificate>,
     takes_plain: bool,
     opening: JoinSet<Option<Box<dyn Stream>>>,
 }
@@ -145,7 +149,7 @@ impl Listener for Door {
         loop {
             tokio::select! {
                 stream = listening::accept(&self.listener) => {
-                    self.opening.spawn(open(stream, self.tls.clone(), self.takes_plain));
+                    self.opening.spawn(open(stream, self.tls.as_ref().map(Certificate::acceptor), self.takes_plain));
                 }
                 Some(opened) = self.opening.join_next(), if !self.opening.is_empty() => match opened {
                     Ok(Some(stream)) => return (stream, ()),

@@ -22,7 +22,7 @@ use super::{
     socket,
     token::Tokens,
 };
-use crate::listening::{self, TLS_HANDSHAKE};
+use crate::listening::{self, Certificate, TLS_HANDSHAKE};
 
 /// Connections above the limit that are heard, so that they can be told why they are closed.
 const MAX_TURNED_AWAY: usize = 100;
@@ -30,7 +30,7 @@ const MAX_TURNED_AWAY: usize = 100;
 /// Ports that are taken and not served yet.
 pub struct Gateway {
     plain: Option<TcpListener>,
-    tls: Option<(TcpListener, TlsAcceptor)>,
+    tls: Option<(TcpListener, Certificate)>,
     max_connections: usize,
     context: Arc<Context>,
     handle: Handle,
@@ -86,7 +86,7 @@ impl Gateway {
             None => None,
         };
         let tls = match &config.tls {
-            Some(tls) => Some((listen(tls.listen).await?, listening::acceptor(&tls.certificate, &tls.key)?)),
+            Some(tls) => Some((listen(tls.listen).await?, Certificate::load(&tls.certificate, &tls.key)?)),
             None => None,
         };
         let protocol = amqp::Config {
@@ -118,6 +118,10 @@ impl Gateway {
         Ok(Self { plain, tls, max_connections: config.max_connections, context, handle })
     }
 
+    pub fn certificate(&self) -> Option<Certificate> {
+        self.tls.as_ref().map(|(_, certificate)| certificate.clone())
+    }
+
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
@@ -137,7 +141,7 @@ impl Gateway {
                 }
                 stream = accept(plain.as_ref()) => (stream, None),
                 stream = accept(tls.as_ref().map(|(listener, _)| listener)) => {
-                    (stream, tls.as_ref().map(|(_, acceptor)| acceptor.clone()))
+                    (stream, tls.as_ref().map(|(_, certificate)| certificate.acceptor()))
                 }
             };
             if connections.len() >= max_connections + MAX_TURNED_AWAY {

@@ -16,7 +16,9 @@ const MOST_BYTES: u64 = 1 << 20;
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 pub(super) struct Client {
-    agent: Agent,
+    agent: Mutex<Agent>,
+    /// Targets with reloaded headers. Each replaces the initial target that has its URL.
+    reloaded: Mutex<Vec<Target>>,
     /// The host stops: what fails now is not tried again.
     stopping: Mutex<bool>,
     told: Condvar,
@@ -36,7 +38,15 @@ impl Client {
             true => sprag_http::secure(timeout, authorities).map_err(|error| Wrong(format!("authorities: {error}")))?,
             false => sprag_http::plain(timeout),
         };
-        Ok(Self { agent: builder.build().new_agent(), stopping: Mutex::new(false), told: Condvar::new() })
+        let agent = Mutex::new(builder.build().new_agent());
+        Ok(Self { agent, reloaded: Mutex::default(), stopping: Mutex::new(false), told: Condvar::new() })
+    }
+
+    pub(super) fn reload(&self, targets: Vec<Target>, ca_files: &[PathBuf], timeout: Duration) -> Result<(), Wrong> {
+        let client = Self::new(targets.iter().any(Target::is_secure), ca_files, timeout)?;
+        *self.agent.lock() = client.agent.into_inner();
+        *self.reloaded.lock() = targets;
+        Ok(())
     }
 
     pub(super) fn stop(&self) {
@@ -46,7 +56,8 @@ impl Client {
 
     /// Sends it once.
     pub(super) fn post(&self, target: &Target, body: &[u8]) -> Result<Vec<u8>, Failed> {
-        let mut request = self.agent.post(&target.url).content_type("application/x-protobuf");
+        let target = self.reloaded.lock().iter().find(|it| it.url == target.url).unwrap_or(target).clone();
+        let mut request = self.agent.lock().post(&target.url).content_type("application/x-protobuf");
         for (name, value) in &target.headers {
             request = request.header(name, value);
         }

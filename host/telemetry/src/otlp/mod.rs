@@ -92,6 +92,18 @@ pub struct Otlp {
     settings: Arc<Settings>,
 }
 
+/// Replaces the headers and CA certificates of a running exporter.
+pub struct Reloader(Arc<Client>);
+
+impl Reloader {
+    /// On error, nothing changes.
+    pub fn reload(&self, settings: &Settings) -> Result<(), Wrong> {
+        // The warnings concern the environment, and were logged at startup.
+        let (found, _warnings) = settings::find(settings, &|name| std::env::var(name).ok())?;
+        self.0.reload(found.traces.into_iter().chain(found.metrics).collect(), &found.authorities, found.timeout)
+    }
+}
+
 impl Otlp {
     /// None: there is no collector. Its thread begins with it.
     pub fn start(settings: Settings, exports: &Arc<Exports>, version: &'static str) -> Result<Option<Self>, Wrong> {
@@ -112,6 +124,10 @@ impl Otlp {
             Arc::new(Spans::new(queue, sampler, Arc::clone(&settings), version))
         });
         Ok(Some(Self { client, exports: Arc::clone(exports), resource, metrics, interval, spans, settings }))
+    }
+
+    pub fn reloader(&self) -> Reloader {
+        Reloader(Arc::clone(&self.client))
     }
 
     /// Makes the spans. None: only metrics are pushed.
