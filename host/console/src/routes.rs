@@ -5,6 +5,7 @@
 mod actions;
 mod backup;
 mod exchange;
+mod handlers;
 mod listings;
 mod storage;
 mod tokens;
@@ -128,7 +129,7 @@ impl FromRequestParts<Arc<Shared>> for By {
 
 pub(crate) fn app(shared: Arc<Shared>) -> Router {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
-    let (routes, document) = api
+    let (routes, document) = handlers::add(api)
         .stream::<live::LiveAsked, LiveEvent, _, _>(
             "/live",
             "live",

@@ -18,7 +18,7 @@ use async_trait::async_trait;
 
 use crate::{
     action::ActionKind,
-    ids::{ActionId, EndpointName, EntityName, EventType, MessageId, SequenceNumber, SessionId},
+    ids::{ActionId, EndpointName, EntityName, EventType, HandlerName, MessageId, SequenceNumber, SessionId},
     message::{Body, Message, Trace, Value},
     outcome::Outcome,
     time::Timestamp,
@@ -398,6 +398,9 @@ pub trait Operations: Send + Sync + 'static {
         reason: Option<&str>,
         caller: &Caller,
     ) -> Result<EndpointTurned>;
+
+    /// Retires a handler on this host, or restores a retired one.
+    async fn set_handler_retired(&self, name: &HandlerName, retired: bool, caller: &Caller) -> Result<Done>;
 
     /// Whether the host can do its work, with reasons.
     async fn health(&self) -> Health;

@@ -4,10 +4,12 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{Arc, Weak, mpsc},
+    thread::JoinHandle,
     time::Duration,
 };
 
 use parking_lot::Mutex;
+use sprag_core::ids::HandlerName;
 use tokio::sync::Semaphore;
 use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig};
 
@@ -86,6 +88,8 @@ pub(crate) struct Inner {
     pub(crate) turns: Arc<Semaphore>,
     /// A place for each instance that is kept.
     pub(crate) kept: Arc<Semaphore>,
+    /// Threads of runs that were abandoned while blocked in file I/O.
+    pub(crate) stuck_threads: Mutex<Vec<(HandlerName, JoinHandle<()>)>>,
     /// Dropping it stops the ticker.
     _ticker: mpsc::Sender<()>,
 }
@@ -108,6 +112,7 @@ impl Runtime {
             config,
             mode,
             cache,
+            stuck_threads: Mutex::default(),
             _ticker: stop,
         });
         let engines = Arc::downgrade(&inner);

@@ -1,8 +1,11 @@
 //! One version of one handler: loaded once, run many times.
 
+mod file_access;
+mod reconfigure;
+
 use std::{
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -59,6 +62,7 @@ pub struct Info {
 
 /// A loaded handler.
 pub struct Handler {
+    this: Weak<Self>,
     runtime: Runtime,
     engine: Engine,
     shared: Arc<Shared>,
@@ -140,6 +144,7 @@ impl Runtime {
 
         let pre = link(&engine, &component, &outside)?;
         let mut handler = Handler {
+            this: Weak::new(),
             runtime: self.clone(),
             engine,
             digest,
@@ -154,7 +159,7 @@ impl Runtime {
         };
         handler.info = handler.describe()?;
         handler.took = started.elapsed();
-        Ok(Arc::new(handler))
+        Ok(Arc::new_cyclic(|this| Handler { this: this.clone(), ..handler }))
     }
 
     /// The same beside the async threads.
@@ -213,6 +218,7 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
         }
         if outside.imports_wasi() {
             wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
+            file_access::refuse_special_files(&mut linker)?;
         }
         if outside.imports_http() {
             wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
@@ -267,6 +273,14 @@ impl Handler {
         let input = Arc::new(input);
         let _running = Running::begin(&self.running);
         let _turn = self.runtime.inner.turns.acquire().await;
+        if self.shared.config.folders.is_empty() {
+            self.execute(input).await
+        } else {
+            self.execute_on_thread(input).await
+        }
+    }
+
+    async fn execute(&self, input: Arc<RunInput>) -> RunOutput {
         let started = Instant::now();
         let limit = self.shared.config.limits.time;
         let deadline = started + limit;
@@ -368,6 +382,8 @@ impl Handler {
         // Some toolchains import sockets whether they use them or not: linked, and closed.
         builder.max_random_size(MAX_RANDOM);
         builder.allow_tcp(false).allow_udp(false).allow_ip_name_lookup(false);
+        // A handler with folders runs on its own thread, which keeps its file I/O out of the shared blocking pool.
+        builder.allow_blocking_current_thread(true);
         for folder in &self.shared.config.folders {
             if let Err(error) = builder.preopened_dir(&folder.path, &folder.guest, perms(folder)) {
                 return Err(Stop::Capability(format!("folder {} cannot be opened: {error}", folder.path.display())));

@@ -3,7 +3,7 @@
 //! Readers see one table, whole; a change puts a new one in its place. A run keeps the version it began with, because it holds it.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     fmt::Write as _,
     sync::{Arc, Weak},
 };
@@ -17,6 +17,9 @@ use crate::{component::LoadError, handler::Handler};
 
 /// The event type that stands for any other.
 const ANY: &str = "*";
+
+/// Handlers that should be loaded, with their event types. An empty list means that the types are unknown.
+pub(crate) type Expected = BTreeMap<HandlerName, Vec<EventType>>;
 
 /// What an endpoint says about its handlers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,23 +55,32 @@ pub enum NotReady {
     Loading,
     #[error("not loaded: {}", .0.iter().map(HandlerName::as_str).collect::<Vec<_>>().join(", "))]
     Missing(Vec<HandlerName>),
+    /// The endpoint has no `handlers` list, and these handlers are missing or broken without having been retired.
+    #[error("{}", .0.iter().map(remedy).collect::<Vec<_>>().join("; "))]
+    Unavailable(Vec<HandlerName>),
     #[error("there is no endpoint `{0}`")]
     NoEndpoint(EndpointName),
 }
 
-#[derive(Default)]
+fn remedy(name: &HandlerName) -> String {
+    format!("handler {name} is not loaded: deploy a working {name}.wasm, or run `sprag handlers retire {name}`")
+}
+
+#[derive(Clone, Default)]
 struct Table {
+    expected: Expected,
     endpoints: Vec<EndpointHandlers>,
     handlers: BTreeMap<HandlerName, Arc<Handler>>,
     loading: bool,
     routes: HashMap<EndpointName, Route>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Route {
     exact: HashMap<EventType, Arc<Handler>>,
     any: Option<Arc<Handler>>,
     missing: Vec<HandlerName>,
+    unavailable: Vec<HandlerName>,
     /// More handlers are on their way, and the endpoint takes them all.
     loading: bool,
 }
@@ -85,7 +97,7 @@ pub struct Registry {
 
 impl Registry {
     pub fn new(endpoints: Vec<EndpointHandlers>) -> Arc<Self> {
-        let table = Table::build(endpoints, BTreeMap::new(), false);
+        let table = Table { endpoints, ..Table::default() }.with_routes();
         Arc::new(Self {
             table: ArcSwap::from_pointee(table),
             change: Mutex::new(()),
@@ -171,9 +183,9 @@ impl Registry {
             }
         }
         let mut handlers = table.handlers.clone();
-        let before = handlers.insert(handler.name().clone(), handler);
-        self.publish(Table::build(table.endpoints.clone(), handlers, table.loading));
-        self.serves_no_more(before.as_ref());
+        let before = handlers.insert(handler.name().clone(), Arc::clone(&handler));
+        self.publish(|table| table.handlers = handlers);
+        self.serves_no_more(before.as_ref().filter(|before| !Arc::ptr_eq(before, &handler)));
         Ok(before)
     }
 
@@ -182,7 +194,7 @@ impl Registry {
         let table = self.table.load();
         let mut handlers = table.handlers.clone();
         let before = handlers.remove(name)?;
-        self.publish(Table::build(table.endpoints.clone(), handlers, table.loading));
+        self.publish(|table| table.handlers = handlers);
         self.serves_no_more(Some(&before));
         Some(before)
     }
@@ -190,15 +202,31 @@ impl Registry {
     /// For `sprag dev` without a file, whose endpoints follow from the handlers.
     pub fn set_endpoints(&self, endpoints: Vec<EndpointHandlers>) {
         let _one = self.change.lock();
-        let table = self.table.load();
-        self.publish(Table::build(endpoints, table.handlers.clone(), table.loading));
+        self.publish(|table| table.endpoints = endpoints);
     }
 
     /// Whether more handlers are on their way: until they are there, an endpoint that names none takes no messages, since any of them may claim one.
     pub(crate) fn set_loading(&self, loading: bool) {
         let _one = self.change.lock();
+        self.publish(|table| table.loading = loading);
+    }
+
+    pub(crate) fn set_expected(&self, expected: Expected) {
+        let _one = self.change.lock();
+        if self.table.load().expected != expected {
+            self.publish(|table| table.expected = expected);
+        }
+    }
+
+    /// The handlers that endpoints without a `handlers` list are waiting for.
+    pub fn unavailable(&self) -> BTreeSet<HandlerName> {
+        self.table.load().routes.values().flat_map(|route| route.unavailable.iter().cloned()).collect()
+    }
+
+    /// An endpoint that has this handler in its `handlers` list.
+    pub(crate) fn listed_by(&self, name: &HandlerName) -> Option<EndpointName> {
         let table = self.table.load();
-        self.publish(Table::build(table.endpoints.clone(), table.handlers.clone(), loading));
+        table.endpoints.iter().find(|it| it.handlers.is_some() && it.takes(name)).map(|it| it.endpoint.clone())
     }
 
     fn serves_no_more(&self, before: Option<&Arc<Handler>>) {
@@ -207,14 +235,17 @@ impl Registry {
         replaced.extend(before.map(Arc::downgrade));
     }
 
-    fn publish(&self, table: Table) {
-        self.table.store(Arc::new(table));
+    fn publish(&self, change: impl FnOnce(&mut Table)) {
+        let mut table = Table::clone(&self.table.load());
+        change(&mut table);
+        self.table.store(Arc::new(table.with_routes()));
         self.version.send_modify(|version| *version += 1);
     }
 }
 
 impl Table {
-    fn build(endpoints: Vec<EndpointHandlers>, handlers: BTreeMap<HandlerName, Arc<Handler>>, loading: bool) -> Self {
+    fn with_routes(self) -> Self {
+        let Self { endpoints, handlers, loading, expected, .. } = self;
         let mut routes: HashMap<EndpointName, Route> = HashMap::new();
         for endpoint in &endpoints {
             let route = routes.entry(endpoint.endpoint.clone()).or_default();
@@ -230,18 +261,33 @@ impl Table {
             let named = endpoint.handlers.iter().flatten();
             route.missing = named.filter(|name| !handlers.contains_key(*name)).cloned().collect();
             route.loading = loading && endpoint.handlers.is_none();
+            if endpoint.handlers.is_none() {
+                let absent =
+                    expected.iter().filter(|(name, types)| !handlers.contains_key(*name) && !route.covers(types));
+                route.unavailable = absent.map(|(name, _)| name.clone()).collect();
+            }
         }
-        Self { endpoints, handlers, loading, routes }
+        Self { expected, endpoints, handlers, loading, routes }
     }
 }
 
 impl Route {
+    /// Whether loaded handlers have taken over all of these types, as after a rename. `*` replaces only `*`.
+    fn covers(&self, types: &[EventType]) -> bool {
+        let is_claimed =
+            |it: &EventType| if it.as_str() == ANY { self.any.is_some() } else { self.exact.contains_key(it) };
+        !types.is_empty() && types.iter().all(is_claimed)
+    }
+
     fn readiness(&self) -> Result<(), NotReady> {
         if !self.missing.is_empty() {
             return Err(NotReady::Missing(self.missing.clone()));
         }
         if self.loading {
             return Err(NotReady::Loading);
+        }
+        if !self.unavailable.is_empty() {
+            return Err(NotReady::Unavailable(self.unavailable.clone()));
         }
         if self.exact.is_empty() && self.any.is_none() {
             return Err(NotReady::NoHandler);

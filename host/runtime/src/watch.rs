@@ -5,8 +5,12 @@
 //! a build that writes hundreds of other files costs nothing (A71 to A74). A file is read once it has been quiet for a moment; what does not
 //! load is refused in one line, and the version before serves on.
 
+mod control;
+mod expected;
+mod roster;
+
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, Metadata},
     io::{self, Read as _},
     os::unix::fs::MetadataExt as _,
@@ -17,8 +21,9 @@ use std::{
 };
 
 use notify::Watcher as _;
-use sprag_core::ids::{Digest, HandlerName};
+use sprag_core::ids::{Digest, EventType, HandlerName};
 
+pub use self::{control::Control, roster::Roster};
 use crate::{
     component::LoadError,
     config::HandlerConfig,
@@ -47,6 +52,9 @@ pub struct WatchConfig {
     /// Whether to ask the operating system for notices. Without them a change is seen at the next poll.
     pub notices: bool,
     pub configs: Configs,
+    /// If false, a loaded handler is never replaced or removed, and only handlers that the host expects are added.
+    pub hot_reload: bool,
+    pub roster: Roster,
 }
 
 impl WatchConfig {
@@ -57,6 +65,8 @@ impl WatchConfig {
             settle: Duration::from_millis(40),
             notices: true,
             configs,
+            hot_reload: true,
+            roster: Roster::default(),
         }
     }
 }
@@ -95,6 +105,10 @@ pub enum HandlerEvent {
     Removed {
         name: HandlerName,
     },
+    /// An operator has retired the version that is in the folder.
+    Retired {
+        name: HandlerName,
+    },
     /// Notices do not work here: changes are seen at the next poll.
     PollingOnly {
         why: String,
@@ -127,7 +141,10 @@ pub fn log_event(event: &HandlerEvent) {
         }
         HandlerEvent::Unchanged { name } => tracing::debug!(handler = %name, "handler file written, content the same"),
         HandlerEvent::Removed { name } => {
-            tracing::warn!(handler = %name, "handler removed; endpoints that need it pause")
+            tracing::warn!(handler = %name, "handler file removed")
+        }
+        HandlerEvent::Retired { name } => {
+            tracing::info!(handler = %name, "handler retired; `sprag handlers restore {name}` loads it again")
         }
         HandlerEvent::PollingOnly { why } => {
             tracing::warn!("changes of handlers are seen by polling only: {why}");
@@ -137,7 +154,7 @@ pub fn log_event(event: &HandlerEvent) {
     }
 }
 
-/// Loads what is in the folder, once, and returns when all of it is loaded or refused. For hosts that do not watch.
+/// Loads what is in the folder, once, and returns when all of it is loaded or refused.
 pub fn load_folder(runtime: &Runtime, registry: &Arc<Registry>, config: WatchConfig, on_event: OnEvent) {
     let (signal, signals) = mpsc::channel();
     let config = WatchConfig { settle: Duration::ZERO, notices: false, poll: Duration::from_millis(50), ..config };
@@ -171,6 +188,10 @@ impl Watcher {
         let thread = std::thread::Builder::new().name("sprag-watch".into()).spawn(move || folder.watch(&signals))?;
         Ok(Self { signal, thread: Some(thread) })
     }
+
+    pub fn control(&self) -> Control {
+        Control(self.signal.clone())
+    }
 }
 
 impl Drop for Watcher {
@@ -187,6 +208,7 @@ enum Signal {
     /// Something happened in the folder.
     Look,
     Ended(Box<Ended>),
+    Command(Box<dyn FnOnce(&mut Folder) + Send>),
     Stop,
 }
 
@@ -204,6 +226,7 @@ enum Outcome {
     Same,
     /// Refused before, and reported then.
     Known,
+    Retired(Digest),
     Loaded(Arc<Handler>),
     Refused(Option<Digest>, LoadError),
 }
@@ -247,6 +270,8 @@ struct Seen {
 struct Refusal {
     digest: Option<Digest>,
     error: LoadError,
+    /// Empty unless the file loaded far enough to describe itself.
+    event_types: Vec<EventType>,
 }
 
 impl Refusal {
@@ -269,6 +294,8 @@ struct Folder {
     all_loaded: bool,
     unreadable: Option<String>,
     next_retry: Instant,
+    reported_unavailable: BTreeSet<HandlerName>,
+    save_error: Option<String>,
 }
 
 impl Folder {
@@ -293,6 +320,8 @@ impl Folder {
             all_loaded: false,
             unreadable: None,
             next_retry,
+            reported_unavailable: BTreeSet::new(),
+            save_error: None,
         }
     }
 
@@ -315,6 +344,7 @@ impl Folder {
                 match signal {
                     Ok(Signal::Stop) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
                     Ok(Signal::Ended(ended)) => self.ended(*ended),
+                    Ok(Signal::Command(command)) => command(self),
                     Ok(Signal::Look) | Err(mpsc::RecvTimeoutError::Timeout) => {}
                 }
                 match signals.try_recv() {
@@ -337,7 +367,7 @@ impl Folder {
 
     /// Looks at the folder and does what follows.
     fn look(&mut self, now: Instant) {
-        let present = match list(&self.config.folder) {
+        let mut present = match list(&self.config.folder) {
             Ok(present) => {
                 self.unreadable = None;
                 present
@@ -348,11 +378,20 @@ impl Folder {
                 if self.unreadable.as_ref() != Some(&why) {
                     self.unreadable = Some(why.clone());
                     self.tell(HandlerEvent::FolderUnreadable { why });
+                    if !self.looked_before {
+                        // Health should name the missing handlers instead of reporting a load in progress.
+                        self.registry.set_loading(false);
+                    }
                 }
                 self.first_pass();
                 return;
             }
         };
+        if !self.looked_before {
+            self.registry.set_loading(true);
+        } else if !self.config.hot_reload {
+            self.ignore_changes(&mut present);
+        }
         if now >= self.next_retry {
             self.next_retry = now + self.config.poll;
             for file in self.files.values_mut().filter(|file| file.refused.as_ref().is_some_and(Refusal::may_pass)) {
@@ -383,6 +422,18 @@ impl Folder {
         self.first_pass();
     }
 
+    /// Hides changes to loaded handlers, and new files that the host does not expect.
+    fn ignore_changes(&self, present: &mut BTreeMap<HandlerName, Listed>) {
+        present.retain(|name, _| {
+            self.files.contains_key(name)
+                || self.config.roster.entries.contains_key(name)
+                || self.registry.listed_by(name).is_some()
+        });
+        for (name, file) in self.files.iter().filter(|(name, _)| self.registry.get(name).is_some()) {
+            present.insert(name.clone(), (file.path.clone(), file.dealt_with.unwrap_or(file.stamp), None));
+        }
+    }
+
     fn forget_gone(&mut self, present: &BTreeMap<HandlerName, (PathBuf, Stamp, Option<Duration>)>, now: Instant) {
         let mut gone = Vec::new();
         for (name, file) in &mut self.files {
@@ -396,9 +447,9 @@ impl Folder {
         for name in gone {
             self.files.remove(&name);
             if self.registry.remove(&name).is_some() {
-                self.tell(HandlerEvent::Removed { name });
                 self.claims_changed();
             }
+            self.tell(HandlerEvent::Removed { name });
         }
     }
 
@@ -420,6 +471,7 @@ impl Folder {
                 stamp: file.stamp,
                 serving: self.registry.get(name).map(|handler| handler.digest()),
                 refused: file.refused.clone(),
+                retired: self.config.roster.retired_digest(name).map(str::to_owned),
                 config: (self.config.configs)(name),
                 runtime: self.runtime.clone(),
                 on_event: self.on_event.clone(),
@@ -452,21 +504,45 @@ impl Folder {
         if !matches!(result, Outcome::Moved) {
             file.dealt_with = Some(stamp);
         }
+        // An operator may have retired or restored the handler while its file was being loaded.
+        let is_retired = |digest| self.config.roster.is_retired(&name, digest);
         match result {
+            Outcome::Retired(digest) | Outcome::Refused(Some(digest), _) if is_retired(digest) => {
+                self.mark_retired(name)
+            }
+            Outcome::Loaded(handler) if is_retired(handler.digest()) => self.mark_retired(name),
+            Outcome::Retired(_) => file.dealt_with = None,
+            Outcome::Same if self.registry.get(&name).is_none() => file.dealt_with = None,
             Outcome::Moved | Outcome::Known => {}
             Outcome::Same => {
                 file.refused = None;
                 self.tell(HandlerEvent::Unchanged { name });
             }
             Outcome::Loaded(handler) => self.install(name, &handler),
-            Outcome::Refused(digest, error) => self.refuse(name, digest, error),
+            Outcome::Refused(digest, error) => self.refuse(name, Refusal { digest, error, event_types: Vec::new() }),
         }
+    }
+
+    fn mark_retired(&mut self, name: HandlerName) {
+        if let Some(file) = self.files.get_mut(&name) {
+            file.refused = None;
+        }
+        self.registry.remove(&name);
+        self.tell(HandlerEvent::Retired { name });
     }
 
     fn install(&mut self, name: HandlerName, handler: &Arc<Handler>) {
         let (digest, took, cached) = (handler.digest(), handler.took(), handler.cached());
-        match self.registry.insert(handler.clone()) {
+        let event_types = handler.info().event_types.clone();
+        let serving = self.registry.get(&name);
+        if serving.is_some_and(|old| old.info().event_types.iter().any(|it| !event_types.contains(it))) {
+            self.hold_for_conflicts();
+        }
+        // Secrets may have been reloaded during compilation.
+        let configured = handler.reconfigure((self.config.configs)(&name).config);
+        match configured.and_then(|handler| self.registry.insert(handler)) {
             Ok(before) => {
+                self.config.roster.entries.insert(name.clone(), roster::Entry::Active { event_types });
                 if let Some(file) = self.files.get_mut(&name) {
                     file.refused = None;
                 }
@@ -476,14 +552,16 @@ impl Folder {
                 });
                 self.claims_changed();
             }
-            Err(error) => self.refuse(name, Some(digest), error),
+            Err(error) => self.refuse(name, Refusal { digest: Some(digest), error, event_types }),
         }
     }
 
-    fn refuse(&mut self, name: HandlerName, digest: Option<Digest>, error: LoadError) {
+    fn refuse(&mut self, name: HandlerName, refusal: Refusal) {
+        let (digest, error) = (refusal.digest, refusal.error.clone());
         let Some(file) = self.files.get_mut(&name) else { return };
         let said = file.refused.as_ref().is_some_and(|before| before.digest == digest && before.error == error);
-        file.refused = Some(Refusal { digest, error: error.clone() });
+        file.refused = Some(refusal);
+        self.update_expected();
         if !said {
             let serving = self.registry.get(&name).is_some();
             self.tell(HandlerEvent::Refused { name, error, serving });
@@ -503,8 +581,10 @@ impl Folder {
         let busy =
             self.files.values().any(|file| file.loading || (file.gone_since.is_none() && file.dealt_with.is_none()));
         // One that could not be read yet may be full of them.
-        if self.looked_before && !busy && !self.all_loaded {
-            self.all_loaded = true;
+        let has_finished = self.looked_before && !busy && !self.all_loaded;
+        self.all_loaded |= has_finished;
+        self.update_expected();
+        if has_finished {
             self.registry.set_loading(false);
         }
         if !self.first_pass_done && !busy {
@@ -545,6 +625,7 @@ struct Load {
     path: PathBuf,
     stamp: Stamp,
     serving: Option<Digest>,
+    retired: Option<String>,
     refused: Option<Refusal>,
     config: HandlerConfig,
     runtime: Runtime,
@@ -559,6 +640,9 @@ impl Load {
             Err(error) => return Outcome::Refused(None, LoadError::Read(error.to_string())),
         };
         let digest = Digest::of(&bytes);
+        if self.retired == Some(digest.to_string()) {
+            return Outcome::Retired(digest);
+        }
         if self.serving == Some(digest) {
             return Outcome::Same;
         }

@@ -34,6 +34,7 @@ pub(crate) fn transport(
     });
     let options = sprag_servicebus::Config {
         tokens: tokens(name, namespace)?,
+        connection_source: namespace.connection_file.clone().map(|file| Arc::new(move || file.read()) as _),
         entities: entities.collect(),
         nimbus: endpoints(config, name)
             .filter(|(_, remote)| remote.topology == config::Topology::Nimbus)

@@ -22,7 +22,7 @@ use std::{fs::File, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_core::{
-    ids::{ActionId, EndpointName, EntityName, SequenceNumber, SessionId},
+    ids::{ActionId, EndpointName, EntityName, HandlerName, SequenceNumber, SessionId},
     message::{Message, Trace, property},
     operations::{
         AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, InboxFilter, Live, Operations, OutboxFilter,
@@ -76,7 +76,9 @@ pub struct HostConfig {
 pub trait HandlerListing: Send + Sync + 'static {
     fn handlers(&self) -> Vec<view::Handler>;
     /// Handlers that the endpoint names or, when it names none, that serve it.
-    fn of_endpoint(&self, endpoint: &EndpointName) -> Vec<sprag_core::ids::HandlerName>;
+    fn of_endpoint(&self, endpoint: &EndpointName) -> Vec<HandlerName>;
+    /// Retires or restores a handler. Blocks until the change is saved.
+    fn set_retired(&self, name: HandlerName, retired: bool) -> Result<()>;
     /// Why the endpoint takes no messages now. Empty: it does.
     fn reasons(&self, endpoint: &EndpointName) -> Vec<String>;
 }
@@ -502,6 +504,14 @@ impl Operations for Host {
         caller: &Caller,
     ) -> Result<view::EndpointTurned> {
         intake::resume(self, endpoint, reason, caller).await
+    }
+
+    async fn set_handler_retired(&self, name: &HandlerName, retired: bool, caller: &Caller) -> Result<view::Done> {
+        let (listing, handler) = (Arc::clone(&self.config.listing), name.clone());
+        let changed = tokio::task::spawn_blocking(move || listing.set_retired(handler, retired)).await;
+        changed.map_err(|error| Error::Unavailable(error.to_string()))??;
+        let action = if retired { "retire-handler" } else { "restore-handler" };
+        Ok(self.audited(None, caller, action, name.to_string(), None, 1).await)
     }
 
     async fn health(&self) -> view::Health {

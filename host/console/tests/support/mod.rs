@@ -334,6 +334,16 @@ impl Operations for Fake {
         }]))
     }
 
+    async fn set_handler_retired(
+        &self,
+        name: &sprag_core::ids::HandlerName,
+        retired: bool,
+        caller: &Caller,
+    ) -> Result<view::Done> {
+        self.note(format!("retired {name} {retired}{}", because(caller)));
+        Ok(view::Done { count: 1, audit_error: None })
+    }
+
     async fn pause_endpoint(
         &self,
         endpoint: &EndpointName,

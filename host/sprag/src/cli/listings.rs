@@ -296,7 +296,10 @@ pub(crate) struct AuditArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct HandlersArgs {
+    #[command(subcommand)]
+    pub command: Option<crate::verbs::retire::HandlersCommand>,
     /// Of this endpoint
     #[arg(long)]
     pub endpoint: Option<String>,

@@ -13,6 +13,7 @@ mod names;
 mod parse;
 mod read;
 mod sample;
+mod secrets;
 mod source;
 mod store;
 mod telemetry;
@@ -53,6 +54,8 @@ pub(crate) const FILE: &str = "sprag.toml";
 pub(crate) struct Config {
     /// None when there is no file.
     pub file: Option<PathBuf>,
+    /// The text that was parsed. It holds references to secrets, never their values.
+    pub text: String,
     pub host: Host,
     pub keep: Keep,
     /// None: only the host's own tokens count.
@@ -173,6 +176,7 @@ pub(crate) struct Topic {
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceBus {
     pub connection: ConnectionString,
+    pub connection_file: Option<secrets::SecretFile>,
     /// An identity in place of the connection string's key, by its name.
     pub credential: Option<String>,
     /// Through the crate `azservicebus` instead of the client of our own.
@@ -326,6 +330,7 @@ impl Config {
         let mut config = parse::parse_with(&text, &base, &environment::variables())
             .map_err(|findings| Wrong { file: file.to_owned(), findings })?;
         config.file = Some(file.to_owned());
+        config.text.push_str(&text);
         Ok(config)
     }
 

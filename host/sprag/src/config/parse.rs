@@ -133,6 +133,7 @@ fn read_root(root: &Table<'_, '_>, base: &Path) -> (Config, Places) {
     let telemetry = telemetry::read_telemetry(&written, base);
     let config = Config {
         file: None,
+        text: String::new(),
         host,
         keep,
         oidc,
@@ -193,6 +194,7 @@ fn read_servicebus(table: &Table<'_, '_>, base: &Path) -> Option<ServiceBus> {
         administration_port: table.count("administration_port").and_then(|port| u16::try_from(port).ok()),
         authorities: authorities(table, base),
         connection: connection?,
+        connection_file: super::secrets::SecretFile::of(table, "connection"),
     })
 }
 

@@ -149,7 +149,7 @@ impl<'a, 'i> Table<'a, 'i> {
             .unwrap_or_else(|| unreachable!("the reader asks for {name}, which the key table does not declare"))
     }
 
-    fn written(&self, name: &str) -> Option<&'a Spanned<DeValue<'i>>> {
+    pub(super) fn written(&self, name: &str) -> Option<&'a Spanned<DeValue<'i>>> {
         let key = self.key(name);
         let value = self.table.and_then(|table| table.get(name));
         if value.is_none() && key.required {

@@ -10,6 +10,7 @@ use super::{
     keys::{Kind, Section, key, optional, required},
     parse::{DECLARED, authorities},
     read::{self, Table},
+    secrets::SecretFile,
 };
 
 pub(crate) static STORE: Section = Section {
@@ -94,6 +95,7 @@ pub(crate) enum StoreKind {
 pub(crate) struct Database {
     pub kind: StoreKind,
     pub url: String,
+    pub url_file: Option<SecretFile>,
     pub allow_relaxed_consistency: bool,
     /// None: what is needed.
     pub pool: Option<u32>,
@@ -244,5 +246,6 @@ pub(super) fn read_store(name: &str, table: &Table<'_, '_>, base: &Path) -> Opti
         auto_create_table: table.boolean("auto_create_table").expect(DECLARED),
         authorities: authorities(table, base),
         url: table.secret("url")?,
+        url_file: SecretFile::of(table, "url"),
     }))
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sprag_databases::{
-    SchemaSteps,
+    SchemaSteps, UrlSource,
     cosmos::{self, Account, CosmosInbox},
     postgres::{self, PostgresStore},
     sqlserver::{self, SqlServerStore},
@@ -175,10 +175,25 @@ pub(crate) async fn look(config: &Config, name: &str, database: &Database) -> Re
     Ok(())
 }
 
+/// The server and database of a store. `None` if its URL is malformed.
+pub(super) fn target(config: &Config, name: &str) -> Option<String> {
+    let database = config.stores.get(name)?;
+    match database.kind {
+        StoreKind::Postgres => postgres_options(config, name, database).target(),
+        StoreKind::SqlServer => sqlserver_options(config, name, database).target(),
+        StoreKind::Cosmos => cosmos_options(config, name, database).ok().map(|options| options.target()),
+    }
+}
+
+fn url_source(database: &Database) -> Option<UrlSource> {
+    database.url_file.clone().map(|file| UrlSource(Arc::new(move || file.read())))
+}
+
 fn postgres_options(config: &Config, name: &str, database: &Database) -> postgres::Options {
     let defaults = postgres::Options::new(database.url.clone());
     postgres::Options {
         statement_timeout: config.time_in_store(name, defaults.statement_timeout),
+        url_source: url_source(database),
         extra_roots: database.authorities.clone(),
         pool_size: config.pool(name, database) as usize,
         sql_role: database.sql_role.clone(),
@@ -195,6 +210,7 @@ fn sqlserver_options(config: &Config, name: &str, database: &Database) -> sqlser
         inbox_schema: database.inbox_schema.clone().unwrap_or(defaults.inbox_schema),
         inbox_table: database.inbox_table.clone().unwrap_or(defaults.inbox_table),
         sql_as_store: database.sql_as_store,
+        url_source: url_source(database),
         extra_roots: database.authorities.clone(),
         pool_size: config.pool(name, database) as usize,
         sql_role: database.sql_role.clone(),
@@ -213,6 +229,7 @@ fn cosmos_options(config: &Config, name: &str, database: &Database) -> Result<co
         auto_create_container: database.auto_create_table,
         allow_relaxed_consistency: database.allow_relaxed_consistency,
         concurrency: database.pool.map_or(defaults.concurrency, |pool| pool as usize),
+        url_source: url_source(database),
         extra_roots: database.authorities.clone(),
         ..defaults
     })

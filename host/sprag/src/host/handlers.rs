@@ -9,12 +9,12 @@ use std::{
 use parking_lot::Mutex;
 use sprag_core::{
     ids::{EndpointName, HandlerName},
-    operations::view,
+    operations::{self, view},
     time::Timestamp,
 };
 use sprag_runtime::{
     Folder, HandlerConfig, Registry, Runtime,
-    watch::{self, HandlerEvent, WatchConfig, Watcher},
+    watch::{self, Control, HandlerEvent, Roster, WatchConfig, Watcher},
 };
 use sprag_telemetry::Changes;
 use sprag_worker::{operations::HandlerListing, signal::Signals};
@@ -76,6 +76,9 @@ impl Board {
                 HandlerEvent::Removed { name } => {
                     notes.remove(name);
                 }
+                HandlerEvent::Retired { name } => {
+                    notes.insert(name.clone(), Note { state: Some("retired"), ..Note::default() });
+                }
                 HandlerEvent::FirstPass { .. } => {
                     self.looked.send_replace(true);
                 }
@@ -133,10 +136,14 @@ impl Board {
     }
 }
 
-/// What keeps the handlers up to date; dropping it ends that.
-pub(super) enum Watched {
-    Watching { _watcher: Watcher },
-    Loaded,
+/// Reads the list of handlers that this host has served or retired.
+pub(crate) fn roster(config: &Config) -> Result<Roster, Failure> {
+    let file = config.host.data.join("handlers.json");
+    Roster::open(&file).map_err(|error| {
+        Failure::failed(format!("cannot read {}: {error}", file.display()))
+            .code("SPR0403")
+            .help("fix the file, or delete it to forget which handlers are expected or retired")
+    })
 }
 
 pub(super) fn start(
@@ -145,7 +152,7 @@ pub(super) fn start(
     plan: &Plan,
     configs: watch::Configs,
     board: &Arc<Board>,
-) -> Result<Watched, Failure> {
+) -> Result<Watcher, Failure> {
     let folder = &plan.config.host.handlers;
     if plan.watch
         && let Err(error) = std::fs::create_dir_all(folder)
@@ -153,22 +160,18 @@ pub(super) fn start(
         return Err(Failure::failed(format!("the handlers' folder {} cannot be made: {error}", folder.display()))
             .code("SPR0403"));
     }
-    let config = WatchConfig::new(folder, configs);
+    let config = WatchConfig {
+        hot_reload: plan.watch,
+        notices: plan.watch,
+        roster: roster(&plan.config)?,
+        ..WatchConfig::new(folder, configs)
+    };
     let on_event: watch::OnEvent = {
         let board = Arc::clone(board);
         Arc::new(move |event| board.note(&event))
     };
-    if plan.watch {
-        let watcher = Watcher::start(runtime, registry, config, on_event);
-        return match watcher {
-            Ok(watcher) => Ok(Watched::Watching { _watcher: watcher }),
-            Err(error) => Err(Failure::failed(format!("cannot watch {}: {error}", folder.display()))),
-        };
-    }
-    let (runtime, registry) = (runtime.clone(), Arc::clone(registry));
-    // Endpoints wait for their handlers by themselves, so the host does not wait for the compiler.
-    tokio::task::spawn_blocking(move || watch::load_folder(&runtime, &registry, config, on_event));
-    Ok(Watched::Loaded)
+    Watcher::start(runtime, registry, config, on_event)
+        .map_err(|error| Failure::failed(format!("cannot watch {}: {error}", folder.display())))
 }
 
 /// The endpoints of a folder without a file, by what its handlers claim (P28).
@@ -193,6 +196,7 @@ pub(super) fn endpoints_for(folder: &Path, config: Config, registry: &Registry) 
 pub(super) struct Listing {
     pub registry: Arc<Registry>,
     pub board: Arc<Board>,
+    pub control: Control,
 }
 
 impl Listing {
@@ -220,6 +224,7 @@ impl HandlerListing for Listing {
         let mut names: std::collections::BTreeSet<HandlerName> = notes.keys().cloned().collect();
         names.extend(self.registry.handlers().iter().map(|handler| handler.name().clone()));
         names.extend(self.registry.endpoints().into_iter().filter_map(|endpoint| endpoint.handlers).flatten());
+        names.extend(self.registry.unavailable());
         names
             .into_iter()
             .map(|name| {
@@ -260,6 +265,10 @@ impl HandlerListing for Listing {
                 }
             })
             .collect()
+    }
+
+    fn set_retired(&self, name: HandlerName, retired: bool) -> operations::Result<()> {
+        if retired { self.control.retire(name) } else { self.control.restore(name) }
     }
 
     fn of_endpoint(&self, endpoint: &EndpointName) -> Vec<HandlerName> {

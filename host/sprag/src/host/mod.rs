@@ -11,14 +11,17 @@ pub(crate) mod databases;
 mod entities;
 mod handlers;
 mod hooks;
+pub(crate) mod log;
 mod network;
 pub(crate) mod parts;
+mod reload;
 mod say;
 mod service;
 mod storage;
 mod telemetry;
 
 use std::{
+    io::{self, IsTerminal as _},
     net::SocketAddr,
     path::PathBuf,
     sync::Arc,
@@ -33,7 +36,7 @@ use sprag_core::{
     seal::Seal,
 };
 use sprag_hooks::Hooks;
-use sprag_runtime::{Mode, Registry};
+use sprag_runtime::{Mode, Registry, watch::Watcher};
 use sprag_worker::{
     Left, Running, Stop, Worker, WorkerConfig,
     handlers::Registered,
@@ -42,11 +45,11 @@ use sprag_worker::{
 };
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
-    sync::watch,
+    sync::{Notify, watch},
     task::JoinHandle,
 };
 
-pub(crate) use handlers::Board;
+pub(crate) use handlers::{Board, roster};
 use parts::Parts;
 
 use crate::{
@@ -107,7 +110,9 @@ async fn run(mut plan: Plan) -> Outcome {
     );
     service::tell("READY=1");
 
+    let reloading = tokio::spawn(started.reloader.run(Arc::clone(&signals.reload)));
     signals.recv().await;
+    reloading.abort();
     say::stopping(&plan);
     service::tell("STOPPING=1");
     // Nobody listens when everything has stopped by itself already.
@@ -152,7 +157,8 @@ struct Started {
     served: JoinHandle<Result<(), sprag_console::Error>>,
     network: network::Serving,
     reached: network::Reached,
-    watched: handlers::Watched,
+    watched: Watcher,
+    reloader: reload::Reloader,
     hooks: Hooks,
     following: Option<say::Following>,
     pushing: Option<sprag_telemetry::otlp::Pushing>,
@@ -215,12 +221,23 @@ async fn start(plan: &mut Plan) -> Result<Started, Failure> {
     let worker = Worker::build(worker, stopped.clone())
         .await
         .map_err(|error| Failure::failed(error.to_string()).code("SPR0406"))?;
+    let reloader = reload::Reloader {
+        config: plan.config.clone(),
+        folder: plan.folder.clone(),
+        listeners: network.credentials(),
+        handlers: watched.control(),
+        webhooks: hooks.reloader(),
+        telemetry: telemetry.reloader(),
+        status: reload::ReloadStatus::default(),
+        is_dev: plan.show.is_some(),
+    };
+    let reloaded = reloader.status.clone();
     let loaded = Arc::clone(&board);
     let operations: Arc<dyn Operations> = Arc::new(Operating::new(HostConfig {
         endpoints,
         transports: parts.transports(),
         handlers: served_by,
-        listing: Arc::new(handlers::Listing { registry: Arc::clone(&registry), board }),
+        listing: Arc::new(handlers::Listing { registry: Arc::clone(&registry), board, control: watched.control() }),
         seal,
         masks: plan.config.host.masks.clone(),
         backup: Arc::new(backup::Folder { engine: engine.clone(), data: plan.config.host.data.clone() }),
@@ -229,8 +246,14 @@ async fn start(plan: &mut Plan) -> Result<Started, Failure> {
         beside: {
             let (engine, hooks, clients) = (engine.clone(), hooks.view(), network.checks());
             Arc::new(move || {
-                [vec![writes(&engine), storage::check(&engine)], clients.clone(), loaded.checks(), hooks.checks()]
-                    .concat()
+                [
+                    vec![writes(&engine), storage::check(&engine)],
+                    clients.clone(),
+                    loaded.checks(),
+                    hooks.checks(),
+                    reloaded.checks(),
+                ]
+                .concat()
             })
         },
         clock: crate::cli::now,
@@ -267,6 +290,7 @@ async fn start(plan: &mut Plan) -> Result<Started, Failure> {
         network,
         reached,
         watched,
+        reloader,
         hooks,
         following,
         pushing,
@@ -346,23 +370,41 @@ fn operator() -> String {
         .unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()))
 }
 
-/// The signals that end a host.
+/// The signals that stop or reload a host.
 struct Told {
     terminate: Signal,
     interrupt: Signal,
+    hangup: Signal,
+    reload: Arc<Notify>,
+    had_terminal: bool,
 }
 
 impl Told {
     fn listen() -> Result<Self, Failure> {
         let listen =
             |kind| signal(kind).map_err(|error| Failure::failed(format!("cannot listen for signals: {error}")));
-        Ok(Self { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
+        Ok(Self {
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+            hangup: listen(SignalKind::hangup())?,
+            reload: Arc::default(),
+            had_terminal: io::stderr().is_terminal(),
+        })
     }
 
+    /// Waits for a signal to stop, and forwards reload requests meanwhile.
     async fn recv(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
+        loop {
+            tokio::select! {
+                _ = self.terminate.recv() => return,
+                _ = self.interrupt.recv() => return,
+                _ = self.hangup.recv() => {}
+            }
+            // Closing a terminal also sends SIGHUP. A host that stayed would hold its ports and data folder unseen.
+            if self.had_terminal && !io::stderr().is_terminal() {
+                std::process::exit(128 + SignalKind::hangup().as_raw_value());
+            }
+            self.reload.notify_one();
         }
     }
 }

@@ -5,6 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use sprag_broker::{Clock, Engine};
 use sprag_core::operations::view::HealthCheck;
 use sprag_gateway::{
+    Certificate, TlsError,
     access::{Access, Key},
     administration::{BindError, Server, ServerConfig},
     amqp::{self, BuildError, Gateway},
@@ -39,6 +40,22 @@ pub(super) struct Reached {
 
 /// What serves; it ends with the host's stop.
 pub(super) struct Serving(Vec<JoinHandle<()>>);
+
+/// The keys and certificates of the running listeners.
+pub(super) struct Credentials {
+    access: Access,
+    certificates: Vec<Certificate>,
+}
+
+impl Credentials {
+    pub(super) fn reload(&self, config: &Embedded) -> Result<(), TlsError> {
+        // Without configured keys, `dev` keeps accepting the emulator's key.
+        if !config.keys.is_empty() {
+            self.access.replace_keys(config.keys.iter().map(key).collect());
+        }
+        self.certificates.iter().try_for_each(Certificate::reload)
+    }
+}
 
 impl Network {
     /// `dev` lets Service Bus clients in with the emulator's key when no keys are configured, and goes on without a port that nobody asked for;
@@ -107,6 +124,12 @@ impl Network {
             reason: Some(format!("another program has the port of {address}, so this host serves no clients there")),
         };
         self.left_out.iter().map(check).collect()
+    }
+
+    pub(super) fn credentials(&self) -> Credentials {
+        let amqp = self.gateway.as_ref().and_then(Gateway::certificate);
+        let administration = self.administration.as_ref().and_then(Server::certificate);
+        Credentials { access: self.access.clone(), certificates: amqp.into_iter().chain(administration).collect() }
     }
 
     pub(super) fn reached(&self) -> Reached {

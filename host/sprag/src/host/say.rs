@@ -104,6 +104,9 @@ fn log(signal: &Signal) {
         SignalKind::Outcome { outcome, error: Some(error), .. } => {
             tracing::warn!(%endpoint, session, event = %event_id, r#type = %event_type, handler, attempt, outcome = outcome.name(), kind = error.kind, error = error.text, "event");
         }
+        SignalKind::Outcome { outcome: outcome @ Outcome::Unsupported, reason, .. } => {
+            tracing::warn!(%endpoint, session, event = %event_id, r#type = %event_type, attempt, outcome = outcome.name(), reason, "event");
+        }
         SignalKind::Outcome { outcome, reason, .. } => {
             tracing::info!(%endpoint, session, event = %event_id, r#type = %event_type, handler, attempt, outcome = outcome.name(), reason, "event");
         }
@@ -171,8 +174,9 @@ pub(super) fn handler(event: &HandlerEvent) {
             );
         }
         HandlerEvent::Removed { name } => {
-            anstream::println!("{WAITING}removed{WAITING:#}       {name}; endpoints that need it wait")
+            anstream::println!("{WAITING}removed{WAITING:#}       {name}")
         }
+        HandlerEvent::Retired { name } => anstream::println!("{FAINT}retired{FAINT:#}       {name}"),
         HandlerEvent::PollingOnly { why } => {
             anstream::eprintln!("changes of handlers are seen once a second only: {why}")
         }

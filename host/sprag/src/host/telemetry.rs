@@ -9,7 +9,7 @@ use sprag_hooks::View;
 use sprag_runtime::watch::HandlerEvent;
 use sprag_telemetry::{
     CONTENT_TYPE, Changes, Sources, Telemetry,
-    otlp::{Exports, Otlp, Pushing, Server, Settings},
+    otlp::{Exports, Otlp, Pushing, Reloader, Server, Settings},
 };
 use sprag_worker::signal::{CountersByEndpoint, Signals};
 
@@ -64,6 +64,10 @@ pub(super) fn start(
 }
 
 impl Telling {
+    pub(super) fn reloader(&self) -> Option<Reloader> {
+        self.otlp.as_ref().map(Otlp::reloader)
+    }
+
     /// What the console answers a scraper with, and what pushes the same from now on.
     pub(super) fn tell(self, operations: &Arc<dyn Operations>) -> (Metrics, Option<Pushing>) {
         let Self { telemetry, otlp } = self;

@@ -6,7 +6,7 @@ use serde::Serialize;
 use sprag_core::{ids::HandlerName, operations::view::Listing};
 use sprag_runtime::{
     Registry,
-    watch::{self, HandlerEvent, WatchConfig},
+    watch::{self, HandlerEvent, Roster, WatchConfig},
 };
 
 use sprag_servicebus::topology::Severity;
@@ -107,13 +107,20 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
         let board = Arc::clone(&board);
         Arc::new(move |event: HandlerEvent| board.note(&event))
     };
-    watch::load_folder(&runtime, &registry, WatchConfig::new(&config.host.handlers, settings), on_event);
+    // The user who runs `check` may have no access to the host's data.
+    let (roster, unreadable) = match host::roster(config) {
+        Ok(roster) => (roster.read_only(), None),
+        Err(failure) => (Roster::default(), Some(failure.text)),
+    };
+    let folder = WatchConfig { roster, ..WatchConfig::new(&config.host.handlers, settings) };
+    watch::load_folder(&runtime, &registry, folder, on_event);
     let error = |text| Found { level: "error", code: Some("SPR0405"), line: None, column: None, variable: None, text };
     let mut found: Vec<Found> = board
         .refusals()
         .into_iter()
         .map(|(name, text)| error(format!("{}: {text}", config.host.handlers.join(format!("{name}.wasm")).display())))
         .collect();
+    found.extend(unreadable.map(|text| Found { level: "warning", code: Some("SPR0403"), ..error(text) }));
     for endpoint in &config.endpoints {
         if let Err(why) = registry.ready(&endpoint.name) {
             let folder = config.host.handlers.display();

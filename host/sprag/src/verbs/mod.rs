@@ -11,6 +11,7 @@ mod list;
 pub(crate) mod manual;
 mod project;
 pub(crate) mod purge;
+pub(crate) mod retire;
 mod schema;
 mod send;
 mod serve;
@@ -48,7 +49,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::Scheduled(args) => list::scheduled(args),
         Verb::DeadLetters(args) => list::dead_letters(args),
         Verb::Inbox(args) => list::inbox(&args),
-        Verb::Handlers(args) => list::handlers(&args),
+        Verb::Handlers(args) => args.command.as_ref().map_or_else(|| list::handlers(&args), retire::run),
         Verb::Endpoints(args) => match args.verb {
             None => list::endpoints(&args.plain),
             Some(EndpointsVerb::List(plain)) => list::endpoints(&plain),

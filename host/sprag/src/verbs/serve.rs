@@ -8,7 +8,7 @@ use crate::{
     cli::{AddressOrOff, DevArgs, LogFormat, RunArgs},
     config::{self, Config, Listen},
     failure::{Exit, Failure, Outcome},
-    host::{self, Plan, Show},
+    host::{self, Plan, Show, log},
 };
 
 pub(crate) fn dev(args: &DevArgs) -> Outcome {
@@ -78,10 +78,12 @@ fn start_log(format: LogFormat, otherwise: &str) -> Result<(), Failure> {
     let colours = anstream::AutoStream::choice(&std::io::stderr()) != anstream::ColorChoice::Never;
     let started = match format {
         LogFormat::Human => {
-            registry.with(fmt::layer().with_writer(std::io::stderr).with_ansi(colours).with_target(false)).try_init()
+            let layer = fmt::layer().with_writer(std::io::stderr).with_ansi(colours).with_target(false);
+            registry.with(layer.fmt_fields(log::human_fields())).try_init()
         }
         LogFormat::Json => {
-            registry.with(fmt::layer().json().flatten_event(true).with_writer(std::io::stderr)).try_init()
+            let writer = || log::JsonWriter(std::io::stderr());
+            registry.with(fmt::layer().json().flatten_event(true).with_writer(writer)).try_init()
         }
     };
     started.map_err(|error| Failure::failed(format!("the log cannot be started: {error}")))

@@ -29,6 +29,10 @@ impl HandlerListing for NoHost {
         vec![]
     }
 
+    fn set_retired(&self, name: HandlerName, _: bool) -> Result<()> {
+        Err(Error::NotFound(format!("there is no handler {name}")))
+    }
+
     fn reasons(&self, _: &EndpointName) -> Vec<String> {
         vec![]
     }

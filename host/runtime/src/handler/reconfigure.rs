@@ -1,0 +1,35 @@
+//! Gives a loaded handler new secrets without reading or compiling its file again.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicUsize},
+};
+
+use super::{Handler, Shared};
+use crate::{component::LoadError, config::HandlerConfig, http::Outbound, instances::Kept};
+
+impl Handler {
+    /// Returns the same code with these `config` values and freshly read CA files. Reusable instances are not carried
+    /// over, because a guest may have cached the old values.
+    pub(crate) fn reconfigure(
+        self: &Arc<Self>,
+        values: Option<BTreeMap<String, String>>,
+    ) -> Result<Arc<Self>, LoadError> {
+        if values == self.config().config && self.config().authorities.is_empty() {
+            return Ok(Arc::clone(self));
+        }
+        let config = HandlerConfig { config: values, ..self.config().clone() };
+        let http = self.shared.http.as_ref().map(|_| Outbound::of(&config)).transpose()?;
+        Ok(Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            runtime: self.runtime.clone(),
+            engine: self.engine.clone(),
+            shared: Arc::new(Shared { name: self.name().clone(), config, http, ..*self.shared }),
+            info: self.info.clone(),
+            pre: self.pre.clone(),
+            kept: Kept::new(self.runtime.inner.kept.clone()),
+            running: AtomicUsize::new(0),
+            ..**self
+        }))
+    }
+}

@@ -1,0 +1,120 @@
+//! Operator commands for a running watcher. They execute on its thread, between two scans of the folder.
+
+use std::{fs, io, sync::mpsc};
+
+use sprag_core::{
+    ids::{Digest, HandlerName},
+    operations::Error,
+};
+
+use super::{Configs, Folder, HandlerEvent, Signal, roster::Entry};
+
+/// A handle to a watcher. Every method blocks until the command has taken effect.
+#[derive(Clone)]
+pub struct Control(pub(super) mpsc::Sender<Signal>);
+
+impl Control {
+    /// Stops serving a handler and waiting for it. Runs in progress finish.
+    pub fn retire(&self, name: HandlerName) -> Result<(), Error> {
+        self.execute(move |folder| folder.retire(name))?
+    }
+
+    /// Loads a retired handler again. Its endpoints wait until it is loaded.
+    pub fn restore(&self, name: HandlerName) -> Result<(), Error> {
+        self.execute(move |folder| folder.restore(&name))?
+    }
+
+    /// Applies new `config` values and re-reads CA files. Returns one error for each handler that keeps its old ones.
+    pub fn reconfigure(&self, configs: Configs) -> Vec<String> {
+        self.execute(move |folder| folder.reconfigure(configs)).unwrap_or_else(|error| vec![error.to_string()])
+    }
+
+    fn execute<T: Send + 'static>(&self, command: impl FnOnce(&mut Folder) -> T + Send + 'static) -> Result<T, Error> {
+        let (reply, result) = mpsc::channel();
+        // A stopped watcher drops the command, and `reply` with it.
+        _ = self.0.send(Signal::Command(Box::new(move |folder| _ = reply.send(command(folder)))));
+        result.recv().map_err(|_| Error::Unavailable("the host is stopping".to_owned()))
+    }
+}
+
+impl Folder {
+    fn retire(&mut self, name: HandlerName) -> Result<(), Error> {
+        if let Some(endpoint) = self.registry.listed_by(&name) {
+            return Err(Error::Conflict(format!(
+                "endpoint {endpoint} lists {name} in `handlers`; remove it from that list and restart the host"
+            )));
+        }
+        // This check also keeps a caller's text out of the path below.
+        if !self.files.contains_key(&name) && !self.config.roster.entries.contains_key(&name) {
+            return Err(Error::NotFound(format!("there is no handler {:?}; see `sprag handlers`", name.as_str())));
+        }
+        let path = self.config.folder.join(format!("{name}.wasm"));
+        let digest = match fs::read(&path) {
+            Ok(bytes) => Some(Digest::of(&bytes).to_string()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => {
+                let path = path.display();
+                return Err(Error::Conflict(format!("cannot read {path}: {error}; make it readable or delete it")));
+            }
+        };
+        self.commit_entry(&name, digest.clone().map(|digest| Entry::Retired { digest }))?;
+        if digest.is_some() {
+            self.mark_retired(name);
+        } else {
+            self.files.remove(&name);
+            self.registry.remove(&name);
+            self.tell(HandlerEvent::Removed { name });
+        }
+        self.hold_for_conflicts();
+        self.claims_changed();
+        self.update_expected();
+        Ok(())
+    }
+
+    fn restore(&mut self, name: &HandlerName) -> Result<(), Error> {
+        if self.config.roster.retired_digest(name).is_none() || !self.files.contains_key(name) {
+            return Err(Error::Conflict(format!(
+                "there is no retired file of handler {:?}; to add a handler, copy its file into {}",
+                name.as_str(),
+                self.config.folder.display()
+            )));
+        }
+        self.commit_entry(name, Some(Entry::Active { event_types: Vec::new() }))?;
+        if let Some(file) = self.files.get_mut(name) {
+            file.dealt_with = None;
+        }
+        self.update_expected();
+        Ok(())
+    }
+
+    /// Changes the roster only if the change can be saved.
+    fn commit_entry(&mut self, name: &HandlerName, entry: Option<Entry>) -> Result<(), Error> {
+        let mut roster = self.config.roster.clone();
+        match entry {
+            Some(entry) => roster.entries.insert(name.clone(), entry),
+            None => roster.entries.remove(name),
+        };
+        roster.save().map_err(Error::Unavailable)?;
+        self.config.roster = roster;
+        Ok(())
+    }
+
+    fn reconfigure(&mut self, configs: Configs) -> Vec<String> {
+        self.config.configs = configs;
+        // A bad secret or CA file may have been the reason for a refusal.
+        for file in self.files.values_mut() {
+            if let Some(refusal) = &mut file.refused {
+                refusal.digest = None;
+                file.dealt_with = None;
+            }
+        }
+        let mut errors = Vec::new();
+        for handler in self.registry.handlers() {
+            let updated = handler.reconfigure((self.config.configs)(handler.name()).config);
+            if let Err(error) = updated.and_then(|handler| self.registry.insert(handler)) {
+                errors.push(format!("[handler.{}]: {error}", handler.name()));
+            }
+        }
+        errors
+    }
+}

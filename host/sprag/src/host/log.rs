@@ -1,0 +1,66 @@
+//! Log formatting. Senders choose ids, types and error texts, so no value may start a line, forge a field or control a
+//! terminal.
+
+use std::{borrow::Cow, io};
+
+use tracing_subscriber::{
+    field::MakeExt as _,
+    fmt::{FormatFields, format::debug_fn},
+};
+
+/// Control characters, Unicode line separators and bidirectional overrides.
+fn needs_escape(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+fn escape(text: &str, replacement: impl Fn(char) -> String) -> Cow<'_, str> {
+    if !text.contains(needs_escape) {
+        return Cow::Borrowed(text);
+    }
+    text.chars().map(|it| if needs_escape(it) { replacement(it) } else { it.to_string() }).collect()
+}
+
+/// Whether a value is one quoted string, as `Debug` prints it.
+fn is_quoted(text: &str) -> bool {
+    let Some(rest) = text.strip_prefix('"') else { return false };
+    let mut characters = rest.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => _ = characters.next(),
+            '"' => return characters.next().is_none(),
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Formats the fields of events and spans for the human-readable log.
+pub(crate) fn human_fields() -> impl for<'writer> FormatFields<'writer> + Send + Sync + 'static {
+    debug_fn(|writer, field, value| {
+        let text = format!("{value:?}");
+        let escaped = escape(&text, |character| character.escape_debug().to_string());
+        let is_ambiguous = text.contains(['=', '"']) || escaped != text;
+        match field.name().trim_start_matches("r#") {
+            "message" => writer.write_str(&escaped),
+            name if is_ambiguous && !is_quoted(&text) => write!(writer, "{name}={text:?}"),
+            name => write!(writer, "{name}={escaped}"),
+        }
+    })
+    .delimited(" ")
+}
+
+/// Escapes the unsafe characters that JSON allows in strings. The subscriber writes one whole record per call.
+pub(crate) struct JsonWriter<W>(pub(crate) W);
+
+impl<W: io::Write> io::Write for JsonWriter<W> {
+    fn write(&mut self, record: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(record);
+        let line = escape(text.trim_end_matches('\n'), |character| format!("\\u{:04x}", u32::from(character)));
+        self.0.write_all(format!("{line}\n").as_bytes())?;
+        Ok(record.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}

@@ -1,0 +1,52 @@
+//! `handlers retire` and `handlers restore`.
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use sprag_core::operations::view::Done;
+
+use crate::{
+    cli::PlainArgs,
+    client::{Client, encode},
+    failure::{Exit, Outcome},
+    output,
+};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum HandlersCommand {
+    /// Stop serving a handler and waiting for its file
+    ///
+    /// Its event types go to the `*` handler, or become unsupported. If the file is still in the folder, that version
+    /// stays retired across restarts; a file with other content is loaded as usual. Run this on every host.
+    #[command(after_help = "Example:\n  sprag handlers retire invoices --reason \"moved to billing\"")]
+    Retire(RetirementArgs),
+    /// Load a retired handler again
+    #[command(after_help = "Example:\n  sprag handlers restore invoices")]
+    Restore(RetirementArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RetirementArgs {
+    /// The handler's name, as `sprag handlers` lists it
+    name: String,
+    /// Reason for the audit log
+    #[arg(long)]
+    reason: Option<String>,
+    #[command(flatten)]
+    plain: PlainArgs,
+}
+
+pub(crate) fn run(command: &HandlersCommand) -> Outcome {
+    let (args, action, result) = match command {
+        HandlersCommand::Retire(args) => (args, "retire", "retired"),
+        HandlersCommand::Restore(args) => (args, "restore", "restored"),
+    };
+    let path = format!("handlers/{}/{action}", encode(&args.name));
+    let done: Done = Client::connect(&args.plain.host)?.post(&path, &[], &json!({ "reason": args.reason }))?;
+    output::unaudited(done.audit_error.as_deref());
+    if args.plain.json {
+        output::json(&done)?;
+    } else {
+        output::line(&format!("{result} {}", output::one_line(&args.name)))?;
+    }
+    Ok(Exit::Done)
+}
