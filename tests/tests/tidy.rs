@@ -196,7 +196,7 @@ fn every_link_of_the_documents_leads_somewhere() {
     let mut documents = files("docs");
     documents.extend(files("samples"));
     documents.extend(files("guests/conformance"));
-    documents.extend(["README.md", "ARCHITECTURE.md"].map(|name| root().join(name)));
+    documents.extend(["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| root().join(name)));
     let mut checked = 0;
     for path in documents.iter().filter(|path| ends_with(path, &["md"])) {
         let text = fs::read_to_string(path).expect("readable");
