@@ -31,6 +31,7 @@ usage() {
 ./x soak                      Run the long forms of the tests
 ./x bench [--quick] [--json FILE] [--only PART]
                               Run the benchmarks of docs/performance.md
+./x package [--profile NAME]  Write the tarball, the .deb and the SDK packages to dist/ (default profile: release)
 ./x screenshots               Regenerate docs/screenshots
 ./x setup                     Build sprag and the handlers that the tests use
 
@@ -197,6 +198,7 @@ build_guests() {
   build_handlers guests/out guests/conformance
   build_handlers "$shop/handlers" "$shop/src"
   build_handlers samples/bank/handlers samples/bank/src
+  build_handlers samples/interop/handlers samples/interop/src
 }
 
 # build_all [CARGO OPTION...]. Cargo derives the features of dependencies from the selected packages and targets.
@@ -314,6 +316,21 @@ run_bench() {
   [[ ! $part =~ ^(|$amqp)$ ]] || step 'Benchmark: AMQP broker' "${bench[@]}" amqp -- "${options[@]}"
   [[ ! $part =~ ^(|$inbox)$ ]] || step 'Benchmark: PostgreSQL inbox' "${bench[@]}" inbox -- "${options[@]}"
   [ -n "$part" ] || step 'Benchmark: handler call against plain Wasmtime' "${bench[@]}" run
+}
+
+# --- Packages ---
+
+install_dpkg() { have dpkg-shlibdeps || apt dpkg-dev || die "dpkg-shlibdeps is missing: install dpkg-dev"; }
+
+run_package() {
+  [ $# -eq 0 ] || [[ $# -eq 2 && $1 == --profile ]] || die "usage: ./x package [--profile NAME]"
+  local profile=${2:-release}
+  [ "$profile" = dev ] || sprag="$target/$profile/sprag"
+  step 'Install compilers' install_compilers
+  step 'Install packaging tools' install_dpkg
+  step 'Compile sprag' cargo build --locked --profile "$profile" --package sprag --bin sprag
+  rm -rf dist
+  step 'Write packages to dist/' host/sprag/package/build "$sprag" dist
 }
 
 # --- Demo ---
@@ -446,7 +463,7 @@ command=${1:-help}
 [ $# -eq 0 ] || shift
 case $command in
   demo) run_demo "$@" ;;
-  setup | test | check | bench | soak | screenshots)
+  setup | test | check | bench | soak | package | screenshots)
     trap show_times EXIT
     "run_$command" "$@"
     ;;
