@@ -119,7 +119,7 @@ fn files_that_are_no_handlers() {
         ("a text", b"hello\n".to_vec()),
         ("half a file", noop[..noop.len() / 2].to_vec()),
         ("another world", b"\0asm\x0d\0\x01\0".to_vec()),
-        ("another version of the contract", contract(b"@0.1.0", b"@0.9.0")),
+        ("another version of the contract", contract(b"@0.1.", b"@0.9.")),
         ("a grant that is missing", fs::read(guest("test-ledger")).expect("readable")),
     ];
     let toml = CONFIG.replace("grant = [\"state\"]", "");

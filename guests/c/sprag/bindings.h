@@ -197,13 +197,6 @@ typedef struct {
   sprag_handler_context_trace_context_t val;
 } sprag_handler_context_option_trace_context_t;
 
-typedef uint8_t sprag_handler_log_level_t;
-
-#define SPRAG_HANDLER_LOG_LEVEL_DEBUG 0
-#define SPRAG_HANDLER_LOG_LEVEL_INFO 1
-#define SPRAG_HANDLER_LOG_LEVEL_WARN 2
-#define SPRAG_HANDLER_LOG_LEVEL_ERROR 3
-
 // One value of an application property, with its AMQP type kept.
 typedef struct sprag_handler_types_property_value_t {
   uint8_t tag;
@@ -227,9 +220,10 @@ typedef struct sprag_handler_types_property_value_t {
 #define SPRAG_HANDLER_TYPES_PROPERTY_VALUE_UNSIGNED 3
 // AMQP float and double.
 #define SPRAG_HANDLER_TYPES_PROPERTY_VALUE_FLOAT 4
+// Also AMQP decimals (`19.90`), .NET `Uri` and `TimeSpan` (`00:00:30`), and lists and maps as JSON.
 #define SPRAG_HANDLER_TYPES_PROPERTY_VALUE_TEXT 5
 #define SPRAG_HANDLER_TYPES_PROPERTY_VALUE_BYTES 6
-// Milliseconds since 1970-01-01T00:00:00Z.
+// Milliseconds since 1970-01-01T00:00:00Z. Also .NET `DateTimeOffset`.
 #define SPRAG_HANDLER_TYPES_PROPERTY_VALUE_TIMESTAMP 7
 // In the canonical form, `6ba7b810-9dad-11d1-80b4-00c04fd430c8`.
 #define SPRAG_HANDLER_TYPES_PROPERTY_VALUE_UUID 8
@@ -273,7 +267,7 @@ typedef struct sprag_handler_types_message_t {
   bindings_option_string_t   message_id;
   // The id of the business event. Stays the same through retries and resubmissions.
   bindings_string_t   event_id;
-  // What kind of event it is: property `EventTypeId`, else the subject, else the CloudEvents type.
+  // The name under which the handler claimed the message; for `*`, the type that the producer gave it.
   bindings_string_t   event_type;
   // Messages with one session id are handled one at a time, in order.
   bindings_option_string_t   session_id;
@@ -284,6 +278,7 @@ typedef struct sprag_handler_types_message_t {
   // Milliseconds since 1970-01-01T00:00:00Z at which the transport accepted the message.
   uint64_t   enqueued_at;
   sprag_handler_types_list_property_t   properties;
+  // The raw body, including any envelope. See `envelope.payload`.
   bindings_list_u8_t   body;
   sprag_handler_types_body_kind_t   body_kind;
 } sprag_handler_types_message_t;
@@ -361,6 +356,40 @@ typedef struct sprag_handler_types_failure_t {
 // This message can never be handled: it goes to the dead-letter queue and is not retried.
 #define SPRAG_HANDLER_TYPES_FAILURE_DEAD_LETTER 2
 
+typedef sprag_handler_types_property_t sprag_handler_envelope_property_t;
+
+typedef struct {
+  sprag_handler_envelope_property_t *ptr;
+  size_t len;
+} sprag_handler_envelope_list_property_t;
+
+typedef struct sprag_handler_envelope_metadata_t {
+  // The message format, by its name in `sprag.toml`: `plain`, `cloudevents`, `masstransit` and so on.
+  bindings_string_t   format;
+  // The names under which a handler can claim the message, most specific first.
+  bindings_list_string_t   event_types;
+  // The id that all copies of the message share.
+  bindings_option_string_t   deduplication_id;
+  bindings_option_string_t   payload_content_type;
+  // The envelope's other members, such as a CloudEvent's `source`.
+  sprag_handler_envelope_list_property_t   attributes;
+  // Those that are set of: `to`, `reply-to-session-id`, `correlation-id`, `partition-key`, `via-partition-key`,
+  // `content-encoding`, `time-to-live` (milliseconds), `scheduled-enqueue-time`, `creation-time`,
+  // `absolute-expiry-time`, `user-id`, `group-sequence`, `durable`, `priority` and `dead-letter-source`.
+  sprag_handler_envelope_list_property_t   system_properties;
+  // The producer's AMQP message annotations.
+  sprag_handler_envelope_list_property_t   annotations;
+  // The AMQP footer.
+  sprag_handler_envelope_list_property_t   footer;
+} sprag_handler_envelope_metadata_t;
+
+typedef uint8_t sprag_handler_log_level_t;
+
+#define SPRAG_HANDLER_LOG_LEVEL_DEBUG 0
+#define SPRAG_HANDLER_LOG_LEVEL_INFO 1
+#define SPRAG_HANDLER_LOG_LEVEL_WARN 2
+#define SPRAG_HANDLER_LOG_LEVEL_ERROR 3
+
 typedef sprag_handler_types_property_t sprag_handler_outgoing_property_t;
 
 typedef struct {
@@ -423,7 +452,7 @@ typedef struct {
   } val;
 } bindings_result_success_failure_t;
 
-// Imported Functions from `sprag:handler/state@0.1.0`
+// Imported Functions from `sprag:handler/state@0.1.1`
 extern bool sprag_handler_state_get(bindings_string_t *key, bindings_option_list_u8_t *ret, sprag_handler_state_state_error_t *err);
 extern bool sprag_handler_state_set(bindings_string_t *key, bindings_list_u8_t *value, sprag_handler_state_state_error_t *err);
 // Deleting what is not there is no error.
@@ -433,18 +462,18 @@ extern bool sprag_handler_state_compare_and_set(bindings_string_t *key, bindings
 // Entries whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000).
 extern bool sprag_handler_state_scan(bindings_string_t *prefix, bindings_string_t *maybe_after, uint32_t limit, sprag_handler_state_list_entry_t *ret, sprag_handler_state_state_error_t *err);
 
-// Imported Functions from `sprag:handler/sql@0.1.0`
+// Imported Functions from `sprag:handler/sql@0.1.1`
 // Rows of one statement. Parameters are written `$1`, `$2` on the embedded engine and PostgreSQL, `@P1`, `@P2` on SQL Server.
 extern bool sprag_handler_sql_query(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, sprag_handler_sql_rows_t *ret, sprag_handler_sql_sql_error_t *err);
 // Carries one statement out. Answers how many rows it inserted, changed or deleted.
 extern bool sprag_handler_sql_execute(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, uint64_t *ret, sprag_handler_sql_sql_error_t *err);
 
-// Imported Functions from `sprag:handler/config@0.1.0`
+// Imported Functions from `sprag:handler/config@0.1.1`
 // Texts as they are, everything else as JSON.
 extern bool sprag_handler_config_get(bindings_string_t *key, bindings_string_t *ret);
 extern void sprag_handler_config_all(bindings_list_tuple2_string_string_t *ret);
 
-// Imported Functions from `sprag:handler/context@0.1.0`
+// Imported Functions from `sprag:handler/context@0.1.1`
 // The endpoint's configured name.
 extern void sprag_handler_context_endpoint(bindings_string_t *ret);
 // The handler's configured name.
@@ -455,11 +484,16 @@ extern uint32_t sprag_handler_context_attempt(void);
 extern uint64_t sprag_handler_context_remaining(void);
 extern bool sprag_handler_context_trace(sprag_handler_context_trace_context_t *ret);
 
-// Imported Functions from `sprag:handler/log@0.1.0`
+// Imported Functions from `sprag:handler/envelope@0.1.1`
+// The business payload without its envelope. None: `message.body` is the payload.
+extern bool sprag_handler_envelope_payload(bindings_list_u8_t *ret);
+extern void sprag_handler_envelope_get_metadata(sprag_handler_envelope_metadata_t *ret);
+
+// Imported Functions from `sprag:handler/log@0.1.1`
 // Past the handler's log limit (`limits.log`), further lines of the run are counted and dropped, and the host says how many.
 extern void sprag_handler_log_write(sprag_handler_log_level_t level, bindings_string_t *text);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.0`
+// Imported Functions from `sprag:handler/outgoing@0.1.1`
 // Holds a message back until the run has succeeded. Answers its message id.
 extern bool sprag_handler_outgoing_publish(sprag_handler_outgoing_outgoing_message_t *message, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
 // The same, to become visible at a time given in milliseconds since 1970-01-01T00:00:00Z.

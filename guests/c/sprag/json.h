@@ -25,7 +25,8 @@ typedef struct sprag_json {
   struct sprag_json *next;
 } sprag_json;
 
-// Reads a text. One that is no JSON answers NULL, and the message goes to the dead letters as `bad-body` unless somebody takes the error. Nothing there: NULL.
+// Reads UTF-8 or UTF-16, with or without a byte order mark.
+// One that is no JSON answers NULL, and the message goes to the dead letters as `bad-body` unless somebody takes the error. Nothing there: NULL.
 const sprag_json *sprag_json_read(sprag_bytes text);
 
 // What an object has under a name: NULL if there is nothing, or no object. The other three answer what the name stands for if it is of that kind, else NULL or what

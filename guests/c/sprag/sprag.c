@@ -155,11 +155,15 @@ const sprag_error *sprag_take_error(void) {
 
 // --- How a run ends ----------------------------------------------------------------------------------------------------------------------
 
+// A number before March 1973 is a duration or a count of seconds, and would mean "at once" without any warning.
+static bool is_wrong_time(uint64_t time) { return time != 0 && time < 100000000000; }
+
 sprag_end sprag_done(void) { return (sprag_end){SPRAG_DONE, NULL, NULL, 0}; }
 
 sprag_end sprag_discard(const char *reason) { return (sprag_end){SPRAG_DISCARD, NULL, reason, 0}; }
 
 sprag_end sprag_handoff(const char *reason, const char *external_id, uint64_t expected_by) {
+  if (is_wrong_time(expected_by)) return sprag_failed("handoff-invalid", "expected_by must be milliseconds since 1970");
   return (sprag_end){SPRAG_HANDOFF, external_id, reason, expected_by};
 }
 
@@ -236,14 +240,16 @@ static sprag_value value_of(const sprag_handler_types_property_value_t *value) {
   }
 }
 
-static const sprag_property *properties_of(sprag_handler_types_list_property_t list) {
-  sprag_property *properties = sprag_allocate((list.len + 1) * sizeof(sprag_property));
-  for (size_t i = 0; i < list.len; i++) properties[i] = (sprag_property){text_of(list.ptr[i].name), value_of(&list.ptr[i].value)};
-  properties[list.len] = (sprag_property){NULL, sprag_null()};
+static const sprag_property *properties_of(const sprag_handler_types_property_t *list, size_t count) {
+  sprag_property *properties = sprag_allocate((count + 1) * sizeof(sprag_property));
+  for (size_t i = 0; i < count; i++) properties[i] = (sprag_property){text_of(list[i].name), value_of(&list[i].value)};
+  properties[count] = (sprag_property){NULL, sprag_null()};
   return properties;
 }
 
 static sprag_message message_of(const bindings_message_t *message) {
+  bindings_list_u8_t payload;
+  if (!sprag_handler_envelope_payload(&payload)) payload = message->body;
   // The kinds stand in the same order.
   bool has_sections = message->body_kind.tag == SPRAG_HANDLER_TYPES_BODY_KIND_SECTIONS;
   return (sprag_message){
@@ -256,11 +262,30 @@ static sprag_message message_of(const bindings_message_t *message) {
     .subject = optional_text(message->subject),
     .reply_to = optional_text(message->reply_to),
     .enqueued_at = message->enqueued_at,
-    .properties = properties_of(message->properties),
+    .properties = properties_of(message->properties.ptr, message->properties.len),
+    .payload = sprag_from_host(payload.ptr, payload.len),
     .body = sprag_from_host(message->body.ptr, message->body.len),
     .body_kind = (sprag_body_kind)message->body_kind.tag,
     .section_lengths = has_sections ? message->body_kind.val.sections.ptr : NULL,
     .section_count = has_sections ? message->body_kind.val.sections.len : 0,
+  };
+}
+
+sprag_message_metadata sprag_metadata(void) {
+  sprag_handler_envelope_metadata_t raw;
+  sprag_handler_envelope_get_metadata(&raw);
+  const char **event_types = sprag_allocate((raw.event_types.len + 1) * sizeof(char *));
+  for (size_t i = 0; i < raw.event_types.len; i++) event_types[i] = text_of(raw.event_types.ptr[i]);
+  event_types[raw.event_types.len] = NULL;
+  return (sprag_message_metadata){
+    .format = text_of(raw.format),
+    .event_types = event_types,
+    .deduplication_id = optional_text(raw.deduplication_id),
+    .payload_content_type = optional_text(raw.payload_content_type),
+    .attributes = properties_of(raw.attributes.ptr, raw.attributes.len),
+    .system_properties = properties_of(raw.system_properties.ptr, raw.system_properties.len),
+    .annotations = properties_of(raw.annotations.ptr, raw.annotations.len),
+    .footer = properties_of(raw.footer.ptr, raw.footer.len),
   };
 }
 
@@ -368,6 +393,12 @@ static void refuse_message(const sprag_handler_outgoing_publish_error_t *refused
 }
 
 const char *sprag_publish_message(const sprag_outgoing *message) {
+  int bodies = (message->json != NULL) + (message->text != NULL) + (message->bytes.data != NULL);
+  if (bodies > 1 || is_wrong_time(message->at)) {
+    const char *text = bodies > 1 ? "set only one of .json, .text and .bytes" : ".at must be milliseconds since 1970";
+    sprag_refuse((sprag_error){.name = "invalid", .text = text, .end = sprag_failed("publish-invalid", "%s", text)});
+    return NULL;
+  }
   sprag_bytes body = message->json != NULL ? sprag_bytes_of(sprag_json_write(message->json))
                      : message->text != NULL ? sprag_bytes_of(message->text)
                                              : message->bytes;

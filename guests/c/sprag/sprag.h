@@ -3,7 +3,7 @@
 //   #include "sprag/sprag.h"
 //
 //   static sprag_end pay(const sprag_message *message) {
-//     const sprag_json *payment = sprag_json_read(message->body);
+//     const sprag_json *payment = sprag_message_json(message);
 //     const char *order = sprag_json_text(payment, "order");
 //     if (order == NULL) return sprag_dead_letter("bad-body", "a payment names its order");
 //     if (sprag_json_number(payment, "cents", 0) > 50000) return sprag_failed("card-declined", "the card for %s was declined", order);
@@ -109,11 +109,33 @@ typedef struct sprag_message {
   uint64_t enqueued_at;
   // Up to the one without a name.
   const sprag_property *properties;
+  // The raw body, including any envelope.
   sprag_bytes body;
   sprag_body_kind body_kind;
   const uint64_t *section_lengths;
   size_t section_count;
+  // The business payload, without its envelope.
+  sprag_bytes payload;
 } sprag_message;
+
+// The payload, read as JSON.
+static inline const sprag_json *sprag_message_json(const sprag_message *message) { return sprag_json_read(message->payload); }
+
+// The less common fields of the message being handled. Each list ends with an entry whose name is NULL.
+typedef struct sprag_message_metadata {
+  const char *format;
+  const char *const *event_types;
+  const char *deduplication_id;
+  const char *payload_content_type;
+  // The envelope's other members, such as a CloudEvent's `source`.
+  const sprag_property *attributes;
+  // `to`, `reply-to-session-id`, `partition-key`, `content-encoding` and so on.
+  const sprag_property *system_properties;
+  const sprag_property *annotations;
+  const sprag_property *footer;
+} sprag_message_metadata;
+
+sprag_message_metadata sprag_metadata(void);
 
 // The application property of this name, or NULL.
 const sprag_value *sprag_property_of(const sprag_message *message, const char *name);

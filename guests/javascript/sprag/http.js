@@ -16,7 +16,9 @@
 import { handle } from 'wasi:http/outgoing-handler@0.2.0';
 import { Fields, OutgoingBody, OutgoingRequest, RequestOptions } from 'wasi:http/types@0.2.0';
 
+import * as check from './arguments.js';
 import { Failure, failed, transient } from './index.js';
+import { parseJson } from './json.js';
 
 // Bytes asked for at a time.
 const PIECE = 65536n;
@@ -57,7 +59,7 @@ export class Answer {
 
   json() {
     try {
-      return JSON.parse(this.text());
+      return parseJson(this.body);
     } catch (error) {
       throw failed('http-answer', `${this.host}: ${error.message}`);
     }
@@ -84,20 +86,25 @@ export const remove = (url, options) => request('DELETE', url, options);
 //
 // `url` is absolute. The body is `json`, any value, or `body`, a text or bytes. `timeout` is how many milliseconds to wait for a connection, for the answer
 // to begin, and for each piece of it; without it, and at most, until a tenth of the run's time is left.
-export function request(method, url, { headers = {}, json, body, timeout } = {}) {
+export function request(method, url, options = {}) {
+  const keys = ['headers', 'json', 'body', 'timeout'];
+  const { headers = {}, json, body, timeout } = check.toOptions('options', options, keys);
   const [, scheme, host, path] = /^(https?):\/\/([^/?#]*)([^#]*)/.exec(url) ?? [];
   if (host === undefined) throw new HttpFailed('invalid', 'an address begins with https:// or http://');
   const encoder = new TextEncoder();
-  const fields = Object.entries(headers);
-  if (json !== undefined) fields.push(['Content-Type', 'application/json']);
-  const text = json === undefined ? body : JSON.stringify(json);
-  const content = typeof text === 'string' ? encoder.encode(text) : text;
+  const fields = check.toEntries('headers', headers);
+  for (const [name, value] of fields) {
+    if (typeof value !== 'number' && typeof value !== 'boolean') check.toText(`headers.${name}`, value);
+  }
+  const hasType = fields.some(([name]) => name.toLowerCase() === 'content-type');
+  if (json !== undefined && !hasType) fields.push(['Content-Type', 'application/json']);
+  const content = check.toBody(json, body);
   if (content !== undefined) fields.push(['Content-Length', String(content.length)]);
 
   let made, outgoing;
   try {
     made = new OutgoingRequest(Fields.fromList(fields.map(([name, value]) => [name, encoder.encode(value)])));
-    made.setMethod({ tag: 'other', val: method });
+    made.setMethod({ tag: 'other', val: check.toText('method', method) });
     made.setScheme({ tag: scheme === 'https' ? 'HTTPS' : 'HTTP' });
     made.setAuthority(host);
     made.setPathWithQuery(path.startsWith('/') ? path : `/${path}`);
@@ -122,7 +129,7 @@ export function request(method, url, { headers = {}, json, body, timeout } = {})
 function waiting(timeout) {
   if (timeout === undefined) return undefined;
   const options = new RequestOptions();
-  const nanos = BigInt(Math.ceil(timeout * 1e6));
+  const nanos = check.toDuration('timeout', timeout) * 1_000_000n;
   options.setConnectTimeout(nanos);
   options.setFirstByteTimeout(nanos);
   options.setBetweenBytesTimeout(nanos);

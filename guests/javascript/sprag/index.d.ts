@@ -23,8 +23,9 @@ export class Message {
   properties: Property[];
   body: Uint8Array;
   bodyKind: BodyKind;
+  payload(): Uint8Array;
   text(): string;
-  json(): any;
+  json<T = any>(): T;
   property(name: string): PlainValue | undefined;
 }
 
@@ -40,8 +41,8 @@ export function handler(functions: Record<string, (message: Message) => Success 
 export function discard(reason: string): Success;
 export function handoff(reason: string, options?: { externalId?: string; expectedBy?: Date | number }): Success;
 export function transient(text: string, options?: { retryAfter?: number }): Failure;
-export function failed(kind: string, text: string, options?: { retryAfter?: number }): Failure;
-export function deadLetter(reason: string, text: string): Failure;
+export function failed(kind: string, text?: string, options?: { retryAfter?: number }): Failure;
+export function deadLetter(reason: string, text?: string): Failure;
 
 export interface OutgoingMessage {
   entity: string;
@@ -58,7 +59,19 @@ export interface OutgoingMessage {
 export function publish(message: OutgoingMessage): string;
 export function schedule(message: OutgoingMessage, at: Date | number): string;
 
+export interface Metadata {
+  format: string;
+  eventTypes: string[];
+  deduplicationId?: string;
+  payloadContentType?: string;
+  attributes: Record<string, PlainValue>;
+  systemProperties: Record<string, PlainValue>;
+  annotations: Record<string, PlainValue>;
+  footer: Record<string, PlainValue>;
+}
+
 export const context: {
+  metadata(): Metadata;
   endpoint(): string;
   handler(): string;
   attempt(): number;

@@ -13,17 +13,22 @@
 // Nothing that a run publishes or writes to its state takes effect before it has returned, and then everything does, in
 // one step with the record that the message is done. So a handler may be run again for the same message.
 
-import * as contextImport from 'sprag:handler/context@0.1.0';
-import { write } from 'sprag:handler/log@0.1.0';
-import * as outgoing from 'sprag:handler/outgoing@0.1.0';
+import * as contextImport from 'sprag:handler/context@0.1.1';
+import * as envelope from 'sprag:handler/envelope@0.1.1';
+import { write } from 'sprag:handler/log@0.1.1';
+import * as outgoing from 'sprag:handler/outgoing@0.1.1';
+
+import * as check from './arguments.js';
+import { parseJson } from './json.js';
 
 // What a component exports: one function for each event type; `'*'` takes any type that no other handler names.
 export function handler(functions) {
+  if (typeof functions !== 'object') throw check.wrongType('the argument of handler()', 'an object', functions);
   const eventTypes = Object.keys(functions);
   return {
     describe: () => ({ eventTypes }),
     handle(raw) {
-      const message = new Message(raw);
+      const message = new Message(raw, envelope.payload());
       const run = Object.hasOwn(functions, message.eventType) ? functions[message.eventType] : functions['*'];
       const fail = (error) => {
         throw failureOf(error);
@@ -42,7 +47,10 @@ export function handler(functions) {
 
 // A message, as the handler sees it. What is not there is undefined.
 export class Message {
-  constructor(raw) {
+  #payload;
+
+  constructor(raw, payload) {
+    this.#payload = payload;
     this.messageId = raw.messageId;
     this.eventId = raw.eventId;
     this.eventType = raw.eventType;
@@ -54,19 +62,25 @@ export class Message {
     this.enqueuedAt = new Date(Number(raw.enqueuedAt));
     // Each with its AMQP type: `[{ name, value: { tag, val } }]`. `property(name)` is simpler.
     this.properties = raw.properties;
+    // The raw body, including any envelope.
     this.body = raw.body;
     this.bodyKind = raw.bodyKind;
   }
 
-  // The body as text.
-  text() {
-    return new TextDecoder('utf-8', { fatal: true }).decode(this.body);
+  // The business payload, without its envelope.
+  payload() {
+    return this.#payload ?? this.body;
   }
 
-  // The body, read as JSON. A body that is none can never be handled: it goes to the dead letters as `bad-body`.
+  // The payload as text.
+  text() {
+    return new TextDecoder('utf-8', { fatal: true }).decode(this.payload());
+  }
+
+  // The payload, read as JSON. Invalid JSON can never be handled: it goes to the dead letters as `bad-body`.
   json() {
     try {
-      return JSON.parse(this.text());
+      return parseJson(this.payload());
     } catch (error) {
       throw deadLetter('bad-body', `${this.eventType}: ${error.message}`);
     }
@@ -75,41 +89,53 @@ export class Message {
   // The application property of this name, as the nearest JavaScript value; integers past 2^53 are BigInts.
   property(name) {
     const found = this.properties.find((property) => property.name === name);
-    if (found === undefined) return undefined;
-    const { tag, val } = found.value;
-    switch (tag) {
-      case 'null':
-        return null;
-      case 'integer':
-      case 'unsigned':
-        return Number.isSafeInteger(Number(val)) ? Number(val) : val;
-      case 'timestamp':
-        return new Date(Number(val));
-      default:
-        return val;
-    }
+    return found && plainValue(found.value);
+  }
+}
+
+function plainValue({ tag, val }) {
+  switch (tag) {
+    case 'null':
+      return null;
+    case 'integer':
+    case 'unsigned':
+      return Number.isSafeInteger(Number(val)) ? Number(val) : val;
+    case 'timestamp':
+      return new Date(Number(val));
+    default:
+      return val;
   }
 }
 
 // How a run ends well: return nothing (done), or one of these.
 
 const ended = Symbol('ended');
+let lastPublishedId;
 
 // Nothing to do with this message. Outcome `skipped`; what the run wrote and published is dropped.
 export function discard(reason) {
-  return { [ended]: { tag: 'discard', val: reason } };
+  return { [ended]: { tag: 'discard', val: check.toText('reason', reason ?? '') } };
 }
 
 // A system outside goes on with the work and settles it later; the session waits until then.
 // `expectedBy`, a Date or milliseconds, is when it fails as `handoff-expired`.
-export function handoff(reason, { externalId, expectedBy } = {}) {
-  return { [ended]: { tag: 'handoff', val: { reason, externalId, expectedBy: millis(expectedBy) } } };
+export function handoff(reason, options = {}) {
+  const { externalId, expectedBy } = check.toOptions('options', options, ['externalId', 'expectedBy']);
+  const val = {
+    reason: check.toText('reason', reason),
+    externalId: check.optional(check.toText, 'externalId', externalId),
+    expectedBy: check.optional(check.toTime, 'expectedBy', expectedBy),
+  };
+  return { [ended]: { tag: 'handoff', val } };
 }
 
 function successOf(value) {
   if (value === undefined || value === null) return { tag: 'done' };
   if (value[ended] !== undefined) return value[ended];
-  throw new TypeError('a handler returns nothing, discard(...) or handoff(...)');
+  if (value instanceof Error) throw value;
+  // `() => publish(...)` returns the id of the message.
+  if (value === lastPublishedId) return { tag: 'done' };
+  throw check.wrongType("a handler's return value", 'undefined, discard(...) or handoff(...)', value);
 }
 
 // How a run does not end well: throw one of these. Any other exception is a failure of the kind `exception`.
@@ -124,18 +150,23 @@ export class Failure extends Error {
 }
 
 // Not the event's fault: the message is put back and comes again, after `retryAfter` milliseconds at least.
-export function transient(text, { retryAfter } = {}) {
-  return new Failure('transient', { text, retryAfter: millis(retryAfter) }, text);
+export function transient(text, options = {}) {
+  return new Failure('transient', { text: check.toText('text', text), retryAfter: retryDelay(options) }, text);
 }
 
 // The event failed, with a short stable kind that retry rules can name. Its session is blocked.
-export function failed(kind, text, { retryAfter } = {}) {
-  return new Failure('failed', { kind, text, retryAfter: millis(retryAfter) }, text);
+export function failed(kind, text = kind, options = {}) {
+  const val = { kind: check.toText('kind', kind), text: check.toText('text', text), retryAfter: retryDelay(options) };
+  return new Failure('failed', val, text);
+}
+
+function retryDelay(options) {
+  return check.optional(check.toDuration, 'retryAfter', check.toOptions('options', options, ['retryAfter']).retryAfter);
 }
 
 // The message can never be handled.
-export function deadLetter(reason, text) {
-  return new Failure('dead-letter', { reason, text }, text);
+export function deadLetter(reason, text = reason) {
+  return new Failure('dead-letter', { reason: check.toText('reason', reason), text: check.toText('text', text) }, text);
 }
 
 function failureOf(error) {
@@ -152,29 +183,43 @@ function failureOf(error) {
 // `{ entity, eventType, messageId, sessionId, correlationId, contentType, properties, json | body }`: `json` is any value, `body` a text or bytes,
 // `properties` an object, or a list of `{ name, value: { tag, val } }` where the AMQP type matters.
 export function publish(message) {
-  return answered('publish', () => outgoing.publish(outgoingMessage(message)));
+  lastPublishedId = answered('publish', () => outgoing.publish(outgoingMessage(message)));
+  return lastPublishedId;
 }
 
 // The same, to become visible at a Date, or at milliseconds since 1970.
 export function schedule(message, at) {
-  return answered('publish', () => outgoing.schedule(outgoingMessage(message), millis(at)));
+  lastPublishedId = answered('publish', () => outgoing.schedule(outgoingMessage(message), check.toTime('at', at)));
+  return lastPublishedId;
 }
 
-function outgoingMessage({ properties = {}, body, json, contentType, ...rest }) {
-  const text = json === undefined ? (body ?? '') : JSON.stringify(json);
-  return {
-    ...rest,
-    contentType: contentType ?? (json === undefined ? undefined : 'application/json'),
-    properties: Array.isArray(properties)
-      ? properties
-      : Object.entries(properties).map(([name, value]) => ({ name, value: propertyValue(value) })),
-    body: typeof text === 'string' ? new TextEncoder().encode(text) : text,
+const OPTIONAL_TEXTS = ['messageId', 'sessionId', 'correlationId', 'contentType'];
+const OUTGOING_KEYS = ['entity', 'eventType', 'json', 'body', 'properties', ...OPTIONAL_TEXTS];
+const RECEIVED_KEYS = ['eventId', 'subject', 'replyTo', 'enqueuedAt', 'bodyKind'];
+
+function outgoingMessage(message) {
+  // `{ ...received, entity }` forwards a message, and `json` then replaces its body.
+  const isForwarded = message?.bodyKind !== undefined;
+  const keys = isForwarded ? [...OUTGOING_KEYS, ...RECEIVED_KEYS] : OUTGOING_KEYS;
+  const { entity, eventType, json, body, properties = {} } = check.toOptions('message', message, keys);
+  const pairs = Array.isArray(properties) ? properties.map((item) => [item?.name, item?.value]) : properties;
+  const checked = {
+    entity: check.toText('entity', entity),
+    eventType: check.toText('eventType', eventType),
+    properties: check.toEntries('properties', pairs).map(([name, value]) => {
+      const label = `properties.${name}`;
+      return { name, value: check.toTagged(label, propertyValue(label, value), ['unsigned']) };
+    }),
+    body: check.toBody(json, isForwarded && json !== undefined ? undefined : body) ?? new Uint8Array(),
   };
+  for (const key of OPTIONAL_TEXTS) checked[key] = check.optional(check.toText, key, message[key]);
+  if (json !== undefined) checked.contentType ??= 'application/json';
+  return checked;
 }
 
-function propertyValue(value) {
+function propertyValue(name, value) {
   if (value === null) return { tag: 'null' };
-  if (value instanceof Date) return { tag: 'timestamp', val: millis(value) };
+  if (value instanceof Date) return { tag: 'timestamp', val: check.dateMillis(name, value) };
   if (value instanceof Uint8Array) return { tag: 'bytes', val: value };
   switch (typeof value) {
     case 'boolean':
@@ -186,7 +231,7 @@ function propertyValue(value) {
     case 'string':
       return { tag: 'text', val: value };
     default:
-      throw new TypeError(`a property cannot be a ${typeof value}`);
+      return value;
   }
 }
 
@@ -203,6 +248,14 @@ export const context = {
   remaining: () => Number(contextImport.remaining()),
   // W3C trace context of the message: `{ traceparent, tracestate }` or undefined.
   trace: () => contextImport.trace(),
+  // The format, envelope attributes, system properties and annotations of the message being handled.
+  metadata() {
+    const metadata = envelope.getMetadata();
+    for (const key of ['attributes', 'systemProperties', 'annotations', 'footer']) {
+      metadata[key] = Object.fromEntries(metadata[key].map(({ name, value }) => [name, plainValue(value)]));
+    }
+    return metadata;
+  },
 };
 
 // Lines for the host's log; they carry the message's ids by themselves.
@@ -220,13 +273,9 @@ export function answered(what, call) {
   } catch (error) {
     const answer = error?.payload;
     if (answer === undefined) throw error;
-    const text = answer.val ?? `${what}: ${answer.tag}`;
+    const text = answer.val?.text ?? answer.val ?? `${what}: ${answer.tag}`;
     const failure = answer.tag === 'unavailable' ? transient(text) : failed(`${what}-${answer.tag}`, text);
     failure.cause = answer;
     throw failure;
   }
-}
-
-function millis(time) {
-  return time === undefined || time === null ? undefined : BigInt(Math.trunc(Number(time)));
 }

@@ -7,22 +7,32 @@
 // Parameters are written `$1`, `$2`. Texts, booleans, bytes, null, whole numbers (numbers and BigInt) and other numbers go in as they are, dates as
 // times; `{ tag: 'decimal', val: '1.50' }` and the like say a type. Whole numbers come out as BigInt, decimals, UUIDs and JSON as texts, times as dates.
 
-import * as sql from 'sprag:handler/sql@0.1.0';
+import * as sql from 'sprag:handler/sql@0.1.1';
 
+import * as check from './arguments.js';
 import { answered } from './index.js';
 
 // An array with an object for each row.
 export function query(database, statement, parameters = []) {
-  const { columns, rows } = answered('sql', () => sql.query(database, statement, parameters.map(toValue)));
+  const { columns, rows } = answered('sql', () => sql.query(...toArguments(database, statement, parameters)));
   return rows.map((row) => Object.fromEntries(row.map((value, i) => [columns[i], fromValue(value)])));
 }
 
 // How many rows it inserted, changed or deleted.
 export function execute(database, statement, parameters = []) {
-  return Number(answered('sql', () => sql.execute(database, statement, parameters.map(toValue))));
+  return Number(answered('sql', () => sql.execute(...toArguments(database, statement, parameters))));
 }
 
-function toValue(value) {
+function toArguments(database, statement, parameters) {
+  if (!Array.isArray(parameters)) throw check.wrongType('parameters', 'an array', parameters);
+  const values = Array.from(parameters, (value, index) => {
+    const name = `parameters[${index}]`;
+    return check.toTagged(name, toValue(name, value), ['decimal', 'json']);
+  });
+  return [check.toText('database', database), check.toText('statement', statement), values];
+}
+
+function toValue(name, value) {
   if (value === null || value === undefined) return { tag: 'null' };
   switch (typeof value) {
     case 'boolean':
@@ -35,7 +45,7 @@ function toValue(value) {
       return { tag: 'text', val: value };
   }
   if (value instanceof Uint8Array) return { tag: 'bytes', val: value };
-  if (value instanceof Date) return { tag: 'timestamp', val: BigInt(value.getTime()) * 1000n };
+  if (value instanceof Date) return { tag: 'timestamp', val: check.dateMillis(name, value) * 1000n };
   return value;
 }
 

@@ -1,6 +1,6 @@
 export function get(key: string): Uint8Array | undefined;
 export function getText(key: string): string | undefined;
-export function getJson(key: string): any;
+export function getJson<T = any>(key: string): T | undefined;
 export function set(key: string, value: string | Uint8Array): void;
 export function setJson(key: string, value: unknown): void;
 export function remove(key: string): void;

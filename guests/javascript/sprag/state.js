@@ -4,13 +4,14 @@
 // A run sees its own writes. What it read is checked again when it commits: if another run changed it meanwhile, nothing
 // commits and the run is repeated. Values are bytes; `getJson` and `setJson` read and write them as JSON, and a text may be given for bytes.
 
-import * as state from 'sprag:handler/state@0.1.0';
+import * as state from 'sprag:handler/state@0.1.1';
 
+import * as check from './arguments.js';
 import { answered } from './index.js';
 
 // The value's bytes, or undefined.
 export function get(key) {
-  return answered('state', () => state.get(key));
+  return answered('state', () => state.get(check.toText('key', key)));
 }
 
 export function getText(key) {
@@ -24,28 +25,29 @@ export function getJson(key) {
 }
 
 export function set(key, value) {
-  answered('state', () => state.set(key, bytes(value)));
+  answered('state', () => state.set(check.toText('key', key), check.toBytes('value', value, 'setJson')));
 }
 
 export function setJson(key, value) {
-  set(key, JSON.stringify(value));
+  set(key, check.toJson('value', value));
 }
 
 // Removing what is not there is no error.
 export function remove(key) {
-  answered('state', () => state.delete(key));
+  answered('state', () => state.delete(check.toText('key', key)));
 }
 
 // Sets `value` (undefined: deletes) if the key now holds `expected` (undefined: is not there). Answers whether it did.
 export function compareAndSet(key, expected, value) {
-  return answered('state', () => state.compareAndSet(key, bytes(expected), bytes(value)));
+  const before = check.optional(check.toBytes, 'expected', expected);
+  const after = check.optional(check.toBytes, 'value', value);
+  return answered('state', () => state.compareAndSet(check.toText('key', key), before, after));
 }
 
 // Entries `{ key, value }` whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000).
-export function scan(prefix, { after, limit = 1000 } = {}) {
-  return answered('state', () => state.scan(prefix, after, limit));
-}
-
-function bytes(value) {
-  return typeof value === 'string' ? new TextEncoder().encode(value) : value;
+export function scan(prefix, options = {}) {
+  const { after, limit = 1000 } = check.toOptions('options', options, ['after', 'limit']);
+  const start = check.optional(check.toText, 'after', after);
+  const count = Number(check.toInteger('limit', limit, 0n, 2n ** 32n - 1n));
+  return answered('state', () => state.scan(check.toText('prefix', prefix), start, count));
 }

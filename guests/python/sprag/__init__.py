@@ -17,15 +17,22 @@ with the record that the message is done. So a handler may be run again for the 
 
 import json as _json
 import traceback
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
+from decimal import Decimal
 from typing import Any, Callable, Optional, Union
+from uuid import UUID
 
 import wit_world
 from componentize_py_types import Err
-from wit_world.imports import outgoing, types
+from wit_world.imports import envelope, outgoing, types
 
-from . import log
+from . import _arguments as _check
+from . import _text, log
+
+#: The contract that this SDK needs. `sprag build` looks for it here.
+CONTRACT = "sprag:handler@0.1.1"
 
 PropertyValue = types.PropertyValue
 Property = types.Property
@@ -35,9 +42,10 @@ _functions: dict[str, Callable[["Message"], Optional["Success"]]] = {}
 
 def on(*event_types: str):
     """Makes a function the one that handles these event types; `*` stands for any that no other handler names."""
+    names = [_check.to_text("an event type in @on(...)", name) for name in event_types]
 
     def register(function):
-        for event_type in event_types:
+        for event_type in names:
             _functions[event_type] = function
         return function
 
@@ -55,7 +63,7 @@ class WitWorld(wit_world.WitWorld):
             function = _functions.get(message.event_type) or _functions.get("*")
             if function is None:
                 raise failed("no-handler", f"this handler takes no {message.event_type}")
-            return _success(function(Message(message)))
+            return _success(function(Message(message, envelope.payload())))
         except Failure as failure:
             raise Err(failure.failure) from failure
         except Exception as error:
@@ -66,7 +74,8 @@ class WitWorld(wit_world.WitWorld):
 class Message:
     """A message, as the handler sees it. What is not there is None."""
 
-    def __init__(self, raw: types.Message):
+    def __init__(self, raw: types.Message, payload: Optional[bytes] = None):
+        self._payload = payload
         self.message_id = raw.message_id
         self.event_id = raw.event_id
         self.event_type = raw.event_type
@@ -78,17 +87,22 @@ class Message:
         self.enqueued_at = _time(raw.enqueued_at)
         #: Each with its AMQP type. `property(name)` is simpler.
         self.properties = raw.properties
+        #: The raw body, including any envelope.
         self.body = raw.body
         self.body_kind = raw.body_kind
 
-    def text(self) -> str:
-        """The body as text."""
-        return self.body.decode()
+    def payload(self) -> bytes:
+        """The business payload, without its envelope."""
+        return self.body if self._payload is None else self._payload
 
-    def json(self) -> Any:
-        """The body, read as JSON. A body that is none can never be handled: it goes to the dead letters as `bad-body`."""
+    def text(self) -> str:
+        """The payload as text."""
+        return self.payload().decode().removeprefix("\ufeff")
+
+    def json(self, **options: Any) -> Any:
+        """The payload, read by `json.loads` with these options. Invalid JSON is dead-lettered as `bad-body`."""
         try:
-            return _json.loads(self.body)
+            return _json.loads(_text.decode(self.payload()), **options)
         except ValueError as error:
             raise dead_letter("bad-body", f"{self.event_type}: {error}") from error
 
@@ -96,11 +110,7 @@ class Message:
         """The application property of this name, as the nearest Python value."""
         for property in self.properties:
             if property.name == name:
-                if isinstance(property.value, types.PropertyValue_Null):
-                    return None
-                if isinstance(property.value, types.PropertyValue_Timestamp):
-                    return _time(property.value.value)
-                return property.value.value
+                return _plain_value(property.value)
         return default
 
 
@@ -114,16 +124,18 @@ class Success:
 
 def discard(reason: str) -> Success:
     """Nothing to do with this message. Outcome `skipped`; what the run wrote and published is dropped."""
-    return Success(types.Success_Discard(reason))
+    return Success(types.Success_Discard(_check.to_display(reason)))
 
 
 def handoff(
-    reason: str, external_id: Optional[str] = None, expected_by: Union[datetime, int, None] = None
+    reason: str, external_id: Optional[str] = None, expected_by: Union[datetime, timedelta, int, None] = None
 ) -> Success:
     """A system outside goes on with the work and settles it later; the session waits until then.
 
-    `expected_by`, a time or milliseconds since 1970, is when it fails as `handoff-expired`."""
-    return Success(types.Success_Handoff(types.Handoff(reason, external_id, _millis(expected_by))))
+    `expected_by`, a time, a delay or milliseconds since 1970, is when it fails as `handoff-expired`."""
+    external_id = _check.to_optional_text("external_id", external_id)
+    deadline = _check.to_time("expected_by", expected_by)
+    return Success(types.Success_Handoff(types.Handoff(_check.to_display(reason), external_id, deadline)))
 
 
 def _success(value: Optional[Success]) -> types.Success:
@@ -131,7 +143,9 @@ def _success(value: Optional[Success]) -> types.Success:
         return types.Success_Done()
     if isinstance(value, Success):
         return value.success
-    raise TypeError("a handler returns nothing, discard(...) or handoff(...)")
+    if isinstance(value, Exception):
+        raise value
+    raise _check.wrong_type("a handler's return value", "None, discard(...) or handoff(...)", value)
 
 
 # How a run does not end well: raise one of these. Any other exception is a failure of the kind `exception`.
@@ -147,17 +161,20 @@ class Failure(Exception):
 
 def transient(text: str, retry_after: Union[timedelta, int, None] = None) -> Failure:
     """Not the event's fault: the message is put back and comes again, after `retry_after` (milliseconds) at least."""
-    return Failure(types.Failure_Transient(types.Transient(text, _millis(retry_after))), text)
+    delay = _check.to_duration("retry_after", retry_after)
+    return Failure(types.Failure_Transient(types.Transient(_check.to_display(text), delay)), text)
 
 
 def failed(kind: str, text: str, retry_after: Union[timedelta, int, None] = None) -> Failure:
     """The event failed, with a short stable kind that retry rules can name. Its session is blocked."""
-    return Failure(types.Failure_Failed(types.Failed(kind, text, _millis(retry_after))), text)
+    kind, delay = _check.to_text("kind", kind), _check.to_duration("retry_after", retry_after)
+    return Failure(types.Failure_Failed(types.Failed(kind, _check.to_display(text), delay)), text)
 
 
 def dead_letter(reason: str, text: str) -> Failure:
     """The message can never be handled."""
-    return Failure(types.Failure_DeadLetter(types.DeadLetter(reason, text)), text)
+    reason = _check.to_text("reason", reason)
+    return Failure(types.Failure_DeadLetter(types.DeadLetter(reason, _check.to_display(text))), text)
 
 
 # Outgoing messages.
@@ -183,7 +200,7 @@ def publish(
     *,
     json: Any = None,
     body: Union[str, bytes, None] = None,
-    at: Union[datetime, int, None] = None,
+    at: Union[datetime, timedelta, int, None] = None,
     message_id: Optional[str] = None,
     session_id: Optional[str] = None,
     correlation_id: Optional[str] = None,
@@ -192,54 +209,72 @@ def publish(
 ) -> str:
     """Holds a message back until the run has succeeded. Answers its id.
 
-    The body is `json`, any value, or `body`, a text or bytes. With `at`, a time or milliseconds since 1970, it becomes visible then.
+    The body is `json`, any value, or `body`, a text or bytes. With `at`, a time, a delay or milliseconds since 1970, it becomes visible then.
     `properties` is a dict, or a list of `Property` where the AMQP type matters."""
-    if body is None:
-        body = "" if json is None else _json.dumps(json)
-        content_type = content_type or (None if json is None else "application/json")
-    if properties is None or isinstance(properties, dict):
-        properties = [types.Property(name, _property_value(value)) for name, value in (properties or {}).items()]
+    content_type = content_type or (None if json is None else "application/json")
     message = outgoing.OutgoingMessage(
-        entity=entity,
-        event_type=event_type,
-        message_id=message_id,
-        session_id=session_id,
-        correlation_id=correlation_id,
-        content_type=content_type,
-        properties=properties,
-        body=body.encode() if isinstance(body, str) else body,
+        entity=_check.to_text("entity", entity),
+        event_type=_check.to_text("event_type", event_type),
+        message_id=_check.to_optional_text("message_id", message_id),
+        session_id=_check.to_optional_text("session_id", session_id),
+        correlation_id=_check.to_optional_text("correlation_id", correlation_id),
+        content_type=_check.to_optional_text("content_type", content_type),
+        properties=_properties(properties or {}),
+        body=_check.to_body(json, body) or b"",
     )
     try:
-        return outgoing.publish(message) if at is None else outgoing.schedule(message, _millis(at))
+        return outgoing.publish(message) if at is None else outgoing.schedule(message, _check.to_time("at", at))
     except Err as error:
         raise PublishFailed(error.value) from error
 
 
-def _property_value(value: Any) -> types.PropertyValue:
+def _properties(properties: object) -> list[types.Property]:
+    if isinstance(properties, (list, tuple)) and all(isinstance(item, Property) for item in properties):
+        properties = {item.name: item.value for item in properties}
+    if not isinstance(properties, Mapping):
+        raise _check.wrong_type("properties", "a dict or a list of Property", properties)
+    return [
+        Property(_check.to_text("a name in properties", name), _property_value(f"properties[{name!r}]", value))
+        for name, value in properties.items()
+    ]
+
+
+def _property_value(name: str, value: Any) -> types.PropertyValue:
+    if isinstance(value, types.PropertyValue):
+        return value
     # A bool is an int in Python, so it must come first.
     if value is None:
         return types.PropertyValue_Null()
     if isinstance(value, bool):
         return types.PropertyValue_Boolean(value)
     if isinstance(value, int):
+        value = _check.to_integer(name, value, high=2**64 - 1)
         return types.PropertyValue_Integer(value) if value < 2**63 else types.PropertyValue_Unsigned(value)
     if isinstance(value, float):
         return types.PropertyValue_Float(value)
     if isinstance(value, str):
-        return types.PropertyValue_Text(value)
+        return types.PropertyValue_Text(_check.to_text(name, value))
+    if isinstance(value, Decimal):
+        return types.PropertyValue_Text(str(value))
+    if isinstance(value, UUID):
+        return types.PropertyValue_Uuid(str(value))
     if isinstance(value, bytes):
         return types.PropertyValue_Bytes(value)
     if isinstance(value, datetime):
-        return types.PropertyValue_Timestamp(_millis(value))
-    raise TypeError(f"a property cannot be a {type(value).__name__}")
+        return types.PropertyValue_Timestamp(_check.since_epoch(value) // timedelta(milliseconds=1))
+    raise _check.wrong_type(name, "None, a bool, a number, a str, bytes, a UUID or a datetime", value)
 
 
-def _millis(time: Union[datetime, timedelta, int, None]) -> Optional[int]:
-    if isinstance(time, datetime):
-        time = time - datetime(1970, 1, 1, tzinfo=timezone.utc)
-    if isinstance(time, timedelta):
-        return time // timedelta(milliseconds=1)
-    return time
+def _plain_value(value: types.PropertyValue) -> Any:
+    if isinstance(value, types.PropertyValue_Null):
+        return None
+    if isinstance(value, types.PropertyValue_Timestamp):
+        try:
+            return _time(value.value)
+        except OverflowError:
+            # Outside the years 1 to 9999, as in an expiry time that means "never".
+            return value.value
+    return value.value
 
 
 def _time(millis: int) -> datetime:

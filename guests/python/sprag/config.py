@@ -4,10 +4,12 @@ from typing import Optional
 
 from wit_world.imports import config
 
+from . import _arguments as _check
+
 
 def get(key: str, default: Optional[str] = None) -> Optional[str]:
     """The value of this key: a text as it is, everything else as JSON."""
-    value = config.get(key)
+    value = config.get(_check.to_text("key", key))
     return default if value is None else value
 
 

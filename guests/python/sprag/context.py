@@ -1,5 +1,34 @@
 """Where and how this run takes place."""
 
+from dataclasses import dataclass
+from typing import Any
+
+from wit_world.imports import envelope
 from wit_world.imports.context import TraceContext, attempt, endpoint, handler, remaining, trace
 
-__all__ = ["TraceContext", "attempt", "endpoint", "handler", "remaining", "trace"]
+from . import Property, _plain_value
+
+__all__ = ["Metadata", "TraceContext", "attempt", "endpoint", "handler", "metadata", "remaining", "trace"]
+
+
+@dataclass
+class Metadata:
+    format: str
+    event_types: list[str]
+    deduplication_id: str | None
+    payload_content_type: str | None
+    attributes: dict[str, Any]
+    system_properties: dict[str, Any]
+    annotations: dict[str, Any]
+    footer: dict[str, Any]
+
+
+def metadata() -> Metadata:
+    """The format, envelope attributes, system properties and annotations of the message being handled."""
+    raw = envelope.get_metadata()
+    sections = map(_to_dict, (raw.attributes, raw.system_properties, raw.annotations, raw.footer))
+    return Metadata(raw.format, raw.event_types, raw.deduplication_id, raw.payload_content_type, *sections)
+
+
+def _to_dict(properties: list[Property]) -> dict[str, Any]:
+    return {item.name: _plain_value(item.value) for item in properties}

@@ -11,6 +11,7 @@ not change when the event comes back.
 """
 
 import json as _json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Optional, Union
@@ -19,7 +20,8 @@ from componentize_py_types import Err
 from wit_world.imports import outgoing_handler, streams
 from wit_world.imports import wasi_http_types as types
 
-from . import Failure, failed, transient
+from . import Failure, _text, failed, transient
+from . import _arguments as _check
 
 # Bytes asked for at a time.
 _PIECE = 64 << 10
@@ -58,7 +60,7 @@ class Answer:
 
     def json(self) -> Any:
         try:
-            return _json.loads(self.body)
+            return _json.loads(_text.decode(self.body))
         except ValueError as error:
             raise failed("http-answer", f"{self.host}: {error}") from error
 
@@ -107,22 +109,26 @@ def request(
 
     `url` is absolute. The body is `json`, any value, or `body`, a text or bytes. `timeout` is how long to wait for a connection, for the answer to begin,
     and for each piece of it; without it, and at most, until a tenth of the run's time is left."""
-    scheme, _, rest = url.partition("://")
+    scheme, _, rest = _check.to_text("url", url).partition("://")
     if scheme not in ("https", "http"):
         raise HttpFailed("invalid", "an address begins with https:// or http://")
     rest = rest.partition("#")[0]
     end = min((at for at in map(rest.find, "/?") if at >= 0), default=len(rest))
     host, path = rest[:end], rest[end:]
-    fields = [(name, value.encode()) for name, value in (headers or {}).items()]
-    if json is not None:
-        body = _json.dumps(json)
-        fields.append(("Content-Type", "application/json"))
-    content = body.encode() if isinstance(body, str) else body
+    if headers and not isinstance(headers, Mapping):
+        raise _check.wrong_type("headers", "a dict", headers)
+    fields = [
+        (_check.to_text("a name in headers", name), _check.to_text(f"headers[{name!r}]", value).encode())
+        for name, value in (headers or {}).items()
+    ]
+    if json is not None and not any(name.lower() == "content-type" for name, _ in fields):
+        fields.append(("Content-Type", b"application/json"))
+    content = _check.to_body(json, body)
     if content is not None:
         fields.append(("Content-Length", str(len(content)).encode()))
     try:
         made = types.OutgoingRequest(types.Fields.from_list(fields))
-        made.set_method(types.Method_Other(method))
+        made.set_method(types.Method_Other(_check.to_text("method", method)))
         made.set_scheme(types.Scheme_Https() if scheme == "https" else types.Scheme_Http())
         made.set_authority(host)
         made.set_path_with_query(path if path.startswith("/") else f"/{path}")
@@ -149,7 +155,9 @@ def request(
 def _options(timeout: Optional[timedelta]) -> Optional[types.RequestOptions]:
     if timeout is None:
         return None
-    nanos = timeout // timedelta(microseconds=1) * 1000
+    if not isinstance(timeout, timedelta):
+        raise _check.wrong_type("timeout", "a timedelta", timeout)
+    nanos = _check.to_integer("timeout in nanoseconds", timeout // timedelta(microseconds=1) * 1000, 0)
     options = types.RequestOptions()
     options.set_connect_timeout(nanos)
     options.set_first_byte_timeout(nanos)

@@ -2,18 +2,31 @@
 
 from wit_world.imports.log import Level, write
 
-
-def debug(text: object) -> None:
-    write(Level.DEBUG, str(text))
+from . import _arguments as _check
 
 
-def info(text: object) -> None:
-    write(Level.INFO, str(text))
+def debug(text: object, *args: object) -> None:
+    write(Level.DEBUG, _format(text, args))
 
 
-def warn(text: object) -> None:
-    write(Level.WARN, str(text))
+def info(text: object, *args: object) -> None:
+    write(Level.INFO, _format(text, args))
 
 
-def error(text: object) -> None:
-    write(Level.ERROR, str(text))
+def warn(text: object, *args: object) -> None:
+    write(Level.WARN, _format(text, args))
+
+
+def error(text: object, *args: object) -> None:
+    write(Level.ERROR, _format(text, args))
+
+
+warning = warn
+
+
+def _format(text: object, args: tuple[object, ...]) -> str:
+    """Formats like `logging` if the arguments fit the placeholders, and otherwise like `print`."""
+    try:
+        return _check.to_display(str(text) % args if args else text)
+    except (TypeError, ValueError):
+        return " ".join(map(_check.to_display, (text, *args)))

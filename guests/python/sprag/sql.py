@@ -5,6 +5,7 @@ It begins with the first statement and commits together with the record that the
 second copy, leaves nothing. A statement that fails changes nothing, and the run may go on. Parameters are written `$1`, `$2`.
 """
 
+from collections.abc import Iterable, Mapping
 from contextlib import contextmanager
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -15,6 +16,7 @@ from componentize_py_types import Err
 from wit_world.imports import sql
 
 from . import Failure, failed, transient
+from . import _arguments as _check
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
@@ -52,28 +54,36 @@ def _answered():
 def query(database: str, statement: str, parameters: list[Any] = []) -> list[dict[str, Any]]:
     """A dictionary for each row of one statement."""
     with _answered():
-        found = sql.query(database, statement, [_to_value(value) for value in parameters])
+        found = sql.query(*_to_arguments(database, statement, parameters))
     return [dict(zip(found.columns, map(_from_value, row))) for row in found.rows]
 
 
 def execute(database: str, statement: str, parameters: list[Any] = []) -> int:
     """Carries one statement out. Answers how many rows it inserted, changed or deleted."""
     with _answered():
-        return sql.execute(database, statement, [_to_value(value) for value in parameters])
+        return sql.execute(*_to_arguments(database, statement, parameters))
 
 
-def _to_value(value: Any) -> sql.Value:
+def _to_arguments(database: object, statement: object, parameters: object) -> tuple[str, str, list[sql.Value]]:
+    # These can be iterated, but would pass characters or keys.
+    if isinstance(parameters, (str, bytes, Mapping)) or not isinstance(parameters, Iterable):
+        raise _check.wrong_type("parameters", "a list or a tuple", parameters)
+    values = [_to_value(f"parameters[{index}]", value) for index, value in enumerate(parameters)]
+    return _check.to_text("database", database), _check.to_text("statement", statement), values
+
+
+def _to_value(name: str, value: Any) -> sql.Value:
     if value is None:
         return sql.Value_Null()
     # A boolean is an integer in Python, so it comes first.
     if isinstance(value, bool):
         return sql.Value_Boolean(value)
     if isinstance(value, int):
-        return sql.Value_Integer(value)
+        return sql.Value_Integer(_check.to_integer(name, value))
     if isinstance(value, float):
         return sql.Value_Float(value)
     if isinstance(value, str):
-        return sql.Value_Text(value)
+        return sql.Value_Text(_check.to_text(name, value))
     if isinstance(value, bytes):
         return sql.Value_Bytes(value)
     if isinstance(value, Decimal):
@@ -81,8 +91,8 @@ def _to_value(value: Any) -> sql.Value:
     if isinstance(value, UUID):
         return sql.Value_Uuid(str(value))
     if isinstance(value, datetime):
-        return sql.Value_Timestamp((value - _EPOCH) // timedelta(microseconds=1))
-    raise TypeError(f"{type(value).__name__} is no type of a parameter")
+        return sql.Value_Timestamp(_check.since_epoch(value) // timedelta(microseconds=1))
+    raise _check.wrong_type(name, "None, a bool, a number, a str, bytes, a UUID or a datetime", value)
 
 
 def _from_value(value: sql.Value) -> Any:

@@ -13,6 +13,7 @@ from componentize_py_types import Err
 from wit_world.imports import state
 
 from . import Failure, failed, transient
+from . import _arguments as _check
 
 
 class StateFailed(Failure):
@@ -38,7 +39,7 @@ def _answered():
 
 def get(key: str) -> Optional[bytes]:
     with _answered():
-        return state.get(key)
+        return state.get(_check.to_text("key", key))
 
 
 def get_json(key: str, default: Any = None) -> Any:
@@ -48,30 +49,32 @@ def get_json(key: str, default: Any = None) -> Any:
 
 def set(key: str, value: Union[str, bytes]) -> None:
     with _answered():
-        state.set(key, _bytes(value))
+        state.set(_check.to_text("key", key), _check.to_bytes("value", value, "set_json"))
 
 
 def set_json(key: str, value: Any) -> None:
-    set(key, json.dumps(value))
+    set(key, _check.to_json("value", value))
 
 
 def delete(key: str) -> None:
     """Deleting what is not there is no error."""
     with _answered():
-        state.delete(key)
+        state.delete(_check.to_text("key", key))
 
 
 def compare_and_set(key: str, expected: Union[str, bytes, None], value: Union[str, bytes, None]) -> bool:
     """Sets `value` (None: deletes) if the key now holds `expected` (None: is not there). Answers whether it did."""
     with _answered():
-        return state.compare_and_set(key, _bytes(expected), _bytes(value))
+        return state.compare_and_set(_check.to_text("key", key), _bytes("expected", expected), _bytes("value", value))
 
 
 def scan(prefix: str, after: Optional[str] = None, limit: int = 1000) -> list[tuple[str, bytes]]:
     """Entries whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000)."""
+    prefix, after = _check.to_text("prefix", prefix), _check.to_optional_text("after", after)
+    limit = _check.to_integer("limit", limit, 0, 2**32 - 1)
     with _answered():
         return [(entry.key, entry.value) for entry in state.scan(prefix, after, limit)]
 
 
-def _bytes(value: Union[str, bytes, None]) -> Optional[bytes]:
-    return value.encode() if isinstance(value, str) else value
+def _bytes(name: str, value: Union[str, bytes, None]) -> Optional[bytes]:
+    return None if value is None else _check.to_bytes(name, value)

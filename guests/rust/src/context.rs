@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::bindings::sprag::handler::context;
+use crate::bindings::sprag::handler::{context, envelope};
 
 pub use crate::bindings::sprag::handler::context::TraceContext;
 
@@ -29,4 +29,9 @@ pub fn remaining() -> Duration {
 /// W3C trace context of the message, if it carries one.
 pub fn trace() -> Option<TraceContext> {
     context::trace()
+}
+
+/// The format, envelope attributes, system properties and annotations of the message being handled.
+pub fn metadata() -> crate::Metadata {
+    envelope::get_metadata()
 }

@@ -29,6 +29,7 @@ use wasip2::http::types::{
 use wasip2::io::streams::StreamError;
 
 use crate::Failure;
+use crate::errors::ToFailure;
 
 /// Bytes asked for at a time.
 const PIECE: u64 = 64 << 10;
@@ -224,7 +225,7 @@ impl Answer {
     }
 
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        serde_json::from_slice(&self.body)
+        crate::json::from_slice(&self.body)
             .map_err(|error| Failure::failed("http-answer", format!("{}: {error}", self.host)))
     }
 }
@@ -266,9 +267,9 @@ impl fmt::Display for HttpError {
 
 impl std::error::Error for HttpError {}
 
-impl From<HttpError> for Failure {
-    fn from(error: HttpError) -> Failure {
-        match error {
+impl ToFailure for HttpError {
+    fn to_failure(&self) -> Failure {
+        match self {
             HttpError::Denied(text) => Failure::failed("http-denied", text),
             HttpError::Invalid(text) => Failure::failed("http-invalid", text),
             HttpError::TooMuch(text) => Failure::failed("http-too-much", text),

@@ -32,7 +32,10 @@
 //! The features `state`, `sql`, `config` and `http` add the modules of those names, and with them the import that `sprag.toml`
 //! must grant. A component only imports what it calls.
 
-#[cfg(all(feature = "memory", target_arch = "wasm32"))]
+mod errors;
+mod json;
+// On WASI the C library frees memory that the global allocator handed to the host, so both must be the same allocator.
+#[cfg(all(feature = "memory", target_arch = "wasm32", target_os = "unknown"))]
 mod memory;
 mod message;
 mod outcome;
@@ -50,11 +53,12 @@ pub mod sql;
 #[cfg(feature = "state")]
 pub mod state;
 
+pub use bindings::sprag::handler::envelope::Metadata;
 pub use bindings::sprag::handler::outgoing::PublishError;
 pub use bindings::sprag::handler::types::{
-    BodyKind, DeadLetter, Failed, Failure, Handoff, Message, Property, PropertyValue, Success, Transient,
+    BodyKind, DeadLetter, Failed, Failure, Handoff, Property, PropertyValue, Success, Transient,
 };
-pub use message::Event;
+pub use message::{Event, Message};
 pub use outgoing::Outgoing;
 
 /// What `wit-bindgen` makes of the contract: for [`export!`], and for what this crate does not wrap.
@@ -66,10 +70,10 @@ pub mod bindings {
         inline: "
             package sprag:sdk;
             world guest {
-                include sprag:handler/handler@0.1.0;
-                import sprag:handler/state@0.1.0;
-                import sprag:handler/sql@0.1.0;
-                import sprag:handler/config@0.1.0;
+                include sprag:handler/handler@0.1.1;
+                import sprag:handler/state@0.1.1;
+                import sprag:handler/sql@0.1.1;
+                import sprag:handler/config@0.1.1;
             }
         ",
         world: "sprag:sdk/guest",
@@ -107,12 +111,14 @@ macro_rules! export {
                     $crate::__describe::<$handler>()
                 }
 
-                fn handle(message: $crate::Message) -> ::core::result::Result<$crate::Success, $crate::Failure> {
+                fn handle(
+                    message: $crate::bindings::Message,
+                ) -> ::core::result::Result<$crate::Success, $crate::Failure> {
                     $crate::__handle::<$handler>(message)
                 }
-            }
+    }
 
-    $crate::bindings::export_bindings!(Exported with_types_in $crate::bindings);
+            $crate::bindings::export_bindings!(Exported with_types_in $crate::bindings);
         };
     };
 }
@@ -125,8 +131,8 @@ pub fn __describe<H: Handler>() -> bindings::sprag::handler::types::HandlerInfo 
 }
 
 #[doc(hidden)]
-pub fn __handle<H: Handler>(message: Message) -> Result<Success, Failure> {
+pub fn __handle<H: Handler>(message: bindings::Message) -> Result<Success, Failure> {
     // A panic ends the run as `trap`, which says nothing; its text belongs into the host's log.
     std::panic::set_hook(Box::new(|panic| log::error(panic)));
-    H::handle(message)
+    H::handle(Message::receive(message))
 }

@@ -4,9 +4,33 @@ use std::ops::Deref;
 
 use serde::de::DeserializeOwned;
 
-use crate::{BodyKind, Failure, Message, Property, PropertyValue};
+use crate::bindings::{self, sprag::handler::envelope};
+use crate::{BodyKind, Failure, Property, PropertyValue};
 
-/// A message whose body has been read as JSON. It stays at hand: `event.session_id`, `event.property("region")`.
+/// A received message. [`context::metadata`](crate::context::metadata) has its less common fields.
+#[derive(Debug, Clone)]
+pub struct Message {
+    pub message_id: Option<String>,
+    /// Stays the same through retries and resubmissions.
+    pub event_id: String,
+    /// The name under which the handler claimed the message; for `*`, the type that the producer gave it.
+    pub event_type: String,
+    pub session_id: Option<String>,
+    pub correlation_id: Option<String>,
+    pub content_type: Option<String>,
+    pub subject: Option<String>,
+    pub reply_to: Option<String>,
+    /// Milliseconds since 1970.
+    pub enqueued_at: u64,
+    pub properties: Vec<Property>,
+    /// The raw body, including any envelope.
+    pub body: Vec<u8>,
+    pub body_kind: BodyKind,
+    /// The payload, where it differs from the body. Read it with [`Message::payload`].
+    pub unwrapped: Option<Vec<u8>>,
+}
+
+/// A message whose payload has been read as JSON. It stays at hand: `event.session_id`, `event.property("region")`.
 #[derive(Debug, Clone)]
 pub struct Event<T> {
     pub body: T,
@@ -37,23 +61,47 @@ impl Message {
             properties: Vec::new(),
             body: body.into(),
             body_kind: BodyKind::Data,
+            unwrapped: None,
         }
     }
 
-    /// The body, read as JSON. A body that does not fit can never be handled: `?` sends it to the dead letters as `bad-body`.
+    pub(crate) fn receive(raw: bindings::Message) -> Message {
+        Message {
+            message_id: raw.message_id,
+            event_id: raw.event_id,
+            event_type: raw.event_type,
+            session_id: raw.session_id,
+            correlation_id: raw.correlation_id,
+            content_type: raw.content_type,
+            subject: raw.subject,
+            reply_to: raw.reply_to,
+            enqueued_at: raw.enqueued_at,
+            properties: raw.properties,
+            body: raw.body,
+            body_kind: raw.body_kind,
+            unwrapped: envelope::payload(),
+        }
+    }
+
+    /// The business payload, without its envelope.
+    pub fn payload(&self) -> &[u8] {
+        self.unwrapped.as_deref().unwrap_or(&self.body)
+    }
+
+    /// The payload, read as JSON. One that does not fit can never be handled: `?` sends it to the dead letters as `bad-body`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        serde_json::from_slice(&self.body)
+        crate::json::from_slice(self.payload())
             .map_err(|error| Failure::dead_letter("bad-body", format!("{}: {error}", self.event_type)))
     }
 
-    /// The message with its body read as JSON.
+    /// The message with its payload read as JSON.
     pub fn event<T: DeserializeOwned>(self) -> Result<Event<T>, Failure> {
         Ok(Event { body: self.json()?, message: self })
     }
 
-    /// The body as text, if it is UTF-8.
+    /// The payload as text, if it is UTF-8.
     pub fn text(&self) -> Option<&str> {
-        std::str::from_utf8(&self.body).ok()
+        std::str::from_utf8(self.payload()).ok().map(|text| text.strip_prefix('\u{feff}').unwrap_or(text))
     }
 
     /// The application property of this name.

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::errors::ToFailure;
 use crate::{DeadLetter, Failed, Failure, Handoff, PublishError, Success, Transient};
 
 impl Success {
@@ -60,15 +61,15 @@ impl Failure {
 }
 
 /// Something that should have become JSON did not: a bug of the handler.
-impl From<serde_json::Error> for Failure {
-    fn from(error: serde_json::Error) -> Failure {
-        Failure::failed("json", error.to_string())
+impl ToFailure for serde_json::Error {
+    fn to_failure(&self) -> Failure {
+        Failure::failed("json", self.to_string())
     }
 }
 
-impl From<PublishError> for Failure {
-    fn from(error: PublishError) -> Failure {
-        match error {
+impl ToFailure for PublishError {
+    fn to_failure(&self) -> Failure {
+        match self {
             PublishError::NotAllowed(text) => Failure::failed("publish-not-allowed", text),
             PublishError::Invalid(text) => Failure::failed("publish-invalid", text),
             PublishError::TooMuch(text) => Failure::failed("publish-too-much", text),

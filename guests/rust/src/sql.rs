@@ -18,6 +18,7 @@
 
 use crate::Failure;
 use crate::bindings::sprag::handler::sql;
+use crate::errors::ToFailure;
 
 pub use crate::bindings::sprag::handler::sql::{Failure as StatementFailure, Rows, SqlError, Value};
 
@@ -106,9 +107,9 @@ impl<T: Into<Value>> From<Option<T>> for Value {
     }
 }
 
-impl From<SqlError> for Failure {
-    fn from(error: SqlError) -> Failure {
-        match error {
+impl ToFailure for SqlError {
+    fn to_failure(&self) -> Failure {
+        match self {
             SqlError::Refused(text) => Failure::failed("sql-refused", text),
             SqlError::Failed(StatementFailure { code, text, .. }) => Failure::failed("sql", format!("{text} ({code})")),
             SqlError::TooMuch(text) => Failure::failed("sql-too-much", text),

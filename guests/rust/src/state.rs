@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::Failure;
 use crate::bindings::sprag::handler::state;
+use crate::errors::ToFailure;
 
 pub use crate::bindings::sprag::handler::state::{Entry, StateError};
 
@@ -21,7 +22,7 @@ pub fn get(key: &str) -> Result<Option<Vec<u8>>, StateError> {
 /// The value of this key, read as JSON.
 pub fn get_json<T: DeserializeOwned>(key: &str) -> Result<Option<T>, Failure> {
     let Some(bytes) = state::get(key)? else { return Ok(None) };
-    serde_json::from_slice(&bytes)
+    crate::json::from_slice(&bytes)
         .map(Some)
         .map_err(|error| Failure::failed("state-value", format!("state {key:?}: {error}")))
 }
@@ -61,9 +62,9 @@ pub fn scan_page(prefix: &str, after: Option<&str>, limit: u32) -> Result<Vec<En
     state::scan(prefix, after, limit)
 }
 
-impl From<StateError> for Failure {
-    fn from(error: StateError) -> Failure {
-        match error {
+impl ToFailure for StateError {
+    fn to_failure(&self) -> Failure {
+        match self {
             StateError::Invalid(text) => Failure::failed("state-invalid", text),
             // The run ends as transient whatever it returns; this says the same.
             StateError::Unavailable => Failure::transient("the state's store could not be reached"),

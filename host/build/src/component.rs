@@ -9,7 +9,7 @@ use wasi_preview1_component_adapter_provider::{
 use wit_component::{ComponentEncoder, DecodedWasm};
 use wit_parser::{Resolve, World, WorldItem, WorldKey};
 
-use crate::{Doing, Error, Project, embedded};
+use crate::{Doing, Error, Project, embedded, sdk};
 
 /// A WIT folder that is complete, and the world in it.
 pub(crate) struct Wit {
@@ -27,7 +27,12 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
     if own.is_dir() {
         copy_folder(&own, &folder)?;
     } else {
-        write(&folder.join("world.wit"), &embedded::world("guest", &project.name, &[]))?;
+        let world = embedded::world("guest", &project.name, &[]);
+        write(&folder.join("world.wit"), &world.replace(embedded::VERSION, embedded::FIRST_VERSION))?;
+    }
+    // The SDK decides the version: it imports the contract's interfaces by their versioned names.
+    if sdk::is_current(project) {
+        sdk::update_wit(&folder)?;
     }
     let texts = texts(&folder)?;
     if texts.contains("wasi:http/") && !texts.contains("package wasi:http") {
@@ -37,7 +42,9 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
     // The contract may lie in `deps` under any name, so the question is whether it resolves.
     let mut parsed = resolve.push_dir(&folder);
     if parsed.is_err() {
-        write(&folder.join(embedded::CONTRACT_FILE), embedded::CONTRACT)?;
+        let is_current = texts.contains(&format!("sprag:handler/handler{}", embedded::VERSION));
+        let contract = if is_current { embedded::CONTRACT } else { embedded::FIRST_CONTRACT };
+        write(&folder.join(embedded::CONTRACT_FILE), contract)?;
         resolve = Resolve::default();
         parsed = resolve.push_dir(&folder);
     }
@@ -120,7 +127,7 @@ fn copy_folder(from: &Path, to: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-fn write(file: &Path, text: &str) -> Result<(), Error> {
+pub(crate) fn write(file: &Path, text: &str) -> Result<(), Error> {
     let doing = || format!("writing {}", file.display());
     fs::create_dir_all(file.parent().expect("the file lies in a folder")).doing(doing)?;
     fs::write(file, text).doing(doing)

@@ -2,6 +2,12 @@
 
 /// `wit/handler.wit`.
 pub(crate) const CONTRACT: &str = include_str!("../../../wit/handler.wit");
+/// How [`CONTRACT`] and the SDKs that need it spell its version.
+pub(crate) const VERSION: &str = "@0.1.1";
+
+/// The contract for projects that still have the first SDK.
+pub(crate) const FIRST_CONTRACT: &str = include_str!("../../../wit/0.1.0/handler.wit");
+pub(crate) const FIRST_VERSION: &str = "@0.1.0";
 
 /// The part of WASI that requests over HTTP need.
 pub(crate) const WASI_HTTP: &str = include_str!("../templates/wasi-http.wit");
@@ -21,16 +27,17 @@ macro_rules! files {
 
 pub(crate) const RUST: &[File] = files!("rust":
     "Cargo.toml", "src/lib.rs", "src/message.rs", "src/outcome.rs", "src/outgoing.rs", "src/context.rs", "src/log.rs", "src/config.rs",
-    "src/http.rs", "src/memory.rs", "src/sql.rs",
+    "src/http.rs", "src/memory.rs", "src/sql.rs", "src/errors.rs", "src/json.rs",
     "src/state.rs", "wit/handler.wit",
 );
 
 pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
     "index.js", "index.d.ts", "http.js", "http.d.ts", "sql.js", "sql.d.ts", "state.js", "state.d.ts", "config.js", "config.d.ts",
+    "arguments.js", "json.js",
 );
 
 pub(crate) const PYTHON: &[File] = files!("python/sprag":
-    "__init__.py", "context.py", "log.py", "config.py", "http.py", "sql.py", "state.py",
+    "__init__.py", "context.py", "log.py", "config.py", "http.py", "sql.py", "state.py", "_arguments.py", "_text.py",
 );
 
 pub(crate) const C: &[File] = files!("c/sprag":
@@ -41,11 +48,11 @@ pub(crate) const C: &[File] = files!("c/sprag":
 pub(crate) fn world(world: &str, package: &str, imports: &[crate::Import]) -> String {
     let import = |import: &crate::Import| match import {
         crate::Import::Http => "  import wasi:http/outgoing-handler@0.2.0;\n".to_owned(),
-        own => format!("  import sprag:handler/{own}@0.1.0;\n"),
+        own => format!("  import sprag:handler/{own}{VERSION};\n"),
     };
     let imports: String = imports.iter().map(import).collect();
     format!(
-        "package handlers:{};\n\nworld {world} {{\n  include sprag:handler/handler@0.1.0;\n{imports}}}\n",
+        "package handlers:{};\n\nworld {world} {{\n  include sprag:handler/handler{VERSION};\n{imports}}}\n",
         wit_name(package)
     )
 }

@@ -17,6 +17,7 @@ mod pypi;
 mod python;
 mod rust;
 mod scaffold;
+mod sdk;
 mod toolbox;
 
 use std::io::Write;
@@ -119,7 +120,7 @@ pub fn build_project(
     let started = Instant::now();
     let out = out.map_or_else(|| project.default_out(), Path::to_owned);
     let file = out.join(format!("{}.wasm", project.name));
-    let compiler = Compiler::find(project.language, &project.folder, toolbox)?;
+    let compiler = Compiler::find(project.language, &project.folder, sdk::is_current(project), toolbox)?;
     if let Compiler::Rust(toolchain) = &compiler {
         toolchain.lock_versions(project, toolbox, report)?;
     }
@@ -160,7 +161,7 @@ pub fn build_project(
 
 /// What [`build`] would compile handlers of this language with, in this folder; else what is missing.
 pub fn compiler(language: Language, folder: &Path, toolbox: &Toolbox) -> Result<String, Error> {
-    match Compiler::find(language, folder, toolbox)? {
+    match Compiler::find(language, folder, true, toolbox)? {
         Compiler::Rust(toolchain) => Ok(toolchain.describe()),
         Compiler::JavaScript(componentizer) => componentizer.describe(toolbox),
         Compiler::Python(componentizer) => componentizer.describe(toolbox),
@@ -176,9 +177,9 @@ enum Compiler {
 }
 
 impl Compiler {
-    fn find(language: Language, folder: &Path, toolbox: &Toolbox) -> Result<Compiler, Error> {
+    fn find(language: Language, folder: &Path, current_sdk: bool, toolbox: &Toolbox) -> Result<Compiler, Error> {
         Ok(match language {
-            Language::Rust => Compiler::Rust(toolbox.rust(folder)?),
+            Language::Rust => Compiler::Rust(rust::Toolchain::find(folder, current_sdk)?),
             Language::JavaScript => Compiler::JavaScript(javascript::Componentizer::find()?),
             Language::Python => Compiler::Python(python::Componentizer::find()?),
             Language::C => Compiler::C(c::Clang::find(toolbox)?),

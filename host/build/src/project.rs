@@ -213,9 +213,8 @@ impl Project {
 
     /// Its files with this extension, relative to the folder, in order.
     pub(crate) fn sources(&self, extension: &str) -> Result<Vec<PathBuf>, Error> {
-        let mut files = BTreeMap::new();
-        collect_files(&self.folder, &mut BTreeSet::new(), &mut files)?;
-        let files = files.into_keys().filter(|file| file.extension().is_some_and(|it| it == extension));
+        let files =
+            source_files(&self.folder)?.into_iter().filter(|file| file.extension().is_some_and(|it| it == extension));
         Ok(files.map(|file| below(&self.folder, &file)).collect())
     }
 
@@ -244,11 +243,16 @@ impl Project {
     }
 }
 
+/// The source files below a directory, in order.
+pub(crate) fn source_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
+    let mut files = BTreeMap::new();
+    collect_files(directory, &mut BTreeSet::new(), &mut files)?;
+    Ok(files.into_keys().collect())
+}
+
 /// Copies a project's sources, links resolved: into a sandbox that a compiler sees nothing outside of.
 pub(crate) fn copy_sources(from: &Path, to: &Path) -> Result<(), Error> {
-    let mut files = BTreeMap::new();
-    collect_files(from, &mut BTreeSet::new(), &mut files)?;
-    for file in files.keys() {
+    for file in &source_files(from)? {
         let target = to.join(below(from, file));
         let doing = || format!("copying {}", file.display());
         fs::create_dir_all(target.parent().expect("a file lies in a folder")).doing(doing)?;
@@ -343,7 +347,7 @@ fn toml_file(file: &Path) -> Result<toml::Table, Error> {
     read(file).and_then(|text| toml::from_str(&text).map_err(|error| not_readable(file, &error)))
 }
 
-fn read(file: &Path) -> Result<String, Error> {
+pub(crate) fn read(file: &Path) -> Result<String, Error> {
     fs::read_to_string(file).doing(|| format!("reading {}", file.display()))
 }
 

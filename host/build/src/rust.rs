@@ -1,4 +1,4 @@
-//! Rust: a core module by Cargo, wrapped here.
+//! Rust: compiled by Cargo for WASI 0.2, or else to a core module without WASI, which is wrapped here.
 //!
 //! The usual toolchain has a standard library for WebAssembly, by `rustup target add`. Where none can be had (Debian's packages have
 //! none; rustup may have no network) the standard library's source is compiled along, which needs its sources and a linker.
@@ -20,17 +20,20 @@ pub(crate) struct Toolchain {
     version: String,
 }
 
-const TARGETS: [&str; 2] = ["wasm32-unknown-unknown", "wasm32-wasip2"];
+const WASI: &str = "wasm32-wasip2";
+const BARE: &str = "wasm32-unknown-unknown";
 const LINKERS: [&str; 7] =
     ["wasm-ld", "wasm-ld-21", "wasm-ld-20", "wasm-ld-19", "wasm-ld-18", "wasm-ld-17", "wasm-ld-16"];
 
 impl Toolchain {
-    pub(crate) fn find(folder: &Path) -> Result<Toolchain, Error> {
+    pub(crate) fn find(folder: &Path, current_sdk: bool) -> Result<Toolchain, Error> {
+        // The first SDK's allocator corrupts the heap of WASI's C library.
+        let targets = if current_sdk { [WASI, BARE] } else { [BARE, WASI] };
         let on_path = find_program("rustc").map(|_| None);
         let debian = Path::new("/usr/bin/rustc").is_file().then(|| Some(PathBuf::from("/usr/bin")));
         let candidates: Vec<Option<PathBuf>> = on_path.into_iter().chain(debian).collect();
         for bin in &candidates {
-            for target in TARGETS {
+            for target in targets {
                 let Some(library) = rustc(bin.as_deref(), folder, &["--print", "target-libdir", "--target", target])
                 else {
                     continue;
@@ -55,13 +58,13 @@ impl Toolchain {
             if sources && (own_linker || linker.is_some()) {
                 let linker = if own_linker { None } else { linker.map(|linker| linker.to_string()) };
                 let version = version(bin.as_deref(), folder);
-                return Ok(Toolchain { bin, target: TARGETS[0], build_std: Some(linker), version });
+                return Ok(Toolchain { bin, target: BARE, build_std: Some(linker), version });
             }
         }
         Err(Error::MissingTool {
             tool: "A Rust toolchain that compiles for WebAssembly",
             needed_for: "handlers in Rust",
-            get: "Get it by `rustup target add wasm32-unknown-unknown` (rustup is at https://rustup.rs), or on Debian without rustup's \
+            get: "Get it by `rustup target add wasm32-wasip2` (rustup is at https://rustup.rs), or on Debian without rustup's \
                   network by `apt-get install --no-install-recommends rustc-web cargo-web rust-web-src lld-19`."
                 .to_owned(),
         })
@@ -94,10 +97,14 @@ impl Toolchain {
         let first = self.build_std.is_some() && !target_folder.join(self.target).is_dir();
         let hint = if first { " (with the standard library, this once: some minutes)" } else { "" };
         report(Progress::Step(&format!("{name}: compiling Rust for {}{hint}", self.target)));
+        if self.target == BARE && crate::sdk::is_current(project) {
+            let missing = "this target has no clock, random numbers, output or files";
+            report(Progress::Step(&format!("{name}: {missing}; run `rustup target add {WASI}` to get them")));
+        }
 
         let mut command = self.cargo(&project.folder);
         command.args([
-            "build",
+            "rustc",
             "--release",
             "--lib",
             "--target",
@@ -112,7 +119,11 @@ impl Toolchain {
                 command.arg("--config").arg(format!("target.{}.linker={linker:?}", self.target));
             }
         }
-        let messages = run(toolbox, &format!("{name}: cargo build"), &mut command, report)?;
+        if self.target == WASI {
+            // Growing a fresh instance's memory costs more than a small handler's whole run; untouched memory is free.
+            command.args(["--", "-Clink-arg=--initial-heap=131072"]);
+        }
+        let messages = run(toolbox, &format!("{name}: cargo build"), &mut command, report).map_err(diagnostics_only)?;
         let Some(artifact) = wasm_artifact(&messages, &project.folder) else {
             return Err(Error::NotAHandler {
                 handler: name.clone(),
@@ -143,6 +154,14 @@ impl Toolchain {
         command.current_dir(folder);
         command
     }
+}
+
+/// Drops Cargo's JSON messages and progress lines from a failed build's output.
+fn diagnostics_only(error: Error) -> Error {
+    let Error::Step { step, output } = error else { return error };
+    let noise = ["{\"reason\":", "   Compiling ", "Compiling ", " Downloading ", "  Downloaded "];
+    let lines: Vec<&str> = output.lines().filter(|line| !noise.iter().any(|start| line.starts_with(start))).collect();
+    Error::Step { step, output: lines.join("\n") }
 }
 
 /// What this `rustc` prints, or none if it cannot.

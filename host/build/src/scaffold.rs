@@ -135,8 +135,8 @@ fn fill(template: &str, name: &str, with: &[Import]) -> String {
         text.push_str(&line);
         text.push('\n');
     }
-    let quoted: Vec<String> = with.iter().map(|import| format!("\"{import}\"")).collect();
-    text.replace("{{name}}", name).replace("{{features}}", &quoted.join(", ")).replace("{{grants}}", &grants.join(", "))
+    let features: String = with.iter().map(|import| format!(", \"{import}\"")).collect();
+    text.replace("{{name}}", name).replace("{{features}}", &features).replace("{{grants}}", &grants.join(", "))
 }
 
 /// A name that is good as a package, a file, a queue and an endpoint, on every system and in every language.

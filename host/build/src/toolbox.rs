@@ -11,7 +11,7 @@ use std::{env, thread};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::{Doing, Error, Progress, Report, project, replace, rust};
+use crate::{Doing, Error, Progress, Report, project, replace};
 
 /// The folder for pinned tools, shared build results and stamps. Safe to delete at any time, and to share between processes.
 #[derive(Debug, Clone)]
@@ -86,10 +86,6 @@ impl Toolbox {
         if let Some(mut running) = self.running() {
             running.groups.retain(|group| *group != Pid::from_child(child));
         }
-    }
-
-    pub(crate) fn rust(&self, folder: &Path) -> Result<rust::Toolchain, Error> {
-        rust::Toolchain::find(folder)
     }
 
     /// Rust's build results for every project: what they have in common, the standard library above all, is compiled once.

@@ -69,35 +69,35 @@ fn assert_exports(file: &Path) {
 }
 
 fn interfaces(names: &[&str]) -> BTreeSet<String> {
-    names.iter().map(|name| format!("sprag:handler/{name}@0.1.0")).collect()
+    names.iter().map(|name| format!("sprag:handler/{name}@0.1.1")).collect()
 }
 
 /// A Rust component imports what it calls: the template logs, and the SDK's world names more than that.
 #[test]
 fn rust() {
-    assert_eq!(new_builds("greeter-plain", Language::Rust, &[]), interfaces(&["log", "types"]));
+    assert_eq!(new_builds("greeter-plain", Language::Rust, &[]), interfaces(&["envelope", "log", "types"]));
     let with = new_builds("greeter-with", Language::Rust, &[Import::State, Import::Config, Import::Http]);
-    assert_eq!(with, interfaces(&["config", "log", "state", "types"]));
+    assert_eq!(with, interfaces(&["config", "envelope", "log", "state", "types"]));
 }
 
 #[test]
 fn javascript() {
     let with = new_builds("greeter-js", Language::JavaScript, &[Import::State, Import::Http]);
-    assert_eq!(with, interfaces(&["context", "log", "outgoing", "state", "types"]));
+    assert_eq!(with, interfaces(&["context", "envelope", "log", "outgoing", "state", "types"]));
 }
 
 #[test]
 fn python() {
     let with = new_builds("greeter-py", Language::Python, &[Import::Config, Import::Http]);
-    assert_eq!(with, interfaces(&["config", "context", "log", "outgoing", "types"]));
+    assert_eq!(with, interfaces(&["config", "context", "envelope", "log", "outgoing", "types"]));
 }
 
 /// A component in C imports what it calls, too; what its C library imports, the adapter for WASI has.
 #[test]
 fn c() {
-    assert_eq!(new_builds("greeter-c", Language::C, &[]), interfaces(&["log", "types"]));
+    assert_eq!(new_builds("greeter-c", Language::C, &[]), interfaces(&["envelope", "log", "types"]));
     let with = new_builds("greeter-c-with", Language::C, &[Import::State, Import::Sql, Import::Config]);
-    assert_eq!(with, interfaces(&["config", "log", "sql", "state", "types"]));
+    assert_eq!(with, interfaces(&["config", "envelope", "log", "sql", "state", "types"]));
 }
 
 /// Two packages of one name share Cargo's result files; each must get its own component.
@@ -141,6 +141,7 @@ fn an_error_in_the_source_is_shown_with_its_place_and_the_old_component_stays() 
         let error = build_one(&folder).unwrap_err();
         assert!(matches!(error, Error::Step { .. }), "{error}");
         assert!(error.to_string().contains(place), "{error}");
+        assert!(!error.to_string().contains("\"reason\""), "Cargo's JSON is left out: {error}");
         assert_eq!(fs::read_to_string(&old).unwrap(), "old");
     }
 }
@@ -156,6 +157,7 @@ fn a_rust_library_that_exports_no_handler_is_refused() {
 
 /// What [`build_elsewhere`] runs.
 #[test]
+#[ignore = "subprocess entry point of build_elsewhere"]
 fn elsewhere_child() {
     let Some(folder) = env::var_os("SPRAG_BUILD_ELSEWHERE") else { return };
     match build_one(Path::new(&folder)) {
@@ -167,7 +169,7 @@ fn elsewhere_child() {
 /// Builds in a process of its own, with this `PATH` and these tools. Answers its steps, or the first line of the error.
 fn build_elsewhere(folder: &Path, path: &str, tools: &Path) -> String {
     let child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "elsewhere_child", "--nocapture"])
+        .args(["--ignored", "--exact", "elsewhere_child", "--nocapture"])
         .env("SPRAG_BUILD_ELSEWHERE", folder)
         .env("SPRAG_TOOLS", tools)
         .env("PATH", path)

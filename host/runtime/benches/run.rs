@@ -175,9 +175,9 @@ mod bare {
         inline: "
             package sprag:bench;
             world everything {
-                include sprag:handler/handler@0.1.0;
-                import sprag:handler/state@0.1.0;
-                import sprag:handler/config@0.1.0;
+                include sprag:handler/handler@0.1.1;
+                import sprag:handler/state@0.1.1;
+                import sprag:handler/config@0.1.1;
             }
         ",
         path: "../../wit",
@@ -185,7 +185,7 @@ mod bare {
         exports: { default: async },
     });
 
-    use sprag::handler::{config, context, log, outgoing, state, types};
+    use sprag::handler::{config, context, envelope, log, outgoing, state, types};
 
     pub(super) struct State {
         limits: StoreLimits,
@@ -215,6 +215,14 @@ mod bare {
         }
         fn trace(&mut self) -> Option<context::TraceContext> {
             None
+        }
+    }
+    impl envelope::Host for State {
+        fn payload(&mut self) -> Option<Vec<u8>> {
+            None
+        }
+        fn get_metadata(&mut self) -> envelope::Metadata {
+            panic!("the bare benchmark host has no message metadata")
         }
     }
     impl log::Host for State {

@@ -1,5 +1,7 @@
 //! The contract in `wit/`, as Rust. Generated from the same files that guests use.
 //!
+//! These bindings serve 0.1.0 components too: the linker matches an import with any semver-compatible definition.
+//!
 //! The message goes into the guest borrowed, so that a run copies it once: into the guest's memory. Only `state` and `sql`
 //! are async, because only they wait for something.
 
@@ -7,10 +9,10 @@ wasmtime::component::bindgen!({
     inline: "
         package sprag:host;
         world everything {
-            include sprag:handler/handler@0.1.0;
-            import sprag:handler/state@0.1.0;
-            import sprag:handler/sql@0.1.0;
-            import sprag:handler/config@0.1.0;
+            include sprag:handler/handler@0.1.1;
+            import sprag:handler/state@0.1.1;
+            import sprag:handler/sql@0.1.1;
+            import sprag:handler/config@0.1.1;
         }
     ",
     path: "../../wit",

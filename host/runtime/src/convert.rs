@@ -1,84 +1,151 @@
 //! Values between the transport's types and the contract's.
 
-use std::{borrow::Cow, sync::Arc};
+mod decimal;
+mod envelope;
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
 use sprag_core::{
-    message::{Body, Message, MessageType, Value, property},
+    format::dotnet_value,
+    ids::EventType,
+    message::{Body, Message, MessageType, Value, property, uuid_text},
     time::Timestamp,
 };
 
 use crate::{bindings::sprag::handler::types as wit, input::RunInput};
 
-/// What the borrowed message points into where the value is not a text or bytes already.
+/// Which form of a message a component receives.
+#[derive(Clone, Copy, PartialEq)]
+enum View {
+    /// The raw body. The component fetches the payload through `envelope`.
+    Envelope,
+    /// A 0.1.0 component that matches the message without decoding, and may unwrap the envelope itself.
+    Undecoded,
+    /// A 0.1.0 component that matches only a decoded type. It cannot fetch the payload, so that is its body.
+    Payload,
+}
+
+/// The view for a handler with these claims, and the event type to show it. SDKs dispatch on that name.
+fn select_view(input: &RunInput, claims: &[EventType], reads_envelopes: bool) -> (View, EventType) {
+    let decoded = &input.decoded.event_types;
+    let undecoded = if decoded.is_empty() { input.event_type.clone() } else { input.message.event_type() };
+    if !reads_envelopes && claims.iter().any(|claim| *claim == undecoded || claim.as_str() == "*") {
+        return (View::Undecoded, undecoded);
+    }
+    let claimed = std::iter::once(&undecoded).chain(decoded).find(|name| claims.contains(name));
+    (if reads_envelopes { View::Envelope } else { View::Payload }, claimed.unwrap_or(&input.event_type).clone())
+}
+
+/// The converted values that the guest's `message` record borrows.
 pub(crate) struct Parts<'a> {
-    texts: Vec<String>,
+    view: View,
+    event_type: EventType,
+    properties: Vec<(&'a str, wit::PropertyValueResult)>,
     body: Cow<'a, [u8]>,
     sections: Vec<u64>,
 }
 
 impl<'a> Parts<'a> {
-    pub(crate) fn of(message: &'a Message) -> Self {
-        let texts = shown(message)
-            .filter_map(|(_, value)| match value {
-                Value::Uuid(bytes) => Some(uuid(bytes)),
-                Value::Char(char) => Some(char.to_string()),
-                Value::List(_) | Value::Map(_) | Value::Array(_) | Value::Described(_) => Some(json(value).to_string()),
-                _ => None,
+    pub(crate) fn of(input: &'a RunInput, claims: &[EventType], reads_envelopes: bool) -> Self {
+        let message = &*input.message;
+        let (view, event_type) = select_view(input, claims, reads_envelopes);
+        let message_type = message.producer_message_type().filter(|_| reads_envelopes);
+        let properties = (message.properties.iter())
+            .filter(|(name, _)| !is_host_name(name) || (reads_envelopes && is_set_by_producer(message, name)))
+            .map(|(name, value)| match value {
+                Value::Decimal(bytes) if !reads_envelopes => (&**name, wit::PropertyValueResult::Bytes(bytes.to_vec())),
+                _ => (&**name, property_value(value)),
             })
+            .chain(message_type.map(|value| (property::MESSAGE_TYPE, property_value(value))))
             .collect();
-        let (body, sections) = match &message.body {
-            Body::None => (Cow::Borrowed(&[][..]), Vec::new()),
-            Body::Data(bytes) => (Cow::Borrowed(&bytes[..]), Vec::new()),
-            Body::Sections(parts) => (Cow::Owned(parts.concat()), parts.iter().map(|part| part.len() as u64).collect()),
-            Body::Value(value) => (Cow::Owned(json(value).to_string().into_bytes()), Vec::new()),
-            Body::Lists(lists) => {
+        let json = |value: &Value| if view == View::Undecoded { json(value) } else { json(&simplify(value)) };
+        let payload = input.decoded.payload.as_ref().filter(|_| view == View::Payload);
+        let (body, sections) = match (payload, &message.body) {
+            (Some(bytes), _) | (_, Body::Data(bytes)) => (Cow::Borrowed(&bytes[..]), Vec::new()),
+            (_, Body::None) => (Cow::Borrowed(&[][..]), Vec::new()),
+            (_, Body::Sections(parts)) => {
+                (Cow::Owned(parts.concat()), parts.iter().map(|part| part.len() as u64).collect())
+            }
+            (_, Body::Value(value)) => (Cow::Owned(json(value).to_string().into_bytes()), Vec::new()),
+            (_, Body::Lists(lists)) => {
                 let lists: serde_json::Value =
                     lists.iter().map(|list| list.iter().map(json).collect::<serde_json::Value>()).collect();
                 (Cow::Owned(lists.to_string().into_bytes()), Vec::new())
             }
         };
-        Self { texts, body, sections }
+        Self { view, event_type, properties, body, sections }
     }
 }
 
-/// What a guest may see of the properties: not the host's own, which change between a delivery and its stand-ins.
-fn shown(message: &Message) -> impl Iterator<Item = (&Arc<str>, &Value)> {
-    message.properties.iter().filter(|(name, _)| !is_host_name(name))
-}
-
+/// The host's own properties differ between a delivery and its retries, so handlers do not see them.
 fn is_host_name(name: &str) -> bool {
-    name == property::MESSAGE_TYPE || property::RESERVED.contains(&name)
+    [property::MESSAGE_TYPE, property::PRODUCER_MESSAGE_TYPE].contains(&name) || property::RESERVED.contains(&name)
 }
 
-pub(crate) fn properties<'a>(message: &'a Message, parts: &'a Parts<'_>) -> Vec<wit::PropertyParam<'a>> {
-    let mut texts = parts.texts.iter();
-    shown(message)
-        .map(|(name, value)| wit::PropertyParam {
-            name,
-            value: match value {
-                Value::Null => wit::PropertyValueParam::Null,
-                Value::Bool(it) => wit::PropertyValueParam::Boolean(*it),
-                Value::Byte(it) => wit::PropertyValueParam::Integer((*it).into()),
-                Value::Short(it) => wit::PropertyValueParam::Integer((*it).into()),
-                Value::Int(it) => wit::PropertyValueParam::Integer((*it).into()),
-                Value::Long(it) => wit::PropertyValueParam::Integer(*it),
-                Value::Ubyte(it) => wit::PropertyValueParam::Unsigned((*it).into()),
-                Value::Ushort(it) => wit::PropertyValueParam::Unsigned((*it).into()),
-                Value::Uint(it) => wit::PropertyValueParam::Unsigned((*it).into()),
-                Value::Ulong(it) => wit::PropertyValueParam::Unsigned(*it),
-                Value::Float(it) => wit::PropertyValueParam::Float((*it).into()),
-                Value::Double(it) => wit::PropertyValueParam::Float(*it),
-                Value::Timestamp(it) => wit::PropertyValueParam::Timestamp(it.0),
-                Value::Binary(it) | Value::Decimal(it) => wit::PropertyValueParam::Bytes(it),
-                Value::String(it) | Value::Symbol(it) => wit::PropertyValueParam::Text(it),
-                Value::Uuid(_) => wit::PropertyValueParam::Uuid(texts.next().map_or("", String::as_str)),
-                Value::Char(_) | Value::List(_) | Value::Map(_) | Value::Array(_) | Value::Described(_) => {
-                    wit::PropertyValueParam::Text(texts.next().map_or("", String::as_str))
-                }
-            },
-        })
-        .collect()
+/// Some of the host's property names are common enough that producers use them too.
+pub(crate) fn is_set_by_producer(message: &Message, name: &str) -> bool {
+    use property::{DEAD_LETTER_DESCRIPTION, DEAD_LETTER_REASON, RETRY_COUNT};
+    [RETRY_COUNT, DEAD_LETTER_REASON, DEAD_LETTER_DESCRIPTION].contains(&name)
+        && message.message_type() == MessageType::Event
+}
+
+/// Replaces decimals and described types, which the contract cannot express, with their plain form.
+fn simplify(value: &Value) -> Value {
+    match value {
+        Value::Decimal(bytes) => decimal::to_text(bytes).map_or_else(|| Value::Binary(bytes.clone()), Value::string),
+        Value::Described(described) => dotnet_value(value).unwrap_or_else(|| simplify(&described.1)),
+        Value::List(items) | Value::Array(items) => Value::List(items.iter().map(simplify).collect()),
+        Value::Map(entries) => {
+            Value::Map(entries.iter().map(|(key, value)| (simplify(key), simplify(value))).collect())
+        }
+        _ => value.clone(),
+    }
+}
+
+fn property_value(value: &Value) -> wit::PropertyValueResult {
+    use wit::PropertyValueResult as Owned;
+    match value {
+        Value::Null => Owned::Null,
+        Value::Bool(it) => Owned::Boolean(*it),
+        Value::Byte(it) => Owned::Integer((*it).into()),
+        Value::Short(it) => Owned::Integer((*it).into()),
+        Value::Int(it) => Owned::Integer((*it).into()),
+        Value::Long(it) => Owned::Integer(*it),
+        Value::Ubyte(it) => Owned::Unsigned((*it).into()),
+        Value::Ushort(it) => Owned::Unsigned((*it).into()),
+        Value::Uint(it) => Owned::Unsigned((*it).into()),
+        Value::Ulong(it) => Owned::Unsigned(*it),
+        Value::Float(it) => Owned::Float((*it).into()),
+        Value::Double(it) => Owned::Float(*it),
+        Value::Timestamp(it) => Owned::Timestamp(it.0),
+        Value::Binary(it) => Owned::Bytes(it.to_vec()),
+        Value::String(it) | Value::Symbol(it) => Owned::Text((**it).to_owned()),
+        Value::Char(it) => Owned::Text(it.to_string()),
+        Value::Uuid(it) => Owned::Uuid(uuid_text(it)),
+        Value::Decimal(_) | Value::Described(_) => property_value(&simplify(value)),
+        Value::List(_) | Value::Map(_) | Value::Array(_) => Owned::Text(json(&simplify(value)).to_string()),
+    }
+}
+
+pub(crate) fn properties<'a>(parts: &'a Parts<'_>) -> Vec<wit::PropertyParam<'a>> {
+    use wit::{PropertyValueParam as Borrowed, PropertyValueResult as Owned};
+    let borrow = |value: &'a Owned| match value {
+        Owned::Null => Borrowed::Null,
+        Owned::Boolean(it) => Borrowed::Boolean(*it),
+        Owned::Integer(it) => Borrowed::Integer(*it),
+        Owned::Unsigned(it) => Borrowed::Unsigned(*it),
+        Owned::Float(it) => Borrowed::Float(*it),
+        Owned::Text(it) => Borrowed::Text(it),
+        Owned::Bytes(it) => Borrowed::Bytes(it),
+        Owned::Timestamp(it) => Borrowed::Timestamp(*it),
+        Owned::Uuid(it) => Borrowed::Uuid(it),
+    };
+    parts.properties.iter().map(|(name, value)| wit::PropertyParam { name, value: borrow(value) }).collect()
+}
+
+fn payload_content_type(input: &RunInput) -> Option<&str> {
+    input.decoded.payload_content_type.as_deref().or(input.message.content_type.as_deref())
 }
 
 pub(crate) fn to_guest<'a>(
@@ -87,19 +154,22 @@ pub(crate) fn to_guest<'a>(
     properties: &'a [wit::PropertyParam<'a>],
 ) -> wit::Message<'a> {
     let message = &*input.message;
+    let correlation_id = input.decoded.correlation_id.as_deref().filter(|_| parts.view != View::Undecoded);
+    let is_unwrapped = parts.view == View::Payload && input.decoded.payload.is_some();
     wit::Message {
         message_id: input.message_id.as_ref().map(|id| id.as_str()),
         event_id: input.event_id.as_str(),
-        event_type: input.event_type.as_str(),
+        event_type: parts.event_type.as_str(),
         session_id: input.session.as_ref().map(|id| id.as_str()),
-        correlation_id: message.correlation_id.as_deref(),
-        content_type: message.content_type.as_deref(),
+        correlation_id: correlation_id.or(message.correlation_id.as_deref()),
+        content_type: if is_unwrapped { payload_content_type(input) } else { message.content_type.as_deref() },
         subject: message.subject.as_deref(),
         reply_to: message.reply_to.as_deref(),
         enqueued_at: u64::try_from(input.enqueued_at.0).unwrap_or(0),
         properties,
         body: &parts.body,
         body_kind: match &message.body {
+            _ if is_unwrapped => wit::BodyKind::Data,
             Body::None => wit::BodyKind::None,
             Body::Data(_) => wit::BodyKind::Data,
             Body::Sections(_) => wit::BodyKind::Sections(&parts.sections),
@@ -114,8 +184,8 @@ pub(crate) fn refuse_property(name: &str, value: &Value) -> Option<String> {
         return Some("a property's name has 1 to 256 bytes and no control characters".into());
     }
     if name == property::MESSAGE_TYPE {
-        let event = value.as_str() == Some(MessageType::Event.name());
-        return (!event).then(|| format!("property {name} may only be {} from a handler", MessageType::Event.name()));
+        let control = value.as_str().and_then(MessageType::from_name).filter(|kind| *kind != MessageType::Event);
+        return control.map(|kind| format!("property {name} cannot be {}: only the host sends that", kind.name()));
     }
     property::RESERVED.contains(&name).then(|| format!("property {name} is the host's own"))
 }
@@ -132,18 +202,6 @@ pub(crate) fn from_guest(value: wit::PropertyValueResult) -> Result<Value, Strin
         wit::PropertyValueResult::Timestamp(it) => Value::Timestamp(Timestamp(it)),
         wit::PropertyValueResult::Uuid(it) => Value::Uuid(parse_uuid(&it).ok_or_else(|| format!("{it:?} is no uuid"))?),
     })
-}
-
-fn uuid(bytes: &[u8; 16]) -> String {
-    use std::fmt::Write as _;
-    let mut text = String::with_capacity(36);
-    for (at, byte) in bytes.iter().enumerate() {
-        if matches!(at, 4 | 6 | 8 | 10) {
-            text.push('-');
-        }
-        write!(text, "{byte:02x}").expect("a String takes everything");
-    }
-    text
 }
 
 fn parse_uuid(text: &str) -> Option<[u8; 16]> {
@@ -181,23 +239,19 @@ fn json(value: &Value) -> serde_json::Value {
         Value::Double(it) => (*it).into(),
         Value::Char(it) => it.to_string().into(),
         Value::Timestamp(it) => it.to_string().into(),
-        Value::Uuid(it) => uuid(it).into(),
+        Value::Uuid(it) => uuid_text(it).into(),
         Value::Binary(it) | Value::Decimal(it) => base64(it).into(),
         Value::Described(it) => json(&it.1),
         Value::String(it) | Value::Symbol(it) => (**it).into(),
         Value::List(items) | Value::Array(items) => items.iter().map(json).collect(),
-        Value::Map(entries) => Json::Object(
-            entries
-                .iter()
-                .map(|(key, value)| {
-                    let key = match json(key) {
-                        Json::String(text) => text,
-                        other => other.to_string(),
-                    };
-                    (key, json(value))
-                })
-                .collect(),
-        ),
+        Value::Map(entries) => Json::Object(entries.iter().map(|(key, value)| (key_text(key), json(value))).collect()),
+    }
+}
+
+fn key_text(key: &Value) -> String {
+    match json(key) {
+        serde_json::Value::String(text) => text,
+        other => other.to_string(),
     }
 }
 
@@ -221,7 +275,49 @@ fn base64(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use sprag_core::format::Decoded;
+
     use super::*;
+
+    #[test]
+    fn type_and_body_depend_on_the_version_and_the_claims() {
+        let input = RunInput {
+            message: Arc::new(Message {
+                subject: Some("subject".into()),
+                body: Body::Data("raw".into()),
+                ..Message::default()
+            }),
+            decoded: Arc::new(Decoded {
+                event_types: vec!["Shop.Order".into(), "Order".into()],
+                payload: Some("payload".into()),
+                ..Decoded::default()
+            }),
+            event_type: "Shop.Order".into(),
+            ..crate::handler::nothing()
+        };
+        for (reads_envelopes, claims, event_type, body) in [
+            (false, "subject", "subject", "raw"),
+            (false, "*", "subject", "raw"),
+            (false, "Order *", "subject", "raw"),
+            (false, "Order subject", "subject", "raw"),
+            (false, "Order", "Order", "payload"),
+            (true, "subject", "subject", "raw"),
+            (true, "*", "Shop.Order", "raw"),
+            (true, "Order *", "Order", "raw"),
+            (true, "Order Shop.Order", "Shop.Order", "raw"),
+        ] {
+            let claims: Vec<EventType> = claims.split(' ').map(EventType::from).collect();
+            let parts = Parts::of(&input, &claims, reads_envelopes);
+            let message = to_guest(&input, &parts, &[]);
+            assert_eq!(
+                (message.event_type, message.body),
+                (event_type, body.as_bytes()),
+                "{reads_envelopes} {claims:?}"
+            );
+        }
+    }
 
     #[test]
     fn base64_vectors_of_rfc_4648() {
@@ -241,7 +337,7 @@ mod tests {
     #[test]
     fn uuids_round_trip_and_nonsense_is_refused() {
         let text = "6ba7b810-9dad-11d1-80b4-00c04fd430c8";
-        assert_eq!(uuid(&parse_uuid(text).unwrap()), text);
+        assert_eq!(uuid_text(&parse_uuid(text).unwrap()), text);
         for wrong in [
             "",
             "6ba7b8109dad11d180b400c04fd430c8",
@@ -278,7 +374,7 @@ mod tests {
             let refused = refuse_property(property::MESSAGE_TYPE, &Value::string(kind.name())).is_some();
             assert_eq!(refused, kind != MessageType::Event, "{}", kind.name());
         }
-        assert!(refuse_property(property::MESSAGE_TYPE, &Value::Int(1)).is_some());
+        assert!(refuse_property(property::MESSAGE_TYPE, &Value::string("OrderPlaced")).is_none());
         assert!(refuse_property("Color", &Value::string("red")).is_none());
         assert!(refuse_property("", &Value::Null).is_some());
         assert!(refuse_property("a\nb", &Value::Null).is_some());

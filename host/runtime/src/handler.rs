@@ -204,6 +204,7 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
         let mut linker = Linker::<RunState>::new(engine);
         wit::types::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         wit::context::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+        wit::envelope::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         wit::log::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         wit::outgoing::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         // `component::check` has refused what is imported without a grant.
@@ -290,8 +291,8 @@ impl Handler {
         {
             live.store.data_mut().begin(input.clone(), deadline);
             live.store.set_epoch_deadline(1);
-            let parts = Parts::of(&input.message);
-            let properties = properties(&input.message, &parts);
+            let parts = Parts::of(&input, &self.info.event_types, self.reads_envelopes);
+            let properties = properties(&parts);
             let message = to_guest(&input, &parts, &properties);
             let called = tokio::time::timeout(limit, live.exports.call_handle(&mut live.store, message)).await;
             let came = match called {
@@ -310,8 +311,8 @@ impl Handler {
             }
         };
         store.data_mut().begin_http();
-        let parts = Parts::of(&input.message);
-        let properties = properties(&input.message, &parts);
+        let parts = Parts::of(&input, &self.info.event_types, self.reads_envelopes);
+        let properties = properties(&parts);
         let message = to_guest(&input, &parts, &properties);
         let called = tokio::time::timeout(limit, async {
             let exports = self.pre.instantiate_async(&mut store).await?;
@@ -441,7 +442,7 @@ impl Handler {
 }
 
 /// The input of `describe`: there is no message and nothing may be sent.
-fn nothing() -> RunInput {
+pub(crate) fn nothing() -> RunInput {
     struct Nowhere;
     impl Destinations for Nowhere {
         fn check(&self, _: &sprag_core::ids::EntityName) -> Result<(), String> {

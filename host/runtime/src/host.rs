@@ -19,7 +19,7 @@ use crate::{
         outgoing::{self, OutgoingMessage, PublishError},
         types,
     },
-    convert::{from_guest, refuse_property},
+    convert::{from_guest, is_set_by_producer, refuse_property},
     input::Trace,
     log::Level,
     run_state::{RunState, size},
@@ -52,7 +52,7 @@ impl context::Host for RunState {
     }
 
     fn trace(&mut self) -> wasmtime::Result<Option<context::TraceContext>> {
-        let trace = self.input.trace.clone().or_else(|| self.input.message.trace());
+        let trace = self.trace_context();
         Ok(trace.map(|Trace { traceparent, tracestate }| context::TraceContext { traceparent, tracestate }))
     }
 }
@@ -92,6 +92,11 @@ impl outgoing::Host for RunState {
 }
 
 impl RunState {
+    fn trace_context(&self) -> Option<Trace> {
+        let input = &self.input;
+        input.trace.as_ref().or(input.decoded.trace.as_ref()).cloned().or_else(|| input.message.trace())
+    }
+
     fn hold_back(&mut self, message: OutgoingMessage, at: Option<Timestamp>) -> Result<String, PublishError> {
         let ordinal = self.work.ordinal;
         self.work.ordinal = ordinal.saturating_add(1);
@@ -102,6 +107,11 @@ impl RunState {
         for types::PropertyResult { name, value } in message.properties {
             let value = from_guest(value).map_err(PublishError::Invalid)?;
             if let Some(text) = refuse_property(&name, &value) {
+                // A handler may forward all the properties that it received. These describe the earlier delivery only.
+                let received = &self.input.message;
+                if received.property(&name).is_some() && is_set_by_producer(received, &name) {
+                    continue;
+                }
                 return Err(PublishError::Invalid(text));
             }
             properties.insert(name.into(), value);
@@ -202,7 +212,7 @@ impl RunState {
         unless_set(property::ORIGINATING_MESSAGE_ID, head.or(parent));
         // One that the guest has set is whole as it is.
         if !properties.contains_key(property::TRACEPARENT)
-            && let Some(trace) = self.input.trace.clone().or_else(|| origin.trace())
+            && let Some(trace) = self.trace_context()
         {
             properties.insert(property::TRACEPARENT.into(), Value::string(trace.traceparent));
             if let Some(tracestate) = trace.tracestate {

@@ -4,9 +4,9 @@
 use std::mem::forget;
 use std::time::Duration;
 
-use sprag_handler::bindings::{Guest, export_bindings, sprag::handler::types::HandlerInfo};
+use sprag_handler::bindings::{Guest, Message, export_bindings, sprag::handler::types::HandlerInfo};
 use sprag_handler::http::{self, HttpError, Request};
-use sprag_handler::{Failure, Message, Success, state};
+use sprag_handler::{Failure, Success, state};
 use wasip2::http::{
     outgoing_handler,
     types::{Fields, FutureIncomingResponse, OutgoingRequest, Scheme},

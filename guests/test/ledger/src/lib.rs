@@ -14,7 +14,7 @@ wit_bindgen::generate!({
             import sprag:handler/state@0.1.0;
         }
     ",
-    path: "../../../wit",
+    path: "../../../wit/0.1.0",
     generate_all,
 });
 

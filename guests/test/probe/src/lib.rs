@@ -12,7 +12,7 @@ wit_bindgen::generate!({
             import sprag:handler/config@0.1.0;
         }
     ",
-    path: "../../../wit",
+    path: "../../../wit/0.1.0",
     generate_all,
 });
 

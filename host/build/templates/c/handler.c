@@ -6,7 +6,7 @@
 #include <stdlib.h> {{state}}
 
 static sprag_end greet(const sprag_message *message) {
-  const char *name = sprag_json_text(sprag_json_read(message->body), "name");
+  const char *name = sprag_json_text(sprag_message_json(message), "name");
   if (name == NULL) return sprag_dead_letter("bad-body", "a greeting has a name");
   if (*name == 0) return sprag_failed("no-name", "cannot greet somebody without a name");
   const char *key = sprag_format("greeted/%s", name); {{state}}
