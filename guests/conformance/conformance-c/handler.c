@@ -49,6 +49,30 @@ static sprag_json *echo(const sprag_message *message) {
   return shown;
 }
 
+static sprag_json *texts_of(const sprag_property *property) {
+  sprag_json *object = sprag_json_object();
+  for (; property->name != NULL; property++) sprag_json_set(object, property->name, new_text(property->value.bytes.data));
+  return object;
+}
+
+static sprag_json *envelope(const sprag_message *message) {
+  sprag_message_metadata metadata = sprag_metadata();
+  sprag_json *event_types = sprag_json_array();
+  for (const char *const *name = metadata.event_types; *name != NULL; name++) sprag_json_add(event_types, new_text(*name));
+  sprag_json *sections = sprag_json_array();
+  sprag_json_add(sections, texts_of(metadata.attributes));
+  sprag_json_add(sections, texts_of(metadata.system_properties));
+  sprag_json_add(sections, texts_of(metadata.annotations));
+  sprag_json_add(sections, texts_of(metadata.footer));
+  sprag_json *shown = object_of("payload", new_text(hex(message->payload)));
+  sprag_json_set(shown, "format", new_text(metadata.format));
+  sprag_json_set(shown, "deduplication_id", new_text(metadata.deduplication_id));
+  sprag_json_set(shown, "payload_content_type", new_text(metadata.payload_content_type));
+  sprag_json_set(shown, "event_types", event_types);
+  sprag_json_set(shown, "sections", sections);
+  return shown;
+}
+
 static sprag_json *context(void) {
   sprag_trace_context trace = sprag_trace();
   sprag_json *shown_trace = trace.traceparent == NULL ? sprag_json_null() : object_of("traceparent", new_text(trace.traceparent));
@@ -130,6 +154,8 @@ static sprag_json *run(const sprag_json *step, const sprag_message *message) {
   const char *key = sprag_json_text(step, "key");
   const char *value = sprag_json_text(step, "value");
   if (strcmp(op, "echo") == 0) return echo(message);
+  if (strcmp(op, "json") == 0) return (sprag_json *)sprag_message_json(message);
+  if (strcmp(op, "envelope") == 0) return envelope(message);
   if (strcmp(op, "context") == 0) return context();
   if (strcmp(op, "log") == 0) return log_line(step);
   if (strcmp(op, "publish") == 0 || strcmp(op, "schedule") == 0) return publish(step);

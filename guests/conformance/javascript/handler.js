@@ -3,11 +3,13 @@
 import * as sprag from './sprag/index.js';
 import * as config from './sprag/config.js';
 import * as http from './sprag/http.js';
+import * as sql from './sprag/sql.js';
 import * as state from './sprag/state.js';
 
 export const { describe, handle } = sprag.handler({
   Conformance(message) {
     const command = read(message);
+    if (command.async) return asyncCases[command.async]();
     const results = (command.steps ?? []).map((step) => run(step, message));
     if (typeof command.report === 'string') {
       sprag.publish({ entity: command.report, eventType: 'Report', json: { results } });
@@ -15,6 +17,38 @@ export const { describe, handle } = sprag.handler({
     return end(command.end ?? { as: 'done' });
   },
 });
+
+const reject = async () => {
+  await null;
+  throw new Error('lost');
+};
+
+// These are compiled with the handler: code from the `eval` step does not pass through the bundler.
+const asyncCases = {
+  floating: () => [1].forEach(reject),
+  awaited: async () => await reject(),
+  async handled() {
+    const later = reject();
+    await Promise.allSettled([reject(), reject().catch(() => {}), new Promise((resolve) => setTimeout(resolve, 1))]);
+    try {
+      await later;
+    } catch (error) {
+      return sprag.discard(error.stack);
+    }
+  },
+};
+
+function envelope(message) {
+  const metadata = sprag.context.metadata();
+  return {
+    payload: hex(message.payload()),
+    format: metadata.format,
+    event_types: metadata.eventTypes,
+    deduplication_id: metadata.deduplicationId,
+    payload_content_type: metadata.payloadContentType,
+    sections: [metadata.attributes, metadata.systemProperties, metadata.annotations, metadata.footer],
+  };
+}
 
 function read(message) {
   let command;
@@ -35,6 +69,12 @@ function run(step, message) {
   switch (step.op) {
     case 'echo':
       return echo(message);
+    case 'json':
+      return message.json();
+    case 'envelope':
+      return envelope(message);
+    case 'eval':
+      return new Function('sprag', 'state', 'http', 'sql', 'message', step.code)(sprag, state, http, sql, message);
     case 'context':
       return {
         endpoint: sprag.context.endpoint(),

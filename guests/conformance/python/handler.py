@@ -1,10 +1,14 @@
 """The guest conformance handler in Python. What it does is said in `../README.md`."""
 
 import json
+from pathlib import Path
 
 import sprag
-from sprag import WitWorld, config, context, dead_letter, http, log, on, state  # noqa: F401 (WitWorld is what is exported)
+from sprag import WitWorld, config, context, dead_letter, http, log, on, sql, state  # noqa: F401 (WitWorld is what is exported)
 from wit_world.imports import types
+
+# Naming the directory bundles it.
+DATA = Path(__file__).parent / "data"
 
 PROPERTY_TYPES = {
     "null": types.PropertyValue_Null,
@@ -23,10 +27,30 @@ NAMES = {made: name for name, made in PROPERTY_TYPES.items()}
 @on("Conformance")
 def conformance(message):
     command = read(message)
+    if "async" in command:
+        return evaluate(command["async"], message, "async def")
     results = [run(step, message) for step in command.get("steps", [])]
     if isinstance(command.get("report"), str):
         sprag.publish(command["report"], "Report", json={"results": results})
     return end(command.get("end") or {"as": "done"})
+
+
+def evaluate(code: str, message: sprag.Message, keyword: str = "def") -> object:
+    scope = dict(globals())
+    exec(f"{keyword} case(message):\n " + code.replace("\n", "\n "), scope)
+    return scope["case"](message)
+
+
+def envelope(message: sprag.Message) -> dict[str, object]:
+    metadata = context.metadata()
+    return {
+        "payload": message.payload().hex(),
+        "format": metadata.format,
+        "event_types": metadata.event_types,
+        "deduplication_id": metadata.deduplication_id,
+        "payload_content_type": metadata.payload_content_type,
+        "sections": [metadata.attributes, metadata.system_properties, metadata.annotations, metadata.footer],
+    }
 
 
 def read(message):
@@ -44,6 +68,12 @@ def run(step, message):
     match step["op"]:
         case "echo":
             return echo(message)
+        case "json":
+            return message.json()
+        case "envelope":
+            return envelope(message)
+        case "eval":
+            return evaluate(step["code"], message)
         case "context":
             trace = context.trace()
             return {

@@ -5,8 +5,8 @@ const EARLIEST_TIME = 1e11;
 
 /** @type {(name: string, expected: string, value: unknown) => TypeError} */
 export function wrongType(name, expected, value) {
-  const type = value === null ? 'null' : typeof value === 'object' ? value.constructor?.name : typeof value;
-  return new TypeError(`${name} must be ${expected}; got ${type ?? 'Object'}`);
+  const type = value === null ? "null" : typeof value === "object" ? value.constructor?.name : typeof value;
+  return new TypeError(`${name} must be ${expected}; got ${type ?? "Object"}`);
 }
 
 /** @type {<T>(convert: (name: string, value: unknown) => T, name: string, value: unknown) => T | undefined} */
@@ -16,14 +16,14 @@ export function optional(convert, name, value) {
 
 /** @type {(name: string, value: unknown) => string} */
 export function toText(name, value) {
-  if (typeof value === 'string') return value;
-  if (typeof value === 'bigint' || Number.isSafeInteger(value) || value instanceof Error) return String(value);
-  throw wrongType(name, 'a string', value);
+  if (typeof value === "string") return value;
+  if (typeof value === "bigint" || Number.isSafeInteger(value) || value instanceof Error) return String(value);
+  throw wrongType(name, "a string", value);
 }
 
 /** @type {(name: string, value: unknown, alternative?: string) => Uint8Array} */
-export function toBytes(name, value, alternative = 'JSON.stringify') {
-  if (typeof value === 'string') return new TextEncoder().encode(value);
+export function toBytes(name, value, alternative = "JSON.stringify") {
+  if (typeof value === "string") return new TextEncoder().encode(value);
   if (value instanceof ArrayBuffer) return new Uint8Array(value);
   if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
   throw wrongType(name, `a string or bytes (use ${alternative} for other values)`, value);
@@ -36,23 +36,24 @@ export function toJson(name, value) {
     if (item instanceof Map) return Object.fromEntries([...item].map(([k, v]) => [toText(`a key in ${name}`, k), v]));
     if (item instanceof Set) return [...item];
     if (item instanceof Promise) throw new TypeError(`${name} contains a Promise; await it first`);
-    if (typeof item === 'bigint') return Number.isSafeInteger(Number(item)) ? Number(item) : String(item);
+    if (typeof item === "bigint") return Number.isSafeInteger(Number(item)) ? Number(item) : String(item);
     return item;
   });
-  if (text === undefined) throw wrongType(name, 'a JSON value', value);
+  if (text === undefined) throw wrongType(name, "a JSON value", value);
   return text;
 }
 
 /** @type {(json: unknown, body: unknown) => Uint8Array | undefined} */
 export function toBody(json, body) {
-  if (body === undefined || body === null) return json === undefined ? undefined : toBytes('json', toJson('json', json));
-  if (json !== undefined) throw new TypeError('pass either json or body, not both');
-  return toBytes('body', body, 'json:');
+  if (body === undefined || body === null)
+    return json === undefined ? undefined : toBytes("json", toJson("json", json));
+  if (json !== undefined) throw new TypeError("pass either json or body, not both");
+  return toBytes("body", body, "json:");
 }
 
 /** @type {(name: string, value: unknown, min?: bigint, max?: bigint) => bigint} */
 export function toInteger(name, value, min = -(2n ** 63n), max = 2n ** 63n - 1n) {
-  if (typeof value !== 'bigint' && !Number.isInteger(value)) throw wrongType(name, 'an integer', value);
+  if (typeof value !== "bigint" && !Number.isInteger(value)) throw wrongType(name, "an integer", value);
   const integer = BigInt(/** @type {bigint | number} */ (value));
   if (integer < min || integer > max) throw new RangeError(`${name} must be between ${min} and ${max}`);
   return integer;
@@ -60,8 +61,8 @@ export function toInteger(name, value, min = -(2n ** 63n), max = 2n ** 63n - 1n)
 
 /** @type {(name: string, value: unknown) => bigint} */
 export function toDuration(name, value) {
-  const millis = typeof value === 'object' ? NaN : Number(value);
-  if (!Number.isFinite(millis)) throw wrongType(name, 'a finite number of milliseconds', value);
+  const millis = typeof value === "object" ? NaN : Number(value);
+  if (!Number.isFinite(millis)) throw wrongType(name, "a finite number of milliseconds", value);
   return toInteger(name, Math.max(0, Math.ceil(millis)));
 }
 
@@ -73,7 +74,7 @@ export function dateMillis(name, date) {
 
 /** @type {(name: string, value: unknown) => bigint} */
 export function toTime(name, value) {
-  const isIsoDate = typeof value === 'string' && /^\d{4}-\d\d-\d\d/.test(value);
+  const isIsoDate = typeof value === "string" && /^\d{4}-\d\d-\d\d/.test(value);
   const millis = isIsoDate ? Date.parse(value) : Number(value);
   if (millis >= EARLIEST_TIME) return toInteger(name, Math.trunc(millis));
   throw new RangeError(`${name} must be a Date or milliseconds since 1970; for a delay, pass Date.now() + delay`);
@@ -81,9 +82,9 @@ export function toTime(name, value) {
 
 /** @type {(name: string, value: any) => [string, any][]} */
 export function toEntries(name, value) {
-  if (typeof value !== 'object') throw wrongType(name, 'an object', value);
+  if (typeof value !== "object") throw wrongType(name, "an object", value);
   const entries = value?.[Symbol.iterator] ? [...value] : Object.entries(value ?? {});
-  if (!entries.every(Array.isArray)) throw wrongType(name, 'an object', value);
+  if (!entries.every(Array.isArray)) throw wrongType(name, "an object", value);
   return entries.map(([key, item]) => [toText(`a name in ${name}`, key), item]);
 }
 
@@ -92,9 +93,9 @@ export function toEntries(name, value) {
  * @type {(name: string, value: unknown, keys: string[]) => Record<string, any>}
  */
 export function toOptions(name, value, keys) {
-  if (typeof value !== 'object' || value === null || value instanceof Date) throw wrongType(name, 'an object', value);
+  if (typeof value !== "object" || value === null || value instanceof Date) throw wrongType(name, "an object", value);
   const unknown = Object.keys(value).find((key) => !keys.includes(key));
-  if (unknown !== undefined) throw new TypeError(`unknown key ${unknown} in ${name}; expected ${keys.join(', ')}`);
+  if (unknown !== undefined) throw new TypeError(`unknown key ${unknown} in ${name}; expected ${keys.join(", ")}`);
   return value;
 }
 
@@ -104,22 +105,22 @@ export function toOptions(name, value, keys) {
  */
 export function toTagged(name, value, extraTags) {
   const { tag, val } = value ?? {};
-  if (!['null', 'boolean', 'integer', 'float', 'text', 'bytes', 'timestamp', 'uuid', ...extraTags].includes(tag)) {
-    throw wrongType(name, 'null, a boolean, a number, a string, a Date, bytes or { tag, val }', value);
+  if (!["null", "boolean", "integer", "float", "text", "bytes", "timestamp", "uuid", ...extraTags].includes(tag)) {
+    throw wrongType(name, "null, a boolean, a number, a string, a Date, bytes or { tag, val }", value);
   }
   switch (tag) {
-    case 'null':
+    case "null":
       return { tag };
-    case 'boolean':
-    case 'float':
-      if (typeof val !== (tag === 'float' ? 'number' : tag)) throw wrongType(name, `a ${tag}`, val);
+    case "boolean":
+    case "float":
+      if (typeof val !== (tag === "float" ? "number" : tag)) throw wrongType(name, `a ${tag}`, val);
       return { tag, val };
-    case 'integer':
-    case 'timestamp':
+    case "integer":
+    case "timestamp":
       return { tag, val: toInteger(name, val) };
-    case 'unsigned':
+    case "unsigned":
       return { tag, val: toInteger(name, val, 0n, 2n ** 64n - 1n) };
-    case 'bytes':
+    case "bytes":
       return { tag, val: toBytes(name, val) };
     default:
       return { tag, val: toText(name, val) };

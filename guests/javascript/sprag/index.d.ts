@@ -79,6 +79,6 @@ export const context: {
   trace(): { traceparent: string; tracestate?: string } | undefined;
 };
 
-export const log: Record<'debug' | 'info' | 'warn' | 'error', (text: unknown) => void>;
+export const log: Record<'debug' | 'info' | 'warn' | 'error', (...values: unknown[]) => void>;
 
 export function answered<T>(what: string, call: () => T): T;

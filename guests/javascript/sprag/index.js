@@ -21,6 +21,9 @@ import * as outgoing from 'sprag:handler/outgoing@0.1.1';
 import * as check from './arguments.js';
 import { parseJson } from './json.js';
 
+// `sprag build` provides Node's formatting and detects unhandled rejections. Other toolchains get the fallback.
+const runtime = globalThis[Symbol.for('sprag.runtime')] ?? { format: (...values) => values.join(' '), run: (f) => f() };
+
 // What a component exports: one function for each event type; `'*'` takes any type that no other handler names.
 export function handler(functions) {
   if (typeof functions !== 'object') throw check.wrongType('the argument of handler()', 'an object', functions);
@@ -35,7 +38,7 @@ export function handler(functions) {
       };
       try {
         if (run === undefined) throw failed('no-handler', `this handler takes no ${message.eventType}`);
-        const value = run(message);
+        const value = runtime.run(() => run(message));
         // An `async` one ends when its promise does.
         return typeof value?.then === 'function' ? value.then(successOf).catch(fail) : successOf(value);
       } catch (error) {
@@ -171,8 +174,8 @@ export function deadLetter(reason, text = reason) {
 
 function failureOf(error) {
   if (error instanceof Failure) return error.failure;
-  if (!(error instanceof Error)) return { tag: 'failed', val: { kind: 'exception', text: String(error) } };
-  log.error(`${error.name}: ${error.message}\n${error.stack}`);
+  if (!(error instanceof Error)) return { tag: 'failed', val: { kind: 'exception', text: runtime.format(error) } };
+  log.error(error);
   return { tag: 'failed', val: { kind: 'exception', text: `${error.name}: ${error.message}` } };
 }
 
@@ -260,10 +263,10 @@ export const context = {
 
 // Lines for the host's log; they carry the message's ids by themselves.
 export const log = {
-  debug: (text) => write('debug', String(text)),
-  info: (text) => write('info', String(text)),
-  warn: (text) => write('warn', String(text)),
-  error: (text) => write('error', String(text)),
+  debug: (...values) => write('debug', runtime.format(...values)),
+  info: (...values) => write('info', runtime.format(...values)),
+  warn: (...values) => write('warn', runtime.format(...values)),
+  error: (...values) => write('error', runtime.format(...values)),
 };
 
 // Runs a host call and turns the error it answers into a Failure, with the answer as `cause`: `{ tag, val }`.

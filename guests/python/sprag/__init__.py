@@ -17,7 +17,7 @@ with the record that the message is done. So a handler may be run again for the 
 
 import json as _json
 import traceback
-from collections.abc import Mapping
+from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -29,7 +29,7 @@ from componentize_py_types import Err
 from wit_world.imports import envelope, outgoing, types
 
 from . import _arguments as _check
-from . import _text, log
+from . import _asyncio, _logging, _text, log
 
 #: The contract that this SDK needs. `sprag build` looks for it here.
 CONTRACT = "sprag:handler@0.1.1"
@@ -55,6 +55,11 @@ def on(*event_types: str):
 class WitWorld(wit_world.WitWorld):
     """What the component exports."""
 
+    def __init__(self) -> None:
+        # Runs at the end of the build. Until then there is no host to log to.
+        _logging.install()
+        _asyncio.install()
+
     def describe(self) -> types.HandlerInfo:
         return types.HandlerInfo(list(_functions))
 
@@ -63,10 +68,11 @@ class WitWorld(wit_world.WitWorld):
             function = _functions.get(message.event_type) or _functions.get("*")
             if function is None:
                 raise failed("no-handler", f"this handler takes no {message.event_type}")
-            return _success(function(Message(message, envelope.payload())))
+            result = function(Message(message, envelope.payload()))
+            return _success(_asyncio.run(result) if isinstance(result, Coroutine) else result)
         except Failure as failure:
             raise Err(failure.failure) from failure
-        except Exception as error:
+        except BaseException as error:
             log.error(traceback.format_exc())
             raise Err(failed("exception", f"{type(error).__name__}: {error}").failure) from error
 

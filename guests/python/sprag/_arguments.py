@@ -2,12 +2,12 @@
 
 import dataclasses
 import json
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from uuid import UUID
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
 # March 1973. A smaller number is a duration or a count of seconds, and would mean "at once" without any warning.
 _EARLIEST_TIME = 10**11
@@ -85,7 +85,7 @@ def to_integer(name: str, value: object, low: int = -(2**63), high: int = 2**63 
 
 def since_epoch(value: datetime) -> timedelta:
     """A naive time is local time, which in a handler is UTC."""
-    return (value.replace(tzinfo=timezone.utc) if value.utcoffset() is None else value) - _EPOCH
+    return (value.replace(tzinfo=UTC) if value.utcoffset() is None else value) - _EPOCH
 
 
 def to_duration(name: str, value: object) -> int | None:
@@ -102,7 +102,7 @@ def to_time(name: str, value: object) -> int | None:
     if value is None:
         return None
     if isinstance(value, timedelta):
-        value = datetime.now(timezone.utc) + value
+        value = datetime.now(UTC) + value
     if isinstance(value, datetime):
         value = since_epoch(value) // _MILLISECOND
     if isinstance(value, (int, float)) and _EARLIEST_TIME <= value < 2**63:

@@ -1,12 +1,12 @@
 //! C: a core module by Clang, wrapped here. The Clang on the `PATH` if it has a C library for WebAssembly, else the one in Zig.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::pypi::Package;
 use crate::toolbox::{find_program, run};
-use crate::{Doing, Error, Progress, Project, Report, Toolbox, component};
+use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component};
 
 pub(crate) enum Clang {
     /// The one on the `PATH`, with the first line of what it says about itself.
@@ -52,7 +52,7 @@ impl Clang {
         }
     }
 
-    pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Vec<u8>, Error> {
+    pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Compiled, Error> {
         let name = &project.name;
         let scratch = tempfile::tempdir().doing(|| "creating a temporary folder".to_owned())?;
         let out = scratch.path().join("module.wasm");
@@ -73,8 +73,29 @@ impl Clang {
         command.args(LANGUAGE).args(project.sources("c")?).args(MODULE).arg("-o").arg(&out);
         command.current_dir(&project.folder);
         run(toolbox, &format!("{name}: compiling"), &mut command, report)?;
-        component::wrap(name, fs::read(&out).doing(|| format!("reading {}", out.display()))?)
+        let component = component::wrap(name, fs::read(&out).doing(|| format!("reading {}", out.display()))?)?;
+        let mut files_read = Vec::new();
+        for source in project.sources("c")? {
+            add_included_files(&project.folder.join(source), &mut files_read)?;
+        }
+        Ok(Compiled { component, files_read })
     }
+}
+
+/// Follows every directive with a quoted path that exists, whatever condition it is under.
+fn add_included_files(file: &Path, found: &mut Vec<PathBuf>) -> Result<(), Error> {
+    let source = fs::read(file).doing(|| format!("reading {}", file.display()))?;
+    for line in String::from_utf8_lossy(&source).lines().filter(|line| line.trim_start().starts_with('#')) {
+        if let Some(name) = line.split('"').nth(1)
+            && let Ok(included) = fs::canonicalize(file.with_file_name(name))
+            && included.is_file()
+            && !found.contains(&included)
+        {
+            found.push(included.clone());
+            add_included_files(&included, found)?;
+        }
+    }
+    Ok(())
 }
 
 const DEBIAN: &str =

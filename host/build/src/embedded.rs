@@ -37,7 +37,8 @@ pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
 );
 
 pub(crate) const PYTHON: &[File] = files!("python/sprag":
-    "__init__.py", "context.py", "log.py", "config.py", "http.py", "sql.py", "state.py", "_arguments.py", "_text.py",
+    "__init__.py", "context.py", "log.py", "config.py", "http.py", "sql.py", "state.py", "_arguments.py",
+    "_asyncio.py", "_logging.py", "_text.py",
 );
 
 pub(crate) const C: &[File] = files!("c/sprag":

@@ -3,12 +3,18 @@
 use std::fs;
 use std::process::Command;
 
+use crate::project::{digest, read};
 use crate::toolbox::{find_program, run};
-use crate::{Doing, Error, Progress, Project, Report, Toolbox, component};
+use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk};
 
-const PACKAGE: &str = include_str!("../tools/javascript/package.json");
-const LOCK: &str = include_str!("../tools/javascript/package-lock.json");
-const DRIVER: &str = include_str!("../tools/javascript/driver.mjs");
+const TOOLS: [embedded::File; 6] = [
+    ("package.json", include_str!("../tools/javascript/package.json")),
+    ("package-lock.json", include_str!("../tools/javascript/package-lock.json")),
+    ("driver.mjs", include_str!("../tools/javascript/driver.mjs")),
+    ("bundle.mjs", include_str!("../tools/javascript/bundle.mjs")),
+    ("prelude.mjs", include_str!("../tools/javascript/prelude.mjs")),
+    ("rejections.mjs", include_str!("../tools/javascript/rejections.mjs")),
+];
 
 pub(crate) struct Componentizer;
 
@@ -28,7 +34,7 @@ impl Componentizer {
     }
 
     pub(crate) fn version(&self) -> String {
-        crate::project::digest([PACKAGE, LOCK, DRIVER].concat().as_bytes())
+        digest(TOOLS.map(|(_, text)| text).concat().as_bytes())
     }
 
     /// The folder of what npm brings.
@@ -42,10 +48,10 @@ impl Componentizer {
         Ok(format!("Node.js {} and componentize-js{fetched}", node.trim()))
     }
 
-    pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Vec<u8>, Error> {
+    pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Compiled, Error> {
         let tools = toolbox.installed(&self.tools(), |folder| {
             report(Progress::Step("fetching componentize-js, this once (npm, about 400 MB on disk)"));
-            for (name, content) in [("package.json", PACKAGE), ("package-lock.json", LOCK), ("driver.mjs", DRIVER)] {
+            for (name, content) in TOOLS {
                 fs::write(folder.join(name), content).doing(|| format!("writing {name} into {}", folder.display()))?;
             }
             let mut npm = Command::new("npm");
@@ -66,10 +72,37 @@ impl Componentizer {
             .args([&wit.folder])
             .arg(&wit.world)
             .arg(&out)
-            .args(wit.has_http.then_some("http"));
+            .args(wit.has_http.then_some("http"))
+            .args(sdk::is_current(project).then_some("prelude"));
         // componentize-js finds the bundle by the current folder.
         node.current_dir(scratch.path());
-        run(toolbox, &format!("{name}: componentize-js"), &mut node, report)?;
-        fs::read(&out).doing(|| format!("reading {}", out.display()))
+        run(toolbox, &format!("{name}: componentize-js"), &mut node, &mut |progress| match progress {
+            Progress::Detail(line) if line.starts_with("warning: ") => report(Progress::Step(line)),
+            other => report(other),
+        })?;
+        let component = fs::read(&out).doing(|| format!("reading {}", out.display()))?;
+        let files_read = read(&scratch.path().join("inputs.txt"))?.lines().map(Into::into).collect();
+        Ok(Compiled { component, files_read })
     }
+}
+
+/// Runs `npm install` when the manifest or the lock file has changed, unless another package manager is in charge.
+pub(crate) fn install_dependencies(project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<(), Error> {
+    let text = |name: &str| fs::read_to_string(project.folder.join(name)).unwrap_or_default();
+    let state = || digest((text("package.json") + &text("package-lock.json")).as_bytes());
+    let marker = "node_modules/.sprag-installed";
+    let other_locks = ["pnpm-lock.yaml", "yarn.lock", "bun.lock", "bun.lockb"];
+    if !sdk::is_current(project)
+        || !text("package.json").to_lowercase().contains("dependencies\"")
+        || project.folder.ancestors().any(|directory| other_locks.iter().any(|lock| directory.join(lock).exists()))
+        || text(marker) == state()
+    {
+        return Ok(());
+    }
+    report(Progress::Step(&format!("{}: installing npm packages", project.name)));
+    let mut npm = Command::new("npm");
+    // Install scripts mostly build native code, which a handler cannot use.
+    npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(&project.folder);
+    run(toolbox, &format!("{}: npm install", project.name), &mut npm, report)?;
+    component::write(&project.folder.join(marker), &state())
 }

@@ -11,6 +11,7 @@
 mod c;
 mod component;
 mod embedded;
+mod inputs;
 mod javascript;
 mod project;
 mod pypi;
@@ -22,13 +23,16 @@ mod toolbox;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
+use crate::inputs::ExternalInputs;
+
 pub use project::{Found, Import, Language, Project};
-pub use scaffold::new;
+pub use scaffold::{new, new_typescript};
+pub use sdk::update_sdk;
 pub use toolbox::{Toolbox, default_tools_folder};
 
 /// Why there is no component, or no project.
@@ -118,16 +122,18 @@ pub fn build_project(
     report: Report<'_>,
 ) -> Result<Built, Error> {
     let started = Instant::now();
-    let out = out.map_or_else(|| project.default_out(), Path::to_owned);
-    let file = out.join(format!("{}.wasm", project.name));
+    let file = output_file(project, out);
     let compiler = Compiler::find(project.language, &project.folder, sdk::is_current(project), toolbox)?;
-    if let Compiler::Rust(toolchain) = &compiler {
-        toolchain.lock_versions(project, toolbox, report)?;
+    match &compiler {
+        Compiler::Rust(toolchain) => toolchain.lock_versions(project, toolbox, report)?,
+        Compiler::JavaScript(_) => javascript::install_dependencies(project, toolbox, report)?,
+        Compiler::Python(_) | Compiler::C(_) => {}
     }
     let inputs = project.inputs_digest(&compiler.version())?;
 
     let stamp_file = toolbox.stamp_file(&project.folder, &file);
     if let Some(stamp) = Stamp::read(&stamp_file).filter(|stamp| stamp.inputs == inputs)
+        && stamp.external.changes().is_none()
         && let Ok(bytes) = fs::read(&file)
         && project::digest(&bytes) == stamp.output
     {
@@ -143,11 +149,14 @@ pub fn build_project(
         });
     }
 
-    let component = compiler.compile(project, toolbox, report)?;
+    let compile_started = SystemTime::now();
+    let Compiled { component, files_read } = compiler.compile(project, toolbox, report)?;
+    let external = ExternalInputs::record(files_read, project, toolbox, compile_started)?;
     let imports = component::check(&project.name, &component)?;
-    fs::create_dir_all(&out).doing(|| format!("creating {}", out.display()))?;
+    let out = file.parent().expect("the file was joined to a directory");
+    fs::create_dir_all(out).doing(|| format!("creating {}", out.display()))?;
     replace(&file, &component)?;
-    Stamp { inputs, output: project::digest(&component), imports: imports.clone() }.write(&stamp_file)?;
+    Stamp { inputs, external, output: project::digest(&component), imports: imports.clone() }.write(&stamp_file)?;
     Ok(Built {
         name: project.name.clone(),
         language: project.language,
@@ -159,6 +168,22 @@ pub fn build_project(
     })
 }
 
+fn output_file(project: &Project, out: Option<&Path>) -> PathBuf {
+    out.map_or_else(|| project.default_out(), Path::to_owned).join(format!("{}.wasm", project.name))
+}
+
+/// Makes the next build of this project compile even if no input has changed.
+pub fn invalidate(project: &Project, out: Option<&Path>, toolbox: &Toolbox) -> Result<(), Error> {
+    let stamp = toolbox.stamp_file(&project.folder, &output_file(project, out));
+    if stamp.exists() { fs::remove_file(&stamp).doing(|| format!("removing {}", stamp.display())) } else { Ok(()) }
+}
+
+/// Changes with the project's sources and with the other files that its last build read.
+pub fn watch_digest(project: &Project, out: Option<&Path>, toolbox: &Toolbox) -> Result<String, Error> {
+    let stamp = Stamp::read(&toolbox.stamp_file(&project.folder, &output_file(project, out)));
+    project.inputs_digest(&stamp.and_then(|stamp| stamp.external.changes()).unwrap_or_default())
+}
+
 /// What [`build`] would compile handlers of this language with, in this folder; else what is missing.
 pub fn compiler(language: Language, folder: &Path, toolbox: &Toolbox) -> Result<String, Error> {
     match Compiler::find(language, folder, true, toolbox)? {
@@ -167,6 +192,11 @@ pub fn compiler(language: Language, folder: &Path, toolbox: &Toolbox) -> Result<
         Compiler::Python(componentizer) => componentizer.describe(toolbox),
         Compiler::C(clang) => clang.describe(toolbox),
     }
+}
+
+struct Compiled {
+    component: Vec<u8>,
+    files_read: Vec<PathBuf>,
 }
 
 enum Compiler {
@@ -196,7 +226,7 @@ impl Compiler {
         }
     }
 
-    fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Vec<u8>, Error> {
+    fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Compiled, Error> {
         match self {
             Compiler::Rust(toolchain) => toolchain.compile(project, toolbox, report),
             Compiler::JavaScript(componentizer) => componentizer.compile(project, toolbox, report),
@@ -210,6 +240,7 @@ impl Compiler {
 #[derive(Serialize, Deserialize)]
 struct Stamp {
     inputs: String,
+    external: ExternalInputs,
     output: String,
     imports: Vec<String>,
 }

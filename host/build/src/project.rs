@@ -169,6 +169,7 @@ impl Project {
             let manifest: serde_json::Value = read(&manifest)
                 .and_then(|text| serde_json::from_str(&text).map_err(|error| not_readable(&manifest, &error)))?;
             let entry = manifest["main"].as_str().map(PathBuf::from).or_else(|| first(&JAVASCRIPT_ENTRIES));
+            let entry = entry.map(|entry| if path.join(&entry).is_file() { entry } else { entry.with_extension("ts") });
             let Some(entry) = entry.filter(|entry| path.join(entry).is_file()) else {
                 return Err(Error::NotAHandler {
                     handler: path.display().to_string(),
@@ -294,7 +295,7 @@ fn folders(path: &Path) -> Result<Vec<PathBuf>, Error> {
 
 fn is_source(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    !name.starts_with('.') && !NOT_SOURCE.contains(&&*name)
+    !name.starts_with('.') && !NOT_SOURCE.contains(&&*name) && !path.join("pyvenv.cfg").exists()
 }
 
 /// Links are followed: samples link to the SDK. `above` holds the folders on the way here, so that a link upwards ends.
@@ -343,7 +344,7 @@ fn rust_manifest(folder: &Path) -> Result<toml::Table, Error> {
     toml_file(&folder.join("Cargo.toml"))
 }
 
-fn toml_file(file: &Path) -> Result<toml::Table, Error> {
+pub(crate) fn toml_file(file: &Path) -> Result<toml::Table, Error> {
     read(file).and_then(|text| toml::from_str(&text).map_err(|error| not_readable(file, &error)))
 }
 

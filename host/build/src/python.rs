@@ -1,12 +1,21 @@
 //! Python: made a component by componentize-py.
 
+mod packages;
+
 use std::fs;
 use std::process::Command;
 
-use crate::project::copy_sources;
+use self::packages::{Requirements, site_packages};
+use crate::project::{copy_sources, digest};
 use crate::pypi::Package;
 use crate::toolbox::run;
-use crate::{Doing, Error, Progress, Project, Report, Toolbox, component};
+use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk};
+
+const TIME_ZONES: &str = "tzdata==2026.6";
+const BUNDLER: [embedded::File; 2] = [
+    ("_sprag_files.py", include_str!("../tools/python/_sprag_files.py")),
+    ("_sprag_bundle.py", include_str!("../tools/python/_sprag_bundle.py")),
+];
 
 pub(crate) struct Componentizer(Package);
 
@@ -16,14 +25,14 @@ impl Componentizer {
     }
 
     pub(crate) fn version(&self) -> String {
-        self.0.version()
+        format!("{} {TIME_ZONES} {}", self.0.version(), digest(BUNDLER.map(|(_, text)| text).concat().as_bytes()))
     }
 
     pub(crate) fn describe(&self, toolbox: &Toolbox) -> Result<String, Error> {
         self.0.describe(toolbox)
     }
 
-    pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Vec<u8>, Error> {
+    pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Compiled, Error> {
         let tools = self.0.installed(toolbox, report)?;
 
         let name = &project.name;
@@ -36,17 +45,41 @@ impl Componentizer {
         let mut command = Command::new(tools.join("bin/componentize-py"));
         command.arg("-d").arg(&wit.folder).args(["-w", &wit.world]);
         // WASI has `types`, too, and then neither would be called so.
-        command.args(["--import-interface-name", "sprag:handler/types@0.1.0=types", "componentize", &module]);
+        for version in [embedded::FIRST_VERSION, embedded::VERSION] {
+            command.arg("--import-interface-name").arg(format!("sprag:handler/types{version}=types"));
+        }
+        command.arg("componentize");
         // componentize-py runs the module in a sandbox that follows no link out of its folders.
         let sources = scratch.path().join("sources");
         copy_sources(&project.folder, &sources)?;
         command.arg("-p").arg(&sources).arg("-o").arg(&out);
         // The project's own packages, if it has some; never those that happen to be installed on this machine.
         let own_packages = project.folder.join(".venv");
-        command.env("VIRTUAL_ENV", if own_packages.is_dir() { own_packages } else { tools.clone() });
+        let installed = site_packages(&own_packages);
+        let mut files_read = vec![installed.clone().unwrap_or_else(|| own_packages.clone())];
+        if sdk::is_current(project) {
+            let declared = Requirements::declared_by(project)?;
+            let (bundler, empty) = (scratch.path().join("bundler"), scratch.path().join("empty"));
+            fs::create_dir(&empty).doing(|| format!("creating {}", empty.display()))?;
+            let main = format!(
+                "import sys\nsys.dont_write_bytecode = True\nimport _sprag_files, _sprag_bundle\n\
+                 WitWorld = _sprag_bundle.load({module:?}).WitWorld\n"
+            );
+            for (name, text) in BUNDLER.into_iter().chain([("_sprag_main.py", main.as_str())]) {
+                component::write(&bundler.join(name), text)?;
+            }
+            // The bundler relies on this order.
+            command.arg("-p").arg(declared.install(project, &tools, toolbox, report)?);
+            command.arg("-p").arg(installed.unwrap_or(empty));
+            command.arg("-p").arg(Requirements::time_zones().install(project, &tools, toolbox, report)?);
+            command.arg("-p").arg(bundler).arg("_sprag_main").env("VIRTUAL_ENV", &tools);
+            files_read.extend(declared.files);
+        } else {
+            command.arg(module).env("VIRTUAL_ENV", if own_packages.is_dir() { own_packages } else { tools.clone() });
+        }
         command.env("PYTHONDONTWRITEBYTECODE", "1").current_dir(scratch.path());
         run(toolbox, &format!("{name}: componentize-py"), &mut command, report).map_err(without_backtrace)?;
-        fs::read(&out).doing(|| format!("reading {}", out.display()))
+        Ok(Compiled { component: fs::read(&out).doing(|| format!("reading {}", out.display()))?, files_read })
     }
 }
 

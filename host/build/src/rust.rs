@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::toolbox::{find_program, run};
-use crate::{Doing, Error, Progress, Project, Report, Toolbox, component};
+use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component};
 
 /// A Rust toolchain that can compile for WebAssembly.
 pub(crate) struct Toolchain {
@@ -89,7 +89,7 @@ impl Toolchain {
         format!("{} for {}{along}", self.version, self.target)
     }
 
-    pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Vec<u8>, Error> {
+    pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Compiled, Error> {
         let name = &project.name;
         // Two packages of one name share the place of their result, so one is built and read at a time.
         let _one_at_a_time = toolbox.lock("rust")?;
@@ -133,7 +133,12 @@ impl Toolchain {
         };
         let module = fs::read(&artifact).doing(|| format!("reading {}", artifact.display()))?;
         remove_artifact(&artifact)?;
-        component::wrap(name, module)
+        // A Makefile rule, with a backslash before each space in a path.
+        let rule = crate::project::read(&artifact.with_extension("d"))?.replace("\\ ", "\0");
+        let sources = rule.split_whitespace().skip(1).map(|path| project.folder.join(path.replace('\0', " ")));
+        let workspace =
+            project.folder.ancestors().flat_map(|it| ["Cargo.toml", "Cargo.lock"].map(|name| it.join(name)));
+        Ok(Compiled { component: component::wrap(name, module)?, files_read: sources.chain(workspace).collect() })
     }
 
     fn cargo(&self, folder: &Path) -> Command {

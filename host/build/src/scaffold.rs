@@ -5,8 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use crate::embedded::{self, File};
-use crate::{Doing, Error, Import, Language};
+use crate::{Doing, Error, Import, Language, component, embedded, project, sdk};
 
 const README: &str = include_str!("../templates/README.md");
 const SPRAG_TOML: &str = include_str!("../templates/sprag.toml");
@@ -39,30 +38,25 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
         fs::create_dir_all(file.parent().expect("files lie in the project's folder")).doing(doing)?;
         fs::write(&file, text).doing(doing)
     };
-    let sdk =
-        |into: &str, files: &[File]| files.iter().try_for_each(|(path, text)| write(&format!("{into}/{path}"), text));
     let fill = |template: &str| fill(template, name, &with);
 
     match language {
         Language::Rust => {
             write("Cargo.toml", &fill(include_str!("../templates/rust/Cargo.toml")))?;
             write("src/lib.rs", &fill(include_str!("../templates/rust/lib.rs")))?;
-            sdk("sprag-handler", embedded::RUST)?;
         }
         Language::JavaScript => {
             write("package.json", &fill(include_str!("../templates/javascript/package.json")))?;
             write("handler.js", &fill(include_str!("../templates/javascript/handler.js")))?;
-            sdk("sprag", embedded::JAVASCRIPT)?;
         }
         Language::Python => {
             write("handler.py", &fill(include_str!("../templates/python/handler.py")))?;
-            sdk("sprag", embedded::PYTHON)?;
         }
         Language::C => {
             write("handler.c", &fill(include_str!("../templates/c/handler.c")))?;
-            sdk("sprag", embedded::C)?;
         }
     }
+    sdk::install(&folder, language)?;
     // The SDKs in Rust and C bring their world with them; a component of theirs imports what it calls.
     if matches!(language, Language::JavaScript | Language::Python) {
         write("wit/world.wit", &embedded::world("guest", name, &with))?;
@@ -75,6 +69,22 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
     write("README.md", &fill(README).replace("{{source}}", source(language)).replace("{{sdk}}", sdk_text(language)))?;
     write(".gitignore", GITIGNORE)?;
     write("handlers/.gitkeep", "")?;
+    Ok(folder)
+}
+
+/// Like [`new`], for TypeScript: a JavaScript project with a typed entry module.
+pub fn new_typescript(parent: &Path, name: &str, with: &[Import]) -> Result<PathBuf, Error> {
+    let folder = new(parent, name, Language::JavaScript, with)?;
+    fs::rename(folder.join("handler.js"), folder.join("handler.ts")).doing(|| "renaming handler.js".to_owned())?;
+    for (file, javascript, typescript) in [
+        ("handler.ts", "message.json()", "message.json<{ name?: string }>()"),
+        ("package.json", "handler.js", "handler.ts"),
+        ("README.md", "handler.js", "handler.ts"),
+    ] {
+        let file = folder.join(file);
+        component::write(&file, &project::read(&file)?.replace(javascript, typescript))?;
+    }
+    component::write(&folder.join("tsconfig.json"), include_str!("../templates/typescript/tsconfig.json"))?;
     Ok(folder)
 }
 
@@ -93,11 +103,11 @@ fn sdk_text(language: Language) -> &'static str {
             "`sprag-handler/` is the Rust SDK with the contract in its `wit/`. Its features `state`, `sql`, `config` and `http`, in `Cargo.toml`, add those imports."
         }
         Language::JavaScript => {
-            "`sprag/` is the JavaScript SDK. `wit/world.wit` names the imports; `wit/deps` holds the contract. Packages that you install with npm are bundled in. `Date`, `Math.random` and `console.log` \
+            "`sprag/` is the JavaScript SDK. `wit/world.wit` names the imports; `wit/deps` holds the contract. The dependencies in `package.json` are installed and bundled. `Date`, `Math.random` and `console.log` \
              work, `fetch` where `wit/world.wit` imports `wasi:http/outgoing-handler@0.2.0`; there is nothing of Node."
         }
         Language::Python => {
-            "`sprag/` is the Python SDK. `wit/world.wit` names the imports; `wit/deps` holds the contract. Pure Python packages in the project's `.venv` are found."
+            "`sprag/` is the Python SDK. `wit/world.wit` names the imports; `wit/deps` holds the contract. Pure Python packages in `requirements.txt` or `pyproject.toml` are installed and bundled."
         }
         Language::C => {
             "`sprag/` is the SDK in C: `sprag/sprag.h` says what there is. Every `.c` file in this folder and those below it is compiled. The C library is \

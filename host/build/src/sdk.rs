@@ -4,9 +4,38 @@ use std::fs;
 use std::path::Path;
 
 use crate::component::write;
-use crate::embedded::{CONTRACT, FIRST_VERSION, VERSION};
+use crate::embedded::{self, CONTRACT, FIRST_VERSION, VERSION};
 use crate::project::{read, source_files};
 use crate::{Error, Language, Project};
+
+fn layout(language: Language) -> (&'static str, &'static [embedded::File]) {
+    match language {
+        Language::Rust => ("sprag-handler", embedded::RUST),
+        Language::JavaScript => ("sprag", embedded::JAVASCRIPT),
+        Language::Python => ("sprag", embedded::PYTHON),
+        Language::C => ("sprag", embedded::C),
+    }
+}
+
+pub(crate) fn install(project: &Path, language: Language) -> Result<(), Error> {
+    let (directory, files) = layout(language);
+    files.iter().try_for_each(|(path, text)| write(&project.join(directory).join(path), text))
+}
+
+/// Overwrites the project's copy of the SDK and of the contract with the current ones.
+pub fn update_sdk(project: &Project) -> Result<(), Error> {
+    let directory = project.folder.join(layout(project.language).0);
+    if !directory.is_dir() || directory.is_symlink() {
+        return Err(Error::Unsupported(format!(
+            "cannot update the SDK of {}: {} is missing or a link; update the project that holds the SDK",
+            project.name,
+            directory.display()
+        )));
+    }
+    install(&project.folder, project.language)?;
+    let wit = project.folder.join("wit");
+    if wit.is_dir() { update_wit(&wit) } else { Ok(()) }
+}
 
 /// Whether the project has the SDK of the current contract. One with the first SDK is built as that SDK expects.
 pub(crate) fn is_current(project: &Project) -> bool {

@@ -88,6 +88,10 @@ impl Toolbox {
         }
     }
 
+    pub(crate) fn contains(&self, path: &Path) -> bool {
+        path.starts_with(&self.folder)
+    }
+
     /// Rust's build results for every project: what they have in common, the standard library above all, is compiled once.
     pub(crate) fn rust_target(&self) -> PathBuf {
         self.folder.join("rust")

@@ -3,6 +3,11 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests, where a panic is the answer")]
 
+#[path = "conformance/envelopes.rs"]
+mod envelopes;
+#[path = "conformance/languages.rs"]
+mod languages;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
@@ -18,8 +23,8 @@ use sprag_core::message::{Body, Message, Value};
 use sprag_core::run::{End, Outgoing, StateWrite, Version};
 use sprag_core::time::Timestamp;
 use sprag_runtime::{
-    Destinations, Handler, HandlerConfig, Isolation, Limits, RunInput, RunOutput, Runtime, RuntimeConfig, StateReader,
-    Trace, Unavailable,
+    Destinations, Folder, Handler, HandlerConfig, Isolation, Limits, RunInput, RunOutput, Runtime, RuntimeConfig,
+    StateReader, Trace, Unavailable,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -47,7 +52,10 @@ fn the_handler_in_c_behaves_as_described() {
 fn conforms(language: &str) {
     let tokio = runtime();
     let server = tokio.block_on(server());
-    let guest = load(language, Some(server), HandlerConfig::default());
+    let rates = tempfile::tempdir().unwrap();
+    std::fs::write(rates.path().join("eur.txt"), "1.08\n").unwrap();
+    let folders = vec![Folder { path: rates.path().into(), guest: "/rates".into(), write: false }];
+    let guest = load(language, Some(server), HandlerConfig { folders, ..HandlerConfig::default() });
     tokio.block_on(async {
         the_message_is_shown_whole(&guest).await;
         every_kind_of_body_is_told_apart(&guest).await;
@@ -65,6 +73,8 @@ fn conforms(language: &str) {
         too_large_a_body_ends_as_output_limit(&guest).await;
         every_end_arrives(&guest, language).await;
         what_is_no_command_is_dead_lettered(&guest).await;
+        envelopes::check(&guest).await;
+        languages::check(&guest, language, server).await;
     });
 }
 
@@ -531,7 +541,10 @@ fn load(language: &str, server: Option<SocketAddr>, config: HandlerConfig) -> Gu
         ..RuntimeConfig::default()
     });
     let config = HandlerConfig {
-        grant: [Some("state".into()), server.map(|it| format!("http:{it}"))].into_iter().flatten().collect(),
+        grant: [Some("state".into()), Some("sql:main".into()), server.map(|it| format!("http:{it}"))]
+            .into_iter()
+            .flatten()
+            .collect(),
         config: Some(BTreeMap::from([("currency".into(), "EUR".into()), ("limits".into(), "{\"max\":3}".into())])),
         name: Some("conformance".into()),
         ..config

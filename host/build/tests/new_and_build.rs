@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use sprag_build::{Built, Error, Import, Language, Progress, Toolbox, build, new};
+use sprag_build::{
+    Built, Error, Import, Language, Progress, Project, Toolbox, build, invalidate, new, new_typescript, update_sdk,
+};
 use wit_component::DecodedWasm;
 use wit_parser::{WorldItem, WorldKey};
 
@@ -98,6 +100,64 @@ fn c() {
     assert_eq!(new_builds("greeter-c", Language::C, &[]), interfaces(&["envelope", "log", "types"]));
     let with = new_builds("greeter-c-with", Language::C, &[Import::State, Import::Sql, Import::Config]);
     assert_eq!(with, interfaces(&["config", "envelope", "log", "sql", "state", "types"]));
+}
+
+fn append(file: &Path, text: &str) {
+    fs::write(file, fs::read_to_string(file).unwrap() + text).unwrap();
+}
+
+#[test]
+fn a_changed_file_outside_the_project_causes_a_rebuild() {
+    let parent = tempfile::tempdir().unwrap();
+    let shared = parent.path().join("shared code");
+    for (language, source, include) in [
+        (Language::Rust, "src/lib.rs", r#"include!("../../shared code");"#),
+        (Language::C, "handler.c", r#"#include "../shared code""#),
+    ] {
+        let folder = new(parent.path(), &format!("sharing-{language}"), language, &[]).unwrap();
+        fs::write(&shared, "").unwrap();
+        append(&folder.join(source), include);
+        let is_unchanged = || build_one(&folder).unwrap().0.unchanged;
+        assert_eq!([is_unchanged(), is_unchanged()], [false, true]);
+        invalidate(&Project::find(&folder).unwrap()[0], None, &toolbox()).unwrap();
+        assert!(!is_unchanged());
+        append(&shared, "broken");
+        assert!(build_one(&folder).unwrap_err().to_string().contains("shared code:1"));
+    }
+}
+
+#[test]
+fn typescript_dependencies_are_installed_and_count_as_inputs() {
+    let parent = tempfile::tempdir().unwrap();
+    let folder = new_typescript(parent.path(), "typed", &[]).unwrap();
+    let package = parent.path().join("vat");
+    fs::create_dir(&package).unwrap();
+    fs::write(package.join("package.json"), r#"{"name": "vat", "version": "1.0.0"}"#).unwrap();
+    fs::write(package.join("index.js"), "export const vat = await Promise.resolve(19);").unwrap();
+    fs::write(folder.join("package.json"), r#"{"dependencies": {"vat": "file:../vat"}}"#).unwrap();
+    append(&folder.join("handler.ts"), "import 'vat';");
+    let (_, steps) = build_one(&folder).unwrap();
+    assert!(steps.iter().any(|step| step.contains("top-level await")), "{steps:?}");
+    assert!(build_one(&folder).unwrap().0.unchanged);
+    append(&package.join("index.js"), "import 'node:crypto';");
+    let error = build_one(&folder).unwrap_err().to_string();
+    assert!(error.contains("no Node.js modules") && !error.contains("platform"), "{error}");
+}
+
+#[test]
+fn updating_the_sdk_replaces_its_files_and_keeps_the_authors() {
+    let parent = tempfile::tempdir().unwrap();
+    let folder = new(parent.path(), "old", Language::Python, &[Import::State, Import::Http]).unwrap();
+    append(&folder.join("handler.py"), "# edited");
+    append(&folder.join("wit/world.wit"), "// import other:package/api@0.1.0;");
+    let files = ["handler.py", "sprag/__init__.py", "wit/world.wit", "wit/deps/sprag-handler/handler.wit"];
+    let contents = || files.map(|file| fs::read_to_string(folder.join(file)).unwrap());
+    let current = contents();
+    for (file, text) in files.iter().zip(&current) {
+        fs::write(folder.join(file), text.replace("@0.1.1", "@0.1.0")).unwrap();
+    }
+    update_sdk(&Project::find(&folder).unwrap()[0]).unwrap();
+    assert_eq!(contents(), current);
 }
 
 /// Two packages of one name share Cargo's result files; each must get its own component.

@@ -121,6 +121,7 @@ pub(crate) enum Verb {
 pub(crate) enum Language {
     Rust,
     Javascript,
+    Typescript,
     Python,
     C,
 }
@@ -150,6 +151,12 @@ pub(crate) struct BuildArgs {
     /// Where the components go [default: handlers/ beside the nearest sprag.toml upwards, else the project's folder]
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
+    /// Compile even if no input has changed
+    #[arg(long)]
+    pub force: bool,
+    /// First overwrite each project's copy of the SDK with the current one
+    #[arg(long)]
+    pub update_sdk: bool,
 }
 
 #[derive(Debug, Args)]

@@ -19,6 +19,11 @@ pub(crate) struct Command {
 #[serde(tag = "op", rename_all = "kebab-case")]
 pub(crate) enum Step {
     Echo,
+    Json,
+    Envelope,
+    Eval {
+        code: String,
+    },
     Context,
     Log {
         level: Level,

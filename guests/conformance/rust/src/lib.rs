@@ -1,6 +1,7 @@
 //! The guest conformance handler in Rust. What it does is said in `../README.md`.
 
 mod command;
+mod platform;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -33,6 +34,9 @@ sprag_handler::export!(Conformance);
 fn run(step: Step, message: &Message) -> Result<Value, Failure> {
     Ok(match step {
         Step::Echo => echo(message),
+        Step::Json => message.json()?,
+        Step::Envelope => envelope(message),
+        Step::Eval { code } => platform::run(&code)?,
         Step::Context => json!({
             "endpoint": context::endpoint(),
             "handler": context::handler(),
@@ -75,6 +79,22 @@ fn run(step: Step, message: &Message) -> Result<Value, Failure> {
             called(body.into_iter().fold(request, Request::body).send())
         }
         Step::HttpJson { url } => http::get(url).send()?.success()?.json()?,
+    })
+}
+
+fn envelope(message: &Message) -> Value {
+    let metadata = context::metadata();
+    let sections = [metadata.attributes, metadata.system_properties, metadata.annotations, metadata.footer];
+    let sections = sections.map(|section| {
+        Value::from_iter(section.iter().map(|it| (it.name.as_str(), command::show_property(it)["value"].take())))
+    });
+    json!({
+        "payload": command::hex(message.payload()),
+        "format": metadata.format,
+        "event_types": metadata.event_types,
+        "deduplication_id": metadata.deduplication_id,
+        "payload_content_type": metadata.payload_content_type,
+        "sections": sections,
     })
 }
 

@@ -41,7 +41,7 @@ const MESSAGES: &str = r#"{"id": "a1", "session": "a", "type": "Greeting", "body
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn demo(args: &DemoArgs) -> Outcome {
-    let language = project::language(args.lang);
+    let language = format!("{:?}", args.lang).to_lowercase();
     let name = format!("sprag-demo-{language}");
     let io_failure = |error| Failure::failed(format!("cannot use the directory {name}: {error}"));
     let messages = Path::new(&name).join(MESSAGES_FILE);
@@ -49,7 +49,7 @@ pub(crate) fn demo(args: &DemoArgs) -> Outcome {
         anstream::eprintln!("Reusing {name} and its data. Delete the directory to start again.");
     } else {
         echo(&format!("sprag new {name} --lang {language}"));
-        sprag_build::new(Path::new("."), &name, language, &[]).map_err(project::refused)?;
+        project::create(Path::new("."), &name, args.lang, &[])?;
         fs::write(messages, MESSAGES).map_err(io_failure)?;
     }
     echo(&format!("cd {name}"));

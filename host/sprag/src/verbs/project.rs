@@ -17,19 +17,20 @@ use crate::{
     output::{self, BAD, FAINT, GOOD, WAITING},
 };
 
-pub(super) fn language(argument: Language) -> sprag_build::Language {
-    match argument {
+pub(super) fn create(parent: &Path, name: &str, language: Language, with: &[Import]) -> Result<PathBuf, Failure> {
+    let language = match language {
         Language::Rust => sprag_build::Language::Rust,
         Language::Javascript => sprag_build::Language::JavaScript,
+        Language::Typescript => return sprag_build::new_typescript(parent, name, with).map_err(refused),
         Language::Python => sprag_build::Language::Python,
         Language::C => sprag_build::Language::C,
-    }
+    };
+    sprag_build::new(parent, name, language, with).map_err(refused)
 }
 
 pub(crate) fn new(args: &NewArgs) -> Outcome {
-    let language = language(args.lang);
     let with: Vec<Import> = args.with.iter().map(|name| name.parse()).collect::<Result<_, _>>().map_err(refused)?;
-    let folder = sprag_build::new(&args.dir, &args.name, language, &with).map_err(refused)?;
+    let folder = create(&args.dir, &args.name, args.lang, &with)?;
     output::line(&folder.display().to_string())?;
     anstream::eprintln!("next:\n  cd {}\n  sprag build\n  sprag dev", folder.display());
     Ok(Exit::Done)
@@ -41,6 +42,12 @@ pub(crate) fn build(args: &BuildArgs) -> Outcome {
     let mut built = Vec::new();
     for path in &args.paths {
         for project in Project::find(path).map_err(refused)? {
+            if args.update_sdk {
+                sprag_build::update_sdk(&project).map_err(refused)?;
+            }
+            if args.force {
+                sprag_build::invalidate(&project, args.out.as_deref(), &toolbox).map_err(refused)?;
+            }
             let mut report = |progress: Progress<'_>| shown.show(progress);
             let one = sprag_build::build_project(&project, args.out.as_deref(), &toolbox, &mut report);
             built.push(one.inspect_err(|_| shown.end()).map_err(refused)?);
@@ -65,7 +72,7 @@ pub(crate) fn build(args: &BuildArgs) -> Outcome {
     Ok(Exit::Done)
 }
 
-pub(super) fn refused(error: sprag_build::Error) -> Failure {
+fn refused(error: sprag_build::Error) -> Failure {
     use sprag_build::Error::{MissingTool, Name, NoProject, NotEmpty, Unsupported};
     match error {
         error @ (NoProject(_) | Name { .. } | NotEmpty(_) | Unsupported(_)) => Failure::usage(error.to_string()),
@@ -176,7 +183,7 @@ fn look(folder: &Path, out: &Path, toolbox: &Toolbox, seen: &mut HashMap<PathBuf
             }
         };
         // Sources that are just being written are seen at the next look.
-        let Ok(digest) = project.inputs_digest("") else { continue };
+        let Ok(digest) = sprag_build::watch_digest(&project, Some(out), toolbox) else { continue };
         if !is_new(&folder, &digest) {
             continue;
         }

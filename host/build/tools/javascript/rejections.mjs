@@ -1,0 +1,69 @@
+// Fails a run in which a promise was rejected and nobody handled it. The engine has no hook for this, so the bundle
+// gets a Promise class of its own, and the driver compiles async functions into code that uses that class.
+
+const NativePromise = globalThis.Promise;
+
+/** @type {Map<Promise<unknown>, unknown>} */
+const unhandled = new Map();
+let pending = 0;
+let isObserving = false;
+
+/** @extends {NativePromise<any>} */
+class TrackedPromise extends NativePromise {
+  #isHandled = false;
+
+  /** @param {ConstructorParameters<PromiseConstructor>[0]} executor */
+  constructor(executor) {
+    super(executor);
+    // Observing a promise creates another one.
+    if (isObserving) return;
+    isObserving = true;
+    pending++;
+    super.then(
+      () => pending--,
+      (error) => {
+        pending--;
+        if (!this.#isHandled) unhandled.set(this, error);
+      },
+    );
+    isObserving = false;
+  }
+
+  /** @type {Promise<any>["then"]} */
+  then(onFulfilled, onRejected) {
+    this.#isHandled = true;
+    unhandled.delete(this);
+    return super.then(onFulfilled, onRejected);
+  }
+
+  /** @param {any} value */
+  static [Symbol.hasInstance](value) {
+    return Object.prototype.isPrototypeOf.call((this === TrackedPromise ? NativePromise : this).prototype, value);
+  }
+}
+
+Object.defineProperty(TrackedPromise, "name", { value: "Promise" });
+// The driver declares this variable at the top of the bundle.
+// eslint-disable-next-line no-global-assign
+Promise = /** @type {any} */ (TrackedPromise);
+
+const nativeFetch = globalThis.fetch;
+if (nativeFetch) globalThis.fetch = (...request) => Promise.resolve(nativeFetch(...request));
+
+/**
+ * Calls `run`, and lets the promise callbacks that it queued finish before its result counts.
+ * @type {(run: () => unknown) => unknown}
+ */
+export function failOnUnhandledRejection(run) {
+  unhandled.clear();
+  const before = pending;
+  const result = run();
+  if (pending === 0) return result;
+  return NativePromise.resolve(result).then((value) =>
+    new NativePromise((resolve) => setTimeout(resolve, 0)).then(() => {
+      if (unhandled.size > 0) throw unhandled.values().next().value;
+      if (pending > before) console.warn("the handler returned while promises were pending; is an await missing?");
+      return value;
+    }),
+  );
+}

@@ -1,0 +1,113 @@
+"""Imports the handler during the build, and decides which files the component needs at run time."""
+
+import ast
+import importlib
+import os
+import sys
+import traceback
+from collections.abc import Iterator
+from types import ModuleType
+
+from _sprag_files import PROJECT, embed
+
+# componentize-py mounts the directories that it is given under their position.
+DECLARED, VENV, TIME_ZONES, STDLIB = "/1", "/2", "/3", "/python"
+UNUSED_STDLIB = {"test", "idlelib", "tkinter", "turtledemo", "ensurepip", "pydoc_data", "venv", "_pyrepl"}
+PATH_FUNCTIONS = {"open", "Path", "join", "joinpath", "with_name", "listdir", "files", "FileSystemLoader"}
+NATIVE = (".so", ".pyd", ".dylib")
+
+
+def load(entry: str) -> ModuleType:
+    try:
+        module = importlib.import_module(entry)
+    except Exception as error:
+        _reject_native_code(error, DECLARED, VENV)
+        if isinstance(error, ModuleNotFoundError) and error.name not in sys.stdlib_module_names:
+            error.add_note("List dependencies in requirements.txt, or in [project] dependencies of pyproject.toml.")
+        raise
+    imports, names = _scan(entry)
+    # Every message gets a fresh instance, so a module that is not loaded now is compiled again for each message.
+    for name in sorted(imports | {"_strptime"}):
+        try:
+            importlib.import_module(name)
+        except Exception as error:
+            # The import may be optional or never reached. If it is reached, it raises this error again.
+            _reject_native_code(error, DECLARED)
+    embed(path for path in _needed_files(names) if not path.endswith(NATIVE))
+    return module
+
+
+def _walk(path: str) -> Iterator[str]:
+    if os.path.isfile(path):
+        yield path
+    for parent, directories, names in os.walk(path):
+        directories[:] = [name for name in directories if name != "__pycache__"]
+        yield from (f"{parent}/{name}" for name in names)
+
+
+def _scan(entry: str) -> tuple[set[str], set[str]]:
+    """The libraries that the handler's modules import, and the path segments in their string literals."""
+    libraries: set[str] = set()
+    names: set[str] = set()
+    pending, seen = [entry], {"sprag"}
+    while pending:
+        module = pending.pop()
+        top = module.partition(".")[0]
+        if top in seen:
+            continue
+        files = [path for end in ("", ".py") for path in _walk(f"{PROJECT}/{top}{end}") if path.endswith(".py")]
+        if not files:
+            libraries.add(module)
+        for path in files:
+            seen.add(top)
+            with open(path, "rb") as file:
+                tree = ast.parse(file.read(), path)
+            for node in ast.walk(tree):
+                if isinstance(node, ast.Import):
+                    pending.extend(alias.name for alias in node.names)
+                elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+                    pending.extend([node.module, *(f"{node.module}.{alias.name}" for alias in node.names)])
+                names.update(segment for text in _path_literals(node) for segment in text.split("/"))
+    return libraries, names
+
+
+def _path_literals(node: ast.AST) -> list[str]:
+    """A bare word such as "data" is usually a key, so it counts only where a path is built."""
+    operands: list[ast.expr] = []
+    match node:
+        case ast.Constant(value=str(text)) if ("." in text or "/" in text) and "://" not in text:
+            return [text]
+        case ast.BinOp(op=ast.Div()):
+            operands = [node.right]
+        case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)) if name in PATH_FUNCTIONS:
+            operands = node.args
+    return [item.value for item in operands if isinstance(item, ast.Constant) and isinstance(item.value, str)]
+
+
+def _needed_files(names: set[str]) -> Iterator[str]:
+    # The project's directory may hold the host's configuration and secrets, which must stay out of the component.
+    for name in os.listdir(PROJECT):
+        has_data = name in names or os.path.exists(f"{PROJECT}/{name}/__init__.py")
+        yield from (path for path in _walk(f"{PROJECT}/{name}") if has_data or path.endswith(".py"))
+    # A virtual environment also holds development tools.
+    for name in os.listdir(VENV):
+        if name.removesuffix(".py") in sys.modules:
+            yield from _walk(f"{VENV}/{name}")
+    for name in sorted(set(os.listdir(STDLIB)) - UNUSED_STDLIB):
+        yield from (path for path in _walk(f"{STDLIB}/{name}") if path.endswith(".py"))
+    yield from _walk(DECLARED)
+    yield from _walk(TIME_ZONES)
+
+
+def _reject_native_code(error: Exception, *roots: str) -> None:
+    """Only a failed import shows that native code is required: many packages fall back to pure Python."""
+    if not isinstance(error, ImportError):
+        return
+    frames = [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
+    for module in reversed(frames):
+        package = module.partition(".")[0]
+        if package and any(path.endswith(NATIVE) for root in roots for path in _walk(f"{root}/{package}")):
+            raise ImportError(
+                f"the package {package} needs native code, which cannot run in WebAssembly ({error}). "
+                "Use a pure Python package or version instead (for pydantic: pydantic<2)."
+            ) from None

@@ -1,0 +1,129 @@
+"""Read-only files inside the component.
+
+componentize-py saves the interpreter's memory and none of its files. Serving copies of them through `open`, `stat` and
+`listdir` lets the ordinary importer, `importlib.resources`, `zoneinfo` and tracebacks work unchanged at run time.
+"""
+
+import _io
+import builtins
+import errno
+import io
+import os
+import posix
+import stat
+import zlib
+from collections.abc import Callable, Iterable
+from typing import IO, Any
+
+PROJECT = "/0"
+
+_files: dict[str, tuple[int, bytes]] = {}
+_directories: dict[str, set[str]] = {}
+
+
+def embed(paths: Iterable[str]) -> None:
+    files = {}
+    for path in paths:
+        with open(path, "rb") as file:
+            content = file.read()
+        files[path] = (len(content), zlib.compress(content, 1))
+    _files.update(files)
+    for path in files:
+        while (parent := os.path.dirname(path)) != "/":
+            _directories.setdefault(parent, set()).add(os.path.basename(path))
+            path = parent
+
+
+def _find(path: object) -> str | None:
+    if not _files or not path or not isinstance(path, (str, os.PathLike)):
+        return None
+    name = os.path.normpath(os.path.join(PROJECT, os.fsdecode(path)))
+    return name if name in _files or name in _directories else None
+
+
+def _error(code: int, path: str) -> OSError:
+    return OSError(code, os.strerror(code), path)
+
+
+def _open(
+    path: str,
+    mode: str = "r",
+    buffering: int = -1,
+    encoding: str | None = None,
+    errors: str | None = None,
+    newline: str | None = None,
+    *_: object,
+    **__: object,
+) -> IO[Any]:
+    if path in _directories:
+        raise _error(errno.EISDIR, path)
+    if set(mode) - set("rbt"):
+        raise _error(errno.EROFS, path)
+    file = io.BytesIO(zlib.decompress(_files[path][1]))
+    file.name = path
+    return file if "b" in mode else io.TextIOWrapper(file, encoding or "utf-8", errors, newline)
+
+
+def _stat(path: str, **_: object) -> os.stat_result:
+    mode, size = (stat.S_IFREG | 0o444, _files[path][0]) if path in _files else (stat.S_IFDIR | 0o555, 0)
+    return os.stat_result((mode, zlib.crc32(path.encode()), 0, 1, 0, 0, size, 0, 0, 0))
+
+
+def _listdir(path: str) -> list[str]:
+    if path in _files:
+        raise _error(errno.ENOTDIR, path)
+    return sorted(_directories[path])
+
+
+class _DirEntry:
+    def __init__(self, directory: str, name: str) -> None:
+        self.name, self.path = name, f"{directory}/{name}"
+
+    def __fspath__(self) -> str:
+        return self.path
+
+    def is_dir(self, **_: object) -> bool:
+        return self.path in _directories
+
+    def is_file(self, **_: object) -> bool:
+        return self.path in _files
+
+    def is_symlink(self) -> bool:
+        return False
+
+    is_junction = is_symlink
+
+    def stat(self, **_: object) -> os.stat_result:
+        return _stat(self.path)
+
+
+class _Scandir(list[_DirEntry]):
+    def __init__(self, path: str) -> None:
+        super().__init__(_DirEntry(path, name) for name in _listdir(path))
+
+    def __enter__(self) -> "_Scandir":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    close = list.clear
+
+
+def _overlay(modules: list[Any], name: str, embedded: Callable[..., Any]) -> None:
+    real = getattr(modules[0], name)
+
+    def dispatch(*args: Any, **options: Any) -> Any:
+        path = _find(args[0]) if args and options.get("dir_fd") is None else None
+        return real(*args, **options) if path is None else embedded(path, *args[1:], **options)
+
+    for module in modules:
+        setattr(module, name, dispatch)
+
+
+# On import, because some standard modules keep their own reference to `open`.
+_overlay([builtins, io, _io], "open", _open)
+_overlay([os, posix], "stat", _stat)
+_overlay([os, posix], "lstat", _stat)
+_overlay([os, posix], "listdir", _listdir)
+_overlay([os, posix], "scandir", _Scandir)
