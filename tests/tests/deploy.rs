@@ -228,7 +228,7 @@ fn a_container_says_by_its_exit_code_why_it_ended() {
         (
             [("SPRAG_HOST__CONSOL", "127.0.0.1:0"), ("A", "b")],
             78,
-            "environment variable SPRAG_HOST__CONSOL: there is no key that is written CONSOL; did you mean SPRAG_HOST__CONSOLE?",
+            "environment variable SPRAG_HOST__CONSOL: unknown key CONSOL; did you mean SPRAG_HOST__CONSOLE?",
         ),
         ([("SPRAG_HOST__CONSOLE", "127.0.0.1:0"), ("SPRAG_HOST__DATA", "/elsewhere")], 1, "/elsewhere"),
     ] {

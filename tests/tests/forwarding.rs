@@ -52,7 +52,7 @@ fn what_cannot_be_forwarded_is_listed() {
     let number = |letter: &Value| letter["sequence_number"].to_string();
     place.sprag(&["dead-letters", "drop", LETTERS, &number(&letters[0]), "--reason", "a test"]).done();
     let replayed = place.sprag(&["dead-letters", "replay", LETTERS, &number(&letters[1])]).done();
-    assert!(replayed.stderr.contains("put back: 1"), "{replayed:?}");
+    assert!(replayed.stderr.contains("replayed: 1"), "{replayed:?}");
     // It has no session yet, so it is back.
     until("it is listed again", PATIENCE, || (listed(&[]).len() == 1).then_some(()));
     place.sprag(&["dead-letters", "drop", LETTERS, "--all", "--reason", "a test"]).done();

@@ -53,7 +53,7 @@ fn a_session_with_a_strange_state_is_mended() {
     let counted = [json!({ "endpoint": "work", "count": 1 })];
     until("it is counted", PATIENCE, || (host.items("/api/sessions/blocked") == counted).then_some(()));
     let shown = place.sprag(&["sessions"]).done();
-    assert!(shown.stdout.contains("unreadable") && shown.stderr.contains("sprag mend-session"), "{shown:?}");
+    assert!(shown.stdout.contains("unreadable") && shown.stderr.contains("sprag repair-session"), "{shown:?}");
     let refused = place.sprag(&["skip-session", "s", "--reason", "r"]);
     assert!(refused.code == Some(1) && refused.stderr.contains("mend the session first"), "{refused:?}");
 

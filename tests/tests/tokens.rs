@@ -94,7 +94,7 @@ fn a_revoked_token_takes_its_browsers_and_streams_along() {
     });
 
     let revoked = place.sprag(&["token", "revoke", "ann"]).done();
-    assert!(revoked.stderr.contains("made under this name, and not revoked: nightly"), "{revoked:?}");
+    assert!(revoked.stderr.contains("tokens created by this token remain valid: nightly"), "{revoked:?}");
     host.send("work", &[json!({ "id": "secret", "type": "noop", "session": "s" })]);
     let ended = until("the stream has ended", PATIENCE, || tail.try_wait().expect("it is ours"));
     let why = fs::read_to_string(place.path().join("why")).expect("a file");

@@ -140,7 +140,7 @@ fn a_wrong_edit_is_taken_back() {
     host.outcome("a1", "failed");
     place.sprag(&["resubmit", "a1", "--body", "never", "--reason", "a try"]);
     let text = place.sprag(&["events", "show", "a1"]).done().stdout;
-    let (last, original) = text.split_once("before it was changed").unwrap_or_else(|| panic!("{text}"));
+    let (last, original) = text.split_once("original message").unwrap_or_else(|| panic!("{text}"));
     assert!(last.contains("olga") && last.contains("a try (with another body)"), "{text}");
     assert!(last.contains("\nnever") && original.contains("\nonce"), "{text}");
     place.sprag(&["resubmit", "a1", "--original"]).done();
@@ -397,10 +397,7 @@ fn some_dead_letters_stay() {
     place.sprag(&["resubmit", "d1", "--no-wait"]).done();
     let some = place.sprag(&["dead-letters", "replay", "work", "--all"]);
     assert_eq!(some.code, Some(1), "{some:?}");
-    assert!(
-        some.stderr.contains("put back: 1\n") && some.stderr.contains("left among the dead letters: 1; "),
-        "{some:?}"
-    );
+    assert!(some.stderr.contains("replayed: 1\n") && some.stderr.contains("not replayed: 1; "), "{some:?}");
     assert!(some.stderr.contains("\"d1\" has an open action"), "{some:?}");
     assert_eq!(host.stop(), Some(0));
 }

@@ -90,7 +90,7 @@ impl Access {
             return Ok(());
         }
         let detail =
-            format!("this needs the role {}; the token {:?} is a {}'s", role.name(), self.name, self.role.name());
+            format!("this needs the role {}; the token {:?} has the role {}", role.name(), self.name, self.role.name());
         Err(Problem::new(FORBIDDEN, detail))
     }
 
@@ -112,7 +112,7 @@ impl Access {
     pub(crate) fn limited(&self, only: &EndpointName, what: &str) -> Problem {
         Problem::new(
             FORBIDDEN,
-            format!("the token {:?} is for endpoint {only} alone, and this is about {what}", self.name),
+            format!("the token {:?} is restricted to endpoint {only} and cannot access {what}", self.name),
         )
     }
 
@@ -219,11 +219,11 @@ pub(crate) struct Tokens {
 /// Why a token was not made or revoked.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("there is a token {0:?} already; revoke it first, or take another name")]
+    #[error("the token {0:?} already exists; revoke it or choose another name")]
     Exists(String),
-    #[error("a token's name has 1 to {LONGEST_NAME} letters, digits, and any of `-_.@`, not {0:?}")]
+    #[error("invalid token name {0:?}; use 1 to {LONGEST_NAME} letters, digits or `-_.@`")]
     Name(String),
-    #[error("there are {MOST} tokens; revoke one first")]
+    #[error("the limit of {MOST} tokens is reached; revoke one first")]
     Full,
     #[error("the tokens cannot be written to {0}: {1}")]
     Write(PathBuf, io::Error),
@@ -416,7 +416,7 @@ fn read(path: &Path) -> Result<Vec<Entry>, String> {
     let kept: Vec<Kept> = serde_json::from_str(&text).map_err(|error| error.to_string())?;
     kept.into_iter()
         .map(|kept| {
-            let hash = unhex(&kept.sha256).ok_or_else(|| format!("the hash of {:?} is none", kept.line.name))?;
+            let hash = unhex(&kept.sha256).ok_or_else(|| format!("the hash of {:?} is invalid", kept.line.name))?;
             Ok(Entry { hash: Hash(hash), line: kept.line })
         })
         .collect()

@@ -167,13 +167,13 @@ impl Api {
         }
         let problem = self.schemas.subschema_for::<Problem>().to_value();
         answers["default"] = json!({
-            "description": "a problem (RFC 9457); its code is explained by `sprag explain`",
+            "description": "An error (RFC 9457). Run `sprag explain CODE` for details.",
             "content": { "application/problem+json": { "schema": problem } },
         });
         let mut operation = json!({
             "operationId": place.id,
             "summary": place.says,
-            "description": format!("Needs the role {}.", place.role.name()),
+            "description": format!("Requires the {} role.", place.role.name()),
             "parameters": parameters,
             "responses": answers,
         });
@@ -190,7 +190,7 @@ impl Api {
                 "name": "Idempotency-Key",
                 "in": "header",
                 "required": false,
-                "description": "A repeat with the same key has the answer of the first.",
+                "description": "Repeating a request with the same key returns the first response.",
                 "schema": { "type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$" },
             }));
         }
@@ -206,8 +206,8 @@ impl Api {
             "info": {
                 "title": "Sprag",
                 "version": env!("CARGO_PKG_VERSION"),
-                "description": "What an operator of a host can see and do. Times are RFC 3339 in UTC; unknown is null, never absent. \
-                                A listing's `next` is the `after` of its next part.",
+                "description": "Send messages, inspect events and operate a Sprag host. Times are RFC 3339 in UTC. Unknown values \
+             are null, never omitted. To paginate, pass a page's `next` value as `after`.",
             },
             "security": [{ "token": [] }],
             "paths": self.paths,
@@ -221,5 +221,5 @@ impl Api {
 }
 
 fn answer_of(schema: Json, kind: &str) -> Json {
-    json!({ "description": "what was asked for", "content": { kind: { "schema": schema } } })
+    json!({ "description": "Success", "content": { kind: { "schema": schema } } })
 }

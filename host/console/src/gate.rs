@@ -24,7 +24,11 @@ pub(crate) async fn right_host(State(shared): State<Arc<Shared>>, request: Reque
     if is_ours(request.headers(), request.uri(), shared.address, &shared.names) {
         return next.run(request).await;
     }
-    Problem::new(WRONG_HOST, format!("this is {}; the request names another host", shared.address)).into_response()
+    Problem::new(
+        WRONG_HOST,
+        format!("the Host header does not match {}; add the host name to `console_names`", shared.address),
+    )
+    .into_response()
 }
 
 fn is_ours(headers: &HeaderMap, uri: &Uri, address: SocketAddr, names: &[String]) -> bool {
@@ -72,7 +76,7 @@ pub(crate) async fn authenticated(State(shared): State<Arc<Shared>>, mut request
         Err(problem) => problem,
     };
     match shared.limits.unknown() {
-        Err(wait) => too_many(wait, "too many tries without a valid token"),
+        Err(wait) => too_many(wait, "too many failed authentication attempts"),
         Ok(()) => problem.into_response(),
     }
 }
@@ -94,7 +98,7 @@ async fn whose(shared: &Shared, shown: Option<&str>) -> Result<Access, Problem> 
                 Refused::Unavailable(text) => sprag_core::operations::Error::Unavailable(text).into(),
             })
         }
-        _ => Err(Problem::new(UNAUTHORIZED, "the token is not one of this host's, has expired or was revoked")),
+        _ => Err(Problem::new(UNAUTHORIZED, "the token is unknown, has expired or was revoked")),
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
         Ok(key) if !key.trim().is_empty() && key.len() <= LONGEST_KEY => Ok(Some(key.to_owned())),
         _ => Err(Problem::new(
             BAD_REQUEST,
-            format!("an Idempotency-Key has 1 to {LONGEST_KEY} printable ASCII characters"),
+            format!("Idempotency-Key must be 1 to {LONGEST_KEY} printable ASCII characters"),
         )),
     }
 }
@@ -87,7 +87,8 @@ pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, ne
     let key = format!("{sender} {key}");
     let (parts, body) = request.into_parts();
     let Ok(body) = to_bytes(body, MAX_REQUEST).await else {
-        return Problem::new(TOO_LARGE, format!("a request has at most {MAX_REQUEST} bytes")).into_response();
+        return Problem::new(TOO_LARGE, format!("the request exceeds the limit of {MAX_REQUEST} bytes"))
+            .into_response();
     };
     let mut hash = Sha256::new();
     hash.update(parts.method.as_str());
@@ -128,8 +129,9 @@ impl Answers {
             }
             return Some(match &entry.answer {
                 Some((status, headers, body)) => (*status, headers.clone(), body.clone()).into_response(),
-                None => Problem::new(KEY_IN_USE, "the first request with this Idempotency-Key is still being answered")
-                    .into_response(),
+                None => {
+                    Problem::new(KEY_IN_USE, "a request with this Idempotency-Key is still in progress").into_response()
+                }
             });
         }
         while kept.order.len() >= KEPT {

@@ -53,7 +53,7 @@ pub struct Config {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{0} can be reached from other machines; say by which names it may be called")]
+    #[error("{0} can be reached from other machines; list the accepted host names in `console_names`")]
     NotLoopback(SocketAddr),
     #[error("the tokens in {0} cannot be read: {1}")]
     Tokens(PathBuf, String),

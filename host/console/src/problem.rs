@@ -8,7 +8,7 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use sprag_core::operations;
 
-/// An error as the API writes it.
+/// An error response (RFC 9457).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Problem {
     #[serde(rename = "type")]
@@ -16,7 +16,7 @@ pub struct Problem {
     pub title: String,
     pub status: u16,
     pub detail: String,
-    /// What `sprag explain` takes.
+    /// Error code; see `sprag explain CODE`.
     pub code: String,
     /// Endpoints to choose from, when an id was not unique.
     #[serde(default)]

@@ -122,7 +122,7 @@ impl FromRequestParts<Arc<Shared>> for By {
     async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Problem> {
         let Extension(access) = Extension::<Access>::from_request_parts(parts, shared)
             .await
-            .map_err(|_| Problem::new(crate::problem::UNAUTHORIZED, "no token was looked at"))?;
+            .map_err(|_| Problem::new(crate::problem::UNAUTHORIZED, "the request is not authenticated"))?;
         Ok(Self::new(access, idempotency::key(&parts.headers)?))
     }
 }
@@ -133,7 +133,7 @@ pub(crate) fn app(shared: Arc<Shared>) -> Router {
         .stream::<live::LiveAsked, LiveEvent, _, _>(
             "/live",
             "live",
-            "What happens, as server-sent events whose data is a LiveEvent",
+            "Stream LiveEvent objects as server-sent events",
             live::live,
         )
         .finish();
@@ -159,11 +159,11 @@ pub(crate) fn app(shared: Arc<Shared>) -> Router {
 }
 
 async fn no_such_place(request: Request) -> Problem {
-    Problem::new(NO_SUCH_PLACE, format!("there is nothing at {}", request.uri().path()))
+    Problem::new(NO_SUCH_PLACE, format!("no route matches {}; see /api/openapi.json", request.uri().path()))
 }
 
 pub(crate) async fn wrong_method(request: Request) -> Problem {
-    Problem::new(WRONG_METHOD, format!("{} is not what {} takes", request.method(), request.uri().path()))
+    Problem::new(WRONG_METHOD, format!("method {} is not allowed for {}", request.method(), request.uri().path()))
 }
 
 /// A request body, decoded from UTF-8 or UTF-16.
@@ -175,7 +175,7 @@ impl FromRequest<Arc<Shared>> for TextBody {
     async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<Self, Problem> {
         let bytes = Bytes::from_request(request, shared).await.map_err(|rejection| match rejection {
             BytesRejection::FailedToBufferBody(error) if error.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-                Problem::new(TOO_LARGE, format!("a request has at most {} MiB", MAX_REQUEST >> 20))
+                Problem::new(TOO_LARGE, format!("the request exceeds the limit of {} MiB", MAX_REQUEST >> 20))
             }
             other => Problem::new(BAD_REQUEST, other.body_text()),
         })?;

@@ -88,10 +88,10 @@ impl NewMessage {
             ..Message::default()
         };
         if message.time_to_live == Some(Duration::ZERO) {
-            return Err("`ttl_ms` is 0: the message would be expired at once".to_owned());
+            return Err("`ttl_ms` must be greater than 0".to_owned());
         }
         message.body = match (self.body, self.body_base64) {
-            (Some(_), Some(_)) => return Err("a message has `body` or `body_base64`, not both".to_owned()),
+            (Some(_), Some(_)) => return Err("use `body` or `body_base64`, not both".to_owned()),
             (None, None) => Body::None,
             (Some(text), None) if text.get().starts_with('"') => {
                 Body::Data(json::from_member::<String>("body", &text).map_err(|error| error.to_string())?.into())
@@ -104,9 +104,8 @@ impl NewMessage {
         };
         for (name, json) in self.headers {
             may_be_sent(&name, json.as_str())?;
-            let value = header_value(&json).ok_or_else(|| {
-                format!("header {name:?} is a list or an object; a header is a text, a number or true or false")
-            })?;
+            let value = header_value(&json)
+                .ok_or_else(|| format!("header {name:?} is a list or an object; use a string, number or boolean"))?;
             message.properties.insert(name.into(), value);
         }
         if let Some(event_type) = self.event_type {
@@ -227,6 +226,9 @@ mod tests {
         assert_eq!(sent.property("big"), Some(&Value::Ulong(u64::MAX)));
         assert_eq!(sent.property("x"), Some(&Value::Double(1.5)));
         assert_eq!(message(r#"{"body":"plain"}"#).body, Body::Data("plain".into()));
+        for line in [r#"{"ttl_ms":600.0}"#, r#"{"TtlMs":"600"}"#] {
+            assert_eq!(message(line).time_to_live, Some(Duration::from_millis(600)));
+        }
         assert_eq!(message("{}").body, Body::None);
     }
 

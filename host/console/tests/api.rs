@@ -148,19 +148,19 @@ async fn metrics_are_what_the_host_makes_of_them() {
 async fn each_wrong_request_has_one_clear_problem() {
     let host = serve().await;
     for (method, path, body, status, code, text) in [
-        ("GET", "/api/nothing", "", 404, "SPR0214", "there is nothing at"),
-        ("DELETE", "/api/events", "", 405, "SPR0215", "DELETE is not what"),
-        ("GET", "/api/events?limit=0", "", 400, "SPR0213", "`limit` is 1 to 1000"),
+        ("GET", "/api/nothing", "", 404, "SPR0214", "no route matches"),
+        ("DELETE", "/api/events", "", 405, "SPR0215", "DELETE is not allowed"),
+        ("GET", "/api/events?limit=0", "", 400, "SPR0213", "`limit` must be 1 to 1000"),
         ("GET", "/api/events?limit=x", "", 400, "SPR0213", "limit"),
-        ("GET", "/api/events?outcome=lost", "", 400, "SPR0213", "\"lost\" is no outcome"),
+        ("GET", "/api/events?outcome=lost", "", 400, "SPR0213", "unknown outcome \"lost\""),
         ("GET", "/api/events?since=yesterday", "", 400, "SPR0213", "is not a time like"),
         ("GET", "/api/events?sesion=a", "", 400, "SPR0213", "unknown field `sesion`"),
         ("GET", "/api/events/gone", "", 404, "SPR0201", "there is no event"),
         ("GET", "/api/events/twice", "", 300, "SPR0202", "billing, shipping"),
         ("POST", "/api/events/skipped/resubmit", "{}", 409, "SPR0203", "is skipped since then"),
-        ("POST", "/api/events/a/skip", "{\"again\":true}", 400, "SPR0213", "are for a resubmission"),
+        ("POST", "/api/events/a/skip", "{\"again\":true}", 400, "SPR0213", "only valid for a resubmission"),
         ("POST", "/api/send", "{", 400, "SPR0213", "EOF"),
-        ("POST", "/api/send", "{\"entity\":\"q\",\"messages\":[]}", 400, "SPR0213", "1 to 1000 messages, not 0"),
+        ("POST", "/api/send", "{\"entity\":\"q\",\"messages\":[]}", 400, "SPR0213", "1 to 1000 messages"),
         (
             "POST",
             "/api/send",
@@ -319,7 +319,7 @@ async fn a_taken_port_and_an_open_address_are_refused() {
         .err()
         .expect("refused")
         .to_string();
-    assert!(open.contains("by which names"), "{open}");
+    assert!(open.contains("console_names"), "{open}");
 }
 
 /// The support file's `ask`, with another token.

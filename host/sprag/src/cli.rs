@@ -7,28 +7,31 @@ use sprag_core::{operations, outcome::Outcome, time::Timestamp};
 
 use crate::{client::HostArgs, config};
 
+mod help;
 pub(crate) mod id;
 mod listings;
 
 pub(crate) use listings::*;
 
-/// Runs message handlers, compiled to WebAssembly, once per event and in order per session.
+/// Run WebAssembly message handlers with deduplication and per-session ordering
 #[derive(Debug, Parser)]
 #[command(
     name = "sprag",
     version,
     arg_required_else_help = true,
     max_term_width = 110,
+    help_template = help::template(),
     after_help = "\
 First steps:
-  sprag new orders --lang rust         a handler project
-  sprag build orders --out handlers    its component
-  sprag dev                            a host here, with an embedded broker
-  sprag send orders --session c1 --type OrderPlaced --body '{\"total\": 3}'
-  sprag events                         what became of it
+  mkdir hello && cd hello
+  sprag new greet --lang rust
+  sprag dev --build
+Then, in a second terminal in the same directory:
+  sprag send hello --session c1 --type Greeting --body '{\"name\": \"world\"}'
+  sprag events
 
-Exit codes: 0 done, 1 failed, 2 usage, 73 data folder held, 75 try again, 78 configuration.
-`sprag explain CODE` says what an error means."
+Exit codes: 0 done, 1 failed, 2 usage, 73 data directory in use, 75 try again, 78 configuration.
+Run `sprag COMMAND --help` for options and examples, or `sprag explain CODE` for an error code."
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -39,81 +42,96 @@ pub(crate) struct Cli {
 pub(crate) enum Verb {
     /// Create, build and run a sample handler
     Demo(crate::verbs::demo::DemoArgs),
-    /// Make a handler project that builds and runs as it is
+    /// Create a handler project
     New(NewArgs),
-    /// Compile handlers of any supported language into components
+    /// Compile handlers to WebAssembly components
     Build(BuildArgs),
-    /// Run a folder: embedded broker, API, and handlers reloaded as they change
+    /// Run a development host with an embedded broker and hot reload
     Dev(DevArgs),
-    /// Run a configuration in production: structured logs, no watching unless asked
+    /// Run a production host
     Run(RunArgs),
-    /// Check the configuration, components, grants and retention
+    /// Validate the configuration, handlers and grants
     Check(CheckArgs),
-    /// Show, compare or make the entities that endpoints need on Service Bus
+    /// Inspect or create the Service Bus entities that endpoints need
     #[command(subcommand)]
+    #[command(after_help = "Examples:\n  sprag topology diff\n  sprag topology apply")]
     Topology(TopologyVerb),
-    /// Print the SQL that a database's tables lack, for an administrator
+    /// Print the SQL that creates or migrates a store's tables
     Schema(SchemaArgs),
     /// Send messages to a queue or topic
     Send(SendArgs),
     /// List events, show one with its history, or group failures
     Events(EventsArgs),
-    /// List sessions, what blocks them and what is parked in them
+    /// List sessions and the events that block them
+    #[command(after_help = "Example:\n  sprag sessions --blocked")]
     Sessions(SessionsArgs),
-    /// List messages that wait behind a block, or find out whether one is there
+    /// List messages waiting in blocked sessions
     Parked(crate::verbs::exchange::ParkedArgs),
-    /// List messages that become visible later, or cancel one
+    /// List or cancel scheduled messages
+    #[command(after_help = "Examples:\n  sprag scheduled --session c1\n  sprag scheduled cancel orders 42")]
     Scheduled(ScheduledArgs),
-    /// List messages that were given up, put them back or drop them
+    /// List, replay or delete dead letters
+    #[command(after_help = "Examples:\n  sprag dead-letters --since 1d\n  sprag dead-letters replay orders 42")]
     DeadLetters(DeadLettersArgs),
-    /// List what the inbox remembers
+    /// List deduplication records
+    #[command(after_help = "Example:\n  sprag inbox --message order-17")]
     Inbox(InboxArgs),
-    /// List handlers, their versions and why one is refused
+    /// List handlers and their load errors; retire or restore a handler
+    #[command(after_help = "Example:\n  sprag handlers --type OrderPlaced")]
     Handlers(HandlersArgs),
-    /// List endpoints and what waits for them; pause and resume them
+    /// List, pause or resume endpoints
+    #[command(after_help = "Examples:\n  sprag endpoints\n  sprag endpoints pause billing --reason maintenance")]
     Endpoints(EndpointsArgs),
-    /// List what operators did
+    /// Show the audit log
     Audit(AuditArgs),
-    /// List messages of handlers that have not left, let one go on, or drop it
+    /// List, retry or delete unsent outgoing messages
+    #[command(after_help = "Examples:\n  sprag outbox --poison\n  sprag outbox retry 42")]
     Outbox(OutboxArgs),
-    /// Run a failed event again
+    /// Run a failed event or a group of failures again
     Resubmit(ResubmitArgs),
-    /// Give up on an event
+    /// Skip an event so that its session continues
     Skip(SkipArgs),
-    /// Give up on everything that waits in a session
+    /// Skip all waiting messages of a session
     SkipSession(SkipSessionArgs),
-    /// Have the state of a session made anew that cannot be read
+    /// Rebuild a session's unreadable state
+    #[command(name = "repair-session", alias = "mend-session")]
     MendSession(MendSessionArgs),
-    /// End an event that was handed off
+    /// Complete or fail an event that was handed off
+    #[command(after_help = "Example:\n  sprag handoff complete order-17")]
     Handoff(HandoffArgs),
-    /// Write an event's message into a file
+    /// Save an event's message to a file
     Export(crate::verbs::exchange::ExportArgs),
-    /// Send a message from such a file
+    /// Send an exported message
     Import(crate::verbs::exchange::ImportArgs),
-    /// Look at an entity's messages without taking them
+    /// Show queued messages without receiving them
+    #[command(after_help = "Examples:\n  sprag peek orders\n  sprag peek shop/billing --subqueue dead-letters")]
     Peek(PeekArgs),
-    /// Delete an endpoint's old inbox records
+    /// Delete an endpoint's old deduplication records
+    #[command(after_help = "Example:\n  sprag purge-inbox billing --before 30d --yes")]
     PurgeInbox(PurgeInboxArgs),
     /// Free storage by deleting the stored messages of resolved events
     PurgeEvents(crate::verbs::purge::PurgeEventsArgs),
-    /// Copy what a running host keeps into a file
+    /// Back up the embedded database of a running host
     Backup(crate::verbs::backup::BackupArgs),
-    /// Make a data folder of a backup, while no host runs it
+    /// Restore a backup while the host is stopped
     Restore(crate::verbs::backup::RestoreArgs),
-    /// List, make or revoke tokens for people and programs
+    /// List, create or revoke API tokens
     #[command(subcommand)]
+    #[command(after_help = "Example:\n  sprag token create on-call --role operator --expires 90d")]
     Token(crate::verbs::token::TokenVerb),
-    /// Print a link that signs a browser in to the web console, once
+    /// Print a one-time sign-in link for the web console
+    #[command(after_help = "Example:\n  sprag console --dir /var/lib/sprag")]
     Console(HostArgs),
-    /// Follow events as they change, or every signal as it happens
+    /// Follow events live
     Tail(TailArgs),
-    /// Say what an error code means and what to do
+    /// Explain an error code
+    #[command(after_help = "Example:\n  sprag explain SPR0104")]
     Explain(ExplainArgs),
-    /// Say what this machine offers, and how the host is
+    /// Diagnose this machine and the running host
     Doctor(DoctorArgs),
-    /// Print what a shell needs to complete this command
+    /// Print a shell completion script
     Completions(crate::verbs::manual::CompletionsArgs),
-    /// Print the manual page, or write one for each verb
+    /// Generate man pages
     Man(crate::verbs::manual::ManArgs),
 }
 
@@ -129,15 +147,15 @@ pub(crate) enum Language {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  sprag new payment --lang python --with state,config")]
 pub(crate) struct NewArgs {
-    /// Name of the handler and of its folder
+    /// Name of the handler and its project directory
     pub name: String,
     /// Language
     #[arg(long, value_enum)]
     pub lang: Language,
-    /// Imports that it needs beside the usual ones: state, sql, config, http
+    /// Additional capabilities, comma-separated: state, sql, config, http
     #[arg(long, value_delimiter = ',', value_name = "IMPORTS")]
     pub with: Vec<String>,
-    /// Folder in which the project's folder is made
+    /// Parent directory of the new project
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub dir: PathBuf,
 }
@@ -148,7 +166,7 @@ pub(crate) struct BuildArgs {
     /// Projects or single source files
     #[arg(default_value = ".")]
     pub paths: Vec<PathBuf>,
-    /// Where the components go [default: handlers/ beside the nearest sprag.toml upwards, else the project's folder]
+    /// Output directory [default: handlers/ next to the nearest sprag.toml, or in the project]
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
     /// Compile even if no input has changed
@@ -161,22 +179,22 @@ pub(crate) struct BuildArgs {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Without a sprag.toml there is one endpoint, named after the folder, on a session queue of the same name.\n\nExample:\n  sprag dev samples/shop"
+    after_help = "Without a sprag.toml, the host has one endpoint and one session queue, both named after the directory.\n\nExamples:\n  sprag dev\n  sprag dev --build"
 )]
 pub(crate) struct DevArgs {
-    /// Folder to run
+    /// Project directory
     #[arg(default_value = ".")]
     pub dir: PathBuf,
-    /// Address of the API [default: as configured, else 127.0.0.1:8080]
+    /// Address of the console and HTTP API [default: from sprag.toml, or 127.0.0.1:8080]
     #[arg(long, value_name = "ADDRESS")]
     pub console: Option<SocketAddr>,
-    /// Address for Service Bus clients, or off [default: as configured, else 127.0.0.1:5672]
+    /// AMQP address for Service Bus clients [default: from sprag.toml, or 127.0.0.1:5672]
     #[arg(long, value_name = "ADDRESS|off", value_parser = address_or_off)]
     pub amqp: Option<AddressOrOff>,
-    /// Address of the HTTP administration API, or off [default: as configured, else 127.0.0.1:5300]
+    /// Address of the Service Bus administration API [default: from sprag.toml, or 127.0.0.1:5300]
     #[arg(long, value_name = "ADDRESS|off", value_parser = address_or_off)]
     pub administration: Option<AddressOrOff>,
-    /// Also watch the sources in the folder and build them
+    /// Rebuild handlers when their source files change
     #[arg(long)]
     pub build: bool,
     /// Do not print a line per message
@@ -194,7 +212,7 @@ fn address_or_off(text: &str) -> Result<AddressOrOff, String> {
         text => text
             .parse()
             .map(|it| AddressOrOff(Some(it)))
-            .map_err(|_| "an address such as 127.0.0.1:5672, or off".to_owned()),
+            .map_err(|_| "expected an address such as 127.0.0.1:5672, or off".to_owned()),
     }
 }
 
@@ -205,23 +223,25 @@ pub(crate) enum LogFormat {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  sprag run --config /etc/sprag/sprag.toml --log json")]
+#[command(
+    after_help = "Example:\n  sprag run --config /etc/sprag/sprag.toml --log json\n\nSet SPRAG_LOG to error, warn, info or debug to change the log level."
+)]
 pub(crate) struct RunArgs {
     /// Configuration file
     #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE", default_value = "sprag.toml")]
     pub config: PathBuf,
-    /// How the log is written
+    /// Log format
     #[arg(long, value_enum, default_value = "human")]
     pub log: LogFormat,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopologyVerb {
-    /// What is there of what the endpoints need
+    /// Show which of the required entities exist
     Show(TopologyArgs),
-    /// What `apply` would change; exit code 1 when there is anything
+    /// Show the changes that `apply` would make; exit with 1 if there are any
     Diff(TopologyArgs),
-    /// Makes what is missing and changes settings in place; nothing is removed or made anew
+    /// Create missing entities and update settings; never deletes or recreates an entity
     Apply(TopologyArgs),
 }
 
@@ -231,10 +251,10 @@ pub(crate) struct TopologyArgs {
     /// Configuration file
     #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE", default_value = "sprag.toml")]
     pub config: PathBuf,
-    /// Only the namespace of [servicebus.NAME]; all of them otherwise
+    /// Use only the namespace [servicebus.NAME] [default: all]
     #[arg(long, value_name = "NAME")]
     pub transport: Option<String>,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -248,7 +268,7 @@ pub(crate) struct CheckArgs {
     /// Print the documented sample configuration instead
     #[arg(long)]
     pub print_sample: bool,
-    /// Findings as JSON
+    /// Print JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -257,13 +277,13 @@ pub(crate) struct CheckArgs {
 #[command(after_help = "\
 Examples:
   sprag schema main | psql postgres://admin@db/shop
-  sprag schema main > steps.sql && sqlcmd -b -i steps.sql
+  sprag schema main > migration.sql && sqlcmd -b -i migration.sql
 
-Hosts with auto_create_table = false need it before the first one of a new version starts.")]
+With auto_create_table = false, apply this SQL before starting a new Sprag version.")]
 pub(crate) struct SchemaArgs {
     /// Name of the [store.NAME]
     pub store: String,
-    /// From this version of the tables, without a look at the database; 0 is an empty one [default: what the database has]
+    /// Migrate from this schema version without connecting; 0 is an empty database [default: the current version]
     #[arg(long, value_name = "VERSION")]
     pub from: Option<i32>,
     /// Configuration file
@@ -276,25 +296,27 @@ pub(crate) struct SchemaArgs {
 Examples:
   sprag send orders --session c1 --type OrderPlaced --body '{\"total\": 3}'
   sprag send orders --body @order.json --header tenant=acme --at 10m
-  sprag send shop --lines events.jsonl
+  sprag send shop --file events.jsonl
 
-A line of --lines is {\"type\", \"id\", \"session\", \"body\", \"headers\"} or a CloudEvent (session: `sessionid`, else `subject`).")]
+Each object in a file is a message or a CloudEvent. JSON bodies are sent exactly as written:
+  {\"type\": \"OrderPlaced\", \"id\": 17, \"session\": \"c1\", \"body\": {\"total\": 19.90}}
+A CloudEvent's session is its `sessionid`, or else its `subject`. Files may be UTF-8 or UTF-16.")]
 pub(crate) struct SendArgs {
     /// Queue or topic
     pub entity: String,
     /// Event type
     #[arg(long = "type", value_name = "TYPE", value_parser = id::parse)]
     pub event_type: Option<String>,
-    /// Message id [default: a new one]
+    /// Message id, used for deduplication [default: random]
     #[arg(long, value_parser = id::parse)]
     pub id: Option<String>,
-    /// Session
+    /// Session id; a session's messages are processed in order
     #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
-    /// Body: a text, @FILE, or - for standard input
+    /// Body: literal text, @FILE, or - for standard input
     #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true)]
     pub body: Option<String>,
-    /// The body may be any bytes, not only UTF-8 text
+    /// Send the bytes of --body unchanged, whatever their encoding
     #[arg(long)]
     pub binary: bool,
     /// Content type of the body
@@ -303,19 +325,19 @@ pub(crate) struct SendArgs {
     /// Application property; can be repeated
     #[arg(long = "header", value_name = "K=V")]
     pub headers: Vec<String>,
-    /// Visible only then: a time such as 2026-12-01T08:00:00Z, or from now such as 10m
+    /// Deliver at a time (2026-12-01T08:00:00Z) or after a delay (10m, PT10M, 00:10:00)
     #[arg(long, value_name = "TIME", value_parser = from_now)]
     pub at: Option<Timestamp>,
-    /// Send one message per line of a file; - for standard input
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["event_type", "id", "session", "body", "binary", "content_type", "headers", "at"])]
+    /// Send the messages in a JSON Lines file or JSON array; - for standard input
+    #[arg(long = "file", visible_alias = "lines", value_name = "FILE", conflicts_with_all = ["event_type", "id", "session", "body", "binary", "content_type", "headers", "at"])]
     pub lines: Option<PathBuf>,
-    /// With --lines: leave out lines that are wrong instead of stopping
+    /// With --file: report and skip invalid messages instead of stopping
     #[arg(long, requires = "lines")]
     pub keep_going: bool,
-    /// Why, for the audit: a send without it is not in there
+    /// Reason for the audit log. Sends without a reason are not audited
     #[arg(long)]
     pub reason: Option<String>,
-    /// Ids and sequence numbers as JSON
+    /// Print message ids and sequence numbers as JSON
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
@@ -325,16 +347,16 @@ pub(crate) struct SendArgs {
 /// How an action is followed.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct FollowArgs {
-    /// Its endpoint, when several have the id
+    /// Endpoint, if the id exists on more than one
     #[arg(long)]
     pub endpoint: Option<String>,
-    /// Do not wait until it is applied
+    /// Return as soon as the action is accepted
     #[arg(long)]
     pub no_wait: bool,
-    /// How long to wait
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = config::parse_duration)]
+    /// How long to wait for the action to be applied
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = config::parse_duration)]
     pub timeout: Duration,
-    /// The result as JSON
+    /// Print JSON
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
@@ -344,22 +366,22 @@ pub(crate) struct FollowArgs {
 /// Acting on a group of failures.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GroupArgs {
-    /// Every failure of this group (see `sprag events groups`)
+    /// Act on all failures in these groups, comma-separated (see `sprag events groups`)
     #[arg(long, value_name = "KEY", conflicts_with = "event")]
     pub group: Option<String>,
     /// With --group: only failures of this session
     #[arg(long, requires = "group", value_parser = id::parse)]
     pub session: Option<String>,
-    /// With --group: only failures of the version whose digest starts like this
+    /// With --group: only failures of the handler version with this digest prefix
     #[arg(long, requires = "group")]
     pub digest: Option<String>,
-    /// With --group: only failures since then
+    /// With --group: only failures since this time, or this long ago (1h)
     #[arg(long, value_name = "TIME", value_parser = ago, requires = "group")]
     pub since: Option<Timestamp>,
-    /// With --group: only failures until then [default: now]
+    /// With --group: only failures until this time, or this long ago [default: now]
     #[arg(long, value_name = "TIME", value_parser = ago, requires = "group")]
     pub until: Option<Timestamp>,
-    /// With --group: say what would be touched, and touch nothing
+    /// With --group: list the affected events without changing them
     #[arg(long, requires = "group")]
     pub dry_run: bool,
 }
@@ -369,31 +391,31 @@ pub(crate) struct GroupArgs {
 Examples:
   sprag resubmit order-17
   sprag resubmit order-17 --body @fixed.json
-  sprag resubmit order-17 --header tenant=acme --reason 'it had none'
+  sprag resubmit order-17 --header tenant=acme --reason 'missing tenant'
   sprag resubmit --group 3f2a9c01d4e5b677 --digest 9c01d4 --dry-run")]
 pub(crate) struct ResubmitArgs {
     /// Event id or message id
     #[arg(required_unless_present = "group", value_parser = id::parse)]
     pub event: Option<String>,
-    /// With another body: a text, @FILE, or - for standard input
+    /// Replace the body: literal text, @FILE, or - for standard input
     #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true, conflicts_with = "group")]
     pub body: Option<String>,
     /// Send the bytes of --body unchanged, whatever their encoding
     #[arg(long, requires = "body")]
     pub binary: bool,
-    /// With this header added or changed; can be repeated
+    /// Add or replace an application property; can be repeated
     #[arg(long = "header", value_name = "K=V", conflicts_with = "group")]
     pub headers: Vec<String>,
-    /// With the message as it was before it was first changed, not the one that ran last
+    /// Use the original message, without the edits of earlier resubmissions
     #[arg(long, conflicts_with = "group")]
     pub original: bool,
-    /// Hand a copy to another endpoint instead
+    /// Send a copy to another endpoint instead
     #[arg(long, value_name = "ENDPOINT", conflicts_with_all = ["group", "again", "body", "headers", "original"])]
     pub to: Option<String>,
-    /// Even though it is completed or skipped: it counts as a new event
+    /// Run a completed or skipped event again, as a new event
     #[arg(long, conflicts_with = "group")]
     pub again: bool,
-    /// Why, for the audit
+    /// Reason for the audit log
     #[arg(long)]
     pub reason: Option<String>,
     #[command(flatten)]
@@ -408,7 +430,7 @@ pub(crate) struct SkipArgs {
     /// Event id or message id
     #[arg(required_unless_present = "group", value_parser = id::parse)]
     pub event: Option<String>,
-    /// Why
+    /// Reason for the audit log
     #[arg(long)]
     pub reason: String,
     #[command(flatten)]
@@ -420,12 +442,13 @@ pub(crate) struct SkipArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  sprag skip-session customer-3 --reason 'account closed' --dry-run")]
 pub(crate) struct SkipSessionArgs {
+    /// Session id
     #[arg(value_parser = id::parse)]
     pub session: String,
-    /// Why
+    /// Reason for the audit log
     #[arg(long)]
     pub reason: String,
-    /// Say what would be touched, and touch nothing
+    /// Count the affected messages without changing them
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
@@ -433,11 +456,12 @@ pub(crate) struct SkipSessionArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  sprag mend-session customer-3 --reason 'left over from the old consumer'")]
+#[command(after_help = "Example:\n  sprag repair-session customer-3 --reason 'left over from the old consumer'")]
 pub(crate) struct MendSessionArgs {
+    /// Session id
     #[arg(value_parser = id::parse)]
     pub session: String,
-    /// Why
+    /// Reason for the audit log
     #[arg(long)]
     pub reason: String,
     #[command(flatten)]
@@ -452,9 +476,9 @@ pub(crate) struct HandoffArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum HandoffVerb {
-    /// The work was done elsewhere
+    /// Report that the external work succeeded
     Complete(HandoffEndArgs),
-    /// The work failed elsewhere
+    /// Report that the external work failed
     Fail(HandoffEndArgs),
 }
 
@@ -463,7 +487,7 @@ pub(crate) struct HandoffEndArgs {
     /// Event id or message id
     #[arg(value_parser = id::parse)]
     pub event: String,
-    /// What happened
+    /// Reason for the audit log
     #[arg(long)]
     pub reason: Option<String>,
     #[command(flatten)]
@@ -493,10 +517,10 @@ impl From<PartArg> for operations::Part {
 pub(crate) struct PeekArgs {
     /// Queue or topic/subscription
     pub entity: String,
-    /// Which of its messages
-    #[arg(long, value_enum, default_value = "active")]
+    /// Subqueue to read
+    #[arg(long = "subqueue", alias = "part", value_name = "SUBQUEUE", value_enum, default_value = "active")]
     pub part: PartArg,
-    /// Of this session
+    /// Filter by session
     #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
     #[command(flatten)]
@@ -507,13 +531,13 @@ pub(crate) struct PeekArgs {
 pub(crate) struct PurgeInboxArgs {
     /// Endpoint
     pub endpoint: String,
-    /// Records before: a time, or ago such as 7d
+    /// Delete records older than this time or age (7d)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub before: Timestamp,
-    /// Do it: a redelivery of a purged message runs again
+    /// Confirm. Duplicates of purged messages will be processed again
     #[arg(long)]
     pub yes: bool,
-    /// Why, for the audit
+    /// Reason for the audit log
     #[arg(long)]
     pub reason: Option<String>,
     #[command(flatten)]
@@ -526,7 +550,7 @@ Examples:
   sprag tail --outcome failed
   sprag tail --signals")]
 pub(crate) struct TailArgs {
-    /// Every signal as it happens, those about circuits, sessions and handlers too; of one endpoint with --endpoint
+    /// Show all lifecycle signals, including circuit breaker, session and handler changes
     #[arg(long, conflicts_with_all = ["session", "event_type", "outcome", "since", "until", "id", "error", "group", "digest"])]
     pub signals: bool,
     #[command(flatten)]
@@ -537,7 +561,7 @@ pub(crate) struct TailArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
-    /// A code such as SPR0104; without one, all of them are listed
+    /// Error code, such as SPR0104 [default: list all codes]
     pub code: Option<String>,
 }
 
@@ -546,15 +570,15 @@ pub(crate) struct ExplainArgs {
 Examples:
   sprag doctor
   sprag doctor --config /etc/sprag/sprag.toml --dir /var/lib/sprag
-  sprag doctor --host https://sprag.example.com     only what that host says of itself")]
+  sprag doctor --host https://sprag.example.com     # only the remote host's health")]
 pub(crate) struct DoctorArgs {
-    /// Folder of the host, as --dir
+    /// Host directory; same as --dir
     #[arg(value_name = "DIR", conflicts_with = "dir")]
     pub folder: Option<PathBuf>,
-    /// Configuration file [default: sprag.toml of the folder, if it has one]
+    /// Configuration file [default: sprag.toml in the host directory]
     #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Findings as JSON
+    /// Print JSON
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
@@ -566,7 +590,7 @@ fn outcome(text: &str) -> Result<Outcome, String> {
         let names = Outcome::ALL.map(Outcome::name);
         match config::nearest(text, names.into_iter()) {
             Some(near) => format!("did you mean {near}?"),
-            None => format!("it is one of {}", names.join(", ")),
+            None => format!("expected one of {}", names.join(", ")),
         }
     })
 }

@@ -17,16 +17,16 @@ use crate::{
 /// Which host to speak to.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct HostArgs {
-    /// Address of the host, such as 127.0.0.1:8080 [default: from .sprag/host.json, here or above]
+    /// Host address, such as 127.0.0.1:8080 [default: from the nearest .sprag/host.json]
     #[arg(long, env = "SPRAG_HOST", value_name = "ADDRESS", help_heading = "Host")]
     pub host: Option<String>,
-    /// Token of the host [default: from .sprag/host.json]. Better in SPRAG_TOKEN than here, where others can see it
+    /// API token. Prefer SPRAG_TOKEN: other users can see arguments [default: from .sprag/host.json]
     #[arg(long, env = "SPRAG_TOKEN", value_name = "TOKEN", hide_env_values = true, help_heading = "Host")]
     pub token: Option<String>,
-    /// File (PEM) with authorities to trust beside this machine's, for a host behind TLS
-    #[arg(long, env = "SPRAG_AUTHORITIES", value_name = "FILE", help_heading = "Host")]
+    /// PEM file with additional CA certificates, for a host behind TLS
+    #[arg(long = "ca-file", alias = "authorities", env = "SPRAG_CA_FILE", value_name = "FILE", help_heading = "Host")]
     pub authorities: Option<PathBuf>,
-    /// Folder from which .sprag/host.json is looked for, upwards
+    /// Look for .sprag/host.json in this directory and its parents
     #[arg(long, value_name = "DIR", default_value = ".", help_heading = "Host")]
     pub dir: PathBuf,
 }
@@ -51,7 +51,10 @@ impl Bytes {
     pub(crate) fn write(&mut self, to: &mut impl io::Write) -> io::Result<u64> {
         let written = io::copy(&mut self.reader, to)?;
         if self.length.is_some_and(|length| length != written) {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the host has broken off"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the host closed the connection before the end of the response",
+            ));
         }
         to.flush().map(|()| written)
     }
@@ -71,14 +74,14 @@ impl Client {
             (None, Ok(None)) => {
                 return Err(Failure::new(
                     Exit::TryAgain,
-                    "no host runs here: there is no .sprag/host.json in this folder or above",
+                    "no running host found: there is no .sprag/host.json in this directory or its parents",
                 )
                 .code("SPR0301")
-                .help("start one with `sprag dev`, go to its folder, or name it with --host"));
+                .help("start a host with `sprag dev`, or select one with --dir or --host"));
             }
             (None, Err(error)) => {
                 return Err(
-                    Failure::new(Exit::TryAgain, format!("cannot read where the host is: {error}")).code("SPR0301")
+                    Failure::new(Exit::TryAgain, format!("cannot read the host's address: {error}")).code("SPR0301")
                 );
             }
         };
@@ -88,12 +91,13 @@ impl Client {
             (None, _) => {
                 return Err(Failure::usage(format!("there is no token for {base}"))
                     .code("SPR0302")
-                    .help("set SPRAG_TOKEN, or go to the host's folder, where .sprag/host.json has it"));
+                    .help("set SPRAG_TOKEN, or use --dir to select the directory with the host's .sprag/host.json"));
             }
         };
+        let ca_file = args.authorities.clone().or_else(|| std::env::var_os("SPRAG_AUTHORITIES").map(PathBuf::from));
         let builder = match is_secure(&base) {
-            true => sprag_http::secure(TIMEOUT, args.authorities.as_slice()).map_err(|error| {
-                Failure::usage(error.to_string()).help("--authorities names a file of certificates")
+            true => sprag_http::secure(TIMEOUT, ca_file.as_slice()).map_err(|error| {
+                Failure::usage(error.to_string()).help("--ca-file must be a PEM file of CA certificates")
             })?,
             false => sprag_http::plain(TIMEOUT),
         };
@@ -187,21 +191,25 @@ impl Client {
         match serde_json::from_str::<Problem>(text) {
             Ok(problem) => problem.into(),
             Err(_) => {
-                Failure::failed(format!("what answers at {} is not a Sprag host ({status})", self.base)).code("SPR0303")
+                Failure::failed(format!("the server at {} is not a Sprag host ({status}); check --host", self.base))
+                    .code("SPR0303")
             }
         }
     }
 
     fn not_understood(&self, error: &serde_json::Error) -> Failure {
-        Failure::failed(format!("the host at {} answers what this version does not understand: {error}", self.base))
-            .code("SPR0303")
+        Failure::failed(format!(
+            "cannot read the response from {}: {error}; use the same Sprag version as the host",
+            self.base
+        ))
+        .code("SPR0303")
     }
 
     fn unreachable(&self, error: &ureq::Error) -> Failure {
-        let text = format!("no host answers at {} (from {}): {error}", self.base, self.from);
+        let text = format!("cannot connect to {} (from {}): {error}", self.base, self.from);
         let help = match is_secure(&self.base) {
-            true => "is it running? An authority that this machine does not know is named with --authorities",
-            false => "is it running? `sprag dev` starts one",
+            true => "check that the host is running; for a private CA, add --ca-file",
+            false => "check that the host is running, or start one with `sprag dev`",
         };
         Failure::new(Exit::TryAgain, text).code("SPR0301").help(help)
     }

@@ -37,7 +37,7 @@ fn without_a_host_the_verbs_say_try_again() {
     refused(
         &sprag(folder.path(), &["events", "--host", "127.0.0.1:1", "--token", "t"]),
         75,
-        &["no host answers at http://127.0.0.1:1"],
+        &["cannot connect to http://127.0.0.1:1"],
     );
     refused(&sprag(folder.path(), &["events", "--host", "127.0.0.1:1"]), 2, &["there is no token for", "SPR0302"]);
 }
@@ -85,7 +85,7 @@ fn check_names_missing_handlers_and_short_retention() {
     for part in [
         "text.wasm: this is not WebAssembly",
         "endpoint \"e\" would take no messages: not loaded: payment",
-        "its inbox forgets after 1h",
+        "inbox records expire after 1h",
         "SPR0405",
     ] {
         assert!(said.err.contains(part), "{part}: {said:?}");
@@ -288,7 +288,7 @@ fn lines_are_sent_in_batches_and_bad_ones_are_named() {
     assert_eq!(ids(host.run(&["peek", queue, "--json"])), ["1", "2"]);
     let lenient = host.run(&["send", queue, "--lines", "lines", "--keep-going"]);
     assert_eq!(lenient.exit, 1, "{lenient:?}");
-    for part in ["line 4: not JSON", "line 5: not UTF-8", "line 6: ", "sent 3 to", "3 lines left out"] {
+    for part in ["line 4: not JSON", "line 5: not UTF-8", "line 6: ", "sent 3 to", "skipped 3 invalid"] {
         assert!(lenient.err.contains(part), "{part}: {lenient:?}");
     }
     assert_eq!(ids(host.run(&["peek", queue, "--json"])), ["1", "2", "1", "2", "4"]);
@@ -332,7 +332,7 @@ fn a_second_host_on_the_folder_is_refused_and_the_first_is_unaffected() {
     assert_eq!(host.run(&["endpoints"]).exit, 0);
     // After SIGKILL a third one starts without any cleaning.
     let (_, _, folder) = host.end("-KILL");
-    refused(&sprag(folder.path(), &["events"]), 75, &["no host answers at"]);
+    refused(&sprag(folder.path(), &["events"]), 75, &["cannot connect to"]);
     let third = Host::in_folder(folder);
     assert_eq!(third.run(&["endpoints"]).exit, 0);
 }

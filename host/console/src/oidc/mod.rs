@@ -43,9 +43,9 @@ pub struct Settings {
 pub enum Error {
     #[error("`authorities`: {0}")]
     Authorities(#[from] sprag_http::Error),
-    #[error("the identity provider's {what} cannot be had from {url}: {problem}")]
+    #[error("cannot fetch the identity provider's {what} from {url}: {problem}")]
     Unreachable { what: &'static str, url: String, problem: String },
-    #[error("{url} is not right: {problem}")]
+    #[error("invalid response from {url}: {problem}")]
     Document { url: String, problem: String },
 }
 
@@ -87,12 +87,12 @@ impl Provider {
 
     pub(crate) async fn whose(&self, token: &str, now: Timestamp) -> Result<Access, Refused> {
         if token.len() > LONGEST {
-            return Err(Refused::Token(format!("a token has at most {} KiB", LONGEST >> 10)));
+            return Err(Refused::Token(format!("the token exceeds {} KiB", LONGEST >> 10)));
         }
-        let token = Token::read(token).ok_or_else(|| Refused::Token("the token is no signed JWT".to_owned()))?;
+        let token = Token::read(token).ok_or_else(|| Refused::Token("the token is not a signed JWT".to_owned()))?;
         // The key says which algorithms it is for, and the token's is one of them.
         let key = self.keys.find(token.key.as_deref(), token.algorithm).await?;
-        let claims = token.claims(&key).ok_or("is not signed by it").and_then(|claims| {
+        let claims = token.claims(&key).ok_or("has an invalid signature").and_then(|claims| {
             self.check(&claims, now)?;
             Ok(claims)
         });
@@ -103,26 +103,26 @@ impl Provider {
     /// Whether it is this issuer's, for this audience, and valid now. What has to be there and is not, or is something else, is wrong.
     fn check(&self, claims: &Map<String, Value>, now: Timestamp) -> Result<(), &'static str> {
         match claims.get("iss").and_then(Value::as_str) {
-            None => return Err("has no right `iss`"),
-            Some(issuer) if issuer != self.settings.issuer => return Err("is another issuer's"),
+            None => return Err("has no valid `iss`"),
+            Some(issuer) if issuer != self.settings.issuer => return Err("is from another issuer"),
             Some(_) => {}
         }
         let audience: Vec<&str> = match claims.get("aud") {
             Some(Value::String(one)) => vec![one],
             Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
-            _ => return Err("has no right `aud`"),
+            _ => return Err("has no valid `aud`"),
         };
         if !audience.iter().any(|of| self.settings.audience.iter().any(|ours| ours == of)) {
             return Err("is for another audience");
         }
         match self.end(claims) {
-            None => return Err("has no right `exp`"),
+            None => return Err("has no valid `exp`"),
             Some(end) if end <= now => return Err("has expired"),
             Some(_) => {}
         }
         let (now, skew) = (now.0 as f64 / 1_000.0, self.settings.clock_skew.as_secs_f64());
         match claims.get("nbf").map(Value::as_f64) {
-            Some(None) => Err("has no right `nbf`"),
+            Some(None) => Err("has no valid `nbf`"),
             Some(Some(begin)) if begin - skew > now => {
                 Err("is not valid yet; the clocks differ more than `clock_skew` of [oidc]")
             }
@@ -142,7 +142,8 @@ impl Provider {
         if name.is_empty() || name.len() > LONGEST_NAME || name.contains(|c: char| c.is_whitespace() || c.is_control())
         {
             let text = format!(
-                "the token's claim `{}` is no name of 1 to {LONGEST_NAME} bytes without spaces; `name_claim` of [oidc] says which claim has one",
+                "the token's claim `{}` must be a name of 1 to {LONGEST_NAME} bytes without spaces; check \
+             `name_claim` in [oidc]",
                 self.settings.name_claim
             );
             return Err(Refused::Role(text));
@@ -154,7 +155,7 @@ impl Provider {
             self.settings.roles.iter().filter(|(_, values)| values.iter().any(|value| held.contains(&&**value)));
         let Some(role) = roles.map(|(role, _)| *role).max() else {
             let text = format!(
-                "{name} has no role here: nothing in the token's claim `{}` makes one",
+                "{name} has no role here: no value of the token's claim `{}` is listed in [oidc]",
                 self.settings.role_claim
             );
             return Err(Refused::Role(text));

@@ -194,16 +194,16 @@ async fn whatever_is_not_right_is_refused() {
         format!("{}.{signature}", message(&json!({ "alg": "ES256", "kid": "one" }), &claims))
     };
     for (what, token, expected) in [
-        ("none", format!("{unsigned}."), "no signed JWT"),
+        ("none", format!("{unsigned}."), "not a signed JWT"),
         (
             "none, with another's signature",
             format!("{unsigned}.{}", right.rsplit('.').next().expect("three parts")),
-            "no signed JWT",
+            "not a signed JWT",
         ),
-        ("the public key as a secret", confused, "no signed JWT"),
+        ("the public key as a secret", confused, "not a signed JWT"),
         ("another algorithm", key.sign_as(&json!({ "alg": "ES384", "kid": "one" }), &claims), "for ES384"),
-        ("tampered with", tampered, "not signed by it"),
-        ("a stranger's key", stranger.sign(&claims), "not signed by it"),
+        ("tampered with", tampered, "invalid signature"),
+        ("a stranger's key", stranger.sign(&claims), "invalid signature"),
         (
             "its own key",
             stranger.sign_as(&json!({ "alg": "ES256", "kid": "two", "jwk": stranger.public() }), &claims),
@@ -212,24 +212,24 @@ async fn whatever_is_not_right_is_refused() {
         (
             "an extension that must be understood",
             key.sign_as(&json!({ "alg": "ES256", "kid": "one", "crit": ["x"], "x": 1 }), &claims),
-            "no signed JWT",
+            "not a signed JWT",
         ),
         ("expired", key.sign(&with(&claims, "exp", json!(now - 61))), "has expired"),
-        ("without an end", key.sign(&with(&claims, "exp", Value::Null)), "no right `exp`"),
-        ("an end that is no time", key.sign(&with(&claims, "exp", json!("2099"))), "no right `exp`"),
+        ("without an end", key.sign(&with(&claims, "exp", Value::Null)), "no valid `exp`"),
+        ("an end that is no time", key.sign(&with(&claims, "exp", json!("2099"))), "no valid `exp`"),
         ("not yet", key.sign(&with(&claims, "nbf", json!(now + 120))), "not valid yet"),
-        ("a beginning that is no time", key.sign(&with(&claims, "nbf", json!("now"))), "no right `nbf`"),
+        ("a beginning that is no time", key.sign(&with(&claims, "nbf", json!("now"))), "no valid `nbf`"),
         ("another audience", key.sign(&with(&claims, "aud", json!("shop"))), "another audience"),
-        ("no audience", key.sign(&with(&claims, "aud", Value::Null)), "no right `aud`"),
+        ("no audience", key.sign(&with(&claims, "aud", Value::Null)), "no valid `aud`"),
         ("another issuer", key.sign(&with(&claims, "iss", json!("https://evil.example"))), "another issuer"),
         (
             "an issuer with a slash more",
             key.sign(&with(&claims, "iss", json!(format!("{}/", issuer.url)))),
             "another issuer",
         ),
-        ("no issuer", key.sign(&with(&claims, "iss", Value::Null)), "no right `iss`"),
+        ("no issuer", key.sign(&with(&claims, "iss", Value::Null)), "no valid `iss`"),
         ("too long", format!("{right}{}", "A".repeat(LONGEST)), "at most 16 KiB"),
-        ("no token", "a.b.c".to_owned(), "no signed JWT"),
+        ("no token", "a.b.c".to_owned(), "not a signed JWT"),
     ] {
         match provider.whose(&token, NOW).await {
             Err(Refused::Token(text)) => assert!(text.contains(expected), "{what}: {text}"),

@@ -41,36 +41,36 @@ fn place(path: &'static str, id: &'static str, says: &'static str) -> Place {
 
 pub(super) fn add(api: Api) -> Api {
     api.post::<Wait, ActionInput, Resubmitted, _, _>(
-        place("/events/{id}/resubmit", "resubmitEvent", "Run an event again, also with another body or elsewhere"),
+        place("/events/{id}/resubmit", "resubmitEvent", "Resubmit an event, optionally edited or to another endpoint"),
         resubmit,
     )
-    .post::<Wait, SkipEventInput, Action, _, _>(place("/events/{id}/skip", "skipEvent", "Give an event up"), skip)
+    .post::<Wait, SkipEventInput, Action, _, _>(place("/events/{id}/skip", "skipEvent", "Skip an event"), skip)
     .post::<Wait, ActionInput, Action, _, _>(
-        place("/events/{id}/handoff/complete", "completeHandoff", "Settle a handoff as completed"),
+        place("/events/{id}/handoff/complete", "completeHandoff", "Complete a handoff"),
         handoff_complete,
     )
     .post::<Wait, ActionInput, Action, _, _>(
-        place("/events/{id}/handoff/fail", "failHandoff", "Settle a handoff as failed"),
+        place("/events/{id}/handoff/fail", "failHandoff", "Fail a handoff"),
         handoff_fail,
     )
     .post::<Nothing, GroupInput, GroupResult, _, _>(
-        place("/groups/{key}/resubmit", "resubmitGroup", "Run a group of failures again"),
+        place("/groups/{key}/resubmit", "resubmitGroup", "Resubmit failure groups (comma-separated keys)"),
         group_resubmit,
     )
     .post::<Nothing, SkipGroupInput, GroupResult, _, _>(
-        place("/groups/{key}/skip", "skipGroup", "Give a group of failures up"),
+        place("/groups/{key}/skip", "skipGroup", "Skip failure groups (comma-separated keys)"),
         group_skip,
     )
     .post::<Nothing, SkipSessionInput, SessionSkip, _, _>(
-        place("/sessions/{session}/skip", "skipSession", "Give everything up that waits in a session"),
+        place("/sessions/{session}/skip", "skipSession", "Skip all waiting messages of a session"),
         skip_session,
     )
     .post::<Wait, MendSessionInput, Action, _, _>(
-        place("/sessions/{session}/mend", "mendSession", "Have the state of a session made anew that cannot be read"),
+        place("/sessions/{session}/mend", "mendSession", "Rebuild a session's unreadable state"),
         mend_session,
     )
-    .get::<Wait, Action, _, _>("/actions/{number}", "getAction", "How an action stands", action)
-    .post::<Nothing, SendInput, AllSent, _, _>(place("/send", "send", "Send messages, all or none"), send)
+    .get::<Wait, Action, _, _>("/actions/{number}", "getAction", "Get an action's status", action)
+    .post::<Nothing, SendInput, AllSent, _, _>(place("/send", "send", "Send messages atomically"), send)
     .post::<Why, Vec<MessageInput>, AllSent, _, _>(
         place("/send/{entity}", "sendFile", "Send a JSON array, a CloudEvents batch or JSON Lines atomically"),
         send_file,
@@ -80,34 +80,34 @@ pub(super) fn add(api: Api) -> Api {
         cancel_scheduled,
     )
     .post::<Nothing, ReplayInput, Replayed, _, _>(
-        place("/dead-letters/replay", "replayDeadLetters", "Put dead letters back; some may stay"),
+        place("/dead-letters/replay", "replayDeadLetters", "Replay dead letters"),
         replay,
     )
     .post::<Nothing, DropInput, Done, _, _>(
-        place("/dead-letters/drop", "dropDeadLetters", "Delete dead letters: what they carried is gone"),
+        place("/dead-letters/drop", "dropDeadLetters", "Delete dead letters permanently"),
         drop_letters,
     )
     .post::<Nothing, Why, Done, _, _>(
-        place("/outbox/{number}/retry", "retryOutbox", "Try a poison row of the outbox again"),
+        place("/outbox/{number}/retry", "retryOutbox", "Retry a poison outbox message"),
         outbox_retry,
     )
     .post::<Nothing, Why, Done, _, _>(
-        place("/outbox/{number}/drop", "dropOutbox", "Drop a row of the outbox: its message is never sent"),
+        place("/outbox/{number}/drop", "dropOutbox", "Delete an outbox message without sending it"),
         outbox_drop,
     )
     .post::<Nothing, PauseInput, EndpointTurned, _, _>(
-        place("/endpoints/{name}/pause", "pauseEndpoint", "Take no new messages at an endpoint until it is resumed"),
+        place("/endpoints/{name}/pause", "pauseEndpoint", "Pause an endpoint"),
         pause_endpoint,
     )
     .post::<Nothing, ResumeInput, EndpointTurned, _, _>(
-        place("/endpoints/{name}/resume", "resumeEndpoint", "Take messages again; an open circuit is closed"),
+        place("/endpoints/{name}/resume", "resumeEndpoint", "Resume an endpoint and close its circuit breaker"),
         resume_endpoint,
     )
     .post::<Nothing, PurgeInput, Done, _, _>(
         Place {
             path: "/inbox/purge",
             id: "purgeInbox",
-            says: "Delete records; a redelivery of one of them runs again",
+            says: "Delete deduplication records; later duplicates are processed again",
             role: Role::Owner,
         },
         purge_inbox,
@@ -187,19 +187,19 @@ struct ActionInput {
     #[schemars(with = "Option<serde_json::Value>")]
     body: Option<Box<RawValue>>,
     body_base64: Option<String>,
-    /// Headers that are added or changed.
+    /// Application properties to add or replace.
     #[serde(default)]
     headers: BTreeMap<String, serde_json::Value>,
-    /// The message as it was before an operator first changed it, and not the one that ran last.
+    /// Use the original message, without the edits of earlier resubmissions.
     #[serde(default)]
     original: bool,
     #[serde(default)]
     again: bool,
-    /// Another endpoint: it gets a copy.
+    /// Send a copy to this endpoint instead.
     to: Option<EndpointName>,
 }
 
-/// The same with a reason: nothing is skipped without one.
+/// An event action with a required reason.
 #[derive(JsonSchema)]
 #[schemars(transform = with_reason)]
 #[expect(dead_code, reason = "only its schema is used")]
@@ -211,7 +211,7 @@ fn with_reason(schema: &mut schemars::Schema) {
     schema.insert("properties".to_owned(), json!({ "reason": { "type": "string", "minLength": 1 } }));
 }
 
-/// An action, or what a copy to another endpoint came to.
+/// The accepted action, or the result of a copy to another endpoint.
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 #[expect(dead_code, reason = "it is there for the document")]
@@ -223,7 +223,7 @@ enum Resubmitted {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Wait {
-    /// Up to a minute: `10`, `10s` or `500ms`.
+    /// How long to wait for the action, at most one minute: seconds, or a duration such as `500ms` or `PT10S`.
     wait: Option<String>,
 }
 
@@ -246,7 +246,7 @@ async fn act(
     let has_body = input.body.is_some() || input.body_base64.is_some();
     let is_other = has_body || !input.headers.is_empty() || input.original;
     if kind != ActionKind::Resubmit && (is_other || input.again || input.to.is_some()) {
-        let detail = "`body`, `headers`, `original`, `again` and `to` are for a resubmission";
+        let detail = "`body`, `headers`, `original`, `again` and `to` are only valid for a resubmission";
         return Err(Problem::new(BAD_REQUEST, detail));
     }
     let ActionInput { body, body_base64, headers, .. } = input;
@@ -254,7 +254,7 @@ async fn act(
     let message = message.into_message().map_err(|error| Problem::new(BAD_REQUEST, error))?;
     if let Some(to) = input.to {
         if is_other || input.again {
-            let detail = "a copy to another endpoint takes no `body`, no `headers`, no `original` and no `again`";
+            let detail = "`to` cannot be combined with `body`, `headers`, `original` or `again`";
             return Err(Problem::new(BAD_REQUEST, detail));
         }
         by.access.only(Some(to.clone()))?;
@@ -334,11 +334,11 @@ event_action!(handoff_fail, ActionKind::HandoffFail);
 struct GroupInput {
     /// Only failures of this session.
     session: Option<SessionId>,
-    /// Only failures of the version whose digest starts like this.
+    /// Only failures of the handler version with this digest prefix.
     digest: Option<String>,
     /// Only failures at this time or later.
     since: Option<Time>,
-    /// Failures after this time are left alone; null: now.
+    /// Only failures until this time. Default: now.
     until: Option<Time>,
     reason: Option<String>,
     #[serde(default)]
@@ -353,7 +353,7 @@ fn begun(is_dry_run: bool, result: impl Serialize) -> Response {
     }
 }
 
-/// The same with a reason: no group is skipped without one.
+/// A group action with a required reason.
 #[derive(JsonSchema)]
 #[schemars(transform = with_reason)]
 #[expect(dead_code, reason = "only its schema is used")]
@@ -538,7 +538,7 @@ struct Why {
 }
 
 async fn resolve_outbox(shared: &Shared, by: By, id: i64, resolution: OutboxResolution, why: Why) -> Answer<Done> {
-    by.access.unlimited("a row of the outbox, which is named by its number alone")?;
+    by.access.unlimited("outbox messages by id")?;
     Ok(Json(shared.operations.resolve_outbox(id, resolution, &by.because(why.reason)).await?))
 }
 

@@ -24,12 +24,12 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const PART: usize = 256 << 10;
 
 pub(super) fn add(api: Api) -> Api {
-    let says = "A copy of the embedded engine, as `sprag restore` reads it";
+    let says = "Download a backup of the embedded database";
     api.bytes(Place { path: "/backup", id: "takeBackup", says, role: Role::Owner }, take)
 }
 
 async fn take(State(shared): Ops, by: By) -> Result<Response, Problem> {
-    by.access.unlimited("everything that the host keeps")?;
+    by.access.unlimited("backups")?;
     let TakenBackup { file, audit_error } = shared.operations.take_backup(&by.caller).await?;
     let length = file.metadata().map_err(|error| operations::Error::Unavailable(error.to_string()))?.len();
     // The length is what tells a whole backup from one that was cut off.

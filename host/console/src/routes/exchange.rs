@@ -23,25 +23,20 @@ pub(super) fn add(api: Api) -> Api {
     api.get::<Which, RecordCheck, _, _>(
         "/parked/{id}/check",
         "checkParked",
-        "Whether a deferred event's message is there: what is recorded, and what the broker has",
+        "Check whether the broker still has a deferred event's message",
         check,
     )
     .post::<Nothing, SkipInput, RecordSkipped, _, _>(
         Place {
             path: "/parked/{id}/skip-record",
             id: "skipRecord",
-            says: "Skip the tracking record of a deferred event whose message is nowhere",
+            says: "Mark a deferred event as skipped when its message no longer exists",
             role: Role::Operator,
         },
         skip_record,
     )
     .post::<Nothing, ExportInput, ExportedEvent, _, _>(
-        Place {
-            path: "/events/{id}/export",
-            id: "exportEvent",
-            says: "An event's message for a file; unmasked for an owner",
-            role: Role::Reader,
-        },
+        Place { path: "/events/{id}/export", id: "exportEvent", says: "Export an event's message", role: Role::Reader },
         export,
     )
     .post::<Nothing, ImportInput, Imported, _, _>(
@@ -87,7 +82,7 @@ async fn skip_record(
 #[serde(deny_unknown_fields)]
 struct ExportInput {
     endpoint: Option<EndpointName>,
-    /// With the parts of the body that `mask` in [host] hides. Needs the role owner.
+    /// Include masked values. Requires the owner role.
     #[serde(default)]
     unmasked: bool,
 }
@@ -110,9 +105,9 @@ async fn export(
 #[serde(deny_unknown_fields)]
 struct ImportInput {
     file: ExportedEvent,
-    /// Another endpoint than the one that it was exported from.
+    /// Destination endpoint. Default: the original endpoint.
     to: Option<EndpointName>,
-    /// Under its own ids, so that an inbox that knows them takes it for a duplicate.
+    /// Keep the original ids, so that deduplication applies.
     #[serde(default)]
     keep_id: bool,
 }

@@ -28,74 +28,74 @@ use crate::{
 type May = Extension<Access>;
 
 pub(super) fn add(api: Api) -> Api {
-    api.get::<EventsAsked, Listing<Event>, _, _>("/events", "listEvents", "Events, the newest change first", events)
-        .get::<Which, EventDetail, _, _>("/events/{id}", "getEvent", "An event with its history and message", event)
-        .get::<EventsAsked, Listing<Group>, _, _>("/groups", "listGroups", "Failures that failed in one way", groups)
-        .get::<SessionsAsked, Listing<SessionLine>, _, _>(
-            "/sessions",
-            "listSessions",
-            "Sessions that have messages, a block or something parked",
-            sessions,
-        )
-        .get::<Nothing, Listing<BlockedSessions>, _, _>(
-            "/sessions/blocked",
-            "countBlockedSessions",
-            "How many sessions of each endpoint wait for an event or to be mended",
-            blocked_sessions,
-        )
-        .get::<PlacesAsked, Listing<ParkedMessage>, _, _>(
-            "/parked",
-            "listParked",
-            "Messages that wait behind their session's block",
-            parked,
-        )
-        .get::<PlacesAsked, Listing<ScheduledMessage>, _, _>(
-            "/scheduled",
-            "listScheduled",
-            "Messages that become visible later",
-            scheduled,
-        )
-        .get::<PlacesAsked, Listing<DeadLetter>, _, _>(
-            "/dead-letters",
-            "listDeadLetters",
-            "Messages that were given up",
-            dead_letters,
-        )
-        .get::<InboxAsked, Listing<InboxLine>, _, _>("/inbox", "listInbox", "Records and leases of the inbox", inbox)
-        .get::<OutboxAsked, Listing<OutboxLine>, _, _>(
-            "/outbox",
-            "listOutbox",
-            "Messages of handlers that have not left yet",
-            outbox,
-        )
-        .get::<HandlersAsked, Listing<Handler>, _, _>(
-            "/handlers",
-            "listHandlers",
-            "Components and who uses them",
-            handlers,
-        )
-        .get::<Nothing, Listing<Endpoint>, _, _>(
-            "/endpoints",
-            "listEndpoints",
-            "Subscribers and what waits for them",
-            endpoints,
-        )
-        .get::<AuditAsked, Listing<AuditLine>, _, _>("/audit", "listAudit", "What operators did", audit)
-        .get::<PeekAsked, Listing<PeekedMessage>, _, _>(
-            "/peek",
-            "peek",
-            "Messages of an entity, looked at and not taken",
-            peek,
-        )
-        .get::<OverviewAsked, Overview, _, _>("/overview", "getOverview", "What happened in the last hour", overview)
-        .get::<Nothing, Health, _, _>("/health", "getHealth", "Whether the host can do its work, with reasons", health)
-        .get::<Nothing, Access, _, _>("/me", "getMe", "Who the token's holder is", me)
+    api.get::<EventsAsked, Listing<Event>, _, _>(
+        "/events",
+        "listEvents",
+        "List events, most recently changed first",
+        events,
+    )
+    .get::<Which, EventDetail, _, _>("/events/{id}", "getEvent", "Get an event with its history and message", event)
+    .get::<EventsAsked, Listing<Group>, _, _>("/groups", "listGroups", "List failures grouped by cause", groups)
+    .get::<SessionsAsked, Listing<SessionLine>, _, _>(
+        "/sessions",
+        "listSessions",
+        "List sessions that are blocked or have messages",
+        sessions,
+    )
+    .get::<Nothing, Listing<BlockedSessions>, _, _>(
+        "/sessions/blocked",
+        "countBlockedSessions",
+        "Count blocked sessions per endpoint",
+        blocked_sessions,
+    )
+    .get::<PlacesAsked, Listing<ParkedMessage>, _, _>(
+        "/parked",
+        "listParked",
+        "List messages waiting in blocked sessions",
+        parked,
+    )
+    .get::<PlacesAsked, Listing<ScheduledMessage>, _, _>(
+        "/scheduled",
+        "listScheduled",
+        "List scheduled messages",
+        scheduled,
+    )
+    .get::<PlacesAsked, Listing<DeadLetter>, _, _>(
+        "/dead-letters",
+        "listDeadLetters",
+        "List dead letters",
+        dead_letters,
+    )
+    .get::<InboxAsked, Listing<InboxLine>, _, _>("/inbox", "listInbox", "List deduplication records and leases", inbox)
+    .get::<OutboxAsked, Listing<OutboxLine>, _, _>("/outbox", "listOutbox", "List unsent outgoing messages", outbox)
+    .get::<HandlersAsked, Listing<Handler>, _, _>(
+        "/handlers",
+        "listHandlers",
+        "List handlers and their endpoints",
+        handlers,
+    )
+    .get::<Nothing, Listing<Endpoint>, _, _>(
+        "/endpoints",
+        "listEndpoints",
+        "List endpoints with their state and backlog",
+        endpoints,
+    )
+    .get::<AuditAsked, Listing<AuditLine>, _, _>("/audit", "listAudit", "List audit log entries", audit)
+    .get::<PeekAsked, Listing<PeekedMessage>, _, _>(
+        "/peek",
+        "peek",
+        "Read queued messages without receiving them",
+        peek,
+    )
+    .get::<OverviewAsked, Overview, _, _>("/overview", "getOverview", "Get statistics for the last hour", overview)
+    .get::<Nothing, Health, _, _>("/health", "getHealth", "Get the results of the health checks", health)
+    .get::<Nothing, Access, _, _>("/me", "getMe", "Get the caller's name and role", me)
 }
 
 fn page(after: Option<String>, limit: Option<u32>) -> Result<Page, Problem> {
     let limit = limit.unwrap_or(Page::default().limit);
     if !(1..=Page::MAX).contains(&limit) {
-        return Err(Problem::new(BAD_REQUEST, format!("`limit` is 1 to {}, not {limit}", Page::MAX)));
+        return Err(Problem::new(BAD_REQUEST, format!("`limit` must be 1 to {}, not {limit}", Page::MAX)));
     }
     Ok(Page { after, limit })
 }
@@ -107,14 +107,14 @@ pub(super) struct EventsAsked {
     session: Option<SessionId>,
     #[serde(rename = "type")]
     event_type: Option<String>,
-    /// Several with commas.
+    /// Comma-separated outcomes.
     outcome: Option<String>,
     since: Option<Time>,
     until: Option<Time>,
     id: Option<String>,
     error: Option<String>,
     group: Option<String>,
-    /// Start of the digest of the component that ran last.
+    /// Digest prefix of the handler version that ran last.
     digest: Option<String>,
     after: Option<String>,
     #[schemars(range(min = 1, max = 1_000))]
@@ -127,7 +127,7 @@ impl EventsAsked {
         for name in self.outcome.iter().flat_map(|names| names.split(',')) {
             outcomes.push(Outcome::from_name(name).ok_or_else(|| {
                 let known = Outcome::ALL.map(Outcome::name).join(", ");
-                Problem::new(BAD_REQUEST, format!("{name:?} is no outcome; there are {known}"))
+                Problem::new(BAD_REQUEST, format!("unknown outcome {name:?}; expected one of {known}"))
             })?);
         }
         let filter = EventFilter {
@@ -158,7 +158,7 @@ struct SessionsAsked {
     endpoint: Option<EndpointName>,
     entity: Option<EntityName>,
     session: Option<SessionId>,
-    /// Those that wait for an event.
+    /// Only blocked sessions.
     #[serde(default)]
     blocked: bool,
     after: Option<String>,
@@ -220,7 +220,7 @@ struct OutboxAsked {
     since: Option<Time>,
     /// Published before this time.
     until: Option<Time>,
-    /// Those that wait for an operator.
+    /// Only poison messages, which are no longer retried automatically.
     #[serde(default)]
     poison: bool,
     after: Option<String>,
@@ -232,11 +232,11 @@ struct OutboxAsked {
 #[serde(deny_unknown_fields)]
 struct AuditAsked {
     endpoint: Option<EndpointName>,
-    /// Who did it: the name of a token.
+    /// Token name.
     by: Option<String>,
-    /// What was done, such as `resubmit`.
+    /// Action, such as `resubmit`.
     verb: Option<String>,
-    /// Start of what it was done to: an event id, a session, the key of a group, an entity, the name of a token.
+    /// Prefix of the target: an event id, session, group key, entity or token name.
     target: Option<String>,
     since: Option<Time>,
     /// Before this time.
@@ -267,7 +267,7 @@ struct PeekAsked {
     #[serde(default)]
     part: Part,
     session: Option<SessionId>,
-    /// `next` of the part before, or `0:NUMBER` to begin with the message of that sequence number.
+    /// The `next` value of the previous page, or `0:NUMBER` to start at that sequence number.
     after: Option<String>,
     #[schemars(range(min = 1, max = 1_000))]
     limit: Option<u32>,

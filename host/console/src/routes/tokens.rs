@@ -29,31 +29,34 @@ const LONGEST: u64 = 100 * 366 * 24 * 60 * 60;
 pub(super) fn add(api: Api) -> Api {
     let place = |path, id, says| Place { path, id, says, role: Role::Owner };
     // A reader does not learn who else has a key.
-    api.read::<Nothing, Listing<TokenLine>, _, _>(place("/tokens", "listTokens", "Tokens, without themselves"), list)
-        .post::<Nothing, TokenInput, NewToken, _, _>(
-            place("/tokens", "createToken", "Make a token; it is shown this once"),
-            create,
-        )
-        .delete::<Revoked, _, _>(place("/tokens/{name}", "revokeToken", "Revoke a token at once"), revoke)
-        .post::<Nothing, Nothing, Link, _, _>(
-            place("/links", "createLink", "Make a one-time link that signs a browser in as who made it"),
-            link,
-        )
-        .post::<Nothing, BackupInput, BackupDone, _, _>(
-            place("/backup", "backup", "Write a copy of the embedded engine to a file of the host's machine"),
-            backup,
-        )
+    api.read::<Nothing, Listing<TokenLine>, _, _>(
+        place("/tokens", "listTokens", "List tokens without their secret values"),
+        list,
+    )
+    .post::<Nothing, TokenInput, NewToken, _, _>(
+        place("/tokens", "createToken", "Create a token; its value is returned only once"),
+        create,
+    )
+    .delete::<Revoked, _, _>(place("/tokens/{name}", "revokeToken", "Revoke a token immediately"), revoke)
+    .post::<Nothing, Nothing, Link, _, _>(
+        place("/links", "createLink", "Create a one-time console sign-in link for the caller"),
+        link,
+    )
+    .post::<Nothing, BackupInput, BackupDone, _, _>(
+        place("/backup", "backup", "Back up the embedded database to a file on the host"),
+        backup,
+    )
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct BackupInput {
-    /// An absolute path on the host's machine where nothing is yet.
+    /// Absolute path on the host's machine. The file must not exist.
     file: String,
 }
 
 async fn backup(State(shared): Ops, by: By, Input(input): Input<BackupInput>) -> Answer<BackupDone> {
-    by.access.unlimited("everything that the host keeps")?;
+    by.access.unlimited("backups")?;
     Ok(Json(shared.operations.backup(&input.file, &by.caller).await?))
 }
 
@@ -67,9 +70,9 @@ async fn list(State(shared): Ops, by: By) -> Answer<Listing<TokenLine>> {
 struct TokenInput {
     name: String,
     role: Role,
-    /// The only endpoint that it sees and acts on.
+    /// Restrict the token to this endpoint.
     endpoint: Option<EndpointName>,
-    /// How many seconds it lives; null: until it is revoked.
+    /// Lifetime in seconds. Default: until revoked.
     expires_in_s: Option<u64>,
 }
 
@@ -81,7 +84,7 @@ async fn create(
     by.access.only(input.endpoint.clone())?;
     let lasts = match input.expires_in_s {
         Some(seconds) if !(1..=LONGEST).contains(&seconds) => {
-            return Err(Problem::new(BAD_REQUEST, format!("`expires_in_s` is 1 to {LONGEST}, not {seconds}")));
+            return Err(Problem::new(BAD_REQUEST, format!("`expires_in_s` must be 1 to {LONGEST}, not {seconds}")));
         }
         seconds => seconds.map(Duration::from_secs),
     };
@@ -112,14 +115,14 @@ async fn revoke(State(shared): Ops, by: By, Named(name): Named<String>) -> Answe
 }
 
 fn unwritten(error: &access::Error) -> Problem {
-    tracing::error!(%error, "tokens are as they were");
+    tracing::error!(%error, "cannot save tokens; the change was not applied");
     sprag_core::operations::Error::Unavailable(error.to_string()).into()
 }
 
 /// Why it is not in the audit trail, when it is not.
 async fn noted(shared: &Shared, by: &By, verb: &str, name: &str) -> Option<String> {
     let error = shared.operations.note(verb, name, &by.caller).await.err()?;
-    tracing::error!(verb, name, by = %by.caller.name, %error, "this was done, and its audit line could not be written");
+    tracing::error!(verb, name, by = %by.caller.name, %error, "the action succeeded but its audit entry could not be written");
     Some(error.to_string())
 }
 
@@ -137,7 +140,7 @@ async fn noted_meanwhile(shared: &Arc<Shared>, by: By, verb: &'static str, link:
 #[derive(Serialize, JsonSchema)]
 struct Link {
     url: String,
-    /// As in an action that takes effect at once.
+    /// Why the audit entry could not be written; null on success.
     audit_error: Option<String>,
 }
 
@@ -163,12 +166,12 @@ struct SignedIn {
 /// Exchanges what a one-time link carried for a token. Without one, so it counts as a caller that is not known.
 pub(super) async fn exchange(State(shared): State<Arc<Shared>>, Input(input): Input<Ticket>) -> Response {
     if let Err(wait) = shared.limits.unknown() {
-        return too_many(wait, "too many tries without a valid token");
+        return too_many(wait, "too many failed authentication attempts");
     }
     let Some((token, access)) = shared.tokens.exchange(&input.ticket) else {
         return Problem::new(
             UNAUTHORIZED,
-            "the link has been used, is older than ten minutes, or was made with a token that has ended; ask for a new one with `sprag console`",
+            "the link is used or expired, or its token is no longer valid; create a new link with `sprag console`",
         )
         .into_response();
     };

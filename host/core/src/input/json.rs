@@ -1,7 +1,7 @@
 //! Deserializes JSON written by users. It differs from `serde_json` in four ways:
 //!
 //! - Field names match in any case: `content_type`, `contentType` and `ContentType` are the same field.
-//! - An id may be an integer.
+//! - An id may be an integer, and a 64-bit integer may be written as `"600"` or `600.0`.
 //! - A repeated key, or a number that would be rounded, is an error.
 //! - Errors name the field.
 //!
@@ -137,6 +137,18 @@ impl<'a> Deserializer<'a> for Lenient<'a> {
         }
     }
 
+    fn deserialize_i64<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
+        let text = self.raw.get().trim_matches('"');
+        match text.strip_suffix(".0").unwrap_or(text).parse() {
+            Ok(integer) => visitor.visit_i64(integer),
+            Err(_) => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_u64<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_i64(visitor)
+    }
+
     fn deserialize_option<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
         if self.raw.get() == "null" { visitor.visit_none() } else { visitor.visit_some(self) }
     }
@@ -176,7 +188,7 @@ impl<'a> Deserializer<'a> for Lenient<'a> {
 
     serde::forward_to_deserialize_any! {
         <V: Visitor<'a>>
-        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str bytes byte_buf unit unit_struct tuple tuple_struct
+        bool i8 i16 i32 u8 u16 u32 f32 f64 char str bytes byte_buf unit unit_struct tuple tuple_struct
         identifier ignored_any
     }
 }

@@ -36,20 +36,39 @@ impl Encoding {
 
 /// Decodes a text file and removes its BOM. Errors never quote the content, which may be a secret.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
-    let line_after = |text: &[u8]| text.split(|byte| *byte == b'\n').count();
     let (encoding, bom) = Encoding::detect(bytes)?;
     let content = &bytes[bom..];
     let Encoding::Utf16 { big_endian } = encoding else {
-        return str::from_utf8(content).map(Cow::Borrowed).map_err(|error| {
-            let offset = bom + error.valid_up_to();
-            DecodeError::InvalidUtf8 { line: line_after(&bytes[..offset]), offset }
-        });
+        return decode_utf8(bytes).map(|text| Cow::Borrowed(&text[bom..]));
     };
     let (text, used) = decode_utf16_prefix(content, big_endian);
     if used < content.len() {
         return Err(DecodeError::InvalidUtf16 { line: line_after(text.as_bytes()) });
     }
     Ok(Cow::Owned(text))
+}
+
+/// Decodes a message body, which may be binary. Almost any bytes are valid UTF-16, so they count as such only if the
+/// text starts with an ASCII character and has no control characters other than white space.
+pub fn decode_body(bytes: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
+    let is_plausible = |text: &str| {
+        text.starts_with(|c: char| c.is_ascii()) && !text.contains(|c: char| c < ' ' && !c.is_whitespace())
+    };
+    match decode(bytes)? {
+        Cow::Owned(text) if !is_plausible(&text) => decode_utf8(bytes).map(Cow::Borrowed),
+        text => Ok(text),
+    }
+}
+
+fn decode_utf8(bytes: &[u8]) -> Result<&str, DecodeError> {
+    str::from_utf8(bytes).map_err(|error| {
+        let offset = error.valid_up_to();
+        DecodeError::InvalidUtf8 { line: line_after(&bytes[..offset]), offset }
+    })
+}
+
+fn line_after(text: &[u8]) -> usize {
+    text.split(|byte| *byte == b'\n').count()
 }
 
 /// Decodes up to the first incomplete or invalid character. Returns the text and the number of bytes used.

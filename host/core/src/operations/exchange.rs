@@ -24,12 +24,12 @@ pub const VERSION: u32 = 1;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ExportedEvent {
-    /// The version of this shape.
+    /// Version of the export format.
     pub sprag_event: u32,
     pub exported_at: Time,
     pub event: ExportedFrom,
     pub message: ExportedMessage,
-    /// The paths that are hidden in the body. Such a file cannot be imported.
+    /// Masked paths in the body. A masked export cannot be imported.
     #[serde(default)]
     pub masked: Vec<String>,
 }
@@ -44,7 +44,7 @@ pub struct ExportedFrom {
     pub enqueued_at: Time,
 }
 
-/// A message without what a host or a broker had added to it.
+/// A message without the properties added by the host or broker.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ExportedMessage {
@@ -57,7 +57,7 @@ pub struct ExportedMessage {
     pub to: Option<String>,
     pub reply_to: Option<String>,
     pub reply_to_session: Option<String>,
-    /// Texts, numbers, true and false as they are; what JSON has no type for as `{"type": …, "value": …}`.
+    /// Strings, numbers and booleans as JSON values; other AMQP types as `{"type": …, "value": …}`.
     pub headers: BTreeMap<String, Json>,
     /// The body as text; null when it has none or is not UTF-8.
     pub body: Option<String>,
@@ -84,7 +84,7 @@ pub struct Imported {
     pub endpoint: EndpointName,
     pub event_id: EventId,
     pub message_id: MessageId,
-    /// Why its line of the audit trail could not be written; null when it was. The message was sent all the same.
+    /// Why the audit entry could not be written; null on success. The message was sent in either case.
     pub audit_error: Option<String>,
 }
 
@@ -143,7 +143,7 @@ impl ExportedMessage {
                 ),
                 _ => Body::Value(read(&json)?),
             },
-            _ => return Err("a message has one of `body`, `body_base64` and `body_value`".to_owned()),
+            _ => return Err("use only one of `body`, `body_base64` and `body_value`".to_owned()),
         };
         let mut message = Message {
             message_id: self.message_id,
@@ -232,9 +232,9 @@ fn read(json: &Json) -> Result<Value, String> {
         Json::Array(_) => return Err("a list is written as {\"type\": \"list\", \"value\": […]}".to_owned()),
         Json::Object(object) => object,
     };
-    let name = object.get("type").and_then(Json::as_str).ok_or("an object has a `type` and a `value`")?;
+    let name = object.get("type").and_then(Json::as_str).ok_or("an object needs a `type` and a `value`")?;
     let value = object.get("value").unwrap_or(&Json::Null);
-    let wrong = || format!("{value} is no {name}");
+    let wrong = || format!("{value} is not a valid {name}");
     let text = || value.as_str().ok_or_else(wrong);
     let bytes = || text().and_then(|text| base64_decode(text).ok_or_else(wrong));
     /// A number of the type that the variant has.
@@ -348,7 +348,7 @@ mod tests {
         for (json, text) in [
             (json!({ "body": "a", "body_base64": "YQ==" }), "one of `body`"),
             (json!({ "headers": { "a": [1] } }), "header \"a\": a list is written as"),
-            (json!({ "headers": { "a": { "type": "byte", "value": 300 } } }), "300 is no byte"),
+            (json!({ "headers": { "a": { "type": "byte", "value": 300 } } }), "300 is not a valid byte"),
             (json!({ "headers": { "a": { "type": "word", "value": 3 } } }), "no type \"word\""),
         ] {
             let message: ExportedMessage = serde_json::from_value(json).expect("the shape");

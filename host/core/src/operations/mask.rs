@@ -133,7 +133,7 @@ impl Step {
 
 impl Path {
     fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is no path such as $.card.number, $.items[*].price or $['a name']");
+        let wrong = || format!("{text:?} is not a JSON path such as $.card.number, $.items[*].price or $['a name']");
         let mut rest = text.strip_prefix('$').ok_or_else(wrong)?;
         let mut steps = Vec::new();
         while !rest.is_empty() {

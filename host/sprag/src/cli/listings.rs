@@ -9,7 +9,7 @@ use crate::client::HostArgs;
 /// What every listing takes.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PlainArgs {
-    /// The listing as JSON
+    /// Print JSON
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
@@ -18,10 +18,10 @@ pub(crate) struct PlainArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PagedArgs {
-    /// At most this many, 1 to 1000
+    /// Page size, 1 to 1000
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub limit: u32,
-    /// What follows an earlier part: its `next`
+    /// Pagination cursor: the `next` value of the previous page
     #[arg(long, value_name = "CURSOR", value_parser = id::parse)]
     pub after: Option<String>,
     #[command(flatten)]
@@ -30,34 +30,34 @@ pub(crate) struct PagedArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EventFilterArgs {
-    /// Of this endpoint
+    /// Filter by endpoint
     #[arg(long)]
     pub endpoint: Option<String>,
-    /// Of this session
+    /// Filter by session
     #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
-    /// Of this event type
+    /// Filter by event type
     #[arg(long = "type", value_name = "TYPE", value_parser = id::parse)]
     pub event_type: Option<String>,
-    /// With this outcome; several with commas
+    /// Filter by outcomes, comma-separated
     #[arg(long, value_delimiter = ',', value_parser = outcome)]
     pub outcome: Vec<Outcome>,
-    /// Changed since: a time, or ago such as 1h
+    /// Changed since this time, or this long ago (1h)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub since: Option<Timestamp>,
-    /// Changed until: a time, or ago such as 1h
+    /// Changed until this time, or this long ago (1h)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub until: Option<Timestamp>,
-    /// Whose id starts like this
+    /// Filter by event id prefix
     #[arg(long, value_parser = id::parse)]
     pub id: Option<String>,
-    /// Whose error contains this
+    /// Filter by text in the error
     #[arg(long, value_name = "TEXT")]
     pub error: Option<String>,
-    /// Of this group of failures
+    /// Filter by failure group
     #[arg(long, value_name = "KEY")]
     pub group: Option<String>,
-    /// Handled last by the component whose version starts like this
+    /// Filter by digest prefix of the handler version that ran last
     #[arg(long)]
     pub digest: Option<String>,
 }
@@ -88,35 +88,35 @@ pub(crate) struct EventListArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EventsVerb {
-    /// List events, newest change first
+    /// List events, most recently changed first
     List(EventListArgs),
     /// Show one event, its history and its message
     Show {
-        /// Event id or message id
+        /// Event id or message id. Without --json, a unique prefix of the event id also works
         #[arg(value_parser = id::parse)]
         id: String,
-        /// Its endpoint, when several have the id
+        /// Endpoint, if the id exists on more than one
         #[arg(long)]
         endpoint: Option<String>,
         #[command(flatten)]
         plain: PlainArgs,
     },
-    /// Group failures that failed in the same way, dead-lettered ones too
+    /// Group failed, dead-lettered and unsupported events by cause
     Groups(EventListArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SessionsArgs {
-    /// Of this endpoint
+    /// Filter by endpoint
     #[arg(long)]
     pub endpoint: Option<String>,
-    /// Of this queue or subscription
+    /// Filter by queue or topic/subscription
     #[arg(long)]
     pub entity: Option<String>,
-    /// Only this one
+    /// Filter by session
     #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
-    /// Only those that wait for an event, or to be mended
+    /// Show only blocked sessions
     #[arg(long)]
     pub blocked: bool,
     #[command(flatten)]
@@ -126,22 +126,22 @@ pub(crate) struct SessionsArgs {
 /// Which messages that wait, or were given up.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PlaceArgs {
-    /// Of this endpoint
+    /// Filter by endpoint
     #[arg(long)]
     pub endpoint: Option<String>,
-    /// Of this queue or subscription
+    /// Filter by queue or topic/subscription
     #[arg(long)]
     pub entity: Option<String>,
-    /// Of this session
+    /// Filter by session
     #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
-    /// Of this event type
+    /// Filter by event type
     #[arg(long = "type", value_name = "TYPE", value_parser = id::parse)]
     pub event_type: Option<String>,
-    /// Parked, dead or due since: a time, or ago such as 1h
+    /// Parked, dead-lettered or due since this time, or this long ago (1h)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub since: Option<Timestamp>,
-    /// Parked, dead or due before: a time, or ago such as 1h
+    /// Parked, dead-lettered or due before this time, or this long ago (1h)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub until: Option<Timestamp>,
     #[command(flatten)]
@@ -161,13 +161,13 @@ pub(crate) struct ScheduledArgs {
 pub(crate) enum ScheduledVerb {
     /// List scheduled messages
     List(PlaceArgs),
-    /// Take one back
+    /// Cancel a scheduled message
     Cancel {
         /// Queue or topic
         entity: String,
-        /// Its sequence number
+        /// Sequence number, from `sprag scheduled`
         sequence_number: i64,
-        /// Why, for the audit
+        /// Reason for the audit log
         #[arg(long)]
         reason: Option<String>,
         #[command(flatten)]
@@ -188,33 +188,33 @@ pub(crate) struct DeadLettersArgs {
 pub(crate) enum DeadLettersVerb {
     /// List dead letters
     List(PlaceArgs),
-    /// Put dead letters back onto their entity
+    /// Return dead letters to their queue or subscription
     Replay {
         /// Queue or topic/subscription
         entity: String,
-        /// Their sequence numbers
+        /// Sequence numbers, from `sprag dead-letters`
         #[arg(required_unless_present = "all", conflicts_with = "all")]
         sequence_numbers: Vec<i64>,
-        /// All that are there now
+        /// Select all current dead letters
         #[arg(long)]
         all: bool,
-        /// Why, for the audit
+        /// Reason for the audit log
         #[arg(long)]
         reason: Option<String>,
         #[command(flatten)]
         host: HostArgs,
     },
-    /// Delete dead letters: what they carried is gone
+    /// Delete dead letters permanently
     Drop {
         /// Queue or topic/subscription
         entity: String,
-        /// Their sequence numbers
+        /// Sequence numbers, from `sprag dead-letters`
         #[arg(required_unless_present = "all", conflicts_with = "all")]
         sequence_numbers: Vec<i64>,
-        /// All that are there now
+        /// Select all current dead letters
         #[arg(long)]
         all: bool,
-        /// Why, for the audit
+        /// Reason for the audit log
         #[arg(long)]
         reason: String,
         #[command(flatten)]
@@ -224,16 +224,16 @@ pub(crate) enum DeadLettersVerb {
 
 #[derive(Debug, Args)]
 pub(crate) struct InboxArgs {
-    /// Of this endpoint
+    /// Filter by endpoint
     #[arg(long)]
     pub endpoint: Option<String>,
-    /// This message id
+    /// Filter by message id
     #[arg(long = "message", alias = "message-id", value_name = "ID", value_parser = id::parse)]
     pub message_id: Option<String>,
-    /// Recorded since: a time, or ago such as 1h
+    /// Recorded since this time, or this long ago (1h)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub since: Option<Timestamp>,
-    /// Recorded before: a time, or ago such as 1h
+    /// Recorded before this time, or this long ago (1h)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub until: Option<Timestamp>,
     #[command(flatten)]
@@ -251,19 +251,19 @@ pub(crate) struct OutboxArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct OutboxListArgs {
-    /// Of this endpoint
+    /// Filter by endpoint
     #[arg(long)]
     pub endpoint: Option<String>,
-    /// Of this session
+    /// Filter by session
     #[arg(long, value_parser = id::parse)]
     pub session: Option<String>,
-    /// Published since: a time, or ago such as 1h
+    /// Published since this time, or this long ago (1h)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub since: Option<Timestamp>,
-    /// Published before: a time, or ago such as 1h
+    /// Published before this time, or this long ago (1h)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub until: Option<Timestamp>,
-    /// Only those that wait for an operator
+    /// Show only poison messages, which are no longer retried automatically
     #[arg(long)]
     pub poison: bool,
     #[command(flatten)]
@@ -271,24 +271,24 @@ pub(crate) struct OutboxListArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  sprag audit --endpoint billing --by ada --since 1d")]
+#[command(after_help = "Example:\n  sprag audit --endpoint billing --by on-call --since 1d")]
 pub(crate) struct AuditArgs {
-    /// Of this endpoint
+    /// Filter by endpoint
     #[arg(long)]
     pub endpoint: Option<String>,
-    /// By whom: the name of a token
+    /// Filter by token name
     #[arg(long, value_name = "NAME")]
     pub by: Option<String>,
-    /// What was done, such as resubmit
-    #[arg(long)]
+    /// Filter by action, such as resubmit
+    #[arg(long = "action", alias = "verb", value_name = "ACTION")]
     pub verb: Option<String>,
-    /// What it was done to, or the start of it: an event, a session, a group, a queue, a token
+    /// Filter by prefix of the target: an event, session, group, queue or token
     #[arg(long, value_parser = id::parse)]
     pub target: Option<String>,
-    /// Since: a time, or ago such as 1d
+    /// Logged since this time, or this long ago (1d)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub since: Option<Timestamp>,
-    /// Before: a time, or ago such as 1h
+    /// Logged before this time, or this long ago (1h)
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub until: Option<Timestamp>,
     #[command(flatten)]
@@ -300,10 +300,10 @@ pub(crate) struct AuditArgs {
 pub(crate) struct HandlersArgs {
     #[command(subcommand)]
     pub command: Option<crate::verbs::retire::HandlersCommand>,
-    /// Of this endpoint
+    /// Filter by endpoint
     #[arg(long)]
     pub endpoint: Option<String>,
-    /// For this event type
+    /// Filter by event type
     #[arg(long = "type", value_name = "TYPE", value_parser = id::parse)]
     pub event_type: Option<String>,
     #[command(flatten)]
@@ -321,21 +321,23 @@ pub(crate) struct EndpointsArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EndpointsVerb {
-    /// List endpoints and what waits for them
+    /// List endpoints with their state and backlog
     List(PlainArgs),
-    /// Take no more messages, over restarts too, until it is resumed; what runs ends
+    /// Stop receiving until resumed, even across restarts; running handlers finish
     Pause {
+        /// Endpoint name
         name: String,
-        /// Why, for whoever finds it paused
+        /// Reason, shown while the endpoint is paused
         #[arg(long)]
         reason: String,
         #[command(flatten)]
         plain: PlainArgs,
     },
-    /// Take messages again, and close its circuit
+    /// Resume receiving and close the circuit breaker
     Resume {
+        /// Endpoint name
         name: String,
-        /// Why, for the audit
+        /// Reason for the audit log
         #[arg(long)]
         reason: Option<String>,
         #[command(flatten)]
@@ -345,21 +347,23 @@ pub(crate) enum EndpointsVerb {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OutboxVerb {
-    /// List messages that have not left
+    /// List unsent outgoing messages
     List(OutboxListArgs),
-    /// Let a poison message be tried again
+    /// Retry a poison message
     Retry {
+        /// Id from `sprag outbox`
         id: i64,
-        /// Why, for the audit
+        /// Reason for the audit log
         #[arg(long)]
         reason: Option<String>,
         #[command(flatten)]
         host: HostArgs,
     },
-    /// Drop a poison message
+    /// Delete a poison message without sending it
     Drop {
+        /// Id from `sprag outbox`
         id: i64,
-        /// Why, for the audit
+        /// Reason for the audit log
         #[arg(long)]
         reason: Option<String>,
         #[command(flatten)]

@@ -9,28 +9,28 @@ use super::{
 };
 
 pub(crate) static CIRCUIT: Section = Section {
-    doc: "When an endpoint stops taking messages because what it depends on seems to be down.",
+    doc: "A circuit breaker, which pauses the endpoint while a dependency is failing.",
     keys: &[
-        key("minimum_runs", Kind::Count(1, 1_000_000), "10", "Runs within the window before it may open."),
+        key("minimum_runs", Kind::Count(1, 1_000_000), "10", "Minimum runs in the window before the circuit can open."),
+        key("failure_percentage", Kind::Count(1, 100), "50", "Failure percentage that opens the circuit."),
+        key("window", Kind::Duration("1s", "1h"), "\"2m\"", "Length of the sliding window."),
         key(
-            "failure_percentage",
-            Kind::Count(1, 100),
-            "50",
-            "The share of failures that opens it when reached, in percent.",
+            "open",
+            Kind::Duration("100ms", "1d"),
+            "\"1m\"",
+            "How long the circuit stays open before a probe message is tried.",
         ),
-        key("window", Kind::Duration("1s", "1h"), "\"2m\"", "How far back runs count; it slides."),
-        key("open", Kind::Duration("100ms", "1d"), "\"1m\"", "How long nothing is taken before one message is tried."),
         key(
             "probes",
             Kind::Count(1, 1_000),
             "3",
-            "Messages that have to end well, tried one after another, before it closes. The first that fails opens it again.",
+            "Consecutive successful probes that close the circuit. A failed probe reopens it.",
         ),
         key(
             "count_permanent",
             Kind::Bool,
             "false",
-            "Failures that waiting does not mend count, too: dead letters by the handler, `bad-result`, `host-capability`.",
+            "Also count permanent failures: dead-lettering by the handler, `bad-result` and `host-capability`.",
         ),
         optional("ignore", Kind::Texts, "[\"out-of-stock\"]", "Kinds of failure that do not count. Default: none."),
     ],

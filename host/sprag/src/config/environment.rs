@@ -82,14 +82,15 @@ impl<'i> Given<'i> {
     /// `before` is the part of the variable's name that led here.
     fn set(&self, table: &mut DeTable<'i>, section: &'static Section, before: &str, path: &[&str]) -> Set {
         let (first, rest) = path.split_first().expect("a split gives one part at least");
-        let Some(key) = section.keys.iter().find(|key| written(key.name) == **first) else {
+        let Some(key) = section.keys.iter().find(|key| key.names().any(|name| written(name) == **first)) else {
             return Err(unknown_key(section, before, first, rest));
         };
         let here = format!("{before}{first}{BETWEEN}");
         match (key.kind, rest) {
             (_, []) => {
                 let value = self.value(key)?;
-                table.insert(self.spanned(key.name.into()), self.spanned(value));
+                let name = key.names().find(|name| table.contains_key(*name)).unwrap_or(key.name);
+                table.insert(self.spanned(name.into()), self.spanned(value));
                 Ok(())
             }
             (Kind::Table(inner) | Kind::TextOrTable(inner), rest) => match self.table_of(table, key) {
@@ -132,8 +133,7 @@ impl<'i> Given<'i> {
             }
             (Kind::Free, [name]) => self.set_free(table, key, name),
             (_, _) => {
-                let text =
-                    format!("`{}` has nothing within it; did you mean {}?", key.name, here.trim_end_matches('_'));
+                let text = format!("`{}` has no nested keys; did you mean {}?", key.name, here.trim_end_matches('_'));
                 Err(Refused(read::UNKNOWN_KEY, text))
             }
         }
@@ -166,8 +166,7 @@ impl<'i> Given<'i> {
             return Err(Refused(read::UNKNOWN_KEY, text));
         }
         if rest == ["NAME"] && section.keys.iter().any(|key| key.name == "name") {
-            let text =
-                format!("{name:?} is called so in the file, and variables find it by that: change its name there");
+            let text = format!("{name:?} cannot be renamed by a variable; change its name in the file");
             return Err(Refused(read::BAD_VALUE, text));
         }
         self.set(table, section, &here, rest)
@@ -182,14 +181,14 @@ impl<'i> Given<'i> {
                 let names: Vec<String> = known.iter().map(|name| written(name)).collect();
                 let advice = match nearest(name, names.iter().map(String::as_str)) {
                     Some(near) => format!("did you mean {before}{near}{}?", onwards(rest)),
-                    None if known.is_empty() => "the file has none; names come from there".to_owned(),
+                    None if known.is_empty() => "declare it in the configuration file first".to_owned(),
                     None => format!("the file has {}", known.join(", ")),
                 };
                 Err(Refused(read::UNKNOWN_NAME, format!("no `{}` is called {name}; {advice}", key.name)))
             }
             _ => {
                 let names: Vec<&str> = meant.iter().map(|at| known[*at].as_str()).collect();
-                let text = format!("{name} can be {}: set it in the file", names.join(" and "));
+                let text = format!("{name} matches both {}; set the value in the file", names.join(" and "));
                 Err(Refused(read::TWICE, text))
             }
         }
@@ -206,7 +205,7 @@ impl<'i> Given<'i> {
         // A number in the file stays a number.
         let value = match free.get(meant.as_str()).map(Spanned::get_ref) {
             None | Some(DeValue::String(_)) => DeValue::String(self.value.into()),
-            Some(_) => self.toml("a value of the file's kind")?,
+            Some(_) => self.toml("a TOML value of the same type as in the file")?,
         };
         free.insert(self.spanned(meant.into()), self.spanned(value));
         Ok(())
@@ -230,9 +229,9 @@ impl<'i> Given<'i> {
                 DeValue::Array(items.map(|item| self.spanned(DeValue::String(item.into()))).collect())
             }
             Kind::Names | Kind::Texts => self.toml("a list")?,
-            Kind::Table(_) | Kind::Free | Kind::Named(_) => self.toml("a table, as the file would have it")?,
-            Kind::Tables(_) => self.toml("a list of tables, as the file would have it")?,
-            Kind::TextOrTable(_) if text.starts_with('{') => self.toml("a table, as the file would have it")?,
+            Kind::Table(_) | Kind::Free | Kind::Named(_) => self.toml("a TOML inline table")?,
+            Kind::Tables(_) => self.toml("a TOML array of inline tables")?,
+            Kind::TextOrTable(_) if text.starts_with('{') => self.toml("a TOML inline table")?,
             // A number, or true or false, where the file would have one; else a text.
             _ => match DeValue::parse(shown(key)).map(Spanned::into_inner) {
                 Ok(DeValue::Integer(_) | DeValue::Float(_) | DeValue::Boolean(_)) => match DeValue::parse(text) {
@@ -293,14 +292,14 @@ fn onwards(rest: &[&str]) -> String {
 
 fn unknown_key(section: &'static Section, before: &str, name: &str, rest: &[&str]) -> Refused {
     if let Some(later) = section.later.iter().find(|later| written(later) == name) {
-        return Refused(read::NOT_YET, format!("`{later}` is not in this build yet"));
+        return Refused(read::NOT_YET, format!("`{later}` is not supported; remove the variable"));
     }
     let known: Vec<String> = section.keys.iter().map(|key| written(key.name)).collect();
     let advice = match nearest(name, known.iter().map(String::as_str)) {
         Some(near) => format!("did you mean {before}{near}{}?", onwards(rest)),
-        None => format!("{before} goes on with {}", known.join(", ")),
+        None => format!("{before} must be followed by one of {}", known.join(", ")),
     };
-    Refused(read::UNKNOWN_KEY, format!("there is no key that is written {name}; {advice}"))
+    Refused(read::UNKNOWN_KEY, format!("unknown key {name}; {advice}"))
 }
 
 #[cfg(test)]
@@ -403,19 +402,19 @@ config = { currency = "EUR", Rate = 3 }
             (
                 "SPRAG_HOST__CONSOL",
                 "x",
-                "environment variable SPRAG_HOST__CONSOL: there is no key that is written CONSOL; did you mean SPRAG_HOST__CONSOLE? [SPR0102]",
+                "environment variable SPRAG_HOST__CONSOL: unknown key CONSOL; did you mean SPRAG_HOST__CONSOLE? [SPR0102]",
             ),
             ("SPRAG_HOTS__CONSOLE", "x", "did you mean SPRAG_HOST__CONSOLE?"),
             ("SPRAG_host__console", "x", "did you mean SPRAG_HOST__CONSOLE?"),
-            ("SPRAG_HOST__", "x", "SPRAG_HOST__ goes on with DATA"),
-            ("SPRAG_HOST__TLS", "x", "`tls` is not in this build yet [SPR0103]"),
+            ("SPRAG_HOST__", "x", "SPRAG_HOST__ must be followed by one of DATA"),
+            ("SPRAG_HOST__TLS", "x", "`tls` is not supported; remove the variable [SPR0103]"),
             (
                 "SPRAG_HOST__CONSOLE",
                 "8080",
                 "environment variable SPRAG_HOST__CONSOLE: `console` in [host]: \"8080\" is not an address",
             ),
             ("SPRAG_HOST__CONSOLE", "", "is not an address"),
-            ("SPRAG_HOST__CONSOLE__PORT", "1", "`console` has nothing within it; did you mean SPRAG_HOST__CONSOLE?"),
+            ("SPRAG_HOST__CONSOLE__PORT", "1", "`console` has no nested keys; did you mean SPRAG_HOST__CONSOLE?"),
             ("SPRAG_HOST__WATCH", "yes", "`watch`: expected a value such as false, not \"yes\""),
             ("SPRAG_HOST__MAX_SIZE", "1KiB", "\"1KiB\" is not between 16MiB and 16TiB"),
             (
@@ -429,19 +428,19 @@ config = { currency = "EUR", Rate = 3 }
                 "1d",
                 "no `queue` is called INVOICES; did you mean SPRAG_QUEUE__IN_VOICES__TTL?",
             ),
-            ("SPRAG_QUEUE__IN_VOICES__NAME", "x", "change its name there"),
+            ("SPRAG_QUEUE__IN_VOICES__NAME", "x", "change its name in the file"),
             (
                 "SPRAG_QUEUE__IN_VOICES",
                 "x",
                 "a key is missing after \"in.voices\", as in SPRAG_QUEUE__IN_VOICES__REQUIRES_SESSION",
             ),
-            ("SPRAG_STORE__MAIN__URL", "x", "the file has none; names come from there"),
+            ("SPRAG_STORE__MAIN__URL", "x", "declare it in the configuration file first"),
             (
                 "SPRAG_ENDPOINT__BILLING__RETRY__RULES__0__KIND",
                 "x",
                 "the entries of `rules` have no names; give all of them at once: SPRAG_ENDPOINT__BILLING__RETRY__RULES='[{",
             ),
-            ("SPRAG_ENDPOINT__BILLING__RETRY", "often", "expected a table, as the file would have it"),
+            ("SPRAG_ENDPOINT__BILLING__RETRY", "often", "expected a TOML inline table"),
             (
                 "SPRAG_ENDPOINT__BILLING__RETRY",
                 "{ bse = \"1s\" }",
@@ -463,7 +462,7 @@ config = { currency = "EUR", Rate = 3 }
         let text = "[[queue]]\nname = \"a-b\"\n[[queue]]\nname = \"a.b\"\n";
         let variable = Variable { name: "SPRAG_QUEUE__A_B__TTL".to_owned(), value: Some("1d".to_owned()) };
         let findings = parse_with(text, Path::new("."), &[variable]).expect_err("it is wrong");
-        assert_eq!(findings[0].text, "A_B can be a-b and a.b: set it in the file");
+        assert_eq!(findings[0].text, "A_B matches both a-b and a.b; set the value in the file");
     }
 
     /// No key has two underscores in a row or two ways to be read, and every table that has names says so.

@@ -11,47 +11,49 @@ use super::{
 };
 
 pub(crate) static OIDC: Section = Section {
-    doc: "An identity provider (OpenID Connect) whose tokens the HTTP API takes beside the host's own.",
+    doc: "OpenID Connect authentication for the HTTP API, in addition to Sprag's own tokens.",
     keys: &[
         required(
             "issuer",
             Kind::Text,
             "\"https://login.example.com/realms/ops\"",
-            "Its address, to the letter as its tokens have it in `iss`. Its keys are found from there.",
+            "Issuer URL, exactly as in the `iss` claim. Signing keys are discovered from it.",
         ),
-        required(
-            "audience",
-            Kind::Texts,
-            "[\"sprag\"]",
-            "What its tokens must be for: one of these has to be in `aud`.",
-        ),
-        key("name_claim", Kind::Text, "\"sub\"", "The claim that actions are audited under, as `oidc:NAME`."),
+        required("audience", Kind::Texts, "[\"sprag\"]", "Accepted values of the `aud` claim."),
+        key("name_claim", Kind::Text, "\"sub\"", "Claim that names the user in the audit log, as `oidc:NAME`."),
         key(
             "role_claim",
             Kind::Text,
             "\"roles\"",
-            "The claim that has the roles: a list, or a text with spaces between. Dots lead into it, as in \"realm_access.roles\".",
+            "Claim with the roles, as an array or space-separated string. Use dots for nested claims: \
+             realm_access.roles.",
         ),
-        optional("reader", Kind::Texts, "[\"staff\"]", "Values of `role_claim` that make a reader."),
-        optional("operator", Kind::Texts, "[\"ops\"]", "Values that make an operator."),
+        optional("reader", Kind::Texts, "[\"staff\"]", "Values of `role_claim` that grant the reader role."),
+        optional("operator", Kind::Texts, "[\"ops\"]", "Values that grant the operator role."),
         optional(
             "owner",
             Kind::Texts,
             "[\"sprag-admin\"]",
-            "Values that make an owner. Who has no such value is refused.",
+            "Values that grant the owner role. Tokens without any role are rejected.",
         ),
         optional(
             "endpoint_claim",
             Kind::Text,
             "\"sprag_endpoint\"",
-            "A claim with the only endpoint that its holder sees and acts on, or \"*\". Who has none is refused then. Default: all endpoints.",
+            "Claim that restricts a token to one endpoint, or `*` for all. If set, tokens must have it. Default: \
+             no restriction.",
         ),
-        key("clock_skew", Kind::Duration("0s", "5m"), "\"1m\"", "How far its clock may be from this machine's."),
+        key(
+            "clock_skew",
+            Kind::Duration("0s", "5m"),
+            "\"1m\"",
+            "Tolerated clock difference between the provider and this host.",
+        ),
         optional(
-            "authorities",
+            "ca_files",
             Kind::Texts,
-            "[\"authority.pem\"]",
-            "Files (PEM) with certificates of authorities to trust beside the machine's own.",
+            "[\"ca.pem\"]",
+            "PEM files with CA certificates to trust in addition to the system's.",
         ),
     ],
     later: &["client_id"],
@@ -66,18 +68,15 @@ pub(super) fn read_oidc(table: &Table<'_, '_>, base: &Path) -> Option<Settings> 
     let audience = values("audience");
     let issuer = table.text("issuer");
     if let Some(issuer) = issuer.as_ref().filter(|issuer| !is_safe(issuer)) {
-        let text = format!(
-            "`issuer` in [oidc]: {issuer:?} is no https address; plain http is for one on this machine, such as http://127.0.0.1:9000"
-        );
+        let text = format!("`issuer` in [oidc]: {issuer:?} is not an HTTPS URL; HTTP is allowed only on loopback");
         table.source.found(table.span_of("issuer"), read::BAD_VALUE, text);
     }
     if table.has("audience") && audience.is_empty() {
-        let text = "`audience` in [oidc] is empty: tokens for any other service would be taken here";
+        let text = "`audience` in [oidc] is empty; list the `aud` values of tokens issued for Sprag";
         table.source.found(table.span_of("audience"), read::BAD_VALUE, text);
     }
     if roles.iter().all(|(_, values)| values.is_empty()) {
-        let text =
-            "[oidc] lets nobody in: say in `reader`, `operator` or `owner` which values of `role_claim` make one";
+        let text = "[oidc] grants no roles; list values of `role_claim` in `reader`, `operator` or `owner`";
         table.source.found(table.span(), read::MISSING, text);
     }
     Some(Settings {
@@ -125,14 +124,14 @@ mod tests {
     fn what_would_let_the_wrong_ones_in_is_refused() {
         let right = "issuer = \"https://login.example.com\"\naudience = [\"sprag\"]\nowner = [\"a\"]\n";
         for (from, to, problem) in [
-            ("https:", "http:", "is no https address"),
+            ("https:", "http:", "is not an HTTPS URL"),
             ("https://login", "https://localhost@login", ""),
-            ("https://login.example.com", "http://127.0.0.1.example.com:80", "is no https address"),
+            ("https://login.example.com", "http://127.0.0.1.example.com:80", "is not an HTTPS URL"),
             ("https://login.example.com", "http://localhost:9000/realm", ""),
             ("https://login.example.com", "http://[::1]:9000", ""),
             ("[\"sprag\"]", "[]", "is empty"),
             ("audience = [\"sprag\"]\n", "", "needs `audience`"),
-            ("owner = [\"a\"]", "", "lets nobody in"),
+            ("owner = [\"a\"]", "", "grants no roles"),
             ("owner = ", "clock_skew = \"1h\"\nowner = ", "is not between 0s and 5m"),
         ] {
             let text = format!("[oidc]\n{}", right.replace(from, to));

@@ -56,6 +56,13 @@ pub(crate) struct Key {
     pub example: &'static str,
 }
 
+impl Key {
+    /// The key's name, followed by the earlier name that is still accepted.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        std::iter::once(self.name).chain((self.name == "ca_files").then_some("authorities"))
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Section {
     pub doc: &'static str,
@@ -96,51 +103,53 @@ pub(crate) static ROOT: Section = Section {
 };
 
 pub(crate) static HOST: Section = Section {
-    doc: "The process itself.",
+    doc: "Host process settings.",
     keys: &[
         key(
             "data",
             Kind::Text,
             "\".sprag\"",
-            "Folder of the embedded engine, beside this file unless absolute. One process at a time.",
+            "Data directory, relative to this file. Only one process can use it at a time.",
         ),
         key(
             "handlers",
             Kind::Text,
             "\"handlers\"",
-            "Folder of the components: a file NAME.wasm serves as handler NAME.",
+            "Directory of compiled handlers. NAME.wasm is loaded as the handler NAME.",
         ),
         key(
             "console",
             Kind::Address,
             "\"127.0.0.1:8080\"",
-            "Where the web console and the HTTP API listen; a loopback address, unless `console_names` says who may call. Port 0 takes any free one.",
+            "Address of the console and HTTP API. A non-loopback address requires `console_names`. Port 0 picks a \
+             free port.",
         ),
         optional(
             "console_names",
             Kind::Texts,
             "[\"sprag.example.com\"]",
-            "Names the console may be called by beside loopback's: a proxy's, which should speak TLS, or its own. Default: none.",
+            "Host names accepted by the console in addition to loopback, such as that of a TLS proxy. Default: none.",
         ),
-        key("shutdown_grace", Kind::Duration("0s", "1h"), "\"30s\"", "How long a stop waits for runs that have begun."),
+        key("shutdown_grace", Kind::Duration("0s", "1h"), "\"30s\"", "How long shutdown waits for running handlers."),
         key(
             "max_size",
             Kind::Bytes("16MiB", "16TiB"),
             "\"10GiB\"",
-            "Sends are refused once the engine's file is this large.",
+            "Size of the embedded database at which new messages are rejected.",
         ),
-        key("watch", Kind::Bool, "false", "Whether `run` follows changes in the handlers folder; `dev` always does."),
+        key("watch", Kind::Bool, "false", "Reload changed handlers under `sprag run`. `sprag dev` always does."),
         key(
             "purge",
             Kind::Bool,
             "true",
-            "Whether this host deletes old records and tracking. Of several hosts that share a store, one has to.",
+            "Delete expired inbox records and event history. Enable this on at least one host per store.",
         ),
         optional(
             "control_key",
             Kind::Secret,
             "\"env:SPRAG_CONTROL_KEY\"",
-            "Key that signs the host's own messages. Default: made at the first start and kept in the data folder.",
+            "Key that signs retry and control messages. Default: generated on first start and saved in the data \
+             directory.",
         ),
         MASK,
     ],
@@ -148,83 +157,82 @@ pub(crate) static HOST: Section = Section {
 };
 
 pub(crate) static EMBEDDED: Section = Section {
-    doc: "The embedded engine's face to the network: Azure Service Bus clients. `dev` serves it always, `run` when this section is there.",
+    doc: "Network access for Azure Service Bus clients. Always on in `sprag dev`; `sprag run` requires this \
+             section.",
     keys: &[
         key(
             "listen",
             Kind::AddressOrOff,
             "\"127.0.0.1:5672\"",
-            "Where AMQP is spoken in the clear. `dev` goes on without it when this default is taken.",
+            "Address for unencrypted AMQP, or `off`. If the default port is in use, `sprag dev` starts without AMQP.",
         ),
         key(
             "administration",
             Kind::AddressOrOff,
             "\"127.0.0.1:5300\"",
-            "Where the HTTP administration API listens, for queues, topics, subscriptions and rules; a loopback address, unless there is `tls`, whose certificate it takes HTTPS with.",
+            "Address of the Service Bus administration API, or `off`. A non-loopback address requires `tls`, \
+             whose certificate is used for HTTPS.",
         ),
         optional(
             "administration_names",
             Kind::Texts,
             "[\"bus.example.com\"]",
-            "Names the administration API may be asked by beside loopback's: a proxy's, which should speak TLS, or its own. Default: none.",
+            "Host names accepted by the administration API in addition to loopback, such as that of a TLS proxy. \
+             Default: none.",
         ),
         key(
             "plain_beyond_loopback",
             Kind::Bool,
             "false",
-            "Lets `listen` be an address that other machines can reach. Keys and messages can then be read on the way.",
+            "Allow a non-loopback `listen` address. Credentials and messages then cross the network unencrypted.",
         ),
         key(
             "session_wait",
             Kind::Duration("100ms", "1h"),
             "\"60s\"",
-            "How long a client waits for the next free session when it does not say how long.",
+            "How long a client waits for an available session if it sets no timeout.",
         ),
         key(
             "link_idle",
             Kind::Duration("1s", "3650d"),
             "\"10m\"",
-            "A client's link on which nothing happens for so long is detached, as on Azure; a receiver that waits is one, too.",
+            "Detach links that are idle for this long, including waiting receivers, as Azure does.",
         ),
         key(
             "connection_idle",
             Kind::Duration("1s", "3650d"),
             "\"5m\"",
-            "A connection without a link to an entity is closed after so long, as on Azure; after 1m when it never had one.",
+            "Close connections that have had no entity link for this long, or after 1m if they never had one.",
         ),
         key(
             "max_receivers",
             Kind::Count(1, 1_000_000),
             "5000",
-            "Links that receive from one queue, or from all subscriptions of one topic, as on Azure. A session that is held or waited for has one.",
+            "Maximum receiver links per queue or topic. Each held or requested session uses one.",
         ),
         optional(
             "tls",
             Kind::Table(&TLS),
             "{ listen = \"0.0.0.0:5671\", certificate = \"certificate.pem\", key = \"key.pem\" }",
-            "Where AMQP is spoken through TLS. Default: nowhere.",
+            "Listener for AMQP over TLS. Default: off.",
         ),
         optional(
             "keys",
             Kind::Tables(&SHARED_KEY),
             "[{ name = \"RootManageSharedAccessKey\", key = \"env:SPRAG_KEY\" }]",
-            "Who is let in. Without any, `dev` takes the emulator's key, and `run` does not serve.",
+            "Shared access keys. Without keys, `sprag dev` accepts the emulator's key and `sprag run` serves no \
+             clients.",
         ),
     ],
     later: &["websockets"],
 };
 
 pub(crate) static TLS: Section = Section {
-    doc: "A port with TLS.",
+    doc: "A TLS listener.",
     keys: &[
-        required("listen", Kind::Address, "\"0.0.0.0:5671\"", "Its address."),
-        required(
-            "certificate",
-            Kind::Text,
-            "\"certificate.pem\"",
-            "File with the certificate and those that lead to its authority, in PEM.",
-        ),
-        required("key", Kind::Text, "\"key.pem\"", "File with the certificate's private key, in PEM."),
+        required("listen", Kind::Address, "\"0.0.0.0:5671\"", "Listen address."),
+        required("certificate", Kind::Text, "\"certificate.pem\"", "PEM file with the certificate chain."),
+        required("key", Kind::Text, "\"key.pem\"", "PEM file with the private key."),
     ],
     later: &[],
 };
@@ -232,34 +240,29 @@ pub(crate) static TLS: Section = Section {
 pub(crate) static SHARED_KEY: Section = Section {
     doc: "A shared access key.",
     keys: &[
-        required("name", Kind::Name, "\"RootManageSharedAccessKey\"", "Its name: `SharedAccessKeyName`."),
-        required("key", Kind::Secret, "\"env:SPRAG_KEY\"", "The key itself: `SharedAccessKey`."),
-        optional(
-            "secondary",
-            Kind::Secret,
-            "\"env:SPRAG_SECOND_KEY\"",
-            "A second one, so that the first can be replaced while clients still use it.",
-        ),
+        required("name", Kind::Name, "\"RootManageSharedAccessKey\"", "The connection string's `SharedAccessKeyName`."),
+        required("key", Kind::Secret, "\"env:SPRAG_KEY\"", "The connection string's `SharedAccessKey`."),
+        optional("secondary", Kind::Secret, "\"env:SPRAG_SECOND_KEY\"", "A second valid key, for key rotation."),
         key(
             "rights",
             Kind::Texts,
             "[\"send\", \"listen\", \"manage\"]",
-            "What it allows: `send`, `listen`, `manage`; the last one includes the others.",
+            "Permissions: `send`, `listen`, or `manage`, which includes both.",
         ),
-        optional("entity", Kind::Name, "\"orders\"", "The only queue or topic that it is for. Default: all."),
+        optional("entity", Kind::Name, "\"orders\"", "Restrict the key to one queue or topic. Default: all."),
     ],
     later: &[],
 };
 
 pub(crate) static QUEUE: Section = Section {
-    doc: "A queue of the embedded engine.",
+    doc: "A queue in the embedded broker.",
     keys: &[
-        required("name", Kind::Name, "\"orders\"", "Its name, as `sprag send` takes it."),
+        required("name", Kind::Name, "\"orders\"", "Name that senders use."),
         key(
             "requires_session",
             Kind::Bool,
             "false",
-            "Every message must name a session; each session is handled in order.",
+            "Require a session id on every message. Each session is processed in order.",
         ),
         key(
             "lock_duration",
@@ -267,26 +270,16 @@ pub(crate) static QUEUE: Section = Section {
             "\"30s\"",
             "How long a message or session stays locked without renewal.",
         ),
-        key(
-            "max_delivery_count",
-            Kind::Count(1, 2_000),
-            "10",
-            "Hand-overs of one message before it goes to the dead letters.",
-        ),
-        optional(
-            "ttl",
-            Kind::Duration("1s", "3650d"),
-            "\"14d\"",
-            "How long a message waits before it expires. Default: for ever.",
-        ),
-        key("dead_letter_on_expiry", Kind::Bool, "true", "Expired messages go to the dead letters instead of away."),
+        key("max_delivery_count", Kind::Count(1, 2_000), "10", "Maximum deliveries before a message is dead-lettered."),
+        optional("ttl", Kind::Duration("1s", "3650d"), "\"14d\"", "Message time to live. Default: unlimited."),
+        key("dead_letter_on_expiry", Kind::Bool, "true", "Dead-letter expired messages instead of discarding them."),
         optional(
             "duplicate_window",
             Kind::Duration("20s", "7d"),
             "\"10m\"",
-            "Drops a message whose id was sent within this time. Default: off.",
+            "Discard a message if the same message id was sent within this window. Default: off.",
         ),
-        key("max_message_size", Kind::Bytes("1KiB", "100MiB"), "\"1MiB\"", "Largest body that it takes."),
+        key("max_message_size", Kind::Bytes("1KiB", "100MiB"), "\"1MiB\"", "Maximum body size."),
         MAX_SIZE,
         STATUS,
         FORWARD_TO,
@@ -300,46 +293,46 @@ const MAX_SIZE: Key = optional(
     "max_size",
     Kind::Bytes("1KiB", "16TiB"),
     "\"1GiB\"",
-    "Sends are refused once its messages together are this large. Default: only `max_size` of the host counts.",
+    "Total message size at which new messages are rejected. Default: only the host's `max_size` applies.",
 );
 
 const STATUS: Key = key(
     "status",
     Kind::Choice(&["active", "disabled", "send-disabled", "receive-disabled"]),
     "\"active\"",
-    "What may be done with it. What it holds stays.",
+    "Enable or disable sending and receiving. Stored messages are kept.",
 );
 
 const FORWARD_TO: Key = optional(
     "forward_to",
     Kind::Name,
     "\"invoices\"",
-    "Queue or topic that its messages go on to; over at most four. Not with `requires_session`.",
+    "Forward messages to this queue or topic, over at most four hops. Incompatible with `requires_session`.",
 );
 
 const FORWARD_DEAD_LETTERS_TO: Key =
-    optional("forward_dead_letters_to", Kind::Name, "\"invoices\"", "Queue or topic that its dead letters go on to.");
+    optional("forward_dead_letters_to", Kind::Name, "\"invoices\"", "Forward dead letters to this queue or topic.");
 
 const USER_METADATA: Key =
-    optional("user_metadata", Kind::Text, "\"owned by billing\"", "A note, which administration clients show.");
+    optional("user_metadata", Kind::Text, "\"owned by billing\"", "Free text shown by administration clients.");
 
 pub(crate) static TOPIC: Section = Section {
-    doc: "A topic of the embedded engine: each subscription gets a copy of what its filter lets through.",
+    doc: "A topic in the embedded broker. Each subscription receives a copy of the messages that match its filter.",
     keys: &[
-        required("name", Kind::Name, "\"shop\"", "Its name, as `sprag send` takes it."),
+        required("name", Kind::Name, "\"shop\"", "Name that senders use."),
         optional(
             "duplicate_window",
             Kind::Duration("20s", "7d"),
             "\"10m\"",
-            "Drops a message whose id was sent within this time. Default: off.",
+            "Discard a message if the same message id was sent within this window. Default: off.",
         ),
         optional(
             "ttl",
             Kind::Duration("1s", "3650d"),
             "\"14d\"",
-            "How long a copy waits at most before it expires, whatever its subscription says. Default: for ever.",
+            "Maximum message time to live for all subscriptions. Default: unlimited.",
         ),
-        key("max_message_size", Kind::Bytes("1KiB", "100MiB"), "\"1MiB\"", "Largest body that it takes."),
+        key("max_message_size", Kind::Bytes("1KiB", "100MiB"), "\"1MiB\"", "Maximum body size."),
         MAX_SIZE,
         STATUS,
         USER_METADATA,
@@ -347,33 +340,34 @@ pub(crate) static TOPIC: Section = Section {
             "subscriptions",
             Kind::Tables(&SUBSCRIPTION),
             "[{ name = \"billing\", requires_session = true }]",
-            "Who listens.",
+            "The topic's subscriptions.",
         ),
     ],
     later: &["auto_delete_on_idle", "partitioned"],
 };
 
 pub(crate) static SUBSCRIPTION: Section = Section {
-    doc: "A subscription of a topic; the settings of a queue, and a filter.",
+    doc: "A topic subscription.",
     keys: &[
-        required("name", Kind::Name, "\"billing\"", "Its name within the topic."),
+        required("name", Kind::Name, "\"billing\"", "Subscription name, unique within the topic."),
         optional(
             "filter",
             Kind::TextOrTable(&CORRELATION),
             "\"EventTypeId LIKE 'Order%'\"",
-            "What it gets: an SQL rule over properties, as Azure Service Bus has it, or a table of what must be equal. Default: everything.",
+            "A Service Bus SQL filter, or a table for a correlation filter. Default: all messages.",
         ),
         optional(
             "rules",
             Kind::Tables(&SUBSCRIPTION_RULE),
             "[{ name = \"big\", filter = \"total > 1000\", action = \"SET priority = 'high'\" }]",
-            "Several filters, instead of `filter`. A message comes once for all rules without an action, and once for each with one.",
+            "Alternative to `filter`. Matching rules without an action deliver one copy in total; each matching \
+             rule with an action delivers another.",
         ),
         key(
             "requires_session",
             Kind::Bool,
             "false",
-            "Every message must name a session; each session is handled in order.",
+            "Require a session id on every message. Each session is processed in order.",
         ),
         key(
             "lock_duration",
@@ -381,19 +375,9 @@ pub(crate) static SUBSCRIPTION: Section = Section {
             "\"30s\"",
             "How long a message or session stays locked without renewal.",
         ),
-        key(
-            "max_delivery_count",
-            Kind::Count(1, 2_000),
-            "10",
-            "Hand-overs of one message before it goes to the dead letters.",
-        ),
-        optional(
-            "ttl",
-            Kind::Duration("1s", "3650d"),
-            "\"14d\"",
-            "How long a message waits before it expires. Default: for ever.",
-        ),
-        key("dead_letter_on_expiry", Kind::Bool, "true", "Expired messages go to the dead letters instead of away."),
+        key("max_delivery_count", Kind::Count(1, 2_000), "10", "Maximum deliveries before a message is dead-lettered."),
+        optional("ttl", Kind::Duration("1s", "3650d"), "\"14d\"", "Message time to live. Default: unlimited."),
+        key("dead_letter_on_expiry", Kind::Bool, "true", "Dead-letter expired messages instead of discarding them."),
         MAX_SIZE,
         STATUS,
         FORWARD_TO,
@@ -404,110 +388,123 @@ pub(crate) static SUBSCRIPTION: Section = Section {
 };
 
 pub(crate) static SUBSCRIPTION_RULE: Section = Section {
-    doc: "Which messages a subscription gets, and how they are changed on their way in.",
+    doc: "A filter with an optional action.",
     keys: &[
-        required(
-            "name",
-            Kind::Name,
-            "\"big\"",
-            "Its name within the subscription: at most 50 characters, none of / \\ ? # @.",
-        ),
+        required("name", Kind::Name, "\"big\"", "Rule name: at most 50 characters, without / \\ ? # @."),
         optional(
             "filter",
             Kind::TextOrTable(&CORRELATION),
             "\"total > 1000\"",
-            "As `filter` of a subscription. Default: everything.",
+            "A SQL or correlation filter. Default: all messages.",
         ),
         optional(
             "action",
             Kind::Text,
             "\"SET priority = 'high'; REMOVE note\"",
-            "Changes its copy: `SET name = value` and `REMOVE name`. The copy says by `RuleName` which rule has made it.",
+            "Modify the copy with `SET name = value` and `REMOVE name`. The copy gets a `RuleName` property.",
         ),
     ],
     later: &[],
 };
 
 pub(crate) static CORRELATION: Section = Section {
-    doc: "What must be equal, all of it; compared with case.",
+    doc: "A correlation filter. All given values must match, case-sensitively.",
     keys: &[
-        optional("message_id", Kind::Text, "\"order-1\"", "The message's id."),
-        optional("session_id", Kind::Text, "\"customer-1\"", "Its session."),
-        optional("subject", Kind::Text, "\"OrderPlaced\"", "Its subject (label)."),
-        optional("content_type", Kind::Text, "\"application/json\"", "Its content type."),
-        optional("correlation_id", Kind::Text, "\"order-1\"", "Its correlation id."),
-        optional("to", Kind::Text, "\"billing\"", "Its address."),
-        optional("reply_to", Kind::Text, "\"answers\"", "Where answers go."),
-        optional("reply_to_session_id", Kind::Text, "\"customer-1\"", "The session of answers."),
+        optional("message_id", Kind::Text, "\"order-1\"", "Message id."),
+        optional("session_id", Kind::Text, "\"customer-1\"", "Session id."),
+        optional("subject", Kind::Text, "\"OrderPlaced\"", "Subject (label)."),
+        optional("content_type", Kind::Text, "\"application/json\"", "Content type."),
+        optional("correlation_id", Kind::Text, "\"order-1\"", "Correlation id."),
+        optional("to", Kind::Text, "\"billing\"", "Destination address."),
+        optional("reply_to", Kind::Text, "\"answers\"", "Reply address."),
+        optional("reply_to_session_id", Kind::Text, "\"customer-1\"", "Reply session id."),
         optional(
             "properties",
             Kind::Free,
             "{ EventTypeId = \"OrderPlaced\", total = 3 }",
-            "Application properties: texts, numbers, true or false.",
+            "Application properties: strings, numbers or booleans.",
         ),
     ],
     later: &[],
 };
 
 pub(crate) static ENDPOINT: Section = Section {
-    doc: "A subscriber: one source, its handlers, its inbox, its retries.",
+    doc: "An endpoint receives messages from one source and runs handlers on them.",
     keys: &[
-        required("name", Kind::Name, "\"billing\"", "Its name; part of every inbox key, so it must not change."),
+        required(
+            "name",
+            Kind::Name,
+            "\"billing\"",
+            "Endpoint name. Do not change it: deduplication records are stored under it.",
+        ),
         required(
             "source",
             Kind::Table(&SOURCE),
             "{ topic = \"shop\", subscription = \"billing\" }",
             "{ queue = NAME } or { topic = NAME, subscription = NAME }.",
         ),
-        key("concurrency", Kind::Count(1, 4_096), "64", "Sessions (or messages, without sessions) side by side."),
+        key(
+            "concurrency",
+            Kind::Count(1, 4_096),
+            "64",
+            "Maximum concurrent sessions, or concurrent messages if the source has no sessions.",
+        ),
         optional(
             "handlers",
             Kind::Names,
             "[\"payment\"]",
-            "Its handlers. Default: every handler that names the event type.",
+            "Handlers to use. Default: any handler that declares the event type.",
         ),
         optional(
             "inbox",
             Kind::Table(&INBOX),
             "{ store = \"embedded\", retention = \"7d\" }",
-            "Remembers what was handled, so that a redelivery does not run again. Default: none.",
+            "Deduplication: record processed messages so that duplicates are skipped. Default: off.",
         ),
         optional(
             "retry",
             Kind::Table(&RETRY),
             "{ strategy = \"exponential\", base = \"10s\", max = \"5m\", attempts = 5 }",
-            "When a failed event is tried again by itself. Default: never.",
+            "Automatic retries of failed events. Default: off.",
         ),
         key(
             "store",
             Kind::Name,
             "\"embedded\"",
-            "Tracking, actions, outbox and handler state: `embedded`, `memory` (for tests: see `allow_volatile`), or the NAME of a [store.NAME].",
+            "Store for event history, actions, outbox and handler state: `embedded`, `memory` (see \
+             `allow_volatile`) or the NAME of a [store.NAME].",
         ),
         key(
             "single_host",
             Kind::Bool,
             "false",
-            "With a source on Service Bus and the embedded store: no other host serves this endpoint, now or later.",
+            "Confirm that no other host will serve this endpoint. Required for a Service Bus source with the \
+             embedded store.",
         ),
         key(
             "allow_volatile",
             Kind::Bool,
             "false",
-            "With a store or an inbox in memory: `run` takes it, too, though everything in there is forgotten when the host stops.",
+            "Let `sprag run` use an in-memory store or inbox, whose data is lost when the host stops.",
         ),
-        optional("publish", Kind::Names, "[\"invoices\"]", "Where its handlers may send. Default: any entity."),
+        optional(
+            "publish",
+            Kind::Names,
+            "[\"invoices\"]",
+            "Queues and topics that handlers may publish to. Default: all.",
+        ),
         optional(
             "resolver",
             Kind::Name,
             "\"Resolver\"",
-            "A queue or topic of its transport that is told of every outcome, in NimBus's form. Default: nobody.",
+            "Queue or topic on the same broker that receives each outcome in the NimBus Resolver format. Default: \
+             none.",
         ),
         key(
             "host_ended_limit",
             Kind::Count(1, 100),
             "3",
-            "Runs that end with the process before the event fails as `host-ended`.",
+            "Number of runs interrupted by a host crash before the event fails as `host-ended`.",
         ),
         FORMAT,
         PUBLISH_FORMAT,
@@ -518,7 +515,7 @@ pub(crate) static ENDPOINT: Section = Section {
             "circuit",
             Kind::Table(&CIRCUIT),
             "{ minimum_runs = 10, open = \"1m\" }",
-            "Stops taking messages while too many runs fail. Default: never.",
+            "Circuit breaker: pause the endpoint while too many runs fail. Default: off.",
         ),
     ],
     later: &["nimbus_commands"],
@@ -530,233 +527,239 @@ pub(crate) static SOURCE: Section = Section {
         optional("queue", Kind::Name, "\"orders\"", "A queue."),
         optional("topic", Kind::Name, "\"shop\"", "A topic, together with `subscription`."),
         optional("subscription", Kind::Name, "\"billing\"", "A subscription of `topic`."),
-        optional("transport", Kind::Name, "\"prod\"", "The NAME of a [servicebus.NAME]. Default: the embedded engine."),
+        optional("transport", Kind::Name, "\"prod\"", "The NAME of a [servicebus.NAME]. Default: the embedded broker."),
         key(
             "topology",
             Kind::Choice(&["sprag", "nimbus"]),
             "\"sprag\"",
-            "On Service Bus. nimbus: the topic and its subscriptions that NimBus has for an endpoint of this name; without `queue` and `topic`.",
+            "Service Bus only. `nimbus` uses the entities of the NimBus endpoint with the same name; omit `queue` \
+             and `topic`.",
         ),
         optional(
             "filter",
             Kind::Text,
             "\"EventTypeId LIKE 'Order%'\"",
-            "On Service Bus: the SQL rule of `subscription`. Default: everything.",
+            "Service Bus only: the subscription's SQL filter. Default: all messages.",
         ),
-        key(
-            "requires_session",
-            Kind::Bool,
-            "true",
-            "On Service Bus: whether its queue has sessions. The entities of the embedded engine say it themselves.",
-        ),
+        key("requires_session", Kind::Bool, "true", "Service Bus only: whether the queue requires sessions."),
         key(
             "lock_duration",
             Kind::Duration("5s", "5m"),
             "\"30s\"",
-            "On Service Bus: as its queue has it. Locks are counted with it.",
+            "Service Bus only: must match the queue's lock duration. Used to time lock renewals.",
         ),
-        key("max_delivery_count", Kind::Count(1, 2_000), "10", "On Service Bus: as its queue has it."),
+        key(
+            "max_delivery_count",
+            Kind::Count(1, 2_000),
+            "10",
+            "Service Bus only: must match the queue's maximum delivery count.",
+        ),
     ],
     later: &[],
 };
 
 pub(crate) static SERVICEBUS: Section = Section {
-    doc: "A namespace of Azure Service Bus, or what speaks as it does, by a name that sources use.",
+    doc: "An Azure Service Bus namespace or compatible broker. Sources select it with `transport`.",
     keys: &[
         required(
             "connection",
             Kind::Secret,
             "\"env:SERVICEBUS_CONNECTION\"",
-            "Its connection string, with the rights Listen and Send. With `credential`: only its Endpoint=sb://NAMESPACE.",
+            "Connection string with Listen and Send permissions. With `credential`, only Endpoint=sb://NAMESPACE.",
         ),
         optional(
             "credential",
             Kind::Choice(&["environment", "workload-identity", "managed-identity"]),
             "\"managed-identity\"",
-            "An identity of Microsoft Entra in place of a key. Needs a build with the feature `azure-identity`.",
+            "Authenticate with Microsoft Entra ID instead of a key. Requires the `azure-identity` build feature.",
         ),
         key(
             "client",
             Kind::Choice(&["sprag", "azservicebus"]),
             "\"sprag\"",
-            "azservicebus: the community's crate, which promises less. Needs a build with the feature `azservicebus`.",
+            "AMQP client. `azservicebus` has weaker guarantees and requires the build feature of that name.",
         ),
         key(
             "settle",
             Kind::Choice(&["management", "link"]),
             "\"management\"",
-            "management: the broker's answer to each settlement is awaited. link: faster, and a refusal goes unseen.",
+            "`management` waits for the broker to confirm each settlement. `link` is faster but does not detect \
+             rejections.",
         ),
-        key("operation_timeout", Kind::Duration("1s", "5m"), "\"30s\"", "How long one request, send or link may take."),
+        key("operation_timeout", Kind::Duration("1s", "5m"), "\"30s\"", "Timeout for a request, send or link attach."),
         key(
             "idle_timeout",
             Kind::Duration("2s", "4m"),
             "\"30s\"",
-            "A broker that is silent for so long is gone; it is asked for a sign of life before.",
+            "Treat the connection as lost after this long without traffic or heartbeats.",
         ),
         key(
             "max_message_size",
             Kind::Bytes("1KiB", "100MiB"),
             "\"256KiB\"",
-            "Largest body that its entities take: 256 KiB in the standard tier.",
+            "Maximum body size of the namespace: 256 KiB in the Standard tier.",
         ),
         optional(
             "administration_port",
             Kind::Count(1, 65_535),
             "5300",
-            "Port of its administration API, for `topology` and `check`. Default: 443; 5300 with UseDevelopmentEmulator=true.",
+            "Administration API port, for `sprag topology` and `sprag check`. Default: 443, or 5300 with \
+             UseDevelopmentEmulator=true.",
         ),
         optional(
-            "authorities",
+            "ca_files",
             Kind::Texts,
-            "[\"authority.pem\"]",
-            "Files (PEM) with certificates of authorities to trust beside the machine's own.",
+            "[\"ca.pem\"]",
+            "PEM files with CA certificates to trust in addition to the system's.",
         ),
     ],
     later: &[],
 };
 
 pub(crate) static INBOX: Section = Section {
-    doc: "What an endpoint remembers of handled messages.",
+    doc: "Deduplication settings.",
     keys: &[
         optional(
             "store",
             Kind::Name,
             "\"embedded\"",
-            "Where. Default: the endpoint's own `store`, where a record commits with everything else; another one in mode `record` only.",
+            "Default: the endpoint's `store`, so that records commit atomically with state. A separate store \
+             requires mode `record`.",
         ),
         key(
             "mode",
             Kind::Choice(&["record", "transaction", "lease"]),
             "\"record\"",
-            "`record`: check before, record after success. `transaction`: also SQL of handlers, in the transaction that records. `lease`: also keep copies apart that come at once, for sources without sessions.",
+            "`record` checks before a run and records after success. `transaction` also commits the handler's SQL \
+             with the record. `lease` also prevents concurrent runs of duplicates on sources without sessions.",
         ),
         key(
             "lease",
             Kind::Duration("1s", "1d"),
             "\"30s\"",
-            "In mode `lease`: how long a host that died keeps others from its message. A run that takes longer renews it.",
+            "Mode `lease` only: how long a crashed host's lease delays other hosts. Running handlers renew it.",
         ),
-        key("retention", Kind::Duration("1m", "3650d"), "\"7d\"", "How long a record stays."),
+        key("retention", Kind::Duration("1m", "3650d"), "\"7d\"", "How long duplicates are detected."),
         key("cleanup_interval", Kind::Duration("1s", "30d"), "\"1h\"", "How often old records are purged."),
     ],
     later: &[],
 };
 
 pub(crate) static RETRY: Section = Section {
-    doc: "When a failed event is tried again by itself.",
+    doc: "The retry policy.",
     keys: &[
-        key("strategy", Kind::Choice(&["fixed", "linear", "exponential"]), "\"exponential\"", "How the delay grows."),
-        key("base", Kind::Duration("1ms", "7d"), "\"10s\"", "The first delay."),
-        key("max", Kind::Duration("1ms", "30d"), "\"5m\"", "No delay is longer, a handler's `retry-after` included."),
-        key("attempts", Kind::Count(1, 1_000), "5", "Runs, the first included."),
+        key("strategy", Kind::Choice(&["fixed", "linear", "exponential"]), "\"exponential\"", "Backoff strategy."),
+        key("base", Kind::Duration("1ms", "7d"), "\"10s\"", "Delay before the first retry."),
+        key("max", Kind::Duration("1ms", "30d"), "\"5m\"", "Maximum delay. Also limits a handler's `retry-after`."),
+        key("attempts", Kind::Count(1, 1_000), "5", "Maximum attempts, including the first."),
         key(
             "jitter",
             Kind::Choice(&["none", "bounded", "full"]),
             "\"full\"",
-            "full: 0 to the delay; bounded: a quarter around it.",
+            "Randomise delays: `full` between 0 and the delay, `bounded` within 25% of it.",
         ),
         optional(
             "on",
             Kind::Texts,
             "[\"timeout\", \"trap\"]",
-            "Kinds of failure that are retried. Default: all but handoffs that expired or failed.",
+            "Failure kinds to retry. Default: all except expired and failed handoffs.",
         ),
         optional(
             "rules",
             Kind::Tables(&RULE),
             "[{ kind = \"timeout\", attempts = 2 }]",
-            "Other schedules for failures that match; text goes before kind, kind before event type.",
+            "Overrides for matching failures. Precedence: `text`, then `kind`, then `event_type`.",
         ),
     ],
     later: &[],
 };
 
 pub(crate) static RULE: Section = Section {
-    doc: "A schedule for failures that match; what it leaves out it takes from `retry`.",
+    doc: "A retry schedule for matching failures. Omitted keys are inherited from `retry`.",
     keys: &[
         optional("kind", Kind::Text, "\"timeout\"", "Kind of failure."),
-        optional("text", Kind::Text, "\"connection refused\"", "Part of the error's text, in any case."),
+        optional("text", Kind::Text, "\"connection refused\"", "Text in the error message, case-insensitive."),
         optional("event_type", Kind::Text, "\"OrderPlaced\"", "Event type."),
-        optional("strategy", Kind::Choice(&["fixed", "linear", "exponential"]), "\"fixed\"", "How the delay grows."),
-        optional("base", Kind::Duration("1ms", "7d"), "\"1s\"", "The first delay."),
-        optional("max", Kind::Duration("1ms", "30d"), "\"10s\"", "No delay is longer."),
-        optional("attempts", Kind::Count(1, 1_000), "2", "Runs, the first included; 1 means no retry."),
+        optional("strategy", Kind::Choice(&["fixed", "linear", "exponential"]), "\"fixed\"", "Backoff strategy."),
+        optional("base", Kind::Duration("1ms", "7d"), "\"1s\"", "Delay before the first retry."),
+        optional("max", Kind::Duration("1ms", "30d"), "\"10s\"", "Maximum delay."),
+        optional("attempts", Kind::Count(1, 1_000), "2", "Maximum attempts, including the first; 1 disables retries."),
         optional("jitter", Kind::Choice(&["none", "bounded", "full"]), "\"none\"", "As in `retry`."),
     ],
     later: &[],
 };
 
 pub(crate) static HANDLER: Section = Section {
-    doc: "Settings of the handler whose file has this name. Without a section a handler has the defaults.",
+    doc: "Optional settings for the handler with this file name.",
     keys: &[
         optional(
             "config",
             Kind::Free,
             "{ currency = \"EUR\" }",
-            "What its `config` import answers; granted by being there. A text `env:NAME` or `file:PATH` is read from there.",
+            "Values the handler can read; implies the `config` grant. `env:NAME` and `file:PATH` are resolved.",
         ),
         optional(
             "grant",
             Kind::Texts,
             "[\"state\"]",
-            "Imports it may use beside context, outgoing, log, clocks and random: state, config, sql:NAME (NAME is the endpoint's store), http:HOST \
-             (docs/http.md).",
+            "Capabilities in addition to context, outgoing, log, clocks and random: state, config, sql:NAME (the \
+             endpoint's store), http:HOST (docs/http.md).",
         ),
         optional(
-            "authorities",
+            "ca_files",
             Kind::Texts,
-            "[\"authority.pem\"]",
-            "Files (PEM) with certificates of authorities that its HTTPS requests trust beside the machine's own.",
+            "[\"ca.pem\"]",
+            "PEM files with additional CA certificates for the handler's HTTPS requests.",
         ),
-        optional("limits", Kind::Table(&LIMITS), "{ time = \"5s\", memory = \"64MiB\" }", "What one run may use."),
+        optional("limits", Kind::Table(&LIMITS), "{ time = \"5s\", memory = \"64MiB\" }", "Resource limits per run."),
         key(
             "isolation",
             Kind::Choice(&["message", "session", "pooled"]),
             "\"message\"",
-            "message: a fresh instance for each; session, pooled: a healthy one is used again.",
+            "`message` creates an instance per message. `session` and `pooled` reuse healthy instances.",
         ),
         optional(
             "folders",
             Kind::Tables(&FOLDER),
             "[{ host = \"rates\", guest = \"/rates\" }]",
-            "Folders it may open.",
+            "Directories the handler may access.",
         ),
     ],
     later: &["env"],
 };
 
 pub(crate) static LIMITS: Section = Section {
-    doc: "What one run may use.",
+    doc: "Resource limits per run.",
     keys: &[
         key("time", Kind::Duration("1ms", "1h"), "\"5s\"", "Wall time, host calls included."),
         key("memory", Kind::Bytes("64KiB", "4GiB"), "\"64MiB\"", "Linear memory."),
-        key("stack", Kind::Bytes("64KiB", "8MiB"), "\"1MiB\"", "Stack."),
-        key("tables", Kind::Count(1, 1_000_000), "100000", "Elements of all tables."),
+        key("stack", Kind::Bytes("64KiB", "8MiB"), "\"1MiB\"", "Stack size."),
+        key("tables", Kind::Count(1, 1_000_000), "100000", "Total WebAssembly table elements."),
         key("outgoing", Kind::Count(0, 100_000), "1000", "Messages published by one run."),
-        key("outgoing_bytes", Kind::Bytes("0B", "1GiB"), "\"16MiB\"", "Their size together."),
-        key("log", Kind::Bytes("0B", "16MiB"), "\"64KiB\"", "Log text of one run; more is cut."),
-        key("body", Kind::Bytes("1KiB", "100MiB"), "\"1MiB\"", "Largest body of one message that it publishes."),
+        key("outgoing_bytes", Kind::Bytes("0B", "1GiB"), "\"16MiB\"", "Total size of published messages."),
+        key("log", Kind::Bytes("0B", "16MiB"), "\"64KiB\"", "Log output; the excess is truncated."),
+        key("body", Kind::Bytes("1KiB", "100MiB"), "\"1MiB\"", "Body size of one published message."),
         key(
             "sql_time",
             Kind::Duration("1ms", "10m"),
             "\"1s\"",
-            "One SQL statement; on the embedded engine, how long a run may hold it from its first write, while others wait.",
+            "Time per SQL statement. On the embedded store, also how long a run may block others after its first \
+             write.",
         ),
         key("sql_rows", Kind::Count(1, 1_000_000), "10000", "Rows of one SQL result."),
         key("sql_bytes", Kind::Bytes("1KiB", "1GiB"), "\"4MiB\"", "Bytes of one SQL result."),
-        key("http_requests", Kind::Count(0, 10_000), "32", "Requests over HTTP that one run makes."),
-        key("http_bytes", Kind::Bytes("1KiB", "1GiB"), "\"4MiB\"", "Bytes of one answer over HTTP."),
+        key("http_requests", Kind::Count(0, 10_000), "32", "Number of HTTP requests."),
+        key("http_bytes", Kind::Bytes("1KiB", "1GiB"), "\"4MiB\"", "Size of one HTTP response."),
     ],
     later: &[],
 };
 
 pub(crate) static FOLDER: Section = Section {
-    doc: "A folder that a handler may open.",
+    doc: "A directory the handler may access.",
     keys: &[
-        required("host", Kind::Text, "\"rates\"", "On this machine, beside this file unless absolute."),
-        required("guest", Kind::Text, "\"/rates\"", "As the handler sees it."),
-        key("write", Kind::Bool, "false", "Whether it may change what is there."),
+        required("host", Kind::Text, "\"rates\"", "Path on the host, relative to this file."),
+        required("guest", Kind::Text, "\"/rates\"", "Path inside the handler."),
+        key("write", Kind::Bool, "false", "Allow writing."),
     ],
     later: &[],
 };

@@ -453,7 +453,7 @@ impl Config {
                 let refused =
                     if endpoint.allow_volatile { "" } else { "; `run` refuses that without `allow_volatile = true`" };
                 warnings.push(format!(
-                    "endpoint {name:?} keeps {what} in memory, which forgets when the host stops{refused}"
+                    "endpoint {name:?} keeps {what} in memory, so the data is lost when the host stops{refused}"
                 ));
             }
             let (Some(inbox), Some(source)) = (&endpoint.inbox, self.way_back(endpoint)) else { continue };
@@ -462,8 +462,8 @@ impl Config {
             let longest = retries.max(redeliveries.saturating_add(source.ttl.unwrap_or_default()));
             if inbox.retention < longest {
                 warnings.push(format!(
-                    "endpoint {:?}: its inbox forgets after {} but a message can come back after {} (retries {}, lock × deliveries{} {}); \
-                     set inbox.retention to at least {}",
+                    "endpoint {:?}: inbox records expire after {} but a message can be redelivered after {} (retries {}, \
+             lock × deliveries{} {}); set inbox.retention to at least {}",
                     endpoint.name.as_str(),
                     show_duration(inbox.retention),
                     show_duration(longest),
@@ -485,7 +485,7 @@ impl Config {
         }
         if !unbounded.is_empty() {
             warnings.push(format!(
-                "ways back without a bound, which no retention covers: {}; an event resolved later than its retention counts as new to the inbox",
+                "messages can outlast the inbox retention, after which duplicates are not detected: {}",
                 unbounded.join("; ")
             ));
         }
@@ -494,7 +494,7 @@ impl Config {
                 && address.is_open()
             {
                 warnings.push(format!(
-                    "webhook {:?}: whoever is on the way to {address} can read what it is told; it is signed, not hidden: use https",
+                    "webhook {:?}: requests to {address} are signed but not encrypted; use https",
                     hook.name
                 ));
             }

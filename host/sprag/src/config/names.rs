@@ -67,8 +67,10 @@ pub(super) fn check_names(source: &Source<'_>, config: &Config, places: &Places)
     }
     for (key, name, span) in &places.forwards {
         if places.entities.iter().any(|(entity, _)| entity == name) && config.entities().all(|entity| entity != name) {
-            let text =
-                format!("`{key}` names the subscription {:?}; messages go on to queues and topics", name.as_str());
+            let text = format!(
+                "`{key}` names the subscription {:?}; messages can only be forwarded to queues and topics",
+                name.as_str()
+            );
             source.found(span.clone(), read::BAD_VALUE, text);
         } else {
             unknown(source, name, span.clone(), config.entities());
@@ -108,8 +110,9 @@ pub(super) fn check_stores(source: &Source<'_>, config: &Config, places: &Places
                 }
             } else if endpoint.remote.is_some() && !endpoint.single_host {
                 let text = format!(
-                    "endpoint {name:?} receives from Service Bus, where other hosts can share its work, and keeps {what} in this host only: give it a \
-                     store that all of them use ({key} = NAME, with [store.NAME] kind = \"postgres\"), or promise with `single_host = true` that there is one"
+                    "endpoint {name:?} receives from Service Bus but keeps {what} in this host only; use a shared \
+             database ({key} = NAME, with [store.NAME] kind = \"postgres\"), or set `single_host = true` if no \
+             other host serves it"
                 );
                 source.found(span_of(endpoint), read::BAD_VALUE, text);
             }
@@ -153,8 +156,8 @@ pub(super) fn check_sql(source: &Source<'_>, config: &Config, places: &Places) {
                     source.found(span, read::BAD_VALUE, text);
                 } else if database.sql_role.is_none() && !database.sql_as_store {
                     let text = format!(
-                        "endpoint {name:?} has an inbox of mode \"transaction\", so [store.{store}] needs `sql_role`: the database's role (on SQL Server its user) that \
-                         handlers' SQL is carried out as, without rights on the host's tables"
+                        "endpoint {name:?} has an inbox of mode \"transaction\", so [store.{store}] needs `sql_role`: a \
+             database role (on SQL Server, a user) for handler SQL, without access to Sprag's tables"
                     );
                     source.found(span, read::MISSING, text);
                 }
@@ -165,8 +168,8 @@ pub(super) fn check_sql(source: &Source<'_>, config: &Config, places: &Places) {
         let needed = config.needed_pool(name);
         if let Some(pool) = database.pool.filter(|pool| *pool < needed) {
             let text = format!(
-                "[store.{name}] has pool = {pool}, and its endpoints with SQL run up to {} messages side by side, each with a connection of its own: \
-                 set pool to at least {needed}, or lower their `concurrency`",
+                "[store.{name}] has pool = {pool}, but its SQL endpoints run up to {} messages concurrently, each \
+             with its own connection; set pool to at least {needed}, or lower their `concurrency`",
                 needed - super::BESIDE_SQL
             );
             source.found(None, read::BAD_VALUE, text);
@@ -192,8 +195,8 @@ pub(super) fn check_inboxes(source: &Source<'_>, config: &Config, places: &Place
         if endpoint.inbox.as_ref().is_some_and(|inbox| inbox.mode == Mode::Lease) && config.has_sessions(endpoint) {
             let span = places.endpoints.iter().find(|(name, _)| *name == endpoint.name);
             let text = format!(
-                "endpoint {:?} has a source with sessions, which keep the copies of a message apart already: `mode = \"lease\"` of its inbox is for \
-                 sources without; take \"record\"",
+                "endpoint {:?} has a source with sessions, which already prevent concurrent duplicates; replace `mode \
+             = \"lease\"` with \"record\"",
                 endpoint.name.as_str()
             );
             source.found(span.and_then(|(_, span)| span.clone()), read::BAD_VALUE, text);

@@ -87,7 +87,7 @@ fn read_root(root: &Table<'_, '_>, base: &Path) -> (Config, Places) {
             table.source.found(
                 table.span_of("name"),
                 read::BAD_VALUE,
-                format!("the queue's name {name:?} has a `/`, which stands between a topic and its subscription"),
+                format!("the queue name {name:?} must not contain `/`, which separates a topic from its subscription"),
             );
         }
         queues.push(queue);
@@ -199,7 +199,7 @@ fn read_servicebus(table: &Table<'_, '_>, base: &Path) -> Option<ServiceBus> {
 }
 
 pub(super) fn authorities(table: &Table<'_, '_>, base: &Path) -> Vec<PathBuf> {
-    table.texts("authorities").unwrap_or_default().into_iter().map(|(file, _)| base.join(file)).collect()
+    table.texts("ca_files").unwrap_or_default().into_iter().map(|(file, _)| base.join(file)).collect()
 }
 
 fn unwritten<'a, 'i>(source: &'a Source<'i>, section: &'static Section) -> Table<'a, 'i> {
@@ -214,7 +214,11 @@ fn read_host(table: &Table<'_, '_>, base: &Path) -> Host {
         table.source.found(
             table.span_of("console"),
             read::BAD_VALUE,
-            format!("`console` in [host]: {console} can be reached from other machines; listen on loopback, such as 127.0.0.1:{}, or say in `console_names` by which names it may be called", console.port()),
+            format!(
+                "`console` in [host]: {console} can be reached from other machines; use 127.0.0.1:{}, or list the \
+             accepted host names in `console_names`",
+                console.port()
+            ),
         );
     }
     Host {
@@ -243,7 +247,10 @@ fn read_embedded(table: &Table<'_, '_>, base: &Path) -> Embedded {
         table.source.found(
             table.span_of("listen"),
             read::BAD_VALUE,
-            format!("`listen` in [embedded]: {address} can be reached from other machines, and plain AMQP shows keys and messages on the way; use `tls`, or say `plain_beyond_loopback = true`"),
+            format!(
+                "`listen` in [embedded]: {address} can be reached from other machines without encryption; use `tls`, \
+             or set `plain_beyond_loopback = true`"
+            ),
         );
     }
     let tls = table.table("tls").and_then(|tls| {
@@ -255,10 +262,10 @@ fn read_embedded(table: &Table<'_, '_>, base: &Path) -> Embedded {
     });
     if let Some(address) = administration.address.filter(|address| !address.ip().is_loopback()) {
         let problem = if tls.is_none() {
-            Some("plain HTTP beyond loopback would show its keys; say `tls`, or listen on loopback, behind a proxy with TLS".to_owned())
+            Some("plain HTTP beyond loopback would expose credentials; set `tls`, or listen on loopback behind a TLS proxy".to_owned())
         } else if administration_names.is_empty() {
             Some(format!(
-                "{address} can be reached from other machines; say in `administration_names` by which names it may be asked"
+                "{address} can be reached from other machines; list the accepted host names in `administration_names`"
             ))
         } else {
             None
@@ -277,7 +284,9 @@ fn read_embedded(table: &Table<'_, '_>, base: &Path) -> Embedded {
         table.source.found(
             table.span(),
             read::MISSING,
-            format!("[embedded] has no `keys`: everybody who reaches {address} could read and write all messages"),
+            format!(
+                "[embedded] has no `keys`, so anyone who can reach {address} could read and send messages; add a key"
+            ),
         );
     }
     Embedded {
@@ -304,7 +313,7 @@ fn read_key(table: &Table<'_, '_>) -> Option<SharedKey> {
                 "listen" => Some(Right::Listen),
                 "manage" => Some(Right::Manage),
                 other => {
-                    let text = format!("there is no right {other:?}; there are send, listen, manage");
+                    let text = format!("unknown permission {other:?}; use send, listen or manage");
                     table.source.found(Some(span), read::BAD_VALUE, text);
                     None
                 }
@@ -377,7 +386,7 @@ fn user_metadata(table: &Table<'_, '_>) -> Option<String> {
     let text = table.text("user_metadata")?;
     let length = text.chars().count();
     if length > MOST {
-        let problem = format!("`user_metadata` has {length} characters; at most {MOST} are taken");
+        let problem = format!("`user_metadata` has {length} characters; at most {MOST} are allowed");
         table.source.found(table.span_of("user_metadata"), read::BAD_VALUE, problem);
     }
     Some(text)
@@ -419,10 +428,8 @@ fn read_correlation(table: &Table<'_, '_>) -> Option<Correlation> {
                 real.map_or_else(|_| FilterValue::Text(number.to_string()), FilterValue::Double)
             }
             _ => {
-                let text = format!(
-                    "`{}` in `properties` of a filter: it takes texts, numbers, true and false",
-                    name.get_ref()
-                );
+                let text =
+                    format!("`{}` in `properties` of a filter must be a string, number or boolean", name.get_ref());
                 table.source.found(Some(value.span()), read::BAD_VALUE, text);
                 continue;
             }
@@ -441,11 +448,7 @@ fn read_correlation(table: &Table<'_, '_>) -> Option<Correlation> {
         properties,
     };
     if correlation == Correlation::default() {
-        table.source.found(
-            table.span(),
-            read::BAD_VALUE,
-            "a filter that compares nothing lets everything through; leave it out",
-        );
+        table.source.found(table.span(), read::BAD_VALUE, "an empty filter matches all messages; remove it");
         return None;
     }
     Some(correlation)
@@ -553,11 +556,12 @@ fn read_inbox(table: &Table<'_, '_>, stores: &Stores, otherwise: &StoreRef) -> I
         _ => Mode::Record,
     };
     if table.has("lease") && mode != Mode::Lease {
-        table.source.found(table.span_of("lease"), read::BAD_VALUE, "`lease` of an inbox is for `mode = \"lease\"`");
+        table.source.found(table.span_of("lease"), read::BAD_VALUE, "`lease` of an inbox requires `mode = \"lease\"`");
     }
     let store = table.text("store").map_or_else(|| otherwise.clone(), |name| stores.named(&name));
     if store != *otherwise && mode != Mode::Record {
-        let text = "an inbox of mode \"transaction\" or \"lease\" is in its endpoint's own store, because both commit in one transaction; leave out `store`";
+        let text = "an inbox of mode \"transaction\" or \"lease\" must use its endpoint's own store, because both commit \
+             in one transaction; remove `store`";
         table.source.found(table.span_of("store"), read::BAD_VALUE, text);
     }
     Inbox {
@@ -642,7 +646,11 @@ fn read_handler(table: &Table<'_, '_>, base: &Path) -> HandlerConfig {
         .filter_map(|folder| {
             let guest = folder.text("guest");
             if guest.as_ref().is_some_and(|guest| !guest.starts_with('/') && guest != ".") {
-                folder.source.found(folder.span_of("guest"), read::BAD_VALUE, "`guest` of a folder starts with `/`");
+                folder.source.found(
+                    folder.span_of("guest"),
+                    read::BAD_VALUE,
+                    "`guest` of a folder must start with `/`",
+                );
             }
             Some(Folder {
                 path: base.join(folder.text("host")?),
@@ -673,7 +681,7 @@ fn check_grant(grant: &str) -> Result<(), String> {
         return Ok(());
     }
     let advice = nearest(grant, GRANTS.into_iter())
-        .map_or_else(|| format!("it takes {}", GRANTS.join(", ")), |near| format!("did you mean {near:?}?"));
+        .map_or_else(|| format!("valid grants: {}", GRANTS.join(", ")), |near| format!("did you mean {near:?}?"));
     Err(format!("unknown grant {grant:?}; {advice}"))
 }
 

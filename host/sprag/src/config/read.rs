@@ -104,21 +104,28 @@ impl<'a, 'i> Table<'a, 'i> {
     fn refuse_unknown(&self) {
         for name in self.table.into_iter().flat_map(|table| table.keys()) {
             let text = name.get_ref().as_ref();
-            if self.section.keys.iter().any(|key| key.name == text) {
+            if let Some(key) = self.section.keys.iter().find(|key| key.names().any(|known| known == text)) {
+                if key.name != text && self.table.is_some_and(|table| table.contains_key(key.name)) {
+                    self.source.found(
+                        Some(name.span()),
+                        TWICE,
+                        format!("`{text}` is an alias of `{}`; remove one", key.name),
+                    );
+                }
                 continue;
             }
             if self.section.later.contains(&text) {
                 self.source.found(
                     Some(name.span()),
                     NOT_YET,
-                    format!("`{text}` in {} is not in this build yet", self.place_name()),
+                    format!("`{text}` in {} is not supported; remove it", self.place_name()),
                 );
                 continue;
             }
             let known = self.section.keys.iter().map(|key| key.name);
             let advice = match nearest(text, known.clone()) {
                 Some(near) => format!("; did you mean `{near}`?"),
-                None => format!("; it takes {}", known.collect::<Vec<_>>().join(", ")),
+                None => format!("; valid keys: {}", known.collect::<Vec<_>>().join(", ")),
             };
             self.source.found(
                 Some(name.span()),
@@ -151,7 +158,7 @@ impl<'a, 'i> Table<'a, 'i> {
 
     pub(super) fn written(&self, name: &str) -> Option<&'a Spanned<DeValue<'i>>> {
         let key = self.key(name);
-        let value = self.table.and_then(|table| table.get(name));
+        let value = key.names().find_map(|name| self.table?.get(name));
         if value.is_none() && key.required {
             self.source.found(
                 self.span(),
@@ -284,7 +291,7 @@ impl<'a, 'i> Table<'a, 'i> {
 
     /// Whether the file has this key.
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.table.is_some_and(|table| table.get(self.key(name).name).is_some())
+        self.table.is_some_and(|table| self.key(name).names().any(|name| table.contains_key(name)))
     }
 
     /// A secret by reference; never written in the file itself.
@@ -316,7 +323,7 @@ impl<'a, 'i> Table<'a, 'i> {
             }
             None => {
                 let text = format!(
-                    "`{name}` in {}: secrets are not written here; use \"env:NAME\" or \"file:PATH\"",
+                    "`{name}` in {}: inline secrets are not allowed; use \"env:NAME\" or \"file:PATH\"",
                     self.path
                 );
                 self.source.found(Some(value.span()), SECRET, text);
@@ -345,7 +352,11 @@ impl<'a, 'i> Table<'a, 'i> {
                     _ if text.is_empty() => return Err("an entry is empty".to_owned()),
                     _ => {}
                 }
-                if seen.insert(text.to_owned()) { Ok(text.to_owned()) } else { Err(format!("{text:?} is there twice")) }
+                if seen.insert(text.to_owned()) {
+                    Ok(text.to_owned())
+                } else {
+                    Err(format!("{text:?} is listed twice"))
+                }
             });
             match checked {
                 Ok(text) => texts.push((text, item.span())),
@@ -417,8 +428,11 @@ impl<'a, 'i> Table<'a, 'i> {
                 return Some(TextOrTable::Table(table));
             }
             other => {
-                let text =
-                    format!("expected a text such as {}, or a table, not {}", self.key(name).example, described(other));
+                let text = format!(
+                    "expected a string such as {}, or a table, not {}",
+                    self.key(name).example,
+                    described(other)
+                );
                 self.bad(name, value.span(), text);
             }
         }
@@ -447,7 +461,7 @@ pub(crate) enum TextOrTable<'a, 'i> {
 }
 
 fn as_text<'v>(value: &'v DeValue<'_>) -> Result<&'v str, String> {
-    value.as_str().ok_or_else(|| format!("expected a text in quotes, not {}", described(value)))
+    value.as_str().ok_or_else(|| format!("expected a quoted string, not {}", described(value)))
 }
 
 fn described(value: &DeValue<'_>) -> String {

@@ -30,19 +30,21 @@ pub(super) fn read_source(table: &Table<'_, '_>, endpoint: &str) -> Option<(Enti
             table.source.found(
                 table.span(),
                 read::BAD_VALUE,
-                "a source is { queue = NAME } or { topic = NAME, subscription = NAME }",
+                "a source must be { queue = NAME } or { topic = NAME, subscription = NAME }",
             );
             return None;
         }
     };
     if subscription.is_none() && table.has("filter") {
-        table.source.found(table.span_of("filter"), read::BAD_VALUE, "`filter` of a source is for a subscription");
+        table.source.found(table.span_of("filter"), read::BAD_VALUE, "`filter` of a source requires a subscription");
     }
     let Some(transport) = table.text("transport") else {
         for name in ["filter", "topology", "requires_session", "lock_duration", "max_delivery_count"] {
             if table.has(name) {
-                let text =
-                    format!("`{name}` of a source is for Service Bus; the embedded engine's entity says it itself");
+                let text = format!(
+                    "`{name}` of a source is for Service Bus only; for the embedded broker, configure the queue or \
+             subscription"
+                );
                 table.source.found(table.span_of(name), read::BAD_VALUE, text);
             }
         }
@@ -81,7 +83,7 @@ fn read_nimbus_source(table: &Table<'_, '_>, endpoint: &str) -> Option<(EntityNa
         }
     }
     if table.boolean("requires_session") == Some(false) {
-        refuse("requires_session", "with `topology = \"nimbus\"` an endpoint has sessions".to_owned());
+        refuse("requires_session", "`topology = \"nimbus\"` requires sessions".to_owned());
     }
     let is_taken = NIMBUS_NAMES.iter().any(|taken| taken.eq_ignore_ascii_case(endpoint));
     if is_taken || endpoint.contains('/') {

@@ -14,43 +14,49 @@ use super::{
 };
 
 pub(crate) static STORE: Section = Section {
-    doc: "A store, by a name that endpoints use.",
+    doc: "A database. Endpoints select it with `store`.",
     keys: &[
         required(
             "kind",
             Kind::Choice(&["postgres", "sqlserver", "cosmos", "embedded", "memory"]),
             "\"postgres\"",
-            "What it is. cosmos holds inboxes only (`inbox = { store = NAME }`); embedded and memory are this host's own under another name, and take no other key.",
+            "Database type. `cosmos` supports only inboxes (`inbox = { store = NAME }`). `embedded` and `memory` \
+             are aliases for the built-in stores and take no other keys.",
         ),
         optional(
             "url",
             Kind::Secret,
             "\"env:DATABASE_URL\"",
-            "Where it is and who asks: postgres://USER:PASSWORD@HOST/DATABASE?sslmode=verify-full; mssql://USER:PASSWORD@HOST/DATABASE; AccountEndpoint=...;AccountKey=... on Cosmos DB.",
+            "Connection string. PostgreSQL: postgres://USER:PASSWORD@HOST/DATABASE?sslmode=verify-full, libpq or \
+             Npgsql syntax. SQL Server: mssql://USER:PASSWORD@HOST/DATABASE or ADO.NET syntax. Cosmos DB: \
+             AccountEndpoint=...;AccountKey=...",
         ),
         optional(
             "pool",
             Kind::Count(1, 1_000),
             "16",
-            "Connections that this host opens at most. Default: 16, or what the endpoints with SQL need: their concurrency and 2 more; 32 requests on Cosmos DB.",
+            "Maximum connections per host. Default: 16, or the total concurrency of SQL endpoints plus 2 if \
+             greater; 32 requests on Cosmos DB.",
         ),
         key(
             "allow_relaxed_consistency",
             Kind::Bool,
             "false",
-            "Cosmos DB: takes an account whose consistency is weaker than Strong. Another host may then run what was recorded a moment ago.",
+            "Cosmos DB: allow consistency levels below Strong. Another host may then process a recent duplicate.",
         ),
         optional(
             "sql_role",
             Kind::Text,
             "\"handlers\"",
-            "The database's role that handlers' SQL is carried out as. It must not reach the host's tables; the user of the URL must be a member. On SQL Server a user of the database that the URL's may impersonate.",
+            "Database role for handler SQL, without access to Sprag's tables. The connecting user must be a \
+             member. On SQL Server, a user that the connecting user can impersonate.",
         ),
         key(
             "sql_as_store",
             Kind::Bool,
             "false",
-            "Engines that speak TDS and have no EXECUTE AS: handlers' SQL is carried out as the URL's user, and only its text keeps it from the host's tables. Weaker than `sql_role`, and refused on SQL Server.",
+            "For TDS servers without EXECUTE AS: run handler SQL as the connecting user. Only statement checks \
+             then protect Sprag's tables. Rejected on SQL Server.",
         ),
         optional("schema", Kind::Text, "\"sprag\"", "SQL Server: the schema of the host's tables. Default: sprag."),
         optional(
@@ -69,13 +75,13 @@ pub(crate) static STORE: Section = Section {
             "auto_create_table",
             Kind::Bool,
             "true",
-            "Whether missing tables are made at the start. Else they are checked, and what is missing is named.",
+            "Create and migrate tables at startup. If false, only report missing tables; see `sprag schema`.",
         ),
         optional(
-            "authorities",
+            "ca_files",
             Kind::Texts,
-            "[\"authority.pem\"]",
-            "Files (PEM) with certificates of authorities to trust beside the machine's own.",
+            "[\"ca.pem\"]",
+            "PEM files with CA certificates to trust in addition to the system's.",
         ),
     ],
     later: &[],
@@ -201,12 +207,12 @@ impl Stores {
 
 pub(super) fn read_store(name: &str, table: &Table<'_, '_>, base: &Path) -> Option<Written> {
     if [EMBEDDED, MEMORY].contains(&name) {
-        let text = format!("[store.{name}]: {name:?} is always there and needs no section; give this one another name");
+        let text = format!("[store.{name}]: {name:?} is a built-in store; choose another name");
         table.source.found(table.span(), read::BAD_VALUE, text);
     }
     let foreign = |key: &str, is_taken: bool| {
         if table.has(key) && !is_taken {
-            let text = format!("`{key}` of [store.{name}] is for another kind of store");
+            let text = format!("`{key}` of [store.{name}] is for another kind of store; remove it");
             table.source.found(table.span_of(key), read::BAD_VALUE, text);
         }
     };

@@ -12,13 +12,14 @@ use super::{
 };
 
 pub(crate) static TELEMETRY: Section = Section {
-    doc: "Traces and metrics by OTLP, beside `/metrics`. Off unless a collector is named here or by the standard variables of OpenTelemetry (docs/telemetry.md).",
+    doc: "OTLP export of traces and metrics. Off unless a collector is set here or in OTEL_* variables \
+             (docs/telemetry.md).",
     keys: &[
         optional(
             "otlp",
             Kind::Text,
             "\"http://127.0.0.1:4318\"",
-            "The collector's address for OTLP over HTTP, or `off`. Default: what OTEL_EXPORTER_OTLP_ENDPOINT says, else off.",
+            "OTLP/HTTP collector URL, or `off`. Default: OTEL_EXPORTER_OTLP_ENDPOINT, or off.",
         ),
         optional(
             "headers",
@@ -31,33 +32,33 @@ pub(crate) static TELEMETRY: Section = Section {
             "resource",
             Kind::Free,
             "{ \"deployment.environment.name\" = \"production\" }",
-            "More attributes of the resource, beside those in OTEL_RESOURCE_ATTRIBUTES.",
+            "Resource attributes, added to OTEL_RESOURCE_ATTRIBUTES.",
         ),
-        key("traces", Kind::Bool, "true", "Whether traces are pushed."),
-        key("metrics", Kind::Bool, "true", "Whether metrics are pushed."),
+        key("traces", Kind::Bool, "true", "Export traces."),
+        key("metrics", Kind::Bool, "true", "Export metrics."),
         optional(
             "sample",
             Kind::Share,
             "0.1",
-            "The share of traces that is kept, 0 to 1, where nobody has decided before. Default: OTEL_TRACES_SAMPLER, else all.",
+            "Sampling ratio, 0 to 1, for traces without a parent decision. Default: OTEL_TRACES_SAMPLER, or 1.",
         ),
         optional(
             "interval",
             Kind::Duration("1s", "1h"),
             "\"60s\"",
-            "Between two pushes of metrics. Default: OTEL_METRIC_EXPORT_INTERVAL, else 60s.",
+            "Metric export interval. Default: OTEL_METRIC_EXPORT_INTERVAL, or 60s.",
         ),
         optional(
             "timeout",
             Kind::Duration("100ms", "5m"),
             "\"10s\"",
-            "How long one push may take. Default: OTEL_EXPORTER_OTLP_TIMEOUT, else 10s.",
+            "Export timeout. Default: OTEL_EXPORTER_OTLP_TIMEOUT, or 10s.",
         ),
         optional(
-            "authorities",
+            "ca_files",
             Kind::Texts,
-            "[\"authority.pem\"]",
-            "Files with certificates of authorities (PEM) to trust beside the system's.",
+            "[\"ca.pem\"]",
+            "PEM files with CA certificates to trust in addition to the system's.",
         ),
     ],
     later: &[],
@@ -97,12 +98,12 @@ pub(super) fn read_telemetry(table: &Table<'_, '_>, base: &Path) -> Telemetry {
         match value.get_ref() {
             DeValue::String(text) => resource.push((name.get_ref().to_string(), text.to_string())),
             _ => {
-                let text = format!("`resource` in [telemetry]: {:?} takes a text", name.get_ref());
+                let text = format!("`resource` in [telemetry]: {:?} must be a string", name.get_ref());
                 table.source.found(Some(value.span()), read::BAD_VALUE, text);
             }
         }
     }
-    let authorities = table.texts("authorities").unwrap_or_default();
+    let authorities = table.texts("ca_files").unwrap_or_default();
     Telemetry(Settings {
         collector,
         headers,
@@ -150,7 +151,7 @@ mod tests {
             ("otlp = \"http://me:word@there\"", "headers"),
             ("headers = { authorization = \"Bearer abc\" }", "env:NAME"),
             ("headers = { \"no name\" = \"env:PATH\" }", "name of a header"),
-            ("resource = { tier = 1 }", "takes a text"),
+            ("resource = { tier = 1 }", "must be a string"),
             ("sample = 2", "between 0 and 1"),
             ("sample = \"all\"", "number from 0 to 1"),
             ("interval = \"10\"", "interval"),

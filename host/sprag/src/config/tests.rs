@@ -64,39 +64,39 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         ("[hots]\n", "sprag.toml:1:2: unknown key `hots` in the file; did you mean `host`? [SPR0102]"),
         (
             "[host]\nshutdown_grace = 30\n",
-            "sprag.toml:2:18: `shutdown_grace` in [host]: expected a text in quotes, not the number 30, such as \"30s\" [SPR0104]",
+            "sprag.toml:2:18: `shutdown_grace` in [host]: expected a quoted string, not the number 30, such as \"30s\" [SPR0104]",
         ),
         ("[host]\nshutdown_grace = \"30\"\n", "is not a duration such as"),
         ("[host]\nshutdown_grace = \"2h\"\n", "\"2h\" is not between 0s and 1h"),
         ("[host]\nmax_size = \"1KiB\"\n", "\"1KiB\" is not between 16MiB and 16TiB"),
-        ("[host]\nmax_size = \"64M\"\n", "is not a size such as"),
+        ("[host]\nmax_size = \"64m\"\n", "is not a size such as"),
         ("[host]\nwatch = \"yes\"\n", "expected true or false, not a value of type string"),
         ("[host]\nconsole = \"8080\"\n", "is not an address such as"),
         ("[host]\nconsole = \"0.0.0.0:8080\"\n", "can be reached from other machines"),
         (
             "[host]\ncontrol_key = \"hunter2\"\n",
-            "secrets are not written here; use \"env:NAME\" or \"file:PATH\" [SPR0108]",
+            "inline secrets are not allowed; use \"env:NAME\" or \"file:PATH\" [SPR0108]",
         ),
         (
             "[host]\ncontrol_key = \"env:SPRAG_TEST_NOT_SET\"\n",
             "the environment variable SPRAG_TEST_NOT_SET is not set",
         ),
-        ("[tokens]\nurl = \"x\"\n", "sprag.toml:1:2: `tokens` in the file is not in this build yet [SPR0103]"),
+        ("[tokens]\nurl = \"x\"\n", "sprag.toml:1:2: `tokens` in the file is not supported; remove it [SPR0103]"),
         ("[embedded]\nlisten = \"on\"\n", "\"on\" is neither an address such as \"127.0.0.1:5672\" nor \"off\""),
-        ("[embedded]\nlisten = \"0.0.0.0:5672\"\n", "plain AMQP shows keys and messages on the way"),
+        ("[embedded]\nlisten = \"0.0.0.0:5672\"\n", "without encryption"),
         (
             "[embedded]\nlisten = \"0.0.0.0:5672\"\nplain_beyond_loopback = true\n",
-            "[embedded] has no `keys`: everybody who reaches 0.0.0.0:5672 could read and write all messages [SPR0105]",
+            "[embedded] has no `keys`, so anyone who can reach 0.0.0.0:5672 could read and send messages; add a key [SPR0105]",
         ),
-        ("[embedded]\nadministration = \"0.0.0.0:5300\"\n", "listen on loopback, behind a proxy with TLS"),
+        ("[embedded]\nadministration = \"0.0.0.0:5300\"\n", "listen on loopback behind a TLS proxy"),
         (
             "[embedded]\nadministration = \"0.0.0.0:5300\"\ntls = { listen = \"127.0.0.1:5671\", certificate = \"c.pem\", key = \"k.pem\" }\n",
-            "say in `administration_names` by which names it may be asked",
+            "list the accepted host names in `administration_names`",
         ),
-        ("[embedded]\nkeys = [{ name = \"k\", key = \"hunter2\" }]\n", "secrets are not written here"),
+        ("[embedded]\nkeys = [{ name = \"k\", key = \"hunter2\" }]\n", "inline secrets are not allowed"),
         (
             "[embedded]\nkeys = [{ name = \"k\", key = \"env:HOME\", rights = [\"read\"] }]\n",
-            "there is no right \"read\"; there are send, listen, manage",
+            "unknown permission \"read\"; use send, listen or manage",
         ),
         ("[embedded]\nlink_idle = \"0s\"\n", "\"0s\" is not between 1s and 3650d"),
         ("[embedded]\ntls = { listen = \"127.0.0.1:5671\" }\n", "needs `certificate`"),
@@ -126,7 +126,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         ),
         (
             "[[queue]]\nname = \"q\"\nforward_to = \"t/s\"\n[[topic]]\nname = \"t\"\nsubscriptions = [{ name = \"s\" }]\n",
-            "`forward_to` names the subscription \"t/s\"; messages go on to queues and topics",
+            "`forward_to` names the subscription \"t/s\"; messages can only be forwarded to queues and topics",
         ),
         (
             "[[queue]]\nname = \"r\"\n[[queue]]\nname = \"q\"\nforward_to = \"r\"\nrequires_session = true\n",
@@ -143,7 +143,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         ),
         (
             "[[topic]]\nname = \"t\"\nsubscriptions = [{ name = \"s\", filter = 3 }]\n",
-            "`filter` in `subscriptions` of [[topic]] \"t\" \"s\": expected a text such as \"EventTypeId LIKE 'Order%'\", or a table, not the number 3",
+            "`filter` in `subscriptions` of [[topic]] \"t\" \"s\": expected a string such as \"EventTypeId LIKE 'Order%'\", or a table, not the number 3",
         ),
         (
             "[[topic]]\nname = \"t\"\nsubscriptions = [{ name = \"s\", filter = { subjct = \"x\" } }]\n",
@@ -151,11 +151,11 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         ),
         (
             "[[topic]]\nname = \"t\"\nsubscriptions = [{ name = \"s\", filter = {} }]\n",
-            "a filter that compares nothing lets everything through",
+            "an empty filter matches all messages",
         ),
         (
             "[[topic]]\nname = \"t\"\nsubscriptions = [{ name = \"s\", filter = { properties = { a = [1] } } }]\n",
-            "`a` in `properties` of a filter: it takes texts, numbers, true and false",
+            "`a` in `properties` of a filter must be a string, number or boolean",
         ),
         (
             "[[topic]]\nname = \"t\"\nsubscriptions = [{ name = \"s\", filter = \"a = 1\", rules = [{ name = \"r\" }] }]\n",
@@ -186,7 +186,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
             "[[endpoint]]\nname = \"e\"\nsource = { topic = \"t\", subscription = \"s\" }\n",
             "there is no subscription \"t/s\"; add { name = \"s\" } to the subscriptions of topic \"t\"",
         ),
-        ("[[endpoint]]\nname = \"e\"\nsource = { topic = \"t\" }\n", "a source is { queue = NAME } or"),
+        ("[[endpoint]]\nname = \"e\"\nsource = { topic = \"t\" }\n", "a source must be { queue = NAME } or"),
         (
             "[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\nretry = { strategy = \"exponental\" }\n[[queue]]\nname = \"q\"\n",
             "did you mean \"exponential\"?",
@@ -205,7 +205,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         ),
         (
             "[[queue]]\nname = \"q\"\n[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\ninbox = { lease = \"5s\" }\n",
-            "sprag.toml:6:19: `lease` of an inbox is for `mode = \"lease\"` [SPR0104]",
+            "sprag.toml:6:19: `lease` of an inbox requires `mode = \"lease\"` [SPR0104]",
         ),
         (
             "[[queue]]\nname = \"q\"\n[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\ninbox = { mode = \"lease\", lease = \"0s\" }\n",
@@ -213,7 +213,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         ),
         (
             "[[queue]]\nname = \"q\"\nrequires_session = true\n[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\ninbox = { mode = \"lease\" }\n",
-            "sprag.toml:5:8: endpoint \"e\" has a source with sessions, which keep the copies of a message apart already",
+            "sprag.toml:5:8: endpoint \"e\" has a source with sessions, which already prevent concurrent duplicates",
         ),
         (
             "[[queue]]\nname = \"q\"\n[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\ninbox = { retention = \"0s\" }\n",
@@ -393,7 +393,7 @@ fn a_retention_that_is_too_short_is_warned_about() {
                 inbox = { retention = \"10m\" }\nretry = { base = \"10m\", max = \"30m\", attempts = 3 }\n";
     let warnings = right(text).warnings();
     assert_eq!(warnings.len(), 2, "{warnings:?}");
-    assert!(warnings[0].contains("forgets after 10m but a message can come back after 1h"), "{}", warnings[0]);
+    assert!(warnings[0].contains("expire after 10m but a message can be redelivered after 1h"), "{}", warnings[0]);
     assert!(warnings[1].contains("\"q\" has no ttl; parking in endpoint \"e\""), "{}", warnings[1]);
     let enough = text.replace("retention = \"10m\"", "retention = \"1h\"");
     assert_eq!(right(&enough).warnings().len(), 1, "only what no retention covers");
@@ -554,7 +554,7 @@ fn what_nimbus_s_topology_does_not_go_with() {
     for (from, to, expected) in [
         ("transport = \"prod\"", "queue = \"q\", transport = \"prod\"", "named after the endpoint: leave `queue` out"),
         ("lock_duration = \"1m\"", "filter = \"a = 1\"", "leave `filter` out"),
-        ("lock_duration = \"1m\"", "requires_session = false", "an endpoint has sessions"),
+        ("lock_duration = \"1m\"", "requires_session = false", "requires sessions"),
         ("name = \"billing\"", "name = \"resolver\"", "NimBus cannot have an endpoint named \"resolver\""),
         ("name = \"billing\"", "name = \"a/b\"", "NimBus cannot have an endpoint named \"a/b\""),
         ("transport = \"prod\", ", "", "name its `transport`"),
@@ -582,19 +582,19 @@ fn what_a_source_on_service_bus_needs() {
         Wrong { file: FILE.into(), findings }.to_string()
     };
     for (from, to, expected) in [
-        ("store = \"main\"\n", "", "give it a store that all of them use"),
-        ("store = \"main\"\n", "store = \"memory\"\n", "give it a store that all of them use"),
+        ("store = \"main\"\n", "", "use a shared database"),
+        ("store = \"main\"\n", "store = \"memory\"\n", "use a shared database"),
         ("store = \"main\"\n", "store = \"mian\"\n", "there is no [store.mian]; did you mean \"main\"? [SPR0106]"),
         ("transport = \"prod\"", "transport = \"test\"", "there is no [servicebus.test]; add [servicebus.test] with"),
         ("control_key = \"file:key.txt\"\n", "", "[host] needs `control_key`"),
         (", transport = \"prod\"", "", "`filter` of a source is for Service Bus"),
         ("kind = \"postgres\"", "kind = \"postgress\"", "did you mean \"postgres\"?"),
-        ("url = \"file:url.txt\"", "url = \"postgres://u:p@h/d\"", "secrets are not written here"),
-        ("[store.main]", "[store.memory]", "\"memory\" is always there and needs no section"),
+        ("url = \"file:url.txt\"", "url = \"postgres://u:p@h/d\"", "inline secrets are not allowed"),
+        ("[store.main]", "[store.memory]", "\"memory\" is a built-in store"),
         (
             "topic = \"shop\", subscription = \"bills\"",
             "queue = \"bills\"",
-            "`filter` of a source is for a subscription",
+            "`filter` of a source requires a subscription",
         ),
         ("file:connection.txt", "file:key.txt", "the connection string has a part without `=`"),
     ] {
@@ -657,4 +657,26 @@ fn a_store_of_this_host_under_another_name() {
     assert!(wrong(&text("kind = \"memory\"", sql)).contains("the store \"memory\" has no SQL"));
     assert!(wrong(&text("kind = \"memory\"\npool = 3", "")).contains("`pool` of [store.main] is for another kind"));
     assert!(wrong(&text("kind = \"postgres\"", "")).contains("[store.main] needs `url`"));
+}
+
+#[test]
+fn format_keys_are_read() {
+    let endpoint = "[[queue]]\nname = 'q'\n[[endpoint]]\nname = 'e'\nsource = { queue = 'q' }\n";
+    assert_eq!(right(endpoint).endpoints[0].formats, Default::default());
+    let keys = "format = 'nimbus'\npublish_format = 'masstransit'\ntype_from = '$.kind'\nid_from = 'x-id'";
+    let formats = right(&format!("{endpoint}{keys}")).endpoints.remove(0).formats;
+    assert_eq!((formats.format.unwrap().name(), formats.publish_format.name()), ("nimbus", "masstransit"));
+    assert_eq!([formats.type_from, formats.id_from].map(|it| it.unwrap().to_string()), ["$.kind", "x-id"]);
+    let findings = super::parse::parse(&format!("{endpoint}type_from = '$.a['"), Path::new(".")).unwrap_err();
+    assert_eq!(findings[0].at, Some((6, 13)));
+}
+
+#[test]
+fn only_the_control_key_keeps_its_byte_order_mark() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("key"), "\u{feff}secret\r\n").unwrap();
+    let text = "[host]\ncontrol_key = 'file:key'\n[embedded]\nkeys = [{ name = 'a', key = 'file:key' }]";
+    let config = super::parse::parse(text, folder.path()).unwrap();
+    assert_eq!(config.embedded.keys[0].key, "secret");
+    assert_eq!(config.host.control_key.unwrap(), "\u{feff}secret");
 }

@@ -10,16 +10,11 @@ use super::{
 };
 
 pub(crate) static RETENTION: Section = Section {
-    doc: "How long is kept what is known of events. Inboxes have their own `retention`.",
+    doc: "Retention of event data. Each inbox has its own `retention`.",
     keys: &[
-        key(
-            "bodies",
-            Kind::Duration("0s", "3650d"),
-            "\"7d\"",
-            "Messages of events that have ended otherwise than completed.",
-        ),
-        key("history", Kind::Duration("1h", "3650d"), "\"30d\"", "Outcomes and histories of events that have ended."),
-        key("audit", Kind::Duration("1d", "3650d"), "\"365d\"", "What operators did."),
+        key("bodies", Kind::Duration("0s", "3650d"), "\"7d\"", "Stored messages of resolved events."),
+        key("history", Kind::Duration("1h", "3650d"), "\"30d\"", "Outcomes and history of resolved events."),
+        key("audit", Kind::Duration("1d", "3650d"), "\"365d\"", "Audit log entries."),
     ],
     later: &[],
 };
@@ -28,21 +23,24 @@ pub(super) const KEEP_BODIES: Key = key(
     "keep_bodies",
     Kind::Bool,
     "false",
-    "Keeps the messages of completed events, too, for as long as `bodies` of [retention] says: to look at, export and run again.",
+    "Also store completed events' messages for `retention.bodies`, so that they can be viewed, exported \
+             and run again.",
 );
 
 pub(super) const MASK: Key = optional(
     "mask",
     Kind::Texts,
     "[\"$.card.number\", \"$.items[*].price\"]",
-    "Parts of JSON bodies that operators do not see, by path. Other bodies are hidden as a whole then. Handlers get everything. Default: none.",
+    "JSON paths to hide from operators, case-insensitive. If set, non-JSON bodies are hidden entirely. \
+             Handlers are not affected. Default: none.",
 );
 
 pub(super) fn read_retention(table: &Table<'_, '_>) -> Keep {
     let time = |name: &str| table.duration(name).expect(DECLARED);
     let keep = Keep { bodies: time("bodies"), history: time("history"), audit: time("audit") };
     if keep.bodies > keep.history && table.has("bodies") {
-        let text = "`bodies` in [retention] is longer than `history`: a message goes with its event at the latest";
+        let text = "`bodies` in [retention] is longer than `history`, but messages are deleted with their events; \
+             increase `history`";
         table.source.found(table.span_of("bodies"), read::BAD_VALUE, text);
     }
     keep
@@ -77,7 +75,7 @@ mod tests {
         assert_eq!((config.keep.bodies, config.keep.history, config.keep.audit), (Duration::ZERO, 30 * DAY, 2 * DAY));
         assert!(!config.host.masks.is_empty());
         for (text, said) in [
-            ("[host]\nmask = [\"$.a\", \"card\"]\n", "\"card\" is no path such as"),
+            ("[host]\nmask = [\"$.a\", \"card\"]\n", "\"card\" is not a JSON path such as"),
             ("[retention]\nbodies = \"60d\"\n", "longer than `history`"),
         ] {
             let findings = parse(text, Path::new("/base")).expect_err(text);

@@ -17,70 +17,71 @@ use super::{
 };
 
 pub(crate) static WEBHOOK: Section = Section {
-    doc: "Who is told what happens: an address, or a queue or topic (docs/webhooks.md).",
+    doc: "Send notifications to a URL, queue or topic (docs/webhooks.md).",
     keys: &[
-        required("name", Kind::Name, "\"alerts\"", "Its name, for the log, /readyz and metrics."),
+        required("name", Kind::Name, "\"alerts\"", "Name shown in logs, /readyz and metrics."),
         optional(
             "url",
             Kind::Text,
             "\"https://alerts.example.com/sprag\"",
-            "Where each signal is posted. An address that is a secret itself stands as `env:NAME` or `file:PATH`.",
+            "URL to post to. Use `env:NAME` or `file:PATH` if it contains a secret.",
         ),
         optional(
             "secret",
             Kind::Secret,
             "\"env:SPRAG_WEBHOOK_SECRET\"",
-            "Signs what is posted: `whsec_` and 24 to 64 bytes in base64. Needed with `url`.",
+            "Signing secret: `whsec_` followed by 24 to 64 bytes in base64. Required with `url`.",
         ),
         optional(
             "secondary",
             Kind::Secret,
             "\"env:SPRAG_OLD_WEBHOOK_SECRET\"",
-            "Signs it, too, so that the first can be replaced while the receiver still has this one.",
+            "A second signing secret, for rotation.",
         ),
         optional(
             "queue",
             Kind::Name,
             "\"operations\"",
-            "Instead of `url`: a queue or topic that gets the signals as messages.",
+            "Queue or topic that receives the notifications, instead of `url`.",
         ),
         optional(
             "transport",
             Kind::Name,
             "\"prod\"",
-            "The NAME of a [servicebus.NAME] that has `queue`. Default: the embedded engine.",
+            "The NAME of a [servicebus.NAME] that has `queue`. Default: the embedded broker.",
         ),
         key(
             "signals",
             Kind::Texts,
             "[\"dead_lettered\", \"session_blocked\", \"circuit_changed\"]",
-            "What it is told: received, completed, failed, dead_lettered, session_blocked, duplicate_detected, circuit_changed, handler_reloaded.",
+            "Signals to send: received, completed, failed, dead_lettered, session_blocked, duplicate_detected, \
+             circuit_changed, handler_reloaded.",
         ),
-        optional("endpoints", Kind::Names, "[\"billing\"]", "About these endpoints only. Default: all."),
+        optional("endpoints", Kind::Names, "[\"billing\"]", "Only notify about these endpoints. Default: all."),
         key(
             "texts",
             Kind::Bool,
             "true",
-            "Whether errors and reasons that handlers wrote are told. They may quote a message.",
+            "Include handlers' error messages and reasons, which may quote message content.",
         ),
-        key("timeout", Kind::Duration("100ms", "1m"), "\"10s\"", "How long one request to `url` may take."),
+        key("timeout", Kind::Duration("100ms", "1m"), "\"10s\"", "Request timeout."),
         key(
             "attempts",
             Kind::Count(1, 1_000),
             "12",
-            "Tries for one signal before it is dropped, with pauses from 0.5s to 1m between them; the others wait.",
+            "Attempts before a notification is dropped, with backoff from 0.5s to 1m. Later notifications wait.",
         ),
         key(
             "capacity",
             Kind::Count(1, 1_000_000),
             "1000",
-            "Signals that wait at most. Further ones are dropped and counted.",
+            "Maximum queued notifications. Further ones are dropped and counted.",
         ),
         optional(
-            "authorities",
+            "ca_files",
             Kind::Texts,
-            "[\"authority.pem\"]",
-            "Files (PEM) with certificates of authorities to trust beside the machine's own.",
+            "[\"ca.pem\"]",
+            "PEM files with CA certificates to trust in addition to the system's.",
         ),
     ],
     later: &[],
@@ -129,7 +130,7 @@ pub(super) fn read_webhook(
     let (endpoints, signals) = (table.texts("endpoints"), table.texts("signals"));
     for (key, names) in [("endpoints", &endpoints), ("signals", &signals)] {
         if names.as_ref().is_some_and(Vec::is_empty) {
-            let text = format!("`{key}` of webhook {name:?} is empty, so it would be told nothing");
+            let text = format!("`{key}` of webhook {name:?} is empty; add an entry or remove the key");
             table.source.found(table.span_of(key), read::BAD_VALUE, text);
         }
     }
@@ -141,7 +142,7 @@ pub(super) fn read_webhook(
     };
     let foreign = |keys: &[&str], with: &str| {
         for key in keys.iter().filter(|key| table.has(key)) {
-            let text = format!("`{key}` of webhook {name:?} goes with `{with}`");
+            let text = format!("`{key}` of webhook {name:?} requires `{with}`");
             table.source.found(table.span_of(key), read::BAD_VALUE, text);
         }
     };
@@ -151,7 +152,7 @@ pub(super) fn read_webhook(
             read_web(table, &name)
         }
         (false, true) => {
-            foreign(&["secret", "secondary", "timeout", "authorities"], "url");
+            foreign(&["secret", "secondary", "timeout", "ca_files"], "url");
             table.text("queue").map(|queue| {
                 let entity = EntityName::from(queue);
                 if let (None, Some(span)) = (&transport, table.span_of("queue")) {
@@ -194,7 +195,7 @@ fn read_web(table: &Table<'_, '_>, name: &str) -> Option<WebhookTo> {
     let address = Address::parse(&url).map_err(|problem| found("url", read::BAD_VALUE, problem)).ok();
     if !table.has("secret") {
         let text = format!(
-            "webhook {name:?} has no `secret`, which signs what is posted, so that the receiver knows who it is from: secret = \"env:SPRAG_WEBHOOK_SECRET\""
+            "webhook {name:?} has no `secret` to sign requests with; add secret = \"env:SPRAG_WEBHOOK_SECRET\""
         );
         table.source.found(table.span(), read::MISSING, text);
     }
@@ -205,7 +206,7 @@ fn read_web(table: &Table<'_, '_>, name: &str) -> Option<WebhookTo> {
             Secret::parse(&secret).map_err(|problem| found(key, read::SECRET, &problem)).ok()
         })
         .collect();
-    let authorities = table.texts("authorities").unwrap_or_default();
+    let authorities = table.texts("ca_files").unwrap_or_default();
     Some(WebhookTo::Web {
         address: address?,
         secrets,
@@ -313,16 +314,16 @@ mod tests {
             ("", "needs either `url` or `queue`"),
             ("url = \"https://a/\"\nqueue = \"q\"", "needs either `url` or `queue`"),
             ("url = \"https://a/\"", "has no `secret`"),
-            ("url = \"https://a/\"\nsecret = \"whsec_x\"", "secrets are not written here"),
+            ("url = \"https://a/\"\nsecret = \"whsec_x\"", "inline secrets are not allowed"),
             ("url = \"https://a/\"\nsecret = \"file:weak\"", "24 to 64 bytes"),
             ("url = \"a/b\"\nsecret = \"file:secret\"", "not an address"),
             ("url = \"https://me:pw@a/\"\nsecret = \"file:secret\"", "name or password"),
             ("url = \"env:SPRAG_NO_SUCH\"\nsecret = \"file:secret\"", "is not set"),
-            ("queue = \"q\"\nsecret = \"file:secret\"", "goes with `url`"),
+            ("queue = \"q\"\nsecret = \"file:secret\"", "requires `url`"),
             ("queue = \"qq\"", "there is no queue \"qq\"; did you mean \"q\"?"),
             ("queue = \"x\"\ntransport = \"prod\"", "there is no [servicebus.prod]"),
             ("queue = \"q\"\nsignals = [\"fialed\"]", "did you mean \"failed\"?"),
-            ("queue = \"q\"\nsignals = []", "told nothing"),
+            ("queue = \"q\"\nsignals = []", "is empty"),
             ("queue = \"q\"\nendpoints = [\"f\"]", "there is no endpoint \"f\""),
             ("queue = \"q\"\n[[webhook]]\nname = \"w\"\nqueue = \"q\"", "two webhooks named \"w\""),
         ] {

@@ -135,10 +135,10 @@ fn intake_changed(name: &str, verb: &str, input: &serde_json::Value, plain: &Pla
 pub(crate) fn purge_inbox(args: &PurgeInboxArgs) -> Outcome {
     if !args.yes {
         return Err(Failure::usage(format!(
-            "this deletes the inbox records of {:?} before {}; a redelivery of one runs again",
+            "this deletes the inbox records of {:?} before {}; duplicates of those messages will be processed again",
             args.endpoint, args.before
         ))
-        .help("add --yes to do it"));
+        .help("add --yes to confirm"));
     }
     let done: Done = Client::connect(&args.host)?.post(
         "inbox/purge",
@@ -193,7 +193,7 @@ fn told(action: &Action, as_json: bool) -> Outcome {
         }
         _ => {
             anstream::eprintln!(
-                "{WAITING}still open:{WAITING:#} action {} is accepted and waits for its session",
+                "{WAITING}still open:{WAITING:#} action {} is queued for its session; follow it with `sprag audit`",
                 action.id
             );
             Ok(Exit::TryAgain)
@@ -221,7 +221,7 @@ fn on_group(
     follow: &FollowArgs,
 ) -> Outcome {
     if follow.endpoint.is_some() {
-        return Err(Failure::usage("a group belongs to one endpoint already; leave --endpoint out"));
+        return Err(Failure::usage("--endpoint cannot be used with --group: the group determines the endpoint"));
     }
     let input = json!({
         "session": group.session, "digest": group.digest, "since": group.since.map(Time), "until": group.until.map(Time),

@@ -27,9 +27,9 @@ Examples:
   sprag backup /backups/monday.db --dir /var/lib/sprag
   kubectl exec sprag-0 -- sprag backup - > monday.db")]
 pub(crate) struct BackupArgs {
-    /// File to make, where nothing may be yet; - for standard output
+    /// Output file, which must not exist; - for standard output
     pub file: PathBuf,
-    /// What was written as JSON
+    /// Print the path and size as JSON
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
@@ -42,15 +42,15 @@ Examples:
   sprag restore /backups/monday.db
   sprag restore /backups/monday.db --data /var/lib/sprag --replace")]
 pub(crate) struct RestoreArgs {
-    /// What `sprag backup` has written; - for standard input
+    /// File written by `sprag backup`; - for standard input
     pub file: PathBuf,
-    /// Data folder of the host [default: as the configuration says]
+    /// Data directory [default: from the configuration]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Move what the folder has of a host into replaced-TIME in it; else it must have nothing
+    /// Move existing data to a replaced-TIME subdirectory instead of failing
     #[arg(long)]
     pub replace: bool,
-    /// Configuration file, which says where the data folder is
+    /// Configuration file that names the data directory
     #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE", default_value = "sprag.toml")]
     pub config: PathBuf,
 }
@@ -58,9 +58,10 @@ pub(crate) struct RestoreArgs {
 pub(crate) fn backup(args: &BackupArgs) -> Outcome {
     let is_piped = args.file == Path::new(STANDARD);
     if is_piped && args.json {
-        return Err(Failure::usage("standard output has the backup, so it cannot have --json as well"));
+        return Err(Failure::usage("--json cannot be used when the backup goes to standard output"));
     }
-    let failed = |error: io::Error| Failure::failed(format!("no backup in {}: {error}", args.file.display()));
+    let failed =
+        |error: io::Error| Failure::failed(format!("cannot write the backup to {}: {error}", args.file.display()));
     // Before the host copies all that it has in vain.
     if !is_piped && fs::symlink_metadata(&args.file).is_ok() {
         return Err(failed(io::ErrorKind::AlreadyExists.into()));
@@ -110,16 +111,13 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
     .map_err(|error| {
         let failure = Failure::failed(error.to_string());
         match error {
-            RestoreError::Taken { .. } => failure.help("--replace puts it aside"),
+            RestoreError::Taken { .. } => failure.help("add --replace to move the existing data to a subdirectory"),
             _ => failure,
         }
     })?;
     if let Some(replaced) = replaced {
-        anstream::eprintln!("what was there is in {}", replaced.display());
+        anstream::eprintln!("moved the previous data to {}", replaced.display());
     }
-    anstream::eprintln!(
-        "restored into {}; what was done since the backup is not known there: its messages may come again",
-        data.display()
-    );
+    anstream::eprintln!("restored into {}; messages processed since the backup may be processed again", data.display());
     Ok(Exit::Done)
 }

@@ -42,13 +42,13 @@ pub(crate) struct ParkedArgs {
 pub(crate) enum ParkedVerb {
     /// List parked messages
     List(PlaceArgs),
-    /// Say what is recorded of a deferred event, and whether the broker has its message
+    /// Check whether the broker still has a deferred event's message
     Check(RecordArgs),
-    /// Skip the tracking record of a deferred event whose message is nowhere; nothing else is touched
+    /// Mark a deferred event as skipped when its message no longer exists
     SkipRecord {
         #[command(flatten)]
         record: RecordArgs,
-        /// Why
+        /// Reason for the audit log
         #[arg(long)]
         reason: String,
     },
@@ -59,7 +59,7 @@ pub(crate) struct RecordArgs {
     /// Event id or message id
     #[arg(value_parser = id::parse)]
     pub event: String,
-    /// Its endpoint, when several have the id
+    /// Endpoint, if the id exists on more than one
     #[arg(long)]
     pub endpoint: Option<String>,
     #[command(flatten)]
@@ -72,13 +72,13 @@ pub(crate) struct ExportArgs {
     /// Event id or message id
     #[arg(value_parser = id::parse)]
     pub event: String,
-    /// Its endpoint, when several have the id
+    /// Endpoint, if the id exists on more than one
     #[arg(long)]
     pub endpoint: Option<String>,
-    /// The file, which must not be there yet [default: standard output]
+    /// Output file, which must not exist [default: standard output]
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
-    /// With the parts that `mask` hides; for owners, and audited
+    /// Include masked values; requires the owner role and is audited
     #[arg(long)]
     pub unmasked: bool,
     #[command(flatten)]
@@ -91,12 +91,12 @@ Examples:
   sprag import order-17.json
   sprag import order-17.json --to billing-test")]
 pub(crate) struct ImportArgs {
-    /// A file that `sprag export` has written; - for standard input
+    /// File written by `sprag export`; - for standard input
     pub file: PathBuf,
-    /// Another endpoint than the one that it was exported from
+    /// Destination endpoint [default: the original endpoint]
     #[arg(long, value_name = "ENDPOINT")]
     pub to: Option<String>,
-    /// Under its own ids, so that an inbox that knows them takes it for a duplicate
+    /// Keep the original ids, so that deduplication applies
     #[arg(long)]
     pub keep_id: bool,
     #[command(flatten)]
@@ -120,9 +120,9 @@ pub(crate) fn check_record(args: &RecordArgs) -> Outcome {
         event.updated_at
     ))?;
     let recorded = check.recorded.as_ref().map_or_else(
-        || "no end of it".to_owned(),
+        || "no final outcome".to_owned(),
         |end| {
-            let later = if end.is_overtaken { "; something came after it, of which this says nothing" } else { "" };
+            let later = if end.is_overtaken { "; the event changed again later" } else { "" };
             format!("{} at {}, attempt {}{later}", end.outcome.name(), end.at, end.attempt)
         },
     );
@@ -130,7 +130,7 @@ pub(crate) fn check_record(args: &RecordArgs) -> Outcome {
     let style = if check.message == Presence::Found { GOOD } else { WAITING };
     output::line(&format!("{FAINT}message{FAINT:#}   {style}{}{style:#}", check.message.name()))?;
     output::line("")?;
-    let mut table = output::Table::new(&["PLACE", "PART", "LOOKED AT", "FOUND", "UNKNOWN"]);
+    let mut table = output::Table::new(&["ENTITY", "SUBQUEUE", "SCANNED", "FOUND", "UNKNOWN"]);
     for place in &check.places {
         let part = serde_json::to_value(place.part).map_err(|error| Failure::failed(error.to_string()))?;
         table.row(vec![
@@ -162,10 +162,7 @@ pub(crate) fn skip_record(args: &RecordArgs, reason: &str) -> Outcome {
     if args.plain.json {
         output::json(&skipped)?;
     } else {
-        anstream::eprintln!(
-            "the record of {} is skipped; nothing else was touched",
-            output::id(skipped.event.event_id.as_str())
-        );
+        anstream::eprintln!("marked {} as skipped", output::id(skipped.event.event_id.as_str()));
     }
     Ok(Exit::Done)
 }
@@ -179,7 +176,7 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
         .map_err(|error| Failure::failed(format!("cannot read the host's export: {error}")).code("SPR0303"))?;
     if !exported.masked.is_empty() {
         anstream::eprintln!(
-            "hidden in it: {}; it cannot be imported. An owner gets all of it with --unmasked",
+            "masked: {}; this export cannot be imported. Owners can export with --unmasked",
             exported.masked.join(", ")
         );
     }

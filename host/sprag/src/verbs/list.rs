@@ -144,7 +144,7 @@ fn list_events(args: &EventListArgs) -> Outcome {
         "events",
         &query,
         "no events",
-        &["EVENT", "ENDPOINT", "SESSION", "TYPE", "OUTCOME", "RUNS", "CHANGED", "WHY"],
+        &["EVENT", "ENDPOINT", "SESSION", "TYPE", "OUTCOME", "RUNS", "CHANGED", "REASON"],
         |event: &Event| {
             vec![
                 id_cell(&event.event_id),
@@ -228,7 +228,7 @@ fn show(id: &str, endpoint: Option<&String>, plain: &PlainArgs) -> Outcome {
         output::line(&format!("{FAINT}{name:<12}{FAINT:#} {value}"))?;
     }
     output::line("")?;
-    let mut table = output::Table::new(&["AT", "WHAT", "RUN", "OUTCOME", "WAITED", "TOOK", "VERSION", "BY", "WHY"]);
+    let mut table = output::Table::new(&["AT", "STEP", "RUN", "OUTCOME", "WAITED", "TOOK", "VERSION", "BY", "REASON"]);
     for line in &detail.history {
         table.row(vec![
             time(line.at),
@@ -251,19 +251,16 @@ fn show(id: &str, endpoint: Option<&String>, plain: &PlainArgs) -> Outcome {
     if let Some(message) = &detail.message {
         output::line("")?;
         if !message.masked.is_empty() {
-            anstream::eprintln!(
-                "hidden in the body: {}; an owner sees it with `sprag export --unmasked`",
-                message.masked.join(", ")
-            );
+            anstream::eprintln!("masked: {}; owners can use `sprag export --unmasked`", message.masked.join(", "));
         }
         show_message(message)?;
     } else {
-        let why = detail.why_no_message.as_deref().map_or_else(|| "there is none".into(), output::safe);
+        let why = detail.why_no_message.as_deref().map_or_else(|| "it was not stored".into(), output::safe);
         anstream::eprintln!("no message to show: {why}");
     }
     if let Some(original) = &detail.original {
         output::line("")?;
-        output::line(&format!("{FAINT}before it was changed (`sprag resubmit --original` runs this one):{FAINT:#}"))?;
+        output::line(&format!("{FAINT}original message (used by `sprag resubmit --original`):{FAINT:#}"))?;
         show_message(original)?;
     }
     Ok(Exit::Done)
@@ -275,7 +272,7 @@ fn show_message(message: &MessageView) -> Result<(), Failure> {
     }
     match (body_text(message), &message.body_base64) {
         (Some(body), _) => output::line(&output::safe(&body)),
-        (None, Some(_)) => output::line(&format!("({} bytes that are no text; see --json)", message.body_bytes)),
+        (None, Some(_)) => output::line(&format!("({} bytes of binary data; see --json)", message.body_bytes)),
         (None, None) if message.body_bytes > 0 => output::line("(hidden)"),
         (None, None) => output::line("(no body)"),
     }
@@ -285,7 +282,7 @@ fn show_message(message: &MessageView) -> Result<(), Failure> {
 fn body_text(message: &MessageView) -> Option<String> {
     let bytes =
         message.body.clone().map(String::into_bytes).or_else(|| base64_decode(message.body_base64.as_ref()?))?;
-    text::decode(&bytes).ok().map(Into::into)
+    text::decode_body(&bytes).ok().map(Into::into)
 }
 
 fn write_table(table: output::Table) -> Result<(), Failure> {
@@ -301,11 +298,11 @@ fn show_relations(detail: &EventDetail) -> Result<(), Failure> {
         let all: Vec<String> = events.unwrap_or_default().iter().map(one).collect();
         Cell::from((!all.is_empty()).then(|| all.join(", ")))
     };
-    let mut table = output::Table::new(&["", "MESSAGE", "TO", "TYPE", "AT", "BECAME"]);
+    let mut table = output::Table::new(&["", "MESSAGE", "TO", "TYPE", "AT", "OUTCOME"]);
     let none = || Cell::from(None::<&str>);
     if let Some(cause) = &detail.cause {
         let events = became(cause.events.as_deref());
-        table.row(vec![cell("came from"), id_cell(&cause.message_id), none(), none(), none(), events]);
+        table.row(vec![cell("caused by"), id_cell(&cause.message_id), none(), none(), none(), events]);
     }
     for other in &detail.elsewhere {
         table.row(vec![
@@ -337,7 +334,7 @@ fn show_relations(detail: &EventDetail) -> Result<(), Failure> {
         (all + u64::from(line.published_count), listed + line.published.len() as u64)
     });
     if all > listed {
-        anstream::eprintln!("{} more messages left with it", all - listed);
+        anstream::eprintln!("{} more published messages are not shown", all - listed);
     }
     Ok(())
 }
@@ -377,9 +374,7 @@ pub(crate) fn sessions(args: &SessionsArgs) -> Outcome {
     // Only a state that is none of ours blocks a session without an event.
     let is_strange = |session: &SessionLine| session.blocked_by.as_ref().is_some_and(|block| block.event_id.is_none());
     if !plain.json && listing.items.iter().any(is_strange) {
-        anstream::eprintln!(
-            "unreadable: a state that Sprag has not written; `sprag mend-session SESSION --reason R` has it made anew"
-        );
+        anstream::eprintln!("to rebuild an unreadable session state, run `sprag repair-session SESSION --reason TEXT`");
     }
     Ok(Exit::Done)
 }
@@ -390,7 +385,7 @@ pub(crate) fn parked(args: &PlaceArgs) -> Outcome {
         "parked",
         &placed(args),
         "nothing is parked",
-        &["EVENT", "ENDPOINT", "SESSION", "PLACE", "TYPE", "PARKED"],
+        &["EVENT", "ENDPOINT", "SESSION", "POSITION", "TYPE", "PARKED"],
         |message: &ParkedMessage| {
             vec![
                 id_cell(&message.event_id),
@@ -453,9 +448,9 @@ pub(crate) fn dead_letters(args: DeadLettersArgs) -> Outcome {
             let body = json!({ "entity": entity, "sequence_numbers": sequence_numbers, "all": all, "reason": reason });
             let done: Replayed = Client::connect(&host)?.post("dead-letters/replay", &[], &body)?;
             output::unaudited(done.audit_error.as_deref());
-            anstream::eprintln!("put back: {}", done.count);
+            anstream::eprintln!("replayed: {}", done.count);
             let Some(why) = done.why_left else { return Ok(Exit::Done) };
-            anstream::eprintln!("left among the dead letters: {}; {}", done.left, output::safe(&why));
+            anstream::eprintln!("not replayed: {}; {}", done.left, output::safe(&why));
             return Ok(Exit::Failed);
         }
     };
@@ -513,7 +508,7 @@ pub(crate) fn handlers(args: &HandlersArgs) -> Outcome {
         &args.plain,
         "handlers",
         &query,
-        "no handlers; put a component into the handlers folder",
+        "no handlers; build one with `sprag build PROJECT --out handlers`",
         &["HANDLER", "STATE", "VERSION", "TYPES", "ENDPOINTS", "GRANTS", "TIME", "MEMORY", "RUNS", "LOADED", "ERROR"],
         |handler: &Handler| {
             let style = match handler.state.as_str() {
@@ -544,7 +539,7 @@ pub(crate) fn endpoints(args: &PlainArgs) -> Outcome {
         "endpoints",
         &Query::new(),
         "no endpoints",
-        &["ENDPOINT", "STATE", "SOURCE", "INBOX", "ACTIVE", "SCHEDULED", "PARKED", "SINCE", "DEAD", "WHY"],
+        &["ENDPOINT", "STATE", "SOURCE", "INBOX", "ACTIVE", "SCHEDULED", "PARKED", "SINCE", "DEAD", "REASON"],
         |endpoint: &Endpoint| {
             let style = if endpoint.state == "running" { output::GOOD } else { WAITING };
             vec![
@@ -575,8 +570,8 @@ pub(crate) fn audit(args: &AuditArgs) -> Outcome {
         &args.page.plain,
         "audit",
         &query,
-        "nobody did anything of that kind",
-        &["AT", "BY", "VERB", "ENDPOINT", "TARGET", "COUNT", "OPEN", "APPLIED", "CONFLICT", "WHY"],
+        "no matching audit entries",
+        &["AT", "BY", "ACTION", "ENDPOINT", "TARGET", "COUNT", "OPEN", "APPLIED", "CONFLICT", "REASON"],
         |row: &AuditLine| {
             vec![
                 time(row.at),
@@ -646,7 +641,7 @@ pub(crate) fn peek(args: &PeekArgs) -> Outcome {
         &args.page.plain,
         "peek",
         &query,
-        "nothing there",
+        "no messages",
         &["NUMBER", "MESSAGE", "SESSION", "ENQUEUED", "DELIVERIES", "BYTES", "BODY"],
         |peeked: &PeekedMessage| {
             vec![

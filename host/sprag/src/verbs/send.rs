@@ -64,12 +64,12 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
     let sent: AllSent = client.post("send", &[], &input)?;
     output::unaudited(sent.audit_error.as_deref());
     let Some(sent) = sent.messages.items.first() else {
-        return Err(Failure::failed("the host answered without a message"));
+        return Err(Failure::failed("the host did not confirm the message"));
     };
     if args.json {
         output::json(sent)?;
     } else {
-        let number = sent.sequence_number.map(|number| format!(" as number {number}")).unwrap_or_default();
+        let number = sent.sequence_number.map(|number| format!(" (sequence number {number})")).unwrap_or_default();
         let id = sent.message_id.as_ref().map(|id| output::id(id.as_str())).unwrap_or_default();
         anstream::eprintln!("sent {id} to {}{number}", output::id(&args.entity));
     }
@@ -104,7 +104,7 @@ pub(crate) fn read_body(argument: &str, binary: bool) -> Result<Vec<u8>, Failure
         return Ok(bytes);
     }
     let is_utf8 = str::from_utf8(&bytes).is_ok();
-    match text::decode(&bytes) {
+    match text::decode_body(&bytes) {
         // JSON parsers reject a byte order mark. Other UTF-8 text, such as CSV for Excel, may need it.
         Ok(text) if !is_utf8 || serde_json::from_str::<IgnoredAny>(&text).is_ok() => Ok(text.as_bytes().to_vec()),
         Err(error) if !is_utf8 => {
@@ -121,7 +121,7 @@ fn read_limited(from: impl Read, name: &str) -> Result<Vec<u8>, Failure> {
         .map_err(|error| Failure::usage(format!("cannot read the body from {name}: {error}")))?;
     if bytes.len() as u64 > LARGEST_BODY {
         return Err(Failure::usage(format!(
-            "the body in {name} is larger than {} MiB, the most that can be sent",
+            "the body in {name} is larger than {} MiB, the limit of the HTTP API",
             LARGEST_BODY >> 20
         )));
     }
@@ -173,7 +173,7 @@ fn lines(args: &SendArgs, file: &Path) -> Outcome {
     anstream::eprintln!(
         "sent {sent} to {}{}",
         output::id(&args.entity),
-        if bad == 0 { String::new() } else { format!(", {bad} lines left out") }
+        if bad == 0 { String::new() } else { format!(", skipped {bad} invalid") }
     );
     Ok(if bad == 0 { Exit::Done } else { Exit::Failed })
 }
@@ -210,7 +210,7 @@ impl Sender<'_> {
     fn wrong(&mut self, position: Position, error: &str) -> Result<(), Failure> {
         let text = format!("{position}: {}", error.replace(output::is_control, " "));
         if !self.args.keep_going {
-            return Err(Failure::usage(text).help("--keep-going leaves such lines out"));
+            return Err(Failure::usage(text).help("fix the message, or add --keep-going to skip invalid messages"));
         }
         self.bad += 1;
         self.progress.say(&text);

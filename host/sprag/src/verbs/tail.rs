@@ -19,7 +19,7 @@ pub(crate) fn signals(args: &TailArgs) -> Outcome {
     match client.get::<serde_json::Value>("me", &[]) {
         Err(refused) if refused.code.as_deref() == Some("SPR0210") => Err(refused),
         _ => {
-            anstream::eprintln!("the host has ended");
+            anstream::eprintln!("the host has stopped");
             Ok(Exit::Done)
         }
     }

@@ -16,11 +16,11 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenVerb {
-    /// List tokens, without themselves
+    /// List tokens without their secret values
     List(PlainArgs),
-    /// Make a token; it is printed this once
+    /// Create a token and print it once
     Create(CreateArgs),
-    /// Revoke a token at once
+    /// Revoke a token immediately
     Revoke {
         /// Token name
         #[arg(value_parser = crate::cli::id::parse)]
@@ -32,18 +32,18 @@ pub(crate) enum TokenVerb {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// Whose it is: the name that actions are audited under
+    /// Token name, shown in the audit log
     pub name: String,
-    /// What it may do
+    /// Permissions of the token
     #[arg(long, value_enum)]
     pub role: RoleArg,
-    /// The only endpoint that it sees and acts on [default: all]
+    /// Restrict the token to one endpoint [default: all]
     #[arg(long, value_name = "NAME")]
     pub endpoint: Option<String>,
-    /// How long it lives, such as 12h or 90d [default: until it is revoked]
+    /// Lifetime, such as 12h or 90d [default: until revoked]
     #[arg(long, value_name = "TIME", value_parser = crate::config::parse_duration)]
     pub expires: Option<Duration>,
-    /// The token and what is known of it as JSON
+    /// Print JSON
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
@@ -52,11 +52,11 @@ pub(crate) struct CreateArgs {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum RoleArg {
-    /// Sees everything but tokens
+    /// Read everything except tokens
     Reader,
-    /// Acts on messages and endpoints, and sends
+    /// Also send messages and act on events and endpoints
     Operator,
-    /// Makes and revokes tokens, purges inboxes
+    /// Also manage tokens, take backups and purge records
     Owner,
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn token(verb: TokenVerb) -> Outcome {
             &args,
             "tokens",
             &Vec::new(),
-            "no tokens but the host's own, which .sprag/host.json has",
+            "no named tokens; the host's own token is in .sprag/host.json",
             &["NAME", "ROLE", "ENDPOINT", "CREATED", "BY", "EXPIRES"],
             |row: &TokenLine| {
                 vec![
@@ -95,7 +95,7 @@ pub(crate) fn token(verb: TokenVerb) -> Outcome {
             output::unaudited(done.audit_error.as_deref());
             anstream::eprintln!("revoked: {name}");
             if !done.made.is_empty() {
-                anstream::eprintln!("made under this name, and not revoked: {}", done.made.join(", "));
+                anstream::eprintln!("tokens created by this token remain valid: {}", done.made.join(", "));
             }
             Ok(Exit::Done)
         }
@@ -115,7 +115,7 @@ fn create(args: &CreateArgs) -> Outcome {
         output::json(&made)?;
     } else {
         anstream::eprintln!(
-            "{} of {}; it is shown this once, give it in SPRAG_TOKEN:",
+            "created {} token {}. It is shown only once; pass it in SPRAG_TOKEN:",
             made.line.role.name(),
             made.line.name
         );

@@ -67,7 +67,7 @@ fn verbs_reach_a_host_behind_tls() {
     let run = |args: &[&str], authorities: &str| -> support::Said {
         let mut command = support::command();
         command.current_dir(elsewhere.path()).args(args).env("SPRAG_HOST", &outside).env("SPRAG_TOKEN", token);
-        command.args(["--authorities", authorities]).output().expect("runs").into()
+        command.args(["--ca-file", authorities]).output().expect("runs").into()
     };
     let root = file("root.pem");
     let sent = run(&["send", "q", "--id", "m1", "--json"], &root);
@@ -75,6 +75,6 @@ fn verbs_reach_a_host_behind_tls() {
     let peeked = run(&["peek", "q", "--json"], &root);
     assert_eq!(peeked.json()["items"][0]["message_id"], "m1", "{peeked:?}");
 
-    refused(&run(&["endpoints"], &file("other-root.pem")), 75, &["SPR0301", "--authorities"]);
+    refused(&run(&["endpoints"], &file("other-root.pem")), 75, &["SPR0301", "--ca-file"]);
     refused(&run(&["endpoints"], "nowhere.pem"), 2, &["nowhere.pem cannot be read as certificates"]);
 }

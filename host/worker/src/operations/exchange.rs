@@ -33,7 +33,7 @@ pub(super) async fn export(
     };
     let Some(kept) = kept else {
         return Err(Error::Conflict(format!(
-            "the message of event {:?} is not kept any more, and not waiting anywhere",
+            "cannot export event {:?}: its message is no longer stored; see `keep_bodies` and `retention.bodies`",
             row.outcome.event_id.as_str()
         )));
     };
@@ -142,6 +142,6 @@ async fn link(
     };
     let write = StoreWrite { history: Some(line), ..StoreWrite::default() };
     if let Err(error) = host.stores[index].write(endpoint, write).await {
-        tracing::warn!(%endpoint, event = %event_id, %error, "a copy was sent, and the event's history does not name it");
+        tracing::warn!(%endpoint, event = %event_id, %error, "sent a copy but could not record it in the event's history");
     }
 }

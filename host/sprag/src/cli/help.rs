@@ -1,0 +1,72 @@
+//! The top-level help, with commands grouped by task.
+
+use anstyle::Style;
+use clap::{Command, Subcommand as _};
+
+use super::Verb;
+
+/// Each heading with its commands.
+const GROUPS: [(&str, &str); 7] = [
+    ("Develop", "demo new build dev"),
+    ("Send", "send export import"),
+    ("Inspect", "console events tail sessions parked peek scheduled inbox audit"),
+    ("Resolve failures", "resubmit skip skip-session repair-session handoff dead-letters outbox"),
+    ("Deploy", "run check topology schema"),
+    ("Administer", "endpoints handlers token backup restore purge-inbox purge-events"),
+    ("Get help", "doctor explain completions man"),
+];
+
+/// clap lists subcommands under a single heading, so the list is written into its template.
+pub(super) fn template() -> String {
+    let commands = Verb::augment_subcommands(Command::new("sprag"));
+    let width = commands.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
+    let (bold, heading) = (Style::new().bold(), Style::new().bold().underline());
+    let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+    for (title, names) in GROUPS {
+        text += &format!("\n{heading}{title}:{heading:#}\n");
+        for name in names.split(' ') {
+            let about = commands.find_subcommand(name).and_then(Command::get_about).cloned().unwrap_or_default();
+            text += &format!("  {bold}{name:width$}{bold:#}  {about}\n");
+        }
+    }
+    text + &format!("\n{heading}Options:{heading:#}\n{{options}}{{after-help}}")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory as _, Parser as _};
+
+    use super::*;
+    use crate::cli::Cli;
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let cli = Cli::command();
+        let mut defined: Vec<&str> = cli.get_subcommands().map(Command::get_name).collect();
+        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+        defined.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, defined);
+    }
+
+    #[test]
+    fn every_command_has_an_example() {
+        for command in Cli::command().get_subcommands() {
+            let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(text.contains(&format!("  sprag {}", command.get_name())), "{}", command.get_name());
+        }
+    }
+
+    #[test]
+    fn aliases_parse_like_the_current_names() {
+        let parse = |line: &str| format!("{:?}", Cli::try_parse_from(format!("sprag {line}").split(' ')).unwrap());
+        for (alias, current) in [
+            ("mend-session s --reason r --authorities a.pem", "repair-session s --reason r --ca-file a.pem"),
+            ("send q --lines f --keep-going", "send q --file f --keep-going"),
+            ("peek q --part parked", "peek q --subqueue parked"),
+            ("audit --verb skip", "audit --action skip"),
+        ] {
+            assert_eq!(parse(alias), parse(current));
+        }
+    }
+}
