@@ -17,6 +17,9 @@ lock_duration = "PT30S"
 ttl = "14.00:00:00"
 
 [[queue]]
+name = "tally"
+
+[[queue]]
 name = "work"
 requires_session = true
 

@@ -122,7 +122,8 @@ pub fn may_be_sent(name: &str, value: Option<&str>) -> Result<(), String> {
         return Err(format!("the header name {name:?} is empty or has control characters"));
     }
     let reserved = property::RESERVED.contains(&name)
-        || (name == property::MESSAGE_TYPE && value != Some(MessageType::Event.name()));
+        || (name == property::MESSAGE_TYPE
+            && value.and_then(MessageType::from_name).is_some_and(|kind| kind != MessageType::Event));
     if reserved { Err(format!("header {name:?} is reserved for the host")) } else { Ok(()) }
 }
 
@@ -278,5 +279,6 @@ mod tests {
         }
         assert!(wrong(&format!(r#"{{"id":"{}"}}"#, "x".repeat(600))).contains("has 600 UTF-16 units; at most 512"));
         message(r#"{"headers":{"MessageType":"EventRequest"}}"#);
+        message(r#"{"headers":{"MessageType":"OrderPlaced"}}"#);
     }
 }

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     ids::{EndpointName, EventId, EventType, MessageId, SessionId},
-    message::{Body, Message, Value, property, uuid_of, uuid_text},
+    message::{Body, Message, MessageType, Value, property, uuid_of, uuid_text},
     outcome::Outcome,
     time::Timestamp,
 };
@@ -92,7 +92,10 @@ impl From<&Message> for ExportedMessage {
     fn from(message: &Message) -> Self {
         let text = |text: &Option<Arc<str>>| text.as_deref().map(str::to_owned);
         let own = |name: &str| {
-            property::RESERVED.contains(&name) || name == property::MESSAGE_TYPE || name == property::EVENT_ID
+            property::RESERVED.contains(&name)
+                || (name == property::MESSAGE_TYPE
+                    && message.text_property(name).and_then(MessageType::from_name).is_some())
+                || name == property::EVENT_ID
         };
         let headers = message.properties.iter().filter(|(name, _)| !own(name));
         let data = |bytes: &[u8]| match std::str::from_utf8(bytes) {
@@ -337,10 +340,12 @@ mod tests {
     fn what_a_host_had_added_stays_behind() {
         let mut message = Message::default();
         for name in property::RESERVED.into_iter().chain([property::MESSAGE_TYPE, property::EVENT_ID, "own"]) {
-            message.set_property(name, Value::string("x"));
+            message.set_property(name, Value::string("RetryRequest"));
         }
         let exported = ExportedMessage::from(&message);
         assert_eq!(exported.headers.keys().collect::<Vec<_>>(), ["own"]);
+        message.set_property(property::MESSAGE_TYPE, Value::string("OrderPlaced"));
+        assert_eq!(ExportedMessage::from(&message).headers[property::MESSAGE_TYPE], "OrderPlaced");
     }
 
     #[test]
