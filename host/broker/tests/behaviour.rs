@@ -641,6 +641,7 @@ async fn an_action_puts_its_message_onto_the_source() {
         by: "ida".into(),
         idempotency_key: None,
         is_edit: false,
+        newest_seen: sprag_core::ids::ActionId(0),
         control: in_session("1", &format!("skip-{event}")),
         source: "s".into(),
         store_enqueues: true,

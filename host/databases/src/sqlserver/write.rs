@@ -184,7 +184,7 @@ mod tests {
                 source_id: Some(source.into()),
                 ..sample::outcome("e", Outcome::Failed)
             };
-            Keyed::new(Event::new(&sample::endpoint(), outcome).unwrap())
+            Keyed::new(Event::new(&sample::endpoint(), outcome, false).unwrap())
         };
         assert_eq!((key("e").message_key, key("e").source_key), (None, None));
         assert_eq!(key("s").source_key, Some(digest_key("s")));
