@@ -350,11 +350,11 @@ fn unclean(why: &str, left: &[Left]) -> Failure {
         let session = run
             .session
             .as_ref()
-            .map(|session| format!(" of session {}", output::one_line(session.as_str())))
+            .map(|session| format!(" of session {}", output::id(session.as_str())))
             .unwrap_or_default();
         text.push_str(&format!(
             "\n  left: event {}{session} at endpoint {}, running for {:.1} s",
-            output::one_line(run.event_id.as_str()),
+            output::id(run.event_id.as_str()),
             run.endpoint,
             run.running_for.as_secs_f64()
         ));

@@ -61,7 +61,7 @@ pub(super) fn follow(signals: &Signals, show: Option<Show>) -> Option<Following>
 fn line(signal: &Signal) -> Option<String> {
     let took = signal.took.map(|took| format!(" {FAINT}{}{FAINT:#}", short(took))).unwrap_or_default();
     let session =
-        signal.session.as_ref().map_or_else(String::new, |session| format!(" {}", one_line(session.as_str())));
+        signal.session.as_ref().map_or_else(String::new, |session| format!(" {}", output::id(session.as_str())));
     let handler = signal.handler.as_ref().map_or_else(String::new, |handler| format!(" {FAINT}by{FAINT:#} {handler}"));
     let run = if signal.attempt > 1 { format!(" run {}", signal.attempt) } else { String::new() };
     let (word, style, rest) = match &signal.kind {
@@ -88,7 +88,7 @@ fn line(signal: &Signal) -> Option<String> {
         // What became of the message says these; a handler's file has a line by itself.
         SignalKind::Received | SignalKind::SessionBlocked { .. } | SignalKind::HandlerReloaded { .. } => return None,
     };
-    let event = one_line(signal.event_id.as_str());
+    let event = output::id(signal.event_id.as_str());
     let event_type = one_line(signal.event_type.as_str());
     Some(format!(
         "{style}{word:<13}{style:#} {}{session} {event} {FAINT}{event_type}{FAINT:#}{handler}{run}{took}{rest}",

@@ -12,7 +12,7 @@ use crate::{
 };
 
 pub(crate) fn dev(args: &DevArgs) -> Outcome {
-    start_log(LogFormat::Human, "warn")?;
+    start_log(LogFormat::Human, if args.quiet { "warn" } else { "warn,sprag::handler=info" })?;
     if !args.dir.is_dir() {
         return Err(Failure::usage(format!("{} is no folder", args.dir.display())));
     }
