@@ -26,6 +26,8 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
 /// Whether a value can be an application property: AMQP has simple types there only, and receivers need not understand others.
 pub(crate) fn is_simple(value: &Value) -> bool {
     !matches!(value, Value::List(_) | Value::Map(_) | Value::Array(_) | Value::Described(_))
+        // Service Bus also accepts .NET's DateTimeOffset, TimeSpan and Uri.
+        || sprag_core::format::dotnet_value(value).is_some()
 }
 
 /// Left out where there is nothing to say.
