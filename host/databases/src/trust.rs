@@ -6,7 +6,7 @@ use tokio_rustls::rustls::{
     self, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
+    pki_types::{CertificateDer, ServerName, UnixTime},
 };
 
 /// Why there are no authorities to trust.
@@ -26,16 +26,7 @@ pub(crate) fn roots(files: &[PathBuf]) -> Result<RootCertStore, NoTrust> {
     // Platforms have some that rustls does not take; the others do.
     let (_taken, _passed_over) = roots.add_parsable_certificates(found.certs);
     for file in files {
-        let unreadable = |problem: String| NoTrust::File { file: file.clone(), problem };
-        let mut any = false;
-        for certificate in CertificateDer::pem_file_iter(file).map_err(|error| unreadable(error.to_string()))? {
-            let certificate = certificate.map_err(|error| unreadable(error.to_string()))?;
-            roots.add(certificate).map_err(|error| unreadable(error.to_string()))?;
-            any = true;
-        }
-        if !any {
-            return Err(unreadable("there is no certificate in it".to_owned()));
-        }
+        sprag_http::read_ca_file(file, &mut roots).map_err(|problem| NoTrust::File { file: file.clone(), problem })?;
     }
     if roots.is_empty() { Err(NoTrust::Nobody) } else { Ok(roots) }
 }

@@ -57,13 +57,18 @@ impl Certificate {
 /// Of PEM files: the certificate with those that lead to its authority, and its private key.
 fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, TlsError> {
     let problem = |file: &Path, problem: String| TlsError { file: file.to_owned(), problem };
-    let certificates = CertificateDer::pem_file_iter(certificate)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+    let read = |file: &Path| match std::fs::read(file) {
+        // A byte order mark would hide the PEM block that follows it.
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "")),
+        Err(error) => Err(problem(file, error.to_string())),
+    };
+    let certificates = CertificateDer::pem_slice_iter(read(certificate)?.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
         .map_err(|error| problem(certificate, error.to_string()))?;
     if certificates.is_empty() {
         return Err(problem(certificate, "there is no certificate in it".to_owned()));
     }
-    let key = PrivateKeyDer::from_pem_file(key).map_err(|error| problem(key, error.to_string()))?;
+    let key = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes()).map_err(|error| problem(key, error.to_string()))?;
     let provider = Arc::new(crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

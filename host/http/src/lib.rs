@@ -16,10 +16,7 @@ use std::{
 use tokio_rustls::rustls::{
     RootCertStore,
     crypto::ring,
-    pki_types::{
-        CertificateDer,
-        pem::{self, PemObject as _},
-    },
+    pki_types::{CertificateDer, pem::PemObject as _},
 };
 use ureq::{
     Agent,
@@ -74,17 +71,18 @@ fn trusted(files: &[PathBuf]) -> Result<Vec<CertificateDer<'static>>, Error> {
     }
     let mut all: Vec<_> = found.certs.into_iter().filter(|it| taken.add(it.clone()).is_ok()).collect();
     for file in files {
-        all.extend(read(file, &mut taken).map_err(|problem| Error::File { file: file.clone(), problem })?);
+        all.extend(read_ca_file(file, &mut taken).map_err(|problem| Error::File { file: file.clone(), problem })?);
     }
     if all.is_empty() { Err(Error::Nobody) } else { Ok(all) }
 }
 
-fn read(file: &Path, taken: &mut RootCertStore) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let certificates = certificates.map_err(|error| match error {
-        pem::Error::Io(error) => error.to_string(),
-        other => other.to_string(),
-    })?;
+/// Adds the certificates of a PEM file to `taken` and returns them.
+pub fn read_ca_file(file: &Path, taken: &mut RootCertStore) -> Result<Vec<CertificateDer<'static>>, String> {
+    let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
+    // A byte order mark would hide the PEM block that follows it.
+    let pem = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let certificates = certificates.map_err(|error| error.to_string())?;
     for certificate in &certificates {
         taken.add(certificate.clone()).map_err(|error| error.to_string())?;
     }

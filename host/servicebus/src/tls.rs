@@ -31,9 +31,11 @@ pub(crate) fn authorities(extra: &[PathBuf]) -> Result<Vec<CertificateDer<'stati
     let mut all: Vec<_> = found.certs.into_iter().filter(|it| taken.add(it.clone()).is_ok()).collect();
     for file in extra {
         let unreadable = |problem: String| BuildError::Roots { file: file.clone(), problem };
-        let read = CertificateDer::pem_file_iter(file).map_err(|error| unreadable(error.to_string()))?;
+        let bytes = std::fs::read(file).map_err(|error| unreadable(error.to_string()))?;
+        // A byte order mark would hide the PEM block that follows it.
+        let pem = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
         let before = all.len();
-        for certificate in read {
+        for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
             let certificate = certificate.map_err(|error| unreadable(error.to_string()))?;
             taken.add(certificate.clone()).map_err(|error| unreadable(error.to_string()))?;
             all.push(certificate);
