@@ -1,7 +1,7 @@
 //! What a decision asks for: an ordered list of effects, ending one delivery.
 //!
 //! On the embedded engine a commit is one transaction. On a remote transport its effects are carried out in the order listed,
-//! which the machine chose so that a crash between any two of them is safe (spec 3, `docs/protocol.md`).
+//! which the machine chose so that a crash between any two of them is safe (spec 3, `docs/internals/protocol.md`).
 
 use std::time::Duration;
 

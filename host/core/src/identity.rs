@@ -75,7 +75,7 @@ pub fn handoff_expiry_id(endpoint: &EndpointName, source: &str, attempt: u32) ->
 }
 
 /// Hex SHA-256 over the parts, each led by its length in bytes and a colon.
-fn derived(parts: &[&str]) -> MessageId {
+pub(crate) fn derived(parts: &[&str]) -> MessageId {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update(format!("{}:", part.len()));

@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::identity::utf16_len;
+
 /// What became of an event at an endpoint (spec 1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -89,17 +91,21 @@ impl Failure {
     }
 }
 
-/// Longest text kept of an error, and longest dead-letter description, in characters (spec 3, step 8).
+/// Longest text kept of an error, and longest dead-letter description, in UTF-16 units: .NET, and so Service Bus, counts those.
 pub const MAX_TEXT: usize = 4_096;
 
-/// At most [`MAX_TEXT`] characters, cut on a character and marked.
+/// At most [`MAX_TEXT`] UTF-16 units, cut on a character and marked.
 pub fn clip(text: &str) -> String {
     const MARK: &str = " … (cut)";
-    if text.len() <= MAX_TEXT || text.chars().count() <= MAX_TEXT {
+    if text.len() <= MAX_TEXT || utf16_len(text) <= MAX_TEXT {
         return text.to_owned();
     }
-    let keep = MAX_TEXT - MARK.chars().count();
-    text.chars().take(keep).chain(MARK.chars()).collect()
+    let mut units = utf16_len(MARK);
+    let fits = |character: &char| {
+        units += character.len_utf16();
+        units <= MAX_TEXT
+    };
+    text.chars().take_while(fits).chain(MARK.chars()).collect()
 }
 
 #[cfg(test)]
@@ -113,6 +119,14 @@ mod tests {
         let cut = clip(&"é".repeat(MAX_TEXT + 1));
         assert_eq!(cut.chars().count(), MAX_TEXT);
         assert!(cut.ends_with("é … (cut)"));
+    }
+
+    /// In .NET, `"😀".Length` is 2.
+    #[test]
+    fn text_is_measured_in_utf16_units() {
+        assert_eq!(clip(&"😀".repeat(2_048)), "😀".repeat(2_048));
+        assert_eq!(clip(&"😀".repeat(2_049)), format!("{} … (cut)", "😀".repeat(2_044)));
+        assert_eq!(clip(&format!("a{}", "😀".repeat(2_048))).encode_utf16().count(), 4_095);
     }
 
     #[test]

@@ -43,10 +43,21 @@ pub struct Block {
 }
 
 impl Block {
-    /// Event ids of a block compare without case, as the seeds do; nothing else does (P29).
     pub fn is_of(&self, event_id: &EventId) -> bool {
-        self.event_id == *event_id || self.event_id.as_str().to_lowercase() == event_id.as_str().to_lowercase()
+        self.event_id == *event_id
     }
+}
+
+/// A message ended transient and waits for its next try outside the session's queue.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Backoff {
+    pub event_id: EventId,
+    /// Transient results in a row.
+    pub failures: u32,
+    pub until: Timestamp,
+    /// The scheduled message that ends the wait, whatever the clock of the host that receives it says.
+    pub ended_by: MessageId,
 }
 
 /// An operator gave up on everything parked below a sequence.
@@ -66,6 +77,7 @@ pub struct SessionState {
     /// The parking number that the next parked message gets.
     pub next_sequence: u32,
     pub skip_parked: Option<SkipParked>,
+    pub backoff: Option<Box<Backoff>>,
     /// Members that are not ours, kept as they are.
     pub unknown: Map<String, Value>,
 }
@@ -103,6 +115,8 @@ struct Ours {
     skip_reason: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     skip_by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backoff: Option<Box<Backoff>>,
 }
 
 /// NimBus's list of broker-deferred messages: it round-trips, and an empty one counts as not there.
@@ -150,6 +164,7 @@ impl SessionState {
                 reason: ours.skip_reason.unwrap_or_default(),
                 by: ours.skip_by.unwrap_or_default(),
             }),
+            backoff: ours.backoff,
             unknown: wire.unknown,
         })
     }
@@ -167,13 +182,14 @@ impl SessionState {
             skip_below: self.skip_parked.as_ref().map(|skip| skip.below),
             skip_reason: self.skip_parked.as_ref().map(|skip| skip.reason.clone()),
             skip_by: self.skip_parked.as_ref().map(|skip| skip.by.clone()),
+            backoff: self.backoff.clone(),
         };
         let wire = Wire {
             blocked_by_event_id: self.block.as_ref().map(|block| block.event_id.clone()),
             blocked_by_message_id: self.block.as_ref().and_then(|block| block.source_id.clone()),
             deferred_count: self.parked.into(),
             next_deferral_sequence: self.next_sequence.into(),
-            sprag: (self.block.is_some() || self.skip_parked.is_some()).then_some(ours),
+            sprag: (self.block.is_some() || self.skip_parked.is_some() || self.backoff.is_some()).then_some(ours),
             unknown: self.unknown.clone(),
         };
         Some(serde_json::to_vec(&wire).expect("names and numbers are always JSON"))
@@ -213,6 +229,12 @@ mod tests {
             parked: 2,
             next_sequence: 9,
             skip_parked: Some(SkipParked { below: 4, reason: "gone".into(), by: "ann".into() }),
+            backoff: Some(Box::new(Backoff {
+                event_id: "E1".into(),
+                failures: 2,
+                until: Timestamp(8),
+                ended_by: "w".into(),
+            })),
             unknown: Map::from_iter([("Theirs".to_owned(), Value::from(1))]),
         };
         let bytes = state.to_bytes().expect("not idle");
@@ -233,12 +255,11 @@ mod tests {
         assert_eq!(written["BlockedByEventId"], "e-1");
     }
 
-    /// Case 46: the blocker's id compares without case.
     #[test]
-    fn blocker_compares_without_case() {
+    fn blocker_compares_byte_for_byte() {
         let state = read(r#"{"BlockedByEventId":"AbC"}"#);
-        assert!(state.is_blocked_by(&"aBc".into()));
-        assert!(!state.is_blocked_by(&"abd".into()));
+        assert!(state.is_blocked_by(&"AbC".into()));
+        assert!(!state.is_blocked_by(&"Abc".into()));
     }
 
     #[test]

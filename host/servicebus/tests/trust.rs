@@ -44,6 +44,8 @@ impl Host {
                 sessions: true,
                 inbox: true,
                 retry: None,
+                backoff: Duration::from_secs(1),
+                max_deliveries: 10,
                 host_ended_limit: 3,
                 keep_bodies: false,
                 seal: Seal::new(b"the hosts' key"),
@@ -56,7 +58,7 @@ impl Host {
     }
 
     fn read(&self, delivery: &Delivery) -> Arrival {
-        Arrival::read(&EntityName::from(QUEUE), delivery, &self.rules.seal)
+        Arrival::read(&EntityName::from(QUEUE), delivery, &self.rules.seal, &Default::default())
     }
 
     async fn next(&self) -> Delivery {

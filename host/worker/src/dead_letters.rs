@@ -5,13 +5,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     ids::SequenceNumber,
-    machine::Arrival,
+    machine::{self, Arrival},
     message::{Delivery, LockToken, MessageType, Origin, property},
     outcome::{Failure, Outcome},
     seal::Seal,
     time::Timestamp,
 };
-use sprag_store::Question;
 use sprag_transport::{Error, Peeked, Place};
 use tokio::time::Instant;
 use tracing::debug;
@@ -19,6 +18,7 @@ use tracing::debug;
 use crate::{
     config::EndpointConfig,
     endpoint::Endpoint,
+    identify::{self, Identified},
     signal::{Signal, SignalKind, Signals},
     worker::{Stop, Wait},
 };
@@ -105,7 +105,20 @@ pub(crate) fn read(config: &EndpointConfig, seal: &Seal, dead: &Peeked) -> Arriv
         id_assigned: false,
         message: Arc::new(dead.message.clone()),
     };
-    Arrival::read(&config.source, &delivery, seal)
+    Arrival::read(&config.source, &delivery, seal, &config.formats)
+}
+
+/// The same under the event id that the store tracks it by.
+pub(crate) async fn identify(
+    config: &EndpointConfig,
+    seal: &Seal,
+    peeked: &Peeked,
+) -> Result<Arrival, sprag_store::Error> {
+    Ok(look_up(config, read(config, seal, peeked)).await?.arrival)
+}
+
+async fn look_up(config: &EndpointConfig, arrival: Arrival) -> Result<Identified, sprag_store::Error> {
+    identify::identify(config, &Arc::default(), Arrival { repeated: true, ..arrival }, None).await
 }
 
 /// Whether the message would have led to a run of its event. Without a deadline or a settlement the event is not at its end.
@@ -137,15 +150,8 @@ pub(crate) async fn note(
     if !is_of_event(&arrival) || !is_transports && !REASONS.contains(&reason.as_str()) {
         return Ok(());
     }
-    let question = Question {
-        endpoint: &config.name,
-        message_id: arrival.message_id.as_ref(),
-        source_id: arrival.stands_for.as_ref(),
-        event_id: &arrival.event_id,
-        inbox: false,
-        outcome: true,
-    };
-    let known = config.store.check(question).await?;
+    let Identified { arrival, answer: known, .. } = look_up(config, arrival).await?;
+    let claims_event = machine::claims_event(&arrival, &known);
     // Final: noted before, and perhaps run again since by an operator.
     if known.is_final || known.outcome.as_ref().is_some_and(|stored| stored.outcome.is_final()) {
         return Ok(());
@@ -168,6 +174,7 @@ pub(crate) async fn note(
     };
     let source = arrival.source_id().cloned();
     let write = StoreWrite {
+        claims_event,
         finals: source.iter().chain(&arrival.message_id).cloned().collect::<BTreeSet<_>>().into_iter().collect(),
         outcome: Some(OutcomeWrite {
             event_id: arrival.event_id.clone(),

@@ -1,22 +1,25 @@
 //! The way of one message: take its lease where there are leases, ask the store, decide, run, decide again, commit.
 
 use std::{
+    borrow::Cow,
     sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
 use sprag_core::{
+    action::Action,
     effect::{Commit, Effect, HistoryKind, HistoryLine, StoreWrite},
-    ids::SequenceNumber,
-    machine::{self, Answer, Arrival, Claim, Concluded, Ended, Known, Next},
+    format::{self, PublishContext},
+    identity,
+    machine::{self, Arrival, Claim, Concluded, Ended, Known, Next},
     message::{Delivery, Message, MessageType, Origin, Value, property},
     outcome::{Failure, kind},
-    run::{End, UnitOfWork},
+    run::{End, Outgoing, UnitOfWork},
     session_state::SessionState,
     time::Timestamp,
 };
 use sprag_runtime::{RunInput, RunOutput, RunSql};
-use sprag_store::{Question, Written};
+use sprag_store::Written;
 use sprag_transport::{CommitError, Held, Session, Settlement};
 use tokio::time::Instant;
 use tracing::{debug, error, warn};
@@ -26,12 +29,14 @@ use crate::{
     dead_letters,
     endpoint::Endpoint,
     flight,
-    handlers::{Handler, Resolved},
+    handlers::{self, Handler, Resolved},
+    identify::{self, Identified},
     intake::Pass,
     lease::{Lease, Taken},
     resolver,
     signal::{Counters, Signal, SignalKind, Told},
     sql::Transaction,
+    suspects::{self, Crashes, RunPermit},
     trace::{self, Ending, Stopped, Trail},
 };
 
@@ -47,6 +52,8 @@ pub(crate) struct Live {
 pub(crate) enum Step {
     /// Decided and settled.
     Settled,
+    /// It waits for its next try, and its session goes on. A parked copy is still to be released.
+    Postponed,
     /// What is parked comes first; then the delivery is to be handled again.
     Drain,
     /// Undecided: it is to be settled like this, and its session to rest for so long.
@@ -57,8 +64,6 @@ pub(crate) enum Step {
 
 /// Most repetitions of a run whose state had changed meanwhile (P4).
 const MAX_CONFLICTS: u32 = 10;
-/// Longest pause before a delivery that ended transiently comes again.
-const MAX_BACK_OFF: Duration = Duration::from_secs(30);
 /// Kind of the history line of a run whose commit did not happen.
 const NOT_COMMITTED: &str = "not-committed";
 /// Hops after which a message is taken for a loop (spec 9).
@@ -74,7 +79,7 @@ pub(crate) async fn handle(
     delivery: &Delivery,
     again: bool,
 ) -> (Step, Option<Ending>) {
-    let arrival = Arrival::read(&endpoint.config.source, delivery, &endpoint.rules.seal);
+    let arrival = Arrival::read(&endpoint.config.source, delivery, &endpoint.rules.seal, &endpoint.config.formats);
     if !again {
         Counters::add(&endpoint.counters.received);
         endpoint.signals.received(&endpoint.config.name, &arrival);
@@ -104,14 +109,31 @@ async fn handle_once(
     arrival: &Arrival,
     too_large: &OnceLock<String>,
 ) -> (Step, Option<Ending>) {
-    let lease = match Lease::take(endpoint, arrival).await {
-        Taken::Lease(lease) => lease,
-        Taken::InProgress { left } => return (in_progress(endpoint, arrival, left), None),
-        Taken::Stopping => return (Step::GiveBack { settlement: Settlement::Release, pause: Duration::ZERO }, None),
+    let stopping = || (Step::GiveBack { settlement: Settlement::Release, pause: Duration::ZERO }, None);
+    let mut arrival = Cow::Borrowed(arrival);
+    let (lease, facts) = loop {
+        let lease = match Lease::take(endpoint, &arrival).await {
+            Taken::Lease(lease) => lease,
+            Taken::InProgress { left } => return (in_progress(endpoint, &arrival, left), None),
+            Taken::Stopping => return stopping(),
+        };
+        match ask(endpoint, &arrival, &live.state).await {
+            Some(facts) if facts.identified.arrival.leased_as() == arrival.leased_as() => break (lease, facts),
+            // The store knows the message by its transport id, so the lease has to be on that.
+            Some(facts) => {
+                lease.let_go().await;
+                arrival = Cow::Owned(facts.identified.arrival);
+            }
+            None => {
+                lease.let_go().await;
+                return stopping();
+            }
+        }
     };
+    let arrival = &facts.identified.arrival;
     let trail = endpoint.signals.tracer().and_then(|tracer| tracer.takes(&endpoint.config, delivery, arrival));
     let way = Way { endpoint, session, pass, delivery, arrival, lease: &lease, trail: trail.as_deref(), too_large };
-    let step = handle_leased(&way, live).await;
+    let step = handle_leased(&way, &facts, live).await;
     lease.let_go().await;
     (step, trail.and_then(|trail| trail.ends()))
 }
@@ -129,28 +151,25 @@ fn in_progress(endpoint: &Endpoint, arrival: &Arrival, left: Duration) -> Step {
     Step::GiveBack { settlement: Settlement::Release, pause }
 }
 
-async fn handle_leased(way: &Way<'_>, live: &mut Live) -> Step {
-    let Way { endpoint, delivery, arrival, lease, too_large, .. } = *way;
-    let asked_at = endpoint.now();
-    let Some((answer, action)) = ask(endpoint, arrival, &live.state).await else {
-        return Step::GiveBack { settlement: Settlement::Release, pause: Duration::ZERO };
-    };
-    let Some(host_ended) = host_ended(endpoint, delivery, arrival, &answer).await else {
-        return Step::GiveBack { settlement: Settlement::Release, pause: endpoint.config.back_off };
-    };
-    let resolved = endpoint.handlers.resolve(&endpoint.config.name, &arrival.event_type);
+async fn handle_leased(way: &Way<'_>, facts: &Facts, live: &mut Live) -> Step {
+    let Way { endpoint, arrival, lease, too_large, .. } = *way;
+    let Facts { identified: Identified { answer, .. }, action, crashes, asked_at } = facts;
+    if arrival.kind == MessageType::Event && live.state.is_blocked_by(&arrival.event_id) && answer.decision.is_none() {
+        warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "a copy of the message that blocks its session is completed without a run");
+    }
+    let resolved = handlers::route(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, arrival);
     let known = Known {
         now: endpoint.now(),
         state: &live.state,
         state_changed: live.changed,
-        answer: &answer,
+        answer,
         action: action.as_ref(),
         claim: match &resolved {
             Resolved::Handler(_) => Claim::Handler,
             Resolved::Nobody => Claim::Nobody,
             Resolved::NotReady => Claim::NotReady,
         },
-        host_ended,
+        host_ended: crashes.count,
         lease: lease.known(),
         too_large: too_large.get().map(String::as_str),
     };
@@ -159,7 +178,9 @@ async fn handle_leased(way: &Way<'_>, live: &mut Live) -> Step {
             let attempt = answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
             match way.commit(&known, commit, attempt, None).await {
                 Ok(after) => {
-                    if let Err(error) = endpoint.recorder.forget(&endpoint.config.name, noted_as(endpoint, delivery)) {
+                    if let Err(error) =
+                        endpoint.recorder.forget(&endpoint.config.name, suspects::flight_key(&endpoint.config, arrival))
+                    {
                         warn!(%error, "the flight recorder could not be written");
                     }
                     (Step::Settled, Some(after))
@@ -171,7 +192,7 @@ async fn handle_leased(way: &Way<'_>, live: &mut Live) -> Step {
         (Next::Run { attempt }, Resolved::Handler(handler)) => {
             let id = arrival.message_id.as_ref().map_or("", |id| id.as_str());
             debug!(endpoint = %endpoint.config.name, event = %arrival.event_id, id, asked_at = asked_at.0, "the store knows of no end of it: it runs");
-            way.run(&known, handler, attempt).await
+            way.run(&known, handler, attempt, *crashes).await
         }
         // A machine that runs without a claim would be a fault of ours; the message waits for a handler either way.
         (Next::PutBack | Next::Run { .. }, _) => {
@@ -184,63 +205,27 @@ async fn handle_leased(way: &Way<'_>, live: &mut Live) -> Step {
     step
 }
 
-/// The number under which the flight recorder knows a delivery. On a far broker parked copies are on a queue beside, whose numbers are its own.
-fn noted_as(endpoint: &Endpoint, delivery: &Delivery) -> SequenceNumber {
-    const BESIDE: i64 = 1 << 62;
-    match delivery.origin {
-        Origin::Parked if endpoint.config.expected.is_some() => SequenceNumber(delivery.sequence.0 | BESIDE),
-        _ => delivery.sequence,
-    }
-}
-
-/// Runs of this delivery that ended with a process, ours or another host's (P23): deliveries that the broker has counted and nobody accounts for.
-/// None: it cannot be known now.
-async fn host_ended(endpoint: &Endpoint, delivery: &Delivery, arrival: &Arrival, answer: &Answer) -> Option<u32> {
-    let ours = endpoint.recorder.ended(&endpoint.config.name, noted_as(endpoint, delivery));
-    let before = delivery.delivery_count.saturating_sub(1);
-    // Parked copies are not counted by the broker (P19).
-    if !endpoint.config.is_shared || before <= ours || answer.decision.is_some() || delivery.origin == Origin::Parked {
-        return Some(ours);
-    }
-    match endpoint.config.store.history(&endpoint.config.name, &arrival.event_id).await {
-        Ok(history) => {
-            let is_noted = |line: &&HistoryLine| {
-                line.message_id == arrival.message_id
-                    && line.error.as_ref().is_none_or(|error| error.kind != kind::HOST_ENDED)
-            };
-            let noted = u32::try_from(history.iter().filter(is_noted).count()).unwrap_or(u32::MAX);
-            Some(ours.max(before.saturating_sub(noted)))
-        }
-        Err(error) => {
-            endpoint.gate.log(&endpoint.config.name, &error);
-            None
-        }
-    }
+/// What the store and the flight recorder know about a delivery.
+struct Facts {
+    identified: Identified,
+    action: Option<Action>,
+    crashes: Crashes,
+    asked_at: Timestamp,
 }
 
 /// What the store knows. Waits while the store cannot be reached: a failure is never an answer (spec 4). None when the host stops meanwhile.
-async fn ask(
-    endpoint: &Endpoint,
-    arrival: &Arrival,
-    state: &SessionState,
-) -> Option<(Answer, Option<sprag_core::action::Action>)> {
-    let store = &endpoint.config.store;
-    let question = Question {
-        endpoint: &endpoint.config.name,
-        message_id: arrival.message_id.as_ref(),
-        source_id: arrival.stands_for.as_ref(),
-        event_id: &arrival.event_id,
-        inbox: endpoint.rules.inbox,
-        outcome: arrival.asks_for_outcome(state),
-    };
+async fn ask(endpoint: &Endpoint, arrival: &Arrival, state: &SessionState) -> Option<Facts> {
+    let Endpoint { config, reservations, recorder, .. } = endpoint;
     loop {
         let asked = async {
-            let answer = store.check(question.clone()).await?;
+            let asked_at = endpoint.now();
+            let identified = identify::identify(config, reservations, arrival.clone(), state.block.as_ref()).await?;
             let action = match arrival.action {
-                Some(id) => store.action(id).await?,
+                Some(id) => config.store.action(id).await?,
                 None => None,
             };
-            Ok::<_, sprag_store::Error>((answer, action))
+            let crashes = suspects::count_crashes(config, recorder, &identified.arrival, &identified.answer).await?;
+            Ok::<_, sprag_store::Error>(Facts { identified, action, crashes, asked_at })
         };
         match asked.await {
             Ok(known) => {
@@ -273,11 +258,30 @@ struct Way<'a> {
 
 impl Way<'_> {
     /// Runs the handler and commits what came of it.
-    async fn run(&self, known: &Known<'_>, handler: &Arc<dyn Handler>, attempt: u32) -> (Step, Option<Live>) {
-        let Self { endpoint, delivery, arrival, .. } = self;
+    async fn run(
+        &self,
+        known: &Known<'_>,
+        handler: &Arc<dyn Handler>,
+        attempt: u32,
+        crashes: Crashes,
+    ) -> (Step, Option<Live>) {
+        let Self { endpoint, arrival, .. } = self;
+        let mut stop = endpoint.stop.clone();
+        let permit = tokio::select! {
+            biased;
+            permit = endpoint.isolation.admit(crashes) => permit,
+            _ = stop.wait_for(|stop| *stop) => return (Step::GiveBack { settlement: Settlement::Release, pause: Duration::ZERO }, None),
+        };
+        if matches!(permit, RunPermit::Alone { .. }) {
+            let claims_event = machine::claims_event(arrival, known.answer);
+            let note = StoreWrite { claims_event, ..suspects::isolation_note(arrival, endpoint.now()) };
+            if let Err(error) = endpoint.config.store.write(&endpoint.config.name, note).await {
+                return (self.not_committed(CommitError::Unavailable(error.to_string())).await, None);
+            }
+        }
         let noted = endpoint.recorder.begin(flight::Run {
             endpoint: &endpoint.config.name,
-            sequence: noted_as(endpoint, delivery),
+            sequence: suspects::flight_key(&endpoint.config, arrival),
             event_id: &arrival.event_id,
             message_id: arrival.message_id.as_ref(),
         });
@@ -285,7 +289,7 @@ impl Way<'_> {
             Ok(noted) => noted,
             Err(error) => {
                 error!(%error, "the flight recorder cannot be written: the message waits");
-                return (self.give_back(Settlement::Release, None), None);
+                return (self.release(), None);
             }
         };
         self.pass.begins_run();
@@ -293,7 +297,7 @@ impl Way<'_> {
         let (step, after) = self.run_until_committed(known, handler, attempt).await;
         drop(shown);
         let freed = match step {
-            Step::Settled => endpoint.recorder.decided(noted),
+            Step::Settled | Step::Postponed => endpoint.recorder.decided(noted),
             _ => endpoint.recorder.undecided(noted),
         };
         if let Err(error) = freed {
@@ -329,7 +333,7 @@ impl Way<'_> {
                 return (self.not_committed(CommitError::Unavailable(text)).await, None);
             }
             let end = match end {
-                End::Done | End::Handoff { .. } => self.count_hops(end, &mut unit),
+                End::Done | End::Handoff { .. } => self.prepare_outgoing(end, &mut unit),
                 end => end,
             };
             let end = if conflicts == MAX_CONFLICTS {
@@ -403,7 +407,7 @@ impl Way<'_> {
                 self.endpoint.config.intake.record(self.pass, verdict);
                 Ok((Step::Settled, Some(after)))
             }
-            Concluded::PutBack { retry_after, note } => {
+            Concluded::PutBack { delay, note, postpone } => {
                 self.note(*note).await;
                 self.endpoint.config.intake.record(self.pass, verdict);
                 let settlement = match self.arrival.origin {
@@ -411,11 +415,36 @@ impl Way<'_> {
                     // Parked copies burn no deliveries (P19).
                     Origin::Parked => Settlement::Release,
                 };
-                let step = self.give_back(settlement, retry_after);
+                let step = Step::GiveBack { settlement, pause: delay };
                 self.tell_put_back(&step, text, attempt, Some((handler, took)));
-                Ok((step, None))
+                let Some(commit) = postpone else { return Ok((step, None)) };
+                let (state, changed) = machine::after_commit(known, self.arrival, &commit);
+                match self.submit(commit).await {
+                    Ok(_) => Ok((Step::Postponed, Some(Live { state, changed }))),
+                    Err(error) => {
+                        warn!(endpoint = %self.endpoint.config.name, event = %self.arrival.event_id, %error, "the next try could not be scheduled; the message will be redelivered");
+                        Ok((step, None))
+                    }
+                }
             }
         }
+    }
+
+    async fn submit(&self, commit: Commit) -> Result<Written, CommitError> {
+        let Self { endpoint, arrival, session, .. } = *self;
+        // The committer deletes the stored decision by the delivery's message id, and decisions have the inbox's id.
+        let mut delivery = Cow::Borrowed(self.delivery);
+        let parks = commit.effects.iter().any(|effect| matches!(effect, Effect::Park { .. }));
+        if arrival.message_id.is_some() && arrival.message_id != arrival.wire_id && !parks {
+            let delivery = delivery.to_mut();
+            delivery.id_assigned = false;
+            Arc::make_mut(&mut delivery.message).message_id.clone_from(&arrival.message_id);
+        }
+        endpoint
+            .config
+            .committer
+            .commit(Held { source: &endpoint.config.source, session, delivery: &delivery }, commit)
+            .await
     }
 
     async fn commit(
@@ -453,7 +482,6 @@ impl Way<'_> {
         let blocks = state.block.as_ref().filter(|block| !known.state.is_blocked_by(&block.event_id));
         let blocks = blocks.map(|block| block.kind);
         let told = Told::of(&endpoint.signals, &endpoint.config.name, self.arrival, &commit, blocks, attempt, run);
-        let held = Held { source: &endpoint.config.source, session: self.session, delivery: self.delivery };
         let outgoing = commit.effects.iter().map(|effect| match effect {
             Effect::Store(write) => write.unit.outgoing.len() as u64,
             _ => 0,
@@ -471,12 +499,12 @@ impl Way<'_> {
             false => self.with_outcome_told(&commit, run.map(|(_, took)| took)),
         };
         let written = match told_too {
-            None => endpoint.config.committer.commit(held, commit).await?,
-            Some(told) => match endpoint.config.committer.commit(held, told).await {
+            None => self.submit(commit).await?,
+            Some(told) => match self.submit(told).await {
                 // The decision counts more than who is told of it. Were it the run's own message that has nowhere to go, it is refused again. A
                 // transaction of SQL is over with its first try; that its resolver is there was looked up before.
                 Err(CommitError::Refused(why)) if !has_sql => {
-                    let decided = endpoint.config.committer.commit(held, commit).await?;
+                    let decided = self.submit(commit).await?;
                     error!(endpoint = %endpoint.config.name, event = %self.arrival.event_id, "the resolver is not told of this outcome: {why}");
                     decided
                 }
@@ -550,7 +578,7 @@ impl Way<'_> {
         if let CommitError::TooLarge(why) = error {
             warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "no copy of the message can be sent to its own source: {why}");
             self.too_large.get_or_init(|| why);
-            return self.give_back(Settlement::Release, None);
+            return self.release();
         }
         if endpoint.config.is_shared {
             self.note_uncommitted(&error).await;
@@ -564,14 +592,14 @@ impl Way<'_> {
             error @ CommitError::LeaseLost => {
                 Counters::add(&endpoint.counters.lease_lost);
                 warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "the lease was lost before the commit: nothing was changed, it comes again");
-                let step = self.give_back(Settlement::Release, None);
+                let step = self.release();
                 self.tell_put_back(&step, error.to_string(), 0, None);
                 step
             }
             error => {
                 Counters::add(&endpoint.counters.store_errors);
                 endpoint.gate.log(&endpoint.config.name, &error);
-                let step = self.give_back(Settlement::Release, None);
+                let step = self.release();
                 self.tell_put_back(&step, error.to_string(), 0, None);
                 step
             }
@@ -590,7 +618,8 @@ impl Way<'_> {
             ..HistoryLine::new(self.arrival.event_id.clone(), HistoryKind::Transient, now)
         };
         let outcome = Some(self.arrival.undecided(now));
-        self.note(StoreWrite { outcome, history: Some(line), ..Default::default() }).await;
+        let claims_event = self.arrival.kind == MessageType::Event;
+        self.note(StoreWrite { outcome, claims_event, history: Some(line), ..Default::default() }).await;
     }
 
     /// The attempt that decided nothing is shown to the operator, best effort: the store may be what failed.
@@ -601,10 +630,9 @@ impl Way<'_> {
         }
     }
 
-    fn give_back(&self, settlement: Settlement, retry_after: Option<Duration>) -> Step {
-        let doubled = 2_u32.saturating_pow(self.delivery.delivery_count.saturating_sub(1).min(16));
-        let pause = self.endpoint.config.back_off.saturating_mul(doubled).min(MAX_BACK_OFF);
-        Step::GiveBack { settlement, pause: pause.max(retry_after.unwrap_or_default()) }
+    fn release(&self) -> Step {
+        let pause = machine::backoff_delay(&self.endpoint.rules, self.delivery.delivery_count);
+        Step::GiveBack { settlement: Settlement::Release, pause }
     }
 
     fn tell_put_back(&self, step: &Step, text: String, attempt: u32, run: Option<(&Arc<dyn Handler>, Duration)>) {
@@ -629,10 +657,10 @@ impl Way<'_> {
         let Self { endpoint, arrival, .. } = self;
         RunInput {
             endpoint: endpoint.config.name.clone(),
-            decoded: Arc::default(),
+            decoded: Arc::clone(&arrival.decoded),
             message: Arc::clone(&arrival.message),
-            message_id: arrival.message_id.clone(),
-            event_id: arrival.event_id.clone(),
+            message_id: identity::usable(arrival.wire_id.as_ref()).ok().cloned(),
+            event_id: arrival.producer_id.clone(),
             event_type: arrival.event_type.clone(),
             session: arrival.session.clone(),
             enqueued_at: arrival.enqueued_at,
@@ -642,12 +670,13 @@ impl Way<'_> {
             state: Arc::clone(&endpoint.state),
             sql: transaction.map(|transaction| transaction as Arc<dyn RunSql>),
             max_body: endpoint.config.max_body,
-            trace: self.trail.map(Trail::context),
+            trace: self.trail.map(Trail::context).or_else(|| arrival.decoded.trace.clone()),
         }
     }
 
-    /// Every outgoing message has come one handler further; one that has come through too many is a loop.
-    fn count_hops(&self, end: End, unit: &mut UnitOfWork) -> End {
+    /// Every outgoing message has come one handler further; one that has come through too many is a loop. Each is written
+    /// in the endpoint's `publish_format`.
+    fn prepare_outgoing(&self, end: End, unit: &mut UnitOfWork) -> End {
         if unit.outgoing.is_empty() {
             return end;
         }
@@ -662,8 +691,27 @@ impl Way<'_> {
         for outgoing in &mut unit.outgoing {
             outgoing.message.set_property(property::HOP_COUNT, Value::Long(hops));
             self.mark_echo(&mut outgoing.message);
+            if let Err(why) = self.encode(outgoing) {
+                *unit = UnitOfWork::default();
+                return why;
+            }
         }
         end
+    }
+
+    fn encode(&self, Outgoing { entity, message }: &mut Outgoing) -> Result<(), End> {
+        let EndpointConfig { name, formats, max_body, .. } = &self.endpoint.config;
+        let Arrival { message: cause, decoded: decoded_cause, .. } = self.arrival;
+        let context = PublishContext { endpoint: name, entity, now: self.endpoint.now(), cause, decoded_cause };
+        let payload = message.body.len();
+        format::encode(message, formats.publish_format, &context)
+            .map_err(|why| End::failed(kind::COMPONENT_ERROR, why))?;
+        let size = message.body.len();
+        if size > payload.max(*max_body) {
+            let text = format!("the message to {entity} has {size} bytes with its envelope; the limit is {max_body}");
+            return Err(End::failed(kind::OUTPUT_LIMIT, text));
+        }
+        Ok(())
     }
 
     /// What is sent because of a signal says so.

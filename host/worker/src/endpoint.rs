@@ -33,10 +33,12 @@ use crate::{
     config::EndpointConfig,
     flight::FlightRecorder,
     handlers::Handlers,
+    identify::Reservations,
     messages,
     renew::Renewals,
     session,
     signal::{Counters, Signals},
+    suspects::Isolation,
     trace::{self, Ending},
 };
 
@@ -59,6 +61,10 @@ pub(crate) struct Endpoint {
     pub(crate) signals: Signals,
     pub(crate) counters: Arc<Counters>,
     pub(crate) gate: Gate,
+    pub(crate) isolation: Arc<Isolation>,
+    pub(crate) reservations: Arc<Reservations>,
+    /// All of `concurrency` is in use, so other sessions may be waiting.
+    pub(crate) is_saturated: AtomicBool,
     pub(crate) in_flight: Arc<InFlight>,
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) clock: fn() -> Timestamp,
@@ -119,10 +125,12 @@ impl Endpoint {
             if !self.until_ready(&mut changes).await || !self.gate.until_open(&self).await {
                 break;
             }
+            self.is_saturated.store(permits.available_permits() == 0, Ordering::Relaxed);
             let permit = tokio::select! {
                 permit = Arc::clone(&permits).acquire_owned() => permit.expect("the semaphore is never closed"),
                 _ = stop.wait_for(|stop| *stop) => break,
             };
+            self.is_saturated.store(false, Ordering::Relaxed);
             let Some(pass) = self.config.intake.until_admitted(stop.clone()).await else { break };
             let max = if pass.is_probe() { 1 } else { permits.available_permits() + 1 };
             let taken = tokio::select! {

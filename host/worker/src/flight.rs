@@ -41,6 +41,8 @@ struct Slots {
     next: u32,
     /// Deliveries whose earlier runs ended with the process.
     ended: HashMap<Key, Ended>,
+    /// The only run that the last process left unfinished, if it left exactly one.
+    alone: Option<Key>,
 }
 
 #[derive(Clone, Copy)]
@@ -84,6 +86,7 @@ impl FlightRecorder {
                 Some((running, key, mut ended)) => {
                     if running {
                         ended.count += 1;
+                        slots.alone = runs.is_empty().then(|| key.clone());
                         runs.push(ended.clone());
                         write_slot(&file, slot, false, ended.count, &key, &ended.event_id, ended.message_id.as_ref())?;
                     }
@@ -102,6 +105,11 @@ impl FlightRecorder {
             return 0;
         }
         slots.ended.get(&(endpoint.clone(), sequence)).map_or(0, |ended| ended.count)
+    }
+
+    /// Whether nothing but this delivery was running when the last process ended.
+    pub fn ended_alone(&self, endpoint: &EndpointName, sequence: SequenceNumber) -> bool {
+        self.slots.lock().alone == Some((endpoint.clone(), sequence))
     }
 
     pub fn begin(&self, run: Run<'_>) -> io::Result<Noted> {

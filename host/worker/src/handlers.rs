@@ -3,7 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use sprag_core::ids::{Digest, EndpointName, EventType, HandlerName};
+use sprag_core::{
+    format::FormatConfig,
+    ids::{Digest, EndpointName, EventType, HandlerName},
+    machine::Arrival,
+};
 use sprag_runtime::{RunInput, RunOutput};
 use tokio::sync::watch;
 
@@ -12,6 +16,8 @@ use tokio::sync::watch;
 pub trait Handler: Send + Sync + 'static {
     fn name(&self) -> &HandlerName;
     fn digest(&self) -> Digest;
+    /// False for a component built against WIT 0.1.0, which reads raw bodies.
+    fn reads_envelopes(&self) -> bool;
     async fn run(&self, input: RunInput) -> RunOutput;
 }
 
@@ -26,13 +32,42 @@ pub enum Resolved {
 }
 
 pub trait Handlers: Send + Sync + 'static {
-    fn resolve(&self, endpoint: &EndpointName, event_type: &EventType) -> Resolved;
+    /// The handler of the first name that one claims, else the handler of `*`.
+    fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved;
 
     /// Whether every handler that the endpoint names is loaded; with none named, at least one (P27).
     fn is_ready(&self, endpoint: &EndpointName) -> bool;
 
     /// Rises whenever a handler was loaded, replaced or removed.
     fn changes(&self) -> watch::Receiver<u64>;
+}
+
+/// Finds a delivery's handler. Unless the endpoint says where the type is, a handler that claims the `EventTypeId` or
+/// the subject comes first, so that detecting a format never takes a message away from it.
+pub(crate) fn route(
+    handlers: &dyn Handlers,
+    endpoint: &EndpointName,
+    formats: &FormatConfig,
+    arrival: &Arrival,
+) -> Resolved {
+    let undecoded = [arrival.message.event_type()];
+    let is_configured = formats.format.is_some() || formats.type_from.is_some();
+    if arrival.decoded.malformed.is_some() {
+        return match handlers.resolve(endpoint, &undecoded) {
+            Resolved::Handler(handler) if handler.reads_envelopes() || is_configured || formats.id_from.is_some() => {
+                Resolved::Nobody
+            }
+            other => other,
+        };
+    }
+    let decoded = arrival.decoded.event_types.as_slice();
+    match decoded {
+        [] => handlers.resolve(endpoint, &undecoded),
+        _ if is_configured || decoded == undecoded || undecoded[0].as_str().is_empty() => {
+            handlers.resolve(endpoint, decoded)
+        }
+        _ => handlers.resolve(endpoint, &[&undecoded, decoded].concat()),
+    }
 }
 
 /// The runtime's registry as the loops see it.
@@ -48,14 +83,18 @@ impl Handler for sprag_runtime::Handler {
         sprag_runtime::Handler::digest(self)
     }
 
+    fn reads_envelopes(&self) -> bool {
+        sprag_runtime::Handler::reads_envelopes(self)
+    }
+
     async fn run(&self, input: RunInput) -> RunOutput {
         sprag_runtime::Handler::run(self, input).await
     }
 }
 
 impl Handlers for Registered {
-    fn resolve(&self, endpoint: &EndpointName, event_type: &EventType) -> Resolved {
-        match self.0.resolve(endpoint, event_type) {
+    fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved {
+        match self.0.resolve_first(endpoint, names) {
             sprag_runtime::Resolution::Handler(handler) => Resolved::Handler(handler),
             sprag_runtime::Resolution::Unclaimed => Resolved::Nobody,
             sprag_runtime::Resolution::NotReady(_) => Resolved::NotReady,

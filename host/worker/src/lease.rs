@@ -46,7 +46,7 @@ impl Lease {
         let Some(time) = endpoint.config.inbox.as_ref().and_then(|inbox| inbox.lease) else {
             return Taken::Lease(Self::Off);
         };
-        if arrival.source_id().is_none() {
+        if arrival.unusable.is_some() {
             return Taken::Lease(Self::Off);
         }
         let Some(id) = arrival.leased_as() else { return Taken::Lease(Self::NotTaken) };

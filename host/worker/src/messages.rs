@@ -16,7 +16,7 @@ pub(crate) async fn handle(endpoint: Arc<Endpoint>, delivery: Delivery, pass: Ar
     let renewed = endpoint.renewals.delivery(&endpoint, &delivery);
     let (step, traced) = delivery::handle(&endpoint, None, &pass, &mut Live::default(), &delivery, false).await;
     match step {
-        Step::Settled | Step::LockLost => {}
+        Step::Settled | Step::Postponed | Step::LockLost => {}
         Step::GiveBack { settlement, pause } => {
             // The lock is held for the back-off, since the entity would hand the message out again at once.
             endpoint.pause(pause).await;

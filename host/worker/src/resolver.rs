@@ -59,11 +59,12 @@ pub(crate) fn told(
         ..Message::default()
     };
     let inherited = |name: &str| inbound.text_property(name).filter(|text| !text.is_empty() && *text != SELF);
+    let event_id = if write.event_id == arrival.event_id { &arrival.producer_id } else { &write.event_id };
     let texts = [
         ("To", TO),
         ("From", endpoint.as_str()),
         (property::MESSAGE_TYPE, kind),
-        (property::EVENT_ID, write.event_id.as_str()),
+        (property::EVENT_ID, event_id.as_str()),
         (property::EVENT_TYPE_ID, write.event_type.as_str()),
         (property::PARENT_MESSAGE_ID, own),
         (property::ORIGINATING_MESSAGE_ID, inherited(property::ORIGINATING_MESSAGE_ID).unwrap_or(own)),

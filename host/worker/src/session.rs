@@ -1,6 +1,10 @@
 //! The loop that holds a session: its messages one after another, and what is parked in it before anything newer.
 
-use std::{slice, sync::Arc, time::Duration};
+use std::{
+    slice,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use sprag_core::{
     machine,
@@ -26,6 +30,8 @@ const STRANGE_PAUSE: Duration = Duration::from_secs(30);
 const SECOND_LOOK: Duration = Duration::from_secs(5);
 /// Pause before parked messages that somebody else holds are tried again.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a session keeps its slot while the endpoint has no free one.
+const TURN: Duration = Duration::from_secs(2);
 
 /// Serves a session until it has nothing more to do, then gives it back.
 pub(crate) async fn hold(endpoint: Arc<Endpoint>, session: Arc<dyn Session>, pass: Pass) {
@@ -44,8 +50,8 @@ async fn serve(endpoint: &Endpoint, session: &Arc<dyn Session>, pass: &Pass) -> 
         Err(pause) => return pause,
     };
     // A session that never runs dry lets the others have their turn.
-    let turn = Instant::now() + endpoint.lock_duration;
-    while may_go_on(endpoint, pass) && Instant::now() < turn {
+    let since = Instant::now();
+    while may_go_on(endpoint, pass) && since.elapsed() < endpoint.lock_duration && !must_yield(endpoint, since, TURN) {
         let began = Instant::now();
         let delivery = match session.receive(Duration::ZERO).await {
             Ok(Some(delivery)) => delivery,
@@ -63,6 +69,10 @@ async fn serve(endpoint: &Endpoint, session: &Arc<dyn Session>, pass: &Pass) -> 
 /// Looked at before each message is taken, so that none is taken that may not run (case A14).
 fn may_go_on(endpoint: &Endpoint, pass: &Pass) -> bool {
     !endpoint.is_stopping() && endpoint.config.intake.admits(pass)
+}
+
+fn must_yield(endpoint: &Endpoint, since: Instant, turn: Duration) -> bool {
+    endpoint.is_saturated.load(Ordering::Relaxed) && since.elapsed() >= turn
 }
 
 async fn read_state(endpoint: &Endpoint, session: &Arc<dyn Session>) -> Result<SessionState, Duration> {
@@ -97,7 +107,7 @@ async fn settle_one(
     loop {
         let (step, traced) = delivery::handle(endpoint, Some(session), pass, live, delivery, again).await;
         match step {
-            Step::Settled => return None,
+            Step::Settled | Step::Postponed => return None,
             Step::LockLost => return Some(endpoint.config.back_off),
             Step::GiveBack { settlement, pause } => {
                 give_back(endpoint, session, delivery, settlement, traced).await;
@@ -128,21 +138,34 @@ async fn give_back(
 }
 
 /// Runs what is parked, in order, under the lock that the loop holds. Ends well when nothing is parked any more or the session is blocked
-/// again; an error is the pause after which somebody should look again.
+/// again or backs off; an error is the pause after which somebody should look again.
 async fn drain(endpoint: &Endpoint, session: &Arc<dyn Session>, pass: &Pass, live: &mut Live) -> Result<(), Duration> {
     let mut looked_twice = false;
+    let since = Instant::now();
+    let mut turn = None;
     loop {
-        if !may_go_on(endpoint, pass) {
+        if !may_go_on(endpoint, pass) || !looked_twice && turn.is_some_and(|turn| must_yield(endpoint, since, turn)) {
+            // A count of zero would end the drain before it has seen that nothing is left.
+            if live.changed && live.state.parked > 0 {
+                let saved = session.set_state(live.state.to_bytes().map(Into::into)).await;
+                saved.map_err(|error| lost(endpoint, session, &error))?;
+            }
             return Err(Duration::ZERO);
         }
         match session.receive_parked().await {
             Ok(Parked::Copy(copy)) => {
+                // A remote broker scans all parked copies to find the first: that stays a small part of a turn.
+                turn.get_or_insert_with(|| TURN.max(since.elapsed() * 10));
                 debug_assert_eq!(copy.origin, Origin::Parked);
                 let (step, traced) = delivery::handle(endpoint, Some(session), pass, live, &copy, false).await;
                 match step {
                     Step::Settled if live.state.block.is_some() => return Ok(()),
                     // What was found shows that an empty look before it was wrong: it proves nothing about the next one.
                     Step::Settled => looked_twice = false,
+                    Step::Postponed => {
+                        give_back(endpoint, session, &copy, Settlement::Release, traced).await;
+                        return Ok(());
+                    }
                     Step::GiveBack { settlement, pause } => {
                         give_back(endpoint, session, &copy, settlement, traced).await;
                         return Err(pause);

@@ -143,6 +143,7 @@ impl Worker {
         }
         let recorder = Arc::new(recorder);
         let in_flight = Arc::new(InFlight::default());
+        let isolation = Arc::default();
         let mut built = Vec::with_capacity(endpoints.len());
         for config in endpoints {
             config.intake.begin(config.name.clone(), signals.clone(), counters.of(&config.name));
@@ -158,6 +159,8 @@ impl Worker {
                     sessions: settings.requires_session,
                     inbox: config.inbox.is_some(),
                     retry: config.retry.clone(),
+                    backoff: config.back_off,
+                    max_deliveries: settings.max_delivery_count,
                     host_ended_limit: config.host_ended_limit,
                     keep_bodies: config.keep_bodies,
                     seal: seal.clone(),
@@ -170,6 +173,9 @@ impl Worker {
                 signals: signals.clone(),
                 counters: counted,
                 gate: Default::default(),
+                isolation: Arc::clone(&isolation),
+                reservations: Arc::default(),
+                is_saturated: false.into(),
                 in_flight: Arc::clone(&in_flight),
                 stop: stop.0.clone(),
                 clock,

@@ -2,28 +2,46 @@
 
 use std::sync::Arc;
 
+use super::ownership;
 use crate::{
+    action::ActionKind,
     effect::OutcomeWrite,
+    format::{self, Decoded, FormatConfig},
     identity::{self, Unusable},
     ids::{ActionId, EntityName, EventId, EventType, MessageId, SequenceNumber, SessionId},
-    message::{Delivery, Message, MessageType, Origin, property},
+    message::{Delivery, Message, MessageType, Origin, Value, property},
     seal::Seal,
-    session_state::SessionState,
     time::Timestamp,
 };
+
+/// Turns a copy of an event into a retry, resubmission or other message of the host's. [`Arrival::read`] restores a
+/// `MessageType` that the producer had set.
+pub fn set_kind(message: &mut Message, kind: MessageType) {
+    message.clear_message_type();
+    message.set_property(property::MESSAGE_TYPE, Value::string(kind.name()));
+}
 
 /// What a delivery is, with nothing believed that is not signed (P31).
 #[derive(Debug, Clone)]
 pub struct Arrival {
     pub kind: MessageType,
     pub origin: Origin,
+    /// The control message that this one claims to be, without a valid signature. It is kept and not obeyed.
+    pub unsigned_control: Option<MessageType>,
+    /// The id under which the event is tracked.
     pub event_id: EventId,
+    /// The event id that handlers see: without the suffix that tells messages with the same id apart.
+    pub producer_id: EventId,
     pub event_type: EventType,
-    /// The delivery's own id, when the inbox can use it.
+    pub decoded: Arc<Decoded>,
+    /// The transport's message id, unless the broker made it up.
+    pub wire_id: Option<MessageId>,
+    /// The delivery's own id, when the inbox can use it: the format's deduplication id, else the transport's.
     pub message_id: Option<MessageId>,
     /// Why it cannot.
     pub unusable: Option<Unusable>,
-    /// The id under which the transport first delivered the event, for a stand-in.
+    /// The id under which the transport first delivered the event, for a stand-in. For an event without a usable id,
+    /// its place and time of arrival.
     pub stands_for: Option<MessageId>,
     /// The attempt that a retry or a deadline follows.
     pub follows: u32,
@@ -33,16 +51,19 @@ pub struct Arrival {
     /// Whether the entity would give the message up after this delivery (P22).
     pub last_delivery: bool,
     pub repeated: bool,
+    pub delivery_count: u32,
     pub enqueued_at: Timestamp,
     /// The parking number that a host gave. None of the main queue, and of a message among the parked ones that no host has put there.
     pub parked_as: Option<u32>,
     /// Where the event first came from, for ids of what has none.
     pub place: String,
     pub message: Arc<Message>,
+    /// The ids above are the format's.
+    pub has_decoded_ids: bool,
 }
 
 impl Arrival {
-    pub fn read(source: &EntityName, delivery: &Delivery, seal: &Seal) -> Self {
+    pub fn read(source: &EntityName, delivery: &Delivery, seal: &Seal, formats: &FormatConfig) -> Self {
         let message = &delivery.message;
         let sealed = seal.holds(message);
         let number = |name: &str| message.property(name).and_then(|value| value.as_i64());
@@ -54,52 +75,79 @@ impl Arrival {
         let place = copied_as
             .and_then(|_| message.text_property(property::PLACE))
             .map_or_else(|| format!("{source}#{}", delivery.sequence), str::to_owned);
-        let id = message.message_id.as_ref().filter(|_| !delivery.id_assigned);
-        let (message_id, unusable) = match identity::usable(id) {
-            Ok(id) => (Some(id.clone()), None),
-            Err(why) => (None, Some(why)),
-        };
+        let wire_id = message.message_id.clone().filter(|_| !delivery.id_assigned);
         let wished = message.message_type();
-        let kind = match wished {
-            MessageType::Event => MessageType::Event,
-            // These do nothing unless the store holds the action that they name under the seal.
-            MessageType::Resubmission
-            | MessageType::Skip
-            | MessageType::HandoffCompleted
-            | MessageType::HandoffFailed
-            | MessageType::SkipSession
-            | MessageType::MendSession => wished,
-            MessageType::Retry | MessageType::HandoffExpired | MessageType::DrainTrigger if sealed => wished,
-            MessageType::Retry | MessageType::HandoffExpired | MessageType::DrainTrigger => MessageType::Event,
-        };
+        let kind = if sealed { wished } else { MessageType::Event };
+        let is_operators = ActionKind::ALL.iter().any(|action| action.message_type() == wished);
         let believed = sealed && (kind != MessageType::Event || copied_as.is_some());
-        let stands_for = believed
-            .then(|| message.text_property(property::INBOX_MESSAGE_ID).map(MessageId::from))
-            .flatten()
-            .filter(|source| identity::usable(Some(source)).is_ok() && Some(source) != message_id.as_ref());
-        Self {
+        let signed_source = message.text_property(property::INBOX_MESSAGE_ID).filter(|_| sealed).map(MessageId::from);
+        let signed_id = message.text_property(property::EVENT_ID).filter(|_| sealed);
+        let unsuffixed = signed_id.and_then(ownership::without_suffix);
+        let mut as_sent = Arc::clone(message);
+        if let Some(id) = unsuffixed {
+            Arc::make_mut(&mut as_sent).set_property(property::EVENT_ID, Value::string(id));
+        }
+        if let Some(own) = message.property(property::PRODUCER_MESSAGE_TYPE).filter(|_| sealed) {
+            let as_sent = Arc::make_mut(&mut as_sent);
+            as_sent.properties.remove(property::PRODUCER_MESSAGE_TYPE);
+            as_sent.set_property(property::MESSAGE_TYPE, own.clone());
+        }
+        let has_payload = !matches!(kind, MessageType::Skip | MessageType::HandoffCompleted);
+        let decoded = if has_payload { format::decode(&as_sent, formats) } else { Decoded::default() };
+        // A signed message has the ids that a host gave it.
+        let decoded_id = decoded.event_id.clone().filter(|_| !sealed);
+        let deduplication_id = decoded.deduplication_id.clone();
+        let deduplication_id =
+            deduplication_id.filter(|id| !sealed || kind == MessageType::Event && signed_source.as_ref() == Some(id));
+        let has_decoded_ids = !sealed && (decoded_id.is_some() || deduplication_id.is_some());
+        let event_id = decoded_id.unwrap_or_else(|| undecoded_event_id(message, wire_id.as_ref(), &place));
+        let own_id = deduplication_id.or_else(|| wire_id.clone());
+        let arrival = Self {
             kind,
             origin: delivery.origin,
-            event_id: if delivery.id_assigned && message.text_property(property::EVENT_ID).is_none() {
-                EventId::from(place.as_str())
-            } else {
-                message.event_id(|| EventId::from(place.as_str()))
-            },
-            event_type: message.event_type(),
-            message_id,
-            unusable,
-            stands_for,
+            unsigned_control: (is_operators && !sealed).then_some(wished),
+            producer_id: unsuffixed.map_or_else(|| event_id.clone(), EventId::from),
+            event_id,
+            event_type: decoded.event_types.first().cloned().unwrap_or_else(|| message.event_type()),
+            decoded: Arc::new(decoded),
+            wire_id,
+            message_id: None,
+            unusable: None,
+            stands_for: signed_source
+                .filter(|source| believed && identity::usable(Some(source)).is_ok() && Some(source) != own_id.as_ref()),
             follows: believed.then(|| small(property::RETRY_COUNT)).flatten().unwrap_or(0),
             action: believed.then(|| number(property::ACTION_ID)).flatten().map(ActionId),
             session: message.session_id.clone(),
             sequence: delivery.sequence,
             last_delivery: delivery.delivery_count >= delivery.max_delivery_count,
             repeated: delivery.delivery_count > 1,
+            delivery_count: delivery.delivery_count,
             enqueued_at: delivery.enqueued_at,
             parked_as: delivery.parked_as.or(copied_as),
             place,
-            message: Arc::clone(message),
+            message: as_sent,
+            has_decoded_ids,
+        };
+        arrival.with_own_id(own_id)
+    }
+
+    fn with_own_id(mut self, id: Option<MessageId>) -> Self {
+        self.unusable = identity::usable(id.as_ref()).err();
+        self.message_id = id.filter(|_| self.unusable.is_none());
+        if self.source_id().is_none() {
+            // With the time, because a queue that is created again reuses its sequence numbers.
+            self.stands_for = Some(format!("{}@{}", self.place, self.enqueued_at.0).into());
         }
+        self
+    }
+
+    /// The delivery under the transport's ids. None: it has those already.
+    pub fn undecoded(&self) -> Option<Self> {
+        self.has_decoded_ids.then(|| {
+            let event_id = undecoded_event_id(&self.message, self.wire_id.as_ref(), &self.place);
+            Self { producer_id: event_id.clone(), event_id, stands_for: None, has_decoded_ids: false, ..self.clone() }
+                .with_own_id(self.wire_id.clone())
+        })
     }
 
     /// The id under which the transport first delivered the event, if it is of use to the inbox.
@@ -122,14 +170,11 @@ impl Arrival {
 
     /// What ids of outgoing messages and retries are derived from (P30).
     pub fn source_text(&self) -> &str {
-        self.source_id().map_or(self.place.as_str(), |id| id.as_str())
+        self.source_id().filter(|_| self.unusable.is_none()).map_or(self.place.as_str(), |id| id.as_str())
     }
+}
 
-    /// Whether the store's answer should say what is stored about the event: not needed for the usual fresh delivery.
-    pub fn asks_for_outcome(&self, state: &SessionState) -> bool {
-        self.kind != MessageType::Event
-            || self.repeated
-            || self.origin == Origin::Parked
-            || state.is_blocked_by(&self.event_id)
-    }
+fn undecoded_event_id(message: &Message, wire_id: Option<&MessageId>, place: &str) -> EventId {
+    let wire_id = wire_id.map(MessageId::as_str).filter(|id| !id.trim().is_empty());
+    message.text_property(property::EVENT_ID).or(wire_id).unwrap_or(place).into()
 }

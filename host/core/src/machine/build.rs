@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Answer, Arrival, Ended, Known, Rules, open_action};
+use super::{Arrival, Ended, Known, Rules, open_action, set_kind};
 use crate::{
     effect::{
         ActionResult, ActionWrite, Commit, Decision, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite,
@@ -64,7 +64,7 @@ fn with_state(arrival: &Arrival, known: &Known<'_>, mut effects: Vec<Effect>) ->
 
 /// The ids to record for an event that is done: source first, so that a crash between the two leaves the stand-in able to run again.
 pub(super) fn records(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Vec<MessageId> {
-    if !rules.inbox {
+    if !rules.inbox || arrival.unusable.is_some() {
         return vec![];
     }
     let blocked_source = known
@@ -101,12 +101,15 @@ pub(super) fn finals(arrival: &Arrival, known: &Known<'_>) -> Vec<MessageId> {
 }
 
 pub(super) fn outcome(arrival: &Arrival, known: &Known<'_>, outcome: Outcome, attempts: u32) -> OutcomeWrite {
+    let stored = known.answer.outcome.as_ref().map(|stored| stored.outcome);
     OutcomeWrite {
         outcome,
         guard: match arrival.kind {
             MessageType::Resubmission => OutcomeGuard::Resubmitted,
+            MessageType::Skip if stored == Some(Outcome::Unsupported) => OutcomeGuard::Resubmitted,
             // An operator gave up on the record of a message that could not be found, and here it is: its own word counts.
-            _ if only_its_record_was_skipped(known) => OutcomeGuard::Resubmitted,
+            _ if stored == Some(Outcome::Skipped) && !known.answer.is_done() => OutcomeGuard::Resubmitted,
+            _ if starts_over(arrival, known) => OutcomeGuard::Resubmitted,
             _ => OutcomeGuard::Newer,
         },
         attempts,
@@ -114,11 +117,41 @@ pub(super) fn outcome(arrival: &Arrival, known: &Known<'_>, outcome: Outcome, at
     }
 }
 
-/// Every other skip makes the event's source final or has it recorded (P2).
-fn only_its_record_was_skipped(known: &Known<'_>) -> bool {
-    let Answer { own_recorded, source_recorded, is_final, outcome, .. } = known.answer;
-    let skipped = outcome.as_ref().is_some_and(|stored| stored.outcome == Outcome::Skipped);
-    skipped && !own_recorded && !source_recorded && !is_final
+/// The event had ended, and its message is sent again and is no duplicate: it was unsupported, or the inbox is off or has
+/// forgotten it. The new outcome replaces the old one, or a failure would block the session with nothing to resubmit.
+fn starts_over(arrival: &Arrival, known: &Known<'_>) -> bool {
+    let has_ended = known.answer.outcome.as_ref().is_some_and(|stored| stored.outcome.is_final());
+    arrival.kind == MessageType::Event && has_ended && !known.answer.is_done()
+}
+
+/// Decided runs of the event so far.
+pub(super) fn attempts(arrival: &Arrival, known: &Known<'_>) -> u32 {
+    known.answer.outcome.as_ref().filter(|_| !starts_over(arrival, known)).map_or(0, |stored| stored.attempts)
+}
+
+/// Completes a message of the host's that has nothing left to do, and says why in its event's history. An open action
+/// that it carries is refused.
+pub(super) fn ignore(rules: &Rules, arrival: &Arrival, known: &Known<'_>, why: &str) -> Commit {
+    // An entry for an event that was purged would bring it back as pending.
+    let line = known.answer.outcome.as_ref().map(|stored| HistoryLine {
+        reason: Some(format!("{} ignored: {why}", arrival.kind.name())),
+        ..history(arrival, known, HistoryKind::Decided, None, stored.attempts)
+    });
+    complete_with(
+        rules,
+        arrival,
+        known,
+        StoreWrite { history: line, action: conflict(known, why), ..Default::default() },
+    )
+}
+
+/// Completes after a write that decides nothing.
+pub(super) fn complete_with(rules: &Rules, arrival: &Arrival, known: &Known<'_>, write: StoreWrite) -> Commit {
+    let mut commit = complete_only(rules, arrival, known);
+    if write != StoreWrite::default() {
+        commit.effects.insert(0, Effect::Store(Box::new(write)));
+    }
+    commit
 }
 
 pub(super) fn history(
@@ -202,8 +235,12 @@ pub(super) fn conflict(known: &Known<'_>, text: impl Into<String>) -> Option<Act
 
 /// The session goes on: trigger first, then the state, so that no crash leaves parked messages that nobody will look for (P20).
 pub(super) fn unblock(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Vec<Effect> {
-    let state = SessionState { block: None, ..known.state.clone() };
+    let state = SessionState { block: None, backoff: None, ..known.state.clone() };
     let mut effects = vec![];
+    // Under a block the scheduled message may be a resubmission, which must still arrive to close its action.
+    if let Some(backoff) = known.state.backoff.as_ref().filter(|_| known.state.block.is_none()) {
+        effects.push(Effect::CancelScheduled(backoff.ended_by.clone()));
+    }
     if state.parked > 0 {
         effects.push(trigger(rules, arrival, known));
     }
@@ -213,19 +250,20 @@ pub(super) fn unblock(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Ve
 
 /// The same where the event blocks its session, nothing where it does not (P10).
 pub(super) fn unblock_own(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Vec<Effect> {
-    if known.state.is_blocked_by(&arrival.event_id) { unblock(rules, arrival, known) } else { vec![] }
+    let backs_off = known.state.backoff.as_ref().is_some_and(|backoff| backoff.event_id == arrival.event_id);
+    let ends_backoff = backs_off && arrival.kind == MessageType::Skip;
+    if known.state.is_blocked_by(&arrival.event_id) || ends_backoff { unblock(rules, arrival, known) } else { vec![] }
 }
 
 /// A drain trigger on the session's own queue. Its id is fresh: it is outside the inbox, and one too many is harmless.
 pub(super) fn trigger(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Effect {
-    let mut message = Message {
-        message_id: Some(MessageId::from(format!(
-            "drain-{}-{}-{}",
-            arrival.place, known.now.0, known.state.next_sequence
-        ))),
-        session_id: arrival.session.clone(),
-        ..Default::default()
-    };
+    let id = format!("drain-{}-{}-{}", arrival.place, known.now.0, known.state.next_sequence);
+    trigger_at(rules, arrival, id.into(), None)
+}
+
+pub(super) fn trigger_at(rules: &Rules, arrival: &Arrival, id: MessageId, scheduled_for: Option<Timestamp>) -> Effect {
+    let mut message =
+        Message { message_id: Some(id), session_id: arrival.session.clone(), scheduled_for, ..Default::default() };
     message.set_property(property::MESSAGE_TYPE, Value::string(MessageType::DrainTrigger.name()));
     rules.seal.sign(&mut message);
     Effect::Enqueue(Box::new(message))
@@ -243,7 +281,7 @@ pub(super) fn stand_in(
     let mut message = plain(arrival);
     message.message_id = Some(id);
     message.scheduled_for = Some(at);
-    message.set_property(property::MESSAGE_TYPE, Value::string(kind.name()));
+    set_kind(&mut message, kind);
     message.set_property(property::EVENT_ID, Value::string(arrival.event_id.as_str()));
     message.set_property(property::RETRY_COUNT, Value::Int(i32::try_from(attempt).unwrap_or(i32::MAX)));
     if let Some(source) = arrival.source_id() {
@@ -261,8 +299,14 @@ pub(super) fn plain(arrival: &Arrival) -> Message {
             message.properties.remove(name);
         }
     }
-    message.properties.remove(property::MESSAGE_TYPE);
-    message.message_id = arrival.source_id().cloned();
+    // Any other value is the producer's own, and may be what `type_from` reads.
+    if message.text_property(property::MESSAGE_TYPE).and_then(MessageType::from_name).is_some() {
+        message.properties.remove(property::MESSAGE_TYPE);
+    }
+    message.message_id = match arrival.kind {
+        MessageType::Event => arrival.wire_id.clone(),
+        _ => arrival.source_id().cloned(),
+    };
     message.time_to_live = None;
     message.scheduled_for = None;
     message
@@ -270,7 +314,8 @@ pub(super) fn plain(arrival: &Arrival) -> Message {
 
 /// The same, for an operator to resubmit.
 pub(super) fn kept(arrival: &Arrival) -> Option<Box<Message>> {
-    Some(Box::new(plain(arrival)))
+    // The handoff has kept the message already, and its settlement may not carry the body.
+    (arrival.kind != MessageType::HandoffFailed).then(|| Box::new(plain(arrival)))
 }
 
 /// Puts the delivery aside behind the session's block: outcome, state, copy, complete (P16).
@@ -279,13 +324,9 @@ pub(super) fn park(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commi
         return too_large_to_park(rules, arrival, known, why);
     }
     let sequence = known.state.next_sequence;
-    let state = SessionState {
-        parked: known.state.parked.saturating_add(1),
-        next_sequence: sequence.saturating_add(1),
-        ..known.state.clone()
-    };
-    let blocker = known.state.block.as_ref().map(|block| block.event_id.as_str()).unwrap_or_default();
-    let attempts = known.answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
+    let blocker = known.state.block.as_ref().map(|block| block.event_id.as_str());
+    let blocker = blocker.or(known.state.backoff.as_ref().map(|backoff| backoff.event_id.as_str())).unwrap_or_default();
+    let attempts = attempts(arrival, known);
     let write = StoreWrite {
         outcome: Some(OutcomeWrite {
             reason: Some(format!("waits for {blocker}")),
@@ -298,16 +339,17 @@ pub(super) fn park(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commi
         ..Default::default()
     };
     // Parking decides nothing about the event: there is no decision to find on a redelivery, which parks it once more.
+    let mut effects = vec![Effect::Store(Box::new(write))];
+    effects.extend(parking(rules, arrival, known.state.clone()));
+    commit(rules, effects)
+}
+
+pub(super) fn parking(rules: &Rules, arrival: &Arrival, state: SessionState) -> [Effect; 3] {
+    let sequence = state.next_sequence;
+    let state =
+        SessionState { parked: state.parked.saturating_add(1), next_sequence: sequence.saturating_add(1), ..state };
     let copy = Box::new(parked_copy(rules, arrival, sequence));
-    commit(
-        rules,
-        vec![
-            Effect::Store(Box::new(write)),
-            Effect::SetState(state),
-            Effect::Park { sequence, copy },
-            Effect::Complete,
-        ],
-    )
+    [Effect::SetState(state), Effect::Park { sequence, copy }, Effect::Complete]
 }
 
 /// It cannot wait behind the block, and it cannot stay where it is: what will resolve the block comes after it. So it is given up as it is, and said
@@ -377,17 +419,15 @@ pub(super) fn without_copies(
 /// arrival, and nothing that came with it is taken along (P31). It keeps the message's own id, unless the broker had given it.
 fn parked_copy(rules: &Rules, arrival: &Arrival, sequence: u32) -> Message {
     let mut copy = plain(arrival);
-    copy.message_id = match arrival.unusable {
-        Some(identity::Unusable::Missing) => None,
-        _ => arrival.message.message_id.clone(),
-    };
+    copy.message_id = arrival.wire_id.clone();
+    if arrival.kind != MessageType::Event {
+        set_kind(&mut copy, arrival.kind);
+    }
     let mut put = |name: &str, value: Option<Value>| {
         if let Some(value) = value {
             copy.set_property(name, value);
         }
     };
-    let is_stand_in = arrival.kind != MessageType::Event;
-    put(property::MESSAGE_TYPE, is_stand_in.then(|| Value::string(arrival.kind.name())));
     put(
         property::RETRY_COUNT,
         (arrival.follows > 0).then(|| Value::Int(i32::try_from(arrival.follows).unwrap_or(i32::MAX))),
@@ -405,9 +445,12 @@ fn parked_copy(rules: &Rules, arrival: &Arrival, sequence: u32) -> Message {
 /// A duplicate: an entry in the history, Skipped only where no outcome exists (P8); unblocks what its own event blocks though it is done (P9).
 pub(super) fn duplicate(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
     let attempts = known.answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
+    // A copy in another session was handled while this one was parked: its row must not stay deferred.
+    let is_deferred = known.answer.outcome.as_ref().is_some_and(|stored| stored.outcome == Outcome::Deferred);
+    let leaves_row = is_deferred && attempts == 0 && arrival.origin == Origin::Parked;
     let write = StoreWrite {
         outcome: Some(OutcomeWrite {
-            guard: OutcomeGuard::IfAbsent,
+            guard: if leaves_row { OutcomeGuard::Newer } else { OutcomeGuard::IfAbsent },
             reason: Some(DUPLICATE.into()),
             ..outcome(arrival, known, Outcome::Skipped, attempts)
         }),
@@ -493,6 +536,7 @@ pub(super) fn blocked(arrival: &Arrival, known: &Known<'_>, kind: BlockKind, att
             since_attempt,
             since: before.filter(|block| block.kind == kind).map_or(known.now, |block| block.since),
         }),
+        backoff: None,
         ..known.state.clone()
     }
 }

@@ -1,6 +1,6 @@
 //! What a run's end means.
 
-use super::{Arrival, Concluded, Ended, Known, Rules, build};
+use super::{Arrival, Concluded, Ended, Known, Rules, build, transient};
 use crate::{
     effect::{Effect, HistoryLine, OutcomeWrite, StoreWrite},
     identity,
@@ -37,23 +37,12 @@ pub(super) fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, ende
         End::Failed { failure, retry_after } => {
             Concluded::Commit(failed(rules, arrival, known, &ended, failure, retry_after))
         }
-        End::Transient { text, .. } if arrival.last_delivery => {
+        End::Transient { text, .. } if transient::is_exhausted(rules, arrival, known) => {
             // Given back once more, the transport would drop it into the dead letters without a word (P22).
             let failure = Failure::new(kind::DELIVERIES_EXHAUSTED, text);
             Concluded::Commit(failed(rules, arrival, known, &ended, failure, None))
         }
-        End::Transient { text, retry_after } => {
-            let line = HistoryLine {
-                error: Some(Failure::new("transient", clip(&text))),
-                ..build::run_line(arrival, known, &ended, None)
-            };
-            let note = StoreWrite {
-                outcome: Some(OutcomeWrite { attempts: ended.attempt, ..arrival.undecided(known.now) }),
-                history: Some(line),
-                ..Default::default()
-            };
-            Concluded::PutBack { retry_after, note: Box::new(note) }
-        }
+        End::Transient { text, retry_after } => transient::conclude(rules, arrival, known, &ended, &text, retry_after),
     }
 }
 
@@ -203,8 +192,6 @@ fn handoff(
 /// The state once a parked copy has been taken out by a commit that did not write one itself. What no host had put there was never counted, and a
 /// count too low would leave a copy there for ever (P16).
 pub(super) fn after_parked(state: &SessionState, arrival: &Arrival) -> SessionState {
-    match arrival.parked_as {
-        Some(_) => SessionState { parked: state.parked.saturating_sub(1), ..state.clone() },
-        None => state.clone(),
-    }
+    let parked = state.parked.saturating_sub(arrival.parked_as.is_some().into());
+    SessionState { parked, backoff: None, ..state.clone() }
 }

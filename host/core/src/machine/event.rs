@@ -1,10 +1,12 @@
 //! The path of an event: its first delivery, a redelivery, a second copy, or a parked copy (spec 3).
 
-use super::{Arrival, Claim, Known, Lease, Next, Rules, build, is_drainable};
+use super::{Arrival, Claim, Known, Lease, Next, Rules, build, is_backing_off, is_drainable};
 use crate::{
-    effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
+    effect::{Commit, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
+    format,
     message::Origin,
-    outcome::{Failure, Outcome, kind},
+    outcome::{Failure, Outcome, clip, kind},
+    session_state::{Block, SkipParked},
 };
 
 pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
@@ -14,10 +16,13 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
     if recorded || known.answer.is_final || known.lease == Lease::HandedOff {
         return Next::Commit(build::duplicate(rules, arrival, known));
     }
+    if arrival.unsigned_control.is_some() && !known.state.is_blocked_by(&arrival.event_id) {
+        return unsupported(rules, arrival, known);
+    }
     if let Some(block) = known.state.block.as_ref().filter(|_| rules.sessions) {
         return if block.is_of(&arrival.event_id) {
             // Running it again could repeat a handed-off job; parking it would run it behind its own resolution (seed 003).
-            Next::Commit(build::complete_only(rules, arrival, known))
+            Next::Commit(copy_of_blocker(rules, arrival, known, block))
         } else if parked {
             // A drain stops at a block; what is parked stays so.
             Next::PutBack
@@ -25,41 +30,60 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
             Next::Commit(build::park(rules, arrival, known))
         };
     }
-    if rules.sessions && !parked && is_drainable(known.state) {
+    if is_backing_off(arrival, known) {
+        return Next::Commit(build::park(rules, arrival, known));
+    }
+    if rules.sessions && !parked && is_drainable(arrival, known) {
         return Next::Drain;
     }
-    if parked
-        && let Some(skip) = &known.state.skip_parked
-        && arrival.parked_as.is_some_and(|number| number < skip.below)
-    {
-        let write = StoreWrite {
-            finals: build::finals(arrival, known),
-            outcome: Some(OutcomeWrite {
-                reason: Some(skip.reason.clone()),
-                keep: build::kept(arrival),
-                ..build::outcome(arrival, known, Outcome::Skipped, 0)
-            }),
-            history: Some(HistoryLine {
-                reason: Some(skip.reason.clone()),
-                by: Some(skip.by.clone()),
-                ..build::history(arrival, known, HistoryKind::Action, Some(Outcome::Skipped), 0)
-            }),
-            ..Default::default()
-        };
-        return Next::Commit(build::decided(rules, arrival, known, write, vec![crate::effect::Effect::Complete]));
-    }
-    run_or(rules, arrival, known, 1, |rules, arrival, known| {
-        let write = StoreWrite {
-            outcome: Some(OutcomeWrite {
-                reason: Some(no_handler(arrival)),
-                keep: build::kept(arrival),
-                ..build::outcome(arrival, known, Outcome::Unsupported, 0)
-            }),
-            history: Some(build::history(arrival, known, HistoryKind::Decided, Some(Outcome::Unsupported), 0)),
-            ..Default::default()
-        };
-        Next::Commit(build::decided(rules, arrival, known, write, vec![crate::effect::Effect::Complete]))
-    })
+    run_or(rules, arrival, known, build::attempts(arrival, known).saturating_add(1), unsupported)
+}
+
+/// A block that NimBus wrote has no row here. The copy then becomes the row, so that an operator can resubmit it.
+fn copy_of_blocker(rules: &Rules, arrival: &Arrival, known: &Known<'_>, block: &Block) -> Commit {
+    let reason = Some("a copy of the message that blocks the session".to_owned());
+    let outcome = known.answer.outcome.is_none().then(|| OutcomeWrite {
+        guard: OutcomeGuard::IfAbsent,
+        reason: reason.clone(),
+        keep: build::kept(arrival),
+        ..build::outcome(arrival, known, Outcome::Failed, block.attempt)
+    });
+    let line = HistoryLine { reason, ..build::history(arrival, known, HistoryKind::Duplicate, None, block.attempt) };
+    build::complete_with(rules, arrival, known, StoreWrite { outcome, history: Some(line), ..Default::default() })
+}
+
+fn skipped_with_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>, skip: &SkipParked) -> Commit {
+    let attempts = build::attempts(arrival, known);
+    let write = StoreWrite {
+        finals: build::finals(arrival, known),
+        outcome: Some(OutcomeWrite {
+            reason: Some(skip.reason.clone()),
+            keep: build::kept(arrival),
+            ..build::outcome(arrival, known, Outcome::Skipped, attempts)
+        }),
+        history: Some(HistoryLine {
+            reason: Some(skip.reason.clone()),
+            by: Some(skip.by.clone()),
+            ..build::history(arrival, known, HistoryKind::Action, Some(Outcome::Skipped), attempts)
+        }),
+        action: build::conflict(known, format!("its session was skipped by {}", skip.by)),
+        ..Default::default()
+    };
+    build::decided(rules, arrival, known, write, vec![Effect::Complete])
+}
+
+fn unsupported(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
+    let attempts = build::attempts(arrival, known);
+    let write = StoreWrite {
+        outcome: Some(OutcomeWrite {
+            reason: Some(no_handler(arrival)),
+            keep: build::kept(arrival),
+            ..build::outcome(arrival, known, Outcome::Unsupported, attempts)
+        }),
+        history: Some(build::history(arrival, known, HistoryKind::Decided, Some(Outcome::Unsupported), attempts)),
+        ..Default::default()
+    };
+    Next::Commit(build::decided(rules, arrival, known, write, vec![Effect::Complete]))
 }
 
 /// What stands between a delivery that may run and its run: a handler that is not there, a run that keeps ending with the process.
@@ -70,6 +94,11 @@ pub(super) fn run_or(
     attempt: u32,
     unsupported: impl FnOnce(&Rules, &Arrival, &Known<'_>) -> Next,
 ) -> Next {
+    if let Some(skip) = &known.state.skip_parked
+        && arrival.parked_as.is_some_and(|number| number < skip.below)
+    {
+        return Next::Commit(skipped_with_session(rules, arrival, known, skip));
+    }
     match known.claim {
         Claim::NotReady => Next::PutBack,
         Claim::Nobody => unsupported(rules, arrival, known),
@@ -94,8 +123,13 @@ pub(super) fn run_or(
 }
 
 pub(super) fn no_handler(arrival: &Arrival) -> String {
-    match arrival.event_type.as_str() {
-        "" => "the message names no event type, and no handler takes any (`*`)".to_owned(),
-        event_type => format!("no handler takes {event_type}"),
-    }
+    clip(&match (arrival.unsigned_control, &arrival.decoded.malformed, arrival.event_type.as_str()) {
+        (Some(control), ..) => format!(
+            "its MessageType is {}, which is reserved for messages signed with this host's control key",
+            control.name()
+        ),
+        (_, Some(why), _) => why.clone(),
+        (.., "") => format::missing_type_reason(&arrival.message),
+        (.., event_type) => format!("no handler takes {event_type}"),
+    })
 }

@@ -235,6 +235,8 @@ impl Explorer {
                 sessions: true,
                 inbox: true,
                 retry: Some(RetryPolicy { schedule, on: vec![], rules: vec![] }),
+                backoff: Duration::from_secs(1),
+                max_deliveries: 10,
                 host_ended_limit: 3,
                 keep_bodies: false,
                 seal: Seal::new(b"k"),
@@ -337,7 +339,7 @@ impl Explorer {
             id_assigned: false,
             message: Arc::new(queued.message.clone()),
         };
-        let arrival = Arrival::read(&EntityName::from(SOURCE), &delivery, &self.rules.seal);
+        let arrival = Arrival::read(&EntityName::from(SOURCE), &delivery, &self.rules.seal, &Default::default());
         let answer = world.answer(&arrival);
         let action = arrival.action.and_then(|id| world.actions.iter().find(|action| action.id == id)).cloned();
         let known = Known {

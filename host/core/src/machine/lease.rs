@@ -16,7 +16,9 @@ impl Arrival {
     /// The id to take a lease on before anything else is asked. None: it leads to no run, or has no id that the inbox could use.
     pub fn leased_as(&self) -> Option<&MessageId> {
         match self.kind {
-            MessageType::Event | MessageType::Retry | MessageType::Resubmission => self.source_id(),
+            MessageType::Event | MessageType::Retry | MessageType::Resubmission => {
+                self.source_id().filter(|_| self.unusable.is_none())
+            }
             MessageType::Skip
             | MessageType::SkipSession
             | MessageType::MendSession

@@ -1,7 +1,7 @@
 //! The session machine: what happens to one delivery, as a value.
 //!
 //! The loop asks [`decide`] with all it knows; the answer is a commit, a wish to drain first, or a run. After the run it asks
-//! [`conclude`]. Nothing else decides anything, and nothing here has a clock, does I/O or waits. `docs/protocol.md` holds the rules named P1 to P38.
+//! [`conclude`]. Nothing else decides anything, and nothing here has a clock, does I/O or waits. `docs/internals/protocol.md` holds the rules named P1 to P38.
 //!
 //! Read on in [`arrival`] (what a delivery is), `event`, `stand_in`, `operator` (the paths by kind of message), `end` (after a run), `lease`
 //! (what a decision does to the lease it was made under) and `build` (the effects, in their order).
@@ -14,9 +14,11 @@ mod event;
 mod explorer;
 mod lease;
 mod operator;
+mod ownership;
 mod stand_in;
 #[cfg(test)]
 mod tests;
+mod transient;
 
 use std::time::Duration;
 
@@ -29,10 +31,12 @@ use crate::{
     retry::RetryPolicy,
     run::{End, UnitOfWork},
     seal::Seal,
-    session_state::SessionState,
+    session_state::{Backoff, SessionState},
     time::Timestamp,
 };
-pub use arrival::Arrival;
+pub use arrival::{Arrival, set_kind};
+pub use ownership::Ownership;
+pub use transient::backoff_delay;
 
 /// What an endpoint's configuration says about its deliveries.
 #[derive(Debug, Clone)]
@@ -43,6 +47,10 @@ pub struct Rules {
     /// The inbox is on.
     pub inbox: bool,
     pub retry: Option<RetryPolicy>,
+    /// The delay after a first transient result. It doubles with each further one.
+    pub backoff: Duration,
+    /// The source's delivery limit, which also bounds the transient results that the host counts itself.
+    pub max_deliveries: u32,
     /// Runs that may end with the process before the event fails as `host-ended` (P23).
     pub host_ended_limit: u32,
     /// Messages of completed events are kept, too (P38).
@@ -156,15 +164,18 @@ pub enum Concluded {
     Commit(Commit),
     /// Nothing is decided; the delivery comes again. `note` tells the operator of the attempt and is written best effort.
     PutBack {
-        retry_after: Option<Duration>,
+        delay: Duration,
         note: Box<StoreWrite>,
+        /// Lets the message wait outside its session's queue. None: the delivery is abandoned. A parked copy is
+        /// released either way.
+        postpone: Option<Commit>,
     },
 }
 
 /// Decides what to do with a delivery that has arrived, before any run.
 pub fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     match by_kind(rules, arrival, known) {
-        Next::Commit(commit) => Next::Commit(lease::ended_by(commit, arrival, known)),
+        Next::Commit(commit) => Next::Commit(finish(commit, arrival, known)),
         other => other,
     }
 }
@@ -197,14 +208,36 @@ fn by_kind(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
 /// Decides what a run's end means.
 pub fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, ended: Ended<'_>) -> Concluded {
     match end::conclude(rules, arrival, known, ended) {
-        Concluded::Commit(commit) => Concluded::Commit(lease::ended_by(commit, arrival, known)),
-        other => other,
+        Concluded::Commit(commit) => Concluded::Commit(finish(commit, arrival, known)),
+        Concluded::PutBack { delay, mut note, postpone } => {
+            note.claims_event = claims_event(arrival, known.answer);
+            Concluded::PutBack { delay, note, postpone: postpone.map(|commit| finish(commit, arrival, known)) }
+        }
     }
 }
 
+/// Whether a write about this delivery is the first under its event id.
+pub fn claims_event(arrival: &Arrival, answer: &Answer) -> bool {
+    arrival.kind == MessageType::Event && arrival.ownership(answer) == Ownership::Free
+}
+
+/// Adds the conditions under which the store accepts the commit.
+fn finish(mut commit: Commit, arrival: &Arrival, known: &Known<'_>) -> Commit {
+    if let Some(Effect::Store(write)) = commit.effects.first_mut() {
+        write.claims_event = write.outcome.is_some() && claims_event(arrival, known.answer);
+    }
+    lease::ended_by(commit, arrival, known)
+}
+
 /// Nothing blocks the session and something is parked: the drain comes before anything else (A04).
-pub fn is_drainable(state: &SessionState) -> bool {
-    state.block.is_none() && state.parked > 0
+fn is_drainable(arrival: &Arrival, known: &Known<'_>) -> bool {
+    known.state.block.is_none() && known.state.parked > 0 && !is_backing_off(arrival, known)
+}
+
+/// The first parked message waits for its next try, and this delivery does not end the wait.
+fn is_backing_off(arrival: &Arrival, known: &Known<'_>) -> bool {
+    let waits = |backoff: &Backoff| known.now < backoff.until && arrival.message_id.as_ref() != Some(&backoff.ended_by);
+    arrival.origin == Origin::Main && known.state.backoff.as_deref().is_some_and(waits)
 }
 
 /// Whether the action that a control message carries is still to be carried out.
@@ -245,10 +278,7 @@ fn carry_out(rules: &Rules, arrival: &Arrival, known: &Known<'_>, decision: &Dec
         // A block of this very decision was the step before the completion; without it all is done again, its retry first.
         return if own.is_some_and(|block| block.attempt >= decision.attempt) { settle_only() } else { whole() };
     }
-    let mut effects = vec![];
-    if own.is_some() {
-        effects.extend(build::unblock(rules, arrival, known));
-    }
+    let mut effects = build::unblock_own(rules, arrival, known);
     effects.extend(decision.rest.iter().filter(settles).cloned());
     build::commit(rules, effects)
 }
@@ -271,5 +301,5 @@ pub fn after_commit(known: &Known<'_>, arrival: &Arrival, commit: &Commit) -> (S
 
 /// The state once a drain has found nothing more parked.
 pub fn after_drain(state: &SessionState) -> SessionState {
-    SessionState { parked: 0, skip_parked: None, ..state.clone() }
+    SessionState { parked: 0, skip_parked: None, backoff: None, ..state.clone() }
 }

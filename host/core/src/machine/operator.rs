@@ -1,9 +1,9 @@
 //! Operators' actions, each applied by the loop that holds the session (P13 to P15).
 
-use super::{Arrival, Known, Next, Rules, build, event, is_drainable, open_action, stand_in};
+use super::{Arrival, Known, Next, Rules, build, event, is_backing_off, is_drainable, open_action, stand_in};
 use crate::{
     action::Action,
-    effect::{ActionWrite, Commit, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
+    effect::{Commit, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     identity,
     message::{MessageType, Origin},
     outcome::{Failure, Outcome, kind},
@@ -16,7 +16,12 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
         return if arrival.kind == MessageType::Resubmission && known.answer.own_recorded {
             Next::Commit(build::duplicate(rules, arrival, known))
         } else {
-            Next::Commit(build::complete_only(rules, arrival, known))
+            Next::Commit(build::ignore(
+                rules,
+                arrival,
+                &Known { action: None, ..known.clone() },
+                "its action is not open",
+            ))
         };
     };
     match arrival.kind {
@@ -44,24 +49,13 @@ fn stored(known: &Known<'_>) -> Option<Outcome> {
     known.answer.outcome.as_ref().map(|stored| stored.outcome)
 }
 
-/// The action comes too late or to the wrong event: nothing but its answer is written (P12).
-fn refuse(rules: &Rules, arrival: &Arrival, known: &Known<'_>, text: String) -> Commit {
-    answer(rules, arrival, known, build::conflict(known, text))
-}
-
-fn answer(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: Option<ActionWrite>) -> Commit {
-    let mut commit = build::complete_only(rules, arrival, known);
-    commit.effects.insert(0, Effect::Store(Box::new(StoreWrite { action, ..Default::default() })));
-    commit
-}
-
 /// The event has its end already. If it blocks its session all the same, the session goes on (P9): its end was written by a holder that had
 /// lost the session, and nothing else would unblock it.
 fn late(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
     if stored(known).is_some_and(Outcome::is_final) && known.state.is_blocked_by(&arrival.event_id) {
         return build::duplicate(rules, arrival, known);
     }
-    refuse(rules, arrival, known, now_is(known))
+    build::ignore(rules, arrival, known, &now_is(known))
 }
 
 fn now_is(known: &Known<'_>) -> String {
@@ -83,10 +77,11 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     match &known.state.block {
         Some(block) if !block.is_of(&arrival.event_id) => return stand_in::wait_behind(rules, arrival, known),
         Some(block) if block.kind == BlockKind::Handoff => {
-            return Next::Commit(refuse(rules, arrival, known, "the event waits for its handoff".into()));
+            return Next::Commit(build::ignore(rules, arrival, known, "the event waits for its handoff"));
         }
         Some(_) => {}
-        None if arrival.origin == Origin::Main && is_drainable(known.state) => return Next::Drain,
+        None if is_backing_off(arrival, known) => return stand_in::wait_behind(rules, arrival, known),
+        None if arrival.origin == Origin::Main && is_drainable(arrival, known) => return Next::Drain,
         None => {}
     }
     let attempt = stand_in::next_attempt(arrival, known);
@@ -109,7 +104,7 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
 
 /// Gives up on one event: blocked, handed off, or still parked.
 fn skip(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Action) -> Commit {
-    if !matches!(stored(known), Some(Outcome::Failed | Outcome::Handoff | Outcome::Deferred)) {
+    if !matches!(stored(known), Some(Outcome::Failed | Outcome::Handoff | Outcome::Deferred | Outcome::Unsupported)) {
         return late(rules, arrival, known);
     }
     resolve(rules, arrival, known, Outcome::Skipped, action.reason.clone(), action, "skipped")
@@ -121,7 +116,7 @@ fn handoff_completed(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Com
         || rules.sessions && stored(known) == Some(Outcome::Failed) && known.state.is_blocked_by(&arrival.event_id);
     let owns = !rules.sessions || known.state.is_blocked_by(&arrival.event_id);
     if !waits || !owns {
-        return refuse(rules, arrival, known, now_is(known));
+        return build::ignore(rules, arrival, known, &now_is(known));
     }
     let action = open_action(known).expect("decide has checked that the action is open");
     resolve(rules, arrival, known, Outcome::Completed, action.reason.clone(), action, "completed")
@@ -179,7 +174,7 @@ fn handoff_failed(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &
             .as_ref()
             .is_some_and(|block| block.is_of(&arrival.event_id) && block.kind == BlockKind::Handoff);
     if stored(known) != Some(Outcome::Handoff) || !owns {
-        return refuse(rules, arrival, known, now_is(known));
+        return build::ignore(rules, arrival, known, &now_is(known));
     }
     let text = action.reason.clone().unwrap_or_else(|| "Handoff failed.".into());
     let cancel = cancel_scheduled(rules, arrival, known);
@@ -199,7 +194,7 @@ fn handoff_failed(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &
 fn skip_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Action) -> Commit {
     let reason = action.reason.clone().unwrap_or_default();
     if known.state.block.is_none() && known.state.parked == 0 {
-        return refuse(rules, arrival, known, "nothing blocks the session and nothing is parked in it".into());
+        return build::ignore(rules, arrival, known, "nothing blocks the session and nothing is parked in it");
     }
     let mut rest = vec![];
     let mut write = StoreWrite { action: build::applied(known, "skipped"), ..Default::default() };
@@ -222,24 +217,26 @@ fn skip_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Ac
         });
         rest.extend(cancel_scheduled(rules, &blocker, known));
     }
-    let mut state = SessionState { block: None, ..known.state.clone() };
-    if state.parked > 0 {
-        state.skip_parked = Some(SkipParked { below: state.next_sequence, reason, by: action.by.clone() });
-        rest.push(build::trigger(rules, arrival, known));
-    }
-    rest.push(Effect::SetState(state));
+    let skip = SkipParked { below: known.state.next_sequence, reason, by: action.by.clone() };
+    let state = SessionState { skip_parked: (known.state.parked > 0).then_some(skip), ..known.state.clone() };
+    rest.extend(build::unblock(rules, arrival, &Known { state: &state, ..known.clone() }));
     rest.push(Effect::Complete);
     build::decided(rules, arrival, known, write, rest)
 }
 
 /// The loop had the state made anew before it took this message, or had no need to (P32). What is parked runs first, as before any message.
 fn mend_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
-    if arrival.origin == Origin::Main && is_drainable(known.state) {
+    if arrival.origin == Origin::Main && is_drainable(arrival, known) {
         return Next::Drain;
     }
     let text = match &known.state.block {
         Some(block) => format!("the session's state can be read: event {} blocks it", block.event_id),
         None => "the session's state can be read: it goes on".to_owned(),
     };
-    Next::Commit(answer(rules, arrival, known, build::applied(known, text)))
+    Next::Commit(build::complete_with(
+        rules,
+        arrival,
+        known,
+        StoreWrite { action: build::applied(known, text), ..Default::default() },
+    ))
 }

@@ -5,7 +5,7 @@ use crate::{
     effect::{Effect, HistoryKind},
     outcome::{Failure, Outcome, kind},
     retry::Failed,
-    session_state::BlockKind,
+    session_state::{BlockKind, SessionState},
 };
 
 /// A retry runs only if event and attempt are those of the block, and the block is a failure's (P11). A block that was lost does not lose the
@@ -35,7 +35,7 @@ pub(super) fn retry(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next
         None => failed_then || waited,
     };
     if !due {
-        return Next::Commit(build::complete_only(rules, arrival, known));
+        return Next::Commit(build::ignore(rules, arrival, known, "the event has changed since it was scheduled"));
     }
     event::run_or(rules, arrival, known, arrival.follows.saturating_add(1), no_handler_for_stand_in)
 }
@@ -87,7 +87,7 @@ pub(super) fn handoff_expired(rules: &Rules, arrival: &Arrival, known: &Known<'_
             .is_some_and(|stored| stored.outcome == Outcome::Handoff && stored.attempts == arrival.follows)
     };
     if !waits || known.answer.is_final {
-        return Next::Commit(build::complete_only(rules, arrival, known));
+        return Next::Commit(build::ignore(rules, arrival, known, "the handoff is settled"));
     }
     let failure = Failure::new(kind::HANDOFF_EXPIRED, "the job that was handed off was not settled in time");
     Next::Commit(failed_handoff(rules, arrival, known, failure))
@@ -118,13 +118,16 @@ pub(super) fn failed_handoff(
 /// Drain, unless something blocks again. The trigger is completed only when the drain has ended; before its last delivery a new one takes
 /// its place (P20).
 pub(super) fn trigger(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
-    if !is_drainable(known.state) {
+    if !is_drainable(arrival, known) {
         return Next::Commit(build::complete_only(rules, arrival, known));
     }
     // One delivery in all is the first and the last: it is what drains.
     if arrival.last_delivery && arrival.repeated {
         let fresh = build::trigger(rules, arrival, known);
-        return Next::Commit(build::commit(rules, vec![fresh, Effect::Complete]));
+        // The new trigger is not the one that a backoff waits for.
+        let ended = known.state.backoff.is_some().then(|| SessionState { backoff: None, ..known.state.clone() });
+        let effects = [Some(fresh), ended.map(Effect::SetState), Some(Effect::Complete)];
+        return Next::Commit(build::commit(rules, effects.into_iter().flatten().collect()));
     }
     Next::Drain
 }

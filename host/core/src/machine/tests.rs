@@ -16,6 +16,8 @@ fn rules(sessions: bool) -> Rules {
         sessions,
         inbox: true,
         retry: None,
+        backoff: Duration::from_secs(1),
+        max_deliveries: 10,
         host_ended_limit: 3,
         keep_bodies: false,
         seal: Seal::new(b"k"),
@@ -38,7 +40,7 @@ fn arrival(origin: Origin, change: impl FnOnce(&mut Message)) -> Arrival {
         id_assigned: false,
         message: Arc::new(message),
     };
-    Arrival::read(&EntityName::from("q"), &delivery, &Seal::new(b"k"))
+    Arrival::read(&EntityName::from("q"), &delivery, &Seal::new(b"k"), &Default::default())
 }
 
 /// One word per effect, with what matters of it.
@@ -200,7 +202,6 @@ fn a_copy_unblocks_what_is_done_and_nothing_else() {
             Answer { is_final: true, outcome: Some(StoredOutcome { outcome, attempts: 2 }), ..Default::default() };
         let case = Case { state: blocked_by("E1"), answer, ..Default::default() };
         let copy = arrival(Origin::Main, |_| {});
-        assert!(copy.asks_for_outcome(&case.state));
         assert_eq!(words(&committed(case.decide(&copy))), expected, "{outcome:?}");
     }
 }
@@ -282,11 +283,13 @@ fn a_trigger_at_its_last_delivery_is_sent_anew() {
     assert_eq!(words(&committed(blocked.decide(&trigger(true)))), ["complete"], "whoever resolves the block sends one");
 }
 
-/// Case 44: a second copy of the blocker is completed, and nothing else.
+/// Case 44: a second copy of the blocker is completed, with an entry in its history.
 #[test]
 fn the_blocker_itself_is_completed() {
-    let case = Case { state: blocked_by("e1"), ..Default::default() };
-    assert_eq!(words(&committed(case.decide(&arrival(Origin::Main, |_| {})))), ["complete"]);
+    let mut case = Case { state: blocked_by("E1"), ..Default::default() };
+    case.answer.outcome = Some(StoredOutcome { outcome: Outcome::Failed, attempts: 1 });
+    let commit = committed(case.decide(&arrival(Origin::Main, |_| {})));
+    assert_eq!(words(&commit), ["store - record [] final []", "complete"]);
 }
 
 /// Case 3: a duplicate is skipped, not parked, while another event blocks.
@@ -404,7 +407,7 @@ fn from_parked(message: Message) -> Arrival {
         id_assigned: false,
         message: Arc::new(message),
     };
-    Arrival::read(&EntityName::from("q"), &delivery, &Seal::new(b"k"))
+    Arrival::read(&EntityName::from("q"), &delivery, &Seal::new(b"k"), &Default::default())
 }
 
 /// P31: a parked copy says what was believed of the message, and nothing that somebody had written into it.

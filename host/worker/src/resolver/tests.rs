@@ -19,7 +19,7 @@ fn arrival(message: Message) -> Arrival {
         parked_as: None,
         id_assigned: false,
     };
-    Arrival::read(&"orders".into(), &delivery, &Seal::new(b"key"))
+    Arrival::read(&"orders".into(), &delivery, &Seal::new(b"key"), &Default::default())
 }
 
 fn write(outcome: Outcome, error: Option<Failure>) -> OutcomeWrite {

@@ -89,7 +89,13 @@ async fn a_clock_that_is_wrong() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn runs_that_ended_with_another_host_count() {
     let setup = Setup { lock: Duration::from_secs(1), ..Setup::default() };
-    let world = World::build(Bench::ServiceBus, setup, |_, _| async { (End::Done, UnitOfWork::default()) }).await;
+    let world = World::build(Bench::ServiceBus, setup, |input, run| async move {
+        if input.event_id.as_str() == "E1" && run == 1 {
+            std::future::pending::<()>().await;
+        }
+        (End::Done, UnitOfWork::default())
+    })
+    .await;
     world.send_events("s", &["E1", "E2"]).await;
     for _ in 0..3 {
         let session = world.engine().accept(&SOURCE.into(), &"s".into(), Duration::from_secs(10)).await.expect("free");
@@ -97,12 +103,16 @@ async fn runs_that_ended_with_another_host_count() {
         assert!(delivery.is_some(), "it is there");
         until("the lock has lapsed", async || session.remaining().is_zero()).await;
     }
+    // Another message may have ended those hosts, so it gets one try alone.
+    world.go().await;
+    world.until_began("E1", 1).await;
+    world.kill().await;
     world.go().await;
     world.until_outcome("E1", Outcome::Failed).await;
     let row = world.row("E1").await.expect("it is there");
     assert_eq!(row.outcome.error.expect("why").kind, kind::HOST_ENDED);
     world.until_outcome("E2", Outcome::Deferred).await;
-    assert_eq!(world.script.runs_of("E1"), 0, "it is not run a fourth time");
+    assert_eq!(world.script.runs_of("E1"), 1, "it is not run again");
     world.act_and_wait(ActionKind::Resubmit, "E1").await;
     world.until_outcomes(&["E1", "E2"], Outcome::Completed).await;
     world.end().await;

@@ -4,10 +4,12 @@
 //! another, on the embedded engine, where a commit is one transaction, and over AMQP with a broker that is somewhere else; those of an `on_every_store!` list also with stores on
 //! PostgreSQL and SQL Server. Nothing waits for a time to pass; everything waits for what must come, and gives up after 20 s.
 
+mod accounting;
 mod actions;
 mod asking;
 mod bench;
 mod blocking;
+mod collisions;
 mod crash;
 mod crash_table;
 mod databases;
@@ -26,6 +28,7 @@ mod outage;
 mod outgoing;
 mod parking;
 mod plain;
+mod progress;
 mod purging;
 mod records;
 mod relay;

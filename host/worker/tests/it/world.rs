@@ -86,6 +86,7 @@ pub(crate) struct Setup {
     /// How long the inbox remembers, and how often what is older goes.
     pub(crate) remembers: InboxConfig,
     pub(crate) purges: bool,
+    pub(crate) inbox: bool,
 }
 
 impl Default for Setup {
@@ -107,6 +108,7 @@ impl Default for Setup {
             max_message_size: 1 << 20,
             remembers: InboxConfig::default(),
             purges: true,
+            inbox: true,
         }
     }
 }
@@ -198,6 +200,10 @@ impl Handler for Scripted {
         Digest([7; 32])
     }
 
+    fn reads_envelopes(&self) -> bool {
+        true
+    }
+
     async fn run(&self, input: RunInput) -> RunOutput {
         let event = input.event_id.to_string();
         let number = {
@@ -220,11 +226,11 @@ impl Handler for Scripted {
 struct Scripts(Arc<Script>);
 
 impl Handlers for Scripts {
-    fn resolve(&self, _: &EndpointName, event_type: &EventType) -> Resolved {
+    fn resolve(&self, _: &EndpointName, names: &[EventType]) -> Resolved {
         if !self.0.ready.load(Ordering::SeqCst) {
             return Resolved::NotReady;
         }
-        if self.0.unclaimed.lock().contains(event_type.as_str()) {
+        if names.iter().all(|name| name.as_str().is_empty() || self.0.unclaimed.lock().contains(name.as_str())) {
             return Resolved::Nobody;
         }
         Resolved::Handler(Arc::new(Scripted(Arc::clone(&self.0))))
@@ -383,7 +389,7 @@ impl World {
             inbox_at: Named::new("main", Arc::new(InboxOf::new(Arc::clone(&store)))),
             committer: Arc::clone(&commits) as Arc<dyn Committer>,
             concurrency: setup.concurrency,
-            inbox: Some(InboxConfig { lease: setup.lease, ..setup.remembers.clone() }),
+            inbox: setup.inbox.then(|| InboxConfig { lease: setup.lease, ..setup.remembers.clone() }),
             retry: setup.retry.clone(),
             formats: Default::default(),
             host_ended_limit: 3,
@@ -598,7 +604,7 @@ impl World {
     async fn come_to_rest(&self) {
         let transport: &dyn Transport = match (&self.engine, &self.gateway) {
             (Some(engine), Some(_)) => engine,
-            _ if self.behind.is_some() => &*self.transport,
+            _ if self.memory.is_some() => &*self.transport,
             _ => return,
         };
         let at_rest = async {

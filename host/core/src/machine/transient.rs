@@ -1,0 +1,106 @@
+//! What follows a transient result: how long the message waits, where, and when it has failed.
+//!
+//! An abandoned delivery stays at the head of its session, and operators' actions queue up behind it. So only a short
+//! wait of an ordinary message is spent that way. Any other wait is noted in the session's state and ended by a
+//! scheduled message. Meanwhile newer messages are parked and actions are applied.
+
+use std::time::Duration;
+
+use super::{Arrival, Concluded, Ended, Known, Rules, build, set_kind};
+use crate::{
+    effect::{Commit, Effect, HistoryLine, OutcomeWrite, StoreWrite},
+    identity,
+    message::{Origin, Value, property},
+    outcome::{Failure, Outcome, clip},
+    session_state::{Backoff, SessionState},
+};
+
+/// The longest delay, unless the handler asks for more.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// The delay after so many failures in a row.
+pub fn backoff_delay(rules: &Rules, failures: u32) -> Duration {
+    rules.backoff.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(MAX_BACKOFF)
+}
+
+/// Transient results of this message in a row, the present one included. The broker counts only abandoned deliveries.
+fn failures(arrival: &Arrival, known: &Known<'_>) -> u32 {
+    let earlier = known.state.backoff.as_ref().filter(|backoff| match arrival.origin {
+        Origin::Parked => backoff.event_id == arrival.event_id,
+        Origin::Main => arrival.message_id.as_ref() == Some(&backoff.ended_by),
+    });
+    let deliveries = if arrival.origin == Origin::Parked { 1 } else { arrival.delivery_count };
+    earlier.map_or(0, |backoff| backoff.failures).saturating_add(deliveries)
+}
+
+pub(super) fn is_exhausted(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> bool {
+    let host_counts = arrival.origin == Origin::Parked || known.state.backoff.is_some();
+    arrival.last_delivery || host_counts && failures(arrival, known) >= rules.max_deliveries
+}
+
+pub(super) fn conclude(
+    rules: &Rules,
+    arrival: &Arrival,
+    known: &Known<'_>,
+    ended: &Ended<'_>,
+    text: &str,
+    retry_after: Option<Duration>,
+) -> Concluded {
+    let failures = failures(arrival, known);
+    let delay = backoff_delay(rules, failures).max(retry_after.unwrap_or_default());
+    let until = known.now.after(delay);
+    let ended_by = identity::derived(&["backoff", &arrival.place, &failures.to_string(), &until.0.to_string()]);
+    let backoff = Backoff { event_id: arrival.event_id.clone(), failures, until, ended_by };
+    let line = HistoryLine {
+        error: Some(Failure::new("transient", clip(text))),
+        ..build::run_line(arrival, known, ended, None)
+    };
+    let note = StoreWrite {
+        outcome: Some(OutcomeWrite { attempts: ended.attempt, ..arrival.undecided(known.now) }),
+        history: Some(line),
+        ..Default::default()
+    };
+    let is_alone = known.state.block.is_none() && known.state.parked == 0;
+    let postpone = if known.state.is_blocked_by(&arrival.event_id) {
+        Some(reschedule(rules, arrival, known, backoff))
+    } else if arrival.origin == Origin::Parked || rules.sessions && is_alone && delay >= MAX_BACKOFF {
+        Some(wait_parked(rules, arrival, known, backoff, text))
+    } else {
+        None
+    };
+    Concluded::PutBack { delay, note: Box::new(note), postpone }
+}
+
+/// A retry or resubmission of the blocker is replaced by a scheduled copy. The block keeps the session's order.
+fn reschedule(rules: &Rules, arrival: &Arrival, known: &Known<'_>, backoff: Backoff) -> Commit {
+    let mut copy = (*arrival.message).clone();
+    copy.message_id = Some(backoff.ended_by.clone());
+    copy.scheduled_for = Some(backoff.until);
+    copy.time_to_live = None;
+    copy.set_property(property::EVENT_ID, Value::string(arrival.event_id.as_str()));
+    set_kind(&mut copy, arrival.kind);
+    rules.seal.sign(&mut copy);
+    let state = SessionState { backoff: Some(Box::new(backoff)), ..known.state.clone() };
+    build::commit(rules, vec![Effect::Enqueue(Box::new(copy)), Effect::SetState(state), Effect::Complete])
+}
+
+/// The message waits as the first parked one. The trigger is scheduled before the state is written, so that no crash
+/// leaves a session waiting for a trigger that was never sent.
+fn wait_parked(rules: &Rules, arrival: &Arrival, known: &Known<'_>, backoff: Backoff, text: &str) -> Commit {
+    let Backoff { failures, until, .. } = backoff;
+    let reason = format!("transient failure {failures} of {}, next try at {until}: {text}", rules.max_deliveries);
+    let outcome = OutcomeWrite {
+        reason: Some(clip(&reason)),
+        ..build::outcome(arrival, known, Outcome::Deferred, build::attempts(arrival, known))
+    };
+    let mut effects = vec![
+        Effect::Store(Box::new(StoreWrite { outcome: Some(outcome), ..Default::default() })),
+        build::trigger_at(rules, arrival, backoff.ended_by.clone(), Some(until)),
+    ];
+    let state = SessionState { backoff: Some(Box::new(backoff)), ..known.state.clone() };
+    match arrival.origin {
+        Origin::Parked => effects.push(Effect::SetState(SessionState { parked: state.parked.max(1), ..state })),
+        Origin::Main => effects.extend(build::parking(rules, arrival, state)),
+    }
+    build::commit(rules, effects)
+}

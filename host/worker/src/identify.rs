@@ -1,0 +1,132 @@
+//! Finds the event id under which a delivery is tracked, and what the store knows about it.
+
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
+use sprag_core::{
+    ids::{EventId, MessageId, SessionId},
+    machine::{Answer, Arrival, Ownership},
+    message::MessageType,
+    session_state::Block,
+};
+use sprag_store::{Error, Question};
+
+use crate::config::EndpointConfig;
+
+type Claimant = (Option<MessageId>, Option<SessionId>);
+
+/// The event ids of an endpoint's deliveries in flight, which may have no row yet. The store refuses the second of two
+/// messages that claim one id, but only after its handler has run; within one host this prevents that wasted run.
+#[derive(Default)]
+pub(crate) struct Reservations(Mutex<HashMap<EventId, (Claimant, usize)>>);
+
+pub(crate) struct Reservation {
+    all: Arc<Reservations>,
+    event_id: EventId,
+}
+
+impl Reservations {
+    /// None: a different message is in flight under this event id.
+    fn reserve(self: &Arc<Self>, arrival: &Arrival) -> Option<Reservation> {
+        let claimant = (arrival.source_id().cloned(), arrival.session.clone());
+        let mut all = self.0.lock();
+        let (holder, copies) = all.entry(arrival.event_id.clone()).or_insert_with(|| (claimant.clone(), 0));
+        (*holder == claimant).then(|| {
+            *copies += 1;
+            Reservation { all: Arc::clone(self), event_id: arrival.event_id.clone() }
+        })
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let mut all = self.all.0.lock();
+        match all.get_mut(&self.event_id) {
+            Some((_, copies)) if *copies > 1 => *copies -= 1,
+            _ => _ = all.remove(&self.event_id),
+        }
+    }
+}
+
+pub(crate) struct Identified {
+    pub(crate) arrival: Arrival,
+    pub(crate) answer: Answer,
+    /// Held until the delivery has been committed or released.
+    _reservation: Option<Reservation>,
+}
+
+/// The usual message costs one query.
+pub(crate) async fn identify(
+    config: &EndpointConfig,
+    reservations: &Arc<Reservations>,
+    mut arrival: Arrival,
+    block: Option<&Block>,
+) -> Result<Identified, Error> {
+    loop {
+        let blocker = block.filter(|block| arrival.kind == MessageType::Event && arrival.is_copy_of(block));
+        if let Some(block) = blocker {
+            arrival.event_id = block.event_id.clone();
+        }
+        // Reserved before the query: an earlier holder has then either committed or is still seen here.
+        let reservation = reservations.reserve(&arrival);
+        let answer = check(config, &arrival).await?;
+        let ownership = arrival.ownership(&answer);
+        if arrival.kind != MessageType::Event || blocker.is_some() || ownership == Ownership::Own {
+            return Ok(Identified { arrival, answer, _reservation: reservation });
+        }
+        if let Some(undecoded) = known_undecoded(config, &arrival, &answer).await? {
+            arrival = undecoded;
+            continue;
+        }
+        let is_blockers = block.is_some_and(|block| block.is_of(&arrival.event_id));
+        let is_free = ownership == Ownership::Free && reservation.is_some() && !is_blockers;
+        if is_free && !was_renamed(config, &arrival).await? {
+            return Ok(Identified { arrival, answer, _reservation: reservation });
+        }
+        arrival = arrival.renamed();
+    }
+}
+
+/// A message keeps its suffix when the first owner of its id has been purged since.
+async fn was_renamed(config: &EndpointConfig, arrival: &Arrival) -> Result<bool, Error> {
+    if !arrival.was_seen() {
+        return Ok(false);
+    }
+    let renamed = arrival.renamed();
+    Ok(renamed.ownership(&check(config, &renamed).await?) == Ownership::Own)
+}
+
+/// The delivery under the transport's ids, if the store knows it by those. That is how version 0.1.0 recorded every
+/// message, and how an endpoint did before its format settings changed.
+async fn known_undecoded(
+    config: &EndpointConfig,
+    arrival: &Arrival,
+    answer: &Answer,
+) -> Result<Option<Arrival>, Error> {
+    let Some(undecoded) = arrival.undecoded() else { return Ok(None) };
+    let has_other_id = undecoded.message_id.is_some() && undecoded.message_id != arrival.message_id;
+    if !has_other_id && !arrival.was_seen() && !answer.is_done() {
+        return Ok(None);
+    }
+    let found = check(config, &undecoded).await?;
+    let is_known = match (undecoded.ownership(&found), &found.owner) {
+        // An unrelated message may have used the same transport id.
+        (Ownership::Own, Some(owner)) => {
+            [&arrival.event_type, &arrival.message.event_type()].contains(&&owner.event_type)
+        }
+        _ => has_other_id && found.is_done(),
+    };
+    Ok(is_known.then_some(undecoded))
+}
+
+async fn check(config: &EndpointConfig, arrival: &Arrival) -> Result<Answer, Error> {
+    let question = Question {
+        endpoint: &config.name,
+        message_id: arrival.message_id.as_ref(),
+        source_id: arrival.stands_for.as_ref(),
+        event_id: &arrival.event_id,
+        inbox: config.inbox.is_some(),
+        outcome: true,
+    };
+    config.store.check(question).await
+}
