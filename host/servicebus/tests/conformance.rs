@@ -1,5 +1,5 @@
 //! The suites that every transport and every committer pass, over TCP against the embedded broker's AMQP face, or against the namespace that
-//! `SPRAG_TEST_SERVICEBUS` names (`docs/run-on-service-bus.md`, "Testing against a namespace").
+//! `SPRAG_TEST_SERVICEBUS` names (`docs/internals/testing.md`).
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use crate::{
     verdict,
 };
 
-/// What it should reach (docs/performance.md): with the inbox, so much of without.
+/// What it should reach: with the inbox, so much of without.
 const GOAL: f64 = 0.8;
 
 /// As in `host/databases/benches/inbox`: what makes a commit last is on, and the server has the room that whoever runs one gives it.

@@ -19,7 +19,7 @@ use sprag_tests::machine;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What it should reach on two shared cores (docs/performance.md).
+/// What it should reach on two shared cores.
 const END_TO_END_GOAL: f64 = 12_000.0;
 const OF_LIMIT_GOAL: f64 = 0.35;
 const BIG_INBOX_GOAL: f64 = 0.65;

@@ -24,7 +24,7 @@ use tokio::runtime::Runtime;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What it should reach on two shared cores (docs/performance.md).
+/// What it should reach on two shared cores.
 const READY_GOAL: f64 = 1_000.0;
 const SEND_GOAL: f64 = 5_000.0;
 const BATCHES_GOAL: f64 = 20_000.0;

@@ -5,7 +5,7 @@
 //!
 //! The crate receives, settles, renews, reads and writes session state, and sends. The rest (listings, schedules, what is put onto a source
 //! itself, parked messages) is our own client's, which this transport holds: there the crate has no API, or one whose answer cannot be
-//! relied on. `docs/run-on-service-bus.md` says what follows from that for a user.
+//! relied on. `docs/internals/adr/006-servicebus-client.md` says what follows from that for a user.
 //!
 //! *Invariants*, each for a trap of the crate (ADR 6): a client lives on a thread of its own, whose runtime has no other thread; no call of the
 //! crate is given up and gone on with (who gives up, gives up the client, its runtime and its connection); a client that failed to make a

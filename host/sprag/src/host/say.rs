@@ -218,7 +218,7 @@ pub(super) fn ready(
     if let Some(administration) = reached.administration {
         // Beyond this machine there is nothing else.
         let scheme = if administration.ip().is_loopback() { "http" } else { "https" };
-        anstream::eprintln!("  entities   {scheme}://{administration} (administration clients: docs/service-bus.md)");
+        anstream::eprintln!("  entities   {scheme}://{administration} (administration clients: docs/azure-sdk.md)");
     }
     anstream::eprintln!(
         "  handlers   {}{}",
