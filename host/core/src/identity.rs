@@ -74,6 +74,11 @@ pub fn handoff_expiry_id(endpoint: &EndpointName, source: &str, attempt: u32) ->
     derived(&["handoff-expired", endpoint.as_str(), source, &attempt.to_string()])
 }
 
+/// The id of the parked copy of a message that has none. A broker would make one up, and so break the copy's signature.
+pub(crate) fn anonymous_copy_id(place: &str) -> MessageId {
+    derived(&["parked", place])
+}
+
 /// Hex SHA-256 over the parts, each led by its length in bytes and a colon.
 pub(crate) fn derived(parts: &[&str]) -> MessageId {
     let mut hash = Sha256::new();

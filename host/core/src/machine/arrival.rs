@@ -75,7 +75,8 @@ impl Arrival {
         let place = copied_as
             .and_then(|_| message.text_property(property::PLACE))
             .map_or_else(|| format!("{source}#{}", delivery.sequence), str::to_owned);
-        let wire_id = message.message_id.clone().filter(|_| !delivery.id_assigned);
+        let is_hosts = |id: &MessageId| copied_as.is_some() && *id == identity::anonymous_copy_id(&place);
+        let wire_id = message.message_id.clone().filter(|id| !delivery.id_assigned && !is_hosts(id));
         let wished = message.message_type();
         let kind = if sealed { wished } else { MessageType::Event };
         let is_operators = ActionKind::ALL.iter().any(|action| action.message_type() == wished);

@@ -419,7 +419,7 @@ pub(super) fn without_copies(
 /// arrival, and nothing that came with it is taken along (P31). It keeps the message's own id, unless the broker had given it.
 fn parked_copy(rules: &Rules, arrival: &Arrival, sequence: u32) -> Message {
     let mut copy = plain(arrival);
-    copy.message_id = arrival.wire_id.clone();
+    copy.message_id = Some(arrival.wire_id.clone().unwrap_or_else(|| identity::anonymous_copy_id(&arrival.place)));
     if arrival.kind != MessageType::Event {
         set_kind(&mut copy, arrival.kind);
     }

@@ -25,10 +25,8 @@ pub fn backoff_delay(rules: &Rules, failures: u32) -> Duration {
 
 /// Transient results of this message in a row, the present one included. The broker counts only abandoned deliveries.
 fn failures(arrival: &Arrival, known: &Known<'_>) -> u32 {
-    let earlier = known.state.backoff.as_ref().filter(|backoff| match arrival.origin {
-        Origin::Parked => backoff.event_id == arrival.event_id,
-        Origin::Main => arrival.message_id.as_ref() == Some(&backoff.ended_by),
-    });
+    // A retry and a resubmission of one event share the count. Apart, each would keep resetting the other's.
+    let earlier = known.state.backoff.as_ref().filter(|backoff| backoff.event_id == arrival.event_id);
     let deliveries = if arrival.origin == Origin::Parked { 1 } else { arrival.delivery_count };
     earlier.map_or(0, |backoff| backoff.failures).saturating_add(deliveries)
 }
