@@ -228,7 +228,7 @@ async fn whatever_is_not_right_is_refused() {
             "another issuer",
         ),
         ("no issuer", key.sign(&with(&claims, "iss", Value::Null)), "no valid `iss`"),
-        ("too long", format!("{right}{}", "A".repeat(LONGEST)), "at most 16 KiB"),
+        ("too long", format!("{right}{}", "A".repeat(LONGEST)), "exceeds 16 KiB"),
         ("no token", "a.b.c".to_owned(), "not a signed JWT"),
     ] {
         match provider.whose(&token, NOW).await {
