@@ -135,10 +135,11 @@ fn accepted_after(connection: &Connection, id: ActionId) -> rusqlite::Result<Vec
 }
 
 pub(crate) fn snapshot(connection: &Connection) -> rusqlite::Result<ActionSnapshot> {
-    let newest = connection.query_row("SELECT coalesce(max(id), 0) FROM action", [], |row| row.get(0))?;
-    let mut open = connection.prepare_cached(&format!("{COLUMNS} WHERE a.state = 0 AND a.event_id IS NULL"))?;
-    let open_on_sessions = open.query_map([], read)?.collect::<Result<_, _>>()?;
-    Ok(ActionSnapshot { newest: ActionId(newest), open_on_sessions })
+    let newest: i64 = connection.query_row("SELECT coalesce(max(id), 0) FROM action", [], |row| row.get(0))?;
+    let mut open =
+        connection.prepare_cached(&format!("{COLUMNS} WHERE a.state = 0 AND (a.event_id IS NULL OR a.id > ?1)"))?;
+    let open = open.query_map([newest - race::SNAPSHOT_IDS], read)?.collect::<Result<_, _>>()?;
+    Ok(ActionSnapshot { newest: ActionId(newest), open })
 }
 
 pub(crate) fn of_key(connection: &Connection, key: &str) -> rusqlite::Result<Option<ActionId>> {

@@ -242,7 +242,7 @@ impl Store for Engine {
     }
 
     async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {
-        Ok(self.shared.read_long(|connection| Ok(actions::snapshot(connection)?)).await?)
+        Ok(self.shared.read(|connection| Ok(actions::snapshot(connection)?))?)
     }
 
     async fn action(&self, id: ActionId) -> Result<Option<Action>, Error> {

@@ -51,8 +51,8 @@ macro_rules! columns {
 const FIND: &str = concat!("SELECT ", columns!(), " FROM sprag_action WHERE id = $1");
 const NEWEST: &str = "SELECT coalesce(max(id), 0) FROM sprag_action";
 const ACCEPTED_AFTER: &str = concat!("SELECT ", columns!(), " FROM sprag_action WHERE id > $1 ORDER BY id");
-const OPEN_ON_SESSIONS: &str =
-    concat!("SELECT ", columns!(), " FROM sprag_action WHERE state = 'open' AND event_id IS NULL");
+const OPEN_IN_SNAPSHOT: &str =
+    concat!("SELECT ", columns!(), " FROM sprag_action WHERE state = 'open' AND (event_id IS NULL OR id > $1)");
 const OF_AUDIT: &str =
     concat!("SELECT ", columns!(), ", audit FROM sprag_action WHERE audit = ANY($1::bigint[]) ORDER BY id");
 
@@ -192,8 +192,8 @@ pub(crate) async fn find(connection: Connection<'_>, id: ActionId) -> Result<Opt
 
 pub(crate) async fn snapshot(connection: Connection<'_>) -> Result<ActionSnapshot, Fault> {
     let newest = ActionId(id_in(connection.row(NEWEST, &[]).await?)?);
-    let open = connection.rows(OPEN_ON_SESSIONS, &[]).await?;
-    Ok(ActionSnapshot { newest, open_on_sessions: open.iter().map(read).collect::<Result<_, _>>()? })
+    let open = connection.rows(OPEN_IN_SNAPSHOT, &[&(newest.0 - race::SNAPSHOT_IDS)]).await?;
+    Ok(ActionSnapshot { newest, open: open.iter().map(read).collect::<Result<_, _>>()? })
 }
 
 pub(crate) async fn of_key(connection: Connection<'_>, key: &str) -> Result<Option<ActionId>, Fault> {

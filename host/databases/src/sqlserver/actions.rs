@@ -50,10 +50,10 @@ macro_rules! columns {
 const FIND: &str = concat!("SELECT ", columns!(), " FROM #action WHERE id = ?");
 const NEWEST: &str = "SELECT COALESCE(MAX(id), 0) FROM #action";
 const ACCEPTED_AFTER: &str = concat!("SELECT ", columns!(), " FROM #action WHERE id > ? ORDER BY id");
-const OPEN_ON_SESSIONS: &str = concat!(
+const OPEN_IN_SNAPSHOT: &str = concat!(
     "SELECT ",
     columns!(),
-    " FROM #action WHERE event_id IS NULL AND id IN (SELECT action_id FROM #open_action)"
+    " FROM #action WHERE (event_id IS NULL OR id > ?) AND id IN (SELECT action_id FROM #open_action)"
 );
 const OF_AUDIT: &str = concat!("SELECT ", columns!(), ", audit FROM #action WHERE audit IN ");
 
@@ -186,8 +186,9 @@ pub(crate) async fn find(connection: &mut Connection, id: ActionId) -> Result<Op
 pub(crate) async fn snapshot(connection: &mut Connection) -> Result<ActionSnapshot, Fault> {
     let names = connection.names();
     let newest = ActionId(id_in(connection.row(Script::of(&names, NEWEST, vec![])).await?)?);
-    let open = connection.rows(Script::of(&names, OPEN_ON_SESSIONS, vec![])).await?;
-    Ok(ActionSnapshot { newest, open_on_sessions: open.iter().map(read).collect::<Result<_, _>>()? })
+    let open =
+        connection.rows(Script::of(&names, OPEN_IN_SNAPSHOT, vec![(newest.0 - race::SNAPSHOT_IDS).into()])).await?;
+    Ok(ActionSnapshot { newest, open: open.iter().map(read).collect::<Result<_, _>>()? })
 }
 
 pub(crate) async fn of_key(connection: &mut Connection, key: &str) -> Result<Option<ActionId>, Fault> {

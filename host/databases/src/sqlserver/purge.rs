@@ -185,7 +185,9 @@ pub(crate) async fn selected(connection: &mut Connection, request: EventPurge, l
     let endpoint = || owned(request.endpoint.as_str());
     let condition = || [endpoint(), endpoint(), owned(request.outcome.name()), request.before.0.into()];
     let values = condition().into_iter().chain([i64::from(limit.min(MOST)).into()]).chain(condition()).collect();
-    purge(connection, &names, Script::of(&names, &old.sql(), values), with).await
+    // An operator's purge has no next round, so it waits for locked rows instead of skipping them.
+    let sql = old.sql().replace(passing!(), " ");
+    purge(connection, &names, Script::of(&names, &sql, values), with).await
 }
 
 async fn purge(connection: &mut Connection, names: &Names, script: Script<'_>, with: With) -> Result<u32, Fault> {

@@ -325,9 +325,9 @@ pub async fn an_action_that_ended_after_the_snapshot_still_wins(store: &Subject)
         let seen = snapshot().await.newest;
         let id = create_one(store, request(kind, "first", seen)).await.expect("earlier rounds do not compete");
         let during = snapshot().await;
-        assert_eq!((during.newest, during.open_on_sessions.len()), (id, usize::from(kind == ActionKind::SkipSession)));
+        assert_eq!((during.newest, during.open.len()), (id, 1));
         end(store, id, applied("done")).await;
-        assert_eq!(snapshot().await.open_on_sessions, []);
+        assert_eq!(snapshot().await.open, []);
         for answer in create(store, kinds.map(|kind| request(kind, "second", seen)).into()).await {
             assert_eq!(answer, Err(ActionRefused::Superseded { id, kind, by: "first".into() }));
         }

@@ -519,11 +519,11 @@ impl Tables {
     }
 
     pub(super) fn action_snapshot(&self) -> ActionSnapshot {
-        let open = self.actions.values().filter(|it| it.state == ActionState::Open && it.event_id.is_none());
-        ActionSnapshot {
-            newest: self.actions.keys().next_back().copied().unwrap_or(ActionId(0)),
-            open_on_sessions: open.cloned().collect(),
-        }
+        let newest = self.actions.keys().next_back().copied().unwrap_or(ActionId(0));
+        let open = self.actions.values().filter(|it| {
+            it.state == ActionState::Open && (it.event_id.is_none() || it.id.0 > newest.0 - race::SNAPSHOT_IDS)
+        });
+        ActionSnapshot { newest, open: open.cloned().collect() }
     }
 
     pub(super) fn action(&self, id: ActionId) -> Option<Action> {

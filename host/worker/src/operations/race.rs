@@ -11,6 +11,7 @@ use sprag_core::{
     ids::{ActionId, EndpointName, EventId, SessionId},
     operations::{AuditFilter, Error, GroupAction, Result, view},
     outcome::Outcome,
+    time::Timestamp,
 };
 use sprag_store::{
     query::{AuditRow, EventFilter, EventRow, FailureGroup, Page},
@@ -28,10 +29,14 @@ const AUDIT_ENTRIES: u32 = 200;
 const AUDIT_AGE: Duration = Duration::from_secs(3_600);
 
 /// A snapshot of each store that a request may act on. Take it before reading the event or session.
-pub(super) struct Snapshots(Vec<Option<Result<ActionSnapshot>>>);
+pub(super) struct Snapshots {
+    started: Timestamp,
+    snapshots: Vec<Option<Result<ActionSnapshot>>>,
+}
 
 impl Snapshots {
     pub(super) async fn take(host: &Host, endpoint: Option<&EndpointName>) -> Result<Self> {
+        let started = host.now();
         let only = endpoint.map(|name| host.endpoint(name)).transpose()?.map(|endpoint| host.store_index(endpoint));
         let mut snapshots = vec![None; host.stores.len()];
         for (index, store) in host.stores.iter().enumerate() {
@@ -40,12 +45,17 @@ impl Snapshots {
                 snapshots[index] = Some(store.action_snapshot().await.map_err(convert::store_error));
             }
         }
-        Ok(Self(snapshots))
+        Ok(Self { started, snapshots })
     }
 
     pub(super) fn at<'h>(mut self, host: &'h Host, endpoint: &'h EndpointConfig) -> Result<RaceGuard<'h>> {
-        let snapshot = self.0.swap_remove(host.store_index(endpoint));
-        Ok(RaceGuard { host, endpoint, snapshot: snapshot.expect("a request acts on the endpoint that it names")? })
+        let snapshot = self.snapshots.swap_remove(host.store_index(endpoint));
+        Ok(RaceGuard {
+            host,
+            endpoint,
+            started: self.started,
+            snapshot: snapshot.expect("a request acts on the endpoint that it names")?,
+        })
     }
 }
 
@@ -53,6 +63,7 @@ impl Snapshots {
 pub(super) struct RaceGuard<'h> {
     host: &'h Host,
     pub(super) endpoint: &'h EndpointConfig,
+    started: Timestamp,
     snapshot: ActionSnapshot,
 }
 
@@ -66,7 +77,10 @@ impl RaceGuard<'_> {
         let open = self.open_action(row).await?;
         let session = row.outcome.session.as_ref().filter(|_| !row.outcome.outcome.is_final());
         let skip = session.and_then(|session| self.open_skip(session)).filter(|action| self.is_recent(action));
-        open.as_ref().or(skip).map_or(Ok(()), |winner| Err(self.already_open(row, winner)))
+        match open.as_ref().or(skip) {
+            Some(winner) => Err(self.already_open(row, winner)),
+            None => self.check_unchanged(row).await,
+        }
     }
 
     /// Refuses to skip a session that another action is already unblocking.
@@ -82,21 +96,35 @@ impl RaceGuard<'_> {
         match self.open_action(&row).await? {
             // An action from before the block may be parked behind it, and then cannot unblock the session.
             Some(open) if open.at >= since.0 && self.is_recent(&open) => Err(self.already_open(&row, &open)),
-            _ => self.check_unblocking(&row).await,
+            _ if row.outcome.outcome.is_final() => self.check_unblocking(&row).await,
+            _ => self.check_unchanged(&row).await,
         }
     }
 
     /// With a remote broker, an action's outcome is stored before the session is unblocked. Refuses a second action
     /// in between, when the session only appears to be stuck.
     pub(super) async fn check_unblocking(&self, row: &EventRow) -> Result<()> {
-        let event = &row.outcome;
-        if !event.outcome.is_final() || self.host.now().since(event.at) >= RACE_WINDOW {
+        if self.host.now().since(row.outcome.at) >= RACE_WINDOW {
             return Ok(());
         }
+        self.refuse_if_changed_by_action(row).await
+    }
+
+    /// A whole action can run while a request waits for a connection to take its snapshot. The upper bound keeps a host
+    /// whose clock is ahead from causing refusals.
+    async fn check_unchanged(&self, row: &EventRow) -> Result<()> {
+        if row.outcome.at <= self.started || row.outcome.at > self.host.now() {
+            return Ok(());
+        }
+        self.refuse_if_changed_by_action(row).await
+    }
+
+    async fn refuse_if_changed_by_action(&self, row: &EventRow) -> Result<()> {
+        let event = &row.outcome;
         if self.last_operator_entry(row).await?.is_none_or(|entry| entry.at != event.at) {
             return Ok(());
         }
-        let text = format!("event {:?} is already {}", event.event_id.as_str(), event.outcome.name());
+        let text = format!("event {:?} is now {}", event.event_id.as_str(), event.outcome.name());
         Err(Error::Conflict(text + &self.last_on_event(row).await?))
     }
 
@@ -123,13 +151,16 @@ impl RaceGuard<'_> {
             .rfind(|entry| entry.by.is_some() && entry.outcome.is_some()))
     }
 
+    /// The action that is open now, or was when the request started: it may have run and failed again since.
     async fn open_action(&self, row: &EventRow) -> Result<Option<Action>> {
-        let Some(id) = row.open_action else { return Ok(None) };
+        let is_on_event =
+            |it: &&Action| it.event_id.as_ref() == Some(&row.outcome.event_id) && it.endpoint == row.endpoint;
+        let Some(id) = row.open_action else { return Ok(self.snapshot.open.iter().find(is_on_event).cloned()) };
         self.endpoint.store.action(id).await.map_err(convert::store_error)
     }
 
     fn open_skip(&self, session: &SessionId) -> Option<&Action> {
-        self.snapshot.open_on_sessions.iter().find(|action| {
+        self.snapshot.open.iter().find(|action| {
             action.kind == ActionKind::SkipSession
                 && action.endpoint == self.endpoint.name
                 && action.session.as_ref() == Some(session)
