@@ -8,6 +8,7 @@ mod convert;
 mod detail;
 mod exchange;
 mod intake;
+mod labels;
 mod letters;
 mod listings;
 mod live;
@@ -129,9 +130,8 @@ impl Host {
 
     /// A message as operators see it.
     fn view_of(&self, message: &Message) -> view::MessageView {
-        let mut view = view::MessageView::from(message);
+        let mut view = self.config.masks.view(message, self.config.endpoints.iter().map(|endpoint| &endpoint.formats));
         view.headers.remove(property::SIGNATURE);
-        self.config.masks.hide(&mut view);
         view
     }
 

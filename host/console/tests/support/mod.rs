@@ -399,6 +399,8 @@ impl Operations for Fake {
         let message =
             Message { message_id: Some("m1".into()), body: Body::Data(vec![0xff].into()), ..Message::default() };
         Ok(Listing::whole(vec![view::PeekedMessage {
+            event_id: Some("m1".into()),
+            event_type: Some("OrderPlaced".into()),
             entity: entity.clone(),
             part,
             sequence_number: SequenceNumber(1),

@@ -412,6 +412,9 @@ pub struct DeadLetter {
 /// A message that was looked at.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PeekedMessage {
+    /// The id and type that the message's format gives it. Older hosts omit them.
+    pub event_id: Option<EventId>,
+    pub event_type: Option<EventType>,
     pub entity: EntityName,
     pub part: Part,
     pub sequence_number: SequenceNumber,
@@ -761,7 +764,7 @@ impl Health {
 pub struct HealthCheck {
     /// `source <entity>`, `store <name>`, `endpoint <name>` (its handlers), `intake <name>` (whether it takes messages), `engine` (whether the embedded one
     /// still writes), `purge <name>` (whether old records go), `outbox <name>` (whether messages wait for an operator), `handler <name>` (whether its file
-    /// was taken), `webhook <name>`, or `amqp` and `administration` where another program has their port.
+    /// was taken), `storage` (free space), `webhook <name>`, or `amqp` and `administration` where another program has their port.
     pub name: String,
     pub ok: bool,
     /// Whether the host is not ready without it. A pause, a circuit that is not closed, a purge that fails, poison in an outbox, a file that was refused, a

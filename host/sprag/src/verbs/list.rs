@@ -642,11 +642,13 @@ pub(crate) fn peek(args: &PeekArgs) -> Outcome {
         "peek",
         &query,
         "no messages",
-        &["NUMBER", "MESSAGE", "SESSION", "ENQUEUED", "DELIVERIES", "BYTES", "BODY"],
+        &["NUMBER", "MESSAGE", "EVENT", "TYPE", "SESSION", "ENQUEUED", "DELIVERIES", "BYTES", "BODY"],
         |peeked: &PeekedMessage| {
             vec![
                 cell(peeked.sequence_number),
                 optional_id_cell(peeked.message.message_id.as_ref()),
+                optional_id_cell(peeked.event_id.as_ref()),
+                optional_id_cell(peeked.event_type.as_ref()),
                 optional_id_cell(peeked.message.session.as_ref()),
                 time(peeked.enqueued_at),
                 cell(peeked.delivery_count),

@@ -159,7 +159,7 @@ impl Tracer for Spans {
         let replay = replay(arrival);
         // A retry is the policy's, soon after, and belongs to the same story.
         let continues = matches!(replay, None | Some("retry"));
-        let carried = carried_by(&arrival.message);
+        let carried = read(arrival.decoded.trace.clone().or_else(|| arrival.message.trace()).as_ref());
         let way = Way {
             of: Arc::clone(&self.0),
             broker: self.0.settings.broker(endpoint.name.as_str()),

@@ -10,6 +10,7 @@ use sprag_core::{
     action::ActionKind,
     format,
     ids::{ActionId, EndpointName, EntityName, EventId, MessageId},
+    machine,
     message::{Message, MessageType, Trace, Value, property},
     operations::{Caller, Error, EventAction, EventFilter, GroupAction, Result, view},
     outcome::{Outcome, kind},
@@ -259,7 +260,7 @@ fn carried_by(
 ) -> Result<NewAction> {
     let (endpoint, event_id) = (guard.endpoint, &row.outcome.event_id);
     control.message_id = Some(fresh_id()?);
-    control.set_property(property::MESSAGE_TYPE, Value::string(wish.kind.message_type().name()));
+    machine::set_kind(&mut control, wish.kind.message_type());
     control.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
     let source = row.outcome.source_id.as_ref().or(row.outcome.message_id.as_ref());
     if let Some(source) = source.filter(|_| !wish.again) {

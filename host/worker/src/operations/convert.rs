@@ -2,13 +2,12 @@
 
 use sprag_core::{
     action::{Action, ActionState},
-    ids::{EntityName, EventId},
     message::{Message, MessageType, property},
     operations::{self, Error, Part, view},
     time::Timestamp,
 };
 use sprag_store::query;
-use sprag_transport::{self as transport, Peeked};
+use sprag_transport as transport;
 
 pub(super) fn store_error(error: sprag_store::Error) -> Error {
     match error {
@@ -156,11 +155,6 @@ pub(super) fn view_part(part: transport::Part) -> Part {
         transport::Part::Parked => Part::Parked,
         transport::Part::DeadLetters => Part::DeadLetters,
     }
-}
-
-/// The event that a message in an entity is about.
-pub(super) fn event_id(entity: &EntityName, peeked: &Peeked) -> EventId {
-    peeked.message.event_id(|| EventId::from(format!("{entity}#{}", peeked.sequence)))
 }
 
 /// What a scheduled message is for.

@@ -139,7 +139,7 @@ async fn next(
 
 async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller) -> Result<Way> {
     let endpoint = guard.endpoint;
-    let arrival = dead_letters::read(endpoint, &host.config.seal, &letter);
+    let arrival = dead_letters::identify(endpoint, &host.config.seal, &letter).await.map_err(convert::store_error)?;
     if !dead_letters::is_of_event(&arrival) {
         return Ok(Way::Back);
     }

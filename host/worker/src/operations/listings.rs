@@ -14,7 +14,10 @@ use sprag_core::{
 use sprag_store::query;
 use sprag_transport::{Peeked, Transport};
 
-use super::{Host, convert};
+use super::{
+    Host, convert,
+    labels::{Label, Labeller},
+};
 use crate::config::{EndpointConfig, InboxConfig};
 
 /// A listing over several places: the cursor says which place and, after a colon, where in it.
@@ -230,6 +233,11 @@ pub(super) struct Place<'h> {
 }
 
 impl<'h> Place<'h> {
+    fn labeller<'a>(&'a self, host: &'a Host) -> Result<Labeller<'a>> {
+        let endpoint = self.endpoint.as_ref().map(|name| host.endpoint(name)).transpose()?;
+        Ok(Labeller::new(host, &self.entity, endpoint))
+    }
+
     fn of(endpoint: &'h EndpointConfig) -> Self {
         Self { transport: &endpoint.transport, entity: endpoint.source.clone(), endpoint: Some(endpoint.name.clone()) }
     }
@@ -279,13 +287,13 @@ fn with_transfers(place: Place<'_>) -> impl Iterator<Item = Place<'_>> {
 }
 
 /// Whether a message is one of those that are asked for, by its type and by since when it is where it is.
-fn takes(filter: &PlaceFilter, peeked: &Peeked) -> bool {
+fn takes(filter: &PlaceFilter, labeller: &Labeller<'_>, peeked: &Peeked) -> bool {
     let since = match peeked.part {
         sprag_transport::Part::Scheduled => peeked.message.scheduled_for,
         _ => peeked.moved_at,
     };
     let at = since.unwrap_or(peeked.enqueued_at);
-    filter.event_type.as_ref().is_none_or(|wanted| *wanted == peeked.message.event_type())
+    filter.event_type.as_ref().is_none_or(|wanted| labeller.has_type(peeked, wanted))
         && filter.since.is_none_or(|since| at >= since)
         && filter.until.is_none_or(|until| at < until)
 }
@@ -300,7 +308,7 @@ async fn peek_places<T>(
     all: bool,
     part: Part,
     page: Page,
-    make: impl Fn(&EntityName, Option<&EndpointName>, Peeked) -> Option<T>,
+    make: impl Fn(&EntityName, Option<&EndpointName>, Label, Peeked) -> Option<T>,
 ) -> Result<view::Listing<T>> {
     let from = cursor(&page)?;
     let limit = page.limit as usize;
@@ -313,6 +321,7 @@ async fn peek_places<T>(
     }
     for (place, at) in places.iter().enumerate().skip(from.place) {
         let Place { transport, entity, endpoint } = at;
+        let mut labeller = at.labeller(host)?;
         loop {
             let left = limit - items.len();
             if left == 0 {
@@ -330,8 +339,9 @@ async fn peek_places<T>(
                     return Ok(view::Listing { items, next: Some(format!("{place}:{start}")) });
                 }
                 start = message.sequence.0.saturating_add(1);
-                if takes(filter, &message) {
-                    items.extend(make(entity, endpoint.as_ref(), message));
+                if takes(filter, &labeller, &message) {
+                    let label = labeller.label(&message).await;
+                    items.extend(make(entity, endpoint.as_ref(), label, message));
                 }
             }
             if whole {
@@ -351,14 +361,14 @@ pub(super) async fn parked(
     filter: &PlaceFilter,
     page: Page,
 ) -> Result<view::Listing<view::ParkedMessage>> {
-    let line = |entity: &EntityName, endpoint: Option<&EndpointName>, peeked: Peeked| {
+    let line = |_: &EntityName, endpoint: Option<&EndpointName>, label: Label, peeked: Peeked| {
         Some(view::ParkedMessage {
             endpoint: endpoint?.clone(),
             session: peeked.message.session_id.clone(),
             position: peeked.parked_as,
-            event_id: convert::event_id(entity, &peeked),
+            event_id: label.event_id,
             message_id: peeked.message.message_id.clone(),
-            event_type: peeked.message.event_type(),
+            event_type: label.event_type,
             sequence_number: peeked.sequence,
             enqueued_at: peeked.enqueued_at.into(),
             parked_at: peeked.moved_at.map(Into::into),
@@ -371,19 +381,29 @@ pub(super) async fn parked(
     let from = cursor(&page)?;
     let skip = usize::try_from(number(from.within.as_deref())?).unwrap_or(0);
     let mut items = Vec::new();
-    for Place { transport, entity, endpoint } in
-        places(host, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await?
-    {
+    let (mut position, end) = (0, skip.saturating_add(page.limit as usize));
+    for at in places(host, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await? {
+        let Place { transport, entity, endpoint } = &at;
+        let mut labeller = at.labeller(host)?;
         let peeked = transport
-            .peek(&entity, sprag_transport::Part::Parked, filter.session.as_ref(), SequenceNumber(0), MOST_IN_SESSION)
+            .peek(entity, sprag_transport::Part::Parked, filter.session.as_ref(), SequenceNumber(0), MOST_IN_SESSION)
             .await
             .map_err(convert::transport_error)?;
-        let wanted = peeked.into_iter().filter(|message| takes(filter, message));
-        items.extend(wanted.filter_map(|message| line(&entity, endpoint.as_ref(), message)));
+        for message in peeked {
+            if !takes(filter, &labeller, &message) {
+                continue;
+            }
+            if position == end {
+                return Ok(view::Listing { items, next: Some(format!("0:{end}")) });
+            }
+            if position >= skip {
+                let label = labeller.label(&message).await;
+                items.extend(line(entity, endpoint.as_ref(), label, message));
+            }
+            position += 1;
+        }
     }
-    let limit = page.limit as usize;
-    let next = (items.len() > skip + limit).then(|| format!("0:{}", skip + limit));
-    Ok(view::Listing { items: items.into_iter().skip(skip).take(limit).collect(), next })
+    Ok(view::Listing::whole(items))
 }
 
 pub(super) async fn scheduled(
@@ -391,15 +411,15 @@ pub(super) async fn scheduled(
     filter: &PlaceFilter,
     page: Page,
 ) -> Result<view::Listing<view::ScheduledMessage>> {
-    peek_places(host, filter, true, Part::Scheduled, page, |entity, endpoint, peeked| {
+    peek_places(host, filter, true, Part::Scheduled, page, |entity, endpoint, label, peeked| {
         Some(view::ScheduledMessage {
             entity: entity.clone(),
             endpoint: endpoint.cloned(),
             sequence_number: peeked.sequence,
             kind: convert::scheduled_kind(&peeked.message).to_owned(),
-            event_id: convert::event_id(entity, &peeked),
+            event_id: label.event_id,
             message_id: peeked.message.message_id.clone(),
-            event_type: peeked.message.event_type(),
+            event_type: label.event_type,
             session: peeked.message.session_id.clone(),
             attempt: convert::attempt(&peeked.message),
             due_at: peeked.message.scheduled_for.map(Into::into),
@@ -414,14 +434,14 @@ pub(super) async fn dead_letters(
     filter: &PlaceFilter,
     page: Page,
 ) -> Result<view::Listing<view::DeadLetter>> {
-    peek_places(host, filter, true, Part::DeadLetters, page, |entity, endpoint, peeked| {
+    peek_places(host, filter, true, Part::DeadLetters, page, |entity, endpoint, label, peeked| {
         Some(view::DeadLetter {
             entity: entity.clone(),
             endpoint: endpoint.cloned(),
             sequence_number: peeked.sequence,
-            event_id: convert::event_id(entity, &peeked),
+            event_id: label.event_id,
             message_id: peeked.message.message_id.clone(),
-            event_type: peeked.message.event_type(),
+            event_type: label.event_type,
             session: peeked.message.session_id.clone(),
             reason: peeked.dead_letter_reason,
             description: peeked.dead_letter_description,
@@ -441,8 +461,10 @@ pub(super) async fn peek(
     page: Page,
 ) -> Result<view::Listing<view::PeekedMessage>> {
     let filter = PlaceFilter { entity: Some(entity.clone()), session: session.cloned(), ..PlaceFilter::default() };
-    peek_places(host, &filter, false, part, page, |entity, _, peeked| {
+    peek_places(host, &filter, false, part, page, |entity, _, label, peeked| {
         Some(view::PeekedMessage {
+            event_id: Some(label.event_id),
+            event_type: Some(label.event_type),
             entity: entity.clone(),
             part,
             sequence_number: peeked.sequence,

@@ -1,9 +1,10 @@
 //! A deferred event whose message may be missing (seed 003): two observations, and the skip of its record.
 
 use sprag_core::{
-    effect::{HistoryKind, HistoryLine},
-    ids::{EndpointName, EventId, MessageId, SequenceNumber, SessionId},
-    message::{Message, property},
+    effect::{HistoryKind, HistoryLine, OutcomeWrite},
+    ids::{EndpointName, SequenceNumber},
+    machine::Arrival,
+    message::{Message, MessageType, property},
     operations::{
         Caller, Error, Result,
         record::{
@@ -12,6 +13,7 @@ use sprag_core::{
         view,
     },
     outcome::{Outcome, clip},
+    seal::Seal,
     time::Timestamp,
 };
 use sprag_store::query::EventRow;
@@ -19,6 +21,7 @@ use sprag_transport::{Part, Peeked, Place, Transport};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Host, convert, listings, needs_reason};
+use crate::{config::EndpointConfig, dead_letters};
 
 /// Messages that are looked at with one request: they are in memory with their bodies.
 const AT_ONCE: usize = 100;
@@ -33,7 +36,8 @@ async fn inspect(host: &Host, index: usize, row: EventRow) -> Result<RecordCheck
     let now = host.now();
     let history = host.stores[index].history(&row.endpoint, &row.outcome.event_id).await;
     let history = history.map_err(convert::store_error)?;
-    let places = look(&*endpoint.transport, endpoint.transport.places(&endpoint.source), &row).await;
+    let places =
+        look(&*endpoint.transport, endpoint.transport.places(&endpoint.source), Wanted::of(host, endpoint, &row)).await;
     let message = if places.iter().any(|place| place.found.is_some()) {
         Presence::Found
     } else if places.iter().any(|place| place.unknown.is_some()) {
@@ -91,11 +95,14 @@ fn why_not(host: &Host, index: usize, row: &EventRow, message: Presence, now: Ti
 pub(super) async fn find_message(host: &Host, row: &EventRow) -> Result<Option<Message>> {
     let endpoint = host.endpoint(&row.endpoint)?;
     let until = Instant::now() + LOOK_BUDGET;
-    let wanted = Wanted::of(row);
+    let wanted = Wanted::of(host, endpoint, row);
     for place in endpoint.transport.places(&endpoint.source) {
         let mut result = LookedAt::new(place.entity.clone(), convert::view_part(place.part));
         match timeout_at(until, walk(&*endpoint.transport, &place, &wanted, &mut result)).await {
-            Ok(Ok(Some(peeked))) => return Ok(Some(peeked.message)),
+            Ok(Ok(Some(peeked))) => {
+                let arrival = dead_letters::read(endpoint, &host.config.seal, &peeked);
+                return Ok(Some(without_host_properties(Message::clone(&arrival.message))));
+            }
             Ok(Ok(None)) => {}
             Ok(Err(sprag_transport::Error::NoSuchEntity(_))) if place.is_optional => {}
             Ok(Err(error)) => return Err(convert::transport_error(error)),
@@ -106,9 +113,8 @@ pub(super) async fn find_message(host: &Host, row: &EventRow) -> Result<Option<M
 }
 
 /// Looks at one place after another until the time for all of them is over.
-async fn look(transport: &dyn Transport, places: Vec<Place>, row: &EventRow) -> Vec<LookedAt> {
+async fn look(transport: &dyn Transport, places: Vec<Place>, wanted: Wanted<'_>) -> Vec<LookedAt> {
     let until = Instant::now() + LOOK_BUDGET;
-    let wanted = Wanted::of(row);
     let mut looked = Vec::with_capacity(places.len());
     for place in places {
         let mut result = LookedAt::new(place.entity.clone(), convert::view_part(place.part));
@@ -131,13 +137,13 @@ async fn walk(
 ) -> std::result::Result<Option<Peeked>, sprag_transport::Error> {
     // Parked messages of one session come in another order than that of their numbers, and dead letters are not everywhere to be had by session.
     let by_session = matches!(place.part, Part::Active | Part::Scheduled) && !place.entity.as_str().contains('$');
-    let session = wanted.session.filter(|_| by_session);
+    let session = wanted.event.session.as_ref().filter(|_| by_session);
     let mut from = SequenceNumber(0);
     loop {
         let found = transport.peek(&place.entity, place.part, session, from, AT_ONCE).await?;
         let Some(last) = found.iter().map(|peeked| peeked.sequence.0).max() else { return Ok(None) };
         result.messages += found.len() as u64;
-        if let Some(it) = found.into_iter().find(|peeked| wanted.is(peeked, place)) {
+        if let Some(it) = found.into_iter().find(|peeked| wanted.is(peeked)) {
             return Ok(Some(it));
         }
         if result.messages >= MOST_LOOKED_AT as u64 {
@@ -150,28 +156,43 @@ async fn walk(
 
 /// By what a message of the event is known, whatever it has become: the event itself, a stand-in, a parked copy.
 struct Wanted<'a> {
-    event_id: &'a EventId,
-    ids: Vec<&'a MessageId>,
-    session: Option<&'a SessionId>,
+    endpoint: &'a EndpointConfig,
+    seal: &'a Seal,
+    event: &'a OutcomeWrite,
 }
 
 impl<'a> Wanted<'a> {
-    fn of(row: &'a EventRow) -> Self {
-        let outcome = &row.outcome;
-        let ids = [&outcome.message_id, &outcome.source_id].into_iter().flatten().collect();
-        Self { event_id: &outcome.event_id, ids, session: outcome.session.as_ref() }
+    fn of(host: &'a Host, endpoint: &'a EndpointConfig, row: &'a EventRow) -> Self {
+        Self { endpoint, seal: &host.config.seal, event: &row.outcome }
     }
 
-    fn is(&self, peeked: &Peeked, place: &Place) -> bool {
-        let (message, event_id) = (&peeked.message, self.event_id.as_str());
-        let same = |id: &str| id.eq_ignore_ascii_case(event_id) || self.ids.iter().any(|own| own.as_str() == id);
-        let stands_for = message.text_property(property::INBOX_MESSAGE_ID);
-        same(convert::event_id(&place.entity, peeked).as_str())
-            || message.message_id.as_ref().is_some_and(|id| same(id.as_str()))
-            || stands_for.is_some_and(same)
-            // The broker may have given it an id that does not count (P29).
-            || format!("{}#{}", place.entity, peeked.sequence) == event_id
+    fn is(&self, peeked: &Peeked) -> bool {
+        let arrival = dead_letters::read(self.endpoint, self.seal, peeked);
+        // A skip or a settlement names the event but does not carry its message.
+        if !dead_letters::is_of_event(&arrival) || arrival.session != self.event.session {
+            return false;
+        }
+        let is_same = |arrival: &Arrival| match &self.event.source_id {
+            Some(source) => arrival.source_id() == Some(source),
+            None => arrival.event_id == self.event.event_id,
+        };
+        // A peek does not show that the broker assigned the message id, in which case the position identifies it.
+        let position = self.event.source_id.as_ref().and_then(|id| Some(id.as_str().rsplit_once('@')?.0));
+        is_same(&arrival)
+            || arrival.undecoded().as_ref().is_some_and(is_same)
+            || position.unwrap_or(self.event.event_id.as_str()) == arrival.place
     }
+}
+
+/// Removes the properties that the host added to park, retry or resubmit a message.
+fn without_host_properties(mut message: Message) -> Message {
+    if message.message_type() != MessageType::Event {
+        message.properties.remove(property::MESSAGE_TYPE);
+    }
+    for name in property::RESERVED.into_iter().filter(|name| !property::OF_THE_EVENT.contains(name)) {
+        message.properties.remove(name);
+    }
+    message
 }
 
 pub(super) async fn skip(
