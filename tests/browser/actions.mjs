@@ -8,13 +8,13 @@ import { Host, go, tab, until } from "./host.mjs";
 
 const message = (id, session, body) => ({ id, session, type: "Work", body });
 
-async function close(page) {
+export async function close(page) {
   assert.deepEqual(page.wrong, [], "no script failed, and the policy forbade nothing");
   await page.context().close();
 }
 
 // Answers the dialog that is open.
-async function confirm(page, verb, { reason = "a test", ...fields } = {}) {
+export async function confirm(page, verb, { reason = "a test", ...fields } = {}) {
   const dialog = page.getByRole("dialog");
   for (const [label, value] of Object.entries(fields)) {
     const field = dialog.getByLabel(label, { exact: true });
@@ -25,9 +25,9 @@ async function confirm(page, verb, { reason = "a test", ...fields } = {}) {
   await dialog.getByRole("button", { name: verb, exact: typeof verb === "string" }).click();
 }
 
-const toast = (page, text) => page.locator("#notes .toast", { hasText: text }).first().waitFor();
+export const toast = (page, text) => page.locator("#notes .toast", { hasText: text }).first().waitFor();
 
-async function event(world, id, endpoint = "work") {
+export async function event(world, id, endpoint = "work") {
   const page = await tab(world.browser, world.host);
   await go(page, world.host, `events/${id}?endpoint=${endpoint}`);
   await page.getByRole("group", { name: "Actions" }).waitFor();
@@ -36,7 +36,7 @@ async function event(world, id, endpoint = "work") {
 
 const offered = (page) => page.getByRole("group", { name: "Actions" }).getByRole("button").allInnerTexts();
 
-const press = (page, name) => page.getByRole("group", { name: "Actions" }).getByRole("button", { name, exact: true }).click();
+export const press = (page, name) => page.getByRole("group", { name: "Actions" }).getByRole("button", { name, exact: true }).click();
 
 export function actions(world) {
   test("resubmit needs a reason, waits for its end, and carries an idempotency key", async () => {

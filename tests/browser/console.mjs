@@ -5,6 +5,7 @@ import { after, before } from "node:test";
 import { actions } from "./actions.mjs";
 import { Host, browse } from "./host.mjs";
 import { pages } from "./pages.mjs";
+import { repair } from "./repair.mjs";
 import { safety } from "./safety.mjs";
 
 // `bulk` is for the long list.
@@ -69,4 +70,5 @@ after(async () => {
 
 pages(world);
 actions(world);
+repair(world);
 safety(world);

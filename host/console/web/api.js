@@ -1,5 +1,7 @@
 // The host's API. The token is kept for this tab and sent in a header: there is no cookie, so no other site can act in the operator's name.
 
+import { parseJson } from "./json.js";
+
 const KEY = "sprag-token";
 
 // sessionStorage may be forbidden; then the token lives as long as the page.
@@ -74,7 +76,7 @@ function search(query) {
   return given.length ? `?${new URLSearchParams(given)}` : "";
 }
 
-export const get = async (path, query, options) => (await ask(path + search(query), options)).json();
+export const get = async (path, query, options) => parseJson(await (await ask(path + search(query), options)).text());
 
 function randomKey() {
   return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
@@ -82,9 +84,10 @@ function randomKey() {
 
 // A mutation. As long as no answer came, a repeat of the same request has the same key, so it happens once however often it is sent.
 const unanswered = new Map();
-export async function post(path, body = {}, query = undefined) {
+// A `body` that is a string is JSON already.
+export async function post(path, body = {}, query = undefined, parse = parseJson) {
   const address = path + search(query);
-  const text = JSON.stringify(body);
+  const text = typeof body === "string" ? body : JSON.stringify(body);
   const request = `${address}\n${text}`;
   const key = unanswered.get(request) ?? randomKey();
   unanswered.set(request, key);
@@ -92,7 +95,7 @@ export async function post(path, body = {}, query = undefined) {
     const response = await ask(address, {
       method: "POST", body: text, headers: { "content-type": "application/json", "idempotency-key": key },
     });
-    const answer = await response.json();
+    const answer = parse(await response.text());
     unanswered.delete(request);
     return answer;
   } catch (error) {

@@ -3,12 +3,9 @@
 import { get, may, post } from "./api.js";
 import { show } from "./dialog.js";
 import { button, code, facts, h, link, plural, problem, segment, text, time } from "./dom.js";
+import { indentJson } from "./json.js";
 
-function pretty(body) {
-  try { return JSON.stringify(JSON.parse(body), null, 2); } catch { return body; }
-}
-
-const payload = (label, body) => h("pre", { tabindex: "0", "aria-label": label }, pretty(body));
+const payload = (label, body) => h("pre", { tabindex: "0", "aria-label": label }, indentJson(body));
 
 // An owner may ask for what is hidden, which the audit notes. `event`: whose message it is, if that is known.
 function hidden(event, view) {

@@ -1,6 +1,7 @@
 // Tables, and listings that are paged by cursors: one page is in the document at a time, however long the listing is.
 
 import { get } from "./api.js";
+import { withCopyButton } from "./copy.js";
 import { button, h, problem, redraw } from "./dom.js";
 
 // `columns`: [title, cell(item), class]. Narrow screens show each row as a card, with the titles before the values.
@@ -9,7 +10,7 @@ export function table(caption, columns, items, row = () => ({})) {
     h("caption", { class: "unseen" }, caption),
     h("thead", {}, h("tr", {}, columns.map(([title, , kind]) => h("th", { scope: "col", class: kind }, title)))),
     h("tbody", {}, items.map((item) => h("tr", row(item), columns.map(([title, cell, kind]) =>
-      h("td", { class: kind, "data-title": title }, cell(item)))))));
+      h("td", { class: kind, "data-title": title }, withCopyButton(cell(item))))))));
 }
 
 // Shows `path` a page at a time in `place`. `render(items)` makes a page's element. What it gives loads the page again, and fails when that does.

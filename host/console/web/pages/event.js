@@ -4,6 +4,7 @@ import { get, may, post } from "../api.js";
 import { ended, failed, operator, tellAction, tellDone } from "../actions.js";
 import { REASON, ask, notify } from "../dialog.js";
 import { badge, button, code, digest, empty, eventLink, facts, h, heading, link, parts, plural, problem, redraw, segment, sessionLink, text, time } from "../dom.js";
+import { indentJson } from "../json.js";
 import { message } from "../message.js";
 import { table } from "../table.js";
 import { became, timeline } from "../timeline.js";
@@ -44,7 +45,7 @@ function possible({ outcome, error, open_action: open, message }, blocks) {
     // One that has ended and blocks all the same lost its session while it ended: either of the two unblocks it.
     resubmit: !none && (["failed", "dead-lettered", "unsupported"].includes(outcome) || (over && blocks)),
     again: !none && over && !blocks,
-    skip: !none && (["failed", "handoff", "deferred"].includes(outcome) || (resolved && blocks)),
+    skip: !none && (["failed", "handoff", "deferred", "unsupported"].includes(outcome) || (resolved && blocks)),
     // One that waits in its queue is found there.
     export: message !== null || !resolved,
   };
@@ -84,6 +85,8 @@ function actions(event, blocks, endpoints, reload) {
   const kept = event.message !== null;
   const editable = !kept || (event.message.body !== null && event.message.masked.length === 0);
   const body = { name: "body", label: "Body", type: "text-area", value: event.message?.body ?? "", hint: kept ? null : "The message is not kept any more: say what it shall carry." };
+  // A text area normalises line ends, so an untouched body is not sent back.
+  const edited = (value) => !(kept && value === body.value.replace(/\r\n?/g, "\n")) && { body: value };
   const others = endpoints.filter((name) => name !== event.endpoint);
   return h("div", { class: "actions", role: "group", "aria-label": "Actions" },
     can.complete && act("Complete handoff", { path: "handoff/complete", first: true, about: event.outcome === "handoff" ? "The work that was handed off is done; the session goes on." : "The work was done after all, though after its deadline; the session goes on." }),
@@ -91,7 +94,7 @@ function actions(event, blocks, endpoints, reload) {
     can.resubmit && kept && act("Resubmit", { path: "resubmit", first: true, about: "It runs again as it is." }),
     can.resubmit && editable && act("Edit and resubmit", {
       path: "resubmit", verb: "Resubmit with this body", fields: [body, HEADERS],
-      body: ({ body: text, headers }) => ({ body: text, ...(headers.trim() && { headers: pairs(headers) }) }),
+      body: ({ body: text, headers }) => ({ ...edited(text), ...(headers.trim() && { headers: pairs(headers) }) }),
     }),
     (can.resubmit || can.again) && event.original && act("Resubmit the original", {
       path: "resubmit", about: "It runs again with the message as it was before it was first changed.",
@@ -100,7 +103,7 @@ function actions(event, blocks, endpoints, reload) {
     can.again && act("Again", {
       path: "resubmit", verb: "Run again", about: "It has ended already. It runs once more, as a new delivery: what the handler did before is done again.",
       fields: editable ? [body] : [],
-      body: (values) => ({ again: true, ...(editable && !(kept && values.body === body.value) && { body: values.body }) }),
+      body: (values) => ({ again: true, ...(editable && edited(values.body)) }),
     }),
     kept && !waits(event) && others.length > 0 && act("To another endpoint", {
       path: "resubmit", verb: "Send a copy", about: "The other endpoint gets a copy of the message; nothing changes here.",
@@ -113,9 +116,10 @@ function actions(event, blocks, endpoints, reload) {
 
 async function save(event) {
   try {
-    const file = await post(`events/${segment(event.event_id)}/export`, { endpoint: event.endpoint });
+    const json = await post(`events/${segment(event.event_id)}/export`, { endpoint: event.endpoint }, undefined, indentJson);
+    const file = JSON.parse(json);
     if (file.masked.length) notify("plain", `Hidden in the file: ${file.masked.join(", ")}. It cannot be imported.`);
-    const address = URL.createObjectURL(new Blob([`${JSON.stringify(file, null, 2)}\n`], { type: "application/json" }));
+    const address = URL.createObjectURL(new Blob([`${json}\n`], { type: "application/json" }));
     h("a", { href: address, download: `${event.event_id.replace(/[^\w.-]+/g, "_")}.json` }).click();
     URL.revokeObjectURL(address);
   } catch (error) {

@@ -5,6 +5,7 @@ import { operator, tellDone } from "../actions.js";
 import { ask } from "../dialog.js";
 import { badge, button, empty, eventLink, h, heading, sessionLink, short, text, time } from "../dom.js";
 import { FIELD, TIMES, asked, filters } from "../filters.js";
+import { readJsonFile } from "../json.js";
 import { listing, table } from "../table.js";
 
 const OUTCOMES = ["pending", "completed", "failed", "deferred", "skipped", "dead-lettered", "unsupported", "handoff"];
@@ -33,7 +34,7 @@ async function bring(done) {
     title: "Import a message", verb: "Send it",
     about: h("p", {}, "A file that Export or ", h("code", {}, "sprag export"), " has written. It is sent as a new event, which names the original as its cause."),
     fields: [{ name: "file", label: "File", type: "file", required: true }, { name: "to", label: "Endpoint", type: "choice", choices: [AS_IN_FILE, ...names], value: AS_IN_FILE }],
-    run: async ({ file, to }) => post("import", { file: JSON.parse(await file.text()), to: to === AS_IN_FILE ? null : to }),
+    run: async ({ file, to }) => post("import", `{"file":${await readJsonFile(file)},"to":${JSON.stringify(to === AS_IN_FILE ? null : to)}}`),
   });
   if (answer === undefined) return;
   tellDone(answer, `Sent to ${answer.endpoint} as the event `, eventLink(answer.event_id, answer.endpoint));

@@ -3,6 +3,7 @@
 import { get } from "../api.js";
 import { rates } from "../chart.js";
 import { address, badge, digest, empty, h, heading, link, number, parts, plural, problem, redraw, time } from "../dom.js";
+import { freeSpaceButton } from "../storage.js";
 import { table } from "../table.js";
 import { NO_HANDLER, endpointTable } from "./host.js";
 
@@ -11,7 +12,7 @@ const MINUTES = 60;
 // What the page shows, each from its own answer: a broker that is not near is asked for every message to count them, and nothing else waits for that. A
 // missing part says so in its place; the rest of the page is still of use.
 const PARTS = {
-  hour: () => get("overview"), health: () => get("health"), handlers: () => get("handlers"), groups: () => get("groups", { outcome: "failed" }),
+  hour: () => get("overview"), health: () => get("health"), handlers: () => get("handlers"), groups: () => get("groups", { outcome: "failed,unsupported" }),
   blocked: () => get("sessions/blocked"), endpoints: () => get("endpoints"),
 };
 
@@ -50,12 +51,13 @@ function tiles({ endpoints, groups, blocked }) {
     tile(endpoints, "Scheduled", number(sum("scheduled")), "retries, later events", "#/scheduled", ""));
 }
 
-function healthLine({ value, error }) {
+function healthLine({ value, error }, reload) {
   if (error) return problem(error);
   const bad = value.checks.filter((check) => !check.ok);
   if (value.ready && bad.length === 0) return h("p", { class: "health good" }, "Ready: every check is well.");
   return h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, value.ready ? "Ready, with a part degraded" : "Not ready"),
-    h("ul", {}, bad.map((check) => h("li", {}, h("b", {}, check.name), ": ", check.reason ?? "no reason given"))));
+    h("ul", {}, bad.map((check) => h("li", {}, h("b", {}, check.name), ": ", check.reason ?? "no reason given"))),
+    bad.some((check) => check.name === "storage") && freeSpaceButton(reload));
 }
 
 const handlerTable = ({ items }) => (items.length === 0 ? empty(...NO_HANDLER) : table("Handlers", [
@@ -78,7 +80,7 @@ export function overview(main, _route, life) {
     const section = (title, { value, error }, data, show) => (value || error) && keep(title, data, () => h("section", {}, h("h2", {}, title), error ? problem(error) : show()));
     const minutes = hour.value && padded(hour.value.minutes);
     redraw(place,
-      (health.value || health.error) && keep("health", health, () => healthLine(health)),
+      (health.value || health.error) && keep("health", health, () => healthLine(health, life.again)),
       keep("tiles", [endpoints, groups, blocked], () => tiles({ endpoints, groups, blocked })),
       section("The last hour", hour, [hour.error, minutes, handlers], () => rates(minutes, handlers.value?.items ?? [])),
       section("Endpoints", endpoints, [endpoints, hour.value?.endpoints, health], () => endpointTable(endpoints.value.items, { hour: hour.value, health: health.value }, life.again)),

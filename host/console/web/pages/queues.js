@@ -30,15 +30,12 @@ const page = ({ path, from = path, part, title, about, fields = [], columns, non
 // What lies in a queue that no endpoint reads has no event here.
 const eventOf = (it) => (it.endpoint ? eventLink(it.event_id, it.endpoint) : code(it.event_id));
 
-// An event has no record before it has run: what is known of it is what its message says.
-const unrun = (it) => ({ ...it, event_id: it.headers.EventId ?? it.message_id ?? `${it.entity}#${it.sequence_number}`, event_type: it.headers.EventTypeId ?? it.subject });
-
 const WAITING = { path: "waiting", title: "Waiting", about: "Messages that are run next, in the order in which they came. Their events are known once they have run." };
 
 const waitingIn = page({
   ...WAITING, from: "peek", part: "active", fields: [FIELD.entity, FIELD.session],
   // They come with their bodies.
-  limit: 20, rows: (items) => items.map(unrun),
+  limit: 20,
   columns: () => [
     ["Event", (it) => code(it.event_id), "id"], ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session)], ["Queue", (it) => short(it.entity)],
     ["Deliveries", (it) => it.delivery_count, "count"], ["Enqueued", (it) => time(it.enqueued_at)], ["", (it) => look("active", it), "act"],

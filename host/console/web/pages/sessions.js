@@ -112,6 +112,16 @@ async function actOnGroup(group, kind, only, done) {
 
 const narrowed = ({ session, digest: version, since, until }) => Object.fromEntries(Object.entries(asked({ session, digest: version, since, until })).filter(([, value]) => value));
 
+// A session can have unsupported events of several types. Resubmitting their groups one by one would reorder it.
+function unsupportedTogether(items, act) {
+  const unsupported = items.filter((it) => it.kind === "unsupported");
+  return [...new Set(unsupported.map((it) => it.endpoint))].map((endpoint) => {
+    const keys = unsupported.filter((it) => it.endpoint === endpoint).map((it) => it.key);
+    const all = { key: keys.join(), kind: "unsupported", first_line: `${keys.length} event types at ${endpoint}` };
+    return keys.length > 1 && h("p", { class: "standing warn" }, `${all.first_line} had no handler. Resubmit them together to keep their order. `, act(all, "resubmit"));
+  });
+}
+
 export function groups(main, { query }, life) {
   const place = h("div", { class: "page" });
   let shown = "";
@@ -121,7 +131,7 @@ export function groups(main, { query }, life) {
     shown = JSON.stringify(items);
     const axis = [Math.min(...items.map((it) => new Date(it.oldest_at))), Date.now()];
     const act = (it, kind) => button(`${VERBS[kind]}…`, () => actOnGroup(it, kind, narrowed(query), life.again), { ...operator(), class: kind === "skip" ? "danger" : null, "aria-label": `${VERBS[kind]} group ${it.first_line}` });
-    redraw(place, items.length ? table("Failed groups", [
+    redraw(place, unsupportedTogether(items, act), items.length ? table("Failed groups", [
       ["Failure", (it) => h("div", {}, h("b", { class: "bad-text" }, it.kind), h("div", { class: "clip", title: it.first_line }, it.first_line)), "wide"],
       ["Type", (it) => short(it.event_type)],
       ["Endpoint", (it) => short(it.endpoint)],
@@ -132,6 +142,6 @@ export function groups(main, { query }, life) {
     ], items) : Object.values(query).some(Boolean) ? empty("No failure is like that", h("span", {}, "Take a filter away, or ", link("groups", {}, "see all groups"), "."))
       : empty("Nothing has failed", "Failures that have the same cause show up here as one."));
   };
-  main.append(heading("Failed groups", "Events that failed alike, dead-lettered ones too: mend the cause, then resubmit them together."),
+  main.append(heading("Failed groups", "Failed, dead-lettered and unsupported events, grouped by cause: fix the cause, then resubmit them together."),
     filters("groups", query, [FIELD.endpoint, FIELD.type, FIELD.session, { name: "error", label: "Error contains" }, ...TIMES]), place);
 }
