@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::input::decode_utf16;
+use crate::input::text::decode_utf16_prefix;
 
 const NAMESPACE: &[u8] = b"http://schemas.microsoft.com/2003/10/Serialization/";
 /// A ShortElement record with its name, then the type and length of the record that holds the namespace.
@@ -63,7 +63,11 @@ fn read_text(record: u8, rest: &mut &[u8], content: &mut Vec<u8>) -> Option<()> 
         EMPTY => {}
         _ => match width(UTF8).or(width(BYTES)) {
             Some(width) => content.extend(take_sized(rest, width)?),
-            None => content.extend(decode_utf16(take_sized(rest, width(UTF16)?)?, u16::from_le_bytes)?.as_bytes()),
+            None => {
+                let bytes = take_sized(rest, width(UTF16)?)?;
+                let (text, used) = decode_utf16_prefix(bytes, false);
+                content.extend((used == bytes.len()).then_some(text.as_bytes())?);
+            }
         },
     }
     Some(())

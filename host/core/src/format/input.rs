@@ -5,7 +5,10 @@ use std::cell::OnceCell;
 use bytes::Bytes;
 
 use super::{Format, datacontract, dotnet_value, json};
-use crate::message::{Body, Message, Trace, Value, uuid_text};
+use crate::{
+    input::text::{self, Encoding},
+    message::{Body, Message, Trace, Value, uuid_text},
+};
 
 pub(super) struct Input<'a> {
     pub(super) message: &'a Message,
@@ -50,12 +53,9 @@ impl<'a> Input<'a> {
     pub(super) fn text(&self) -> Result<&str, String> {
         let body = self.body()?;
         json::check_size(body)?;
-        let transcode = |bytes, unit| self.transcoded.get_or_init(|| decode_utf16(bytes, unit)).as_deref();
-        let text = match &body[..] {
-            // .NET's `Encoding.Unicode.GetBytes` writes no byte order mark.
-            [0xff, 0xfe, rest @ ..] | rest @ [b'{' | b'[', 0, ..] => transcode(rest, u16::from_le_bytes as fn(_) -> _),
-            [0xfe, 0xff, rest @ ..] => transcode(rest, u16::from_be_bytes),
-            [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest).ok(),
+        let text = match Encoding::detect(body) {
+            Ok((Encoding::Utf8, bom)) => str::from_utf8(&body[bom..]).ok(),
+            _ => self.transcoded.get_or_init(|| text::decode(body).ok().map(String::from)).as_deref(),
         };
         text.ok_or_else(|| "not UTF-8 or UTF-16 text".into())
     }
@@ -75,11 +75,6 @@ impl<'a> Input<'a> {
 
 pub(super) fn media_type(content_type: &str) -> String {
     content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
-}
-
-pub(super) fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
 /// The text of a value that can serve as a name or an id. None if it is blank.
