@@ -4,6 +4,7 @@ import json
 import sys
 import uuid
 from collections.abc import Callable
+from datetime import UTC, datetime
 from typing import Any
 
 from azure.eventgrid import EventGridEvent
@@ -33,6 +34,8 @@ def plain(id: str) -> AmqpAnnotatedMessage:
 
 def cloudevents_binary(id: str) -> AmqpAnnotatedMessage:
     event = amqp.to_binary_event(cloud_event(id))
+    # The CloudEvents SDK gives the time as a 64-bit integer, which Azure's SDK cannot encode.
+    event.application_properties["cloudEvents_time"] = datetime.now(UTC)
     return message(event.application_data, event.application_properties, content_type=event.properties["content-type"])
 
 

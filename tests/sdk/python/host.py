@@ -3,64 +3,19 @@
 SPRAG_COMMAND is the command, SPRAG_COMPONENT a component that takes any event and succeeds.
 """
 
-import contextlib
-import json
 import os
 import pathlib
 import shutil
 import signal
-import subprocess
 import tempfile
-import time
 
 from azure.servicebus import ServiceBusClient, ServiceBusMessage
 
+from dev_host import Host, until
 from scenario import end, scenario
 
-command, component = os.environ["SPRAG_COMMAND"], os.environ["SPRAG_COMPONENT"]
+component = os.environ["SPRAG_COMPONENT"]
 SESSIONS = ["anna", "bo", "cy"]
-PATIENCE = 60
-
-
-def until(what, look):
-    began = time.monotonic()
-    while not (found := look()):
-        assert time.monotonic() - began < PATIENCE, f"waited {PATIENCE} s in vain: {what}"
-        time.sleep(0.05)
-    return found
-
-
-class Host:
-    """`sprag dev` in a folder with one handler, on free ports."""
-
-    def __init__(self, folder):
-        self.folder = folder
-        self.file = folder / ".sprag" / "host.json"
-        self.file.unlink(missing_ok=True)
-        ports = ["--console", "127.0.0.1:0", "--amqp", "127.0.0.1:0", "--administration", "off"]
-        log = open(folder / "log", "a")
-        self.process = subprocess.Popen([command, "dev", str(folder), *ports], stdout=log, stderr=log)
-        self.amqp = until("the host is ready", self.address)
-
-    def address(self):
-        assert self.process.poll() is None, (self.folder / "log").read_text()
-        with contextlib.suppress(FileNotFoundError):
-            return json.loads(self.file.read_text())["amqp"]
-
-    def connection(self):
-        key = "SharedAccessKeyName=RootManageSharedAccessKey;SharedAccessKey=SAS_KEY_VALUE"
-        return f"Endpoint=sb://{self.amqp};{key};UseDevelopmentEmulator=true;"
-
-    def events(self):
-        listed = [command, "events", "--limit", "1000", "--json", "--dir", str(self.folder)]
-        return json.loads(subprocess.run(listed, check=True, capture_output=True, text=True).stdout)["items"]
-
-    def completed(self):
-        return [event["event_id"] for event in self.events() if event["outcome"] == "completed"]
-
-    def end(self, how=signal.SIGTERM):
-        self.process.send_signal(how)
-        return self.process.wait(timeout=PATIENCE)
 
 
 def send(host, ids):
