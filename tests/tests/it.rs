@@ -5,6 +5,7 @@ mod bad_input;
 mod bank;
 mod compatibility;
 mod crash;
+mod demo;
 mod deploy;
 mod deploys;
 mod exchange;
