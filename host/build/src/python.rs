@@ -83,13 +83,19 @@ impl Componentizer {
     }
 }
 
-/// componentize-py adds the stack of its own native code to every error, which says nothing about the handler.
+/// Keeps the handler's own traceback. componentize-py wraps it in its own, repeats it, and adds a native backtrace.
 fn without_backtrace(error: Error) -> Error {
-    match error {
-        Error::Step { step, output } => {
-            let told = output.split("Stack backtrace:").next().unwrap_or_default().trim_end().to_owned();
-            Error::Step { step, output: told }
-        }
-        other => other,
+    let Error::Step { step, output } = error else { return error };
+    let mut text = output.split("Stack backtrace:").next().unwrap_or_default();
+    if let Some((_, inner)) = text.split_once("AssertionError: ").filter(|(_, inner)| inner.contains("Traceback")) {
+        text = inner.split("\nCaused by:").next().unwrap_or_default();
     }
+    let mut is_bundler_frame = false;
+    let lines = text.trim_end().lines().filter(|line| {
+        if !line.starts_with("    ") {
+            is_bundler_frame = line.starts_with("  File ") && (line.contains("/_sprag_") || line.contains("importlib"));
+        }
+        !is_bundler_frame
+    });
+    Error::Step { step, output: lines.collect::<Vec<_>>().join("\n").replace("File \"/0/", "File \"") }
 }

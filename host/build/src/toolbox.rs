@@ -98,6 +98,8 @@ impl Toolbox {
     }
 
     pub(crate) fn stamp_file(&self, project: &Path, out: &Path) -> PathBuf {
+        // `build` and `dev` spell the same output path differently.
+        let out = std::path::absolute(out).unwrap_or_else(|_| out.to_owned());
         let key = project::digest(format!("{}\0{}", project.display(), out.display()).as_bytes());
         self.folder.join("built").join(format!("{}.json", &key[..32]))
     }

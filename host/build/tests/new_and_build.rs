@@ -145,6 +145,19 @@ fn typescript_dependencies_are_installed_and_count_as_inputs() {
 }
 
 #[test]
+fn a_python_package_that_needs_native_code_is_named() {
+    let parent = tempfile::tempdir().unwrap();
+    let folder = new(parent.path(), "native", Language::Python, &[]).unwrap();
+    let package = folder.join(".venv/lib/python3.11/site-packages/fake");
+    fs::create_dir_all(&package).unwrap();
+    fs::write(package.join("__init__.py"), "from ._core import run").unwrap();
+    fs::write(package.join("_core.cpython-311-x86_64-linux-gnu.so"), "").unwrap();
+    append(&folder.join("handler.py"), "import fake");
+    let error = build_one(&folder).unwrap_err().to_string();
+    assert!(error.contains("the package fake needs native code") && !error.contains("_sprag_"), "{error}");
+}
+
+#[test]
 fn updating_the_sdk_replaces_its_files_and_keeps_the_authors() {
     let parent = tempfile::tempdir().unwrap();
     let folder = new(parent.path(), "old", Language::Python, &[Import::State, Import::Http]).unwrap();

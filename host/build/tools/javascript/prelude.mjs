@@ -47,13 +47,31 @@ function formatFrame(frame) {
   return source ? `\n    at ${name || "<anonymous>"} (${files[source[0]]}:${source[1]})` : "";
 }
 
+/** @type {(error: object, stack: string) => string} */
+function formatStack(error, stack) {
+  return Error.prototype.toString.call(error) + stack.split("\n").map(formatFrame).join("");
+}
+
 const nativeStack = Object.getOwnPropertyDescriptor(Error.prototype, "stack");
 Object.defineProperty(Error.prototype, "stack", {
   ...nativeStack,
   get() {
-    return Error.prototype.toString.call(this) + nativeStack?.get?.call(this).split("\n").map(formatFrame).join("");
+    return formatStack(this, nativeStack?.get?.call(this));
   },
 });
+
+// Libraries call this for their own error classes, and it bypasses the accessor above.
+const nativeCapture = Error.captureStackTrace;
+Error.captureStackTrace = (error, caller) => {
+  const captured = { stack: "" };
+  nativeCapture(captured, caller);
+  // Formatted on demand: the error's constructor may not have set its name and message yet.
+  Object.defineProperty(error, "stack", {
+    configurable: true,
+    get: () => formatStack(error, captured.stack),
+    set: (value) => Object.defineProperty(error, "stack", { value, writable: true }),
+  });
+};
 
 // Without Intl the engine ignores a locale and its options, and would return a wrong time or amount.
 for (const [prototype, name] of /** @type {[any, string][]} */ ([

@@ -12,7 +12,7 @@ from _sprag_files import PROJECT, embed
 
 # componentize-py mounts the directories that it is given under their position.
 DECLARED, VENV, TIME_ZONES, STDLIB = "/1", "/2", "/3", "/python"
-UNUSED_STDLIB = {"test", "idlelib", "tkinter", "turtledemo", "ensurepip", "pydoc_data", "venv", "_pyrepl"}
+UNUSED_STDLIB = {"test", "idlelib", "tkinter", "turtledemo", "ensurepip", "pydoc_data", "venv"}
 PATH_FUNCTIONS = {"open", "Path", "join", "joinpath", "with_name", "listdir", "files", "FileSystemLoader"}
 NATIVE = (".so", ".pyd", ".dylib")
 

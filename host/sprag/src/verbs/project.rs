@@ -54,7 +54,9 @@ pub(crate) fn build(args: &BuildArgs) -> Outcome {
         }
     }
     shown.end();
-    for one in built {
+    for mut one in built {
+        // The rest of WASI needs no grant, and would fill several lines.
+        one.imports.retain(|name| !name.starts_with("wasi:") || name.starts_with("wasi:http/outgoing-handler"));
         let imports = if one.imports.is_empty() {
             String::new()
         } else {
@@ -105,7 +107,7 @@ impl Shown {
                 self.spinner.set_message("");
                 self.spinner.enable_steady_tick(Duration::from_millis(120));
             }
-            Progress::Step(step) => anstream::eprintln!("{}", output::one_line(step)),
+            Progress::Step(step) => anstream::eprintln!("{}", output::safe(step)),
             Progress::Detail(detail) => self.spinner.set_message(output::one_line(detail)),
         }
     }
@@ -189,7 +191,7 @@ fn look(folder: &Path, out: &Path, toolbox: &Toolbox, seen: &mut HashMap<PathBuf
         }
         let mut report = |progress: Progress<'_>| {
             if let Progress::Step(step) = progress {
-                anstream::println!("{FAINT}{}{FAINT:#}", output::one_line(step));
+                anstream::println!("{FAINT}{}{FAINT:#}", output::safe(step));
             }
         };
         match sprag_build::build_project(&project, Some(out), toolbox, &mut report) {
