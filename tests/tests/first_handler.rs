@@ -13,6 +13,8 @@ use std::{
 use serde_json::Value;
 use sprag_tests::host::{Ended, Host, PATIENCE, Place, binary, until};
 
+mod tutorial;
+
 /// The first build on a machine compiles what all Rust handlers have in common.
 const BUILD: Duration = Duration::from_secs(600);
 /// Any port will do, but for AMQP: `dev` takes the usual one, if it can.

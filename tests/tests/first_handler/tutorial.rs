@@ -1,0 +1,59 @@
+//! Runs the code and the commands of `docs/getting-started.md`, and checks the balances that the page predicts.
+
+use std::{fs, path::Path};
+
+use sprag_tests::host::{PATIENCE, Place, until};
+
+use super::{PORTS, tools, typed};
+
+fn read_page(name: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)).expect("the page exists")
+}
+
+fn code_blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
+    page.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+}
+
+/// Every `balance/SESSION = NUMBER` of one session, in order.
+fn balances(text: &str, session: &str) -> Vec<u64> {
+    text.split(&format!("balance/{session} = "))
+        .skip(1)
+        .filter_map(|rest| rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok())
+        .collect()
+}
+
+#[test]
+fn the_tutorial_works_as_written() {
+    let page = read_page("docs/getting-started.md");
+    let handler = code_blocks(&page, "typescript");
+    assert_eq!(handler, code_blocks(&read_page("README.md"), "typescript"), "the README shows the same handler");
+    let [create, start, send_twice, fail, inspect, repair] = code_blocks(&page, "sh")[..] else {
+        panic!("the tutorial's steps have changed; update this test");
+    };
+
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    typed(directory.path(), create);
+    let project = Place::of(&directory.path().join("wallet"));
+    fs::write(project.path().join("handler.ts"), handler[0]).expect("the project is writable");
+    typed(project.path(), start.strip_suffix("sprag dev\n").expect("the step ends by starting a host"));
+    let tools = tools().display().to_string();
+    let variables = PORTS.into_iter().chain([("SPRAG_TOOLS", tools.as_str())]);
+    let mut host = project.spawn_with(&["dev", "--amqp", "off"], variables);
+    host.ready();
+
+    typed(project.path(), send_twice);
+    typed(project.path(), fail);
+    host.outcome("d2", "failed");
+    host.outcome("d3", "deferred");
+    host.outcome("d4", "completed");
+    let output = typed(project.path(), inspect).stdout;
+    assert!(output.contains("invalid-amount") && output.contains("d3"), "{output}");
+
+    typed(project.path(), repair);
+    host.outcome("d3", "completed");
+    until("the last deposit is logged", PATIENCE, || (balances(&host.log(), "anna").len() >= 3).then_some(()));
+    for session in ["anna", "ben"] {
+        assert_eq!(balances(&host.log(), session), balances(&page, session), "{}", host.log());
+    }
+    assert_eq!(host.stop(), Some(0));
+}
