@@ -11,8 +11,9 @@ export function repair(world) {
   test("numbers survive display, editing, export and import", async () => {
     const { host } = world;
     const body = String.raw`{"amount":1234567890.123456789012,"2":[1.10,{}],"note":"a\",{b"}`;
-    const headers = { long: JSON.rawJSON("9007199254740993") };
-    await host.send("work", { id: "exact", session: "exact", type: "Work", body, headers });
+    const message = { id: "exact", session: "exact", type: "Work", body, headers: { long: "LONG" } };
+    const request = JSON.stringify({ entity: "work", messages: [message] }).replace('"LONG"', "9007199254740993");
+    await host.ask("send", { method: "POST", body: request, headers: { "content-type": "application/json" } });
     await host.outcome("exact", "failed");
     const page = await event(world, "exact");
     await page.getByRole("button", { name: "Show the payload" }).click();
