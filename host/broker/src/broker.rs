@@ -367,6 +367,7 @@ impl Transport for Engine {
                     moved_at: row.moved_at,
                     dead_letter_reason: row.reason,
                     dead_letter_description: row.description,
+                    id_assigned: row.id_assigned,
                     message: row.message,
                 });
             }

@@ -62,6 +62,7 @@ fn peeked(received: Received, part: Part, way: &Way) -> Peeked {
         moved_at: (part == Part::Parked).then_some(received.enqueued_at),
         dead_letter_reason: reason,
         dead_letter_description: description,
+        id_assigned: received.id_assigned,
         message,
     }
 }

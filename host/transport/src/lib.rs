@@ -110,6 +110,8 @@ pub struct Peeked {
     pub moved_at: Option<Timestamp>,
     pub dead_letter_reason: Option<String>,
     pub dead_letter_description: Option<String>,
+    /// The sender gave no message id, and the broker made one up.
+    pub id_assigned: bool,
     pub message: Message,
 }
 

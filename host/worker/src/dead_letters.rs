@@ -102,7 +102,7 @@ pub(crate) fn read(config: &EndpointConfig, seal: &Seal, dead: &Peeked) -> Arriv
         max_delivery_count: u32::MAX,
         enqueued_at: dead.enqueued_at,
         parked_as: None,
-        id_assigned: false,
+        id_assigned: dead.id_assigned,
         message: Arc::new(dead.message.clone()),
     };
     Arrival::read(&config.source, &delivery, seal, &config.formats)

@@ -507,6 +507,7 @@ impl Entity {
             moved_at: stored.moved_at,
             dead_letter_reason: None,
             dead_letter_description: None,
+            id_assigned: false,
             message: (*stored.message).clone(),
         };
         let all: Box<dyn Iterator<Item = Peeked> + '_> = match part {
