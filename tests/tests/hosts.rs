@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::Path,
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     time::{Duration, Instant},
 };
 
@@ -163,6 +163,8 @@ impl World {
 struct Shared {
     api: RwLock<Option<Api>>,
     enough: AtomicBool,
+    /// Events per session that may be sent so far. Without a limit, a slower machine would get a larger backlog.
+    quota: AtomicUsize,
     closed: AtomicBool,
 }
 
@@ -239,6 +241,7 @@ fn two_hosts_share_sessions_and_are_killed_in_turn() {
         let operator = scope.spawn(move || operate(shared));
         let mut hosts = [Some(world.run(0)), Some(world.run(1))];
         for turn in 0..turns {
+            shared.quota.fetch_add(8, SeqCst);
             let (victim, other) = (turn % 2, 1 - turn % 2);
             *shared.api.write() = hosts[other].as_ref().map(Host::api);
             pass(Duration::from_millis(100 + random.below(900)));
@@ -260,7 +263,8 @@ fn two_hosts_share_sessions_and_are_killed_in_turn() {
             senders.into_iter().map(|sender| sender.join().expect("the sender did not panic")).collect();
         let host = hosts[0].as_ref().expect("it runs");
         *shared.api.write() = Some(host.api());
-        let left = || waiting(&world.broker) + open(host) + parked(host);
+        // A parked message is in all three counts, so their sum would grow while the hosts make progress.
+        let left = || waiting(&world.broker).max(open(host)).max(parked(host));
         until_none_is_left("events to be settled", left, || {
             format!(
                 "{:?} {:?} {:?}\n{}",
@@ -292,6 +296,10 @@ fn send(shared: &Shared, world: &World, session: usize, mut random: Random) -> V
     let mut sent: Vec<Sent> = Vec::new();
     while !shared.enough.load(SeqCst) {
         let first = sent.len();
+        if first >= shared.quota.load(SeqCst) {
+            pass(Duration::from_millis(20));
+            continue;
+        }
         for _ in 0..1 + random.below(3) {
             sent.push(Sent::random(session, sent.len(), &mut random));
         }
