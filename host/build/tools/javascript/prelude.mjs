@@ -69,7 +69,9 @@ Error.captureStackTrace = (error, caller) => {
   Object.defineProperty(error, "stack", {
     configurable: true,
     get: () => formatStack(error, captured.stack),
-    set: (value) => Object.defineProperty(error, "stack", { value, writable: true }),
+    set: (value) => {
+      Object.defineProperty(error, "stack", { value, writable: true });
+    },
   });
 };
 
