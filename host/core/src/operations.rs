@@ -203,6 +203,8 @@ pub struct EventAction {
     pub original: bool,
     /// A resubmission of an event that is completed or skipped: it counts as a new one (P13).
     pub again: bool,
+    /// The event's attempts when the caller read it. The request is refused if another action has run the event since.
+    pub seen_attempts: Option<u32>,
 }
 
 /// A wish about every event of a group of failures.

@@ -195,6 +195,8 @@ struct ActionInput {
     original: bool,
     #[serde(default)]
     again: bool,
+    /// The event's `attempts` when you read it. The request is refused if another action has run the event since.
+    seen_attempts: Option<u32>,
     /// Send a copy to this endpoint instead.
     to: Option<EndpointName>,
 }
@@ -270,6 +272,7 @@ async fn act(
         headers: message.properties.into_iter().map(|(name, value)| (name.to_string(), value)).collect(),
         original: input.original,
         again: input.again,
+        seen_attempts: input.seen_attempts,
     };
     let action = shared.operations.act(action, &by.caller).await?;
     followed(shared, action, wait).await

@@ -71,7 +71,7 @@ function actions(event, blocks, endpoints, reload) {
       title: `${label}?`, verb: spec.verb ?? label, danger: spec.danger,
       about: h("div", {}, h("p", {}, h("code", {}, event.event_id), ` at ${event.endpoint}, now `, badge(event.outcome)), spec.about && h("p", {}, spec.about)),
       fields: [...(spec.fields ?? []), REASON],
-      run: ({ reason, ...values }) => post(`${path}/${spec.path}`, { endpoint: event.endpoint, reason, ...spec.body?.(values) }, { wait: WAIT }).catch(lost),
+      run: ({ reason, ...values }) => post(`${path}/${spec.path}`, { endpoint: event.endpoint, seen_attempts: event.attempts, reason, ...spec.body?.(values) }, { wait: WAIT }).catch(lost),
     });
     if (answer === undefined) return;
     if (answer.state) tellAction(answer);

@@ -120,6 +120,7 @@ pub(super) async fn act(host: &Host, wish: EventAction, caller: &Caller) -> Resu
     }
     let guard = snapshots.at(host, endpoint)?;
     guard.check_event(&row).await?;
+    guard.check_seen(&row, wish.seen_attempts).await?;
     match check_state(wish.kind, &row, wish.again) {
         Err(Error::Conflict(_)) if ends_a_stuck_block(endpoint, wish.kind, &row).await? => {
             guard.check_unblocking(&row).await?
@@ -483,6 +484,7 @@ pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller
             headers: BTreeMap::new(),
             original: false,
             again: false,
+            seen_attempts: None,
         };
         let made = match guard.check_event(row).await.and_then(|()| check_state(wish.kind, row, false)) {
             Ok(()) if !wish.dry_run => new_action(host, store, &guard, row, &event, caller).await.map(Some),
@@ -550,6 +552,7 @@ pub(super) async fn copy_to(
         headers: BTreeMap::new(),
         original: false,
         again: true,
+        seen_attempts: None,
     };
     let mut message = resubmission(kept, &row, &wish)?;
     let id = fresh_id()?;

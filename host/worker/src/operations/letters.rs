@@ -180,6 +180,7 @@ async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller
         headers: BTreeMap::new(),
         original: false,
         again: false,
+        seen_attempts: None,
     };
     match guard.check_event(&row).await.and_then(|()| actions::check_state(wish.kind, &row, false)) {
         Ok(()) => {

@@ -83,6 +83,17 @@ impl RaceGuard<'_> {
         }
     }
 
+    /// A resubmission can fail again before a rival request arrives, and only its sender knows which failure it meant.
+    /// Automatic retries do not count, or a quick retry policy would keep operators out.
+    pub(super) async fn check_seen(&self, row: &EventRow, seen_attempts: Option<u32>) -> Result<()> {
+        let Some(seen) = seen_attempts else { return Ok(()) };
+        if self.last_operator_entry(row).await?.is_none_or(|entry| entry.attempt <= seen) {
+            return Ok(());
+        }
+        let text = format!("event {:?} has run again since attempt {seen}", row.outcome.event_id.as_str());
+        Err(Error::Conflict(text + &self.last_on_event(row).await?))
+    }
+
     /// Refuses to skip a session that another action is already unblocking.
     pub(super) async fn check_session(&self, line: &view::SessionLine) -> Result<()> {
         if let Some(winner) = self.open_skip(&line.session) {

@@ -20,6 +20,7 @@ on_every_bench! {
     a_dry_run_leaves_out_what_would_be_refused
     what_ended_among_the_dead_letters_is_a_group_too
     a_key_is_its_senders
+    an_action_on_an_earlier_failure_is_refused
     what_runs_again_is_the_message_as_it_was
 }
 
@@ -137,6 +138,19 @@ async fn what_ended_among_the_dead_letters_is_a_group_too(bench: Bench) {
     world.end().await;
 }
 
+async fn an_action_on_an_earlier_failure_is_refused(bench: Bench) {
+    let world = World::start(bench, Setup::default(), |_, _| fails("no")).await;
+    world.send_events("s", &["E1"]).await;
+    world.until_outcome("E1", Outcome::Failed).await;
+    world.act_and_wait(ActionKind::Resubmit, "E1").await;
+    let skip = |seen| EventAction { seen_attempts: Some(seen), ..crate::world::wish_for(ActionKind::Skip, "E1", None) };
+    let late = world.operations.act(skip(1), &operator()).await;
+    assert!(matches!(&late, Err(Error::Conflict(text)) if text.contains("(resubmit) by ada")), "{late:?}");
+    world.operations.act(skip(2), &operator()).await.expect("it has seen the second failure");
+    world.until_outcome("E1", Outcome::Skipped).await;
+    world.end().await;
+}
+
 /// Who uses another one's key asks for something else.
 async fn a_key_is_its_senders(bench: Bench) {
     let world = World::start(bench, Setup::default(), |_, _| fails("no")).await;
@@ -153,6 +167,7 @@ async fn a_key_is_its_senders(bench: Bench) {
         headers: BTreeMap::new(),
         original: false,
         again: false,
+        seen_attempts: None,
     };
     let by = |name: &str| Caller { name: name.into(), reason: None, idempotency_key: Some("k".into()) };
     let other = world.operations.act(wish(), &by("bob")).await;

@@ -171,6 +171,7 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
             body: None,
             headers: Default::default(),
             again: false,
+            seen_attempts: None,
             original: false,
         };
         let refused = world.operations.act(unsaid, &operator()).await.expect_err("nobody would know why");

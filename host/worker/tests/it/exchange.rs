@@ -174,6 +174,7 @@ async fn a_resubmission_is_the_same_event(bench: Bench) {
         headers: [("tenant".to_owned(), Value::string("acme"))].into(),
         original: false,
         again: false,
+        seen_attempts: None,
     };
     for name in ["InboxMessageId", "EventId", "MessageType"] {
         let headers = [(name.to_owned(), Value::string("other"))].into();

@@ -70,6 +70,7 @@ async fn what_cannot_be_parked_is_given_up_and_said_so() {
         headers: Default::default(),
         original: false,
         again: false,
+        seen_attempts: None,
     };
     world.operations.act(wish, &operator()).await.expect("it is accepted");
     world.until_outcome(large, Outcome::Completed).await;

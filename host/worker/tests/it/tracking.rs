@@ -106,6 +106,7 @@ async fn what_an_edit_replaced_runs_again(bench: Bench) {
         headers: Default::default(),
         original: false,
         again: false,
+        seen_attempts: None,
     };
     let act = async |wish: EventAction| {
         let action = world.operations.act(wish, &operator()).await.expect("it is accepted");

@@ -768,9 +768,19 @@ impl World {
 const GRACE: Duration = Duration::from_secs(2);
 
 /// With a body of its own it counts as a new event.
-fn wish_for(kind: ActionKind, event: &str, body: Option<Body>) -> EventAction {
+pub(crate) fn wish_for(kind: ActionKind, event: &str, body: Option<Body>) -> EventAction {
     let (event, reason, again) = (event.to_owned(), Some("told so".into()), body.is_some());
-    EventAction { kind, event, endpoint: None, reason, body, headers: Default::default(), original: false, again }
+    EventAction {
+        kind,
+        event,
+        endpoint: None,
+        reason,
+        body,
+        headers: Default::default(),
+        original: false,
+        again,
+        seen_attempts: None,
+    }
 }
 
 pub(crate) fn operator() -> Caller {
