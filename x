@@ -227,7 +227,7 @@ test_guests() {
 }
 
 # test_azure [SECONDS [SUITE...]]: each SDK runs for SECONDS while the broker is killed and connections are cut.
-test_azure() { SPRAG_SOAK=${1:-10} SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" "${@:2}"; }
+test_azure() { SPRAG_SOAK=${1:-20} SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" "${@:2}"; }
 
 test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-ledger.wasm; }
 test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
