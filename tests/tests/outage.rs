@@ -17,7 +17,7 @@ use sprag_tests::{
 };
 
 /// What the host writes once a second while an endpoint's store fails.
-const FAILS: &str = "the store fails";
+const FAILS: &str = "store unavailable; message processing";
 /// Longer than a call to the database may take: 10 s for the statement and 5 s beside.
 const LONGER_THAN_A_CALL: Duration = Duration::from_secs(50);
 

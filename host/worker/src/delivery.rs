@@ -586,12 +586,12 @@ impl Way<'_> {
         match error {
             CommitError::LockLost => {
                 Counters::add(&endpoint.counters.lock_lost);
-                warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "the lock was lost before the commit: nothing was changed, it comes again");
+                warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "the lock was lost before the commit: nothing changed, and the message will be redelivered");
                 Step::LockLost
             }
             error @ CommitError::LeaseLost => {
                 Counters::add(&endpoint.counters.lease_lost);
-                warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "the lease was lost before the commit: nothing was changed, it comes again");
+                warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "the lease was lost before the commit: nothing changed, and the message will be redelivered");
                 let step = self.release();
                 self.tell_put_back(&step, error.to_string(), 0, None);
                 step

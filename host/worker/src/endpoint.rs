@@ -160,7 +160,7 @@ impl Endpoint {
                     }
                 }
                 Err(error) => {
-                    warn!(endpoint = %self.config.name, source = %self.config.source, %error, again_in = ?pause, "nothing can be received");
+                    warn!(endpoint = %self.config.name, source = %self.config.source, %error, again_in = ?pause, "cannot receive from the source; retrying");
                     drop((permit, pass));
                     if !self.pause(pause).await {
                         break;
@@ -199,13 +199,13 @@ impl Endpoint {
             changes.borrow_and_update();
             if self.handlers.is_ready(&self.config.name) {
                 if told {
-                    info!(endpoint = %self.config.name, "its handlers are loaded: it takes messages again");
+                    info!(endpoint = %self.config.name, "all handlers are loaded; message processing resumes");
                 }
                 return true;
             }
             if !told {
                 told = true;
-                warn!(endpoint = %self.config.name, "it takes no messages until all its handlers are loaded");
+                warn!(endpoint = %self.config.name, "message processing is paused until all handlers are loaded");
             }
             let mut stop = self.stop.clone();
             tokio::select! {
@@ -278,7 +278,7 @@ impl Gate {
         let mut last = self.last_line.lock();
         if last.is_none_or(|line| line.elapsed() >= LOG_EVERY) {
             *last = Some(Instant::now());
-            error!(%endpoint, %error, "the store fails: nothing runs without a check, nothing is taken until it answers");
+            error!(%endpoint, %error, "store unavailable; message processing is paused until it recovers");
         }
     }
 

@@ -91,7 +91,7 @@ fn lost(endpoint: &Endpoint, session: &Arc<dyn Session>, error: &Error) -> Durat
     if matches!(error, Error::LockLost) {
         Counters::add(&endpoint.counters.lock_lost);
     }
-    warn!(endpoint = %endpoint.config.name, session = %session.id(), %error, "the session is let go");
+    warn!(endpoint = %endpoint.config.name, session = %session.id(), %error, "releasing the session after an error");
     endpoint.config.back_off
 }
 
