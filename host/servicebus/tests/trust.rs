@@ -44,7 +44,7 @@ impl Host {
                 sessions: true,
                 inbox: true,
                 retry: None,
-                backoff: Duration::from_secs(1),
+                backoff: std::time::Duration::from_secs(1),
                 max_deliveries: 10,
                 host_ended_limit: 3,
                 keep_bodies: false,
