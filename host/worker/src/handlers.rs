@@ -66,7 +66,18 @@ pub(crate) fn route(
         _ if is_configured || decoded == undecoded || undecoded[0].as_str().is_empty() => {
             handlers.resolve(endpoint, decoded)
         }
-        _ => handlers.resolve(endpoint, &[&undecoded, decoded].concat()),
+        _ => {
+            match (handlers.resolve(endpoint, &undecoded), handlers.resolve(endpoint, &[&undecoded, decoded].concat()))
+            {
+                // Among 0.1.0 components, the handler of `*` keeps the messages that it gets without decoding.
+                (Resolved::Handler(any), Resolved::Handler(typed))
+                    if !any.reads_envelopes() && !typed.reads_envelopes() =>
+                {
+                    Resolved::Handler(any)
+                }
+                (_, resolved) => resolved,
+            }
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 use sprag_core::{
-    ids::{EventId, MessageId, SessionId},
+    ids::{EventId, EventType, MessageId, SessionId},
     machine::{Answer, Arrival, Ownership},
     message::MessageType,
     session_state::Block,
@@ -109,12 +109,18 @@ async fn known_undecoded(
         return Ok(None);
     }
     let found = check(config, &undecoded).await?;
-    let is_known = match (undecoded.ownership(&found), &found.owner) {
-        // An unrelated message may have used the same transport id.
-        (Ownership::Own, Some(owner)) => {
-            [&arrival.event_type, &arrival.message.event_type()].contains(&&owner.event_type)
+    // An unrelated message may have used the same transport id.
+    let types = [arrival.event_type.clone(), arrival.message.event_type()];
+    let is_same =
+        |event_type: &EventType, session: &Option<SessionId>| types.contains(event_type) && *session == arrival.session;
+    let is_known = match (undecoded.ownership(&found), &found.owner, &undecoded.message_id) {
+        (Ownership::Own, Some(owner), _) => is_same(&owner.event_type, &owner.session),
+        (.., Some(id)) if has_other_id && found.is_done() => {
+            let mut rows = config.store.find_events(id.as_str()).await?;
+            rows.retain(|row| row.endpoint == config.name && row.outcome.source_id.as_ref() == Some(id));
+            rows.is_empty() || rows.iter().any(|row| is_same(&row.outcome.event_type, &row.outcome.session))
         }
-        _ => has_other_id && found.is_done(),
+        _ => false,
     };
     Ok(is_known.then_some(undecoded))
 }

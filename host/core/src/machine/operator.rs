@@ -74,6 +74,11 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     if resolved && !again {
         return Next::Commit(late(rules, arrival, known));
     }
+    // A copy in another session has been handled since.
+    if let Some(action) = open_action(known).filter(|_| known.answer.source_recorded) {
+        let reason = Some(build::DUPLICATE.to_owned());
+        return Next::Commit(resolve(rules, arrival, known, Outcome::Completed, reason, action, "already handled"));
+    }
     match &known.state.block {
         Some(block) if !block.is_of(&arrival.event_id) => return stand_in::wait_behind(rules, arrival, known),
         Some(block) if block.kind == BlockKind::Handoff => {

@@ -18,6 +18,8 @@ on_every_store! {
     envelope_ids_survive_parking_and_retries
     a_message_that_is_sent_again_replaces_its_old_outcome
     deliveries_that_do_not_run_leave_a_trace
+    a_transport_id_does_not_make_a_cloud_event_a_duplicate
+    two_failed_copies_are_handled_once
 }
 
 pub(crate) fn message(session: &str, id: Option<&str>, body: &str, properties: &[(&str, &str)]) -> Message {
@@ -154,5 +156,38 @@ async fn deliveries_that_do_not_run_leave_a_trace(bench: Bench) {
     assert_eq!(world.history_kinds(ID).await, [HistoryKind::Run, HistoryKind::Duplicate, HistoryKind::Duplicate]);
     let kept = world.store.kept_message(&ENDPOINT.into(), &"skip".into()).await.expect("the store answers");
     assert_eq!(kept.as_ref().map(text), Some("theirs"));
+    world.end().await;
+}
+
+async fn a_transport_id_does_not_make_a_cloud_event_a_duplicate(bench: Bench) {
+    let world = World::start(bench, Setup::default(), by_body).await;
+    world.send(vec![message("s", Some("1"), "ok", &[]), message("s", Some("2"), "ok", &[("EventId", "order")])]).await;
+    until_rows(&world, Outcome::Completed, 2).await;
+    for id in ["1", "2"] {
+        let properties = [
+            ("cloudEvents:specversion", "1.0"),
+            ("cloudEvents:type", "Order"),
+            ("cloudEvents:id", id),
+            ("cloudEvents:source", "/eu"),
+        ];
+        world.send(vec![message("t", Some(id), "ok", &properties)]).await;
+    }
+    until_rows(&world, Outcome::Completed, 4).await;
+    assert_eq!(world.script.began(), ["1", "order", "1", "2"]);
+    world.end().await;
+}
+
+async fn two_failed_copies_are_handled_once(bench: Bench) {
+    let world = World::start(bench, Setup::default(), by_body).await;
+    for (count, session) in [(1, "s"), (2, "t")] {
+        world.send(vec![message(session, Some("k"), "fail 1", &[])]).await;
+        until_rows(&world, Outcome::Failed, count).await;
+        world.until_released(session).await;
+    }
+    for id in until_rows(&world, Outcome::Failed, 2).await {
+        world.act_and_wait(ActionKind::Resubmit, &id).await;
+    }
+    until_rows(&world, Outcome::Completed, 2).await;
+    assert_eq!(world.script.attempts("k"), [1, 1, 2]);
     world.end().await;
 }
