@@ -7,11 +7,12 @@ use std::{
 };
 
 use sprag_core::{
-    machine,
+    action::{Action, ActionKind},
+    machine::{self, Arrival},
     message::{Delivery, Origin},
     session_state::SessionState,
 };
-use sprag_transport::{Error, Parked, Session, Settlement};
+use sprag_transport::{Error, Held, Parked, Session, Settlement};
 use tokio::time::Instant;
 use tracing::{debug, error, warn};
 
@@ -32,6 +33,10 @@ const SECOND_LOOK: Duration = Duration::from_secs(5);
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a session keeps its slot while the endpoint has no free one.
 const TURN: Duration = Duration::from_secs(2);
+/// How often a drain checks whether an operator wants to skip some of it.
+const SKIP_CHECK: Duration = Duration::from_millis(100);
+/// An older skip does not pause a drain: its control message may be lost.
+const SKIP_WAIT: Duration = Duration::from_secs(60);
 
 /// Serves a session until it has nothing more to do, then gives it back.
 pub(crate) async fn hold(endpoint: Arc<Endpoint>, session: Arc<dyn Session>, pass: Pass) {
@@ -143,6 +148,7 @@ async fn drain(endpoint: &Endpoint, session: &Arc<dyn Session>, pass: &Pass, liv
     let mut looked_twice = false;
     let since = Instant::now();
     let mut turn = None;
+    let mut check_skips_at = since;
     loop {
         if !may_go_on(endpoint, pass) || !looked_twice && turn.is_some_and(|turn| must_yield(endpoint, since, turn)) {
             // A count of zero would end the drain before it has seen that nothing is left.
@@ -157,6 +163,17 @@ async fn drain(endpoint: &Endpoint, session: &Arc<dyn Session>, pass: &Pass, liv
                 // A remote broker scans all parked copies to find the first: that stays a small part of a turn.
                 turn.get_or_insert_with(|| TURN.max(since.elapsed() * 10));
                 debug_assert_eq!(copy.origin, Origin::Parked);
+                if Instant::now() >= check_skips_at {
+                    let paused = pause_for_skip(endpoint, session, live, &copy).await;
+                    if paused != Ok(false) {
+                        give_back(endpoint, session, &copy, Settlement::Release, None).await;
+                        return paused.map(drop).map_err(|error| {
+                            endpoint.gate.log(&endpoint.config.name, &error);
+                            endpoint.config.back_off
+                        });
+                    }
+                    check_skips_at = Instant::now() + SKIP_CHECK;
+                }
                 let (step, traced) = delivery::handle(endpoint, Some(session), pass, live, &copy, false).await;
                 match step {
                     Step::Settled if live.state.block.is_some() => return Ok(()),
@@ -196,4 +213,29 @@ async fn drain(endpoint: &Endpoint, session: &Arc<dyn Session>, pass: &Pass, liv
             Err(error) => return Err(lost(endpoint, session, &error)),
         }
     }
+}
+
+/// A skip's control message is queued behind the delivery that started the drain, so the drain has to pause for it.
+async fn pause_for_skip(
+    endpoint: &Endpoint,
+    session: &Arc<dyn Session>,
+    live: &mut Live,
+    next: &Delivery,
+) -> Result<bool, String> {
+    let Endpoint { config, rules, .. } = endpoint;
+    let is_waiting = |action: &Action| {
+        matches!(action.kind, ActionKind::Skip | ActionKind::SkipSession)
+            && action.endpoint == config.name
+            && action.session.as_ref() == Some(session.id())
+            && endpoint.now().since(action.at) < SKIP_WAIT
+    };
+    if !config.store.action_snapshot().await.map_err(|error| error.to_string())?.open.iter().any(is_waiting) {
+        return Ok(false);
+    }
+    let arrival = Arrival::read(&config.source, next, &rules.seal, &config.formats);
+    let (commit, state) = machine::pause_drain(rules, &arrival, &live.state, endpoint.now());
+    let held = Held { source: &config.source, session: Some(session), delivery: next };
+    config.committer.commit(held, commit).await.map_err(|error| error.to_string())?;
+    *live = Live { state, changed: false };
+    Ok(true)
 }

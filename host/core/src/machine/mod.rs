@@ -36,7 +36,7 @@ use crate::{
 };
 pub use arrival::{Arrival, set_kind};
 pub use ownership::Ownership;
-pub use transient::backoff_delay;
+pub use transient::{backoff_delay, pause_drain};
 
 /// What an endpoint's configuration says about its deliveries.
 #[derive(Debug, Clone)]

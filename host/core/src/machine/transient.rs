@@ -13,6 +13,7 @@ use crate::{
     message::{Origin, Value, property},
     outcome::{Failure, Outcome, clip},
     session_state::{Backoff, SessionState},
+    time::Timestamp,
 };
 
 /// The longest delay, unless the handler asks for more.
@@ -101,4 +102,18 @@ fn wait_parked(rules: &Rules, arrival: &Arrival, known: &Known<'_>, backoff: Bac
         Origin::Main => effects.extend(build::parking(rules, arrival, state)),
     }
     build::commit(rules, effects)
+}
+
+/// Makes the next parked message wait, so that a skip in the session's queue is applied before it runs.
+pub fn pause_drain(rules: &Rules, next: &Arrival, state: &SessionState, now: Timestamp) -> (Commit, SessionState) {
+    let ended_by = identity::derived(&["pause", &next.place, &now.0.to_string()]);
+    let trigger = build::trigger_at(rules, next, ended_by.clone(), Some(now.after(rules.backoff)));
+    let failures = state
+        .backoff
+        .as_ref()
+        .filter(|backoff| backoff.event_id == next.event_id)
+        .map_or(0, |backoff| backoff.failures);
+    let backoff = Backoff { event_id: next.event_id.clone(), failures, until: now.after(MAX_BACKOFF), ended_by };
+    let state = SessionState { backoff: Some(Box::new(backoff)), parked: state.parked.max(1), ..state.clone() };
+    (build::commit(rules, vec![trigger, Effect::SetState(state.clone())]), state)
 }

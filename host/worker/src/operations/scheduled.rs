@@ -1,11 +1,11 @@
 //! What was to come later, taken back.
 
 use sprag_core::{
-    effect::{HistoryKind, HistoryLine, StoreWrite},
+    effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, StoreWrite},
     ids::{EntityName, SequenceNumber},
     machine::Arrival,
     message::MessageType,
-    operations::{Caller, Result, view},
+    operations::{Caller, Error, Result, view},
     outcome::clip,
 };
 use sprag_store::query::EventRow;
@@ -29,6 +29,22 @@ pub(super) async fn cancel(
         }
         None => Vec::new(),
     };
+    if let Some(endpoint) = endpoint
+        && let Some(peeked) = found.iter().find(|peeked| peeked.sequence == sequence)
+    {
+        let arrival = dead_letters::read(endpoint, &host.config.seal, peeked);
+        if arrival.kind == MessageType::DrainTrigger {
+            let text = "this message resumes a session that is backing off; skip the waiting event instead";
+            return Err(Error::Conflict(text.to_owned()));
+        }
+        // Closed first: a message without its action is ignored, but an action without its message stays open.
+        if let Some(id) = arrival.action {
+            let result = ActionResult::Conflict { text: format!("cancelled by {}", caller.name) };
+            let write =
+                StoreWrite { action: Some(ActionWrite { id, result, at: host.now() }), ..StoreWrite::default() };
+            endpoint.store.write(&endpoint.name, write).await.map_err(convert::store_error)?;
+        }
+    }
     transport.cancel_scheduled(entity, sequence).await.map_err(convert::transport_error)?;
     if let Some(endpoint) = endpoint
         && let Some(cancelled) = found.into_iter().find(|peeked| peeked.sequence == sequence)

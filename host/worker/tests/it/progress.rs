@@ -10,13 +10,14 @@ use std::{
 
 use sprag_core::{
     action::ActionKind,
+    operations::Operations,
     outcome::{Outcome, kind},
     run::{End, UnitOfWork},
 };
 
 use crate::{
     collisions::{message, rows},
-    world::{Bench, Setup, World, fails, on_every_bench, retries, until},
+    world::{Bench, Gate, SOURCE, Setup, World, fails, on_every_bench, operator, retries, until},
 };
 
 on_every_bench! {
@@ -25,6 +26,8 @@ on_every_bench! {
     skips_do_not_wait_for_a_backoff
     a_parked_message_without_an_id_can_be_skipped
     a_long_drain_lets_other_sessions_run
+    a_skip_takes_effect_during_a_drain
+    a_postponed_resubmission_can_be_cancelled
     only_the_message_that_crashes_the_host_fails
 }
 
@@ -159,5 +162,49 @@ async fn only_the_message_that_crashes_the_host_fails(bench: Bench) {
     world.until_outcomes(&["B1", "B2"], Outcome::Completed).await;
     assert_eq!(failure_kind(&world, "killer").await, kind::HOST_ENDED);
     assert_eq!(world.script.runs_of("killer"), 3);
+    world.end().await;
+}
+
+async fn a_skip_takes_effect_during_a_drain(bench: Bench) {
+    let gate = Gate::new();
+    let held = gate.clone();
+    let world = World::start_with(bench, Setup::default(), move |input, _| {
+        let held = held.clone();
+        async move {
+            if input.event_id.as_str() == "slow" {
+                tokio::time::sleep(Duration::from_millis(150)).await;
+                held.pass().await;
+            }
+            (if input.event_id.as_str() == "E1" { fails("no") } else { End::Done }, UnitOfWork::default())
+        }
+    })
+    .await;
+    world.send_events("s", &["E1", "slow", "E3", "unwanted", "E5"]).await;
+    world.until_outcome("E5", Outcome::Deferred).await;
+    world.act_and_wait(ActionKind::Skip, "E1").await;
+    world.until_began("slow", 1).await;
+    world.send_events("s", &["E6"]).await;
+    world.act(ActionKind::Skip, "unwanted").await.expect("it is parked");
+    gate.open();
+    world.until_outcome("E6", Outcome::Completed).await;
+    assert_eq!(world.script.began(), ["E1", "slow", "E3", "E5", "E6"]);
+    world.end().await;
+}
+
+async fn a_postponed_resubmission_can_be_cancelled(bench: Bench) {
+    let world = World::start(bench, Setup::default(), |_, run| match run {
+        1 => fails("no"),
+        _ => End::Transient { text: "429".into(), retry_after: Some(Duration::from_secs(3_600)) },
+    })
+    .await;
+    world.send_events("s", &["E1"]).await;
+    world.until_outcome("E1", Outcome::Failed).await;
+    world.act(ActionKind::Resubmit, "E1").await.expect("it has failed");
+    let scheduled = async || world.peek(SOURCE, sprag_transport::Part::Scheduled).await;
+    until("it is postponed", async || !scheduled().await.is_empty()).await;
+    let sequence = scheduled().await[0].sequence;
+    world.operations.cancel_scheduled(&SOURCE.into(), sequence, &operator()).await.expect("it is scheduled");
+    world.act_and_wait(ActionKind::Skip, "E1").await;
+    assert_eq!(world.outcome("E1").await, Some(Outcome::Skipped));
     world.end().await;
 }
