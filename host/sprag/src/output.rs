@@ -97,14 +97,14 @@ impl Table {
         for row in &mut self.rows {
             for (cell, width) in row.iter_mut().zip(&mut widths) {
                 cell.0 = cell.0.replace(is_control, " ");
-                *width = (*width).max(cell.0.chars().count());
+                *width = (*width).max(cell.0.chars().count().min(WIDEST));
             }
         }
         let heads = self.heads.iter().map(|head| Cell(head.to_string(), Style::new().bold())).collect();
         for row in std::iter::once(heads).chain(self.rows) {
             let last = row.len() - 1;
             for (index, (Cell(text, style), width)) in row.iter().zip(&widths).enumerate() {
-                let padding = if index == last { 0 } else { width - text.chars().count() + 2 };
+                let padding = if index == last { 0 } else { width.saturating_sub(text.chars().count()) + 2 };
                 write!(out, "{style}{text}{style:#}{}", " ".repeat(padding))?;
             }
             writeln!(out)?;
