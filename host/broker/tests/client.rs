@@ -242,7 +242,8 @@ async fn a_session_has_several_in_flight_in_order() {
     assert_eq!(session.id().as_str(), "a");
     let got = session.receive(3, EVENTUALLY, Mode::PeekLock).await.unwrap();
     assert_eq!(ids(&got), ["1", "2", "3"]);
-    assert!(got[0].lock.unwrap().until <= session.locked_until());
+    // Each is computed from two clock readings, so they can differ slightly.
+    assert!(got[0].lock.unwrap().until.0.abs_diff(session.locked_until().0) < 1_000);
     session.settle(token(&got[1]), complete()).await.unwrap();
     session.settle(token(&got[0]), abandon()).await.unwrap();
     let again = session.receive(3, EVENTUALLY, Mode::PeekLock).await.unwrap();

@@ -189,9 +189,10 @@ async fn a_forged_copy_is_a_message_like_any_other() {
                 };
                 live = machine::after_commit(&known, &arrival, &commit).0;
             }
-            // An operator's message without an action does nothing.
+            // An operator's message without a signature is kept, and not obeyed.
             Next::Commit(commit) => {
-                assert_eq!(commit.effects, [Effect::Complete], "{id}");
+                let [Effect::Store(write), Effect::Complete] = &commit.effects[..] else { panic!("{id}: {commit:?}") };
+                assert_eq!(write.outcome.as_ref().map(|row| row.outcome.name()), Some("unsupported"), "{id}");
                 live = machine::after_commit(&known, &arrival, &commit).0;
             }
             other => panic!("{id}: {other:?}"),

@@ -556,7 +556,7 @@ fn a_handoff_keeps_its_lease_until_it_is_settled() {
     let expected = LeaseEnd { id: "m1".into(), owner: None, how: LeaseEnding::Over };
     assert_eq!(lease_end(&commit), Some(&expected));
     let late = Case { answer: stored(Outcome::Completed), ..case };
-    assert_eq!(words(&committed(late.decide(&expired))), ["complete"]);
+    assert_eq!(words(&committed(late.decide(&expired))), ["store - record [] final []", "complete"]);
 }
 
 /// An event, its retries and its resubmissions are leased under one id; what leads to no run is not leased.
