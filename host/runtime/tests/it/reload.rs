@@ -197,9 +197,13 @@ fn other_files_are_nobodys_business_and_one_change_is_one_reload() {
     }
     fs::create_dir(watched.path("target.wasm")).unwrap();
     fs::write(watched.path(".any.wasm"), noop(1)).unwrap();
-    for number in 0..20 {
-        fs::write(watched.path("any.wasm"), noop(number)).unwrap();
+    // Written in place: truncating can wait for the disk, and that pause would end the burst.
+    let versions: Vec<_> = (0..20).map(noop).collect();
+    let file = fs::File::create(watched.path("any.wasm")).unwrap();
+    for version in &versions {
+        std::os::unix::fs::FileExt::write_all_at(&file, version, 0).unwrap();
     }
+    drop(file);
     loaded(&watched.next(), "any", &noop(19));
     watched.quiet();
 }

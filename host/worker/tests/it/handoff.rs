@@ -53,7 +53,7 @@ async fn a_completed_handoff_lets_the_session_go_on(bench: Bench) {
     world.until_outcomes(&["E1", "E2", "E3"], Outcome::Completed).await;
     assert!(!world.is_recorded("m-E1").await, "never recorded");
     world.send_events("s", &["E1"]).await;
-    until("a duplicate", async || world.count(|counters| &counters.duplicates) == 1).await;
+    until("both copies are duplicates", async || world.count(|counters| &counters.duplicates) == 2).await;
     world.until_idle().await;
     assert_eq!(world.script.began(), ["E1", "E2", "E3"]);
     assert_eq!(world.raw_state("s").await, None);
