@@ -1,6 +1,6 @@
 //! Finds the event id under which a delivery is tracked, and what the store knows about it.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use sprag_core::{
@@ -10,15 +10,25 @@ use sprag_core::{
     session_state::Block,
 };
 use sprag_store::{Error, Question};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
 
 use crate::config::EndpointConfig;
+
+/// How long a delivery waits for a copy that is in flight in another session.
+const COPY_WAIT: Duration = Duration::from_secs(3);
 
 type Claimant = (Option<MessageId>, Option<SessionId>);
 
 /// The event ids of an endpoint's deliveries in flight, which may have no row yet. The store refuses the second of two
 /// messages that claim one id, but only after its handler has run; within one host this prevents that wasted run.
 #[derive(Default)]
-pub(crate) struct Reservations(Mutex<HashMap<EventId, (Claimant, usize)>>);
+pub(crate) struct Reservations {
+    holders: Mutex<HashMap<EventId, (Claimant, usize)>>,
+    released: Notify,
+}
 
 pub(crate) struct Reservation {
     all: Arc<Reservations>,
@@ -26,10 +36,29 @@ pub(crate) struct Reservation {
 }
 
 impl Reservations {
+    /// Lets a copy in another session finish first. If it succeeds, this delivery is a duplicate and needs no row.
+    async fn reserve(self: &Arc<Self>, arrival: &Arrival) -> Option<Reservation> {
+        let deadline = Instant::now() + COPY_WAIT;
+        loop {
+            let released = self.released.notified();
+            if let Some(reservation) = self.try_reserve(arrival) {
+                return Some(reservation);
+            }
+            let is_other = self
+                .holders
+                .lock()
+                .get(&arrival.event_id)
+                .is_some_and(|((source, _), _)| source.as_ref() != arrival.source_id());
+            if is_other || Instant::now() >= deadline || timeout_at(deadline, released).await.is_err() {
+                return None;
+            }
+        }
+    }
+
     /// None: a different message is in flight under this event id.
-    fn reserve(self: &Arc<Self>, arrival: &Arrival) -> Option<Reservation> {
+    fn try_reserve(self: &Arc<Self>, arrival: &Arrival) -> Option<Reservation> {
         let claimant = (arrival.source_id().cloned(), arrival.session.clone());
-        let mut all = self.0.lock();
+        let mut all = self.holders.lock();
         let (holder, copies) = all.entry(arrival.event_id.clone()).or_insert_with(|| (claimant.clone(), 0));
         (*holder == claimant).then(|| {
             *copies += 1;
@@ -40,11 +69,12 @@ impl Reservations {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut all = self.all.0.lock();
+        let mut all = self.all.holders.lock();
         match all.get_mut(&self.event_id) {
             Some((_, copies)) if *copies > 1 => *copies -= 1,
             _ => _ = all.remove(&self.event_id),
         }
+        self.all.released.notify_waiters();
     }
 }
 
@@ -68,7 +98,7 @@ pub(crate) async fn identify(
             arrival.event_id = block.event_id.clone();
         }
         // Reserved before the query: an earlier holder has then either committed or is still seen here.
-        let reservation = reservations.reserve(&arrival);
+        let reservation = reservations.reserve(&arrival).await;
         let answer = check(config, &arrival).await?;
         let ownership = arrival.ownership(&answer);
         if arrival.kind != MessageType::Event || blocker.is_some() || ownership == Ownership::Own {
