@@ -185,6 +185,9 @@ fn by_kind(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
         return stand_in::trigger(rules, arrival, known);
     }
     if let Some(decision) = &known.answer.decision {
+        if rules.sessions && is_decided_elsewhere(arrival, known) {
+            return Next::Commit(build::duplicate(rules, arrival, known));
+        }
         let left = carry_out(rules, arrival, known, decision);
         return Next::Commit(match known.too_large {
             Some(why) => build::without_copies(rules, arrival, known, decision, left, why),
@@ -203,6 +206,16 @@ fn by_kind(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
         | MessageType::MendSession => operator::decide(rules, arrival, known),
         MessageType::DrainTrigger => Next::Drain,
     }
+}
+
+/// Decisions are stored by message id, together with their outcome. One that has not left an outcome in this delivery's
+/// row is of a copy in another session, and its remaining effects are for that session.
+fn is_decided_elsewhere(arrival: &Arrival, known: &Known<'_>) -> bool {
+    let Answer { outcome, owner, .. } = known.answer;
+    let is_undecided =
+        outcome.as_ref().is_none_or(|stored| stored.outcome == Outcome::Deferred && stored.attempts == 0);
+    let is_others_row = owner.as_ref().is_some_and(|owner| owner.session != arrival.session);
+    arrival.kind == MessageType::Event && known.too_large.is_none() && (is_undecided || is_others_row)
 }
 
 /// Decides what a run's end means.

@@ -579,3 +579,12 @@ fn the_lease_is_on_the_source_id() {
     }
     assert_eq!(arrival(Origin::Main, |message| message.message_id = None).leased_as(), None);
 }
+
+#[test]
+fn the_decision_of_a_copy_in_another_session_is_not_applied() {
+    let rest = vec![Effect::SetState(blocked_by("E1")), Effect::Complete];
+    let decision = Some(Decision { message_id: "m1".into(), outcome: Outcome::Failed, attempt: 1, rest });
+    let case = Case { answer: Answer { decision, ..Default::default() }, ..Default::default() };
+    let commit = committed(case.decide(&arrival(Origin::Main, |_| {})));
+    assert_eq!(words(&commit), ["store skipped record [] final []", "complete"]);
+}
