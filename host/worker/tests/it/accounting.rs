@@ -269,7 +269,13 @@ async fn check_order(world: &World, log: &Log) {
                 assert!(was_resubmitted, "{earlier} overtook {later}: {runs:?}");
             }
             if matches!(result, End::Failed { .. } | End::Transient { .. } | End::Handoff { .. }) {
-                let ends = |line: &HistoryLine| line.outcome.is_some_and(Outcome::is_final);
+                // A message that was sent to both sessions may be unresolved in one and a duplicate in the other.
+                let is_in_both = (0..log.sent.len()).any(|other| {
+                    log.sent[other].session != *session && log.event_type(other) == log.event_type(earlier)
+                });
+                let ends = |line: &HistoryLine| {
+                    line.outcome.is_some_and(Outcome::is_final) || is_in_both && line.kind == HistoryKind::Duplicate
+                };
                 let ended = history_of(world, &log.event_type(earlier))
                     .await
                     .into_iter()
