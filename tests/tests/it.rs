@@ -1,5 +1,6 @@
 //! One binary for all of them: each would be linked, and much of it compiled, once more. `tests/tests/tidy.rs` checks that every file is here.
 
+mod azure;
 mod backup;
 mod bad_input;
 mod bank;
@@ -8,6 +9,7 @@ mod crash;
 mod demo;
 mod deploy;
 mod deploys;
+mod dev_loop;
 mod exchange;
 mod first_handler;
 mod forwarding;
@@ -15,10 +17,13 @@ mod hosts;
 mod http;
 mod inboxes;
 mod interop;
+mod live_check;
+mod nimbus;
 mod otlp;
 mod outage;
 mod outbox;
 mod pause;
+mod poolers;
 mod reload;
 mod repair;
 mod saved_input;
