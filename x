@@ -171,7 +171,7 @@ install_collector() {
     die "cannot install the OpenTelemetry collector: install rotel from PyPI and set SPRAG_COLLECTOR to its rotel-agent"
 }
 
-# Tests and benchmarks start their own server (host/databases/src/test_server).
+# Tests and benchmarks start their own server (tests/testkit/src/databases).
 install_postgresql() {
   have postgres || compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || apt postgresql ||
     die "the PostgreSQL server is missing: install postgresql, or (for tests) set SPRAG_TEST_POSTGRES to a server's URL"

@@ -142,7 +142,7 @@ impl Drop for Ending<'_> {
 pub type Books = BTreeMap<String, String>;
 
 /// A client of the database: the driver's, which the test support lends.
-pub type Client = sprag_databases::test_server::Client;
+pub type Client = sprag_testkit::databases::Client;
 
 pub fn books(runtime: &Runtime, client: &Client, endpoint: &str) -> Books {
     let sql = "SELECT convert_from(key, 'UTF8'), convert_from(value, 'UTF8') FROM sprag_state WHERE endpoint = $1";

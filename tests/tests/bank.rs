@@ -1,12 +1,12 @@
 //! The bank of `samples/bank`, in the real process: handlers in three languages whose SQL commits with the record of their message.
 //!
 //! Every event is sent twice, and the host is killed at random points (seed 002's transfer, seed 004's counter). Afterwards the books must be those of
-//! every transfer booked once. On the embedded engine, on PostgreSQL, and on SQL Server's protocol (a fake: `sprag_databases::test_server::tds`). `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` goes on ten times as long.
+//! every transfer booked once. On the embedded engine, on PostgreSQL, and on SQL Server's protocol (a fake: `sprag_testkit::databases::tds`). `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` goes on ten times as long.
 
 use std::{fs, path::Path, time::Duration};
 
 use serde_json::{Value, json};
-use sprag_databases::test_server::{Database, Server, Setup, fresh_database, tds::Fake};
+use sprag_testkit::databases::{Database, Server, Setup, fresh_database, tds::Fake};
 use sprag_tests::{
     host::{Host, PATIENCE, Place, pass, until, until_none_is_left},
     random::{self, Random},

@@ -9,7 +9,7 @@ use std::{
 };
 
 use serde_json::json;
-use sprag_databases::test_server::fresh_database;
+use sprag_testkit::databases::fresh_database;
 use sprag_tests::host::{Host, Place};
 
 /// Each session has four messages: the first is completed, the second blocks the session, and two are parked.

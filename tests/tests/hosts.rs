@@ -14,11 +14,9 @@ use std::{
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 use sprag_core::effect::HistoryKind;
-use sprag_databases::{
-    postgres::{Options, PostgresStore},
-    test_server::{Server, Setup},
-};
+use sprag_databases::postgres::{Options, PostgresStore};
 use sprag_store::{Store, query};
+use sprag_testkit::databases::{Server, Setup};
 use sprag_tests::{
     host::{Api, Host, PATIENCE, Place, pass, until, until_none_is_left},
     ledger::{Books, Sent, is_skipped, recorded},

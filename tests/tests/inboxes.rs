@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::json;
-use sprag_databases::test_server::fresh_database;
+use sprag_testkit::databases::fresh_database;
 use sprag_tests::host::{PATIENCE, Place, until};
 
 const CONFIG: &str = r#"

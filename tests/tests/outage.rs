@@ -9,7 +9,7 @@ use std::{
 };
 
 use serde_json::json;
-use sprag_databases::test_server::{PASSWORD, Server, Setup, processor_time};
+use sprag_testkit::databases::{PASSWORD, Server, Setup, processor_time};
 use sprag_tests::{
     flow::{self, CONFIG, Ending, Load, place, progress, runtime, set_url, settle},
     host::{Ended, Host, PATIENCE, Place, pass, until},

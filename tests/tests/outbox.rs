@@ -3,7 +3,7 @@
 
 use std::{fs, time::Duration};
 
-use sprag_databases::test_server::{Database, fresh_database};
+use sprag_testkit::databases::{Database, fresh_database};
 use sprag_tests::{
     flow::{self, CONFIG, Client, SESSIONS, number, place, runtime, settle},
     host::{Host, PATIENCE, until},

@@ -3,7 +3,7 @@
 use std::{fs, sync::Barrier};
 
 use serde_json::{Value, json};
-use sprag_databases::test_server::{fresh_database, tds::Fake};
+use sprag_testkit::databases::{fresh_database, tds::Fake};
 use sprag_tests::host::{Answer, Host, PATIENCE, Place, guest, until};
 
 const CONFIG: &str = r#"

@@ -3,7 +3,7 @@
 use std::{fs, process::Command};
 
 use serde_json::{Value, json};
-use sprag_databases::test_server::fresh_database;
+use sprag_testkit::databases::fresh_database;
 use sprag_tests::host::{Host, Place, binary};
 
 const CONFIG: &str = r#"

@@ -470,7 +470,7 @@ async fn many_idle_sessions_and_waiting_receivers() {
 #[tokio::test]
 async fn a_message_keeps_all_it_carries() {
     use sprag_core::message::Message;
-    use sprag_store::conformance::sample;
+    use sprag_testkit::store::sample;
     let (engine, dir) = engine(vec![EntitySpec::queue("q")]).await;
     let bodies = sample::every_body().into_iter().map(|(name, body)| Message { body, ..sample::full_message(name) });
     let sent: Vec<Message> = bodies.collect();

@@ -4,7 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use sprag_broker::{Engine, Options};
 use sprag_core::sql::{Rows, Statement, StatementError, TransactionId, Value};
-use sprag_store::{Error, Sql as _, Store as _, Written, conformance::sample};
+use sprag_store::{Error, Sql as _, Store as _, Written};
+use sprag_testkit::store::sample;
 use tempfile::TempDir;
 
 async fn statement(engine: &Engine, id: TransactionId, text: &str, time: Duration) -> Result<Rows, StatementError> {
@@ -37,7 +38,7 @@ async fn fresh() -> (Arc<Engine>, TempDir) {
     (Arc::new(engine), dir)
 }
 
-sprag_store::sql_conformance!(fresh, flavor = "multi_thread");
+sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
 
 /// P37: what SQLite has beside tables.
 #[tokio::test(flavor = "multi_thread")]

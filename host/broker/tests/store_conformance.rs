@@ -12,8 +12,8 @@ async fn fresh() -> (Arc<Engine>, TempDir) {
     (Arc::new(engine), dir)
 }
 
-sprag_store::store_conformance!(fresh);
-sprag_store::lease_conformance!(fresh);
+sprag_testkit::store_conformance!(fresh);
+sprag_testkit::lease_conformance!(fresh);
 
 mod as_an_inbox {
     use super::*;
@@ -23,16 +23,17 @@ mod as_an_inbox {
         (Arc::new(InboxOf::new(engine)), dir)
     }
 
-    sprag_store::inbox_conformance!(fresh);
+    sprag_testkit::inbox_conformance!(fresh);
 }
 
 /// P1: the engine keeps what is to be recorded in the other place with the decision, in the file.
 #[tokio::test]
 async fn a_decision_holds_what_is_to_be_recorded_elsewhere() {
     use sprag_core::outcome::Outcome;
-    use sprag_store::{Error, Store, conformance::sample, memory::MemoryStore};
+    use sprag_store::{Error, Store};
+    use sprag_testkit::{faulty_store::FaultyStore, store::sample};
     let (engine, dir) = fresh().await;
-    let other = Arc::new(MemoryStore::new());
+    let other = Arc::new(FaultyStore::in_memory());
     let beside =
         |engine| -> Arc<dyn Store> { Arc::new(InboxBeside::new(engine, Arc::new(InboxOf::new(other.clone())))) };
     let success = sprag_core::effect::StoreWrite {

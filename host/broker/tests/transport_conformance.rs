@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_broker::{Engine, EntitySpec, Options};
-use sprag_transport::conformance::{self, Bench};
+use sprag_testkit::{transport as conformance, transport::Bench};
 
 async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     let dir = tempfile::tempdir().expect("a temporary folder");
@@ -28,12 +28,12 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     }
 }
 
-sprag_transport::transport_conformance!(bench);
+sprag_testkit::transport_conformance!(bench);
 
 mod committer {
     use super::bench;
 
-    sprag_transport::committer_conformance!(bench);
+    sprag_testkit::committer_conformance!(bench);
 }
 
 /// The engine with the inbox elsewhere (P34): the store's write, the records, and then the rest as one transaction.
@@ -44,10 +44,8 @@ mod inbox_beside {
         inbox::{InboxBeside, InboxOf},
         memory::MemoryStore,
     };
-    use sprag_transport::{
-        conformance::{Bench, EntitySpec},
-        ordered::Ordered,
-    };
+    use sprag_testkit::transport::{Bench, EntitySpec};
+    use sprag_transport::ordered::Ordered;
 
     async fn bench(entities: &[EntitySpec]) -> Bench {
         let bench = super::bench(entities).await;
@@ -67,5 +65,5 @@ mod inbox_beside {
         };
     }
 
-    sprag_transport::committer_conformance!(bench, each = rule!);
+    sprag_testkit::committer_conformance!(bench, each = rule!);
 }

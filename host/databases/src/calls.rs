@@ -204,7 +204,7 @@ pub(crate) async fn alone<D: Database>(database: &D, write: D::Write) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use sprag_store::conformance::sample;
+    use sprag_testkit::store::sample;
     use tokio::sync::oneshot;
 
     use super::*;

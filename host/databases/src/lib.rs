@@ -1,6 +1,6 @@
 //! Stores on database servers, for hosts that share what they remember.
 //!
-//! Start reading at [`postgres::PostgresStore`] or [`sqlserver::SqlServerStore`]; [`cosmos::CosmosInbox`] is an inbox and nothing else. [`test_server`] is
+//! Start reading at [`postgres::PostgresStore`] or [`sqlserver::SqlServerStore`]; [`cosmos::CosmosInbox`] is an inbox and nothing else. `sprag_testkit::databases` is
 //! what tests run against.
 //!
 //! *Invariant:* knows no transport, no runtime and no loop; shows no secret.
@@ -10,8 +10,6 @@ pub mod cosmos;
 pub mod postgres;
 mod rotation;
 pub mod sqlserver;
-#[cfg(feature = "test-server")]
-pub mod test_server;
 mod together;
 mod trust;
 mod url;

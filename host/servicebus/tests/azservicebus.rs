@@ -6,10 +6,8 @@ use std::sync::Arc;
 
 use sprag_servicebus::azservicebus::AzServiceBus;
 use sprag_store::memory::MemoryStore;
-use sprag_transport::{
-    conformance::{self, Bench},
-    ordered::Ordered,
-};
+use sprag_testkit::{transport as conformance, transport::Bench};
+use sprag_transport::ordered::Ordered;
 
 use support::{Broker, any_port, config, specs};
 
@@ -79,10 +77,10 @@ macro_rules! rule {
     };
 }
 
-sprag_transport::transport_conformance!(bench, each = rule!);
+sprag_testkit::transport_conformance!(bench, each = rule!);
 
 mod committer {
     use super::bench;
 
-    sprag_transport::committer_conformance!(bench, each = rule!);
+    sprag_testkit::committer_conformance!(bench, each = rule!);
 }

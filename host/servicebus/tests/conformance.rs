@@ -6,10 +6,8 @@ use std::sync::Arc;
 use sprag_core::ids::EntityName;
 use sprag_servicebus::administration::{Administration, Path};
 use sprag_store::memory::MemoryStore;
-use sprag_transport::{
-    conformance::{self, Bench},
-    ordered::Ordered,
-};
+use sprag_testkit::{transport as conformance, transport::Bench};
+use sprag_transport::ordered::Ordered;
 use tokio::sync::oneshot;
 
 use crate::{namespace, place, support};
@@ -35,12 +33,12 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     }
 }
 
-sprag_transport::transport_conformance!(bench);
+sprag_testkit::transport_conformance!(bench);
 
 mod committer {
     use super::bench;
 
-    sprag_transport::committer_conformance!(bench);
+    sprag_testkit::committer_conformance!(bench);
 }
 
 /// Cleans up the namespace that the environment names.

@@ -9,7 +9,8 @@ use sprag_core::{
     message::{Delivery, Message, Value, property},
 };
 use sprag_servicebus::ServiceBus;
-use sprag_transport::{Error, Parked, Part, Session, Settlement, Transport, conformance::parked_copy};
+use sprag_testkit::transport::parked_copy;
+use sprag_transport::{Error, Parked, Part, Session, Settlement, Transport};
 use tokio::task::JoinSet;
 
 use crate::support;

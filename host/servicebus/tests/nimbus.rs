@@ -14,11 +14,8 @@ use sprag_servicebus::{
     topology::{self, NimbusEndpoint, Severity, wanted_nimbus},
 };
 use sprag_store::memory::MemoryStore;
-use sprag_transport::{
-    Parked, Part, Session, Settlement, Transport,
-    conformance::{self, Bench},
-    ordered::Ordered,
-};
+use sprag_testkit::{transport as conformance, transport::Bench};
+use sprag_transport::{Parked, Part, Session, Settlement, Transport, ordered::Ordered};
 
 use crate::{namespace, nimbus_place as nimbus, prefixed, support};
 use namespace::Namespace;
@@ -57,12 +54,12 @@ fn transport(broker: &Broker, endpoints: &[NimbusEndpoint], queues: &[EntitySpec
     ServiceBus::new(config).expect("it needs nothing")
 }
 
-sprag_transport::transport_conformance!(bench);
+sprag_testkit::transport_conformance!(bench);
 
 mod committer {
     use super::bench;
 
-    sprag_transport::committer_conformance!(bench);
+    sprag_testkit::committer_conformance!(bench);
 }
 
 /// One endpoint, `billing`.

@@ -2,7 +2,7 @@
 //!
 //! A [`Store`] has one of its own, which commits with everything else. Where an endpoint keeps its inbox in another place (P34: in `record` mode only)
 //! the two are put together by [`InboxBeside`]: start reading there. Any store's inbox can be that other place ([`InboxOf`]); one that is
-//! nothing but an inbox implements [`Inbox`] itself. Both pass [`inbox_conformance!`](crate::inbox_conformance).
+//! nothing but an inbox implements [`Inbox`] itself. Both pass `inbox_conformance!`.
 
 mod beside;
 
@@ -22,7 +22,7 @@ pub use beside::InboxBeside;
 
 /// Which ids of which endpoint are recorded.
 ///
-/// Rules for every implementation, checked by [`inbox_conformance!`](crate::inbox_conformance):
+/// Rules for every implementation, checked by `inbox_conformance!`:
 ///
 /// - Ids and endpoints compare by bytes; (endpoint, id) of one endpoint never meets another's (spec 4).
 /// - Recording an id again is no error, whoever recorded it; its first time stays.

@@ -27,7 +27,7 @@ pub enum Leased {
     HandedOff,
 }
 
-/// Rules for every implementation, checked by [`crate::lease_conformance`]:
+/// Rules for every implementation, checked by `lease_conformance!`:
 ///
 /// - Of any number that ask for one id at once, one acquires it. An owner that asks again for what it holds is told so: an answer may get lost.
 /// - Nobody acquires what has not lapsed, been released or ended; of those who find it lapsed, one does.

@@ -1,16 +1,13 @@
 //! Where a host remembers: inbox, tracking, handler state, outbox and operator actions behind one trait.
 //!
 //! Start reading at [`Store`]. [`memory::MemoryStore`] is the small implementation; the embedded engine in `host/broker` is the
-//! durable one; both pass [`conformance`]. An inbox in another place than the rest is an [`inbox::Inbox`].
+//! durable one; both pass `sprag_testkit::store`. An inbox in another place than the rest is an [`inbox::Inbox`].
 //!
 //! *Invariant:* this crate knows no transport, no runtime and no loop.
 
 pub mod clock;
 pub mod codec;
-#[cfg(any(test, feature = "conformance"))]
-pub mod conformance;
 pub mod decision;
-pub mod faults;
 pub mod inbox;
 pub mod lease;
 pub mod memory;
@@ -155,7 +152,7 @@ pub struct Versioned {
 
 /// Everything durable that is not a message in a queue.
 ///
-/// Rules for every implementation, checked by [`conformance`]:
+/// Rules for every implementation, checked by `sprag_testkit::store`:
 ///
 /// - Ids compare by bytes; (endpoint, id) of one endpoint never meets another's (spec 4).
 /// - [`Store::write`] is one transaction. Recording an id again is no error; its first time stays.

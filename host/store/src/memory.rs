@@ -22,34 +22,16 @@ use sprag_core::{
 use crate::{
     ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Store, Try, Versioned,
     Written, clock,
-    faults::Faults,
     lease::{Leased, Leases},
     query,
     race::ActionSnapshot,
 };
 use tables::Tables;
 
-/// Kinds of calls that a test can make fail.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Call {
-    Check,
-    Write,
-    DecisionDone,
-    State,
-    Purge,
-    Acquire,
-    Renew,
-    Release,
-    Outbox,
-    Actions,
-    Listing,
-}
-
 #[derive(Debug)]
 pub struct MemoryStore {
     tables: Mutex<Tables>,
     now: fn() -> Timestamp,
-    faults: Faults<Call, Error>,
 }
 
 impl Default for MemoryStore {
@@ -65,17 +47,10 @@ impl MemoryStore {
     }
 
     pub fn with_clock(now: fn() -> Timestamp) -> Self {
-        Self { tables: Mutex::default(), now, faults: Faults::default() }
+        Self { tables: Mutex::default(), now }
     }
 
-    /// The switches with which a test makes calls fail.
-    pub fn faults(&self) -> &Faults<Call, Error> {
-        &self.faults
-    }
-
-    /// The whole of a call: counted, let through or failed, and then under the lock.
-    fn call<T>(&self, call: Call, work: impl FnOnce(&mut Tables, Timestamp) -> T) -> Result<T, Error> {
-        self.faults.enter(call)?;
+    fn call<T>(&self, work: impl FnOnce(&mut Tables, Timestamp) -> T) -> Result<T, Error> {
         Ok(work(&mut self.tables.lock(), (self.now)()))
     }
 }
@@ -83,23 +58,23 @@ impl MemoryStore {
 #[async_trait]
 impl Store for MemoryStore {
     async fn now(&self) -> Result<Timestamp, Error> {
-        self.call(Call::Listing, |_, now| now)
+        self.call(|_, now| now)
     }
 
     async fn check(&self, question: Question<'_>) -> Result<Answer, Error> {
-        self.call(Call::Check, |tables, _| tables.check(&question))
+        self.call(|tables, _| tables.check(&question))
     }
 
     async fn write(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error> {
-        self.call(Call::Write, |tables, now| tables.write(endpoint, write, now))?
+        self.call(|tables, now| tables.write(endpoint, write, now))?
     }
 
     async fn decision_done(&self, endpoint: &EndpointName, message_id: &MessageId) -> Result<(), Error> {
-        self.call(Call::DecisionDone, |tables, _| tables.decision_done(endpoint, message_id))
+        self.call(|tables, _| tables.decision_done(endpoint, message_id))
     }
 
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
-        self.call(Call::State, |tables, _| tables.state_get(endpoint, key))
+        self.call(|tables, _| tables.state_get(endpoint, key))
     }
 
     async fn state_scan(
@@ -109,7 +84,7 @@ impl Store for MemoryStore {
         after: Option<&str>,
         limit: u32,
     ) -> Result<Vec<(String, Versioned)>, Error> {
-        self.call(Call::State, |tables, _| tables.state_scan(endpoint, prefix, after, limit))
+        self.call(|tables, _| tables.state_scan(endpoint, prefix, after, limit))
     }
 
     fn leases(&self) -> Option<&dyn Leases> {
@@ -117,19 +92,19 @@ impl Store for MemoryStore {
     }
 
     async fn purge_inbox(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error> {
-        self.call(Call::Purge, |tables, _| tables.purge_inbox(endpoint, before, limit))
+        self.call(|tables, _| tables.purge_inbox(endpoint, before, limit))
     }
 
     async fn inbox_size(&self, endpoint: &EndpointName) -> Result<u64, Error> {
-        self.call(Call::Listing, |tables, _| tables.inbox_size(endpoint))
+        self.call(|tables, _| tables.inbox_size(endpoint))
     }
 
     async fn purge_tracking(&self, keep: &Retention, limit: u32) -> Result<u32, Error> {
-        self.call(Call::Purge, |tables, _| tables.purge_tracking(keep, limit))
+        self.call(|tables, _| tables.purge_tracking(keep, limit))
     }
 
     async fn purge_events(&self, request: &EventPurge, limit: u32) -> Result<u32, Error> {
-        self.call(Call::Purge, |tables, _| tables.purge_events(request, limit))
+        self.call(|tables, _| tables.purge_events(request, limit))
     }
 
     async fn outbox_claim(
@@ -139,29 +114,27 @@ impl Store for MemoryStore {
         max: u32,
         lease: Duration,
     ) -> Result<Vec<OutboxRow>, Error> {
-        self.call(Call::Outbox, |tables, now| tables.outbox_claim(endpoints, which, max, now, lease))
+        self.call(|tables, now| tables.outbox_claim(endpoints, which, max, now, lease))
     }
 
     async fn outbox_sent(&self, ids: &[i64]) -> Result<(), Error> {
-        self.call(Call::Outbox, |tables, _| tables.outbox_sent(ids))
+        self.call(|tables, _| tables.outbox_sent(ids))
     }
 
     async fn outbox_release(&self, ids: &[i64]) -> Result<(), Error> {
-        self.call(Call::Outbox, |tables, _| tables.outbox_release(ids))
+        self.call(|tables, _| tables.outbox_release(ids))
     }
 
     async fn outbox_failed(&self, ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> Result<(), Error> {
-        self.call(Call::Outbox, |tables, now| {
-            tables.outbox_failed(ids, error, tries, again.map(|pause| now.after(pause)))
-        })
+        self.call(|tables, now| tables.outbox_failed(ids, error, tries, again.map(|pause| now.after(pause))))
     }
 
     async fn outbox_resolve(&self, id: i64, drop: bool) -> Result<bool, Error> {
-        self.call(Call::Outbox, |tables, now| tables.outbox_resolve(id, drop, now))
+        self.call(|tables, now| tables.outbox_resolve(id, drop, now))
     }
 
     async fn outbox_size(&self) -> Result<Vec<(EndpointName, query::OutboxSize)>, Error> {
-        self.call(Call::Listing, |tables, _| tables.outbox_size())
+        self.call(|tables, _| tables.outbox_size())
     }
 
     async fn create_actions(
@@ -169,19 +142,19 @@ impl Store for MemoryStore {
         actions: Vec<NewAction>,
         audit: query::AuditEntry,
     ) -> Result<Vec<Result<ActionId, ActionRefused>>, Error> {
-        self.call(Call::Actions, |tables, now| tables.create_actions(actions, audit, now))
+        self.call(|tables, now| tables.create_actions(actions, audit, now))
     }
 
     async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {
-        self.call(Call::Actions, |tables, _| tables.action_snapshot())
+        self.call(|tables, _| tables.action_snapshot())
     }
 
     async fn action(&self, id: ActionId) -> Result<Option<Action>, Error> {
-        self.call(Call::Actions, |tables, _| tables.action(id))
+        self.call(|tables, _| tables.action(id))
     }
 
     async fn action_of_key(&self, key: &str) -> Result<Option<ActionId>, Error> {
-        self.call(Call::Actions, |tables, _| tables.action_of_key(key))
+        self.call(|tables, _| tables.action_of_key(key))
     }
 
     async fn skip_record(
@@ -190,7 +163,7 @@ impl Store for MemoryStore {
         seen: &OutcomeWrite,
         line: HistoryLine,
     ) -> Result<bool, Error> {
-        self.call(Call::Actions, |tables, _| tables.skip_record(endpoint, seen, line))
+        self.call(|tables, _| tables.skip_record(endpoint, seen, line))
     }
 
     async fn events(
@@ -198,31 +171,31 @@ impl Store for MemoryStore {
         filter: &query::EventFilter,
         page: &query::Page,
     ) -> Result<query::Listing<query::EventRow>, Error> {
-        self.call(Call::Listing, |tables, _| tables.list_events(filter, page))?
+        self.call(|tables, _| tables.list_events(filter, page))?
     }
 
     async fn find_events(&self, id: &str) -> Result<Vec<query::EventRow>, Error> {
-        self.call(Call::Listing, |tables, _| tables.find_events(id))
+        self.call(|tables, _| tables.find_events(id))
     }
 
     async fn history(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Vec<HistoryLine>, Error> {
-        self.call(Call::Listing, |tables, _| tables.history(endpoint, event_id))
+        self.call(|tables, _| tables.history(endpoint, event_id))
     }
 
     async fn kept_message(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Message>, Error> {
-        self.call(Call::Listing, |tables, _| tables.kept(endpoint, event_id, |event| &event.message))
+        self.call(|tables, _| tables.kept(endpoint, event_id, |event| &event.message))
     }
 
     async fn original_message(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Message>, Error> {
-        self.call(Call::Listing, |tables, _| tables.kept(endpoint, event_id, |event| &event.original))
+        self.call(|tables, _| tables.kept(endpoint, event_id, |event| &event.original))
     }
 
     async fn failure_groups(&self, filter: &query::EventFilter) -> Result<Vec<query::FailureGroup>, Error> {
-        self.call(Call::Listing, |tables, _| tables.failure_groups(filter))
+        self.call(|tables, _| tables.failure_groups(filter))
     }
 
     async fn blocked_sessions(&self) -> Result<Vec<(EndpointName, u64)>, Error> {
-        self.call(Call::Listing, |tables, _| tables.blocked_sessions())
+        self.call(|tables, _| tables.blocked_sessions())
     }
 
     async fn inbox(
@@ -230,7 +203,7 @@ impl Store for MemoryStore {
         filter: &query::InboxFilter,
         page: &query::Page,
     ) -> Result<query::Listing<query::InboxRow>, Error> {
-        self.call(Call::Listing, |tables, _| tables.list_inbox(filter, page))?
+        self.call(|tables, _| tables.list_inbox(filter, page))?
     }
 
     async fn audit(
@@ -238,15 +211,15 @@ impl Store for MemoryStore {
         filter: &query::AuditFilter,
         page: &query::Page,
     ) -> Result<query::Listing<query::AuditRow>, Error> {
-        self.call(Call::Listing, |tables, _| tables.list_audit(filter, page))?
+        self.call(|tables, _| tables.list_audit(filter, page))?
     }
 
     async fn add_audit(&self, entry: query::AuditEntry) -> Result<(), Error> {
-        self.call(Call::Actions, |tables, _| tables.add_audit(entry, Vec::new()))
+        self.call(|tables, _| tables.add_audit(entry, Vec::new()))
     }
 
     async fn outbox(&self, page: &query::Page) -> Result<query::Listing<query::OutboxListRow>, Error> {
-        self.call(Call::Listing, |tables, _| tables.list_outbox(page))?
+        self.call(|tables, _| tables.list_outbox(page))?
     }
 }
 
@@ -259,7 +232,7 @@ impl Leases for MemoryStore {
         owner: &LeaseOwner,
         time: Duration,
     ) -> Result<Leased, Error> {
-        self.call(Call::Acquire, |tables, now| tables.acquire(endpoint, id, owner, time, now))
+        self.call(|tables, now| tables.acquire(endpoint, id, owner, time, now))
     }
 
     async fn renew(
@@ -269,55 +242,10 @@ impl Leases for MemoryStore {
         owner: &LeaseOwner,
         time: Duration,
     ) -> Result<bool, Error> {
-        self.call(Call::Renew, |tables, now| tables.renew(endpoint, id, owner, now.after(time)))
+        self.call(|tables, now| tables.renew(endpoint, id, owner, now.after(time)))
     }
 
     async fn release(&self, endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner) -> Result<(), Error> {
-        self.call(Call::Release, |tables, _| tables.release(endpoint, id, owner))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-
-    async fn fresh() -> (Arc<MemoryStore>, ()) {
-        (Arc::new(MemoryStore::new()), ())
-    }
-
-    crate::store_conformance!(fresh, start_paused = true);
-    crate::lease_conformance!(fresh, start_paused = true);
-
-    mod as_an_inbox {
-        use std::sync::Arc;
-
-        use crate::{inbox::InboxOf, memory::MemoryStore};
-
-        async fn fresh() -> (Arc<InboxOf>, ()) {
-            (Arc::new(InboxOf::new(Arc::new(MemoryStore::new()))), ())
-        }
-
-        crate::inbox_conformance!(fresh, start_paused = true);
-    }
-
-    /// The switches of the tests above a store: the planned call fails, the others do not, and a failed write wrote nothing.
-    #[tokio::test]
-    async fn faults_fail_the_planned_call_only() {
-        use crate::conformance::sample;
-        let store = MemoryStore::new();
-        store.faults().fail(Call::Write, 2, Error::Unavailable("planned".into()));
-        for (id, fails) in [("a", false), ("b", true), ("c", false)] {
-            let written = store.write(&sample::endpoint(), sample::record(&[id])).await;
-            assert_eq!(written.is_err(), fails, "{id}");
-        }
-        let rows = store.inbox(&Default::default(), &Default::default()).await.unwrap().items;
-        assert_eq!(rows.len(), 2);
-        store.faults().outage(Some(Error::Unavailable("down".into())));
-        assert!(store.outbox_claim(&[sample::endpoint()], Try::First, 1, Duration::from_secs(1)).await.is_err());
-        store.faults().outage(None);
-        assert!(store.outbox_claim(&[sample::endpoint()], Try::First, 1, Duration::from_secs(1)).await.is_ok());
-        assert_eq!(store.faults().calls(Call::Write), 3);
+        self.call(|tables, _| tables.release(endpoint, id, owner))
     }
 }

@@ -1,13 +1,10 @@
 //! Where messages come from and go to, and how a decision is carried out.
 //!
-//! Start reading at [`Transport`], then [`Session`], then [`Committer`]. [`memory::MemoryTransport`] is the small implementation; the embedded
-//! broker in `host/broker` is the durable one; both pass [`conformance`].
+//! Start reading at [`Transport`], then [`Session`], then [`Committer`]. The test kit's `MemoryTransport` is the small implementation; the embedded
+//! broker in `host/broker` is the durable one; both pass `sprag_testkit::transport`.
 //!
 //! *Invariant:* this crate knows no runtime and no loop, and decides nothing: it only carries out.
 
-#[cfg(any(test, feature = "conformance"))]
-pub mod conformance;
-pub mod memory;
 pub mod ordered;
 
 use std::{sync::Arc, time::Duration};
@@ -151,7 +148,7 @@ pub struct SessionInfo {
 
 /// A broker, near or far.
 ///
-/// Rules for every implementation, checked by [`conformance`]:
+/// Rules for every implementation, checked by `sprag_testkit::transport`:
 ///
 /// - A message is handed to one receiver at a time; a session is held by one receiver at a time and its messages come in sequence order, the next
 ///   one only after the one before was settled or released.

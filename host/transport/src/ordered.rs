@@ -9,10 +9,7 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::Arc,
 };
 
 use async_trait::async_trait;
@@ -33,29 +30,11 @@ pub struct Ordered {
     transport: Arc<dyn Transport>,
     /// Carries out in one transaction what the store has no part in.
     engine: Option<Arc<dyn Committer>>,
-    crash: Arc<CrashPoint>,
-}
-
-/// For tests: how many effects may still take place before the process counts as dead.
-struct CrashPoint(AtomicUsize);
-
-impl CrashPoint {
-    const NEVER: usize = usize::MAX;
-
-    /// Counts an effect, and says whether it may take place.
-    fn pass(&self) -> bool {
-        let next = |left: usize| match left {
-            Self::NEVER => Some(Self::NEVER),
-            0 => None,
-            left => Some(left - 1),
-        };
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
-    }
 }
 
 impl Ordered {
     pub fn new(store: Arc<dyn Store>, transport: Arc<dyn Transport>) -> Self {
-        Self { store, transport, engine: None, crash: Arc::new(CrashPoint(AtomicUsize::new(CrashPoint::NEVER))) }
+        Self { store, transport, engine: None }
     }
 
     /// For an engine that is both, with the inbox elsewhere: `engine` carries out what comes after the store's write, and forgets the decision in the
@@ -63,12 +42,6 @@ impl Ordered {
     #[must_use]
     pub fn within(self, engine: Arc<dyn Committer>) -> Self {
         Self { engine: Some(engine), ..self }
-    }
-
-    /// For tests: after `effects` more effects, counted over all commits, nothing takes place any more and every commit fails, as if the
-    /// process had died there. That the decision is done counts as an effect, too. None: back to life.
-    pub fn crash_after(&self, effects: Option<usize>) {
-        self.crash.0.store(effects.unwrap_or(CrashPoint::NEVER), Ordering::Relaxed);
     }
 }
 
@@ -103,7 +76,6 @@ enum Failed {
     Transport(Error),
     /// Another decision on this message was there first.
     DecidedOtherwise,
-    Crash,
 }
 
 impl Step {
@@ -119,9 +91,6 @@ impl Step {
         let mut written = Written::Done;
         let (mut left, mut done) = (VecDeque::from(commit.effects), 0);
         while !left.is_empty() {
-            if !self.ordered.crash.pass() {
-                return Err(Failed::Crash.after(done));
-            }
             if let Some(engine) = &self.ordered.engine
                 && settles
                 && !left.iter().any(|effect| matches!(effect, Effect::Store(_)))
@@ -141,7 +110,7 @@ impl Step {
         // What a redelivery carried out has no decision of its own in it: then it is the delivery's that is done.
         let done = decided
             .or_else(|| self.delivery.message.message_id.clone().filter(|_| settles && !self.delivery.id_assigned));
-        if let Some(id) = done.filter(|_| self.ordered.crash.pass()) {
+        if let Some(id) = done {
             self.forget(&commit.endpoint, &id).await;
         }
         Ok(written)
@@ -280,7 +249,6 @@ impl Failed {
             Self::Store(error) => error.to_string(),
             Self::Transport(error) => error.to_string(),
             Self::DecidedOtherwise => "another decision on this message was there first".to_owned(),
-            Self::Crash => "the process ended here".to_owned(),
         };
         match self {
             Self::DecidedOtherwise => CommitError::Partial(text),
@@ -290,10 +258,7 @@ impl Failed {
             Self::Store(sprag_store::Error::LeaseLost) => CommitError::LeaseLost,
             Self::Store(sprag_store::Error::Refused(text)) => CommitError::Refused(text),
             Self::Transport(Error::LockLost) => CommitError::LockLost,
-            Self::Store(_) | Self::Transport(_) | Self::Crash => CommitError::Unavailable(text),
+            Self::Store(_) | Self::Transport(_) => CommitError::Unavailable(text),
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -151,14 +151,14 @@ fn first_pause(interval: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use sprag_store::memory::{Call, MemoryStore};
+    use sprag_testkit::faulty_store::{Call, FaultyStore};
 
     use super::*;
 
     /// A host that is never up for an hour would keep everything for ever.
     #[tokio::test(start_paused = true)]
     async fn tracking_is_purged_soon_after_a_start() {
-        let store = Arc::new(MemoryStore::new());
+        let store = Arc::new(FaultyStore::in_memory());
         let (_running, stop) = Stop::new();
         let purging = tokio::spawn(purge_tracking(Named::new("main", Arc::clone(&store) as _), Keep::default(), stop));
         tokio::time::sleep(FIRST_PURGE + Duration::from_secs(1)).await;

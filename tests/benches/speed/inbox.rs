@@ -3,11 +3,9 @@
 use std::{path::Path, sync::Arc};
 
 use serde_json::json;
-use sprag_databases::{
-    postgres::{Options, PostgresStore},
-    test_server::{Server, Setup},
-};
+use sprag_databases::postgres::{Options, PostgresStore};
 use sprag_store::Store;
+use sprag_testkit::databases::{Server, Setup};
 
 use crate::{
     Report, Spread,

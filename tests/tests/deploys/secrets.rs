@@ -11,7 +11,10 @@ use sprag_databases::{
     UrlSource,
     cosmos::{self, CosmosInbox},
     sqlserver::{self, SqlServerStore},
-    test_server::{self, COSMOS_KEY, PASSWORD, Server, Setup, USER, tds},
+};
+use sprag_testkit::{
+    databases as test_server,
+    databases::{COSMOS_KEY, PASSWORD, Server, Setup, USER, tds},
 };
 use sprag_tests::{
     collector,

@@ -17,11 +17,9 @@ use sprag_core::{
     identity::IdentityHash,
     ids::{EndpointName, EventId, MessageId},
 };
-use sprag_databases::{
-    postgres::{Options, PostgresStore},
-    test_server::processor_time,
-};
+use sprag_databases::postgres::{Options, PostgresStore};
 use sprag_store::{Question, Store as _, Written};
+use sprag_testkit::databases::processor_time;
 use tokio_postgres::{Client, NoTls, Statement};
 
 use crate::{

@@ -20,10 +20,8 @@ use std::{
 
 use report::{Report, Spread};
 use sprag_core::ids::EndpointName;
-use sprag_databases::{
-    postgres::{Options, PostgresStore},
-    test_server::{Server, Setup},
-};
+use sprag_databases::postgres::{Options, PostgresStore};
+use sprag_testkit::databases::{Server, Setup};
 use tokio_postgres::{Client, NoTls};
 
 /// As in the command.

@@ -595,12 +595,11 @@ pub(crate) async fn outbox_size(connection: Connection<'_>) -> Result<Vec<(Endpo
 
 #[cfg(test)]
 mod tests {
-    use sprag_store::{Store as _, conformance::listings};
+    use sprag_store::Store as _;
+    use sprag_testkit::store::listings;
 
-    use crate::{
-        postgres::{Options, PostgresStore},
-        test_server::fresh_database,
-    };
+    use crate::postgres::{Options, PostgresStore};
+    use sprag_testkit::databases::fresh_database;
 
     use super::*;
 

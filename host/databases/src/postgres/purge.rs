@@ -126,10 +126,8 @@ pub(crate) async fn selected(connection: Connection<'_>, request: EventPurge, li
 
 #[cfg(test)]
 mod tests {
-    use crate::{
-        postgres::{Options, PostgresStore},
-        test_server::fresh_database,
-    };
+    use crate::postgres::{Options, PostgresStore};
+    use sprag_testkit::databases::fresh_database;
 
     use super::*;
 

@@ -22,7 +22,7 @@ pub(crate) mod script;
 mod sql;
 mod state;
 mod tls;
-pub(crate) mod wire;
+pub mod wire;
 mod write;
 
 use std::{sync::Arc, time::Duration};

@@ -241,10 +241,8 @@ mod tests {
     use sprag_core::outcome::Outcome;
 
     use super::*;
-    use crate::{
-        sqlserver::{Options, SqlServerStore},
-        test_server::tds::Fake,
-    };
+    use crate::sqlserver::{Options, SqlServerStore};
+    use sprag_testkit::databases::tds::Fake;
 
     #[test]
     fn every_resolved_outcome_is_purged() {

@@ -24,17 +24,17 @@ use tokio_rustls::{
 };
 
 /// Of a packet: type, status, length (two bytes, with the header), process, number, window.
-pub(crate) const HEADER: usize = 8;
-pub(crate) const GREETING: u8 = 0x12;
-pub(crate) const ANSWER: u8 = 0x04;
-pub(crate) const LAST: u8 = 0x01;
+pub const HEADER: usize = 8;
+pub const GREETING: u8 = 0x12;
+pub const ANSWER: u8 = 0x04;
+pub const LAST: u8 = 0x01;
 /// Longer than any greeting.
 const MOST_GREETING: usize = 4_096;
 
-pub(crate) const ENCRYPT_OFF: u8 = 0;
-pub(crate) const ENCRYPT_ON: u8 = 1;
-pub(crate) const ENCRYPT_NOT_SUPPORTED: u8 = 2;
-pub(crate) const ENCRYPT_REQUIRED: u8 = 3;
+pub const ENCRYPT_OFF: u8 = 0;
+pub const ENCRYPT_ON: u8 = 1;
+pub const ENCRYPT_NOT_SUPPORTED: u8 = 2;
+pub const ENCRYPT_REQUIRED: u8 = 3;
 
 /// What a connection is opened with.
 pub(crate) struct Tls {
@@ -51,10 +51,10 @@ pub(crate) enum Error {
 }
 
 /// A TCP connection that the pool can look at while the driver has it.
-pub(crate) struct Socket(Arc<TcpStream>);
+pub struct Socket(Arc<TcpStream>);
 
 impl Socket {
-    pub(crate) fn new(tcp: Arc<TcpStream>) -> Self {
+    pub fn new(tcp: Arc<TcpStream>) -> Self {
         Self(tcp)
     }
 }
@@ -104,7 +104,7 @@ async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 }
 
 /// Version, encryption, no instance, no thread, one conversation.
-pub(crate) fn greeting(kind: u8, encryption: u8) -> Vec<u8> {
+pub fn greeting(kind: u8, encryption: u8) -> Vec<u8> {
     const OPTIONS: [(u8, &[u8]); 5] = [(0, &[0; 6]), (1, &[0]), (2, &[0]), (3, &[0; 4]), (4, &[0])];
     let mut body = Vec::new();
     let mut offset = OPTIONS.len() * 5 + 1;
@@ -121,7 +121,7 @@ pub(crate) fn greeting(kind: u8, encryption: u8) -> Vec<u8> {
     packet(kind, &body)
 }
 
-pub(crate) fn packet(kind: u8, body: &[u8]) -> Vec<u8> {
+pub fn packet(kind: u8, body: &[u8]) -> Vec<u8> {
     let length = (HEADER + body.len()) as u16;
     let mut packet = vec![kind, LAST, 0, 0, 0, 0, 1, 0];
     packet[2..4].copy_from_slice(&length.to_be_bytes());
@@ -148,7 +148,7 @@ async fn read_greeting(socket: &mut Socket) -> io::Result<Vec<u8>> {
 }
 
 /// What a greeting says of encryption.
-pub(crate) fn offered(packet: &[u8]) -> io::Result<u8> {
+pub fn offered(packet: &[u8]) -> io::Result<u8> {
     let body = &packet[HEADER..];
     let mut at = 0;
     loop {
@@ -215,7 +215,7 @@ impl AsyncWrite for Socket {
 }
 
 /// Until the handshake is done its bytes travel in packets of the greeting; after that, as they are.
-pub(crate) struct InPackets {
+pub struct InPackets {
     socket: Socket,
     done: bool,
     header: [u8; HEADER],
@@ -227,12 +227,12 @@ pub(crate) struct InPackets {
 }
 
 impl InPackets {
-    pub(crate) fn new(socket: Socket) -> Self {
+    pub fn new(socket: Socket) -> Self {
         Self { socket, done: false, header: [0; HEADER], read: 0, left: 0, out: Vec::new() }
     }
 
     /// The handshake is over.
-    pub(crate) fn end(&mut self) {
+    pub fn end(&mut self) {
         self.done = true;
     }
 

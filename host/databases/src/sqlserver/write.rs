@@ -157,7 +157,7 @@ pub(crate) async fn decision_done(connection: &mut Connection, hash: Key) -> Res
 #[cfg(test)]
 mod tests {
     use sprag_core::outcome::Outcome;
-    use sprag_store::conformance::sample;
+    use sprag_testkit::store::sample;
 
     use super::*;
 

@@ -6,7 +6,8 @@ use parking_lot::Mutex;
 use serde_json::json;
 use sprag_core::ids::{EndpointName, MessageId};
 use sprag_databases::cosmos::{Account, CosmosInbox, Credential, OpenError, Options, Tokens};
-use sprag_store::{Error, conformance::sample, inbox::Inbox};
+use sprag_store::{Error, inbox::Inbox};
+use sprag_testkit::store::sample;
 
 use crate::recorded::{KEY, Reply, Service, account, container, reply};
 

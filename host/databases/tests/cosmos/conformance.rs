@@ -3,16 +3,14 @@
 use std::sync::Arc;
 
 use sprag_core::{effect::StoreWrite, outcome::Outcome, time::Timestamp};
-use sprag_databases::{
-    cosmos::{Account, CosmosInbox, OpenError, Options},
-    test_server::{Cosmos, cosmos},
-};
+use sprag_databases::cosmos::{Account, CosmosInbox, OpenError, Options};
 use sprag_store::{
     Error, Store,
-    conformance::sample,
     inbox::{Inbox, InboxBeside},
     memory::MemoryStore,
 };
+use sprag_testkit::databases::{Cosmos, cosmos};
+use sprag_testkit::store::sample;
 
 async fn fresh() -> (Arc<CosmosInbox>, Cosmos) {
     let account = cosmos().await;
@@ -20,7 +18,7 @@ async fn fresh() -> (Arc<CosmosInbox>, Cosmos) {
     (Arc::new(inbox), account)
 }
 
-sprag_store::inbox_conformance!(fresh, flavor = "multi_thread");
+sprag_testkit::inbox_conformance!(fresh, flavor = "multi_thread");
 
 /// A second host finds what the first has made, and what it has recorded.
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The inbox on Cosmos DB: the suite on a stand-in or on the real one (`sprag_databases::test_server::cosmos`), and what no stand-in does by
+//! The inbox on Cosmos DB: the suite on a stand-in or on the real one (`sprag_testkit::databases::cosmos`), and what no stand-in does by
 //! recorded answers.
 
 mod answers;

@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_store::{
     Error,
-    conformance::sample,
     inbox::Inbox,
     query::{InboxFilter, Page},
 };
+use sprag_testkit::store::sample;
 
 use crate::recorded::{Reply, Seen, Service, ranges, reply};
 

@@ -7,7 +7,8 @@ use std::{
 
 use serde_json::json;
 use sprag_databases::cosmos::{CosmosInbox, OpenError, Options};
-use sprag_store::{Error, conformance::sample, inbox::Inbox};
+use sprag_store::{Error, inbox::Inbox};
+use sprag_testkit::store::sample;
 use tokio::net::TcpListener;
 
 use crate::recorded::{KEY, Reply, Service, account, reply};

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use sprag_databases::test_server::Database;
 use sprag_store::inbox::InboxOf;
+use sprag_testkit::databases::Database;
 
 use crate::support::fresh;
 
-sprag_store::store_conformance!(fresh, flavor = "multi_thread");
-sprag_store::lease_conformance!(fresh, flavor = "multi_thread");
+sprag_testkit::store_conformance!(fresh, flavor = "multi_thread");
+sprag_testkit::lease_conformance!(fresh, flavor = "multi_thread");
 
 mod as_an_inbox {
     use super::*;
@@ -18,5 +18,5 @@ mod as_an_inbox {
         (Arc::new(InboxOf::new(store)), database)
     }
 
-    sprag_store::inbox_conformance!(fresh, flavor = "multi_thread");
+    sprag_testkit::inbox_conformance!(fresh, flavor = "multi_thread");
 }

@@ -9,10 +9,10 @@ use sprag_core::{
 };
 use sprag_store::{
     Error, Store, Written,
-    conformance::sample::{changes, put, record, saw},
     lease::Leased,
     query::{InboxFilter, Page},
 };
+use sprag_testkit::store::sample::{changes, put, record, saw};
 
 use crate::support::{ask, fresh, open, shop, success};
 
@@ -203,5 +203,5 @@ async fn hosts_lease_messages_to_themselves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hosts_race_on_one_event_id() {
     let (one, database) = fresh().await;
-    sprag_store::conformance::claims::race(&[one, Arc::new(open(database.url()).await)]).await;
+    sprag_testkit::store::claims::race(&[one, Arc::new(open(database.url()).await)]).await;
 }

@@ -2,11 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_databases::{
-    postgres::{Options, PostgresStore},
-    test_server::{Client, Server, Setup},
-};
-use sprag_store::{Error, Store, Written, conformance::sample::record};
+use sprag_databases::postgres::{Options, PostgresStore};
+use sprag_store::{Error, Store, Written};
+use sprag_testkit::databases::{Client, Server, Setup};
+use sprag_testkit::store::sample::record;
 
 use crate::support::{ask, fresh, options, shop, until};
 

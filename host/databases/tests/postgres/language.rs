@@ -2,11 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_databases::{
-    postgres::{OpenError, PostgresStore},
-    test_server::{Server, Setup},
-};
-use sprag_store::{Error, Store, Written, conformance::sample::record};
+use sprag_databases::postgres::{OpenError, PostgresStore};
+use sprag_store::{Error, Store, Written};
+use sprag_testkit::databases::{Server, Setup};
+use sprag_testkit::store::sample::record;
 
 use crate::support::{ask, open, options, shop, until};
 

@@ -1,4 +1,4 @@
-//! The store on a real PostgreSQL: see `sprag_databases::test_server`.
+//! The store on a real PostgreSQL: see `sprag_testkit::databases`.
 
 mod conformance;
 mod hosts;

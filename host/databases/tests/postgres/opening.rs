@@ -5,14 +5,14 @@ use std::time::Duration;
 use sprag_databases::{
     SchemaSteps,
     postgres::{OpenError, Options, PostgresStore, SCHEMA_VERSION, schema_sql},
-    test_server::{Database, PASSWORD, fresh_database},
 };
 use sprag_store::{
     Error, Store as _,
-    conformance::sample::record,
     lease::Leased,
     query::{InboxFilter, Page},
 };
+use sprag_testkit::databases::{Database, PASSWORD, fresh_database};
+use sprag_testkit::store::sample::record;
 
 use crate::support::{ask, options, shop};
 

@@ -8,14 +8,12 @@ use std::{
     time::Duration,
 };
 
-use sprag_databases::{
-    postgres::PostgresStore,
-    test_server::{Server, Setup},
-};
+use sprag_databases::postgres::PostgresStore;
 use sprag_store::{
     Error, Store, Written,
     query::{InboxFilter, Page},
 };
+use sprag_testkit::databases::{Server, Setup};
 
 use crate::support::{ask, open, shop, success, until};
 

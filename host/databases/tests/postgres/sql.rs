@@ -3,14 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_core::sql::{Statement, StatementError, Value};
-use sprag_databases::{
-    postgres::{OpenError, Options, PostgresStore},
-    test_server::{Database, fresh_database},
-};
-use sprag_store::{
-    Error, Sql as _, Store as _, Written,
-    conformance::sample::{self, statement},
-};
+use sprag_databases::postgres::{OpenError, Options, PostgresStore};
+use sprag_store::{Error, Sql as _, Store as _, Written};
+use sprag_testkit::databases::{Database, fresh_database};
+use sprag_testkit::store::sample::{self, statement};
 
 use crate::support::{options, until};
 
@@ -34,7 +30,7 @@ async fn fresh() -> (Arc<PostgresStore>, Database) {
     (Arc::new(PostgresStore::open(options).await.expect("the store opens")), database)
 }
 
-sprag_store::sql_conformance!(fresh, flavor = "multi_thread");
+sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
 
 /// Every type that has a counterpart, there and back.
 #[tokio::test]

@@ -7,11 +7,10 @@ use sprag_core::{
     ids::{EndpointName, EventId, MessageId},
     outcome::Outcome,
 };
-use sprag_databases::{
-    postgres::{Options, PostgresStore},
-    test_server::{Database, fresh_database},
-};
-use sprag_store::{Answer, Error, Question, Store, conformance::sample};
+use sprag_databases::postgres::{Options, PostgresStore};
+use sprag_store::{Answer, Error, Question, Store};
+use sprag_testkit::databases::{Database, fresh_database};
+use sprag_testkit::store::sample;
 
 pub(crate) fn options(url: &str) -> Options {
     Options { pool_size: 8, ..Options::new(url) }

@@ -2,10 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use sprag_databases::{
-    postgres::{OpenError, Options, PostgresStore},
-    test_server::{Server, Setup},
-};
+use sprag_databases::postgres::{OpenError, Options, PostgresStore};
+use sprag_testkit::databases::{Server, Setup};
 use tokio_postgres::NoTls;
 
 use crate::support::options;

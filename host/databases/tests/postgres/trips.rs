@@ -1,12 +1,12 @@
 //! What a call costs, and texts that a column cannot hold as they are.
 
 use sprag_core::{effect::OutcomeWrite, outcome::Outcome};
-use sprag_databases::test_server::{Server, Setup};
 use sprag_store::{
     Error, Store as _, Written,
-    conformance::sample::{failed, only, outcome, put, record},
     query::{EventFilter, Page},
 };
+use sprag_testkit::databases::{Server, Setup};
+use sprag_testkit::store::sample::{failed, only, outcome, put, record};
 
 use crate::support::{ask, fresh, open, shop, success, until};
 
@@ -125,7 +125,7 @@ async fn every_character_is_kept() {
         let event = OutcomeWrite { reason: Some(odd.into()), ..failed(odd, odd, odd) };
         store.write(&shop(), only(event.clone())).await.unwrap();
         store.write(&shop(), record(&[odd])).await.unwrap();
-        store.write(&shop(), sprag_store::conformance::sample::changes(vec![put(odd, odd)], vec![])).await.unwrap();
+        store.write(&shop(), sprag_testkit::store::sample::changes(vec![put(odd, odd)], vec![])).await.unwrap();
         assert!(ask(&store, odd).await.unwrap().own_recorded);
         let rows = store.find_events(odd).await.unwrap();
         assert_eq!(rows.len(), 1, "{odd:?}");

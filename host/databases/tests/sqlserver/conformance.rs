@@ -6,8 +6,8 @@ use sprag_store::inbox::InboxOf;
 
 use crate::support::{Server, fresh};
 
-sprag_store::store_conformance!(fresh, flavor = "multi_thread");
-sprag_store::lease_conformance!(fresh, flavor = "multi_thread");
+sprag_testkit::store_conformance!(fresh, flavor = "multi_thread");
+sprag_testkit::lease_conformance!(fresh, flavor = "multi_thread");
 
 mod as_an_inbox {
     use super::*;
@@ -17,5 +17,5 @@ mod as_an_inbox {
         (Arc::new(InboxOf::new(store)), server)
     }
 
-    sprag_store::inbox_conformance!(fresh, flavor = "multi_thread");
+    sprag_testkit::inbox_conformance!(fresh, flavor = "multi_thread");
 }

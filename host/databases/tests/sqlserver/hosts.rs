@@ -8,13 +8,9 @@ use sprag_core::{
     run::Version,
     time::Timestamp,
 };
-use sprag_databases::test_server::tds::Trouble;
-use sprag_store::{
-    Error, Retention, Store, Try, Written,
-    conformance::sample::{self, changes, put, record, saw},
-    lease::Leased,
-    query::Page,
-};
+use sprag_store::{Error, Retention, Store, Try, Written, lease::Leased, query::Page};
+use sprag_testkit::databases::tds::Trouble;
+use sprag_testkit::store::sample::{self, changes, put, record, saw};
 
 use crate::support::{ask, fake, open, options, shop, success, until};
 

@@ -2,11 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_databases::{
-    sqlserver::{Options, SqlServerStore},
-    test_server::tds::{Fake, Trouble},
-};
-use sprag_store::{Error, Store, Written, conformance::sample::record};
+use sprag_databases::sqlserver::{Options, SqlServerStore};
+use sprag_store::{Error, Store, Written};
+use sprag_testkit::databases::tds::{Fake, Trouble};
+use sprag_testkit::store::sample::record;
 
 use crate::support::{ask, fake, open, options, shop, success, until};
 

@@ -1,4 +1,4 @@
-//! The store on SQL Server: the suite on a real one if there is one, everything else on a fake (see `sprag_databases::test_server::tds`), because it is
+//! The store on SQL Server: the suite on a real one if there is one, everything else on a fake (see `sprag_testkit::databases::tds`), because it is
 //! about what a server does wrong, or about what is sent.
 
 mod conformance;

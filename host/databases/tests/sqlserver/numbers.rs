@@ -1,11 +1,9 @@
 //! Everything is told by the server's error number (A24): the fake's texts are in German.
 
 use sprag_core::effect::StoreWrite;
-use sprag_databases::test_server::tds::Trouble;
-use sprag_store::{
-    Error, Store, Written,
-    conformance::sample::{changes, put, record, saw},
-};
+use sprag_store::{Error, Store, Written};
+use sprag_testkit::databases::tds::Trouble;
+use sprag_testkit::store::sample::{changes, put, record, saw};
 
 use crate::support::{ask, fake, open, options, shop, success, until};
 

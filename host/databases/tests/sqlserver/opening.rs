@@ -9,16 +9,13 @@ use sprag_core::{
 use sprag_databases::{
     SchemaSteps,
     sqlserver::{OpenError, Options, SCHEMA_VERSION, SqlServerStore, schema_sql},
-    test_server::{
-        PASSWORD,
-        tds::{Fake, Trouble},
-    },
 };
-use sprag_store::{
-    Retention, Store as _,
-    conformance::sample::{at, message, outcome, record},
-    lease::Leased,
+use sprag_store::{Retention, Store as _, lease::Leased};
+use sprag_testkit::databases::{
+    PASSWORD,
+    tds::{Fake, Trouble},
 };
+use sprag_testkit::store::sample::{at, message, outcome, record};
 
 use crate::support::{ask, fake, open, options, shop};
 

@@ -3,9 +3,9 @@
 use sprag_core::{effect::StoreWrite, time::Timestamp};
 use sprag_store::{
     Store, Written,
-    conformance::sample::record,
     query::{InboxFilter, Page},
 };
+use sprag_testkit::store::sample::record;
 
 use crate::support::{fake, success};
 

@@ -3,14 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_core::sql::{Rows, Statement, StatementError, TransactionId, Value};
-use sprag_databases::{
-    sqlserver::{OpenError, Options, SqlServerStore, drop_sql},
-    test_server::tds::{Fake, Trouble},
-};
-use sprag_store::{
-    Error, Sql as _, Store as _, Written,
-    conformance::sample::{self, statement},
-};
+use sprag_databases::sqlserver::{OpenError, Options, SqlServerStore, drop_sql};
+use sprag_store::{Error, Sql as _, Store as _, Written};
+use sprag_testkit::databases::tds::{Fake, Trouble};
+use sprag_testkit::store::sample::{self, statement};
 
 use crate::support::{Made, Server, open, options, real};
 
@@ -91,7 +87,7 @@ async fn as_the_store(options: Options) -> (Arc<SqlServerStore>, Server) {
     (Arc::new(open(Options { sql_as_store: true, ..options }).await), Server::Real { _made: made })
 }
 
-sprag_store::sql_conformance!(fresh, flavor = "multi_thread");
+sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
 
 /// The same rules where only the text keeps handlers from the host's tables.
 mod by_the_text {
@@ -104,7 +100,7 @@ mod by_the_text {
         (Arc::new(store), fake)
     }
 
-    sprag_store::sql_conformance!(fresh, flavor = "multi_thread");
+    sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
 
     /// P37: the host's tables by their names, in every way of writing them.
     #[tokio::test(flavor = "multi_thread")]
@@ -342,7 +338,7 @@ async fn a_user_with_rights_on_the_hosts_tables_is_refused() {
     let role = prepare(&fake).await;
     let open = |role: &str| SqlServerStore::open(Options { sql_role: Some(role.to_owned()), ..options(&fake.url()) });
     open(&role).await.expect("the user is as it must be");
-    for role in ["nobody_of_that_name", "it's \"]", sprag_databases::test_server::USER] {
+    for role in ["nobody_of_that_name", "it's \"]", sprag_testkit::databases::USER] {
         let refused = open(role).await;
         assert!(matches!(refused, Err(OpenError::Role { .. })), "{role}: {refused:?}");
     }

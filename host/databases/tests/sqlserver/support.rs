@@ -1,4 +1,4 @@
-//! Stores on a server of the tests' own, which is a fake (`sprag_databases::test_server::tds`), or on that of `SPRAG_TEST_SQLSERVER`.
+//! Stores on a server of the tests' own, which is a fake (`sprag_testkit::databases::tds`), or on that of `SPRAG_TEST_SQLSERVER`.
 
 use std::{
     sync::{
@@ -13,11 +13,10 @@ use sprag_core::{
     ids::{EndpointName, EventId, MessageId},
     outcome::Outcome,
 };
-use sprag_databases::{
-    sqlserver::{Options, SqlServerStore, removal_sql},
-    test_server::tds::Fake,
-};
-use sprag_store::{Answer, Error, Question, Store, conformance::sample};
+use sprag_databases::sqlserver::{Options, SqlServerStore, removal_sql};
+use sprag_store::{Answer, Error, Question, Store};
+use sprag_testkit::databases::tds::Fake;
+use sprag_testkit::store::sample;
 
 pub(crate) fn options(url: &str) -> Options {
     Options { pool_size: 8, ..Options::new(url) }

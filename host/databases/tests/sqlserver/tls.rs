@@ -2,11 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use sprag_databases::{
-    sqlserver::{OpenError, Options, SqlServerStore},
-    test_server::tds::Fake,
-};
+use sprag_databases::sqlserver::{OpenError, Options, SqlServerStore};
 use sprag_store::{Store as _, Written};
+use sprag_testkit::databases::tds::Fake;
 
 use crate::support::{ask, options, shop, success};
 
@@ -39,8 +37,8 @@ async fn each_setting_checks_what_it_says() {
             (Ok(store), true) => {
                 // Long enough for records of TLS and packets of TDS to fall apart.
                 let long = "x".repeat(100_000);
-                let event = sprag_store::conformance::sample::failed(&what, "kind", &long);
-                store.write(&shop(), sprag_store::conformance::sample::only(event)).await.expect("a write is taken");
+                let event = sprag_testkit::store::sample::failed(&what, "kind", &long);
+                store.write(&shop(), sprag_testkit::store::sample::only(event)).await.expect("a write is taken");
                 let found = store.find_events(&what).await.expect("events are found");
                 assert_eq!(
                     found[0].outcome.error.as_ref().map(|error| error.text.len()),

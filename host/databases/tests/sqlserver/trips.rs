@@ -3,11 +3,11 @@
 use sprag_core::{effect::OutcomeWrite, outcome::Outcome};
 use sprag_store::{
     Store as _, Written,
-    conformance::{
-        listings,
-        sample::{changes, failed, line, only, outcome, put, record},
-    },
     query::{EVENTS_READ, EventFilter, Page},
+};
+use sprag_testkit::store::{
+    listings,
+    sample::{changes, failed, line, only, outcome, put, record},
 };
 
 use crate::support::{ask, fake, fresh, shop, success, until};

@@ -7,10 +7,8 @@ use sprag_core::{
     outcome::{Failure, Outcome},
     time::Timestamp,
 };
-use sprag_transport::{
-    Part,
-    memory::{EntityConfig, MemoryTransport},
-};
+use sprag_testkit::memory_transport::{EntityConfig, MemoryTransport};
+use sprag_transport::Part;
 use sprag_worker::signal::{SignalKind, Signals};
 
 use super::*;

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use sprag_core::{message::Message, time::Timestamp};
-use sprag_store::conformance::sample;
+use sprag_testkit::store::sample;
 
 use super::*;
 

@@ -12,7 +12,8 @@ use sprag_core::message::{Body, Message};
 use sprag_gateway::amqp::{Gateway, Handle};
 pub use sprag_gateway::{access::Access, amqp::Config as GatewayConfig};
 use sprag_servicebus::{Config, ConnectionString, EntitySettings, ServiceBus};
-use sprag_transport::{Error, conformance};
+use sprag_testkit::transport as conformance;
+use sprag_transport::Error;
 use tokio::{sync::oneshot, task::JoinHandle, time::Instant};
 
 /// A broker that is served. Dropped, it stops some time later; [`Broker::stop`] waits for that.

@@ -14,10 +14,8 @@ use sprag_servicebus::{
     topology::{Endpoint, Source, read_settings, wanted},
 };
 use sprag_store::memory::MemoryStore;
-use sprag_transport::{
-    conformance::{Bench, EntitySpec},
-    ordered::Ordered,
-};
+use sprag_testkit::transport::{Bench, EntitySpec};
+use sprag_transport::ordered::Ordered;
 use tokio_rustls::rustls::crypto::ring;
 use ureq::{
     Agent,

@@ -37,9 +37,6 @@
 //! - A write that records and has no decision has no redelivery that could mend it: a crash between the two writes loses the record, and the
 //!   message runs again. The machine decides every delivery that has an id, so this is for messages whose redelivery no inbox could recognise.
 
-#[cfg(test)]
-mod tests;
-
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;

@@ -11,7 +11,8 @@ use sprag_core::{
     run::{End, UnitOfWork},
     time::Timestamp,
 };
-use sprag_transport::{Part, Peeked, memory::Call};
+use sprag_testkit::memory_transport::Call;
+use sprag_transport::{Part, Peeked};
 
 use crate::world::{Bench, SOURCE, Setup, World, event, fails, on_every_bench, operator, until};
 

@@ -6,7 +6,6 @@ use sprag_broker::{Engine, EntitySpec, FilterSpec, Options};
 use sprag_databases::{
     postgres::{self, PostgresStore},
     sqlserver::{self, SqlServerStore},
-    test_server::{Client, Database, fresh_database, tds::Fake},
 };
 use sprag_gateway::{
     access::Access,
@@ -16,13 +15,14 @@ use sprag_servicebus::{ConnectionString, EntitySettings, ServiceBus, topology::M
 use sprag_store::{
     Store, clock,
     inbox::{InboxBeside, InboxOf},
-    memory::MemoryStore,
 };
-use sprag_transport::{
-    Committer, Transport,
-    memory::{EntityConfig, MemoryTransport},
-    ordered::Ordered,
+use sprag_testkit::databases::{Client, Database, fresh_database, tds::Fake};
+use sprag_testkit::faulty_store::FaultyStore;
+use sprag_testkit::{
+    crash::CrashingCommitter,
+    memory_transport::{EntityConfig, MemoryTransport},
 };
+use sprag_transport::{Committer, Transport};
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use crate::{
@@ -106,8 +106,8 @@ pub(crate) use on_every_store;
 pub(crate) struct Memory {
     pub(crate) transport: Arc<MemoryTransport>,
     /// With a store on a database nobody uses it.
-    pub(crate) store: Arc<MemoryStore>,
-    pub(crate) ordered: Ordered,
+    pub(crate) store: Arc<FaultyStore>,
+    pub(crate) ordered: CrashingCommitter,
 }
 
 /// The database of a store, and the role that handlers' SQL is carried out as.
@@ -180,7 +180,7 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             let source = EntityConfig { requires_session: setup.sessions, ..EntityConfig::plain(SOURCE) };
             let source = source.lock_duration(setup.lock).max_delivery_count(setup.deliveries);
             let transport = Arc::new(MemoryTransport::new([source, EntityConfig::plain(OUT)]));
-            let own = Arc::new(MemoryStore::new());
+            let own = Arc::new(FaultyStore::in_memory());
             let (behind, store) = match (bench, &setup.inbox_in) {
                 (Bench::Postgres | Bench::SqlServer, _) => {
                     let (behind, store) = Behind::start(bench).await;
@@ -193,7 +193,7 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
                     (None, Arc::new(beside) as Arc<dyn Store>)
                 }
             };
-            let ordered = Ordered::new(Arc::clone(&store), Arc::clone(&transport) as Arc<dyn Transport>);
+            let ordered = CrashingCommitter::new(Arc::clone(&store), Arc::clone(&transport) as Arc<dyn Transport>);
             let memory = Memory { transport: Arc::clone(&transport), store: own, ordered: ordered.clone() };
             Parts {
                 transport,
@@ -263,9 +263,9 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
                 ..sprag_servicebus::Config::new(ConnectionString::parse(&connection).expect("it is one"))
             };
             let transport: Arc<dyn Transport> = Arc::new(ServiceBus::new(config).expect("it needs nothing"));
-            let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
+            let store: Arc<dyn Store> = Arc::new(FaultyStore::in_memory());
             Parts {
-                committer: Arc::new(Ordered::new(Arc::clone(&store), Arc::clone(&transport))),
+                committer: Arc::new(CrashingCommitter::new(Arc::clone(&store), Arc::clone(&transport))),
                 transport,
                 store,
                 memory: None,

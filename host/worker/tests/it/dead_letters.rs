@@ -6,7 +6,8 @@ use sprag_core::{
     outcome::Outcome,
     run::{End, UnitOfWork},
 };
-use sprag_transport::{Error, Part, Settlement, memory::Call};
+use sprag_testkit::memory_transport::Call;
+use sprag_transport::{Error, Part, Settlement};
 
 use crate::world::{Bench, SOURCE, Setup, World, event, fails, on_every_bench, operator, until};
 

@@ -22,9 +22,9 @@ use sprag_runtime::RunInput;
 use sprag_store::{
     clock,
     lease::Leased,
-    memory::Call,
     query::{InboxFilter, LeaseRow, Page},
 };
+use sprag_testkit::faulty_store::Call;
 use sprag_transport::Part;
 use tokio::time::{Instant, sleep};
 

@@ -14,7 +14,7 @@ use sprag_core::{
     outcome::Outcome,
     run::{End, UnitOfWork},
 };
-use sprag_store::memory::{Call, MemoryStore};
+use sprag_testkit::faulty_store::{Call, FaultyStore};
 use tokio::time::sleep;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
@@ -81,7 +81,7 @@ async fn without_a_check_nothing_runs() {
 /// P22: an inbox in another store that is down stops the intake like the endpoint's own: what is in hand waits, and nothing more is taken.
 #[tokio::test(start_paused = true)]
 async fn an_inbox_elsewhere_that_is_down_stops_the_intake() {
-    let inbox = Arc::new(MemoryStore::new());
+    let inbox = Arc::new(FaultyStore::in_memory());
     let setup = Setup { inbox_in: Some(Arc::clone(&inbox)), concurrency: 32, ..Setup::default() };
     let world = World::start(Bench::Memory, setup, |_, _| End::Done).await;
     inbox.faults().outage(down());

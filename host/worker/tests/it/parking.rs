@@ -7,7 +7,7 @@ use sprag_core::{
     outcome::Outcome,
     run::{End, UnitOfWork},
 };
-use sprag_transport::memory::{Look, MemoryTransport};
+use sprag_testkit::memory_transport::{Look, MemoryTransport};
 
 use crate::world::{Bench, Setup, World, fails};
 

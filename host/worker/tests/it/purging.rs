@@ -10,7 +10,8 @@ use sprag_core::{
     run::End,
     time::Timestamp,
 };
-use sprag_store::{Error, clock, memory::Call};
+use sprag_store::{Error, clock};
+use sprag_testkit::faulty_store::Call;
 use sprag_worker::InboxConfig;
 use tokio::time::sleep;
 

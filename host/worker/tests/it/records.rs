@@ -14,7 +14,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{clock, query};
-use sprag_transport::memory::Call;
+use sprag_testkit::memory_transport::Call;
 
 use crate::world::{Bench, ENDPOINT, Setup, World, event, fails, on_every_store, operator, until};
 

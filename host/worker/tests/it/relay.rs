@@ -16,10 +16,11 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    Try, clock, memory,
+    Try, clock,
     query::{OutboxListRow, Page},
 };
-use sprag_transport::{Error, Part, memory::Call};
+use sprag_testkit::memory_transport::Call;
+use sprag_transport::{Error, Part};
 use tokio::time::sleep;
 
 use crate::{
@@ -106,7 +107,7 @@ async fn a_claim_that_lapsed_is_not_used() {
 #[tokio::test(start_paused = true)]
 async fn sent_messages_are_marked_together() {
     let world = world().await;
-    let calls = || world.memory().store.faults().calls(memory::Call::Outbox);
+    let calls = || world.memory().store.faults().calls(sprag_testkit::faulty_store::Call::Outbox);
     let before = calls();
     leave_pairs(&world, 50).await;
     until("all have left", async || waiting(&world).await.is_empty()).await;

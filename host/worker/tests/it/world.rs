@@ -30,7 +30,8 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_runtime::{Anywhere, RunInput, RunOutput};
-use sprag_store::{Store, clock, inbox::InboxOf, memory::MemoryStore, query};
+use sprag_store::{Store, clock, inbox::InboxOf, query};
+use sprag_testkit::faulty_store::FaultyStore;
 use sprag_transport::{CommitError, Committer, Held, Part, Peeked, SessionInfo, Transport};
 use sprag_worker::{
     EndpointConfig, InboxConfig, Intake, Left, Named, Stop, Worker, WorkerConfig,
@@ -78,7 +79,7 @@ pub(crate) struct Setup {
     /// The inbox has the mode `lease`, with leases of this length.
     pub(crate) lease: Option<Duration>,
     /// The inbox is in this other store. In memory only.
-    pub(crate) inbox_in: Option<Arc<MemoryStore>>,
+    pub(crate) inbox_in: Option<Arc<FaultyStore>>,
     pub(crate) circuit: Option<circuit::Settings>,
     pub(crate) masks: Masks,
     /// The largest message that the source takes. On Service Bus only.

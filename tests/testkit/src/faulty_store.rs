@@ -1,0 +1,124 @@
+//! A store wrapper whose calls fail on demand.
+
+use std::{sync::Arc, time::Duration};
+
+use sprag_core::{
+    action::Action,
+    effect::{HistoryLine, OutcomeWrite, StoreWrite},
+    ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId},
+    message::Message,
+    time::Timestamp,
+};
+use sprag_store::{
+    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Sql, Store, Try, Versioned,
+    Written,
+    lease::{Leased, Leases},
+    memory::MemoryStore,
+    query,
+    race::ActionSnapshot,
+};
+
+use crate::faults::Faults;
+
+/// Kinds of calls that a test can make fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Call {
+    Check,
+    Write,
+    DecisionDone,
+    State,
+    Purge,
+    Acquire,
+    Renew,
+    Release,
+    Outbox,
+    Actions,
+    Listing,
+}
+
+pub struct FaultyStore {
+    inner: Arc<dyn Store>,
+    faults: Faults<Call, Error>,
+}
+
+impl FaultyStore {
+    pub fn new(inner: Arc<dyn Store>) -> Self {
+        Self { inner, faults: Faults::default() }
+    }
+
+    pub fn in_memory() -> Self {
+        Self::new(Arc::new(MemoryStore::new()))
+    }
+
+    pub fn faults(&self) -> &Faults<Call, Error> {
+        &self.faults
+    }
+
+    fn inner(&self) -> &dyn Store {
+        &*self.inner
+    }
+
+    fn inner_leases(&self) -> &dyn Leases {
+        self.inner.leases().expect("leases are offered only if the inner store has them")
+    }
+}
+
+/// Implements each listed method as a fault check followed by the same call on `$target`.
+macro_rules! delegate {
+    ($trait:ident to $target:ident { $($extra:tt)* } $($call:ident $name:ident($($arg:ident: $type:ty),*) -> $ok:ty;)*) => {
+        #[async_trait::async_trait]
+        impl $trait for FaultyStore {
+            $($extra)*
+            $(async fn $name(&self, $($arg: $type),*) -> Result<$ok, Error> {
+                self.faults.enter(Call::$call)?;
+                self.$target().$name($($arg),*).await
+            })*
+        }
+    };
+}
+
+delegate! {
+    Store to inner {
+        fn sql(&self) -> Option<&dyn Sql> { self.inner.sql() }
+        fn leases(&self) -> Option<&dyn Leases> { self.inner.leases().and(Some(self as &dyn Leases)) }
+    }
+    Listing now() -> Timestamp;
+    Check check(question: Question<'_>) -> Answer;
+    Write write(endpoint: &EndpointName, write: StoreWrite) -> Written;
+    DecisionDone decision_done(endpoint: &EndpointName, message_id: &MessageId) -> ();
+    State state_get(endpoint: &EndpointName, key: &str) -> Option<Versioned>;
+    State state_scan(endpoint: &EndpointName, prefix: &str, after: Option<&str>, limit: u32) -> Vec<(String, Versioned)>;
+    Purge purge_inbox(endpoint: &EndpointName, before: Timestamp, limit: u32) -> u32;
+    Listing inbox_size(endpoint: &EndpointName) -> u64;
+    Purge purge_tracking(keep: &Retention, limit: u32) -> u32;
+    Purge purge_events(request: &EventPurge, limit: u32) -> u32;
+    Outbox outbox_claim(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration) -> Vec<OutboxRow>;
+    Outbox outbox_sent(ids: &[i64]) -> ();
+    Outbox outbox_release(ids: &[i64]) -> ();
+    Outbox outbox_failed(ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> ();
+    Outbox outbox_resolve(id: i64, drop: bool) -> bool;
+    Listing outbox_size() -> Vec<(EndpointName, query::OutboxSize)>;
+    Actions create_actions(actions: Vec<NewAction>, audit: query::AuditEntry) -> Vec<Result<ActionId, ActionRefused>>;
+    Actions action_snapshot() -> ActionSnapshot;
+    Actions action(id: ActionId) -> Option<Action>;
+    Actions action_of_key(key: &str) -> Option<ActionId>;
+    Actions skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool;
+    Listing events(filter: &query::EventFilter, page: &query::Page) -> query::Listing<query::EventRow>;
+    Listing find_events(id: &str) -> Vec<query::EventRow>;
+    Listing history(endpoint: &EndpointName, event_id: &EventId) -> Vec<HistoryLine>;
+    Listing kept_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
+    Listing original_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
+    Listing failure_groups(filter: &query::EventFilter) -> Vec<query::FailureGroup>;
+    Listing blocked_sessions() -> Vec<(EndpointName, u64)>;
+    Listing inbox(filter: &query::InboxFilter, page: &query::Page) -> query::Listing<query::InboxRow>;
+    Listing audit(filter: &query::AuditFilter, page: &query::Page) -> query::Listing<query::AuditRow>;
+    Actions add_audit(entry: query::AuditEntry) -> ();
+    Listing outbox(page: &query::Page) -> query::Listing<query::OutboxListRow>;
+}
+
+delegate! {
+    Leases to inner_leases {}
+    Acquire acquire(endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner, time: Duration) -> Leased;
+    Renew renew(endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner, time: Duration) -> bool;
+    Release release(endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner) -> ();
+}
