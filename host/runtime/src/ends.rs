@@ -110,6 +110,12 @@ fn timeout(denied: Option<&str>, limit: Duration) -> End {
 }
 
 fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit: Duration) -> End {
+    // The frames of a stripped component are only numbers.
+    if let Some(backtrace) = error.downcast_ref::<WasmBacktrace>()
+        && backtrace.frames().iter().any(|frame| frame.func_name().is_some())
+    {
+        state.sink.record_backtrace(&backtrace.to_string());
+    }
     if let Some(stop) = error.downcast_ref::<Stop>() {
         return match stop {
             Stop::Timeout => timeout(denied, limit),

@@ -2,6 +2,8 @@
 //!
 //! The last words before a trap are kept too: a panic has no other way to tell its name.
 
+mod tail;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +14,7 @@ use wasmtime_wasi::{
     p2::{OutputStream, Pollable, StreamResult},
 };
 
+use self::tail::LogTail;
 use crate::input::RunInput;
 
 /// Bytes kept of what was said last on the way to a trap.
@@ -44,14 +47,22 @@ struct Lines {
     room: usize,
     dropped: u64,
     last_words: String,
+    tail: LogTail,
     stdout: Vec<u8>,
     stderr: Vec<u8>,
 }
 
 impl Sink {
     pub(crate) fn new(handler: HandlerName, input: Arc<RunInput>, room: usize) -> Arc<Self> {
-        let lines =
-            Lines { input, room, dropped: 0, last_words: String::new(), stdout: Vec::new(), stderr: Vec::new() };
+        let lines = Lines {
+            input,
+            room,
+            dropped: 0,
+            last_words: String::new(),
+            tail: LogTail::default(),
+            stdout: Vec::new(),
+            stderr: Vec::new(),
+        };
         Arc::new(Self { handler, lines: Mutex::new(lines) })
     }
 
@@ -62,6 +73,7 @@ impl Sink {
         lines.room = room;
         lines.dropped = 0;
         lines.last_words.clear();
+        lines.tail = LogTail::default();
         lines.stdout.clear();
         lines.stderr.clear();
     }
@@ -120,6 +132,16 @@ impl Sink {
         lines.dropped
     }
 
+    /// Adds the stack trace of a trap to the tail.
+    pub(crate) fn record_backtrace(&self, backtrace: &str) {
+        self.lines.lock().tail.push("ERROR ", backtrace);
+    }
+
+    /// The last lines of the run that has just ended. None if it logged nothing.
+    pub(crate) fn take_tail(&self) -> Option<String> {
+        std::mem::take(&mut self.lines.lock().tail).finish()
+    }
+
     /// The panic's message if there was one, else the last lines of stderr and of the log at level error.
     pub(crate) fn last_words(&self) -> Option<String> {
         let lines = self.lines.lock();
@@ -131,6 +153,14 @@ impl Sink {
 
 impl Lines {
     fn write(&mut self, handler: &HandlerName, level: Level, text: &str) {
+        // Also beyond `limits.log`: a stack trace comes last.
+        let label = match level {
+            Level::Debug => "DEBUG ",
+            Level::Info => "INFO  ",
+            Level::Warn => "WARN  ",
+            Level::Error => "ERROR ",
+        };
+        self.tail.push(label, text);
         let size = text.len().max(1);
         if size > self.room {
             // The rest of the run is dropped too: a log with holes in the middle misleads.
