@@ -5,6 +5,7 @@ use super::{
     circuit::CIRCUIT,
     formats::{FORMAT, ID_FROM, PUBLISH_FORMAT, TYPE_FROM},
     identity::OIDC,
+    servicebus::SERVICEBUS,
     store::STORE,
     telemetry::TELEMETRY,
     tracking::{KEEP_BODIES, MASK, RETENTION},
@@ -185,6 +186,12 @@ pub(crate) static EMBEDDED: Section = Section {
             Kind::Bool,
             "false",
             "Allow a non-loopback `listen` address. Credentials and messages then cross the network unencrypted.",
+        ),
+        optional(
+            "emulate",
+            Kind::Choice(&["standard", "premium"]),
+            "\"standard\"",
+            "Enforce the limits and behaviour of this Azure Service Bus tier. Default: off.",
         ),
         key(
             "session_wait",
@@ -501,6 +508,13 @@ pub(crate) static ENDPOINT: Section = Section {
              none.",
         ),
         key(
+            "nimbus_commands",
+            Kind::Bool,
+            "false",
+            "Obey the NimBus Manager's resubmit, skip and handoff commands. They are unsigned, so anyone who can send \
+             to the source can issue them. When off, they are logged and ignored.",
+        ),
+        key(
             "host_ended_limit",
             Kind::Count(1, 100),
             "3",
@@ -518,7 +532,7 @@ pub(crate) static ENDPOINT: Section = Section {
             "Circuit breaker: pause the endpoint while too many runs fail. Default: off.",
         ),
     ],
-    later: &["nimbus_commands"],
+    later: &[],
 };
 
 pub(crate) static SOURCE: Section = Section {
@@ -553,64 +567,6 @@ pub(crate) static SOURCE: Section = Section {
             Kind::Count(1, 2_000),
             "10",
             "Service Bus only: must match the queue's maximum delivery count.",
-        ),
-    ],
-    later: &[],
-};
-
-pub(crate) static SERVICEBUS: Section = Section {
-    doc: "An Azure Service Bus namespace or compatible broker. Sources select it with `transport`.",
-    keys: &[
-        required(
-            "connection",
-            Kind::Secret,
-            "\"env:SERVICEBUS_CONNECTION\"",
-            "Connection string with Listen and Send permissions. With `credential`, only Endpoint=sb://NAMESPACE.",
-        ),
-        optional(
-            "credential",
-            Kind::Choice(&["environment", "workload-identity", "managed-identity"]),
-            "\"managed-identity\"",
-            "Authenticate with Microsoft Entra ID instead of a key. Requires the `azure-identity` build feature.",
-        ),
-        key(
-            "client",
-            Kind::Choice(&["sprag", "azservicebus"]),
-            "\"sprag\"",
-            "AMQP client. `azservicebus` has weaker guarantees and requires the build feature of that name.",
-        ),
-        key(
-            "settle",
-            Kind::Choice(&["management", "link"]),
-            "\"management\"",
-            "`management` waits for the broker to confirm each settlement. `link` is faster but does not detect \
-             rejections.",
-        ),
-        key("operation_timeout", Kind::Duration("1s", "5m"), "\"30s\"", "Timeout for a request, send or link attach."),
-        key(
-            "idle_timeout",
-            Kind::Duration("2s", "4m"),
-            "\"30s\"",
-            "Treat the connection as lost after this long without traffic or heartbeats.",
-        ),
-        key(
-            "max_message_size",
-            Kind::Bytes("1KiB", "100MiB"),
-            "\"256KiB\"",
-            "Maximum body size of the namespace: 256 KiB in the Standard tier.",
-        ),
-        optional(
-            "administration_port",
-            Kind::Count(1, 65_535),
-            "5300",
-            "Administration API port, for `sprag topology` and `sprag check`. Default: 443, or 5300 with \
-             UseDevelopmentEmulator=true.",
-        ),
-        optional(
-            "ca_files",
-            Kind::Texts,
-            "[\"ca.pem\"]",
-            "PEM files with CA certificates to trust in addition to the system's.",
         ),
     ],
     later: &[],

@@ -14,6 +14,7 @@ mod parse;
 mod read;
 mod sample;
 mod secrets;
+mod servicebus;
 mod source;
 mod store;
 mod telemetry;
@@ -37,11 +38,11 @@ use sprag_core::{
 };
 use sprag_gateway::access::Right;
 use sprag_runtime::HandlerConfig;
-use sprag_servicebus::{ConnectionString, Settle};
 use sprag_worker::Keep;
 
 pub(crate) use read::{Finding, nearest};
 pub(crate) use sample::sample;
+pub(crate) use servicebus::ServiceBus;
 pub(crate) use store::{Database, StoreKind, StoreRef};
 pub(crate) use telemetry::Telemetry;
 pub(crate) use units::{duration as parse_duration, limits as show_limits, show_duration};
@@ -97,6 +98,7 @@ pub(crate) struct Embedded {
     pub administration_names: Vec<String>,
     pub plain_beyond_loopback: bool,
     pub max_receivers: u32,
+    pub emulate: Option<sprag_broker::Tier>,
     pub session_wait: Duration,
     pub link_idle: Duration,
     pub connection_idle: Duration,
@@ -172,24 +174,6 @@ pub(crate) struct Topic {
     pub subscriptions: Vec<Queue>,
 }
 
-/// A namespace of Service Bus.
-#[derive(Debug, Clone)]
-pub(crate) struct ServiceBus {
-    pub connection: ConnectionString,
-    pub connection_file: Option<secrets::SecretFile>,
-    /// An identity in place of the connection string's key, by its name.
-    pub credential: Option<String>,
-    /// Through the crate `azservicebus` instead of the client of our own.
-    pub by_azservicebus: bool,
-    pub settle: Settle,
-    pub operation_timeout: Duration,
-    pub idle_timeout: Duration,
-    pub max_message_size: u64,
-    /// None: the usual one.
-    pub administration_port: Option<u16>,
-    pub authorities: Vec<PathBuf>,
-}
-
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {
     pub name: EndpointName,
@@ -209,6 +193,7 @@ pub(crate) struct Endpoint {
     /// None: any entity.
     pub publish: Option<Vec<EntityName>>,
     pub resolver: Option<EntityName>,
+    pub nimbus_commands: bool,
     pub host_ended_limit: u32,
     pub formats: sprag_core::format::FormatConfig,
     pub keep_bodies: bool,

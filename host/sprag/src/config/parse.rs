@@ -13,12 +13,10 @@ use sprag_core::{
 };
 use sprag_gateway::access::Right;
 use sprag_runtime::{Folder, HandlerConfig, HttpGrant, Isolation, Limits};
-use sprag_servicebus::{ConnectionString, Settle};
 use toml::de::{DeTable, DeValue};
 
 use super::{
-    Config, Embedded, Endpoint, Finding, Host, Inbox, Listen, Mode, Queue, ServiceBus, SharedKey, StoreRef, Tls, Topic,
-    circuit,
+    Config, Embedded, Endpoint, Finding, Host, Inbox, Listen, Mode, Queue, SharedKey, StoreRef, Tls, Topic, circuit,
     environment::{self, Variable},
     formats::read_formats,
     identity::read_oidc,
@@ -27,6 +25,7 @@ use super::{
     names::{Places, check_inboxes, check_names, check_sql, check_stores},
     nearest,
     read::{self, Source, Table, TextOrTable},
+    servicebus::read_servicebus,
     source,
     store::{STORE, Stores, read_store},
     telemetry, tracking, units,
@@ -117,7 +116,7 @@ fn read_root(root: &Table<'_, '_>, base: &Path) -> (Config, Places) {
             subscriptions,
         });
     }
-    let servicebus = named(root, "servicebus", &keys::SERVICEBUS, |_, table| read_servicebus(table, base));
+    let servicebus = named(root, "servicebus", &super::servicebus::SERVICEBUS, |_, table| read_servicebus(table, base));
     let stores = Stores::new(named(root, "store", &STORE, |name, table| read_store(name, table, base)));
     let endpoints =
         root.tables("endpoint").iter().filter_map(|table| read_endpoint(table, &stores, &mut places)).collect();
@@ -169,33 +168,6 @@ fn named<T>(
         }
     }
     all
-}
-
-fn read_servicebus(table: &Table<'_, '_>, base: &Path) -> Option<ServiceBus> {
-    let credential = table.text("credential");
-    let connection = table.secret("connection").and_then(|text| {
-        // An identity needs the address only; what stands for a key is never shown to anybody.
-        let text = if credential.is_some() { format!("{text};SharedAccessSignature=-") } else { text };
-        ConnectionString::parse(&text)
-            .map_err(|error| table.source.found(table.span_of("connection"), read::SECRET, error.to_string()))
-            .ok()
-    });
-    let settle = match table.text("settle").as_deref() {
-        Some("link") => Settle::Link,
-        _ => Settle::Management,
-    };
-    Some(ServiceBus {
-        credential,
-        by_azservicebus: table.text("client").as_deref() == Some("azservicebus"),
-        settle,
-        operation_timeout: table.duration("operation_timeout").expect(DECLARED),
-        idle_timeout: table.duration("idle_timeout").expect(DECLARED),
-        max_message_size: table.bytes("max_message_size").expect(DECLARED),
-        administration_port: table.count("administration_port").and_then(|port| u16::try_from(port).ok()),
-        authorities: authorities(table, base),
-        connection: connection?,
-        connection_file: super::secrets::SecretFile::of(table, "connection"),
-    })
 }
 
 pub(super) fn authorities(table: &Table<'_, '_>, base: &Path) -> Vec<PathBuf> {
@@ -295,6 +267,10 @@ fn read_embedded(table: &Table<'_, '_>, base: &Path) -> Embedded {
         administration,
         administration_names,
         plain_beyond_loopback,
+        emulate: table.text("emulate").map(|tier| match tier.as_str() {
+            "premium" => sprag_broker::Tier::Premium,
+            _ => sprag_broker::Tier::Standard,
+        }),
         session_wait: table.duration("session_wait").expect(DECLARED),
         link_idle: table.duration("link_idle").expect(DECLARED),
         connection_idle: table.duration("connection_idle").expect(DECLARED),
@@ -541,6 +517,7 @@ fn read_endpoint(table: &Table<'_, '_>, stores: &Stores, places: &mut Places) ->
         allow_volatile: table.boolean("allow_volatile").expect(DECLARED),
         publish,
         resolver: resolver.map(|(name, _)| name),
+        nimbus_commands: table.boolean("nimbus_commands").expect(DECLARED),
         formats: read_formats(table),
         host_ended_limit: count(table, "host_ended_limit"),
         keep_bodies: table.boolean("keep_bodies").expect(DECLARED),
@@ -769,6 +746,7 @@ pub(crate) fn default_endpoint(name: &str, entity: EntityName) -> Endpoint {
         allow_volatile: false,
         publish: None,
         resolver: None,
+        nimbus_commands: false,
         formats: Default::default(),
         host_ended_limit: count(&table, "host_ended_limit"),
         keep_bodies: table.boolean("keep_bodies").expect(DECLARED),

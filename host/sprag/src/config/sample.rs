@@ -38,7 +38,7 @@ pub(crate) fn sample() -> String {
     inline(&mut text, "subscriptions", &keys::SUBSCRIPTION);
     inline(&mut text, "subscriptions.rules", &keys::SUBSCRIPTION_RULE);
     inline(&mut text, "subscriptions.filter", &keys::CORRELATION);
-    section(&mut text, "# [servicebus.prod]", &keys::SERVICEBUS, &[]);
+    section(&mut text, "# [servicebus.prod]", &super::servicebus::SERVICEBUS, &[]);
     section(&mut text, "# [store.main]", &STORE, &[]);
     section(
         &mut text,
