@@ -1,5 +1,6 @@
 //! The host's signature on messages of its own (P31): without it, what makes a message a stand-in does not count.
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
@@ -33,15 +34,27 @@ impl Seal {
         Self(Hmac::new_from_slice(key).expect("HMAC takes keys of any length"))
     }
 
+    /// Writes the signature as Base64 text, because Azure Service Bus rejects binary properties.
     pub fn sign(&self, message: &mut Message) {
         let code = self.code(message).finalize().into_bytes();
-        message.set_property(property::SIGNATURE, Value::Binary(bytes::Bytes::copy_from_slice(&code)));
+        message.set_property(property::SIGNATURE, Value::string(STANDARD.encode(code).as_str()));
+    }
+
+    /// Rewrites a binary signature as text. Decisions, outbox rows and dead letters of earlier releases hold those.
+    pub fn upgrade(message: &mut Message) {
+        if let Some(Value::Binary(code)) = message.property(property::SIGNATURE) {
+            let text = STANDARD.encode(code);
+            message.set_property(property::SIGNATURE, Value::string(text.as_str()));
+        }
     }
 
     /// In constant time.
     pub fn holds(&self, message: &Message) -> bool {
         match message.property(property::SIGNATURE) {
             Some(Value::Binary(code)) => self.code(message).verify_slice(code).is_ok(),
+            Some(Value::String(text)) => {
+                STANDARD.decode(text.as_bytes()).is_ok_and(|code| self.code(message).verify_slice(&code).is_ok())
+            }
             _ => false,
         }
     }
@@ -74,6 +87,25 @@ impl Seal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn signatures_are_text_and_binary_ones_still_verify() {
+        // Computed with Python's `hmac` module.
+        const EXPECTED: &str = "l2JMPBOgrTtyxX/+3YImJvIEgDDV2ypRieKQhKVXMTg=";
+        let seal = Seal::new(b"key");
+        let mut message = Message { message_id: Some("r1".into()), session_id: Some("s".into()), ..Default::default() };
+        seal.sign(&mut message);
+        assert_eq!(message.text_property(property::SIGNATURE), Some(EXPECTED));
+        let mut binary = message.clone();
+        binary.set_property(property::SIGNATURE, Value::Binary(STANDARD.decode(EXPECTED).expect("Base64").into()));
+        assert!(seal.holds(&binary));
+        Seal::upgrade(&mut binary);
+        assert_eq!(binary, message);
+        for malformed in ["", "not Base64", &EXPECTED[..8]] {
+            message.set_property(property::SIGNATURE, Value::string(malformed));
+            assert!(!seal.holds(&message), "{malformed:?}");
+        }
+    }
 
     #[test]
     fn a_changed_message_or_another_key_does_not_hold() {
