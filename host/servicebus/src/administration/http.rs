@@ -19,6 +19,7 @@ const MOST_BYTES: u64 = 16 << 20;
 pub(super) enum Method {
     Get,
     Put,
+    Delete,
 }
 
 /// No `Debug`: it has tokens in it.
@@ -75,6 +76,7 @@ impl Http {
         let method = match request.method {
             Method::Get => http::Method::GET,
             Method::Put => http::Method::PUT,
+            Method::Delete => http::Method::DELETE,
         };
         let mut built = http::Request::builder().method(method).uri(format!("{}{}", self.base, request.target));
         for (name, value) in &request.headers {
@@ -86,7 +88,7 @@ impl Http {
             Error::Unreachable { address: self.base.clone(), problem: problem.to_owned() }
         };
         let mut response = match request.method {
-            Method::Get => self.agent.run(built.body(()).map_err(unbuilt)?),
+            Method::Get | Method::Delete => self.agent.run(built.body(()).map_err(unbuilt)?),
             Method::Put => self.agent.run(built.body(request.body).map_err(unbuilt)?),
         }
         .map_err(failed)?;

@@ -3,7 +3,7 @@
 //! Start reading at [`Administration`]. A call goes [`path`] (what it names) → `http` (one request, with its tries) → `atom` (the frame of the
 //! answer) → [`entity`] or [`rule`] (what it says); `error` says why not.
 //!
-//! *Invariants:* nothing is ever deleted here; an update sends back all that it read, what nobody here knows included; every wait and every
+//! *Invariants:* an update sends back all that it read, what nobody here knows included; every wait and every
 //! number of tries has a bound; no key and no token is in an error, a `Debug` text or a log.
 
 mod atom;
@@ -43,8 +43,8 @@ const PAGE: usize = 100;
 /// A token that ends sooner is not used any more.
 const TOKEN_MARGIN: Duration = Duration::from_secs(60);
 const MANAGE: &str = "the right Manage (a key with it, or the role \"Azure Service Bus Data Owner\")";
-const MANAGE_AND_SEND: &str =
-    "the right Manage on it and Send on what it forwards to (or the role \"Azure Service Bus Data Owner\")";
+const MANAGE_BOTH: &str =
+    "the Manage permission on it and on its forwarding target (or the role \"Azure Service Bus Data Owner\")";
 
 /// How a namespace is administered. Its `Debug` text holds no secret.
 #[derive(Clone)]
@@ -196,6 +196,13 @@ impl Administration {
         self.put(path, entity.changed(settings, self.host()), true).await
     }
 
+    /// Deletes an entity with all its messages.
+    pub async fn delete(&self, path: &Path) -> Result<(), Error> {
+        let what = path.to_string();
+        let call = Call { method: Method::Delete, ..Call::get(&what, addressed(&path.encoded(), "")) };
+        self.carried_out(&call, MANAGE).await.map(drop)
+    }
+
     pub async fn rules(&self, subscription: &Path) -> Result<Vec<Rule>, Error> {
         let what = format!("the rules of {subscription}");
         let entries = self.list(&what, &format!("{}/Rules", subscription.encoded())).await?;
@@ -228,7 +235,7 @@ impl Administration {
         let malformed = |problem| Error::Malformed { what: what.clone(), problem };
         // One that was there before is authorized too.
         let forwards = entity::forwards(&description);
-        let right = if forwards == [None, None] { MANAGE } else { MANAGE_AND_SEND };
+        let right = if forwards == [None, None] { MANAGE } else { MANAGE_BOTH };
         let call = Call::put(&what, addressed(&path.encoded(), ""), atom::write(description), replaces);
         let call = Call { forwards, ..call };
         let answer = self.carried_out(&call, right).await?;
