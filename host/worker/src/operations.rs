@@ -152,7 +152,7 @@ impl Host {
                 Err(error) => why = error,
             }
         }
-        Err(convert::transport_error(why))
+        Err(convert::entity_error(why, &self.config.transports).await)
     }
 
     fn public_id(&self, store: usize, id: i64) -> i64 {
