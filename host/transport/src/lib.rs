@@ -146,6 +146,62 @@ pub struct SessionInfo {
     pub locked: bool,
 }
 
+/// The counts of an entity, for monitoring.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Depth {
+    pub info: EntityInfo,
+    pub oldest_parked_at: Option<Timestamp>,
+    /// Set if a count is only a lower bound, and explains why.
+    pub caveat: Option<String>,
+}
+
+/// The result of [`Metered::scan`].
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Scan {
+    pub messages: Vec<Peeked>,
+    /// Where to continue, if the scan reached [`SCAN_LIMIT`] before it had enough matches.
+    pub resume_at: Option<SequenceNumber>,
+}
+
+/// The result of [`Metered::session_page`].
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct SessionPage {
+    pub sessions: Vec<SessionInfo>,
+    pub next: Option<String>,
+}
+
+/// The most messages of one queue that one page of a listing examines on a [`Metered`] broker.
+pub const SCAN_LIMIT: usize = 1_000;
+
+/// Queries whose cost does not grow with the backlog, for a broker that bills and throttles every peeked message.
+#[async_trait]
+pub trait Metered: Send + Sync {
+    /// Like [`Transport::peek`], but examines at most [`SCAN_LIMIT`] messages of each queue.
+    async fn scan(
+        &self,
+        entity: &EntityName,
+        part: Part,
+        session: Option<&SessionId>,
+        from: SequenceNumber,
+        max: usize,
+    ) -> Result<Scan, Error>;
+
+    /// Lists up to `max` sessions in the broker's order. `with_state` omits sessions without state.
+    async fn session_page(
+        &self,
+        entity: &EntityName,
+        cursor: Option<&str>,
+        with_state: bool,
+        max: usize,
+    ) -> Result<SessionPage, Error>;
+
+    /// The cached size of one of the [`Transport::dead_letter_places`], if the broker reports it.
+    async fn dead_letter_count(&self, place: &Place) -> Option<u64>;
+
+    /// How often to poll for new dead letters.
+    fn poll_interval(&self) -> Duration;
+}
+
 /// A broker, near or far.
 ///
 /// Rules for every implementation, checked by `sprag_testkit::transport`:
@@ -178,9 +234,8 @@ pub trait Transport: Send + Sync + 'static {
     /// tell them (AMQP tells those of scheduled messages only). May refuse properties that are of no simple AMQP type.
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error>;
 
-    /// Puts a message of the host's own onto the source itself (P21), past duplicate detection (P25). One whose message id is
-    /// there already, in its session, is left alone. Without a session a second one may be added where looking would mean to look at the whole
-    /// entity; a message that was decided is not decided again (P1).
+    /// Sends one of the host's own messages to the source itself, bypassing duplicate detection. A remote broker may
+    /// then hold the same id twice; the second copy is recognised on delivery.
     async fn enqueue(&self, source: &EntityName, message: Message) -> Result<(), Error>;
 
     /// Takes a scheduled message back.
@@ -236,7 +291,27 @@ pub trait Transport: Send + Sync + 'static {
         Ok(EntitySettings { requires_session, lock_duration, max_delivery_count })
     }
 
-    /// Settings and counts. A broker that is not near is asked for every message to count them.
+    /// The bounded queries of a remote broker. `None` if peeking is free.
+    fn metered(&self) -> Option<&dyn Metered> {
+        None
+    }
+
+    /// How many operations the broker has throttled.
+    fn throttled(&self) -> u64 {
+        0
+    }
+
+    /// Counts for monitoring. A remote transport caches them.
+    async fn depth(&self, entity: &EntityName) -> Result<Depth, Error> {
+        let info = self.describe(entity).await?;
+        let oldest = match info.parked {
+            0 => None,
+            _ => self.peek(entity, Part::Parked, None, SequenceNumber(0), 1).await?.pop(),
+        };
+        Ok(Depth { info, oldest_parked_at: oldest.map(|it| it.moved_at.unwrap_or(it.enqueued_at)), caveat: None })
+    }
+
+    /// Settings and current counts. A remote transport may cap the counts; see [`Depth::caveat`].
     async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error>;
     async fn entities(&self) -> Result<Vec<EntityInfo>, Error>;
 
