@@ -142,6 +142,8 @@ install_test_tools() {
         have cargo-nextest || cargo install --locked cargo-nextest
         [ -n "${SPRAG_TEST_POSTGRES:-}" ] || install_postgresql
         install_collector
+        have pgbouncer || [ -x /usr/sbin/pgbouncer ] || apt pgbouncer || die "PgBouncer is missing: install pgbouncer"
+        have tinyproxy || apt tinyproxy-bin || die "Tinyproxy is missing: install tinyproxy"
         # The tests render man pages and run the host in namespaces.
         have groff || apt groff || die "groff is missing: install groff"
         have unshare || apt util-linux || die "unshare is missing: install util-linux"

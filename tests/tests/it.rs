@@ -10,6 +10,7 @@ mod demo;
 mod deploy;
 mod deploys;
 mod dev_loop;
+mod entra;
 mod exchange;
 mod first_handler;
 mod forwarding;

@@ -66,7 +66,7 @@ fn crates_know_only_what_the_architecture_says() {
         ("broker", &["core", "store", "transport"]),
         ("messages", &["amqp", "core"]),
         ("gateway", &["core", "broker", "amqp", "messages"]),
-        ("servicebus", &["amqp", "core", "messages", "transport"]),
+        ("servicebus", &["amqp", "core", "http", "messages", "transport"]),
         ("runtime", &["core", "http"]),
         ("worker", &["core", "store", "transport", "runtime"]),
         ("console", &["core", "http"]),

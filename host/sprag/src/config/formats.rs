@@ -22,8 +22,12 @@ pub(super) const FORMAT: Key = key(
     "Format of incoming messages; `auto` detects it for each message (docs/formats.md).",
 );
 
-pub(super) const PUBLISH_FORMAT: Key =
-    key("publish_format", Kind::Choice(PublishFormat::NAMES), "\"plain\"", "Format of published messages.");
+pub(super) const PUBLISH_FORMAT: Key = key(
+    "publish_format",
+    Kind::Choice(PublishFormat::NAMES),
+    "\"plain\"",
+    "Format of published messages. With the NimBus topology, the endpoint's own topic defaults to `nimbus`.",
+);
 
 pub(super) const TYPE_FROM: Key = optional(
     "type_from",

@@ -505,7 +505,7 @@ pub(crate) static ENDPOINT: Section = Section {
             Kind::Name,
             "\"Resolver\"",
             "Queue or topic on the same broker that receives each outcome in the NimBus Resolver format. Default: \
-             none.",
+             `Resolver` with the NimBus topology, otherwise none.",
         ),
         key(
             "nimbus_commands",
@@ -567,6 +567,12 @@ pub(crate) static SOURCE: Section = Section {
             Kind::Count(1, 2_000),
             "10",
             "Service Bus only: must match the queue's maximum delivery count.",
+        ),
+        optional(
+            "duplicate_window",
+            Kind::Duration("20s", "7d"),
+            "\"1h\"",
+            "Service Bus only. `sprag topology apply` creates the source with duplicate detection. Default: off.",
         ),
     ],
     later: &[],

@@ -193,6 +193,8 @@ pub(crate) struct Endpoint {
     /// None: any entity.
     pub publish: Option<Vec<EntityName>>,
     pub resolver: Option<EntityName>,
+    /// The file sets `publish_format`.
+    pub has_publish_format: bool,
     pub nimbus_commands: bool,
     pub host_ended_limit: u32,
     pub formats: sprag_core::format::FormatConfig,
@@ -233,6 +235,7 @@ pub(crate) struct Remote {
     pub requires_session: bool,
     pub lock_duration: Duration,
     pub max_delivery_count: u32,
+    pub duplicate_window: Option<Duration>,
 }
 
 /// Which entities an endpoint has on Service Bus (P21).
@@ -327,7 +330,7 @@ impl Config {
             .map_err(|findings| Wrong { file: folder.join(FILE), findings })
     }
 
-    fn with_folder(self, folder: &Path) -> Self {
+    pub(crate) fn with_folder(self, folder: &Path) -> Self {
         let name = folder_name(folder);
         let mut config = self;
         config.queues.push(Queue { requires_session: true, ..parse::default_queue(&name) });

@@ -53,6 +53,10 @@ pub(super) fn parse_with(text: &str, base: &Path, variables: &[Variable]) -> Res
     environment::overlay(&source, tree.get_mut(), variables);
     let root = Table::new(&source, &keys::ROOT, Some((tree.get_ref(), tree.span())), "");
     let (config, places) = read_root(&root, base);
+    // A section whose secret is unreadable is absent from `config`, so every reference to it would be reported too.
+    if source.has_finding(read::SECRET) {
+        return Err(source.into_findings());
+    }
     check_names(&source, &config, &places);
     check_stores(&source, &config, &places);
     check_sql(&source, &config, &places);
@@ -518,6 +522,7 @@ fn read_endpoint(table: &Table<'_, '_>, stores: &Stores, places: &mut Places) ->
         publish,
         resolver: resolver.map(|(name, _)| name),
         nimbus_commands: table.boolean("nimbus_commands").expect(DECLARED),
+        has_publish_format: table.has("publish_format"),
         formats: read_formats(table),
         host_ended_limit: count(table, "host_ended_limit"),
         keep_bodies: table.boolean("keep_bodies").expect(DECLARED),
@@ -746,6 +751,7 @@ pub(crate) fn default_endpoint(name: &str, entity: EntityName) -> Endpoint {
         allow_volatile: false,
         publish: None,
         resolver: None,
+        has_publish_format: false,
         nimbus_commands: false,
         formats: Default::default(),
         host_ended_limit: count(&table, "host_ended_limit"),

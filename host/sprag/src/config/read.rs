@@ -51,6 +51,10 @@ impl<'i> Source<'i> {
         Self { text, base, variables, findings: RefCell::default() }
     }
 
+    pub(crate) fn has_finding(&self, code: &str) -> bool {
+        self.findings.borrow().iter().any(|finding| finding.code == code)
+    }
+
     pub(crate) fn into_findings(self) -> Vec<Finding> {
         let mut findings = self.findings.into_inner();
         findings.sort_by_key(|finding| finding.at);

@@ -59,3 +59,16 @@ impl Config {
         values
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unset_variable_is_not_reported_as_a_missing_section() {
+        let text = "[servicebus.prod]\nconnection = 'env:UNSET_CONNECTION'\n\
+                    [[endpoint]]\nname = 'a'\nsource = { queue = 'a', transport = 'prod' }";
+        let findings = parse::parse(text, Path::new(".")).unwrap_err();
+        assert!(matches!(&findings[..], [only] if only.text.contains("UNSET_CONNECTION")), "{findings:?}");
+    }
+}

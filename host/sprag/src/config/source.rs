@@ -66,6 +66,7 @@ fn read_remote(
         topology,
         subscription,
         requires_session: table.boolean("requires_session").expect(DECLARED),
+        duplicate_window: table.duration("duplicate_window"),
         lock_duration: table.duration("lock_duration").expect(DECLARED),
         max_delivery_count: count(table, "max_delivery_count"),
     }
