@@ -55,6 +55,8 @@ pub struct UnitOfWork {
     /// The transaction in which the run's SQL was carried out. The write that this unit is part of commits it, or rolls it back where the unit is
     /// dropped.
     pub transaction: Option<TransactionId>,
+    /// The last log lines of a run that failed, for its history entry.
+    pub log_tail: Option<String>,
 }
 
 impl UnitOfWork {

@@ -352,7 +352,8 @@ impl Handler {
         let work = std::mem::take(&mut state.work);
         let unit = match &end {
             End::Done | End::Handoff { .. } => work.into_unit(),
-            _ => UnitOfWork::default(),
+            End::Discard { .. } => UnitOfWork::default(),
+            _ => UnitOfWork { log_tail: state.sink.take_tail(), ..UnitOfWork::default() },
         };
         RunOutput { end, unit, took: started.elapsed(), store_failed, log_dropped }
     }

@@ -111,6 +111,7 @@ impl Work {
             writes: self.writes.into_iter().map(|(key, value)| StateWrite { key, value }).collect(),
             reads: self.reads,
             transaction: None,
+            log_tail: None,
         }
     }
 }
