@@ -9,6 +9,8 @@ mkdir -p "$work"
 export SPRAG_TOOLS="${SPRAG_TOOLS:-$work/tools}"
 export SPRAG_GUEST_TARGET="${SPRAG_GUEST_TARGET:-$SPRAG_TOOLS/rust}"
 target="${CARGO_TARGET_DIR:-$PWD/target}"
+# Builds and tests share native code.
+export SPRAG_CACHE="${SPRAG_CACHE:-$target/tests-compiled}"
 sprag="$target/debug/sprag"
 shop=samples/shop
 

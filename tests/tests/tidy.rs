@@ -72,7 +72,7 @@ fn crates_know_only_what_the_architecture_says() {
         ("console", &["core", "http"]),
         ("telemetry", &["core", "http", "worker"]),
         ("hooks", &["core", "http", "transport", "worker"]),
-        ("build", &[]),
+        ("build", &["runtime"]),
         (
             "sprag",
             &[
