@@ -255,6 +255,9 @@ pub struct Published {
     pub count: u32,
     /// At most [`Published::MOST`].
     pub first: Vec<PublishedMessage>,
+    /// The log tail of a failed run. It shares this JSON column so that stores need no migration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -281,7 +284,7 @@ impl Published {
             session: message.session_id.clone(),
             due: message.scheduled_for.map(|at| at.0),
         };
-        (count > 0).then(|| Box::new(Self { count, first: messages.take(Self::MOST).map(line).collect() }))
+        (count > 0).then(|| Box::new(Self { count, first: messages.take(Self::MOST).map(line).collect(), log: None }))
     }
 
     /// As stores keep it.
