@@ -295,7 +295,31 @@ fn folders(path: &Path) -> Result<Vec<PathBuf>, Error> {
 
 fn is_source(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    !name.starts_with('.') && !NOT_SOURCE.contains(&&*name) && !path.join("pyvenv.cfg").exists()
+    !name.starts_with('.')
+        && !NOT_SOURCE.contains(&&*name)
+        && !path.join("pyvenv.cfg").exists()
+        && !is_test_code(path)
+        && !is_working_file(path)
+}
+
+/// Unit tests and the SDKs' fake hosts. They are not bundled, and editing them causes no rebuild.
+fn is_test_code(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_python_test = name.ends_with(".py") && (name.starts_with("test_") || name == "conftest.py");
+    path.ends_with("sprag/testing")
+        || [".test.js", ".test.mjs", ".test.ts"].iter().any(|suffix| name.ends_with(suffix))
+        || (is_python_test && path.parent().is_some_and(|parent| parent.ends_with("tests")))
+}
+
+/// Editor backups and the host's own files. As inputs, logs and data would make `sprag dev` rebuild endlessly.
+fn is_working_file(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let outputs = [rustix::fs::fstat(std::io::stdout()), rustix::fs::fstat(std::io::stderr())];
+    let identity = |file: rustix::fs::Stat| (file.st_dev, file.st_ino);
+    matches!(&*name, "sprag.toml" | "nohup.out")
+        || [".log", "~", "#"].iter().any(|suffix| name.ends_with(suffix))
+        || path.join("engine.db").exists()
+        || rustix::fs::stat(path).is_ok_and(|file| outputs.iter().flatten().any(|it| identity(*it) == identity(file)))
 }
 
 /// Links are followed: samples link to the SDK. `above` holds the folders on the way here, so that a link upwards ends.

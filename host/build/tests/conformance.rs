@@ -532,7 +532,7 @@ fn load(language: &str, server: Option<SocketAddr>, config: HandlerConfig) -> Gu
     let bytes =
         std::fs::read(&file).unwrap_or_else(|error| panic!("{}: {error}: run `./x setup` first", file.display()));
     // The big engines of JavaScript and Python take long to compile, so their code is kept between runs of the tests.
-    let cache = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("conformance-code");
+    let cache = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("../tests-compiled");
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&cache).unwrap();
     let runtime = Runtime::new(RuntimeConfig {
         cache_dir: Some(cache),
