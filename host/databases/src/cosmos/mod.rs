@@ -39,7 +39,7 @@ use sprag_store::{
 
 pub use account::{Account, Credential, Malformed, Tokens};
 #[cfg(feature = "test-server")]
-pub(crate) use opening::drop_database;
+pub use opening::drop_database;
 pub use options::{OpenError, Options};
 
 use client::{Client, Request};

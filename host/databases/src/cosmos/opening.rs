@@ -117,7 +117,7 @@ async fn create(client: &Client, on: On, what: serde_json::Value) -> Result<(), 
 
 /// For tests: the database with all that is in it.
 #[cfg(feature = "test-server")]
-pub(crate) async fn drop_database(options: &Options) -> Result<(), OpenError> {
+pub async fn drop_database(options: &Options) -> Result<(), OpenError> {
     let client = Client::new(options)?;
     let answer = client.call(Request::drop_database()).await.map_err(|fault| fault.at_opening(client.place()))?;
     match answer.status {

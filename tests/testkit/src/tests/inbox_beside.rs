@@ -15,8 +15,8 @@ use crate::{
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use sprag_core::{
-    effect::{Decision, Effect, StoreWrite},
-    ids::{EndpointName, MessageId},
+    effect::StoreWrite,
+    ids::{EndpointName, EventId, MessageId},
     outcome::Outcome,
     time::Timestamp,
 };

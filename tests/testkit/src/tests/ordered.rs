@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 use crate::{faulty_store::FaultyStore, store::sample};
 use sprag_core::{
     effect::{Commit, Decision, Effect, HistoryKind, StoreWrite},
+    ids::MessageId,
     message::{Delivery, Message},
     outcome::Outcome,
     session_state::{Block, BlockKind, SessionState},
@@ -18,7 +19,7 @@ use crate::{
     memory_transport::{Call, EntityConfig, MemoryTransport},
     transport::{entity, id_of, message, next, peeked_ids},
 };
-use sprag_transport::{CommitError, Committer, Error, Held, Part, Session, Settlement, Transport};
+use sprag_transport::{CommitError, Committer, Error, Held, Part, Session, Transport};
 
 struct World {
     store: Arc<FaultyStore>,
