@@ -40,6 +40,7 @@ mod sql;
 mod state;
 mod stats;
 mod store;
+mod tier;
 mod topology;
 mod tracking;
 mod writer;
@@ -59,3 +60,4 @@ pub use filter::{Correlation, DEFAULT_RULE, FilterError, FilterSpec, FilterValue
 pub use options::{Clock, OpenError, Options};
 pub use schema::VERSION as SCHEMA_VERSION;
 pub use stats::Stats;
+pub use tier::Tier;
