@@ -36,6 +36,9 @@ pub struct EntityView {
     pub bytes: u64,
     /// A topic's subscriptions, in the order in which they were made.
     pub subscriptions: Vec<EntityName>,
+    /// The rules of a topic's subscriptions, by filter type. True and false filters count as SQL filters.
+    pub sql_filters: usize,
+    pub correlation_filters: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -238,6 +241,9 @@ impl Engine {
 
 fn view(topology: &Topology, index: &Index, at: EntityIndex) -> EntityView {
     let (entity, counts) = (&topology.entities[at], index.entities[at].counts);
+    let rules = entity.subscriptions.iter().flat_map(|at| &topology.entities[*at].rules);
+    let correlation_filters =
+        rules.clone().filter(|rule| matches!(rule.spec.filter, FilterSpec::Correlation(_))).count();
     EntityView {
         spec: entity.spec.clone(),
         created_at: entity.created_at,
@@ -251,6 +257,8 @@ fn view(topology: &Topology, index: &Index, at: EntityIndex) -> EntityView {
             transfer_dead_letters: counts.transfer,
         },
         bytes: counts.bytes,
+        sql_filters: rules.count() - correlation_filters,
+        correlation_filters,
         subscriptions: entity.subscriptions.iter().map(|at| topology.entities[*at].spec.name.clone()).collect(),
     }
 }
@@ -436,6 +444,10 @@ fn changed(
     let there = counts.active + counts.parked + counts.scheduled + counts.deferred;
     if old.requires_session != new.requires_session && there > 0 {
         return invalid(format!("requires_session cannot change while it holds messages ({there})"));
+    }
+    // Only a backlog without sessions is moved to the target; this one would become unreachable.
+    if new.requires_session && old.forward_to.is_none() && new.forward_to.is_some() && there > 0 {
+        return invalid(format!("forward_to cannot be set while its sessions hold messages ({there}); drain it first"));
     }
     Ok(new)
 }

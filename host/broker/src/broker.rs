@@ -296,7 +296,7 @@ impl Transport for Engine {
             .into_iter()
             .map(|message| {
                 let prepared = Prepared::new(message)?;
-                spec.accepts(&prepared.message, prepared.size.into())?;
+                self.shared.check_sent(spec, &prepared)?;
                 Ok(prepared)
             })
             .collect::<Result<Vec<_>, Error>>()?;

@@ -8,7 +8,7 @@ use rusqlite::{Connection, OpenFlags};
 use sprag_core::ids::SessionId;
 
 use crate::{
-    admin, backup,
+    Meter, Tier, admin, backup,
     counters::Local,
     entity::{EntityIndex, Topology},
     index::{Change, Index, NEVER, Place, Slot},
@@ -116,6 +116,15 @@ impl Engine {
         let running =
             Running { shared: Arc::clone(&shared), threads: Mutex::new(threads), lock: Mutex::new(Some(lock)) };
         Ok(Self { shared, _running: Arc::new(running) })
+    }
+
+    /// The emulated Azure Service Bus tier.
+    pub fn tier(&self) -> Option<Tier> {
+        self.shared.options.emulate
+    }
+
+    pub fn meter(&self) -> &Meter {
+        &self.shared.meter
     }
 
     pub fn stats(&self) -> Stats {

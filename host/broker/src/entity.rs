@@ -1,6 +1,6 @@
 //! Queues, topics and subscriptions: what may be said about them, and what they accept.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use sprag_core::{
@@ -27,6 +27,8 @@ pub const MAX_HOPS: u32 = 4;
 const MIN_IDLE: Duration = Duration::from_secs(300);
 /// Longest note of an administrator, in characters.
 const MAX_METADATA: usize = 1_024;
+/// Valid values of [`EntitySpec::duplicate_detection`].
+pub const DUPLICATE_WINDOWS: RangeInclusive<Duration> = Duration::from_secs(20)..=Duration::from_secs(7 * 86_400);
 /// Largest value of [`EntitySpec::max_message_size`].
 pub const MAX_MESSAGE_SIZE: u64 = 100 * 1024 * 1024;
 
@@ -191,7 +193,7 @@ impl EntitySpec {
             return invalid(format!("lock_duration is {:?}; it must be 1 s to 5 min", self.lock_duration));
         }
         if let Some(window) = self.duplicate_detection
-            && !(Duration::from_secs(20)..=Duration::from_secs(7 * 86_400)).contains(&window)
+            && !DUPLICATE_WINDOWS.contains(&window)
         {
             return invalid(format!("duplicate_detection is {window:?}; it must be 20 s to 7 d"));
         }
@@ -216,9 +218,6 @@ impl EntitySpec {
             if target.as_ref().is_some_and(|target| target.as_str().eq_ignore_ascii_case(name)) {
                 return invalid(format!("{key} names the entity itself"));
             }
-        }
-        if self.forward_to.is_some() && self.requires_session {
-            return invalid("an entity that requires sessions cannot forward: forward_to".into());
         }
         match &self.kind {
             EntityKind::Queue | EntityKind::Topic if !self.rules.is_empty() => {

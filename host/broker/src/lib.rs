@@ -28,6 +28,7 @@ mod leases;
 mod listings;
 mod lock;
 mod messages;
+mod meter;
 mod options;
 mod outbox;
 mod posts;
@@ -53,10 +54,11 @@ pub use backup::{Beside, Present, RestoreError, restore};
 pub use capacity::{Capacity, Usage};
 pub use engine::{Engine, FILE};
 pub use entity::{
-    DEAD_LETTER_SUFFIX, DeclareError, EntityKind, EntitySpec, EntityStatus, MAX_HOPS, MAX_MESSAGE_ID, MAX_MESSAGE_SIZE,
-    MAX_SESSION_ID, TRANSFER_DEAD_LETTER_SUFFIX,
+    DEAD_LETTER_SUFFIX, DUPLICATE_WINDOWS, DeclareError, EntityKind, EntitySpec, EntityStatus, MAX_HOPS,
+    MAX_MESSAGE_ID, MAX_MESSAGE_SIZE, MAX_SESSION_ID, TRANSFER_DEAD_LETTER_SUFFIX,
 };
 pub use filter::{Correlation, DEFAULT_RULE, FilterError, FilterSpec, FilterValue, RuleSpec, SqlText};
+pub use meter::{Meter, Operation, OperationCount, Throttled};
 pub use options::{Clock, OpenError, Options};
 pub use schema::VERSION as SCHEMA_VERSION;
 pub use stats::Stats;

@@ -4,6 +4,8 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use sprag_core::time::Timestamp;
 
+use crate::Tier;
+
 /// What gives the wall time. Only what is stored or shown, schedules and times to live use it; locks do not.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
@@ -32,6 +34,10 @@ pub struct Options {
     pub readers: usize,
     /// How long a connection waits for a lock on the file that somebody else holds (a backup, a person with a shell). Default 5 s.
     pub busy_timeout: Duration,
+    /// Enforce this Azure Service Bus tier's limits and behaviour. Default: none.
+    pub emulate: Option<Tier>,
+    /// Overrides the tier's throttling budget for network clients.
+    pub credits_per_second: Option<u32>,
     pub clock: Clock,
 }
 
@@ -48,6 +54,8 @@ impl Options {
             checkpoint_pages: 8_192,
             readers: 4,
             busy_timeout: Duration::from_secs(5),
+            emulate: None,
+            credits_per_second: None,
             clock: Arc::new(wall_clock),
         }
     }

@@ -19,6 +19,7 @@ use crate::{
     entity::Topology,
     index::{Index, Pin, Post},
     known::Known,
+    meter::Meter,
     options::Options,
     posts, sql,
     stats::{Counters, Stats},
@@ -27,6 +28,7 @@ use crate::{
 
 pub(crate) struct Shared {
     pub(crate) options: Options,
+    pub(crate) meter: Meter,
     pub(crate) file: PathBuf,
     pub(crate) topology: RwLock<Arc<Topology>>,
     index: Mutex<Index>,
@@ -66,6 +68,7 @@ impl Shared {
             cache: Mutex::new(Cache::new(options.message_cache)),
             queue: Queue::new(options.queue.max(1)),
             known: Known::default(),
+            meter: Meter::new(options.credits_per_second.or_else(|| options.emulate?.credits_per_second())),
             options,
             file,
             topology: RwLock::new(Arc::new(topology)),

@@ -331,7 +331,7 @@ pub(crate) fn leave(
 ) -> Result<(), Stop> {
     if let Some(at) = target(tx, entity).filter(|_| direct)
         && tx.topology.entities[at].spec.status.sends()
-        && tx.topology.entities[at].spec.accepts(&message.message, message.size.into()).is_ok()
+        && tx.shared.check_sent(&tx.topology.entities[at].spec, message).is_ok()
         && capacity::check_room(tx, at, message.size.into()).is_ok()
         && !waits_in_outbox(tx, entity, message.message.session_id.as_ref())?
     {

@@ -128,7 +128,7 @@ async fn entities_are_updated_in_place() {
     assert!((T0 + 64_000..=T0 + 65_000).contains(&got.lock.unwrap().until.0));
     let large = Message { body: sprag_core::message::Body::Data(vec![0; 3_000].into()), ..message("2") };
     let error = engine.target(&name("q")).unwrap().send(vec![large]).await.unwrap_err();
-    assert!(matches!(error, Error::TooLarge { limit: 2_000, .. }), "{error}");
+    assert!(matches!(&error, Error::TooLarge(text) if text.contains("at most 2000")), "{error}");
 
     for (wrong, setting) in [
         (EntitySpec { requires_session: true, ..changed.clone() }, "requires_session"),
@@ -403,7 +403,6 @@ async fn ways_of_forwarding_are_checked() {
         (forwarding("x", "none"), "not there"),
         (forwarding("x", "X"), "itself"),
         (forwarding("x", "t/s"), "names a subscription"),
-        (forwarding("x", "z").with_sessions(), "sessions cannot forward"),
         (EntitySpec { kind: EntityKind::Topic, ..forwarding("x", "z") }, "a topic has no forward_to"),
         (EntitySpec { forward_dead_letters_to: Some(name("none")), ..queue("x") }, "not there"),
     ] {

@@ -1,7 +1,7 @@
 //! The embedded broker alone: an engine in a folder, AMQP on a port, and the administration API on another. The SDK tests run against it.
 //!
 //! `broker DIR PORT [--administration PORT] [--tls PORT CERTIFICATE KEY] [--keys] [--key NAME:KEY:RIGHT]… [--session-wait SECONDS]
-//! [--idle SECONDS] ENTITY…`, where an entity is `queue:NAME[,OPTION…]`, `topic:NAME[,OPTION…]` or `sub:TOPIC/NAME[,OPTION…]`, and an option is `sessions`, `lock=SECONDS`,
+//! [--idle SECONDS] [--emulate standard|premium] ENTITY…`, where an entity is `queue:NAME[,OPTION…]`, `topic:NAME[,OPTION…]` or `sub:TOPIC/NAME[,OPTION…]`, and an option is `sessions`, `lock=SECONDS`,
 //! `deliveries=N`, `ttl=MILLISECONDS`, `dead-letter-expired`, `duplicates=SECONDS`, `size=BYTES`, `room=BYTES`, `forward=NAME`,
 //! `sql=EXPRESSION` (the last one).
 //! `--keys` asks for the emulator's key, and `--key` for one that may only `send`, `listen` or `manage`; with `--tls` the administration API
@@ -21,7 +21,7 @@ use sprag_gateway::{
 async fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let mut next = |what: &str| arguments.next().ok_or_else(|| format!("{what} is missing"));
-    let folder = next("DIR")?;
+    let mut options = Options::new(next("DIR")?);
     let port: u16 = next("PORT")?.parse()?;
     let mut config = Config { listen: Some(loopback(port)), ..Config::default() };
     let (mut specs, mut keys, mut administration) = (Vec::new(), Vec::new(), None);
@@ -35,6 +35,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 });
             }
             "--administration" => administration = Some(loopback(next("PORT")?.parse()?)),
+            "--emulate" => options.emulate = Some(serde_json::from_value(next("TIER")?.into())?),
             "--keys" => keys.push(Key::new(Access::EMULATOR_NAME, Access::EMULATOR_KEY, Rights::ALL)),
             "--key" => keys.push(key(&next("NAME:KEY:RIGHT")?)?),
             "--session-wait" => config.session_wait = Duration::from_secs(next("SECONDS")?.parse()?),
@@ -48,7 +49,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if !keys.is_empty() {
         config.access = Access::with_keys(keys);
     }
-    let engine = Engine::open(Options::new(folder))?;
+    let engine = Engine::open(options)?;
     engine.declare(specs).await?;
     let mut serving = None;
     if let Some(listen) = administration {

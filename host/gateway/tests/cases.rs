@@ -6,7 +6,7 @@
 //! | A03, A13, A30 | `links::a_lock_that_lapsed_settles_nothing`, `links::a_cut_in_the_middle` |
 //! | A05, A06, A08, A88 | the suites of the transports (`sessions`, `locks`), the broker's `client`; order under load in the soaks of the SDKs |
 //! | A12, A87 | `logins::who_says_nothing_is_gone`; the soaks of the SDKs cut connections |
-//! | A15 | locks are on monotonic time: `docs/adr/002-locks-in-memory.md` |
+//! | A15 | locks are on monotonic time: `docs/internals/adr/002-locks-in-memory.md` |
 //! | A16 | `logins::tokens_end_and_are_renewed` |
 //! | A75, A86 | `links::messages_that_are_not_taken_are_rejected_and_the_link_lives`; ids and null states in `message::tests` and the SDKs' suites |
 //! | A77 | `links::outcomes_come_back_without_their_errors`; the SDKs' suites |

@@ -10,3 +10,5 @@ mod crowd;
 mod idle;
 mod links;
 mod logins;
+mod strict;
+mod websockets;

@@ -600,3 +600,15 @@ async fn a_stop_closes_connections_after_their_writes() {
     let late = tokio::net::TcpStream::connect(broker.handle.address().unwrap()).await;
     assert!(late.is_err(), "nobody listens any more");
 }
+
+#[tokio::test]
+async fn a_receive_and_delete_link_outlives_its_session_lock() {
+    let broker = Broker::start(vec![brief(EntitySpec::queue("q").with_sessions())]).await;
+    let mut client = broker.client().await;
+    let attach = Client::<tokio::net::TcpStream>::of_session("q", Some("s"), None);
+    let start = std::time::Instant::now();
+    let receiver = client.attach(Attach { sender_settle: SenderSettle::Settled, ..attach }).await.unwrap().0;
+    client.give(receiver, 0, 1, false).await;
+    assert_eq!(client.detached(receiver).await.unwrap().condition.as_str(), "com.microsoft:session-lock-lost");
+    assert!(start.elapsed() > Duration::from_secs(2), "the link was detached as soon as the lock expired");
+}

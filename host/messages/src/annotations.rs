@@ -17,8 +17,11 @@ pub const LOCK_TOKEN: Symbol = Symbol::from_static("x-opt-lock-token");
 /// Ours: the sender gave no id, and the one that the message carries is the broker's.
 pub const ASSIGNED_ID: Symbol = Symbol::from_static("x-opt-sprag-assigned-id");
 
+/// Holds the sender's delivery annotations, as a map, among a stored message's annotations. It is never transmitted.
+pub const DELIVERY_ANNOTATIONS: Symbol = Symbol::from_static("x-opt-sprag-delivery-annotations");
+
 /// The broker's word on a message. A sender that writes them, because it forwards what it has received, is not believed.
-pub const BROKERS: [Symbol; 8] = [
+pub const BROKERS: [Symbol; 9] = [
     SEQUENCE_NUMBER,
     ENQUEUE_SEQUENCE_NUMBER,
     ENQUEUED_TIME,
@@ -27,4 +30,5 @@ pub const BROKERS: [Symbol; 8] = [
     DEAD_LETTER_SOURCE,
     LOCK_TOKEN,
     ASSIGNED_ID,
+    DELIVERY_ANNOTATIONS,
 ];

@@ -4,16 +4,20 @@
 //! far broker. Sections are taken apart because hosts and engines ask for them; what they do not use is kept as it came, with its types, in
 //! [`sprag_core::message::Rare`]. What a side says beside the message (a header's counts, a broker's annotations) is its own to write.
 //!
-//! *Invariant:* no sockets, no queues, and nothing that a sender wrote is lost on the way.
+//! [`WebSocketIo`] is the WebSocket framing that both sides share.
+//!
+//! *Invariant:* it opens no sockets and has no queues, and nothing that a sender wrote is lost on the way.
 
 pub mod annotations;
 mod read;
 mod values;
+mod websocket;
 mod write;
 
-pub use read::read;
+pub use read::{read, read_sent};
 pub use values::from_wire;
-pub use write::{sent_annotations, write_bare};
+pub use websocket::WebSocketIo;
+pub use write::{sent_annotations, sent_delivery_annotations, write_bare};
 
 /// Why bytes are no message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -20,13 +20,36 @@ use crate::{
 /// Reads one encoded message. The body shares memory with the payload.
 pub fn read(payload: Bytes) -> Result<Message, Unreadable> {
     let sections = Sections::find(payload)?;
+    read_sections(&sections, sections.properties()?.unwrap_or_default())
+}
+
+/// Reads a message that a client sent to the broker.
+///
+/// The Python SDK turns string ids into binary when it re-sends a received message, which would defeat duplicate
+/// detection, correlation filters and the inbox. Such a message is recognised by the sequence number it still carries.
+pub fn read_sent(payload: Bytes) -> Result<Message, Unreadable> {
+    let sections = Sections::find(payload)?;
+    let mut properties = sections.properties()?.unwrap_or_default();
+    for id in [&mut properties.message_id, &mut properties.correlation_id].into_iter().flatten() {
+        if let MessageId::Binary(bytes) = id
+            && let Ok(text) = std::str::from_utf8(bytes)
+            && !text.contains(char::is_control)
+            && sections.message_annotations()?.get(annotations::SEQUENCE_NUMBER.as_str()).is_some()
+        {
+            *id = MessageId::String(text.to_owned());
+        }
+    }
+    read_sections(&sections, properties)
+}
+
+fn read_sections(sections: &Sections, properties: Properties) -> Result<Message, Unreadable> {
     let mut rare = Rare::default();
     let mut message = Message {
         properties: properties_from_wire(sections.application_properties()?)?,
-        body: body(&sections)?,
+        body: body(sections)?,
         ..Message::default()
     };
-    read_properties(sections.properties()?.unwrap_or_default(), &mut message, &mut rare);
+    read_properties(properties, &mut message, &mut rare);
     if let Some(header) = sections.header()? {
         message.time_to_live = header.ttl.map(|ttl| Duration::from_millis(ttl.into()));
         // What is not said and what is said to be as usual are one: clients write all fields or none.
@@ -40,7 +63,7 @@ pub fn read(payload: Bytes) -> Result<Message, Unreadable> {
     {
         message.time_to_live = Some(expires.since(created));
     }
-    read_annotations(sections.message_annotations()?, &mut message, &mut rare)?;
+    read_annotations(sections, &mut message, &mut rare)?;
     rare.footer = pairs_from_wire(sections.footer()?)?;
     if rare != Rare::default() {
         message.rare = Some(Box::new(rare));
@@ -99,9 +122,17 @@ fn read_properties(properties: Properties, message: &mut Message, rare: &mut Rar
     rare.group_sequence = properties.group_sequence;
 }
 
-fn read_annotations(mut map: Map, message: &mut Message, rare: &mut Rare) -> Result<(), Unreadable> {
+fn without_broker_annotations(mut map: Map) -> Map {
+    map.0.retain(|(key, _)| !annotations::BROKERS.iter().any(|name| key.as_str() == Some(name.as_str())));
+    map
+}
+
+fn read_annotations(sections: &Sections, message: &mut Message, rare: &mut Rare) -> Result<(), Unreadable> {
+    let mut map = without_broker_annotations(sections.message_annotations()?);
     let text = |map: &mut Map, name: &Symbol| match map.remove(name.as_str()) {
         None | Some(Wire::Null) => None,
+        // The Python SDK decodes strings as bytes, and encodes them as binary when it re-sends a received message.
+        Some(Wire::Binary(bytes)) => std::str::from_utf8(&bytes).ok().map(Arc::from),
         Some(value) => value.as_str().map(Arc::<str>::from),
     };
     message.partition_key = text(&mut map, &annotations::PARTITION_KEY);
@@ -113,7 +144,10 @@ fn read_annotations(mut map: Map, message: &mut Message, rare: &mut Rare) -> Res
             message.scheduled_for = Some(Timestamp(at));
         }
     }
-    map.0.retain(|(key, _)| !annotations::BROKERS.iter().any(|name| key.as_str() == Some(name.as_str())));
+    let delivery = without_broker_annotations(sections.delivery_annotations()?);
+    if !delivery.is_empty() {
+        map.set(annotations::DELIVERY_ANNOTATIONS, Wire::Map(delivery));
+    }
     rare.annotations = pairs_from_wire(map)?;
     Ok(())
 }

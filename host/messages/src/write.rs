@@ -28,6 +28,7 @@ pub fn sent_annotations(message: &Message) -> Map {
     let none = Rare::default();
     let rare = message.rare.as_deref().unwrap_or(&none);
     let mut map = pairs_to_wire(&rare.annotations);
+    map.remove(annotations::DELIVERY_ANNOTATIONS.as_str());
     if let Some(at) = message.scheduled_for {
         map.set(annotations::SCHEDULED_ENQUEUE_TIME, Wire::Timestamp(at.0));
     }
@@ -39,6 +40,17 @@ pub fn sent_annotations(message: &Message) -> Map {
     text(annotations::PARTITION_KEY, message.partition_key.as_deref());
     text(annotations::VIA_PARTITION_KEY, rare.via_partition_key.as_deref());
     map
+}
+
+/// The delivery annotations that the sender wrote. Service Bus passes them on to the receiver.
+pub fn sent_delivery_annotations(message: &Message) -> Map {
+    let found = message.rare.iter().flat_map(|rare| &rare.annotations).find_map(|entry| match entry {
+        (Value::Symbol(name), Value::Map(pairs)) if &**name == annotations::DELIVERY_ANNOTATIONS.as_str() => {
+            Some(pairs)
+        }
+        _ => None,
+    });
+    found.map_or_else(Map::new, |pairs| pairs_to_wire(pairs))
 }
 
 fn properties(message: &Message, rare: &Rare) -> Properties {

@@ -81,6 +81,17 @@ pub struct Engine {
     pub last_commit: Duration,
     /// Nothing is written any more.
     pub is_closed: bool,
+    pub operations: Vec<BrokerOperation>,
+    /// Service Bus Standard credits that the operations cost.
+    pub credits: u64,
+}
+
+/// Totals for one kind of request from the embedded broker's network clients.
+#[derive(Debug, Clone)]
+pub struct BrokerOperation {
+    pub kind: &'static str,
+    pub calls: u64,
+    pub throttled: u64,
 }
 
 /// Where the figures come from.

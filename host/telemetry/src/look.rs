@@ -212,6 +212,13 @@ impl Looking {
 
     fn engine(&self, page: &mut Page<'_>) -> fmt::Result {
         let engine = (self.sources.engine)();
+        page.counters("sprag_broker_operations", "Operations of the embedded broker's network clients", |add| {
+            engine.operations.iter().try_for_each(|it| add(&[("kind", it.kind)], it.calls))
+        })?;
+        page.counters("sprag_broker_throttled", "Operations rejected or delayed by throttling", |add| {
+            engine.operations.iter().try_for_each(|it| add(&[("kind", it.kind)], it.throttled))
+        })?;
+        page.counter("sprag_broker_credits", "Cost of the operations in Service Bus Standard credits", engine.credits)?;
         let bytes = || Some(Unit::Bytes);
         page.gauge("sprag_engine_file", "Size of the engine's file", bytes(), engine.file_bytes as f64)?;
         page.gauge("sprag_engine_log", "Size of the engine's write-ahead log", bytes(), engine.log_bytes as f64)?;

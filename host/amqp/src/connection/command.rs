@@ -233,12 +233,19 @@ impl Connection {
     /// Settled at once even for a sender who wants to settle second: the Python SDK asks for that and then hangs when it is taken at its word.
     pub fn settle_incoming(&mut self, delivery: IncomingKey, state: &DeliveryState) -> Result<()> {
         let session = self.session(delivery.session).ok_or(CommandError::Gone)?;
-        if !session.incoming.contains_key(&delivery.id) {
+        if !session.incoming.contains_key(&delivery) {
             return Err(CommandError::Gone);
         }
         self.output.settled(delivery.session.channel, Role::Receiver, wire_id(delivery.id), Some(state));
         self.release_incoming(delivery);
         Ok(())
+    }
+
+    /// Stops tracking an outgoing delivery without notifying the peer.
+    pub fn forget_outgoing(&mut self, delivery: OutgoingKey) {
+        if let Some(session) = self.session_mut(delivery.session) {
+            session.outgoing.remove(&delivery.id);
+        }
     }
 
     /// Settles a message of ours, with the outcome that counts. The answer to a receiver who settles second.

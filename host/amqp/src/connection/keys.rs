@@ -28,6 +28,8 @@ pub struct IncomingKey {
     pub(super) session: SessionKey,
     /// The delivery-id, continued beyond 32 bits.
     pub(super) id: u64,
+    /// Distinguishes deliveries that the peer gave the same id.
+    pub(super) serial: u64,
 }
 
 /// A delivery that we sent.

@@ -29,8 +29,9 @@ pub(super) struct Session {
     incoming_window: u32,
     full_window: u32,
     last_incoming: Option<u64>,
+    incoming_serial: u64,
     /// The peer's deliveries that we have not answered.
-    pub(super) incoming: BTreeMap<u64, LinkKey>,
+    pub(super) incoming: BTreeMap<IncomingKey, LinkKey>,
 
     next_outgoing_id: u32,
     /// Transfers that we may still send.
@@ -91,6 +92,7 @@ impl Session {
             incoming_window: window,
             full_window: window,
             last_incoming: None,
+            incoming_serial: 0,
             incoming: BTreeMap::new(),
             next_outgoing_id: 0,
             peer_window: begin.incoming_window,
@@ -166,17 +168,16 @@ impl Session {
         }
     }
 
-    /// The number of a delivery that begins, unless it does not come after the one before. Gaps are allowed, though not by the standard.
-    pub(super) fn begin_incoming(&mut self, id: u32) -> Option<IncomingKey> {
+    /// Assigns a key to a new delivery. The standard requires consecutive ids, but threads of the Python SDK number their
+    /// transfers without a lock, so ids may skip, repeat or go back. Each delivery is settled under the id it came with.
+    pub(super) fn begin_incoming(&mut self, id: u32) -> IncomingKey {
         let id = match self.last_incoming {
             None => FIRST_ID + u64::from(id),
-            Some(last) => continued(last, id),
+            Some(last) => continued(last.max(FIRST_ID), id),
         };
-        if self.last_incoming.is_some_and(|last| id <= last) {
-            return None;
-        }
+        self.incoming_serial += 1;
         self.last_incoming = Some(id);
-        Some(IncomingKey { session: self.key, id })
+        IncomingKey { session: self.key, id, serial: self.incoming_serial }
     }
 
     /// The numbers that a disposition of the peer speaks of. `ours` says whose deliveries they are. None when the range runs backwards.

@@ -57,10 +57,7 @@ impl Connection {
                     return fault(condition::INVALID_FIELD, "a delivery without delivery-id");
                 };
                 let link_key = link.key;
-                let Some(key) = session.begin_incoming(id) else {
-                    let text = format!("delivery-id {id} does not come after the one before");
-                    return Err(Fault::Session(channel, AmqpError::new(condition::INVALID_FIELD, text)));
-                };
+                let key = session.begin_incoming(id);
                 let link = session.links.get_mut(&handle).expect("looked up above");
                 debug_assert_eq!(link.key, link_key);
                 link.credit -= 1;
@@ -114,7 +111,7 @@ impl Connection {
         if settled {
             link.in_use = link.in_use.saturating_sub(1);
         } else {
-            session.incoming.insert(key.id, link_key);
+            session.incoming.insert(key, link_key);
         }
         self.events.push_back(Event::Delivery(Delivery { link: link_key, key, tag, settled, format, payload, state }));
         if settled {
@@ -133,7 +130,7 @@ impl Connection {
         if partial.settled {
             return Err(Fault::Link(link.key, error));
         }
-        session.incoming.insert(partial.key.id, link.key);
+        session.incoming.insert(partial.key, link.key);
         let state = DeliveryState::Rejected(Some(error));
         self.output.settled(channel, Role::Receiver, super::keys::wire_id(partial.key.id), Some(&state));
         self.release_incoming(partial.key);
@@ -171,9 +168,9 @@ impl Connection {
                 }
             }
             Role::Sender if settled => {
-                let key = session.key;
-                let found: Vec<u64> = session.incoming.range(ids).map(|(id, _)| *id).collect();
-                let deliveries: Vec<_> = found.iter().map(|id| IncomingKey { session: key, id: *id }).collect();
+                let key = |id, serial| IncomingKey { session: session.key, id, serial };
+                let keys = key(*ids.start(), 0)..=key(*ids.end(), u64::MAX);
+                let deliveries: Vec<_> = session.incoming.range(keys).map(|(key, _)| *key).collect();
                 for delivery in &deliveries {
                     self.release_incoming(*delivery);
                 }
@@ -190,7 +187,7 @@ impl Connection {
     /// Forgets a delivery of the peer and gives its credit back. Says whether it was there.
     pub(super) fn release_incoming(&mut self, delivery: IncomingKey) -> bool {
         let Some(session) = self.session_mut(delivery.session) else { return false };
-        let Some(key) = session.incoming.remove(&delivery.id) else { return false };
+        let Some(key) = session.incoming.remove(&delivery) else { return false };
         if let Some(link) = session.links.get_mut(&key.handle).filter(|link: &&mut Link| link.key == key) {
             link.in_use = link.in_use.saturating_sub(1);
             self.raise_credit(delivery.session.channel, key.handle);

@@ -4,6 +4,7 @@ use crate::{
     decode::{Reader, Result},
     encode,
     performative::{descriptors, fields, write},
+    value::Value,
 };
 
 /// Priority of a message that does not say one.
@@ -37,6 +38,19 @@ impl Header {
                 delivery_count: fields.u32("delivery-count")?.unwrap_or(0),
             })
         })
+    }
+
+    /// Writes null for flags and a priority that have their default value, as Azure does.
+    pub fn write_without_defaults(&self, out: &mut Vec<u8>) {
+        let flag = |is_set| if is_set { Value::Bool(true) } else { Value::Null };
+        let priority = if self.priority == DEFAULT_PRIORITY { Value::Null } else { Value::Ubyte(self.priority) };
+        write::composite(out, descriptors::HEADER, 5, |out| {
+            encode::value(out, &flag(self.durable));
+            encode::value(out, &priority);
+            write::u32(out, self.ttl);
+            encode::value(out, &flag(self.first_acquirer));
+            encode::uint(out, self.delivery_count);
+        });
     }
 
     pub fn write(&self, out: &mut Vec<u8>) {

@@ -39,6 +39,12 @@ pub fn write(
     out.extend_from_slice(bare);
 }
 
+/// Writes delivery annotations, even if there are none.
+pub fn write_delivery_annotations(out: &mut Vec<u8>, annotations: &Map) {
+    encode::descriptor(out, descriptors::DELIVERY_ANNOTATIONS);
+    encode::map(out, annotations);
+}
+
 /// Writes application properties, unless there are none.
 pub fn write_application_properties(out: &mut Vec<u8>, properties: &Map) {
     write_map(out, descriptors::APPLICATION_PROPERTIES, properties);

@@ -32,12 +32,13 @@ pub struct Sections {
     /// All body sections: data and sequence may come several times.
     body: Option<(BodyKind, Range<usize>)>,
     footer: Option<Range<usize>>,
-    /// Where the broker's part (header, annotations) ends.
-    bare: usize,
+    /// Everything except the header and the annotations.
+    bare: Range<usize>,
 }
 
 impl Sections {
-    /// Sections have to be in the standard's order, but that the footer may be before the body. A message without any is not a message; one without a body is let through, since
+    /// Sections have to be in the standard's order, except that the footer may precede the body and delivery annotations may come
+    /// last. A message without any is not a message; one without a body is let through, since
     /// clients write that for an empty one.
     pub fn find(message: Bytes) -> Result<Self> {
         if message.is_empty() {
@@ -52,7 +53,7 @@ impl Sections {
             application_properties: None,
             body: None,
             footer: None,
-            bare: 0,
+            bare: 0..message.len(),
         };
         let mut reader = Reader::new(&message);
         let mut last = 0;
@@ -61,6 +62,12 @@ impl Sections {
             let code = code_of(&mut reader, "message section")?;
             reader.skip()?;
             let range = from..reader.position();
+            // The Python SDK writes delivery annotations after every other section.
+            if code == descriptors::DELIVERY_ANNOTATIONS && found.delivery_annotations.is_none() && reader.is_empty() {
+                found.bare.end = from;
+                found.delivery_annotations = Some(range);
+                break;
+            }
             let repeatable = matches!(code, descriptors::DATA | descriptors::SEQUENCE);
             // rhea writes the footer before the body, so its place among those two does not count.
             let is_footer = code == descriptors::FOOTER;
@@ -97,7 +104,7 @@ impl Sections {
                         }
                     };
                     if code < descriptors::PROPERTIES {
-                        found.bare = range.end;
+                        found.bare.start = range.end;
                     }
                     *slot = Some(range);
                     continue;
@@ -177,15 +184,15 @@ impl Sections {
 
     /// What the sender wrote for the receiver, from the properties to the footer, sharing memory.
     pub fn bare(&self) -> Bytes {
-        self.message.slice(self.bare..)
+        self.message.slice(self.bare.clone())
     }
 
     /// The same behind other properties: a broker gives a message-id to a message that has none.
     pub fn bare_with(&self, properties: &Properties) -> Vec<u8> {
-        let rest = self.properties.as_ref().map_or(self.bare, |range| range.end);
+        let rest = self.properties.as_ref().map_or(self.bare.start, |range| range.end);
         let mut out = Vec::with_capacity(self.message.len() - rest + 64);
         properties.write(&mut out);
-        out.extend_from_slice(&self.message[rest..]);
+        out.extend_from_slice(&self.message[rest..self.bare.end]);
         out
     }
 

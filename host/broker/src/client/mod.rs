@@ -57,8 +57,8 @@ pub enum Error {
     SessionRequired(EntityName),
     #[error("{0} has no sessions")]
     NoSessions(EntityName),
-    #[error("the message has {size} bytes; {entity} takes at most {limit}")]
-    TooLarge { entity: EntityName, size: u64, limit: u64 },
+    #[error("{0}")]
+    TooLarge(String),
     /// The entity does not take this message, or cannot do what was asked for.
     #[error("{0}")]
     Refused(String),
@@ -77,7 +77,8 @@ impl From<sprag_transport::Error> for Error {
             From::LockLost => Self::LockLost,
             From::SessionHeld(session) => Self::SessionHeld(session),
             From::NoSuchEntity(name) => Self::NoSuchEntity(name),
-            From::Refused(text) | From::TooLarge(text) => Self::Refused(text),
+            From::Refused(text) => Self::Refused(text),
+            From::TooLarge(text) => Self::TooLarge(text),
             From::Full(text) => Self::Full(text),
             From::Unavailable(text) => Self::Unavailable(text),
             From::NoSuchScheduled(sequence, _) => Self::MessageNotFound(sequence),

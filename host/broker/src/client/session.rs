@@ -113,6 +113,13 @@ impl ClientSession {
     }
 
     pub async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {
+        if let (Some(tier), Some(state)) = (self.shared().options.emulate, &state) {
+            let (size, limit) = (state.len() as u64, tier.max_message_size());
+            if size > limit {
+                let problem = format!("the session state has {size} bytes; Service Bus {tier:?} allows {limit}");
+                return Err(Error::TooLarge(problem));
+            }
+        }
         let now = Instant::now();
         let pin = self.shared().with_index(|index| index.pin(self.entity(), &self.id, self.token, now));
         let pin = pin.map_err(|error| self.why(error))?;

@@ -9,7 +9,7 @@ use sprag_core::{
 
 use super::Error;
 use crate::{
-    Engine, capacity,
+    Engine, Tier, capacity,
     entity::{Entity, EntityIndex, EntityKind},
     messages::{self, Prepared},
     writer::Stop,
@@ -45,7 +45,7 @@ impl Target {
     }
 
     pub fn max_message_size(&self) -> u64 {
-        self.entity().spec.max_message_size
+        self.entity().spec.max_message_size.min(self.engine.tier().map_or(u64::MAX, Tier::max_message_size))
     }
 
     pub fn requires_session(&self) -> bool {
@@ -80,13 +80,13 @@ impl Target {
         let mut prepared = Vec::with_capacity(messages.len());
         for message in messages {
             let message = Prepared::new(message)?;
-            let (size, limit) = (u64::from(message.size), entity.spec.max_message_size);
-            if size > limit {
-                return Err(Error::TooLarge { entity: self.name.clone(), size, limit });
-            }
-            entity.spec.accepts(&message.message, size)?;
+            shared.check_sent(&entity.spec, &message)?;
             prepared.push(message);
         }
+        // Service Bus charges a credit for each filter that a message is evaluated against.
+        let topology = shared.topology();
+        let filters: usize = entity.subscriptions.iter().map(|at| topology.entities[*at].rules.len()).sum();
+        shared.meter.spend((filters * prepared.len()) as u64);
         entity.touch(shared.now());
         let bytes = prepared.iter().map(Prepared::bytes).sum();
         let sent = shared.write(bytes, move |tx| {

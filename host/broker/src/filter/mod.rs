@@ -63,6 +63,9 @@ pub enum FilterValue {
     /// A field, so that it is written as `{"time": …}` and not as a number.
     Time {
         time: Timestamp,
+        /// The date was given without a time zone. It is compared as UTC and returned without a zone.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        naive: bool,
     },
     /// A length of time; it may be negative.
     Span {
@@ -173,7 +176,7 @@ impl FilterValue {
             // The JavaScript client writes every number of a filter as a double.
             (Self::Double(_), Value::String(_)) => false,
             (Self::Double(wanted), found) => found.as_i64().is_some_and(|n| n as f64 == *wanted),
-            (Self::Time { time }, Value::Timestamp(found)) => time == found,
+            (Self::Time { time, .. }, Value::Timestamp(found)) => time == found,
             (Self::Int(wanted), Value::Timestamp(found)) => *wanted == found.0,
             (Self::Int(wanted), Value::Double(found)) => *wanted as f64 == *found,
             (Self::Int(_), Value::String(_)) => false,
@@ -377,9 +380,11 @@ mod tests {
         correlation.properties =
             [("amount".to_owned(), FilterValue::Int(7)), ("price".into(), FilterValue::Double(2.5))].into();
         assert!(Filter::Correlation(correlation.clone()).matches(&message()));
-        correlation.properties =
-            [("amount".to_owned(), FilterValue::Double(7.0)), ("at".into(), FilterValue::Time { time: Timestamp(5) })]
-                .into();
+        correlation.properties = [
+            ("amount".to_owned(), FilterValue::Double(7.0)),
+            ("at".into(), FilterValue::Time { time: Timestamp(5), naive: false }),
+        ]
+        .into();
         let mut timed = message();
         timed.set_property("at", Value::Timestamp(Timestamp(5)));
         assert!(

@@ -80,7 +80,7 @@ impl From<&FilterValue> for Literal {
             FilterValue::Bool(value) => Self::Bool(*value),
             FilterValue::Int(n) => Self::Int(*n),
             // As properties that are times are compared.
-            FilterValue::Time { time } => Self::Int(time.0),
+            FilterValue::Time { time, .. } => Self::Int(time.0),
             FilterValue::Span { millis } => Self::Int(*millis),
             FilterValue::Double(n) => Self::Double(*n),
             FilterValue::Text(text) => Self::Text(text.clone()),

@@ -1,9 +1,9 @@
 //! Descriptions of entities, in the order in which Azure writes their elements.
 
-use sprag_broker::{EntityCounts, EntityView};
+use sprag_broker::{EntityCounts, EntityView, Tier};
 
 use super::{
-    atom::Entry,
+    atom::{Entry, Frame},
     duration::write as duration,
     settings::{self, Kind, kept, status_text},
     xml::Element,
@@ -12,11 +12,12 @@ use super::{
 /// Of the counts alone: JavaScript wants one declaration here, and takes the prefix from it.
 const COUNTS: &str = "http://schemas.microsoft.com/netservices/2011/06/servicebus";
 
-pub(super) fn entity(view: &EntityView, host: &str) -> Entry {
+pub(super) fn entity(view: &EntityView, frame: &Frame<'_>, tier: Option<Tier>) -> Entry {
+    let host = frame.host;
     let kind = Kind::of(&view.spec);
     let fields = match kind {
-        Kind::Queue => queue(view, host),
-        Kind::Topic => topic(view),
+        Kind::Queue => queue(view, host, tier),
+        Kind::Topic => topic(view, frame.api_version, tier),
         Kind::Subscription => subscription(view, host),
     };
     let (path, title) = match (kind, view.spec.name.as_str().rsplit_once('/')) {
@@ -62,7 +63,7 @@ fn held(view: &EntityView) -> u64 {
     active + dead_letters + scheduled + deferred + transfer_dead_letters
 }
 
-fn queue(view: &EntityView, host: &str) -> Vec<Option<Element>> {
+fn queue(view: &EntityView, host: &str, tier: Option<Tier>) -> Vec<Option<Element>> {
     let spec = &view.spec;
     vec![
         some("LockDuration", duration(Some(spec.lock_duration))),
@@ -91,11 +92,12 @@ fn queue(view: &EntityView, host: &str) -> Vec<Option<Element>> {
         some("EntityAvailabilityStatus", "Available"),
         address("ForwardDeadLetteredMessagesTo", spec.forward_dead_letters_to.as_ref(), host),
         some("EnableExpress", kept(spec, "EnableExpress")),
-        some("MaxMessageSizeInKilobytes", settings::message_size(spec)),
+        some("MaxMessageSizeInKilobytes", settings::message_size(spec, tier)),
     ]
 }
 
-fn topic(view: &EntityView) -> Vec<Option<Element>> {
+fn topic(view: &EntityView, api_version: &str, tier: Option<Tier>) -> Vec<Option<Element>> {
+    let has_filter_counts = api_version >= "2024-05";
     let spec = &view.spec;
     vec![
         some("DefaultMessageTimeToLive", duration(spec.default_ttl)),
@@ -120,7 +122,9 @@ fn topic(view: &EntityView) -> Vec<Option<Element>> {
         some("EntityAvailabilityStatus", "Available"),
         some("EnableSubscriptionPartitioning", false),
         some("EnableExpress", kept(spec, "EnableExpress")),
-        some("MaxMessageSizeInKilobytes", settings::message_size(spec)),
+        some("MaxMessageSizeInKilobytes", settings::message_size(spec, tier)),
+        some("SqlFilterCount", view.sql_filters).filter(|_| has_filter_counts),
+        some("CorrelationFilterCount", view.correlation_filters).filter(|_| has_filter_counts),
     ]
 }
 

@@ -8,7 +8,7 @@ use axum::{
 };
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
-use sprag_broker::{DeclareError, EntityKind, EntitySpec, EntityView, RuleSpec};
+use sprag_broker::{DeclareError, EntityKind, EntitySpec, EntityView, Operation, RuleSpec, Tier};
 use sprag_core::{ids::EntityName, time::Timestamp};
 
 use super::{
@@ -64,6 +64,7 @@ async fn answer(administration: &Administration, request: Request<Body>) -> Resu
     let now = (administration.clock)();
     let path = parts.uri.path();
     let grant = authorized(administration, &parts.headers, path, now)?;
+    administration.engine.meter().admit(Operation::Administration)?;
     let Query(asked) = Query::<Asked>::try_from_uri(&parts.uri).map_err(|error| Refusal::bad(error.to_string()))?;
     let resource = Resource::of(path).ok_or_else(|| Refusal::NotFound(format!("{path:?} names nothing")))?;
     let host = text(&parts.headers, header::HOST.as_str()).unwrap_or("localhost");
@@ -116,6 +117,10 @@ fn described(entry: &Element) -> Result<&Element, Refusal> {
 }
 
 impl Call<'_> {
+    fn tier(&self) -> Option<Tier> {
+        self.administration.engine.tier()
+    }
+
     fn get(&self, resource: &Resource) -> Result<Response, Refusal> {
         match resource {
             Resource::Namespace => Ok(self.frame.entry(StatusCode::OK, self.namespace())),
@@ -168,7 +173,8 @@ impl Call<'_> {
             }
             (Resource::Entity(name), Some(kind @ (Kind::Queue | Kind::Topic))) => {
                 check_name(name)?;
-                self.create(settings::read(name.as_str().into(), kind, description, None)?, Vec::new()).await
+                self.create(settings::read(name.as_str().into(), kind, description, None, self.tier())?, Vec::new())
+                    .await
             }
             (Resource::Subscription { topic, name }, Some(kind @ Kind::Subscription)) if changes => {
                 let now = self.subscription(topic, name)?.1.spec;
@@ -184,7 +190,7 @@ impl Call<'_> {
                 }
                 let given =
                     description.child("DefaultRuleDescription").map(|rule| rules::read(rule, None)).transpose()?;
-                let spec = settings::read(format!("{topic}/{name}").into(), kind, description, None)?;
+                let spec = settings::read(format!("{topic}/{name}").into(), kind, description, None, self.tier())?;
                 self.create(spec, given.into_iter().collect()).await
             }
             (Resource::Rule { topic, subscription, name }, None) if description.name == "RuleDescription" => {
@@ -213,7 +219,7 @@ impl Call<'_> {
         if Kind::of(now) != kind {
             return Err(Refusal::bad(format!("{} is no {kind}", now.name)));
         }
-        let spec = settings::read(now.name.clone(), kind, description, Some(now))?;
+        let spec = settings::read(now.name.clone(), kind, description, Some(now), self.tier())?;
         self.may_forward(&spec)?;
         let view = self.administration.engine.update_entity(spec).await?;
         Ok(self.entity(StatusCode::OK, &view))
@@ -287,7 +293,7 @@ impl Call<'_> {
     }
 
     fn entity(&self, status: StatusCode, view: &EntityView) -> Response {
-        self.frame.entry(status, describe::entity(view, self.frame.host))
+        self.frame.entry(status, describe::entity(view, &self.frame, self.tier()))
     }
 
     fn all(&self, kind: &EntityKind) -> Response {
@@ -298,7 +304,7 @@ impl Call<'_> {
     /// In the order of their names.
     fn entities(&self, mut all: Vec<EntityView>) -> Response {
         all.sort_by_cached_key(|view| view.spec.name.as_str().to_lowercase());
-        self.page(all, |view| describe::entity(view, self.frame.host))
+        self.page(all, |view| describe::entity(view, &self.frame, self.tier()))
     }
 
     fn page<T>(&self, all: Vec<T>, entry: impl Fn(&T) -> Entry) -> Response {
@@ -318,7 +324,7 @@ impl Call<'_> {
         // Premium is what has neither partitions nor express entities of its own, and takes large messages.
         let description = Element::new("NamespaceInfo").containing([
             Element::text("CreatedTime", created_at),
-            Element::text("MessagingSKU", "Premium"),
+            Element::text("MessagingSKU", if self.tier() == Some(Tier::Standard) { "Standard" } else { "Premium" }),
             Element::text("MessagingUnits", 1),
             Element::text("ModifiedTime", updated_at),
             Element::text("Name", name),

@@ -6,7 +6,7 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
-use sprag_broker::DeclareError;
+use sprag_broker::{DeclareError, Throttled};
 
 use super::xml::{Element, XmlError};
 
@@ -30,6 +30,8 @@ pub(super) enum Refusal {
     TooLarge(String),
     #[error("SubCode=50300. Server Busy. {0}")]
     Unavailable(String),
+    #[error("SubCode=50009. Server Busy. {0}")]
+    Throttled(#[from] Throttled),
 }
 
 impl Refusal {
@@ -46,6 +48,7 @@ impl Refusal {
             Self::Exists(_) => StatusCode::CONFLICT,
             Self::PreconditionFailed(_) => StatusCode::PRECONDITION_FAILED,
             Self::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Throttled(_) => StatusCode::TOO_MANY_REQUESTS,
             Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
@@ -76,6 +79,7 @@ impl IntoResponse for Refusal {
         let status = self.status();
         let body = Element::new("Error")
             .containing([Element::text("Code", status.as_u16()), Element::text("Detail", self.to_string())]);
-        (status, [(header::CONTENT_TYPE, "application/xml; charset=utf-8")], body.write()).into_response()
+        let retry_after = matches!(self, Self::Throttled(_)).then_some([(header::RETRY_AFTER, "2")]);
+        (status, retry_after, [(header::CONTENT_TYPE, "application/xml; charset=utf-8")], body.write()).into_response()
     }
 }

@@ -115,7 +115,7 @@ fn value(key: &str, element: &Element) -> Result<FilterValue, Refusal> {
             text.parse().ok().filter(|number: &f64| number.is_finite()).map(FilterValue::Double)
         }
         "boolean" => text.to_ascii_lowercase().parse().ok().map(FilterValue::Bool),
-        "dateTime" => date(text).map(|time| FilterValue::Time { time }),
+        "dateTime" => date(text).map(|time| FilterValue::Time { time, naive: !text.contains(['Z', '+']) }),
         "duration" => span(text),
         other => return Err(Refusal::bad(format!("the value of {key:?} has the type {other:?}, which is not taken"))),
     };
@@ -208,7 +208,8 @@ fn written_value(value: &FilterValue) -> Element {
         FilterValue::Int(n) if i32::try_from(*n).is_ok() => ("int", n.to_string()),
         FilterValue::Int(n) => ("long", n.to_string()),
         FilterValue::Double(n) => ("double", n.to_string()),
-        FilterValue::Time { time } => ("dateTime", time.to_string()),
+        FilterValue::Time { time, naive: true } => ("dateTime", time.to_string().trim_end_matches('Z').to_owned()),
+        FilterValue::Time { time, naive: false } => ("dateTime", time.to_string()),
         FilterValue::Span { millis } => {
             let length = duration::write(Some(Duration::from_millis(millis.unsigned_abs())));
             ("duration", if *millis < 0 { format!("-{length}") } else { length })

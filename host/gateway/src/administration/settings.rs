@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use sprag_broker::{EntityKind, EntitySpec, EntityStatus, FilterSpec};
+use sprag_broker::{DUPLICATE_WINDOWS, EntityKind, EntitySpec, EntityStatus, FilterSpec, Tier};
 use sprag_core::ids::EntityName;
 
 use super::{duration, refusal::Refusal, xml::Element};
@@ -86,6 +86,7 @@ pub(super) fn read(
     kind: Kind,
     description: &Element,
     now: Option<&EntitySpec>,
+    tier: Option<Tier>,
 ) -> Result<EntitySpec, Refusal> {
     let mut spec = EntitySpec::queue(name);
     spec.kind = match kind {
@@ -130,16 +131,18 @@ pub(super) fn read(
             "UserMetadata" => spec.user_metadata = Some(field.text.clone()),
             "EnablePartitioning" => spec.partitioned = flag(field)?,
             "RequiresDuplicateDetection" => detects = flag(field)?,
-            "DuplicateDetectionHistoryTimeWindow" => window = Some(limited(field)?),
+            "DuplicateDetectionHistoryTimeWindow" => window = Some(duplicate_window(field, now)?),
             "MaxSizeInMegabytes" => {
                 let megabytes: u64 = number(field)?;
                 if now.is_none_or(|now| megabytes != size(now)) {
+                    check_entity_size(megabytes, tier)?;
                     spec.max_size = Some(in_bytes(field, megabytes, MEGABYTE)?);
                 }
             }
             "MaxMessageSizeInKilobytes" => {
                 let kilobytes: u64 = number(field)?;
-                if now.is_none_or(|now| kilobytes != message_size(now)) {
+                if kilobytes != message_size(&spec, tier) {
+                    check_message_size(kilobytes, tier)?;
                     spec.max_message_size = in_bytes(field, kilobytes, 1_024)?;
                 }
             }
@@ -221,8 +224,39 @@ pub(super) fn size(spec: &EntitySpec) -> u64 {
     spec.max_size.map_or(NO_LIMIT, |bytes| bytes.div_ceil(MEGABYTE))
 }
 
-pub(super) fn message_size(spec: &EntitySpec) -> u64 {
-    spec.max_message_size.div_ceil(1_024)
+pub(super) fn message_size(spec: &EntitySpec, tier: Option<Tier>) -> u64 {
+    spec.max_message_size.min(tier.map_or(u64::MAX, Tier::max_message_size)).div_ceil(1_024)
+}
+
+fn check_message_size(kilobytes: u64, tier: Option<Tier>) -> Result<(), Refusal> {
+    match tier {
+        Some(Tier::Standard) => Err(Refusal::bad("MaxMessageSizeInKilobytes can be set only on the Premium tier")),
+        Some(Tier::Premium) if kilobytes < 1_024 => {
+            Err(Refusal::bad("MaxMessageSizeInKilobytes must be at least 1024"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_entity_size(megabytes: u64, tier: Option<Tier>) -> Result<(), Refusal> {
+    let limit = match tier {
+        Some(Tier::Standard) => 5 * DEFAULT_SIZE,
+        Some(Tier::Premium) => NO_LIMIT,
+        None => return Ok(()),
+    };
+    if megabytes > limit || !megabytes.is_multiple_of(1_024) {
+        return Err(Refusal::bad(format!("MaxSizeInMegabytes must be a multiple of 1024, up to {limit}")));
+    }
+    Ok(())
+}
+
+/// Azure checks the range even without duplicate detection. A stored value passes, because updates send it back.
+fn duplicate_window(field: &Element, stored: Option<&EntitySpec>) -> Result<Duration, Refusal> {
+    let value = limited(field)?;
+    if DUPLICATE_WINDOWS.contains(&value) || stored.is_some_and(|spec| window(spec) == duration::write(Some(value))) {
+        return Ok(value);
+    }
+    Err(Refusal::bad(format!("{} is {value:?}; it must be 20 s to 7 d", field.name)))
 }
 
 pub(super) fn status_text(status: EntityStatus) -> &'static str {

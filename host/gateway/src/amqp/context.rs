@@ -34,6 +34,11 @@ pub(super) struct Settings {
 }
 
 impl Context {
+    /// Whether the engine emulates an Azure tier.
+    pub(super) fn is_strict(&self) -> bool {
+        self.engine.tier().is_some()
+    }
+
     pub(super) fn now(&self) -> Timestamp {
         (self.clock)()
     }

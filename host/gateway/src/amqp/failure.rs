@@ -2,7 +2,7 @@
 //! they are chosen.
 
 use sprag_amqp::{condition, performative::AmqpError, value::Symbol};
-use sprag_broker::{DeclareError, client::Error};
+use sprag_broker::{DeclareError, Throttled, client::Error};
 
 use super::message::Unreadable;
 
@@ -105,7 +105,7 @@ impl From<Error> for Failure {
             Error::SessionHeld(_) => Self::new(409, named::SESSION_HELD, text),
             Error::MessageNotFound(_) => Self::new(404, named::MESSAGE_NOT_FOUND, text),
             Error::SessionRequired(_) | Error::NoSessions(_) | Error::Refused(_) => Self::not_allowed(text),
-            Error::TooLarge { .. } => Self::new(400, condition::MESSAGE_SIZE_EXCEEDED, text),
+            Error::TooLarge(_) => Self::new(400, condition::MESSAGE_SIZE_EXCEEDED, text),
             Error::Full(_) => Self::too_many(text),
             Error::Unavailable(_) => Self::new(503, named::SERVER_BUSY, text),
         }
@@ -123,6 +123,12 @@ impl From<DeclareError> for Failure {
             }
             DeclareError::Store(_) => Self::new(503, named::SERVER_BUSY, text),
         }
+    }
+}
+
+impl From<Throttled> for Failure {
+    fn from(error: Throttled) -> Self {
+        Self::new(503, named::SERVER_BUSY, error.to_string())
     }
 }
 

@@ -19,8 +19,8 @@ use super::{
     context::{Context, Counters, Settings},
     peer::{IdleLimits, Peer},
     receivers::Receivers,
-    socket,
     token::Tokens,
+    websocket,
 };
 use crate::listening::{self, Certificate, TLS_HANDSHAKE};
 
@@ -213,9 +213,9 @@ async fn serve(
     }
     // Boxed: the future of a connection is large, and a task's place is reserved for the largest of what it may become.
     match tls {
-        None => Box::pin(socket::run(stream, Peer::new(context, is_welcome), stop)).await,
+        None => Box::pin(websocket::serve(stream, false, Peer::new(context, is_welcome), stop)).await,
         Some(acceptor) => match tokio::time::timeout(TLS_HANDSHAKE, acceptor.accept(stream)).await {
-            Ok(Ok(stream)) => Box::pin(socket::run(stream, Peer::new(context, is_welcome), stop)).await,
+            Ok(Ok(stream)) => Box::pin(websocket::serve(stream, true, Peer::new(context, is_welcome), stop)).await,
             Ok(Err(error)) => tracing::debug!(%error, "a client and we do not agree on TLS"),
             Err(_) => tracing::debug!("a client did not end its TLS handshake in time"),
         },

@@ -19,6 +19,7 @@ mod permission;
 mod receivers;
 mod socket;
 mod token;
+mod websocket;
 
 pub use config::{BuildError, Config, Tls};
 pub use gateway::{Counts, Gateway, Handle};

@@ -26,6 +26,8 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
     let (mut input, mut read_size) = (BytesMut::new(), READ);
     let (mut output, mut written) = (Vec::new(), 0);
     let (mut give_up, mut stopping): (Option<Instant>, bool) = (None, false);
+    // TLS and WebSocket streams hold back what was written until they are flushed.
+    let mut is_flushed = true;
     let timer = tokio::time::sleep(FAR);
     tokio::pin!(timer);
     loop {
@@ -69,9 +71,9 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
                     peer.amqp.handle_disconnect(Instant::now());
                 }
             },
-            wrote = writer.write(&output[written..]), if written < output.len() => match wrote {
-                Ok(len) if len > 0 => written += len,
-                Ok(_) | Err(_) => {
+            wrote = write_or_flush(&mut writer, &output[written..]), if written < output.len() || !is_flushed => match wrote {
+                Ok(len) => (written, is_flushed) = (written + len, len == 0),
+                Err(_) => {
                     peer.amqp.handle_disconnect(Instant::now());
                     peer.advance();
                     break;
@@ -104,4 +106,15 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
     peer.end().await;
     // The client may have closed it already.
     let _ = tokio::time::timeout(LAST_WRITE, writer.shutdown()).await;
+}
+
+/// Writes some of the bytes and returns how many. With nothing to write, flushes and returns 0. Cancel safe.
+async fn write_or_flush(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::Result<usize> {
+    if bytes.is_empty() {
+        return writer.flush().await.map(|()| 0);
+    }
+    match writer.write(bytes).await? {
+        0 => Err(std::io::ErrorKind::WriteZero.into()),
+        len => Ok(len),
+    }
 }

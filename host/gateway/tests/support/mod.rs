@@ -27,7 +27,7 @@ use sprag_amqp::{
     },
     value::{Map, Symbol, Value},
 };
-use sprag_broker::{Engine, EntitySpec, Options};
+use sprag_broker::{Engine, EntitySpec, Options, Tier};
 use sprag_gateway::amqp::{Config, Gateway, Handle};
 use tempfile::TempDir;
 use tokio::{
@@ -63,8 +63,16 @@ impl Broker {
     }
 
     pub(crate) async fn with(specs: Vec<EntitySpec>, config: Config) -> Self {
+        Self::open(specs, config, None).await
+    }
+
+    pub(crate) async fn emulating(tier: Option<Tier>, specs: Vec<EntitySpec>) -> Self {
+        Self::open(specs, Config::default(), tier).await
+    }
+
+    async fn open(specs: Vec<EntitySpec>, config: Config, emulate: Option<Tier>) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(Options::new(dir.path())).unwrap();
+        let engine = Engine::open(Options { emulate, ..Options::new(dir.path()) }).unwrap();
         engine.declare(specs).await.unwrap();
         let config = Config { listen: Some(([127, 0, 0, 1], 0).into()), ..config };
         let gateway = Gateway::build(config, engine.clone()).await.unwrap();

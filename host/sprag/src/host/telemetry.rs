@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use sprag_broker::Engine;
+use sprag_broker::{Engine, OperationCount};
 use sprag_console::Metrics;
 use sprag_core::operations::Operations;
 use sprag_hooks::View;
@@ -98,6 +98,10 @@ fn hook(figures: sprag_hooks::Figures) -> sprag_telemetry::Hook {
     sprag_telemetry::Hook { name, told, dropped, failures, waiting }
 }
 
+fn operation(count: OperationCount) -> sprag_telemetry::BrokerOperation {
+    sprag_telemetry::BrokerOperation { kind: count.label, calls: count.calls, throttled: count.throttled }
+}
+
 fn figures(engine: &Engine) -> sprag_telemetry::Engine {
     let stats = engine.stats();
     let capacity = engine.capacity();
@@ -114,5 +118,7 @@ fn figures(engine: &Engine) -> sprag_telemetry::Engine {
         checkpoints: stats.checkpoints,
         last_commit: stats.last_commit,
         is_closed: stats.closed.is_some(),
+        operations: engine.meter().snapshot().into_iter().map(operation).collect(),
+        credits: engine.meter().credits(),
     }
 }

@@ -22,7 +22,7 @@ use super::{
 };
 
 /// Prometheus' name, OpenTelemetry's, and its unit (UCUM). `tests/tests/otlp.rs` holds `docs/telemetry.md` to it.
-const NAMES: [(&str, &str, &str); 54] = [
+const NAMES: [(&str, &str, &str); 57] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),
@@ -58,6 +58,9 @@ const NAMES: [(&str, &str, &str); 54] = [
     ("sprag_endpoint_running", "sprag.endpoint.running", "1"),
     ("sprag_health_check", "sprag.health.check", "1"),
     ("sprag_handler_changes_total", "sprag.handler.changes", "{change}"),
+    ("sprag_broker_operations_total", "sprag.broker.operations", "{operation}"),
+    ("sprag_broker_throttled_total", "sprag.broker.throttled", "{operation}"),
+    ("sprag_broker_credits_total", "sprag.broker.credits", "{credit}"),
     ("sprag_engine_file_bytes", "sprag.engine.file", "By"),
     ("sprag_engine_log_bytes", "sprag.engine.log", "By"),
     ("sprag_engine_queued_commands", "sprag.engine.queued", "{command}"),

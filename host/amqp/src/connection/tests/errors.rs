@@ -212,15 +212,6 @@ fn more_than_the_window_ends_the_session() {
 }
 
 #[test]
-fn delivery_ids_must_grow() {
-    let mut client = Client::ready(Config::default());
-    client.sender(0, 10);
-    client.transfer(whole(0, 5), b"x");
-    client.transfer(whole(0, 5), b"x");
-    ends(&mut client, &condition::INVALID_FIELD);
-}
-
-#[test]
 fn a_disposition_backwards_ends_the_session() {
     let mut client = Client::ready(Config::default());
     client.dispose(Disposition {

@@ -314,3 +314,18 @@ fn a_message_in_one_frame_is_not_copied() {
     assert!(place.contains(&(delivery.payload.as_ptr() as usize)));
     assert!(place.contains(&(delivery.tag.as_ptr() as usize)));
 }
+
+#[test]
+fn deliveries_with_repeated_ids_are_settled_separately() {
+    let mut client = Client::ready(Config::default());
+    client.sender(0, 100);
+    let deliveries = [5, 5, 4].map(|id| {
+        client.transfer(whole(0, id), b"x");
+        let Event::Delivery(delivery) = client.event() else { panic!("expected a delivery") };
+        (id, delivery.key)
+    });
+    for (id, key) in deliveries {
+        client.server.settle_incoming(key, &DeliveryState::Accepted).expect("still unsettled");
+        assert!(matches!(client.frame(), Performative::Disposition(settled) if settled.first == id));
+    }
+}

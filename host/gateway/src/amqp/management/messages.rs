@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_amqp::value::{Array, Map, Symbol, Value};
-use sprag_broker::client::{ClientMessage, ClientSession, Error, Mode, Modified, Settle, Source};
+use sprag_broker::{
+    Operation,
+    client::{ClientMessage, ClientSession, Error, Mode, Modified, Settle, Source},
+};
 use sprag_core::{
     ids::SequenceNumber,
     message::{LockToken, Message},
@@ -21,6 +24,8 @@ use crate::amqp::{
 /// The most messages that one request is answered with, and about how many bytes of them: a client asks again for the rest.
 const MAX_MESSAGES: usize = 1_000;
 const MAX_ANSWER: usize = 4 << 20;
+/// The most messages that Azure returns for one peek.
+const MAX_PEEKED_ON_AZURE: usize = 250;
 /// The most messages that one request deletes, as on Azure; and how many of them are locked at a time.
 const MAX_DELETED: usize = 4_000;
 const DELETED_AT_A_TIME: usize = 256;
@@ -39,7 +44,7 @@ pub(super) fn session(request: &Request) -> Result<&Arc<ClientSession>, Failure>
 /// `message`, and `lock-token` for one that is locked.
 fn entry(context: &Context, message: &ClientMessage, handed: Handed) -> (usize, Value) {
     let mut encoded = Vec::with_capacity(message.message.body.len() + 512);
-    message::write(&mut encoded, message, handed);
+    message::write(&mut encoded, message, handed, context.is_strict());
     let len = encoded.len();
     let mut map: Map = [("message".to_owned(), Value::Binary(encoded.into()))].into_iter().collect();
     if let (Some(lock), Handed::Locked(_)) = (message.lock, handed) {
@@ -54,8 +59,13 @@ fn one(field: &str, value: Value) -> Map {
 
 pub(super) async fn peek(context: &Context, request: &Request) -> Result<Answer, Failure> {
     let from = SequenceNumber(body::number(&request.body, "from-sequence-number")?);
-    let count = body::count(&request.body, "message-count", 1)?.min(MAX_MESSAGES);
+    let limit = if context.is_strict() { MAX_PEEKED_ON_AZURE } else { MAX_MESSAGES };
+    let count = body::count(&request.body, "message-count", 1)?.min(limit);
     let place = context.engine.looked_at(&request.place.name)?;
+    // Azure may return nothing for a session that the caller has not locked. Always doing so exposes reliance on it.
+    if context.is_strict() && request.session.is_some() && !request.held.iter().any(|session| session.is_held()) {
+        return Ok(Answer::nothing());
+    }
     let found = place.peek(from, count, request.session.as_ref()).await?;
     let mut bytes = 0;
     let mut entries = Vec::new();
@@ -67,6 +77,7 @@ pub(super) async fn peek(context: &Context, request: &Request) -> Result<Answer,
         bytes += len;
         entries.push(entry);
     }
+    context.engine.meter().record_messages(Operation::Peek, entries.len());
     match entries.is_empty() {
         true => Ok(Answer::nothing()),
         false => Ok(Answer::ok(one("messages", Value::List(entries)))),
@@ -84,6 +95,7 @@ pub(super) async fn receive_deferred(context: &Context, request: &Request) -> Re
         true => session(request)?.receive_deferred(&numbers, mode).await?,
         false => source.receive_deferred(&numbers, mode).await?,
     };
+    context.engine.meter().record_messages(Operation::ReceiveDeferred, messages.len());
     let entries = messages.iter().map(|message| {
         let handed = match message.lock {
             Some(lock) => Handed::Locked(context.tokens.uuid(lock.token)),
@@ -115,6 +127,9 @@ pub(super) async fn update_disposition(
     settled: &mut Vec<LockToken>,
 ) -> Result<Answer, Failure> {
     let how = disposition(&request.body)?;
+    if context.is_strict() && how == Settle::Release {
+        return Err(Failure::not_allowed("Service Bus has no disposition-status for a release; release on the link"));
+    }
     let locks = locks(context, request)?;
     let source = source(context, request)?;
     let settle = async |lock: LockToken| -> Result<(), Error> {
@@ -228,6 +243,7 @@ pub(super) fn renew(context: &Context, request: &Request) -> Result<Answer, Fail
 
 pub(super) async fn schedule(context: &Context, request: &Request) -> Result<Answer, Failure> {
     let messages = body::items(&request.body, "messages")?.iter().map(scheduled).collect::<Result<Vec<_>, _>>()?;
+    context.engine.meter().record_messages(Operation::Schedule, messages.len());
     let sent = context.engine.target(&request.place.name)?.send(messages).await?;
     let numbers = Array::longs(sent.into_iter().map(|number| number.0));
     Ok(Answer::ok(one("sequence-numbers", numbers)))

@@ -10,7 +10,7 @@ mod sessions;
 use std::sync::Arc;
 
 use sprag_amqp::value::{Map, Value};
-use sprag_broker::client::ClientSession;
+use sprag_broker::{Operation, client::ClientSession};
 use sprag_core::{ids::SessionId, message::LockToken};
 
 use super::{address::Place, context::Context, failure::Failure};
@@ -80,21 +80,24 @@ pub(crate) async fn carry_out(context: &Context, request: Request) -> Outcome {
 }
 
 async fn answer(context: &Context, request: Request, settled: &mut Vec<LockToken>) -> Result<Answer, Failure> {
+    let admit = |operation| context.engine.meter().admit(operation).map(|()| &request);
     match name(&request.operation) {
-        "peek-message" => messages::peek(context, &request).await,
-        "receive-by-sequence-number" => messages::receive_deferred(context, &request).await,
-        "update-disposition" => messages::update_disposition(context, &request, settled).await,
-        "batch-delete-messages" => messages::delete(context, &request).await,
-        "renew-lock" => messages::renew(context, &request),
-        "schedule-message" => messages::schedule(context, &request).await,
-        "cancel-scheduled-message" => messages::cancel(context, &request).await,
-        "renew-session-lock" => sessions::renew(&request),
-        "get-session-state" => sessions::state(&request),
-        "set-session-state" => sessions::set_state(&request).await,
-        "get-message-sessions" => sessions::list(context, &request),
-        "add-rule" => rules::add(context, &request).await,
-        "remove-rule" => rules::remove(context, &request).await,
-        "enumerate-rules" => rules::list(context, &request),
+        "peek-message" => messages::peek(context, admit(Operation::Peek)?).await,
+        "receive-by-sequence-number" => messages::receive_deferred(context, admit(Operation::ReceiveDeferred)?).await,
+        "update-disposition" => {
+            messages::update_disposition(context, admit(Operation::UpdateDisposition)?, settled).await
+        }
+        "batch-delete-messages" => messages::delete(context, admit(Operation::DeleteMessages)?).await,
+        "renew-lock" => messages::renew(context, admit(Operation::RenewLock)?),
+        "schedule-message" => messages::schedule(context, admit(Operation::Schedule)?).await,
+        "cancel-scheduled-message" => messages::cancel(context, admit(Operation::CancelScheduled)?).await,
+        "renew-session-lock" => sessions::renew(admit(Operation::RenewSessionLock)?),
+        "get-session-state" => sessions::state(admit(Operation::GetSessionState)?),
+        "set-session-state" => sessions::set_state(admit(Operation::SetSessionState)?).await,
+        "get-message-sessions" => sessions::list(context, admit(Operation::ListSessions)?),
+        "add-rule" => rules::add(context, admit(Operation::Rules)?).await,
+        "remove-rule" => rules::remove(context, admit(Operation::Rules)?).await,
+        "enumerate-rules" => rules::list(context, admit(Operation::Rules)?),
         _ => Err(Failure::not_implemented(format!("{} is no operation of this broker", request.operation))),
     }
 }

@@ -83,7 +83,7 @@ fn compared(key: &str, value: &Value) -> Result<FilterValue, Failure> {
         Value::Bool(value) => FilterValue::Bool(*value),
         Value::Float(bits) => FilterValue::Double(f32::from_bits(*bits).into()),
         Value::Double(bits) => FilterValue::Double(f64::from_bits(*bits)),
-        Value::Timestamp(time) => FilterValue::Time { time: Timestamp(*time) },
+        Value::Timestamp(time) => FilterValue::Time { time: Timestamp(*time), naive: false },
         Value::Uuid(bytes) => FilterValue::Text(uuid_text(bytes)),
         Value::Described(described) if described.by.as_str() == Some(TIME_SPAN.as_str()) => {
             let ticks = described
@@ -146,7 +146,7 @@ fn listed(filter: &Correlation) -> Value {
             FilterValue::Bool(value) => Value::Bool(*value),
             FilterValue::Int(number) => Value::Long(*number),
             FilterValue::Double(number) => Value::Double(number.to_bits()),
-            FilterValue::Time { time } => Value::Timestamp(time.0),
+            FilterValue::Time { time, .. } => Value::Timestamp(time.0),
             FilterValue::Span { millis } => Value::Described(Box::new(Described {
                 by: Value::Symbol(TIME_SPAN),
                 value: Value::Long(millis.saturating_mul(TICKS)),

@@ -8,8 +8,8 @@ use sprag_core::time::Timestamp;
 use super::{Answer, Request, body, messages::session};
 use crate::amqp::{context::Context, failure::Failure};
 
-/// What .NET calls the end of time, in milliseconds since 1970: clients ask with it for sessions that have messages.
-const END_OF_TIME: i64 = 253_402_300_799_999;
+/// `DateTime.MaxValue` as .NET encodes it, rounded up. It selects the sessions that have messages or state.
+const END_OF_TIME: i64 = 253_402_300_800_000;
 /// The most sessions that one request is answered with.
 const MAX_SESSIONS: usize = 1_000;
 
@@ -41,7 +41,9 @@ pub(super) fn list(context: &Context, request: &Request) -> Result<Answer, Failu
     let top = body::count(&request.body, "top", MAX_SESSIONS)?.min(MAX_SESSIONS);
     let which = match since {
         None => Sessions::All,
-        Some(time) if time >= END_OF_TIME => Sessions::WithMessages,
+        Some(time) if time >= END_OF_TIME => Sessions::All,
+        // Earlier Sprag clients round down, which Azure treats as an ordinary date.
+        Some(time) if time == END_OF_TIME - 1 && !context.is_strict() => Sessions::WithMessages,
         Some(time) => Sessions::UpdatedSince(Timestamp(time)),
     };
     let name = &request.place.name;

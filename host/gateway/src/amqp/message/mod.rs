@@ -7,5 +7,5 @@
 mod tests;
 mod write;
 
-pub(crate) use sprag_messages::{Unreadable, from_wire, read};
+pub(crate) use sprag_messages::{Unreadable, from_wire, read_sent as read};
 pub(crate) use write::{Handed, write};

@@ -90,7 +90,7 @@ fn delivery(message: Message) -> ClientMessage {
 fn there_and_back(encoded: Vec<u8>) -> Sections {
     let message = read(encoded.into()).expect("readable");
     let mut out = Vec::new();
-    write(&mut out, &delivery(message), Handed::Locked([8; 16]));
+    write(&mut out, &delivery(message), Handed::Locked([8; 16]), false);
     Sections::find(out.into()).expect("a sound message")
 }
 
@@ -181,8 +181,8 @@ fn the_senders_annotations_header_and_footer_survive() {
     assert_eq!(back.footer().unwrap(), footer);
     let header = back.header().unwrap().unwrap();
     assert_eq!((header.durable, header.priority, header.ttl), (true, 9, Some(60_000)));
-    // Those were for the broker, and they are not for the receiver.
-    assert_eq!(back.delivery_annotations().unwrap().get("x-opt-only-for-you"), None);
+    assert_eq!(found.get(sprag_messages::annotations::DELIVERY_ANNOTATIONS.as_str()), None);
+    assert_eq!(back.delivery_annotations().unwrap().get("x-opt-only-for-you"), Some(&Wire::Bool(true)));
 }
 
 /// A sender that forwards what it has received does not name the broker's numbers.
@@ -208,7 +208,7 @@ fn what_a_receiver_is_told_of_a_delivery() {
     let message = Message { body: Body::Data(Bytes::from_static(b"x")), ..Message::default() };
     let told = |handed, message: &ClientMessage| {
         let mut out = Vec::new();
-        write(&mut out, message, handed);
+        write(&mut out, message, handed, false);
         Sections::find(out.into()).unwrap()
     };
     let mut message = delivery(message);
@@ -239,7 +239,7 @@ fn a_scheduled_message_shows_the_life_that_it_will_have() {
     let mut scheduled = delivery(Message { scheduled_for: Some(due), ..Message::default() });
     (scheduled.state, scheduled.expires_at) = (MessageState::Scheduled, Some(due.after(life)));
     let mut out = Vec::new();
-    write(&mut out, &scheduled, Handed::Shown);
+    write(&mut out, &scheduled, Handed::Shown, false);
     assert_eq!(Sections::find(out.into()).unwrap().header().unwrap().unwrap().ttl, Some(5_000));
 }
 
@@ -283,7 +283,7 @@ fn messages_of_the_host_are_written_too() {
     };
     message.rare_mut().message_id_kind = IdKind::Uuid;
     let mut out = Vec::new();
-    write(&mut out, &delivery(message), Handed::Deleted);
+    write(&mut out, &delivery(message), Handed::Deleted, false);
     let back = Sections::find(out.into()).unwrap();
     assert_eq!(back.properties().unwrap().unwrap().message_id, Some(MessageId::String("id".into())));
     assert_eq!(back.value().unwrap(), Some(Wire::List(vec![Wire::Int(1), Wire::from("mixed")])));

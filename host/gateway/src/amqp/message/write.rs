@@ -19,8 +19,8 @@ pub(crate) enum Handed {
     Shown,
 }
 
-/// Writes a message.
-pub(crate) fn write(out: &mut Vec<u8>, delivery: &ClientMessage, handed: Handed) {
+/// Writes a message. Strict mode omits the fields that Azure omits.
+pub(crate) fn write(out: &mut Vec<u8>, delivery: &ClientMessage, handed: Handed, is_strict: bool) {
     let message = &*delivery.message;
     let none = Rare::default();
     let rare = message.rare.as_deref().unwrap_or(&none);
@@ -43,13 +43,25 @@ pub(crate) fn write(out: &mut Vec<u8>, delivery: &ClientMessage, handed: Handed)
             _ => delivery.delivery_count.saturating_sub(1),
         },
     };
-    let mut delivery_annotations = Map::new();
+    let mut delivery_annotations = sprag_messages::sent_delivery_annotations(message);
     if let Handed::Locked(lock) = handed {
         delivery_annotations.set(annotations::LOCK_TOKEN, Wire::Uuid(lock));
     }
-    let mut bare = Vec::with_capacity(message.body.len() + 256);
-    sprag_messages::write_bare(&mut bare, message);
-    wire::write(out, Some(&header), &delivery_annotations, &message_annotations(delivery, rare, handed), &bare);
+    let mut annotations = message_annotations(delivery, rare, handed);
+    if is_strict {
+        if handed != Handed::Shown && delivery.state == MessageState::Active {
+            annotations.remove(annotations::MESSAGE_STATE.as_str());
+        }
+        if handed != Handed::Shown && delivery.enqueue_sequence == delivery.sequence {
+            annotations.remove(annotations::ENQUEUE_SEQUENCE_NUMBER.as_str());
+        }
+        header.write_without_defaults(out);
+        wire::write_delivery_annotations(out, &delivery_annotations);
+        wire::write(out, None, &Map::new(), &annotations, &[]);
+    } else {
+        wire::write(out, Some(&header), &delivery_annotations, &annotations, &[]);
+    }
+    sprag_messages::write_bare(out, message);
 }
 
 fn message_annotations(delivery: &ClientMessage, rare: &Rare, handed: Handed) -> Map {

@@ -10,7 +10,10 @@ use sprag_amqp::{
     performative::{Attach, Role, SenderSettle, Target},
     value::{Symbol, Value},
 };
-use sprag_broker::client::{ClientSession, Error, Mode, Source};
+use sprag_broker::{
+    Operation,
+    client::{ClientSession, Error, Mode, Source},
+};
 
 use super::{
     Cancel, Done, Kind, Link, Peer,
@@ -29,10 +32,14 @@ use crate::{
 
 const SESSION_FILTER: Symbol = Symbol::from_static("com.microsoft:session-filter");
 const LOCKED_UNTIL: Symbol = Symbol::from_static("com.microsoft:locked-until-utc");
+const MAX_BATCH_SIZE: Symbol = Symbol::from_static("com.microsoft:max-message-batch-size");
 const TIMEOUT: &str = "com.microsoft:timeout";
 
 /// The longest that a client may have us wait for a session.
 const LONGEST_SESSION_WAIT: Duration = Duration::from_secs(3_600);
+/// How long a receive-and-delete link outlives its session lock. On Azure, such a receiver can wait for as long as the
+/// lock lasts without getting an error. The session itself is released on time.
+const DETACH_GRACE: Duration = Duration::from_secs(2);
 /// Requests that may be under way on a link.
 const REQUEST_CREDIT: u32 = 100;
 /// The longest request, unless the longest message is longer: with what is around a message in a request.
@@ -80,7 +87,7 @@ impl Peer {
         }
     }
 
-    fn exists(&self, place: &Place) -> Result<(), Failure> {
+    pub(super) fn exists(&self, place: &Place) -> Result<(), Failure> {
         let engine = &self.context.engine;
         match engine.target(&place.name) {
             Err(Error::NoSuchEntity(_)) => engine.source(&place.name).map(drop).map_err(Failure::from),
@@ -135,11 +142,14 @@ impl Peer {
         }
         let target = self.context.engine.target(name)?;
         target.check()?;
-        let accept = Accept {
+        let mut accept = Accept {
             credit: self.context.settings.credit,
             max_message_size: target.max_message_size(),
             ..Accept::mirror(attach)
         };
+        if let Some(tier) = self.context.engine.tier() {
+            accept.properties.set(MAX_BATCH_SIZE, Value::Ulong(tier.max_batch_size().min(accept.max_message_size)));
+        }
         self.put(link, Some(place), Some(Right::Send), None, Kind::Sender(target));
         self.take(link, accept);
         Ok(())
@@ -169,6 +179,7 @@ impl Peer {
                     Value::Symbol(id) => Some(id.as_str().into()),
                     _ => return Err(Failure::argument("the session filter is neither a session id nor null")),
                 };
+                self.context.engine.meter().admit(Operation::AcceptSession)?;
                 let kind = self.ask_for_session(link, attach, source, wanted);
                 self.put(link, Some(place), Some(Right::Listen), Some(seat), kind);
                 Ok(())
@@ -225,6 +236,7 @@ impl Peer {
         self.held.insert((entity, session.id().clone()), Arc::clone(&session));
         self.context.counters.sessions(1);
         let receiver = Receiver::new(From::Session(Arc::clone(&session)), mode(&attach));
+        let grace = if mode(&attach) == Mode::Delete { DETACH_GRACE } else { Duration::ZERO };
         let lost = receiver.end.clone();
         if let Some(link) = self.links.get_mut(&key) {
             link.kind = Kind::Receiver(Box::new(receiver));
@@ -235,7 +247,7 @@ impl Peer {
                     biased;
                     () = lost.cancelled() => return Done::Cancelled,
                     // Renewed in the meantime, it is looked at again when that has lapsed.
-                    () = tokio::time::sleep(session.remaining() + Duration::from_millis(1)) => {}
+                    () = tokio::time::sleep(session.remaining() + grace + Duration::from_millis(1)) => {}
                 }
                 if !session.is_held() {
                     return Done::SessionLost(key);

@@ -7,7 +7,10 @@ use sprag_amqp::{
     connection::{LinkKey, Outgoing, SessionKey},
     performative::DeliveryState,
 };
-use sprag_broker::client::{ClientMessage, ClientSession, Error, Mode, Settle, Source};
+use sprag_broker::{
+    Operation,
+    client::{ClientMessage, ClientSession, Error, Mode, Settle, Source},
+};
 use sprag_core::message::LockToken;
 
 use super::{Cancel, Done, Kind, Link, OUTPUT_LIMIT, Peer, Unsettled};
@@ -159,10 +162,12 @@ impl Peer {
         let cancel = Cancel::default();
         receiver.taking = Some(cancel.clone());
         let (from, delete) = (receiver.from.clone(), receiver.mode == Mode::Delete);
+        let context = Arc::clone(&self.context);
         self.wait(async move {
+            let receive = async { from.receive(max.min(context.engine.meter().wait_to_deliver().await), wait).await };
             let messages = tokio::select! {
                 biased;
-                messages = from.receive(max, wait) => messages,
+                messages = receive => messages,
                 () = cancel.cancelled() => Ok(Vec::new()),
             };
             let messages = match messages {
@@ -211,6 +216,13 @@ impl Peer {
         receiver.taking = None;
         let messages = match messages {
             Ok(messages) => messages,
+            // The task that watches the session lock detaches this link after a grace period.
+            Err(Error::SessionLockLost(_)) if receiver.mode == Mode::Delete => {
+                if receiver.drain {
+                    self.drained(key);
+                }
+                return;
+            }
             Err(error) => return self.detach(key, &error.into()),
         };
         let found = !messages.is_empty();
@@ -255,7 +267,9 @@ impl Peer {
     }
 
     fn deliver(&mut self, key: LinkKey, message: &ClientMessage) {
-        let tokens = self.context.tokens;
+        let (tokens, is_strict) = (self.context.tokens, self.context.is_strict());
+        self.context.engine.meter().record_call(Operation::Receive);
+        self.context.engine.meter().record_messages(Operation::Receive, 1);
         let Some(receiver) = self.receiver(key) else { return };
         let settled = receiver.mode == Mode::Delete;
         let lock = message.lock.map(|lock| lock.token).filter(|_| !settled);
@@ -269,9 +283,10 @@ impl Peer {
             }
         };
         let mut payload = Vec::with_capacity(message.message.body.len() + 512);
-        message::write(&mut payload, message, handed);
+        message::write(&mut payload, message, handed, is_strict);
         receiver.weight = (receiver.weight * 3 + payload.len()) / 4;
-        let outgoing = Outgoing { tag: Bytes::copy_from_slice(&tag), payload: payload.into(), format: 0, settled };
+        let tag = if is_strict && settled { Bytes::new() } else { Bytes::copy_from_slice(&tag) };
+        let outgoing = Outgoing { tag, payload: payload.into(), format: 0, settled };
         match (self.amqp.deliver(key, outgoing), lock) {
             (Ok(delivery), Some(lock)) => {
                 self.locks.insert(lock, Unsettled { link: key, delivery, settling: false });

@@ -9,11 +9,11 @@ use sprag_amqp::{
     performative::DeliveryState,
     value::{Map, Symbol, Value},
 };
-use sprag_broker::client::ClientSession;
+use sprag_broker::{Operation, client::ClientSession};
 
 use super::{Done, Kind, Link, Peer};
 use crate::amqp::{
-    address::{Place, path_of},
+    address::{Node, Place, parse, path_of},
     failure::Failure,
     management::{self, Answer, Outcome},
     permission,
@@ -136,7 +136,16 @@ impl Peer {
                 data.iter().map(|part| String::from_utf8_lossy(part)).collect()
             }
         };
+        self.context.engine.meter().admit(Operation::PutToken)?;
         self.permissions.put(&token, self.now())?;
+        // Azure reports a missing entity here, before any link is attached.
+        if self.context.is_strict()
+            && let Some(Node::Entity(place) | Node::Management(place)) =
+                properties.get("name").and_then(Value::as_str).and_then(parse)
+            && self.permissions.allows_some(&place, self.now())
+        {
+            self.exists(&place)?;
+        }
         Ok(Answer::accepted())
     }
 

@@ -6,6 +6,7 @@ use sprag_amqp::{
     message::{BATCH_FORMAT, batch},
     performative::DeliveryState,
 };
+use sprag_broker::{Operation, client::Error};
 use sprag_core::message::Message;
 
 use super::{Done, Kind, Link, Peer, Unanswered};
@@ -39,7 +40,7 @@ impl Peer {
         let bytes = payload.len();
         let messages = match state {
             Some(DeliveryState::Transactional { .. }) => Err(Failure::transactions()),
-            _ => read_all(format, &payload),
+            _ => self.admit(format, &payload),
         };
         let messages = match messages {
             Ok(messages) => messages,
@@ -50,6 +51,22 @@ impl Peer {
             let result = target.send(messages).await.map(drop).map_err(Failure::from);
             Done::Sent(Sent { link, delivery, bytes, result })
         });
+    }
+
+    /// Decodes a transfer, unless it is throttled or exceeds the emulated tier's batch size.
+    fn admit(&self, format: u32, payload: &Bytes) -> Result<Vec<Message>, Failure> {
+        let engine = &self.context.engine;
+        engine.meter().admit(Operation::Send)?;
+        if let Some(tier) = engine.tier().filter(|_| format == BATCH_FORMAT) {
+            let (size, limit) = (payload.len() as u64, tier.max_batch_size());
+            if size > limit {
+                let problem = format!("the batch has {size} bytes; Service Bus {tier:?} allows {limit}");
+                return Err(Error::TooLarge(problem).into());
+            }
+        }
+        let messages = read_all(format, payload)?;
+        engine.meter().record_messages(Operation::Send, messages.len());
+        Ok(messages)
     }
 
     pub(super) fn sent(&mut self, sent: Sent) {

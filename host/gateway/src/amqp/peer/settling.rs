@@ -7,7 +7,10 @@ use sprag_amqp::{
     performative::{AmqpError, DeliveryState},
     value::{Map, Value as Wire},
 };
-use sprag_broker::client::{Error, Modified, Settle};
+use sprag_broker::{
+    Operation,
+    client::{Error, Modified, Settle},
+};
 use sprag_core::message::LockToken;
 
 use super::{Done, Kind, Link, Peer, Unsettled};
@@ -41,7 +44,8 @@ impl Peer {
         for Disposed { link, key, tag } in deliveries {
             self.used(link);
             let Some(lock) = self.context.tokens.lock(&tag) else { continue };
-            match &how {
+            let admitted = self.context.engine.meter().admit(Operation::Settle).map_err(Failure::from);
+            match admitted.as_ref().and(how.as_ref()) {
                 Ok(how) => {
                     let asked = state.clone().filter(|_| !settled);
                     self.settle(link, key, lock, how.clone(), asked);
@@ -106,6 +110,11 @@ impl Peer {
     pub(super) fn settled_by_request(&mut self, locks: &[LockToken]) {
         for lock in locks {
             let Some(unsettled) = self.forget_lock(*lock) else { continue };
+            // Azure is not known to settle the link's delivery too, so a client must not depend on it.
+            if self.context.is_strict() {
+                self.amqp.forget_outgoing(unsettled.delivery);
+                continue;
+            }
             // Settled by the client at the same time, or gone with its link.
             let _ = self.amqp.settle_outgoing(unsettled.delivery, Some(&DeliveryState::Accepted));
         }
