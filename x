@@ -54,6 +54,7 @@ die() { log "${red}x: $*${plain}"; exit 1; }
 
 times=()
 failed=()
+background=''
 
 # try_step TITLE COMMAND...: runs and times the command. A failure is recorded in `failed`.
 try_step() {
@@ -65,7 +66,11 @@ try_step() {
   (set -e; "$@")
   status=$?
   set -e
-  local took=$((SECONDS - started))
+  record_step "$title" "$status" $((SECONDS - started))
+}
+
+record_step() {
+  local title=$1 status=$2 took=$3
   times+=("$(printf '%6s s  %s' "$took" "$title")")
   if [ "$status" -eq 0 ]; then
     log "${green}✓ $title${plain} ${dim}($took s)${plain}"
@@ -81,6 +86,26 @@ exit_if_failed() { [ "${#failed[@]}" -eq 0 ] || die "failed:$(printf ' "%s"' "${
 step() {
   try_step "$@"
   exit_if_failed
+}
+
+# start_background COMMAND...: gives the command the CPU time that the following steps leave unused.
+start_background() {
+  : >"$work/background.log"
+  # A process group of its own, so that an interrupted run can end all of it.
+  set -m
+  nice -n 19 "$@" </dev/null >>"$work/background.log" 2>&1 &
+  background=$!
+  set +m
+}
+
+# finish_background TITLE: waits for that command and reports it as a step.
+finish_background() {
+  local started=$SECONDS status=0
+  log "${bold}▶ $1${plain}"
+  tail -n +1 --pid "$background" -f "$work/background.log" >&2
+  wait "$background" || status=$?
+  background=''
+  record_step "$1" "$status" $((SECONDS - started))
 }
 
 show_times() {
@@ -205,10 +230,12 @@ build_guests() {
   build_handlers samples/interop/handlers samples/interop/src
 }
 
-# build_all [CARGO OPTION...]. Cargo derives the features of dependencies from the selected packages and targets.
+# Cargo derives the features of dependencies from the selected packages and targets.
 # `--workspace --examples` selects the same features as the tests, so that nothing is compiled twice.
+compile_workspace() { step 'Compile sprag' cargo build --workspace --bins --examples "$@"; }
+
 build_all() {
-  step 'Compile sprag' cargo build --workspace --bins --examples "$@"
+  compile_workspace "$@"
   step 'Build test and sample handlers' build_guests
 }
 
@@ -237,7 +264,8 @@ test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-le
 test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
 test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
 test_deploy() { SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"; }
-test_lint() { tests/lint/run; }
+
+selected() { [[ " ${parts[*]} " == *" $1 "* ]]; }
 
 # Every part runs even after another has failed, so that one run reports all failures.
 run_test() {
@@ -254,13 +282,25 @@ run_test() {
 
   step 'Install compilers' install_compilers
   step 'Install test tools' install_test_tools "${parts[@]}"
-  [ "${parts[*]}" = lint ] || build_all
-  [[ " ${parts[*]} " != *" rust "* ]] || step 'Compile tests' cargo test --workspace --no-run --quiet
-  for part in "${parts[@]}"; do
-    try_step "Test: $part" "test_$part" "$@"
+  if [ "${parts[*]}" != lint ]; then
+    compile_workspace
+    ! selected rust || start_background cargo test --workspace --no-run --quiet
+    try_step 'Build test and sample handlers' build_guests
+    ! selected rust || finish_background 'Compile tests'
+    exit_if_failed
+  fi
+  if selected rust; then
+    try_step 'Test: rust' test_rust "$@"
     # nextest does not run documentation examples.
-    [ "$part" != rust ] || [ $# -gt 0 ] || try_step 'Test: rust documentation' cargo test --workspace --doc --quiet
+    [ $# -gt 0 ] || try_step 'Test: rust documentation' cargo test --workspace --doc --quiet
+  fi
+  ! selected guests || try_step 'Test: guests' test_guests
+  # Clippy locks the build directories that the parts above use.
+  ! selected lint || start_background tests/lint/run
+  for part in azure api browser oidc deploy; do
+    ! selected "$part" || try_step "Test: $part" "test_$part"
   done
+  ! selected lint || finish_background 'Test: lint'
   exit_if_failed
 }
 
@@ -284,9 +324,10 @@ optional_features=(--target-dir "$work/azservicebus" -p sprag-servicebus --featu
 
 run_soak() {
   run_setup
-  step 'Install test tools' install_test_tools rust azure
+  step 'Install test tools' install_test_tools rust azure browser
   SPRAG_SOAK=1 try_step 'Soak: rust' test_rust --profile soak "$@"
   try_step 'Soak: azure' test_azure 300 soak
+  SPRAG_SOAK=1 try_step 'Soak: browser' test_browser
   try_step 'Test: optional features' cargo nextest run "${optional_features[@]}"
   SPRAG_FUZZ_EXAMPLES=500 SPRAG_FUZZ_SEED="${SPRAG_FUZZ_SEED:-$RANDOM}" try_step 'Soak: api' test_api
   exit_if_failed
@@ -468,7 +509,7 @@ command=${1:-help}
 case $command in
   demo) run_demo "$@" ;;
   setup | test | check | bench | soak | package | screenshots)
-    trap show_times EXIT
+    trap 'show_times; [ -z "$background" ] || kill -- "-$background"' EXIT
     "run_$command" "$@"
     ;;
   help | -h | --help) usage ;;
