@@ -46,6 +46,19 @@ export function repair(world) {
     await close(page);
   });
 
+  test("a failed attempt shows its log as text", async () => {
+    const body = {
+      steps: [{ op: "log", level: "info", text: "<b>charging</b>" }],
+      end: { as: "exception", text: "declined" },
+    };
+    await world.host.send("jobs", { id: "logged", session: "logged", type: "Conformance", body });
+    await world.host.outcome("logged", "failed", "jobs");
+    const page = await event(world, "logged", "jobs");
+    await page.getByText("Log and stack trace").click();
+    assert.match(await page.locator(".timeline details pre").innerText(), /^INFO +<b>charging<\/b>\n.*declined/s);
+    await close(page);
+  });
+
   test("a shortened id is copied whole", async () => {
     const id = `urn:order/${"0123456789".repeat(10)}  é`;
     await world.host.send("work", { id, session: "copy", type: "Work", body: "ok" });

@@ -20,7 +20,7 @@ mod routes;
 mod web;
 pub mod wire;
 
-use std::{future::Future, net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{future::Future, net::SocketAddr, os::fd::AsFd as _, path::PathBuf, sync::Arc};
 
 use access::Tokens;
 pub use access::{Access, NewToken, Revoked, Role, TokenLine};
@@ -75,6 +75,20 @@ pub struct Console {
     identities: Option<Arc<oidc::Provider>>,
 }
 
+/// Keeps a console's socket open during a restart, so that requests queue instead of being refused.
+pub struct Handover {
+    socket: std::net::TcpListener,
+    config: Config,
+    tokens: Arc<Tokens>,
+}
+
+impl Handover {
+    /// Whether this socket cannot be reused for `listen`, and holds its port.
+    pub fn obstructs(&self, listen: SocketAddr) -> bool {
+        listen != self.config.listen && self.socket.local_addr().is_ok_and(|own| own.port() == listen.port())
+    }
+}
+
 /// What a browser opens to be signed in. The ticket is a fragment: it is never sent with a request, and stands in no log.
 fn link(address: SocketAddr, ticket: &str) -> String {
     format!("http://{address}/#ticket={ticket}")
@@ -83,17 +97,35 @@ fn link(address: SocketAddr, ticket: &str) -> String {
 impl Console {
     /// Takes the port, so that one that is taken is known before anything else starts.
     pub async fn bind(config: Config) -> Result<Self, Error> {
+        Self::rebind(config, None).await
+    }
+
+    /// Like [`Self::bind`], but reuses the socket and the sign-ins of a previous console where `config` allows it.
+    pub async fn rebind(config: Config, previous: Option<&Handover>) -> Result<Self, Error> {
         if !config.listen.ip().is_loopback() && config.names.is_empty() {
             return Err(Error::NotLoopback(config.listen));
         }
-        let listener = TcpListener::bind(config.listen).await.map_err(|error| match error.kind() {
+        let listener = match previous.filter(|previous| previous.config.listen == config.listen) {
+            Some(previous) => previous.socket.try_clone().and_then(TcpListener::from_std),
+            None => TcpListener::bind(config.listen).await,
+        };
+        let listener = listener.map_err(|error| match error.kind() {
             std::io::ErrorKind::AddrInUse => Error::PortTaken(config.listen),
             _ => Error::Listen(config.listen, error),
         })?;
         let address = listener.local_addr().map_err(|error| Error::Listen(config.listen, error))?;
-        let tokens = Tokens::open(&config.token, &config.operator, config.tokens.clone(), config.clock)
-            .map_err(|(path, why)| Error::Tokens(path, why))?;
-        Ok(Self { listener, address, config, tokens: Arc::new(tokens), metrics: None, identities: None })
+        let tokens = match previous.filter(|it| it.config.tokens == config.tokens && it.config.token == config.token) {
+            Some(previous) => Arc::clone(&previous.tokens),
+            None => Tokens::open(&config.token, &config.operator, config.tokens.clone(), config.clock)
+                .map(Arc::new)
+                .map_err(|(path, why)| Error::Tokens(path, why))?,
+        };
+        Ok(Self { listener, address, config, tokens, metrics: None, identities: None })
+    }
+
+    pub fn handover(&self) -> Result<Handover, Error> {
+        let socket = self.listener.as_fd().try_clone_to_owned().map_err(|error| Error::Listen(self.address, error))?;
+        Ok(Handover { socket: socket.into(), config: self.config.clone(), tokens: Arc::clone(&self.tokens) })
     }
 
     pub fn address(&self) -> SocketAddr {

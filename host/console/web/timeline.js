@@ -40,6 +40,8 @@ export function timeline(history) {
         line.handler && h("span", { class: "hint" }, line.handler, " ", line.digest && digest(line.digest))),
       line.reason && h("p", {}, line.reason),
       line.error && h("pre", { class: "error" }, `${line.error.kind}: ${line.error.text}`),
+      line.log && h("details", {}, h("summary", {}, "Log and stack trace"), h("pre", { tabindex: "0" }, line.log)),
+      line.why_no_log && h("p", { class: "hint" }, `The log is hidden: ${line.why_no_log}.`),
       line.retry_at && h("p", { class: "hint" }, "to run again ", time(line.retry_at)),
       published(line)))));
 }

@@ -23,11 +23,11 @@ pub(crate) use listings::*;
     help_template = help::template(),
     after_help = "\
 First steps:
-  mkdir hello && cd hello
-  sprag new greet --lang rust
-  sprag dev --build
+  sprag new hello --lang rust
+  cd hello
+  sprag dev
 Then, in a second terminal in the same directory:
-  sprag send hello --session c1 --type Greeting --body '{\"name\": \"world\"}'
+  sprag send hello --session c1 --type Greeting --body '{\"name\": \"world\"}' --wait
   sprag events
 
 Exit codes: 0 done, 1 failed, 2 usage, 73 data directory in use, 75 try again, 78 configuration.
@@ -177,10 +177,15 @@ pub(crate) struct BuildArgs {
     pub update_sdk: bool,
 }
 
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Without a sprag.toml, the host has one endpoint and one session queue, both named after the directory.\n\nExamples:\n  sprag dev\n  sprag dev --build"
-)]
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Saving a source file rebuilds and reloads its handler. Saving sprag.toml applies it.
+Without a sprag.toml, the host has one endpoint and one session queue, both named after the directory.
+Set SPRAG_LOG=warn,sprag::handler=debug to see handlers' debug logs.
+
+Examples:
+  sprag dev
+  sprag dev --no-build")]
 pub(crate) struct DevArgs {
     /// Project directory
     #[arg(default_value = ".")]
@@ -194,7 +199,10 @@ pub(crate) struct DevArgs {
     /// Address of the Service Bus administration API [default: from sprag.toml, or 127.0.0.1:5300]
     #[arg(long, value_name = "ADDRESS|off", value_parser = address_or_off)]
     pub administration: Option<AddressOrOff>,
-    /// Rebuild handlers when their source files change
+    /// Do not build handlers; only reload components that change in the handlers directory
+    #[arg(long, overrides_with = "build")]
+    pub no_build: bool,
+    /// Also build projects in which no Sprag SDK is detected
     #[arg(long)]
     pub build: bool,
     /// Do not print a line per message
@@ -294,7 +302,7 @@ pub(crate) struct SchemaArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  sprag send orders --session c1 --type OrderPlaced --body '{\"total\": 3}'
+  sprag send orders --session c1 --type OrderPlaced --body '{\"total\": 3}' --wait
   sprag send orders --body @order.json --header tenant=acme --at 10m
   sprag send shop --file events.jsonl
 
@@ -337,7 +345,13 @@ pub(crate) struct SendArgs {
     /// Reason for the audit log. Sends without a reason are not audited
     #[arg(long)]
     pub reason: Option<String>,
-    /// Print message ids and sequence numbers as JSON
+    /// Print each message's outcome. Exit with 1 if one failed, or 75 if one is parked or unfinished
+    #[arg(long)]
+    pub wait: bool,
+    /// With --wait: how long to wait for all outcomes
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = config::parse_duration, requires = "wait")]
+    pub timeout: Duration,
+    /// Print message ids, sequence numbers and, with --wait, events as JSON
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]

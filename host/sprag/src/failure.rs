@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use sprag_console::problem::Problem;
 
-use crate::output;
+use crate::{config, output};
 
 /// Exit codes, as spec 9 has them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +69,13 @@ impl Failure {
         if let Some(help) = &self.help {
             anstream::eprintln!("  {}", output::safe(help));
         }
+    }
+}
+
+impl From<config::Wrong> for Failure {
+    fn from(wrong: config::Wrong) -> Self {
+        let code = wrong.findings.first().map_or("SPR0101", |finding| finding.code);
+        Self::new(Exit::Configuration, wrong.to_string()).help(format!("sprag explain {code}"))
     }
 }
 

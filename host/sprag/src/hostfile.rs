@@ -86,6 +86,16 @@ impl HostFile {
     }
 }
 
+impl Written {
+    /// Takes over a rewritten file. Dropping the old value instead would delete it.
+    pub(crate) fn replace(&mut self, mut next: Self) {
+        std::mem::swap(self, &mut next);
+        if next.path == self.path {
+            next.path.clear();
+        }
+    }
+}
+
 impl Drop for Written {
     fn drop(&mut self) {
         let ours = fs::read_to_string(&self.path)

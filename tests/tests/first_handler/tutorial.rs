@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use sprag_tests::host::{PATIENCE, Place, until};
 
-use super::{PORTS, tools, typed};
+use super::{BUILD, PORTS, tools, typed};
 
 fn read_page(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)).expect("the page exists")
@@ -35,10 +35,11 @@ fn the_tutorial_works_as_written() {
     typed(directory.path(), create);
     let project = Place::of(&directory.path().join("wallet"));
     fs::write(project.path().join("handler.ts"), handler[0]).expect("the project is writable");
-    typed(project.path(), start.strip_suffix("sprag dev\n").expect("the step ends by starting a host"));
+    assert_eq!(start, "sprag dev\n");
     let tools = tools().display().to_string();
     let variables = PORTS.into_iter().chain([("SPRAG_TOOLS", tools.as_str())]);
     let mut host = project.spawn_with(&["dev", "--amqp", "off"], variables);
+    until("the handler is built and loaded", BUILD, || host.log().contains("; try: ").then_some(()));
     host.ready();
 
     typed(project.path(), send_twice);

@@ -20,7 +20,7 @@ use sprag_core::{
 
 use super::{Answer, Asked, Named, Ops};
 use crate::{
-    access::Access,
+    access::{Access, Role},
     api::{Api, Nothing},
     problem::{BAD_REQUEST, Problem},
 };
@@ -301,6 +301,10 @@ async fn event(
 ) -> Answer<EventDetail> {
     let endpoint = access.only(which.endpoint)?;
     let mut event = shared.operations.event(&id, endpoint.as_ref()).await?;
+    // A handler can log its state and secrets, which `mask` knows nothing about.
+    if access.needs(Role::Operator).is_err() {
+        event.history.iter_mut().for_each(|entry| entry.withhold_log("it requires the operator role"));
+    }
     let related = event.cause.iter_mut().map(|cause| &mut cause.events);
     let published = event.history.iter_mut().flat_map(|line| &mut line.published).map(|sending| &mut sending.events);
     for events in related.chain(published).flatten().chain([&mut event.elsewhere]) {

@@ -175,6 +175,8 @@ impl Operations for Fake {
                             events: Some(vec![reference("o1", "billing"), reference("o1", "shipping")]),
                         }],
                         retry_at: Some(AT.into()),
+                        log: Some("INFO  charging".to_owned()),
+                        why_no_log: None,
                     }],
                     message: Some((&message).into()),
                     original: None,

@@ -1,5 +1,7 @@
 //! What operators do not see of a payload, by configured paths. Handlers get everything.
 
+pub mod log;
+
 use std::{ops::Range, sync::Arc};
 
 use serde_json::value::RawValue;

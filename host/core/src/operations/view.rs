@@ -1,10 +1,13 @@
 //! What operators see. Each type is a JSON shape that stays (spec 9): unknown is null and never absent, times are RFC 3339.
 
+mod encoding;
+
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::encoding::{base64, base64_decode, value_json};
 use super::{Part, time::Time};
 use crate::{
     action::{self, ActionKind},
@@ -100,6 +103,18 @@ pub struct History {
     pub published: Vec<Sending>,
     /// When the event was to run again by itself.
     pub retry_at: Option<Time>,
+    /// The last 8 KiB of a failed attempt's log, with its stack trace. Requires the operator role; `mask` applies.
+    pub log: Option<String>,
+    /// Why a stored log is withheld; otherwise null.
+    pub why_no_log: Option<String>,
+}
+
+impl History {
+    pub fn withhold_log(&mut self, why: &str) {
+        if self.log.take().is_some() {
+            self.why_no_log = Some(why.to_owned());
+        }
+    }
 }
 
 /// An event, as another one names it.
@@ -165,6 +180,8 @@ impl From<HistoryLine> for History {
             published_count: published.count,
             published: published.first.into_iter().map(Into::into).collect(),
             retry_at: line.retry_at.map(Time),
+            log: published.log,
+            why_no_log: None,
         }
     }
 }
@@ -225,92 +242,6 @@ fn body_texts(bytes: &[u8]) -> (Option<String>, Option<String>) {
         Ok(text) => (Some(text.to_owned()), None),
         Err(_) => (None, Some(base64(bytes))),
     }
-}
-
-/// A property's value in JSON. Bytes are base64; what JSON has no type for is its text.
-pub fn value_json(value: &Value) -> serde_json::Value {
-    use serde_json::Value as Json;
-    match value {
-        Value::Null => Json::Null,
-        Value::Bool(value) => (*value).into(),
-        Value::Byte(n) => (*n).into(),
-        Value::Ubyte(n) => (*n).into(),
-        Value::Short(n) => (*n).into(),
-        Value::Ushort(n) => (*n).into(),
-        Value::Int(n) => (*n).into(),
-        Value::Uint(n) => (*n).into(),
-        Value::Long(n) => (*n).into(),
-        Value::Ulong(n) => (*n).into(),
-        Value::Float(n) => f64::from(*n).into(),
-        Value::Double(n) => (*n).into(),
-        Value::Char(c) => c.to_string().into(),
-        Value::Timestamp(at) => at.to_string().into(),
-        Value::Uuid(bytes) => uuid(bytes).into(),
-        Value::Binary(bytes) | Value::Decimal(bytes) => base64(bytes).into(),
-        Value::Described(described) => value_json(&described.1),
-        Value::String(text) | Value::Symbol(text) => text.as_ref().into(),
-        Value::List(items) | Value::Array(items) => Json::Array(items.iter().map(value_json).collect()),
-        Value::Map(entries) => Json::Object(
-            entries
-                .iter()
-                .map(|(key, value)| {
-                    (key.as_str().map_or_else(|| value_json(key).to_string(), str::to_owned), value_json(value))
-                })
-                .collect(),
-        ),
-    }
-}
-
-fn uuid(bytes: &[u8; 16]) -> String {
-    let mut text = String::with_capacity(36);
-    for (index, byte) in bytes.iter().enumerate() {
-        if matches!(index, 4 | 6 | 8 | 10) {
-            text.push('-');
-        }
-        text.push_str(&format!("{byte:02x}"));
-    }
-    text
-}
-
-const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
-/// RFC 4648, with padding.
-pub fn base64(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let word = u32::from(chunk[0]) << 16
-            | u32::from(*chunk.get(1).unwrap_or(&0)) << 8
-            | u32::from(*chunk.get(2).unwrap_or(&0));
-        for place in 0..4 {
-            if place <= chunk.len() {
-                text.push(char::from(BASE64[(word >> (18 - 6 * place)) as usize & 63]));
-            } else {
-                text.push('=');
-            }
-        }
-    }
-    text
-}
-
-/// None when it is not base64.
-pub fn base64_decode(text: &str) -> Option<Vec<u8>> {
-    let text = text.trim_end_matches('=').as_bytes();
-    if text.len() % 4 == 1 {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(text.len() / 4 * 3 + 2);
-    for chunk in text.chunks(4) {
-        let mut word = 0_u32;
-        for place in 0..4 {
-            let digit = match chunk.get(place) {
-                Some(byte) => BASE64.iter().position(|candidate| candidate == byte)?,
-                None => 0,
-            };
-            word = word << 6 | u32::try_from(digit).expect("below 64");
-        }
-        bytes.extend_from_slice(&word.to_be_bytes()[1..chunk.len()]);
-    }
-    Some(bytes)
 }
 
 /// Failures that failed in the same way.

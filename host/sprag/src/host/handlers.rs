@@ -136,6 +136,28 @@ impl Board {
     }
 }
 
+/// Warnings about a configuration that is valid but would not run the handlers that its author expects.
+pub(crate) fn unused_settings(config: &Config, components: &[HandlerName]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for name in config.handlers.keys() {
+        let file = config.host.handlers.join(format!("{name}.wasm"));
+        if !file.exists() {
+            let advice = match config::nearest(name.as_str(), components.iter().map(HandlerName::as_str)) {
+                Some(nearest) => format!("did you mean [handler.{nearest}]?"),
+                None => "build the handler or remove the section".to_owned(),
+            };
+            warnings.push(format!("[handler.{name}] has no component: {} does not exist; {advice}", file.display()));
+        }
+    }
+    if config.endpoints.is_empty() {
+        warnings.push(
+            "no [[endpoint]] is configured, so no handler will run; add one unless this host is only a broker"
+                .to_owned(),
+        );
+    }
+    warnings
+}
+
 /// Reads the list of handlers that this host has served or retired.
 pub(crate) fn roster(config: &Config) -> Result<Roster, Failure> {
     let file = config.host.data.join("handlers.json");

@@ -8,6 +8,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod databases;
+pub(crate) mod dev;
 mod entities;
 mod handlers;
 mod hooks;
@@ -23,20 +24,20 @@ mod telemetry;
 use std::{
     io::{self, IsTerminal as _},
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use sprag_broker::Engine;
-use sprag_console::{Console, oidc::Provider};
+use sprag_console::{Console, Handover, oidc::Provider};
 use sprag_core::{
     ids::HandlerName,
     operations::{Operations, view::HealthCheck},
     seal::Seal,
 };
 use sprag_hooks::Hooks;
-use sprag_runtime::{Mode, Registry, watch::Watcher};
+use sprag_runtime::{Mode, Registry, Runtime, watch::Watcher};
 use sprag_worker::{
     Left, Running, Stop, Worker, WorkerConfig,
     handlers::Registered,
@@ -49,7 +50,8 @@ use tokio::{
     task::JoinHandle,
 };
 
-pub(crate) use handlers::{Board, roster};
+use dev::{DevLoop, HostSettings};
+pub(crate) use handlers::{Board, roster, unused_settings};
 use parts::Parts;
 
 use crate::{
@@ -60,8 +62,10 @@ use crate::{
 };
 
 /// What differs between `dev` and `run`.
+#[derive(Clone)]
 pub(crate) struct Plan {
     pub config: Config,
+    pub has_default_endpoint: bool,
     /// The folder that is run: `.sprag/host.json` goes there.
     pub folder: PathBuf,
     pub watch: bool,
@@ -76,45 +80,88 @@ const LAST: Duration = Duration::from_secs(1);
 /// How long webhooks have for what they have not been told yet.
 const TELLING: Duration = Duration::from_secs(5);
 
-/// Runs a host until it is told to stop.
-pub(crate) fn serve(plan: Plan) -> Outcome {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
-    let outcome = runtime.block_on(run(plan));
+/// State that outlives the restart with which `dev` applies a new configuration.
+#[derive(Default)]
+struct Persistent {
+    token: String,
+    console: Option<Handover>,
+    host_file: Option<hostfile::Written>,
+    wasm: Option<Runtime>,
+    /// Closed before the next start, even if this one failed halfway.
+    engine: Option<Engine>,
+    /// The last settings that worked, until the host has started with new ones.
+    fallback: Option<HostSettings>,
+}
+
+/// Runs a host until it receives a signal to stop.
+pub(crate) fn serve(mut settings: HostSettings, folder: &Path, dev: Option<(DevLoop, Show)>) -> Outcome {
+    let new_runtime =
+        || tokio::runtime::Runtime::new().map_err(|error| Failure::failed(format!("cannot start threads: {error}")));
+    let (mut dev, show) = dev.unzip();
+    let mut runtime = new_runtime()?;
+    let mut signals = runtime.block_on(async { Told::listen() })?;
+    let mut persistent = Persistent { token: hostfile::random_hex(32), ..Persistent::default() };
+    let outcome = loop {
+        let HostSettings { mut config, has_default_endpoint } = settings.clone();
+        if let Some(dev) = &dev {
+            dev.keep_ports(&mut config.embedded);
+        }
+        let watch = dev.is_some() || config.host.watch;
+        let plan = Plan { config, has_default_endpoint, folder: folder.to_owned(), watch, show };
+        let result = runtime.block_on(run(plan, &mut signals, &mut persistent, dev.as_mut()));
+        match (result, persistent.fallback.take()) {
+            (Ok(None), _) => break Ok(Exit::Done),
+            (Err(failure), None) => break Err(failure),
+            (Ok(Some(next)), _) => persistent.fallback = Some(std::mem::replace(&mut settings, next)),
+            (Err(failure), Some(previous)) => {
+                dev::report_rejected(&failure);
+                settings = previous;
+            }
+        }
+        // A new runtime guarantees that no task or connection of the old configuration survives.
+        runtime.shutdown_timeout(LAST);
+        runtime = new_runtime()?;
+    };
     // A component that hangs in a host call must not hang the exit (A70).
     runtime.shutdown_background();
     outcome
 }
 
-async fn run(mut plan: Plan) -> Outcome {
+/// Runs one configuration. Returns the next one, or None when the process is to exit.
+async fn run(
+    mut plan: Plan,
+    signals: &mut Told,
+    persistent: &mut Persistent,
+    dev: Option<&mut DevLoop>,
+) -> Result<Option<HostSettings>, Failure> {
     let began = Instant::now();
-    let mut signals = Told::listen()?;
     if plan.show.is_none() {
         service::wait_for_orphans()?;
     }
     let started = tokio::select! {
-        started = start(&mut plan) => started?,
+        started = start(&mut plan, persistent) => started?,
         // Nothing has been taken yet, so there is nothing to finish.
-        () = signals.recv() => return Ok(Exit::Done),
+        () = signals.recv() => return Ok(None),
     };
-    say::ready(
-        &plan,
-        started.address,
-        &started.link,
-        &started.reached,
-        &started.registry,
-        &started.mode,
-        began.elapsed(),
-    );
+    persistent.fallback = None;
+    say::ready(&plan, started.address, &started.link, &started.reached, &started.mode, began.elapsed());
     service::tell("READY=1");
 
     let reloading = tokio::spawn(started.reloader.run(Arc::clone(&signals.reload)));
-    signals.recv().await;
+    let mut next = tokio::select! {
+        () = signals.recv() => None,
+        Some(next) = async {
+            let dev = dev?;
+            tokio::spawn(say::suggest_send(plan.clone(), Arc::clone(&started.registry)));
+            Some(dev.watch(&plan.config, &started.reached).await)
+        } => Some(next),
+    };
     reloading.abort();
-    say::stopping(&plan);
-    service::tell("STOPPING=1");
+    if next.is_none() {
+        persistent.console = None;
+        say::stopping(&plan);
+        service::tell("STOPPING=1");
+    }
     // Nobody listens when everything has stopped by itself already.
     let _ = started.stop.send(true);
     let left = tokio::select! {
@@ -124,11 +171,15 @@ async fn run(mut plan: Plan) -> Outcome {
     if let Some(pushing) = started.pushing {
         tokio::select! {
             () = pushing.end() => {}
-            () = signals.recv() => {}
+            () = signals.recv() => next = None,
         }
     }
     if !left.is_empty() {
-        return Err(unclean("the grace period is over", &left));
+        let failure = unclean("the grace period is over", &left);
+        if next.is_none() {
+            return Err(failure);
+        }
+        failure.report();
     }
     drop(started.watched);
     if let Ok(Ok(Err(error))) = tokio::time::timeout(LAST, started.served).await {
@@ -137,10 +188,12 @@ async fn run(mut plan: Plan) -> Outcome {
     started.hooks.close(TELLING).await;
     started.network.ended(LAST).await;
     started.engine.close().await;
-    drop(started.written);
     drop(started.following);
-    say::stopped(&plan);
-    Ok(Exit::Done)
+    if next.is_none() {
+        persistent.host_file = None;
+        say::stopped(&plan);
+    }
+    Ok(next)
 }
 
 /// A host that serves.
@@ -162,13 +215,30 @@ struct Started {
     hooks: Hooks,
     following: Option<say::Following>,
     pushing: Option<sprag_telemetry::otlp::Pushing>,
-    written: hostfile::Written,
 }
 
-async fn start(plan: &mut Plan) -> Result<Started, Failure> {
-    let engine = parts::open(&plan.config).await?;
-    let token = hostfile::random_hex(32);
-    let mut console = bind(&plan.config, token.clone()).await?;
+async fn open_engine(config: &Config, persistent: &mut Persistent) -> Result<Engine, Failure> {
+    let mut retries = 0;
+    if let Some(previous) = persistent.engine.take() {
+        previous.close().await;
+        // A compiler that is being spawned shares the old lock's descriptor until it calls exec.
+        retries = 20;
+    }
+    loop {
+        match parts::open(config).await {
+            Err(failure) if failure.exit == Exit::DataHeld && retries > 0 => retries -= 1,
+            result => return result,
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, Failure> {
+    let engine = open_engine(&plan.config, persistent).await?;
+    persistent.engine = plan.show.map(|_| engine.clone());
+    let token = persistent.token.clone();
+    persistent.console.take_if(|previous| previous.obstructs(plan.config.host.console));
+    let mut console = bind(&plan.config, token.clone(), persistent.console.as_ref()).await?;
     if let Some(provider) = identities(&plan.config)? {
         console = console.with_identities(provider);
     }
@@ -176,15 +246,17 @@ async fn start(plan: &mut Plan) -> Result<Started, Failure> {
     let network = network::Network::bind(&plan.config.embedded, plan.show.is_some(), &engine).await?;
 
     let board = Board::new(plan.config.host.handlers.clone(), plan.show.is_some());
-    let wasm = parts::runtime(&plan.config).await?;
+    let wasm = match &persistent.wasm {
+        Some(wasm) => wasm.clone(),
+        None => persistent.wasm.insert(parts::runtime(&plan.config).await?).clone(),
+    };
     let settings = {
         let config = Arc::new(plan.config.clone());
         Arc::new(move |name: &HandlerName| config.handler(name))
     };
-    let registry =
-        Registry::new(if plan.config.file.is_some() { parts::handlers_of(&plan.config) } else { Vec::new() });
+    let registry = Registry::new(if plan.has_default_endpoint { Vec::new() } else { parts::handlers_of(&plan.config) });
     let watched = handlers::start(&wasm, &registry, plan, settings, &board)?;
-    if plan.config.file.is_none() {
+    if plan.has_default_endpoint {
         // Which endpoints there are follows from what the handlers claim (P28), so the first look comes before.
         board.first_pass().await;
         plan.config = handlers::endpoints_for(&plan.folder, plan.config.clone(), &registry);
@@ -258,6 +330,7 @@ async fn start(plan: &mut Plan) -> Result<Started, Failure> {
         },
         clock: crate::cli::now,
     }));
+    persistent.console = Some(console.handover().map_err(|error| Failure::failed(error.to_string()))?);
     let link = console.link();
     let (metrics, pushing) = telemetry.tell(&operations);
     let console = console.with_metrics(metrics);
@@ -276,6 +349,10 @@ async fn start(plan: &mut Plan) -> Result<Started, Failure> {
     let written = file.write(&plan.folder, &plan.config.host.data).map_err(|error| {
         Failure::failed(format!("cannot write .sprag/host.json in {}: {error}", plan.folder.display())).code("SPR0403")
     })?;
+    match &mut persistent.host_file {
+        Some(previous) => previous.replace(written),
+        None => persistent.host_file = Some(written),
+    }
     let mode = wasm.mode().clone();
     Ok(Started {
         address,
@@ -294,7 +371,6 @@ async fn start(plan: &mut Plan) -> Result<Started, Failure> {
         hooks,
         following,
         pushing,
-        written,
     })
 }
 
@@ -320,7 +396,7 @@ fn mark_minutes(rates: Arc<Rates>, stopped: Stop) {
     });
 }
 
-async fn bind(config: &Config, token: String) -> Result<Console, Failure> {
+async fn bind(config: &Config, token: String, previous: Option<&Handover>) -> Result<Console, Failure> {
     let console = sprag_console::Config {
         listen: config.host.console,
         names: config.host.console_names.clone(),
@@ -329,7 +405,7 @@ async fn bind(config: &Config, token: String) -> Result<Console, Failure> {
         tokens: Some(config.host.data.join("tokens.json")),
         clock: crate::cli::now,
     };
-    Console::bind(console).await.map_err(|error| {
+    Console::rebind(console, previous).await.map_err(|error| {
         let code = if matches!(error, sprag_console::Error::PortTaken(_)) { "SPR0402" } else { "SPR0104" };
         Failure::failed(error.to_string())
             .code(code)

@@ -1,6 +1,6 @@
 //! What a host tells: lines for a person in `dev`, the log in `run`.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use sprag_core::{circuit::State, outcome::Outcome};
 use sprag_gateway::access::Access;
@@ -10,7 +10,7 @@ use tokio::{sync::broadcast::error::RecvError, task::JoinHandle};
 
 use super::{Plan, network::Reached};
 use crate::{
-    config::show_duration,
+    config::{Endpoint, show_duration},
     output::{self, BAD, FAINT, GOOD, WAITING, one_line},
 };
 
@@ -67,7 +67,10 @@ fn line(signal: &Signal) -> Option<String> {
     let (word, style, rest) = match &signal.kind {
         SignalKind::Outcome { outcome, reason, error, retry_in } => {
             let why = match (error, reason) {
-                (Some(error), _) => format!(" {}: {}", one_line(&error.kind), one_line(&error.text)),
+                // Not shortened: the cause of a panic comes after its location.
+                (Some(error), _) => {
+                    format!(" {}: {}", one_line(&error.kind), error.text.replace(output::is_control, " "))
+                }
                 (None, Some(reason)) => format!(" {}", one_line(reason)),
                 (None, None) => String::new(),
             };
@@ -187,16 +190,8 @@ pub(super) fn handler(event: &HandlerEvent) {
     }
 }
 
-/// Says where the host is, and how to send the first message.
-pub(super) fn ready(
-    plan: &Plan,
-    address: SocketAddr,
-    link: &str,
-    reached: &Reached,
-    registry: &Registry,
-    mode: &Mode,
-    took: Duration,
-) {
+/// Prints the host's addresses and endpoints.
+pub(super) fn ready(plan: &Plan, address: SocketAddr, link: &str, reached: &Reached, mode: &Mode, took: Duration) {
     if plan.show.is_none() {
         let shown = |address: Option<SocketAddr>| address.map(|address| address.to_string());
         tracing::info!(%address, amqp = shown(reached.amqp), amqps = shown(reached.tls), administration = shown(reached.administration), data = %plan.config.host.data.display(), instances = %mode, took_ms = took.as_millis() as u64, "host ready");
@@ -226,29 +221,51 @@ pub(super) fn ready(
         if plan.watch { ", watched" } else { "" }
     );
     for endpoint in &plan.config.endpoints {
-        let state = registry
-            .ready(&endpoint.name)
-            .err()
-            .map(|why| format!(" {WAITING}waits: {why}{WAITING:#}"))
-            .unwrap_or_default();
-        anstream::eprintln!("  endpoint   {} reads {}{state}", endpoint.name, endpoint.source);
+        anstream::eprintln!("  endpoint   {} (receives from {})", endpoint.name, endpoint.source);
     }
-    if let Some(endpoint) = plan.config.endpoints.first() {
-        let entity = endpoint.source.as_str().split('/').next().unwrap_or_default();
-        let session = plan.config.has_sessions(endpoint);
-        let event_type = registry
-            .handlers()
-            .iter()
-            .flat_map(|handler| handler.info().event_types.clone())
-            .find(|event_type| event_type.as_str() != "*")
-            .map_or_else(|| "OrderPlaced".to_owned(), |event_type| event_type.to_string());
-        anstream::eprintln!(
-            "  try        sprag send {entity}{} --type {event_type} --body '{{\"total\": 3}}'",
-            if session { " --session customer-1" } else { "" }
-        );
+    if plan.config.endpoints.is_empty() {
+        anstream::eprintln!("  endpoint   {WAITING}none: add an [[endpoint]] to sprag.toml to run handlers{WAITING:#}");
     }
     for warning in plan.config.warnings() {
         tracing::debug!("{warning}");
+    }
+}
+
+/// Reports each endpoint when its handlers have loaded, with a command that sends it a message.
+pub(super) async fn suggest_send(plan: Plan, registry: Arc<Registry>) {
+    let mut changes = registry.changes();
+    let mut waiting: Vec<_> = plan.config.endpoints.iter().collect();
+    if waiting.iter().any(|endpoint| registry.ready(&endpoint.name).is_err()) {
+        anstream::eprintln!("{WAITING}waiting{WAITING:#}       for handlers to load; messages stay queued until then");
+    }
+    loop {
+        waiting.retain(|endpoint| {
+            let is_ready = registry.ready(&endpoint.name).is_ok();
+            if is_ready {
+                let line = format!("{}; try: {}\n", endpoint.name, send_command(&plan, endpoint, &registry));
+                anstream::eprint!("{GOOD}serving{GOOD:#}       {line}");
+            }
+            !is_ready
+        });
+        if waiting.is_empty() || changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn send_command(plan: &Plan, endpoint: &Endpoint, registry: &Registry) -> String {
+    let handlers = registry.handlers();
+    let own = handlers.iter().filter(|it| endpoint.handlers.is_empty() || endpoint.handlers.contains(it.name()));
+    let mut types = own.flat_map(|handler| &handler.info().event_types).map(|name| name.as_str());
+    let event_type = types.find(|name| *name != "*").unwrap_or("Greeting");
+    // Only the body that the project templates expect is known.
+    let body = if event_type == "Greeting" { r#"{"name": "world"}"# } else { "{}" };
+    let entity = output::id(endpoint.source.as_str().split('/').next().unwrap_or_default());
+    let session = if plan.config.has_sessions(endpoint) { " --session test" } else { "" };
+    let command = format!("sprag send {entity}{session} --type {} --body '{body}' --wait", output::id(event_type));
+    match &*plan.folder.to_string_lossy() {
+        "." => command,
+        directory => format!("{command} --dir {}", output::id(directory)),
     }
 }
 

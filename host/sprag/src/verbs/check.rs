@@ -121,6 +121,10 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
         .map(|(name, text)| error(format!("{}: {text}", config.host.handlers.join(format!("{name}.wasm")).display())))
         .collect();
     found.extend(unreadable.map(|text| Found { level: "warning", code: Some("SPR0403"), ..error(text) }));
+    let mut names: Vec<_> = registry.handlers().iter().map(|handler| handler.name().clone()).collect();
+    names.extend(board.refusals().into_iter().map(|(name, _)| name));
+    let warnings = host::unused_settings(config, &names).into_iter();
+    found.extend(warnings.map(|text| Found { level: "warning", code: None, ..error(text) }));
     for endpoint in &config.endpoints {
         if let Err(why) = registry.ready(&endpoint.name) {
             let folder = config.host.handlers.display();

@@ -65,7 +65,7 @@ pub(crate) fn demo(args: &DemoArgs) -> Outcome {
         })
     });
     // No fixed ports, so that the demo starts whatever else runs on this machine.
-    let host = run(&["dev", "--build"], &["--console=127.0.0.1:0", "--amqp=off", "--administration=off"]);
+    let host = run(&["dev"], &["--console=127.0.0.1:0", "--amqp=off", "--administration=off"]);
     drop(running);
     let sent = sender.join().unwrap_or(Exit::Failed);
     host.map(|exit| if exit == Exit::Done { sent } else { exit })

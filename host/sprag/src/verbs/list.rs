@@ -13,8 +13,8 @@ use sprag_core::{
         Part,
         time::Time,
         view::{
-            AuditLine, DeadLetter, Done, Endpoint, Event, EventDetail, EventRef, Group, Handler, InboxLine, Listing,
-            MessageView, OutboxLine, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage, SessionLine,
+            AuditLine, DeadLetter, Done, Endpoint, Event, EventDetail, EventRef, Group, Handler, History, InboxLine,
+            Listing, MessageView, OutboxLine, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage, SessionLine,
             base64_decode,
         },
     },
@@ -248,6 +248,14 @@ fn show(id: &str, endpoint: Option<&String>, plain: &PlainArgs) -> Outcome {
     }
     write_table(table)?;
     show_relations(&detail)?;
+    let mut logged = detail.history.iter().filter(|entry| entry.log.is_some() || entry.why_no_log.is_some());
+    if let Some(last) = logged.next_back() {
+        output::line("")?;
+        show_log(last)?;
+    }
+    if logged.next().is_some() {
+        anstream::eprintln!("add --json for the logs of earlier attempts");
+    }
     if let Some(message) = &detail.message {
         output::line("")?;
         if !message.masked.is_empty() {
@@ -264,6 +272,15 @@ fn show(id: &str, endpoint: Option<&String>, plain: &PlainArgs) -> Outcome {
         show_message(original)?;
     }
     Ok(Exit::Done)
+}
+
+pub(super) fn show_log(entry: &History) -> Result<(), Failure> {
+    let heading = format!("{FAINT}log of attempt {}{FAINT:#}", entry.attempt);
+    match (&entry.log, &entry.why_no_log) {
+        (Some(log), _) => output::line(&format!("{heading}:\n  {}", output::safe(log).replace('\n', "\n  "))),
+        (None, Some(why)) => output::line(&format!("{heading} is hidden: {}", output::safe(why))),
+        (None, None) => Ok(()),
+    }
 }
 
 fn show_message(message: &MessageView) -> Result<(), Failure> {

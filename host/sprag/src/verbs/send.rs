@@ -1,5 +1,7 @@
 //! Sending: one message from arguments, or many from lines.
 
+mod wait;
+
 use std::{
     collections::BTreeMap,
     fs::File,
@@ -17,9 +19,13 @@ use sprag_console::wire::{
 };
 use sprag_core::{
     input::text,
-    operations::{time::Time, view::AllSent},
+    operations::{
+        time::Time,
+        view::{AllSent, Sent},
+    },
 };
 
+use self::wait::{Tracked, Waiter};
 use crate::{
     cli::SendArgs,
     client::Client,
@@ -60,20 +66,22 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
     }
     message.clone().into_message().map_err(Failure::usage)?;
     let client = Client::connect(&args.host)?;
+    let waiter = args.wait.then(|| Waiter::new(&client, &args)).transpose()?;
+    let tracked = waiter.as_ref().map(|waiter| waiter.track(&message)).transpose()?;
     let input = SendRequest { entity: &args.entity, messages: vec![&message], reason: args.reason.as_deref() };
     let sent: AllSent = client.post("send", &[], &input)?;
     output::unaudited(sent.audit_error.as_deref());
     let Some(sent) = sent.messages.items.first() else {
         return Err(Failure::failed("the host did not confirm the message"));
     };
-    if args.json {
+    if args.json && !args.wait {
         output::json(sent)?;
     } else {
         let number = sent.sequence_number.map(|number| format!(" (sequence number {number})")).unwrap_or_default();
         let id = sent.message_id.as_ref().map(|id| output::id(id.as_str())).unwrap_or_default();
         anstream::eprintln!("sent {id} to {}{number}", output::id(&args.entity));
     }
-    Ok(Exit::Done)
+    waiter.zip(tracked).map_or(Ok(Exit::Done), |(waiter, tracked)| waiter.wait(&[(tracked, sent.clone())]))
 }
 
 /// Those of `--header K=V`.
@@ -135,7 +143,9 @@ struct Pending {
 }
 
 struct Sender<'a> {
-    client: Client,
+    client: &'a Client,
+    waiter: Option<Waiter<'a>>,
+    tracked: Vec<(Tracked, Sent)>,
     args: &'a SendArgs,
     pending: Vec<Pending>,
     pending_bytes: usize,
@@ -153,8 +163,11 @@ fn lines(args: &SendArgs, file: &Path) -> Outcome {
         let size = opened.metadata().ok().map(|metadata| metadata.len());
         (Box::new(opened), size)
     };
+    let client = Client::connect(&args.host)?;
     let mut sender = Sender {
-        client: Client::connect(&args.host)?,
+        client: &client,
+        waiter: args.wait.then(|| Waiter::new(&client, args)).transpose()?,
+        tracked: Vec::new(),
         args,
         pending: Vec::new(),
         pending_bytes: 0,
@@ -175,7 +188,8 @@ fn lines(args: &SendArgs, file: &Path) -> Outcome {
         output::id(&args.entity),
         if bad == 0 { String::new() } else { format!(", skipped {bad} invalid") }
     );
-    Ok(if bad == 0 { Exit::Done } else { Exit::Failed })
+    let exit = sender.waiter.map_or(Ok(Exit::Done), |waiter| waiter.wait(&sender.tracked))?;
+    Ok(if bad == 0 { exit } else { Exit::Failed })
 }
 
 impl Sender<'_> {
@@ -245,12 +259,16 @@ impl Sender<'_> {
 
     fn post(&mut self, batch: &[Pending]) -> Result<(), Failure> {
         let messages: Vec<&NewMessage> = batch.iter().map(|pending| &pending.message).collect();
+        let tracked = self.waiter.iter().flat_map(|waiter| messages.iter().map(|message| waiter.track(message)));
+        let tracked: Vec<Tracked> = tracked.collect::<Result<_, _>>()?;
         let input = SendRequest { entity: &self.args.entity, messages, reason: self.args.reason.as_deref() };
         let AllSent { messages: sent, audit_error } = self.client.post("send", &[], &input)?;
         self.progress.bar.suspend(|| output::unaudited(audit_error.as_deref()));
         self.sent += sent.items.len() as u64;
         self.progress.sent(self.sent);
-        if self.args.json {
+        if self.args.wait {
+            self.tracked.extend(tracked.into_iter().zip(sent.items));
+        } else if self.args.json {
             for one in &sent.items {
                 output::json_line(one)?;
             }

@@ -5,10 +5,14 @@ use std::path::Path;
 use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use crate::{
-    cli::{AddressOrOff, DevArgs, LogFormat, RunArgs},
-    config::{self, Config, Listen},
+    cli::{DevArgs, LogFormat, RunArgs},
+    config::Config,
     failure::{Exit, Failure, Outcome},
-    host::{self, Plan, Show, log},
+    host::{
+        self, Show,
+        dev::{DevLoop, HostSettings},
+        log,
+    },
 };
 
 pub(crate) fn dev(args: &DevArgs) -> Outcome {
@@ -16,23 +20,8 @@ pub(crate) fn dev(args: &DevArgs) -> Outcome {
     if !args.dir.is_dir() {
         return Err(Failure::usage(format!("{} is no folder", args.dir.display())));
     }
-    let file = args.dir.join(config::FILE);
-    let mut config = if file.exists() { load(&file)? } else { refuse_wrong(Config::for_folder(&args.dir))? };
-    if let Some(console) = args.console {
-        config.host.console = console;
-    }
-    for (given, configured) in
-        [(args.amqp, &mut config.embedded.listen), (args.administration, &mut config.embedded.administration)]
-    {
-        if let Some(AddressOrOff(address)) = given {
-            *configured = Listen { address, is_asked_for: true };
-        }
-    }
-    let builder = args.build.then(|| super::project::watch(&args.dir, &config.host.handlers)).transpose()?;
-    let outcome =
-        host::serve(Plan { config, folder: args.dir.clone(), watch: true, show: Some(Show { messages: !args.quiet }) });
-    drop(builder);
-    outcome
+    let (dev, settings) = DevLoop::new(args)?;
+    host::serve(settings, &args.dir, Some((dev, Show { messages: !args.quiet })))
 }
 
 pub(crate) fn run(args: &RunArgs) -> Outcome {
@@ -51,19 +40,11 @@ pub(crate) fn run(args: &RunArgs) -> Outcome {
         tracing::warn!("{warning}");
     }
     let folder = args.config.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new(".")).to_owned();
-    let watch = config.host.watch;
-    host::serve(Plan { config, folder, watch, show: None })
+    host::serve(HostSettings { config, has_default_endpoint: false }, &folder, None)
 }
 
 pub(super) fn load(file: &Path) -> Result<Config, Failure> {
-    refuse_wrong(Config::load(file))
-}
-
-fn refuse_wrong(read: Result<Config, config::Wrong>) -> Result<Config, Failure> {
-    read.map_err(|wrong| {
-        let code = wrong.findings.first().map_or("SPR0101", |finding| finding.code);
-        Failure::new(Exit::Configuration, wrong.to_string()).help(format!("sprag explain {code}"))
-    })
+    Ok(Config::load(file)?)
 }
 
 /// To stderr; `SPRAG_LOG` says how much.

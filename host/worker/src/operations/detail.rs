@@ -26,6 +26,7 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
     let history = store.history(&row.endpoint, &event_id).await.map_err(convert::store_error)?;
     let kept = store.kept_message(&row.endpoint, &event_id).await.map_err(convert::store_error)?;
     let original = store.original_message(&row.endpoint, &event_id).await.map_err(convert::store_error)?;
+    let was_edited = original.is_some();
     let original = original.filter(|original| !kept.as_ref().is_some_and(|kept| is_same(kept, original)));
     let (message, why_no_message) = match kept {
         Some(message) => (Some(message), None),
@@ -51,6 +52,7 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
     };
     let retry_at = retry_at(&row, &history);
     let mut history: Vec<view::History> = history.into_iter().map(Into::into).collect();
+    mask_logs(host, &mut history, message.as_ref(), was_edited);
     for sending in history.iter_mut().flat_map(|line| &mut line.published) {
         if let Some(id) = &sending.message_id {
             sending.events = relations.of(id.as_str()).await?;
@@ -71,6 +73,23 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
         why_no_message,
         event: convert::event(row),
     })
+}
+
+/// A log can be masked only with the message that its attempt processed. After an edit, that is known for the last one.
+fn mask_logs(host: &Host, history: &mut [view::History], message: Option<&Message>, was_edited: bool) {
+    let config = &host.config;
+    if config.masks.is_empty() {
+        return;
+    }
+    let formats = config.endpoints.iter().map(|endpoint| &endpoint.formats);
+    let mask = message.and_then(|message| config.masks.for_log(message, formats));
+    let last_run = history.iter().rposition(|entry| entry.started_at.is_some() && entry.outcome.is_some());
+    for (index, entry) in history.iter_mut().enumerate() {
+        match mask.as_ref().filter(|_| !was_edited || Some(index) == last_run) {
+            Some(mask) => entry.log = entry.log.as_deref().map(|log| mask.apply(log)),
+            None => entry.withhold_log("it cannot be masked, because the message was edited, deleted or is not JSON"),
+        }
+    }
 }
 
 /// Whether nothing of a message was changed: the edit was refused, or the original has run since. Each resubmission names the message before it.

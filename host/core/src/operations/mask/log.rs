@@ -1,0 +1,115 @@
+//! Applies masks to a handler's log. A log has no JSON paths, so the masked values are searched for. They are matched
+//! word by word, because each language quotes, escapes and wraps text differently.
+
+use std::collections::BTreeSet;
+
+use super::{HIDDEN, Masks};
+use crate::{
+    format::{self, FormatConfig},
+    input::text,
+    message::Message,
+    operations::view::{MessageView, base64_decode},
+};
+
+/// A word of this length is also hidden inside longer words. Shorter ones would match almost everywhere.
+const MIN_SUBSTRING: usize = 4;
+
+/// The words of one message's masked values, in lower case.
+#[derive(Debug, Default)]
+pub struct LogMask(BTreeSet<String>);
+
+impl Masks {
+    /// None if the message is not JSON, so that nothing derived from it may be shown.
+    pub fn for_log<'f>(
+        &self,
+        message: &Message,
+        formats: impl IntoIterator<Item = &'f FormatConfig>,
+    ) -> Option<LogMask> {
+        let view = MessageView::from(message);
+        let body = view.body.map(String::into_bytes).or_else(|| base64_decode(view.body_base64.as_ref()?));
+        let payload = formats.into_iter().find_map(|config| format::decode(message, config).payload);
+        let mut mask = LogMask::default();
+        for bytes in [body.as_deref(), payload.as_deref()].into_iter().flatten().filter(|bytes| !bytes.is_empty()) {
+            let document = text::decode(bytes).ok()?;
+            let root = serde_json::from_str(&document).ok()?;
+            for path in self.0.iter() {
+                for value in path.steps.iter().try_fold(vec![root], |values, step| step.select(&values)).ok()? {
+                    mask.add(value.get());
+                    mask.add_decoded(&serde_json::from_str(value.get()).ok()?);
+                }
+            }
+        }
+        Some(mask)
+    }
+}
+
+impl LogMask {
+    fn add(&mut self, text: &str) {
+        self.0.extend(text.split(is_separator).filter(|word| !word.is_empty()).map(str::to_lowercase));
+    }
+
+    fn add_decoded(&mut self, value: &serde_json::Value) {
+        match value {
+            serde_json::Value::Array(items) => items.iter().for_each(|item| self.add_decoded(item)),
+            serde_json::Value::Object(members) => members.values().for_each(|member| self.add_decoded(member)),
+            serde_json::Value::String(text) => {
+                self.add(text);
+                // Python's `json.dumps` escapes everything outside ASCII.
+                let escape = |unit: u16| match u8::try_from(unit) {
+                    Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
+                    _ => format!("\\u{unit:04x}"),
+                };
+                self.add(&text.encode_utf16().map(escape).collect::<String>());
+            }
+            other => self.add(&other.to_string()),
+        }
+    }
+
+    pub fn apply(&self, log: &str) -> String {
+        let lower = log.to_lowercase();
+        let present: Vec<_> =
+            self.0.iter().filter(|word| word.len() >= MIN_SUBSTRING && lower.contains(*word)).collect();
+        let mut masked = String::new();
+        for piece in log.split_inclusive(is_separator) {
+            let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
+            let lower = word.to_lowercase();
+            let is_masked = self.0.contains(&lower) || present.iter().any(|secret| lower.contains(*secret));
+            masked.extend([if is_masked { HIDDEN } else { word }, separator]);
+        }
+        masked
+    }
+}
+
+fn is_separator(character: char) -> bool {
+    !character.is_alphanumeric()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::Body;
+
+    fn masked(body: &'static str, log: &str) -> Option<String> {
+        let message = Message { body: Body::Data(body.into()), ..Message::default() };
+        Some(Masks::new(["$.card"]).unwrap().for_log(&message, [&FormatConfig::default()])?.apply(log))
+    }
+
+    #[test]
+    fn masked_values_are_hidden_however_they_are_quoted() {
+        let body = r#"{"card": ["4111 2222", "Müller", 7, 19.90], "order": 17}"#;
+        for (log, expected) in [
+            (body, r#"{"card": ["*** ***", "***", ***, ***.***], "order": 17}"#),
+            ("card41112222 of MÜLLER\nat a.js:17", "*** of ***\nat a.js:17"),
+            (r"'M\u00fcller' 19.9", r"'***\***' ***.***"),
+        ] {
+            assert_eq!(masked(body, log).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn envelopes_are_opened_and_other_bodies_hide_the_log() {
+        let envelope = r#"{"specversion":"1.0","type":"T","source":"/s","id":"1","data_base64":"eyJjYXJkIjo0fQ=="}"#;
+        assert_eq!(masked(envelope, "card 4").unwrap(), "card ***");
+        assert_eq!(masked("<card>4</card>", "card 4"), None);
+    }
+}

@@ -1,0 +1,133 @@
+//! The configuration of `sprag dev`, and its changes while the host runs.
+
+mod rebuild;
+
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, SystemTime},
+};
+
+use self::rebuild::Builder;
+use super::network::Reached;
+use crate::{
+    cli::{AddressOrOff, DevArgs},
+    config::{self, Config, Listen},
+    failure::Failure,
+    output::{BAD, GOOD, WAITING},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Includes the time, so that saving again retries a file that failed for an external reason. None: unreadable.
+type FileVersion = Option<(SystemTime, Vec<u8>)>;
+
+#[derive(Clone)]
+pub(crate) struct HostSettings {
+    pub config: Config,
+    /// The endpoint is named after the directory instead of being declared.
+    pub has_default_endpoint: bool,
+}
+
+pub(crate) struct DevLoop {
+    args: DevArgs,
+    loaded: FileVersion,
+    listeners: Reached,
+    builder: Option<Builder>,
+}
+
+impl DevLoop {
+    pub(crate) fn new(args: &DevArgs) -> Result<(Self, HostSettings), Failure> {
+        let file = args.dir.join(config::FILE);
+        let dev = Self { args: args.clone(), loaded: version(&file), listeners: Reached::default(), builder: None };
+        let config = if file.exists() { Config::load(&file) } else { Config::for_folder(&args.dir) }?;
+        let settings = dev.settings(config);
+        Ok((dev, settings))
+    }
+
+    fn settings(&self, mut config: Config) -> HostSettings {
+        // Creating a sprag.toml only to grant a handler something must not remove the endpoint that runs it.
+        let name = config::folder_name(&self.args.dir);
+        let needs_endpoint = config.endpoints.is_empty()
+            && !config.handlers.is_empty()
+            && config.entities().all(|entity| entity.as_str() != name);
+        if needs_endpoint {
+            config = config.with_folder(&self.args.dir);
+        }
+        config.host.console = self.args.console.unwrap_or(config.host.console);
+        for (given, configured) in [
+            (self.args.amqp, &mut config.embedded.listen),
+            (self.args.administration, &mut config.embedded.administration),
+        ] {
+            if let Some(AddressOrOff(address)) = given {
+                *configured = Listen { address, is_asked_for: true };
+            }
+        }
+        HostSettings { has_default_endpoint: needs_endpoint || config.file.is_none(), config }
+    }
+
+    /// Replaces port 0 with the port in use before the restart, so that clients can reconnect.
+    pub(super) fn keep_ports(&self, embedded: &mut config::Embedded) {
+        for (address, previous) in [
+            (embedded.listen.address.as_mut(), self.listeners.amqp),
+            (embedded.administration.address.as_mut(), self.listeners.administration),
+            (embedded.tls.as_mut().map(|tls| &mut tls.listen), self.listeners.tls),
+        ] {
+            if let (Some(address), Some(previous)) = (address, previous)
+                && address.port() == 0
+            {
+                address.set_port(previous.port());
+            }
+        }
+    }
+
+    /// Keeps the handlers built, and returns when a different, valid configuration has been saved.
+    pub(super) async fn watch(&mut self, serving: &Config, listeners: &Reached) -> HostSettings {
+        self.listeners = listeners.clone();
+        let out = &serving.host.handlers;
+        if !self.args.no_build && self.builder.as_ref().is_none_or(|builder| builder.out != *out) {
+            self.builder = Builder::start(&self.args.dir, out, self.args.build).inspect_err(Failure::report).ok();
+        }
+        let file = self.args.dir.join(config::FILE);
+        loop {
+            self.wait_for_save(&file).await;
+            match Config::load(&file) {
+                Ok(config) if config.text == serving.text => {
+                    anstream::eprintln!("{GOOD}unchanged{GOOD:#}     {}", config::FILE);
+                }
+                Ok(config) => {
+                    anstream::eprintln!("{WAITING}restarting{WAITING:#}    {} has changed", config::FILE);
+                    if serving.endpoints.iter().any(|endpoint| endpoint.volatile().is_some()) {
+                        tracing::warn!("the restart empties in-memory stores");
+                    }
+                    return self.settings(config);
+                }
+                Err(wrong) => report_rejected(&wrong.into()),
+            }
+        }
+    }
+
+    /// Editors truncate or rename a file before they write it, so a version counts once two polls have seen it.
+    async fn wait_for_save(&mut self, file: &Path) {
+        let mut previous = self.loaded.clone();
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let current = version(file);
+            let is_truncated = current.as_ref().is_some_and(|(_, content)| content.is_empty());
+            if current == previous && current != self.loaded && !is_truncated {
+                self.loaded = current;
+                return;
+            }
+            previous = current;
+        }
+    }
+}
+
+pub(super) fn report_rejected(failure: &Failure) {
+    failure.report();
+    anstream::eprintln!("{BAD}not applied{BAD:#}   {}; the previous configuration stays in use", config::FILE);
+}
+
+fn version(file: &Path) -> FileVersion {
+    Some((fs::metadata(file).ok()?.modified().ok()?, fs::read(file).ok()?))
+}

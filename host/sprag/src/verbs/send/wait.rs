@@ -1,0 +1,208 @@
+//! `send --wait`: follows sent messages to their outcomes.
+
+use std::time::{Duration, Instant};
+
+use serde::{Serialize, de::DeserializeOwned};
+use sprag_core::{
+    ids::{MessageId, SessionId},
+    operations::view::{Endpoint, EventDetail, Listing, PeekedMessage, Sent},
+    outcome::Outcome,
+    time::Timestamp,
+};
+
+use crate::{
+    cli::{self, SendArgs},
+    client::{Client, encode},
+    failure::{Exit, Failure},
+    output::{self, FAINT},
+    verbs::list::show_log,
+};
+
+const NOT_FOUND: &str = "SPR0201";
+const RATE_LIMITED: &str = "SPR0218";
+/// A remote broker may still be forwarding a message that is in no endpoint's queue yet.
+const ROUTING_TIME: Duration = Duration::from_secs(2);
+
+/// A message to follow.
+pub(super) struct Tracked {
+    id: MessageId,
+    session: Option<SessionId>,
+    due: Option<Timestamp>,
+    /// The event that had this id before the send, per endpoint. Its outcome must not be mistaken for the new one.
+    before: Vec<Option<EventDetail>>,
+}
+
+#[derive(Serialize)]
+struct EndpointResult {
+    #[serde(flatten)]
+    detail: EventDetail,
+    /// The outcome is that of an earlier message with the same id.
+    duplicate: bool,
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    sent: &'a Sent,
+    events: &'a [EndpointResult],
+}
+
+pub(super) struct Waiter<'a> {
+    client: &'a Client,
+    args: &'a SendArgs,
+    endpoints: Vec<Endpoint>,
+}
+
+impl<'a> Waiter<'a> {
+    pub(super) fn new(client: &'a Client, args: &'a SendArgs) -> Result<Self, Failure> {
+        let mut endpoints = client.get::<Listing<Endpoint>>("endpoints", &[])?.items;
+        let reads_entity = |endpoint: &Endpoint| {
+            let rest = endpoint.source.as_str().strip_prefix(&args.entity);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        // An entity without a direct reader may forward to any endpoint.
+        if endpoints.iter().any(reads_entity) {
+            endpoints.retain(reads_entity);
+        }
+        Ok(Self { client, args, endpoints })
+    }
+
+    /// Call this before sending the message, which must have an id.
+    pub(super) fn track(&self, message: &sprag_console::wire::NewMessage) -> Result<Tracked, Failure> {
+        let message = message.clone().into_message().map_err(Failure::usage)?;
+        let id = message.message_id.ok_or_else(|| Failure::usage("--wait needs a message id"))?;
+        let before = self.endpoints.iter().map(|endpoint| self.event(endpoint, &id)).collect::<Result<_, _>>()?;
+        Ok(Tracked { id, session: message.session_id, due: message.scheduled_for, before })
+    }
+
+    /// Prints every message's outcomes. A failure takes precedence over an unfinished message in the exit code.
+    pub(super) fn wait(&self, messages: &[(Tracked, Sent)]) -> Result<Exit, Failure> {
+        let (started, sent_at) = (Instant::now(), cli::now());
+        let mut exits = Vec::new();
+        for (message, sent) in messages {
+            let routed_at = message.due.unwrap_or(sent_at).max(sent_at).after(ROUTING_TIME);
+            let (events, problem) = loop {
+                let (is_routed, is_late) = (cli::now() >= routed_at, started.elapsed() >= self.args.timeout);
+                let (events, waiting) = self.poll(message)?;
+                if waiting.is_empty() && (is_routed || events.iter().any(|it| !it.duplicate || message.due.is_none())) {
+                    let problem = events.is_empty().then(|| not_received(&message.id));
+                    break (events, problem);
+                }
+                if is_late {
+                    break (events, Some(timed_out(&message.id, &waiting)));
+                }
+                pause((started.elapsed() / 10).clamp(Duration::from_millis(10), Duration::from_millis(500)));
+            };
+            let report = Report { sent, events: &events };
+            match (self.args.json, &self.args.lines) {
+                (true, None) => output::json(&report)?,
+                (true, Some(_)) => output::json_line(&report)?,
+                (false, _) => events.iter().try_for_each(print)?,
+            }
+            exits.extend(events.iter().map(|result| exit_code(result.detail.event.outcome)));
+            exits.extend(problem.inspect(Failure::report).map(|problem| problem.exit));
+        }
+        Ok([Exit::Failed, Exit::TryAgain].into_iter().find(|exit| exits.contains(exit)).unwrap_or(Exit::Done))
+    }
+
+    /// The results so far, and the endpoints that have yet to process the message.
+    fn poll(&self, message: &Tracked) -> Result<(Vec<EndpointResult>, Vec<&str>), Failure> {
+        let (mut results, mut waiting) = (Vec::new(), Vec::new());
+        for (endpoint, before) in self.endpoints.iter().zip(&message.before) {
+            let mut event = self.event(endpoint, &message.id)?;
+            let progress = |event: &Option<EventDetail>| event.as_ref().map(|it| (it.event.attempts, it.duplicates));
+            if progress(&event) == progress(before) {
+                if self.may_be_queued(endpoint, message)? {
+                    waiting.push(endpoint.endpoint.as_str());
+                    continue;
+                }
+                // An outcome is recorded before its message leaves the queue, so this second read is conclusive.
+                event = self.event(endpoint, &message.id)?;
+            }
+            let Some(detail) = event else { continue };
+            if detail.event.outcome == Outcome::Pending {
+                waiting.push(endpoint.endpoint.as_str());
+            }
+            let duplicate = before.as_ref().is_some_and(|before| before.event.attempts == detail.event.attempts);
+            results.push(EndpointResult { detail, duplicate });
+        }
+        Ok((results, waiting))
+    }
+
+    /// A subscription's filter may have excluded the message. Only one page is read, because pages include bodies.
+    fn may_be_queued(&self, endpoint: &Endpoint, message: &Tracked) -> Result<bool, Failure> {
+        let mut query = vec![("entity", endpoint.source.to_string()), ("limit", "20".to_owned())];
+        let session = message.session.as_ref().filter(|_| endpoint.requires_session == Some(true));
+        query.extend(session.map(|session| ("session", session.to_string())));
+        let page: Listing<PeekedMessage> = self.get("peek", &query)?;
+        Ok(page.next.is_some() || page.items.iter().any(|it| it.message.message_id.as_ref() == Some(&message.id)))
+    }
+
+    fn event(&self, endpoint: &Endpoint, id: &MessageId) -> Result<Option<EventDetail>, Failure> {
+        match self.get(&format!("events/{}", encode(id.as_str())), &[("endpoint", endpoint.endpoint.to_string())]) {
+            Err(failure) if failure.code.as_deref() == Some(NOT_FOUND) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Retries once: polling can reach a token's rate limit, and `sprag dev` closes connections when it restarts.
+    fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)]) -> Result<T, Failure> {
+        match self.client.get(path, query) {
+            Err(failure) if failure.exit == Exit::TryAgain || failure.code.as_deref() == Some(RATE_LIMITED) => {
+                pause(Duration::from_secs(1));
+                self.client.get(path, query)
+            }
+            result => result,
+        }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the interval of a bounded poll")]
+fn pause(time: Duration) {
+    std::thread::sleep(time);
+}
+
+fn exit_code(outcome: Outcome) -> Exit {
+    match outcome {
+        Outcome::Completed | Outcome::Skipped | Outcome::Handoff => Exit::Done,
+        Outcome::Failed | Outcome::DeadLettered | Outcome::Unsupported => Exit::Failed,
+        Outcome::Pending | Outcome::Deferred => Exit::TryAgain,
+    }
+}
+
+fn not_received(id: &MessageId) -> Failure {
+    Failure::failed(format!("{} was sent, but no endpoint of this host recorded it", output::id(id.as_str())))
+        .help("the entity has no reader, a filter excluded the message, or its envelope repeats an earlier id; see `sprag endpoints`")
+}
+
+fn timed_out(id: &MessageId, endpoints: &[&str]) -> Failure {
+    let at = if endpoints.is_empty() { String::new() } else { format!(" at {}", endpoints.join(", ")) };
+    Failure::new(Exit::TryAgain, format!("timed out: {} was sent but has no outcome yet{at}", output::id(id.as_str())))
+        .help("raise --timeout, or look for a paused endpoint or missing handler with `sprag endpoints`")
+}
+
+fn print(EndpointResult { detail, duplicate }: &EndpointResult) -> Result<(), Failure> {
+    let event = &detail.event;
+    let (id, endpoint) = (output::id(event.event_id.as_str()), output::id(event.endpoint.as_str()));
+    let (outcome, style) = (event.outcome.name(), output::of_outcome(event.outcome));
+    if *duplicate {
+        return output::line(&format!("{FAINT}duplicate{FAINT:#} {id} at {endpoint}: already {outcome}"));
+    }
+    let attempt = detail.history.iter().rfind(|entry| entry.started_at.is_some());
+    let error = event.error.as_ref().or_else(|| attempt?.error.as_ref());
+    let why = error.map(|error| format!("{}: {}", error.kind, error.text)).or_else(|| event.reason.clone());
+    let why = why.map(|why| format!(": {}", output::safe(&why).replace('\n', "\n  "))).unwrap_or_default();
+    output::line(&format!("{style}{outcome}{style:#} {id} at {endpoint}{why}"))?;
+    attempt.into_iter().try_for_each(show_log)?;
+    match (event.outcome, detail.retry_at) {
+        (Outcome::Failed, Some(at)) => anstream::eprintln!("it will be retried at {at}"),
+        (Outcome::Failed, None) => {
+            anstream::eprintln!("fix the cause, then run `sprag resubmit {id} --endpoint {endpoint}`");
+        }
+        (Outcome::Deferred, _) => {
+            anstream::eprintln!("it is parked behind another event; see `sprag sessions --blocked`")
+        }
+        _ => {}
+    }
+    Ok(())
+}
