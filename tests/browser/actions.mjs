@@ -48,7 +48,7 @@ export function actions(world) {
     page.on("request", (request) => { if (request.method() === "POST") keys.push(request.headers()["idempotency-key"]); });
     await press(page, "Resubmit");
     await confirm(page, "Resubmit", { reason: "" });
-    await page.getByRole("dialog").getByText("Reason is needed").waitFor();
+    await page.getByRole("dialog").getByText("Reason is required").waitFor();
     assert.deepEqual(keys, [], "nothing was sent");
     await page.keyboard.press("Escape");
     await page.getByRole("dialog").waitFor({ state: "detached" });
@@ -86,7 +86,7 @@ export function actions(world) {
     const page = await event(world, "b2");
     await press(page, "Edit and resubmit");
     await confirm(page, "Resubmit with this body", { Body: "never", reason: "a typo" });
-    await page.getByText("Before it was changed").waitFor();
+    await page.getByText("Original message").waitFor();
     await page.locator("main .timeline").getByText("with another body").waitFor();
     await press(page, "Resubmit the original");
     await confirm(page, "Resubmit the original");
@@ -99,8 +99,8 @@ export function actions(world) {
     await host.send("work", message("c1", "cora", "ok"));
     await host.outcome("c1", "completed");
     const page = await event(world, "c1");
-    await press(page, "Again");
-    await page.getByRole("dialog").getByText("not kept any more").waitFor();
+    await press(page, "Run again");
+    await page.getByRole("dialog").getByText("no longer stored").waitFor();
     await confirm(page, "Run again", { Body: "ok" });
     const runs = await until("it has run twice", async () => {
       const { history } = await host.get("events/c1?endpoint=work");
@@ -115,7 +115,7 @@ export function actions(world) {
     await host.send("work", message("d1", "dora", "never"));
     await host.outcome("d1", "failed");
     const page = await event(world, "d1");
-    await press(page, "To another endpoint");
+    await press(page, "Copy to endpoint");
     await confirm(page, "Send a copy", { Endpoint: "other" });
     await toast(page, "A copy was sent");
     const copy = await until("the copy has run there", async () => (await host.get("events?endpoint=other&outcome=failed")).items.find((it) => it.session === "dora"));
@@ -132,11 +132,11 @@ export function actions(world) {
     await host.send("work", message("x1", "xena", "never"));
     await host.outcome("x1", "failed");
     const page = await event(world, "x1");
-    await press(page, "To another endpoint");
+    await press(page, "Copy to endpoint");
     await confirm(page, "Send a copy", { Endpoint: "other" });
     await host.outcome("x1", "failed", "other");
     await page.reload();
-    const left = page.getByRole("list", { name: "Messages that left" });
+    const left = page.getByRole("list", { name: "Published messages" });
     await left.getByText("to other").waitFor();
     await left.getByRole("link", { name: "other" }).click();
     await loaded(page, /endpoint=other/);
@@ -160,7 +160,7 @@ export function actions(world) {
     await go(page, host, "events");
     await page.getByRole("button", { name: "Import…" }).click();
     await page.getByRole("dialog").getByLabel("File").setInputFiles(path);
-    await page.getByRole("dialog").getByRole("button", { name: "Send it" }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Send" }).click();
     const link = page.locator("#notes .toast").getByRole("link");
     const id = await link.textContent();
     await host.outcome(id, "completed");
@@ -177,7 +177,7 @@ export function actions(world) {
     const page = await event(world, "z2");
     await page.getByRole("button", { name: "Check deferred message" }).click();
     await page.getByText("its message is there").waitFor();
-    await page.getByRole("table", { name: "Places that were looked at" }).getByText(/found as \d+/).waitFor();
+    await page.getByRole("table", { name: "Searched queues" }).getByText(/found as \d+/).waitFor();
     assert.equal(await page.getByRole("button", { name: "Skip tracking record" }).count(), 0);
     await close(page);
   });
@@ -203,11 +203,11 @@ export function actions(world) {
     await host.send("work", message("k1", "kira", "never"), message("k2", "kira", "ok"), message("k3", "kira", "ok"));
     await host.outcome("k3", "deferred");
     const first = await event(world, "k1");
-    await first.getByText("It blocks its session").waitFor();
+    await first.getByText("This event blocks its session").waitFor();
     await first.getByText("2 messages wait behind it").waitFor();
-    assert.deepEqual(await offered(first), ["Resubmit", "Edit and resubmit", "To another endpoint", "Skip", "Export"]);
+    assert.deepEqual(await offered(first), ["Resubmit", "Edit and resubmit", "Copy to endpoint", "Skip", "Export"]);
     const second = await event(world, "k2");
-    await second.getByText("It waits behind another event").waitFor();
+    await second.getByText("Parked behind another event").waitFor();
     assert.ok(!(await offered(second)).includes("Resubmit"), "a deferred one runs in its turn");
     assert.ok((await offered(second)).includes("Skip"));
     // The page that only looks on follows what happens, and is told of actions that are still open.
@@ -215,7 +215,7 @@ export function actions(world) {
     assert.equal(paused.status, 200, JSON.stringify(paused));
     const { json: { id } } = await host.post("events/k1/skip", { endpoint: "work", reason: "by somebody else" });
     await first.getByText(`Action ${id} is open`).waitFor();
-    assert.deepEqual(await offered(first), ["To another endpoint", "Export"]);
+    assert.deepEqual(await offered(first), ["Copy to endpoint", "Export"]);
     await host.post("endpoints/work/resume", {});
     await toast(first, "skip:");
     await first.locator("main .facts").getByText("skipped", { exact: true }).first().waitFor();
@@ -236,8 +236,8 @@ export function actions(world) {
       await page.getByRole("button", { name: /Show the payload/ }).click();
       const shown = page.locator(".payload pre");
       assert.deepEqual(JSON.parse(await shown.textContent()), { card: "***", total: 3 });
-      await page.getByRole("button", { name: "Show all of it" }).click();
-      assert.deepEqual(JSON.parse(await page.getByLabel("Whole payload").textContent()), { card: "4111", total: 3 });
+      await page.getByRole("button", { name: "Show unmasked" }).click();
+      assert.deepEqual(JSON.parse(await page.getByLabel("Unmasked payload").textContent()), { card: "4111", total: 3 });
       assert.ok((await host.get("audit")).items.some((it) => it.verb === "export-unmasked" && it.target === "m1"));
       await close(page);
     } finally {
@@ -282,7 +282,7 @@ export function actions(world) {
     await host.send("jobs", { id: "h3", session: "h3", type: "Conformance", body });
     await host.outcome("h3", "failed", "jobs");
     const page = await event(world, "h3", "jobs");
-    await page.getByText("It blocks its session").waitFor();
+    await page.getByText("This event blocks its session").waitFor();
     await press(page, "Complete handoff");
     await confirm(page, "Complete handoff", { reason: "the bank said yes" });
     await host.outcome("h3", "completed", "jobs");
@@ -336,7 +336,7 @@ export function actions(world) {
     assert.equal(await page.locator("tbody tr").count(), 1);
     const { target } = (await host.get("audit?verb=skip-group")).items[0];
     await go(page, host, "audit");
-    await page.getByLabel("On", { exact: true }).fill(target);
+    await page.getByLabel("Target", { exact: true }).fill(target);
     await page.keyboard.press("Enter");
     await until("only what was done to the group is left", async () => await page.locator("tbody tr").count() === 1);
     await close(page);
@@ -354,12 +354,12 @@ export function actions(world) {
     const due = await page.locator("tbody time[datetime]").evaluateAll((times) => times.map((it) => it.dateTime));
     assert.deepEqual(due, due.toSorted(), "the next one first");
     assert.equal(await page.locator("tbody tr", { hasText: "t3" }).locator("td.id a").count(), 0, "no endpoint reads its queue, so it has no event to go to");
-    await page.getByRole("button", { name: "Look at t1" }).click();
+    await page.getByRole("button", { name: "View t1" }).click();
     await page.getByRole("dialog").getByRole("button", { name: /Show the payload/ }).click();
     await page.getByRole("dialog").locator("pre").getByText("ok").waitFor();
     await page.keyboard.press("Escape");
     await page.getByRole("button", { name: "Cancel t1" }).click();
-    await confirm(page, "Cancel it", { reason: null });
+    await confirm(page, "Cancel message", { reason: null });
     await toast(page, "Cancelled: 1 message");
     await page.getByRole("button", { name: "Cancel t1" }).waitFor({ state: "detached" });
     assert.equal((await host.get("scheduled")).items.some((it) => it.event_id === "t1"), false);
@@ -374,7 +374,7 @@ export function actions(world) {
     const page = await tab(browser, host);
     await go(page, host, "dead-letters");
     await page.locator("tbody tr", { hasText: "unreadable" }).first().waitFor();
-    await page.getByRole("button", { name: "Look at l2" }).click();
+    await page.getByRole("button", { name: "View l2" }).click();
     await page.getByRole("dialog").getByRole("button", { name: /Show the payload/ }).click();
     await page.getByRole("dialog").locator("pre").getByText("no such form").waitFor();
     await page.keyboard.press("Escape");
@@ -385,7 +385,7 @@ export function actions(world) {
     await page.getByRole("button", { name: "Replay l1" }).click();
     await page.getByRole("dialog").getByText("it runs again").waitFor();
     await confirm(page, "Replay", { reason: null });
-    await toast(page, "Put back: 1 message");
+    await toast(page, "Replayed: 1 message");
     const runs = async () => (await host.get("events/l1?endpoint=jobs")).history.filter((it) => it.kind === "run").length;
     await until("it has run again, as the dialog said", async () => await runs() === 2);
     await until("the audit has it", async () => (await host.get("audit")).items.some((it) => it.verb.includes("replay") && it.count === 1));
@@ -397,7 +397,7 @@ export function actions(world) {
     assert.equal(open.status, 202, JSON.stringify(open));
     await page.getByRole("button", { name: /^Replay all of jobs/ }).click();
     await confirm(page, "Replay", { reason: null });
-    await toast(page, "Left where it was: 1 message");
+    await toast(page, "Not replayed: 1 message");
     await host.post("endpoints/jobs/resume", {});
     await close(page);
   });
@@ -414,7 +414,7 @@ export function actions(world) {
     await page.getByText("no such queue").waitFor();
     await page.getByRole("button", { name: "Retry message 7" }).click();
     await confirm(page, "Retry", { reason: null });
-    await toast(page, "its line in the audit could not be written: the disk is full");
+    await toast(page, "its audit entry could not be written: the disk is full");
     await page.getByRole("button", { name: "Drop message 7" }).click();
     await confirm(page, "Drop", { reason: null });
     await until("both were asked", () => asked.length === 2);
@@ -471,7 +471,7 @@ export function actions(world) {
     await one.getByRole("dialog").getByRole("button", { name: "Skip", exact: true }).click();
     await host.outcome("race1", "skipped");
     await two.getByRole("dialog").getByRole("button", { name: "Resubmit", exact: true }).click();
-    await two.getByRole("dialog").getByRole("alert").getByText("Conflict: nothing was changed by you").waitFor();
+    await two.getByRole("dialog").getByRole("alert").getByText("Conflict: your action had no effect").waitFor();
     await two.getByRole("dialog").getByText(/skipped since/).waitFor();
     await two.keyboard.press("Escape");
     assert.equal((await host.get("events/race1?endpoint=work")).outcome, "skipped");
@@ -493,7 +493,7 @@ export function actions(world) {
     });
     await press(page, "Skip");
     await confirm(page, "Skip");
-    await page.getByRole("dialog").getByRole("alert").getByText("It is under way already").waitFor();
+    await page.getByRole("dialog").getByRole("alert").getByText("Request already in progress").waitFor();
     await page.getByRole("dialog").getByRole("button", { name: "Skip", exact: true }).click();
     await host.outcome("early1", "skipped");
     assert.equal(keys[0], keys[1]);

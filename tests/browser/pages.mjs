@@ -27,7 +27,7 @@ export function pages(world) {
     await page.goto(host.address);
     await page.getByLabel("Token").fill("wrong");
     await page.getByRole("button", { name: "Sign in" }).click();
-    await page.getByRole("alert").getByText("This token is not known here").waitFor();
+    await page.getByRole("alert").getByText("Invalid token").waitFor();
     await page.getByLabel("Token").fill(host.token);
     await page.keyboard.press("Enter");
     await page.getByRole("heading", { name: "Overview" }).waitFor();
@@ -68,7 +68,7 @@ export function pages(world) {
       assert.ok((await note.locator("p").count()) >= 2, `${path}: ${await note.textContent()}`);
     }
     await page.goto(`${host.address}/#/nowhere`);
-    await page.getByRole("alert").getByText("There is no such page").waitFor();
+    await page.getByRole("alert").getByText("Page not found").waitFor();
     await close(page);
   });
 
@@ -104,7 +104,7 @@ export function pages(world) {
     await page.getByRole("button", { name: "Hide" }).click();
     assert.equal(await page.locator(".payload pre").count(), 0);
     assert.equal(await page.locator("main time").first().getAttribute("title").then((title) => /^\d{4}-\d\d-\d\dT/.test(title)), true, "the exact time is in the title");
-    await shows("events/nothing-like-this", "There is no such event");
+    await shows("events/nothing-like-this", "Event not found");
     await close(page);
   });
 
@@ -123,7 +123,7 @@ export function pages(world) {
     await page.getByText("p1", { exact: true }).waitFor();
     await page.locator("main").getByLabel("Session").fill("nobody");
     await page.keyboard.press("Enter");
-    await page.getByText("No event is like that").waitFor();
+    await page.getByText("No matching events").waitFor();
     await go(page, host, "events?session=paula&since=1h&type=Work&error=as+it+is");
     await page.locator("tbody tr").first().waitFor();
     assert.deepEqual(await page.locator("tbody td.id").allTextContents(), ["p2"]);
@@ -150,7 +150,7 @@ export function pages(world) {
     await page.keyboard.press("Escape");
     assert.notEqual(await page.evaluate(() => document.activeElement.id), "search");
     await page.keyboard.press("?");
-    await page.getByRole("dialog", { name: "Keys" }).waitFor();
+    await page.getByRole("dialog", { name: "Keyboard shortcuts" }).waitFor();
     await page.keyboard.press("Escape");
     await page.getByRole("dialog").waitFor({ state: "detached" });
     await page.keyboard.press("j");
@@ -209,21 +209,21 @@ export function pages(world) {
     await go(page, host, "endpoints");
     await page.locator("tbody tr", { hasText: "other" }).getByRole("link", { name: "2", exact: true }).click();
     await loaded(page, /waiting\?entity=other/);
-    await page.getByRole("button", { name: "Look at w2" }).waitFor();
+    await page.getByRole("button", { name: "View w2" }).waitFor();
     assert.deepEqual(await page.locator("tbody td.id").allTextContents(), ["w1", "w2"]);
-    await page.getByRole("button", { name: "Look at w1" }).click();
+    await page.getByRole("button", { name: "View w1" }).click();
     await page.getByRole("dialog").getByRole("button", { name: /Show the payload/ }).click();
     await page.getByRole("dialog").locator("pre").getByText("ok").waitFor();
     await page.keyboard.press("Escape");
     // It has no record yet, and its page says where it is.
     await go(page, host, "events/w1?endpoint=other");
-    await page.getByText("There is no such event").waitFor();
-    await page.locator("main").getByRole("link", { name: "waits" }).click();
+    await page.getByText("Event not found").waitFor();
+    await page.locator("main").getByRole("link", { name: "waiting" }).click();
     await page.locator("tbody tr", { hasText: "other" }).getByRole("link", { name: "other" }).click();
-    await page.getByRole("button", { name: "Look at w1" }).waitFor();
+    await page.getByRole("button", { name: "View w1" }).waitFor();
     await host.post("endpoints/other/resume", {});
     await host.outcome("w2", "completed", "other");
-    await page.getByText("Nothing waits here").waitFor();
+    await page.getByText("No queued messages").waitFor();
     await close(page);
   });
 
@@ -263,10 +263,10 @@ export function pages(world) {
     await page.getByRole("status").getByText("connected").waitFor();
     await host.send("work", message("live-1", "lively", "ok"));
     await page.locator("tbody tr", { hasText: "live-1" }).first().waitFor();
-    await page.getByRole("button", { name: "Hold" }).click();
+    await page.getByRole("button", { name: "Pause" }).click();
     await host.send("work", message("live-2", "lively", "ok"));
     await host.outcome("live-2", "completed");
-    const go_on = page.getByRole("button", { name: /^Go on \(\d+ new\)/ });
+    const go_on = page.getByRole("button", { name: /^Resume \(\d+ new\)/ });
     await go_on.waitFor();
     assert.equal(await page.locator("tbody tr", { hasText: "live-2" }).count(), 0, "what is looked at stands still");
     await go_on.click();
@@ -296,12 +296,12 @@ export function pages(world) {
     const { host, browser } = world;
     const page = await tab(browser, host, { viewport: { width: 390, height: 760 } });
     await go(page, host, "events?session=fern");
-    await page.getByText("No event is like that").waitFor();
+    await page.getByText("No matching events").waitFor();
     await host.send("work", message("fern-1", "fern", "ok"));
     await page.getByText("fern-1", { exact: true }).waitFor();
     await page.route("**/api/events?*", (route) => route.abort());
-    await page.getByRole("button", { name: "Load this page again" }).click();
-    await page.getByRole("alert").getByText(/This is how it was at \d\d:\d\d:\d\d/).waitFor();
+    await page.getByRole("button", { name: "Refresh this page" }).click();
+    await page.getByRole("alert").getByText(/Refresh failed; showing data from \d\d:\d\d:\d\d/).waitFor();
     await page.getByText("fern-1", { exact: true }).waitFor();
     await page.unroute("**/api/events?*");
     await page.getByRole("button", { name: "Try again" }).click();
@@ -320,11 +320,11 @@ export function pages(world) {
     assert.match(page.url(), /digest=/);
     // Who filters goes on in the same field.
     await page.waitForFunction(() => document.activeElement.id === "f-outcome" && document.activeElement.value === "failed");
-    await page.getByRole("button", { name: /Take the filter away: version/ }).click();
+    await page.getByRole("button", { name: /Remove filter: version/ }).click();
     await loaded(page, (url) => !url.href.includes("digest="));
     await page.locator("main").getByLabel("Until").fill("1h");
     await page.keyboard.press("Enter");
-    await page.getByText("No event is like that").waitFor();
+    await page.getByText("No matching events").waitFor();
     await page.locator("main").getByLabel("Until").fill("never");
     await page.keyboard.press("Enter");
     await page.getByRole("alert").getByText(/never/).waitFor();

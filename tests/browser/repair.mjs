@@ -26,7 +26,7 @@ export function repair(world) {
     await press(page, "Edit and resubmit");
     const shown = await page.getByRole("dialog").getByLabel("Body").inputValue();
     await confirm(page, "Resubmit with this body", { Body: shown.replace("note", "memo") });
-    await page.getByText("Before it was changed").waitFor();
+    await page.getByText("Original message").waitFor();
     const [download] = await Promise.all([page.waitForEvent("download"), press(page, "Export")]);
     const buffer = Buffer.from(`\ufeff${readFileSync(await download.path(), "utf8")}`, "utf16le");
 
@@ -35,7 +35,7 @@ export function repair(world) {
     await page
       .getByLabel("File", { exact: true })
       .setInputFiles({ name: "e.json", mimeType: "application/json", buffer });
-    await confirm(page, "Send it", { Endpoint: "other", reason: null });
+    await confirm(page, "Send", { Endpoint: "other", reason: null });
     const copy = await until(
       "the import has failed",
       async () => (await host.get("events?endpoint=other&session=exact&outcome=failed")).items[0],

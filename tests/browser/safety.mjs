@@ -70,7 +70,7 @@ export function safety(world) {
     await close(page);
     const second = await tab(browser, host, { token: null });
     await second.goto(link);
-    await second.getByText("This link was used already").waitFor();
+    await second.getByText("This link was already used").waitFor();
     await second.context().close();
   });
 
@@ -110,10 +110,10 @@ export function safety(world) {
     await page.getByRole("dialog").getByLabel("Reason").fill("no right");
     await page.getByRole("dialog").getByRole("button", { name: "Skip" }).click();
     await page.getByRole("dialog").getByText("Your role does not allow this").waitFor();
-    await page.getByRole("dialog").getByText(/needs the role operator or owner/).waitFor();
+    await page.getByRole("dialog").getByText(/requires the operator or owner role/).waitFor();
     me.role = "reader";
     await page.reload();
-    await page.getByText("actions need the role operator").waitFor();
+    await page.getByText("actions require the operator role").waitFor();
     assert.deepEqual(await page.getByRole("group", { name: "Actions" }).getByRole("button", { disabled: false }).allInnerTexts(), ["Export"]);
     await close(page);
   });
@@ -125,7 +125,7 @@ export function safety(world) {
     const { token } = JSON.parse(made.stdout);
     const page = await tab(browser, host, { token });
     await go(page, host, "events/q1?endpoint=work");
-    await page.getByText("actions need the role operator").waitFor();
+    await page.getByText("actions require the operator role").waitFor();
     assert.deepEqual(await page.getByRole("group", { name: "Actions" }).getByRole("button", { disabled: false }).allInnerTexts(), ["Export"]);
     // The host itself refuses, whatever a page offers.
     const answer = await fetch(`${host.address}/api/events/q1/skip`, { method: "POST", body: "{\"reason\":\"no\"}", headers: { authorization: `Bearer ${token}`, "content-type": "application/json" } });
@@ -141,7 +141,7 @@ export function safety(world) {
     await page.getByRole("link", { name: "Overview" }).click();
     await page.getByRole("heading", { level: 1, name: "Overview" }).waitFor();
     await page.getByRole("navigation", { name: "Pages" }).getByRole("link", { name: "Events" }).click();
-    await page.getByRole("alert").getByText("The host does not answer").waitFor();
+    await page.getByRole("alert").getByText("Cannot reach the host").waitFor();
     await page.unroute("**/api/events?*");
     await page.getByRole("button", { name: "Try again" }).click();
     await page.locator("tbody tr").first().waitFor();

@@ -234,7 +234,7 @@ fn a_database_that_stands_still_fails_no_transfer() {
     host.send("transfers", &transfers);
     until("some are done", PATIENCE, || (booked(&host) > 20).then_some(()));
     server.freeze();
-    until("runs are given back", PATIENCE, || host.log().contains("put back").then_some(()));
+    until("runs are given back", PATIENCE, || host.log().contains("released for redelivery").then_some(()));
     server.thaw();
     until_none_is_left("transfers to be booked", || transfers.len() - booked(&host), || host.log());
     assert_eq!(host.items("/api/events?outcome=failed"), [] as [Value; 0]);

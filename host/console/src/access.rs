@@ -31,15 +31,15 @@ pub(crate) const SIGNED_IN: Duration = Duration::from_secs(12 * 60 * 60);
 const MOST: usize = 1_000;
 const LONGEST_NAME: usize = 64;
 
-/// What a token's holder may do. Each may do what those before it may.
+/// A token's permissions. Each role includes the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Sees everything but tokens.
+    /// Views everything except tokens, handler logs and masked data.
     Reader,
-    /// Acts on messages and endpoints, and sends.
+    /// Sends messages, acts on events and endpoints, and views handler logs.
     Operator,
-    /// Makes and revokes tokens, purges inboxes.
+    /// Manages tokens, purges data, takes backups and views masked data.
     Owner,
 }
 
@@ -53,16 +53,16 @@ impl Role {
     }
 }
 
-/// Who asks, as the token says.
+/// The authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Access {
     pub name: String,
     pub role: Role,
-    /// The only endpoint that is seen and acted on; null: all of them.
+    /// The endpoint that the token is restricted to; null for all endpoints.
     pub endpoint: Option<EndpointName>,
-    /// When it ends by itself; null: it does not.
+    /// Expiry time; null if it never expires.
     pub expires_at: Option<Time>,
-    /// The one-time link that it came by, as the audit trail names it; null: none.
+    /// The sign-in link that was used, as named in the audit log.
     pub link: Option<String>,
     #[serde(skip)]
     pub(crate) ground: Ground,
@@ -122,7 +122,7 @@ impl Access {
     }
 }
 
-/// A token as it is listed: everything but itself.
+/// A token without its secret value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TokenLine {
     pub name: String,
@@ -133,13 +133,13 @@ pub struct TokenLine {
     pub expires_at: Option<Time>,
 }
 
-/// A token that has just been made. It is shown this once.
+/// A new token. Its value is returned only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NewToken {
     pub token: String,
     #[serde(flatten)]
     pub line: TokenLine,
-    /// As in an action that takes effect at once.
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
 }
 
@@ -147,9 +147,9 @@ pub struct NewToken {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Revoked {
     pub count: u64,
-    /// Tokens that were made under its name. They go on: a program's is not to stop because who made it has left.
+    /// Tokens created with this one. They stay valid, so that services outlive their creator's access.
     pub made: Vec<String>,
-    /// As in an action that takes effect at once.
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
 }
 

@@ -84,7 +84,7 @@ pub(crate) async fn authenticated(State(shared): State<Arc<Shared>>, mut request
 /// The host's own tokens first: they need nobody else.
 async fn whose(shared: &Shared, shown: Option<&str>) -> Result<Access, Problem> {
     let Some(token) = shown else {
-        let detail = "send the header `Authorization: Bearer TOKEN`; the host's own token is in .sprag/host.json, `sprag token create` makes others";
+        let detail = "send the header `Authorization: Bearer TOKEN`; the host's own token is in .sprag/host.json, and `sprag token create` creates more";
         return Err(Problem::new(UNAUTHORIZED, detail));
     };
     if let Some(access) = shared.tokens.whose(token) {
@@ -132,7 +132,7 @@ pub(crate) async fn tagged(request: Request, next: Next) -> Response {
     let body = match to_bytes(body, LARGEST_TAGGED).await {
         Ok(body) => body,
         Err(error) => {
-            let detail = format!("the answer could not be read: {error}");
+            let detail = format!("cannot read the response body: {error}");
             return Problem::new((StatusCode::INTERNAL_SERVER_ERROR, "SPR0299"), detail).into_response();
         }
     };

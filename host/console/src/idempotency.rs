@@ -109,7 +109,7 @@ pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, ne
     }
     let (parts, body) = response.into_parts();
     let Ok(body) = to_bytes(body, LARGEST_ANSWER).await else {
-        return Problem::new((StatusCode::INTERNAL_SERVER_ERROR, "SPR0299"), "the answer could not be read")
+        return Problem::new((StatusCode::INTERNAL_SERVER_ERROR, "SPR0299"), "cannot read the response body")
             .into_response();
     };
     unanswered.1 = None;

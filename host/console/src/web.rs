@@ -78,7 +78,7 @@ pub(crate) fn pages(shared: &Arc<Shared>) -> Router<Arc<Shared>> {
 async fn file(Path(name): Path<String>, headers: HeaderMap) -> Response {
     match FILES.iter().find(|file| file.name == name) {
         Some(file) => serve(file, &headers),
-        None => Problem::new(NO_SUCH_PLACE, format!("there is nothing at /app/{name}")).into_response(),
+        None => Problem::new(NO_SUCH_PLACE, format!("/app/{name} was not found")).into_response(),
     }
 }
 

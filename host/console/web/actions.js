@@ -7,13 +7,13 @@ const AGAIN = 1_000;
 const pause = () => new Promise((resolve) => { setTimeout(resolve, AGAIN); });
 
 // For a button that changes something.
-export const operator = () => (may("operator") ? {} : { disabled: true, title: "This needs the role operator" });
+export const operator = () => (may("operator") ? {} : { disabled: true, title: "Requires the operator role" });
 
-export const failed = (error) => notify("bad", `${error.title ?? "It did not work"}: ${error.message}`);
+export const failed = (error) => notify("bad", `${error.title ?? "Request failed"}: ${error.message}`);
 
 // What takes effect at once.
 export function tellDone({ audit_error: unaudited }, ...words) {
-  if (unaudited) notify("bad", `It is done, but its line in the audit could not be written: ${unaudited}`);
+  if (unaudited) notify("bad", `The action succeeded, but its audit entry could not be written: ${unaudited}`);
   else notify("good", ...words);
 }
 
@@ -21,7 +21,7 @@ export function tellDone({ audit_error: unaudited }, ...words) {
 export function tellAction(action) {
   if (action.state === "applied") notify("good", `${action.kind}: ${action.text ?? "applied"}`);
   else if (action.state === "conflict") notify("bad", `Conflict, ${action.kind} was not applied: ${action.text}`);
-  else notify("plain", `${action.kind} is accepted and still open: it is applied when its session's turn comes (action ${action.id}).`);
+  else notify("plain", `${action.kind} is queued and will be applied when its session is next processed (action ${action.id}).`);
 }
 
 // An action when it has ended, however long that takes.

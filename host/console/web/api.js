@@ -22,7 +22,7 @@ const UNDER_WAY = "SPR0217";
 // `status` 0: no answer at all.
 export class ApiError extends Error {
   constructor(status, problem) {
-    super(problem.detail ?? problem.title ?? `the host answered ${status}`);
+    super(problem.detail ?? problem.title ?? `the host returned ${status}`);
     this.status = status;
     this.title = problem.title;
     this.code = problem.code;
@@ -44,8 +44,8 @@ export async function whoAmI() {
 
 function forbidden(problem) {
   const own = me.role ? ` Your token has the role ${me.role}.` : "";
-  const needed = /role|operator|owner/.test(problem.detail ?? "") ? "" : " It needs the role operator or owner.";
-  return { ...problem, title: "Your role does not allow this", detail: `${problem.detail ?? ""}${needed}${own} An owner can make another token: sprag token create.` };
+  const needed = /role|operator|owner/.test(problem.detail ?? "") ? "" : " It requires the operator or owner role.";
+  return { ...problem, title: "Your role does not allow this", detail: `${problem.detail ?? ""}${needed}${own} An owner can create another token: sprag token create.` };
 }
 
 async function ask(path, options = {}) {
@@ -57,7 +57,7 @@ async function ask(path, options = {}) {
     response = await fetch(`/api/${path}`, { ...options, headers, cache: "no-store", credentials: "omit", redirect: "error" });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new ApiError(0, { title: "The host does not answer", detail: "Is it still running? Look at its log, or start it with `sprag run`." });
+    throw new ApiError(0, { title: "Cannot reach the host", detail: "Check its log, or start it with `sprag run`." });
   }
   if (response.ok) return response;
   let problem = {};
@@ -67,7 +67,7 @@ async function ask(path, options = {}) {
     signedOut.dispatchEvent(new Event("out"));
   }
   if (response.status === 403) problem = forbidden(problem);
-  if (problem.code === UNDER_WAY) problem = { ...problem, title: "It is under way already", detail: "The host has not answered the first request yet. Try again in a moment: you get its answer." };
+  if (problem.code === UNDER_WAY) problem = { ...problem, title: "Request already in progress", detail: "The first request has not finished. Try again shortly to get its result." };
   throw new ApiError(response.status, problem);
 }
 

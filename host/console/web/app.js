@@ -49,7 +49,7 @@ class Life {
         await this.refresh();
         if (!this.over) fresh(this);
       } catch (error) {
-        if (!this.over) document.querySelector("#stale").replaceChildren(problem({ title: `This is how it was at ${document.querySelector("#fresh").textContent}`, message: error.message }, this.again));
+        if (!this.over) document.querySelector("#stale").replaceChildren(problem({ title: `Refresh failed; showing data from ${document.querySelector("#fresh").textContent}`, message: error.message }, this.again));
       }
     });
     return this.#loading;
@@ -110,7 +110,7 @@ async function render() {
   main.setAttribute("aria-busy", "true");
   try {
     if (!page) {
-      place.append(problem({ title: "There is no such page", message: "Choose one at the side." }));
+      place.append(problem({ title: "Page not found", message: "Choose a page from the menu." }));
       return;
     }
     page.render(place, rest, mine);
@@ -160,17 +160,17 @@ function frame() {
     list.push(h("li", {}, h("a", { href: `#/${page.path}`, title: `g ${page.key}` }, page.title)));
   }
   document.body.replaceChildren(
-    h("a", { class: "skip", href: "#main", onclick: (event) => { event.preventDefault(); document.querySelector("main").focus(); } }, "To the content"),
+    h("a", { class: "skip", href: "#main", onclick: (event) => { event.preventDefault(); document.querySelector("main").focus(); } }, "Skip to content"),
     h("header", { id: "top" },
       h("a", { class: "brand", href: "#/overview" }, "Sprag"),
       h("form", { role: "search", "aria-label": "Events", onsubmit: (event) => { event.preventDefault(); location.hash = address("events", { id: search.value.trim() }); } }, search, h("kbd", { "aria-hidden": "true" }, "/")),
       h("div", { class: "who" },
-        h("span", { id: "fresh", class: "hint", title: "When this page was loaded last. It does so by itself while you look." }),
-        button(icon("M13.5 2v4.5H9l1.7-1.7A4 4 0 1 0 12 8h2a6 6 0 1 1-1.9-4.4z"), () => life.again(), { class: "quiet", id: "refresh", "aria-label": "Load this page again", title: "Load again (r)" }),
+        h("span", { id: "fresh", class: "hint", title: "Last refresh. The page refreshes automatically." }),
+        button(icon("M13.5 2v4.5H9l1.7-1.7A4 4 0 1 0 12 8h2a6 6 0 1 1-1.9-4.4z"), () => life.again(), { class: "quiet", id: "refresh", "aria-label": "Refresh this page", title: "Refresh (r)" }),
         me.name && h("span", { id: "me" }, me.name, me.role && h("span", { class: "badge plain" }, me.role), me.endpoint && h("span", { class: "hint" }, ` at ${me.endpoint}`)),
         button(icon("M8 1a7 7 0 1 0 0 14A7 7 0 0 0 8 1zm0 2v10A5 5 0 0 1 8 3z"), switchTheme, { class: "quiet", "aria-label": "Switch between dark and light", title: "Dark or light", id: "theme" }),
         button("Sign out", () => { token.set(null); signIn(); }, { class: "quiet" }))),
-    h("nav", { id: "pages", "aria-label": "Pages" }, h("ul", {}, list), h("p", { class: "hint" }, h("kbd", {}, "?"), " shows the keys")),
+    h("nav", { id: "pages", "aria-label": "Pages" }, h("ul", {}, list), h("p", { class: "hint" }, h("kbd", {}, "?"), " shows shortcuts")),
     h("main", { id: "main", tabindex: "-1" }),
     h("div", { id: "notes", role: "status", "aria-live": "polite" }));
 }
@@ -189,14 +189,14 @@ function signIn(error) {
         await enter();
       } catch (failure) {
         token.set(null);
-        if (failure.status === 401) failure.title = "This token is not known here";
+        if (failure.status === 401) failure.title = "Invalid token";
         signIn(failure);
       }
     },
   }, h("div", { class: "field" }, h("label", { for: "token" }, "Token"), input), h("button", { type: "submit", class: "primary" }, "Sign in"));
   document.querySelectorAll("dialog").forEach((dialog) => dialog.remove());
   document.body.replaceChildren(h("main", { class: "sign-in" }, h("h1", {}, "Sprag"), note, form,
-    h("p", { class: "hint" }, "The token of the host on this machine is in ", h("code", {}, ".sprag/host.json"), ", beside its sprag.toml. It is kept for this tab only.")),
+    h("p", { class: "hint" }, "The token of the host on this machine is in ", h("code", {}, ".sprag/host.json"), ", next to its sprag.toml. It is kept for this tab only.")),
   h("div", { id: "notes", role: "status", "aria-live": "polite" }));
   input.focus();
 }
@@ -222,7 +222,7 @@ async function begin() {
     if (late) redeem(late).then(enter, signIn);
     else render();
   });
-  onSignedOut(() => signIn({ title: "Signed out", message: "The host does not know this token any more: it was revoked, its time is over, or it was the host's own, which is another one after each start." }));
+  onSignedOut(() => signIn({ title: "Signed out", message: "The token has expired or was revoked, or the host has restarted. Sign in again." }));
   keys(PAGES, { search: () => document.querySelector("#search")?.focus(), refresh: () => life.again() });
   setInterval(tick, TICK);
   document.addEventListener("visibilitychange", () => document.hidden || life.again());
@@ -232,7 +232,7 @@ async function begin() {
     if (token.get()) await enter();
     else signIn();
   } catch (error) {
-    if (once && error.status !== 0) error.title = "This link was used already, or is too old";
+    if (once && error.status !== 0) error.title = "This link was already used or has expired";
     signIn(error);
   }
 }

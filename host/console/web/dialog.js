@@ -25,7 +25,7 @@ export function ask({ title, about, fields = [], verb, danger = false, run }) {
         event.preventDefault();
         const missing = inputs.find(([spec, input]) => spec.required && !input.value.trim());
         if (missing) {
-          note.replaceChildren(problem({ title: "Something is missing", message: `${missing[0].label} is needed${missing[0].name === "reason" ? ": it stands in the audit" : ""}.` }));
+          note.replaceChildren(problem({ title: "Missing value", message: `${missing[0].label} is required${missing[0].name === "reason" ? " for the audit log" : ""}.` }));
           missing[1].focus();
           return;
         }
@@ -59,7 +59,7 @@ export function ask({ title, about, fields = [], verb, danger = false, run }) {
   });
 }
 
-export const REASON = { name: "reason", label: "Reason", placeholder: "Why, for the audit", required: true, max: 500 };
+export const REASON = { name: "reason", label: "Reason", placeholder: "Reason for the audit log", required: true, max: 500 };
 export const MAY_SAY_WHY = { ...REASON, required: false };
 
 export function show(title, ...content) {
@@ -73,7 +73,7 @@ const fade = (toast) => setTimeout(() => toast.remove(), 8_000);
 
 // Said aloud to those who do not see it. A bad one stays until it is closed, a busy one until `settle` says how it ended.
 export function notify(tone, ...content) {
-  const toast = h("div", { class: `toast ${tone}` }, h("div", {}, ...content), button("×", () => toast.remove(), { "aria-label": "Close this note" }));
+  const toast = h("div", { class: `toast ${tone}` }, h("div", {}, ...content), button("×", () => toast.remove(), { "aria-label": "Dismiss" }));
   document.querySelector("#notes").append(toast);
   if (tone === "good" || tone === "plain") fade(toast);
   return toast;

@@ -125,9 +125,9 @@ export const empty = (title, advice) => h("div", { class: "empty" }, h("p", { cl
 
 export function problem(error, again) {
   return h("div", { class: "problem", role: "alert" },
-    h("p", { class: "what" }, error.title ?? "It did not work"),
+    h("p", { class: "what" }, error.title ?? "Request failed"),
     h("p", {}, error.message),
-    error.code && h("p", { class: "hint" }, "More about it: ", h("code", {}, `sprag explain ${error.code}`)),
+    error.code && h("p", { class: "hint" }, "Details: ", h("code", {}, `sprag explain ${error.code}`)),
     again && button("Try again", again));
 }
 

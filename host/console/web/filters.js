@@ -61,7 +61,7 @@ export function filters(page, query, fields) {
   fields.map((field) => h("div", { class: "field" }, h("label", { for: `f-${field.name}` }, field.label), control(field, query[field.name] ?? ""))),
   others.map(([name, value]) => {
     const words = ["group", "blocked"].includes(name) ? OTHERS[name] : `${OTHERS[name] ?? name} ${value.replace(/^sha256:/, "").slice(0, 16)}`;
-    return button(`${words} ×`, () => go({ [name]: "" }), { class: "chip", "aria-label": `Take the filter away: ${words}`, title: value });
+    return button(`${words} ×`, () => go({ [name]: "" }), { class: "chip", "aria-label": `Remove filter: ${words}`, title: value });
   }),
   Object.values(query).some(Boolean) && button("Clear", () => { location.hash = address(page); }));
   // A phone shows its list first, and the filters when they are asked for.

@@ -13,14 +13,14 @@ function hidden(event, view) {
   const what = view.masked.includes("$") ? "The payload is hidden by configuration. " : `Hidden by configuration: ${view.masked.join(", ")}. `;
   if (!event) return h("p", { class: "hint" }, what);
   const whole = h("div", {});
-  const reveal = button("Show all of it", async () => {
+  const reveal = button("Show unmasked", async () => {
     try {
       const { message } = await post(`events/${segment(event.event_id)}/export`, { endpoint: event.endpoint, unmasked: true });
-      whole.replaceChildren(payload("Whole payload", message.body ?? message.body_base64 ?? JSON.stringify(message.body_value)));
+      whole.replaceChildren(payload("Unmasked payload", message.body ?? message.body_base64 ?? JSON.stringify(message.body_value)));
     } catch (error) {
       whole.replaceChildren(problem(error));
     }
-  }, { disabled: !may("owner"), title: may("owner") ? "The audit notes it" : "This needs the role owner" });
+  }, { disabled: !may("owner"), title: may("owner") ? "Recorded in the audit log" : "Requires the owner role" });
   return [h("p", { class: "hint" }, what, reveal), whole];
 }
 
@@ -34,7 +34,7 @@ function content(event, view) {
   ];
 }
 
-const CAUSES = [["Caused by", "ParentMessageId"], ["First cause", "OriginatingMessageId"]];
+const CAUSES = [["Caused by", "ParentMessageId"], ["Originating message", "OriginatingMessageId"]];
 
 export function message(event, view) {
   const body = h("div", { class: "payload" });
@@ -50,15 +50,15 @@ export function message(event, view) {
 }
 
 // A button that looks at a message where it lies, without taking it. `part`: of its entity.
-export const look = (part, it) => button("Look", async () => {
+export const look = (part, it) => button("View", async () => {
   const place = h("div", { class: "stack" }, h("p", { class: "hint" }, "Loading…"));
   show(it.event_id, place);
   try {
     const { items: [found] } = await get("peek", { entity: it.entity, part, after: `0:${it.sequence_number}`, limit: 1 });
     place.replaceChildren(found?.sequence_number === it.sequence_number
       ? h("div", { class: "stack" }, facts([["Queue", it.entity], ["Number", String(it.sequence_number)], ["Type", it.event_type], ["Session", text(it.session)], ["Enqueued", time(it.enqueued_at)]]), message(null, found))
-      : problem({ title: "It is not there any more", message: "It was taken, replayed or cancelled since the list was loaded." }));
+      : problem({ title: "Message not found", message: "It was received, replayed or cancelled since the list was loaded." }));
   } catch (error) {
     place.replaceChildren(problem(error));
   }
-}, { "aria-label": `Look at ${it.event_id}` });
+}, { "aria-label": `View ${it.event_id}` });

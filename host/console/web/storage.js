@@ -33,5 +33,5 @@ export function freeSpaceButton(reload) {
     tellDone(done, `Purged ${plural(done.count, "event")}.`);
     await reload();
   };
-  return button("Free space…", purge, may("owner") ? {} : { disabled: true, title: "This needs the role owner" });
+  return button("Free space…", purge, may("owner") ? {} : { disabled: true, title: "Requires the owner role" });
 }

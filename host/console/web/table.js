@@ -58,7 +58,7 @@ export function listing(place, { path, query, limit = 100, render, none }) {
     cursor === null ? cursors.pop() : cursors.push(cursor);
     return show();
   };
-  const pager = (first, next) => h("nav", { class: "pager", "aria-label": "Pages of the list" },
+  const pager = (first, next) => h("nav", { class: "pager", "aria-label": "Pagination" },
     button("← Previous", turn(null), { disabled: first, "data-turn": "back" }),
     h("span", {}, `page ${cursors.length}`),
     button("Next →", turn(next), { disabled: !next, "data-turn": "on" }));

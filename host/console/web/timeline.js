@@ -11,7 +11,7 @@ export const became = (events) => events?.map((it) => h("span", { class: "became
 function published(line) {
   if (line.published_count === 0) return null;
   const more = line.published_count - line.published.length;
-  return h("ul", { class: "published", "aria-label": "Messages that left" }, line.published.map((it) => h("li", {},
+  return h("ul", { class: "published", "aria-label": "Published messages" }, line.published.map((it) => h("li", {},
     "sent ", code(it.message_id), ` ${it.event_type} to ${it.entity}`, it.due_at && h("span", {}, ", due ", time(it.due_at)), became(it.events))),
   more > 0 && h("li", {}, `and ${plural(more, "more message")}`));
 }
@@ -31,7 +31,7 @@ function when(before, line) {
 }
 
 export function timeline(history) {
-  if (history.length === 0) return empty("No history", "It is kept for a time: see `history` under [retention] in docs/sprag.toml.");
+  if (history.length === 0) return empty("No history", "History is deleted after the period set by `retention.history`.");
   const times = (line) => [line.queued_ms !== null && `waited ${took(line.queued_ms)}`, line.took_ms !== null && `took ${took(line.took_ms)}`, line.by && `by ${line.by}`];
   return h("ol", { class: "timeline" }, history.map((line, n) => h("li", { class: `on-${line.kind} is-${line.outcome ?? "none"}` }, when(history[n - 1], line),
     h("div", { class: "step" },
@@ -42,6 +42,6 @@ export function timeline(history) {
       line.error && h("pre", { class: "error" }, `${line.error.kind}: ${line.error.text}`),
       line.log && h("details", {}, h("summary", {}, "Log and stack trace"), h("pre", { tabindex: "0" }, line.log)),
       line.why_no_log && h("p", { class: "hint" }, `The log is hidden: ${line.why_no_log}.`),
-      line.retry_at && h("p", { class: "hint" }, "to run again ", time(line.retry_at)),
+      line.retry_at && h("p", { class: "hint" }, "retry ", time(line.retry_at)),
       published(line)))));
 }

@@ -9,7 +9,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// What is asked for.
+/// The kind of an operator action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ActionKind {
@@ -18,7 +18,7 @@ pub enum ActionKind {
     HandoffComplete,
     HandoffFail,
     SkipSession,
-    /// To have the state of a session that cannot be read made anew.
+    /// Rebuild a session's unreadable state.
     MendSession,
 }
 

@@ -61,7 +61,7 @@ macro_rules! name_type {
 }
 
 name_type!(
-    /// The configured name of a subscriber. Never an address from a message.
+    /// The configured name of an endpoint. It never comes from a message.
     EndpointName
 );
 name_type!(
@@ -74,7 +74,7 @@ name_type!(
     EntityName
 );
 name_type!(
-    /// The id that the transport carries for one message. A stand-in has its own.
+    /// The id that the transport carries for one message. Retries and control messages have their own.
     MessageId
 );
 name_type!(

@@ -83,11 +83,11 @@ pub struct Caller {
 pub struct TakenBackup {
     /// It has no name, and is gone when it is closed.
     pub file: File,
-    /// As in [`Done`].
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
 }
 
-/// A part of a listing. `after` is the `next` of the part before.
+/// One page of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
     pub after: Option<String>,
@@ -249,7 +249,7 @@ pub struct PurgeEvents {
     pub dead_lettered: bool,
 }
 
-/// A part of an entity.
+/// A subqueue of an entity.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Hash, Default, serde::Serialize, serde::Deserialize, schemars::JsonSchema,
 )]
@@ -283,7 +283,7 @@ pub trait Operations: Send + Sync + 'static {
     async fn events(&self, filter: EventFilter, page: Page) -> Result<Listing<Event>>;
     /// One event with its history, by event id or message id.
     async fn event(&self, id: &str, endpoint: Option<&EndpointName>) -> Result<EventDetail>;
-    /// Failures that failed in the same way, the largest group first.
+    /// Failures with the same cause.
     async fn groups(&self, filter: EventFilter, page: Page) -> Result<Listing<Group>>;
     async fn sessions(&self, filter: SessionFilter, page: Page) -> Result<Listing<SessionLine>>;
     async fn parked(&self, filter: PlaceFilter, page: Page) -> Result<Listing<ParkedMessage>>;
@@ -388,7 +388,7 @@ pub trait Operations: Send + Sync + 'static {
 
     /// What happens from now on.
     fn live(&self) -> Box<dyn Live>;
-    /// What happened in the last hour, at one endpoint or at all of them.
+    /// Statistics for the last hour.
     async fn overview(&self, endpoint: Option<&EndpointName>) -> Result<Overview>;
 
     /// The endpoint takes no messages until it is resumed, whatever happens to the host; what runs ends. Once more: another caller and reason.
@@ -404,6 +404,6 @@ pub trait Operations: Send + Sync + 'static {
     /// Retires a handler on this host, or restores a retired one.
     async fn set_handler_retired(&self, name: &HandlerName, retired: bool, caller: &Caller) -> Result<Done>;
 
-    /// Whether the host can do its work, with reasons.
+    /// The results of the health checks.
     async fn health(&self) -> Health;
 }

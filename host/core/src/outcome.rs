@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::utf16_len;
 
-/// What became of an event at an endpoint (spec 1).
+/// The outcome of an event at an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
@@ -80,7 +80,7 @@ pub mod kind {
 /// Why a run failed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Failure {
-    /// One of [`kind`], or the guest's own.
+    /// A host-defined kind, such as `timeout` or `trap`, or one that the handler chose.
     pub kind: String,
     pub text: String,
 }

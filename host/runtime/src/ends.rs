@@ -22,7 +22,7 @@ use crate::{
 /// Why the host itself stops a run.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Stop {
-    #[error("the time is over")]
+    #[error("the time limit was exceeded")]
     Timeout,
     #[error("{0}")]
     Output(String),
@@ -48,7 +48,7 @@ pub(crate) fn name(came: Came, state: &RunState, limit: Duration) -> End {
     match &state.faults.transaction {
         // Both lead to another run; a conflict at once, see the worker.
         Some(error @ (StatementError::Conflict | StatementError::Unavailable(_))) => {
-            return End::transient(format!("SQL could not be carried out: {error}"));
+            return End::transient(format!("SQL could not be executed: {error}"));
         }
         Some(error) => return End::failed(kind::TIMEOUT, error.to_string()),
         None => {}
@@ -89,7 +89,7 @@ fn failed(failure: wit::Failure, denied: Option<&str>) -> End {
         // A guest that was denied memory and then gave up by itself: the cause is the memory.
         wit::Failure::Failed(it) if denied.is_some() => End::failed(
             kind::MEMORY_LIMIT,
-            clip(&format!("{}; the handler said: {}", denied.unwrap_or_default(), it.text)),
+            clip(&format!("{}; the handler reported: {}", denied.unwrap_or_default(), it.text)),
         ),
         wit::Failure::Failed(it) => {
             let name = it.kind.trim();
@@ -104,7 +104,7 @@ fn failed(failure: wit::Failure, denied: Option<&str>) -> End {
 
 fn timeout(denied: Option<&str>, limit: Duration) -> End {
     match denied {
-        Some(text) => End::failed(kind::MEMORY_LIMIT, format!("{text}; the handler then ran until its time was over")),
+        Some(text) => End::failed(kind::MEMORY_LIMIT, format!("{text}; the handler then timed out")),
         None => End::failed(kind::TIMEOUT, format!("the run took longer than {limit:?} (limits.time)")),
     }
 }
@@ -126,7 +126,7 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
     }
     // Not the guest's doing: there was no room for another instance.
     if error.is::<PoolConcurrencyLimitError>() {
-        return End::transient(format!("no room for another instance: {error}"));
+        return End::transient(format!("the instance pool is full: {error}"));
     }
     let causes: Vec<String> = error.chain().map(ToString::to_string).collect();
     let says = |what: &str| causes.iter().any(|cause| cause.contains(what));
@@ -144,7 +144,7 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
         let limit = crate::run_state::size(state.shared.hostcall_bytes());
         return End::failed(
             kind::OUTPUT_LIMIT,
-            format!("more than {limit} were handed to the host in one call (limits.body)"),
+            format!("more than {limit} were passed to the host in one call (limits.body)"),
         );
     }
     if let Some(I32Exit(code)) = error.downcast_ref::<I32Exit>() {
@@ -157,7 +157,7 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
         }
         // A guest keeps part of its stack in its own memory, and runs off that end first.
         Some(Trap::MemoryOutOfBounds) if recursing(error) => {
-            let text = "the handler's own stack, in its memory, ran over: it recurses too deeply";
+            let text = "the handler overflowed the stack in its memory; reduce its recursion depth";
             End::failed(kind::STACK_OVERFLOW, with_words(text.into(), state))
         }
         Some(Trap::Interrupt) => timeout(denied, limit),

@@ -134,12 +134,12 @@ pub fn log_event(event: &HandlerEvent) {
             tracing::info!(handler = %name, before = before.short(), digest = digest.short(), took = ?took, cached, "handler replaced");
         }
         HandlerEvent::Refused { name, error, serving: true } => {
-            tracing::error!(handler = %name, "{name}.wasm was refused, the version before serves on: {error}");
+            tracing::error!(handler = %name, "{name}.wasm was refused, the previous version keeps serving: {error}");
         }
         HandlerEvent::Refused { name, error, serving: false } => {
             tracing::error!(handler = %name, "{name}.wasm was refused: {error}");
         }
-        HandlerEvent::Unchanged { name } => tracing::debug!(handler = %name, "handler file written, content the same"),
+        HandlerEvent::Unchanged { name } => tracing::debug!(handler = %name, "handler file unchanged"),
         HandlerEvent::Removed { name } => {
             tracing::warn!(handler = %name, "handler file removed")
         }
@@ -147,9 +147,9 @@ pub fn log_event(event: &HandlerEvent) {
             tracing::info!(handler = %name, "handler retired; `sprag handlers restore {name}` loads it again")
         }
         HandlerEvent::PollingOnly { why } => {
-            tracing::warn!("changes of handlers are seen by polling only: {why}");
+            tracing::warn!("file notifications are unavailable, so handlers are polled: {why}");
         }
-        HandlerEvent::FolderUnreadable { why } => tracing::error!("the handlers' folder cannot be read: {why}"),
+        HandlerEvent::FolderUnreadable { why } => tracing::error!("cannot read the handlers directory: {why}"),
         HandlerEvent::FirstPass { loaded } => tracing::debug!(loaded, "handlers loaded"),
     }
 }
@@ -492,7 +492,7 @@ impl Folder {
                     loading += 1;
                 }
                 // It is tried again at the next look.
-                Err(error) => tracing::warn!(handler = %name, "no thread to load it: {error}"),
+                Err(error) => tracing::warn!(handler = %name, "cannot start a thread to load it: {error}"),
             }
         }
     }

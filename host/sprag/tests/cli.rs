@@ -84,7 +84,7 @@ fn check_names_missing_handlers_and_short_retention() {
     assert_eq!(said.exit, 1, "{said:?}");
     for part in [
         "text.wasm: this is not WebAssembly",
-        "endpoint \"e\" would take no messages: not loaded: payment",
+        "endpoint \"e\" cannot process messages: not loaded: payment",
         "inbox records expire after 1h",
         "SPR0405",
     ] {
@@ -355,7 +355,7 @@ fn a_taken_port_and_a_folder_that_cannot_be_written() {
         1,
         &["cannot be used as data folder", "SPR0403"],
     );
-    refused(&sprag(folder.path(), &["dev", "nowhere"]), 2, &["nowhere is no folder"]);
+    refused(&sprag(folder.path(), &["dev", "nowhere"]), 2, &["nowhere is not a directory"]);
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub enum Error {
     #[error("the store is not available: {0}")]
     Unavailable(String),
     /// What the run read has changed since (P4). Nothing was written.
-    #[error("state that the run read has changed meanwhile")]
+    #[error("state that the handler read was modified concurrently")]
     StateConflict,
     /// The lease under which the write was decided is no longer its owner's. Nothing was written.
     #[error("the lease on the message was lost")]
@@ -48,7 +48,7 @@ pub enum Error {
     #[error("another message has taken the event id")]
     EventTaken,
     /// The store has stopped writing until it is opened again (a failed fsync, a full disk).
-    #[error("the store takes no more writes until it is opened again: {0}")]
+    #[error("the store rejects writes until the host is restarted: {0}")]
     Closed(String),
     /// The request itself is wrong.
     #[error("{0}")]

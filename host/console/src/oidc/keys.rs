@@ -82,7 +82,7 @@ impl Keys {
         match &state.problem {
             Some(problem) => Err(Refused::Unavailable(problem.to_string())),
             None => Err(Refused::Token(format!(
-                "the identity provider has no key {:?} for {}; it was asked {} s ago",
+                "the identity provider has no key {:?} for {}; its keys were last requested {} s ago",
                 id.unwrap_or_default(),
                 format!("{algorithm:?}").to_uppercase(),
                 state.asked.map_or(0, |asked| asked.elapsed().as_secs())
@@ -134,7 +134,7 @@ impl Keys {
                 Ok(count)
             }
             Err(error) => {
-                tracing::warn!(%error, "people with tokens of the identity provider may be kept out");
+                tracing::warn!(%error, "OIDC authentication may fail until the signing keys can be fetched");
                 state.problem = Some(error.clone());
                 Err(error)
             }
@@ -168,14 +168,12 @@ fn ask(agent: &Agent, issuer: &str) -> Result<Vec<Known>, Error> {
     }
     let Some(place) = document["jwks_uri"].as_str() else { return Err(wrong("it has no `jwks_uri`".to_owned())) };
     if issuer.starts_with("https://") && !place.starts_with("https://") {
-        return Err(wrong("its `jwks_uri` is no https address".to_owned()));
+        return Err(wrong("its `jwks_uri` is not an https URL".to_owned()));
     }
     let set = get(agent, "keys", place)?;
     let keys: Vec<Known> = set["keys"].as_array().into_iter().flatten().filter_map(read).collect();
     match keys.is_empty() {
-        true => {
-            Err(Error::Document { url: place.to_owned(), problem: "there is no key for signatures in it".to_owned() })
-        }
+        true => Err(Error::Document { url: place.to_owned(), problem: "it contains no signing key".to_owned() }),
         false => Ok(keys),
     }
 }
@@ -184,7 +182,7 @@ fn get(agent: &Agent, what: &'static str, url: &str) -> Result<Value, Error> {
     let failed = |problem: String| Error::Unreachable { what, url: url.to_owned(), problem };
     let mut response = agent.get(url).call().map_err(|error| failed(error.to_string()))?;
     if response.status().as_u16() != 200 {
-        return Err(failed(format!("the answer is {}", response.status())));
+        return Err(failed(format!("HTTP status {}", response.status())));
     }
     let text = response.body_mut().with_config().limit(MOST_BYTES).read_to_string();
     let text = text.map_err(|error| failed(error.to_string()))?;

@@ -41,7 +41,7 @@ pub struct Settings {
 /// Why the issuer cannot be asked, or why a key of its is not known.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    #[error("`authorities`: {0}")]
+    #[error("`ca_files`: {0}")]
     Authorities(#[from] sprag_http::Error),
     #[error("cannot fetch the identity provider's {what} from {url}: {problem}")]
     Unreachable { what: &'static str, url: String, problem: String },

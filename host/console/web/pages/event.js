@@ -15,23 +15,23 @@ const WAIT = "10s";
 // `session`: undefined until its answer comes, null when nothing is in it.
 function standing(event, session) {
   if (!event.session || session === undefined) return null;
-  if (session instanceof Error) return h("p", { class: "hint" }, `Whether it blocks its session is not known now: ${session.message}`);
+  if (session instanceof Error) return h("p", { class: "hint" }, `Cannot read the session's state: ${session.message}`);
   const block = session?.blocked_by;
   const line = session && link("parked", { session: event.session, endpoint: event.endpoint }, plural(session.parked, "message"));
   if (block?.kind === "unreadable") {
-    return h("div", { class: "standing bad" }, h("p", { class: "what" }, "Its session stands still"), h("p", {}, "The session's state was not written by Sprag. ", link("sessions", { session: event.session, endpoint: event.endpoint }, "Mend the session"), ", and it goes on."));
+    return h("div", { class: "standing bad" }, h("p", { class: "what" }, "The session is blocked"), h("p", {}, "The session's state was not written by Sprag. ", link("sessions", { session: event.session, endpoint: event.endpoint }, "Repair the session"), " to resume processing."));
   }
   if (block?.event_id === event.event_id) {
     const settle = event.outcome === "handoff" ? "Complete the handoff" : "Resubmit or skip it";
-    return h("div", { class: event.outcome === "handoff" ? "standing warn" : "standing bad" }, h("p", { class: "what" }, "It blocks its session"),
+    return h("div", { class: event.outcome === "handoff" ? "standing warn" : "standing bad" }, h("p", { class: "what" }, "This event blocks its session"),
       h("p", {}, session.parked ? h("span", {}, line, session.parked === 1 ? " waits" : " wait", " behind it, the oldest parked ", time(session.oldest_parked_at), `. ${settle}, and they run in order.`)
-        : "Nothing waits behind it yet. What comes next in its session will."));
+        : "No messages are parked yet. New messages in this session will be."));
   }
   if (event.outcome === "deferred" && block) {
-    return h("div", { class: "standing warn" }, h("p", { class: "what" }, "It waits behind another event"), h("p", {}, eventLink(block.event_id, event.endpoint), " blocks the session; ", line, session.parked === 1 ? " is" : " are", " parked in it. Resolve that one, and this one runs in its turn."));
+    return h("div", { class: "standing warn" }, h("p", { class: "what" }, "Parked behind another event"), h("p", {}, eventLink(block.event_id, event.endpoint), " blocks the session; ", line, session.parked === 1 ? " is" : " are", " parked in it. Resolve the blocking event to process them in order."));
   }
   if (event.outcome !== "failed") return null;
-  return h("p", { class: "hint" }, session?.blocked === null ? "Whether it blocks its session is not known: somebody is at work in it." : "It blocks nothing: its session goes on.");
+  return h("p", { class: "hint" }, session?.blocked === null ? "The session is locked, so its state is unknown." : "This event does not block its session.");
 }
 
 // What the host takes now. The rest it would only answer with a conflict.
@@ -51,16 +51,16 @@ function possible({ outcome, error, open_action: open, message }, blocks) {
   };
 }
 
-const HEADERS = { name: "headers", label: "Headers to add or change", type: "text-area", rows: 2, hint: "One a line, as NAME=VALUE. The others stay." };
+const HEADERS = { name: "headers", label: "Headers to add or change", type: "text-area", rows: 2, hint: "One NAME=VALUE per line. Other headers are kept." };
 const pairs = (lines) => Object.fromEntries(lines.split("\n").filter((line) => line.trim()).map((line) => {
   const [, name, value] = /^\s*([^=]+?)\s*=(.*)$/.exec(line) ?? [];
-  if (!name) throw new Error(`${line} is no header: write NAME=VALUE.`);
+  if (!name) throw new Error(`${line} is not a valid header; use NAME=VALUE.`);
   return [name, value.trim()];
 }));
 
 // Somebody else was faster, so nothing came of this one.
 function lost(error) {
-  if (error.code === "SPR0203") error.title = "Conflict: nothing was changed by you";
+  if (error.code === "SPR0203") error.title = "Conflict: your action had no effect";
   throw error;
 }
 
@@ -84,34 +84,34 @@ function actions(event, blocks, endpoints, reload) {
   // what stands in their place.
   const kept = event.message !== null;
   const editable = !kept || (event.message.body !== null && event.message.masked.length === 0);
-  const body = { name: "body", label: "Body", type: "text-area", value: event.message?.body ?? "", hint: kept ? null : "The message is not kept any more: say what it shall carry." };
+  const body = { name: "body", label: "Body", type: "text-area", value: event.message?.body ?? "", hint: kept ? null : "The message is no longer stored. Enter a body." };
   // A text area normalises line ends, so an untouched body is not sent back.
   const edited = (value) => !(kept && value === body.value.replace(/\r\n?/g, "\n")) && { body: value };
   const others = endpoints.filter((name) => name !== event.endpoint);
   return h("div", { class: "actions", role: "group", "aria-label": "Actions" },
-    can.complete && act("Complete handoff", { path: "handoff/complete", first: true, about: event.outcome === "handoff" ? "The work that was handed off is done; the session goes on." : "The work was done after all, though after its deadline; the session goes on." }),
-    can.fail && act("Fail handoff", { path: "handoff/fail", danger: true, about: "The work that was handed off has failed; the session stays blocked." }),
-    can.resubmit && kept && act("Resubmit", { path: "resubmit", first: true, about: "It runs again as it is." }),
+    can.complete && act("Complete handoff", { path: "handoff/complete", first: true, about: event.outcome === "handoff" ? "Marks the external work as done and unblocks the session." : "Marks the overdue external work as done and unblocks the session." }),
+    can.fail && act("Fail handoff", { path: "handoff/fail", danger: true, about: "Marks the external work as failed. The session stays blocked." }),
+    can.resubmit && kept && act("Resubmit", { path: "resubmit", first: true, about: "Runs the event again with the same message." }),
     can.resubmit && editable && act("Edit and resubmit", {
       path: "resubmit", verb: "Resubmit with this body", fields: [body, HEADERS],
       body: ({ body: text, headers }) => ({ ...edited(text), ...(headers.trim() && { headers: pairs(headers) }) }),
     }),
     (can.resubmit || can.again) && event.original && act("Resubmit the original", {
-      path: "resubmit", about: "It runs again with the message as it was before it was first changed.",
+      path: "resubmit", about: "Runs the event again with the original, unedited message.",
       body: () => ({ original: true, ...(can.again && { again: true }) }),
     }),
-    can.again && act("Again", {
-      path: "resubmit", verb: "Run again", about: "It has ended already. It runs once more, as a new delivery: what the handler did before is done again.",
+    can.again && act("Run again", {
+      path: "resubmit", verb: "Run again", about: "This event is already resolved. Running it again repeats the handler's effects.",
       fields: editable ? [body] : [],
       body: (values) => ({ again: true, ...(editable && edited(values.body)) }),
     }),
-    kept && !waits(event) && others.length > 0 && act("To another endpoint", {
+    kept && !waits(event) && others.length > 0 && act("Copy to endpoint", {
       path: "resubmit", verb: "Send a copy", about: "The other endpoint gets a copy of the message; nothing changes here.",
       fields: [{ name: "to", label: "Endpoint", type: "choice", choices: others, value: others[0] }],
       body: ({ to }) => ({ to }),
     }),
-    can.skip && act("Skip", { path: "skip", danger: true, about: "It is given up, and the session goes on without it." }),
-    can.export && button("Export", () => save(event), { title: "Its message as a file, which can be imported elsewhere" }));
+    can.skip && act("Skip", { path: "skip", danger: true, about: "The event will not be processed, and its session continues." }),
+    can.export && button("Export", () => save(event), { title: "Download the message for import elsewhere" }));
 }
 
 async function save(event) {
@@ -134,7 +134,7 @@ function recovery(event, reload) {
   const skip = async () => {
     const answer = await ask({
       title: "Skip the tracking record?", verb: "Skip the record", danger: true, fields: [REASON],
-      about: h("p", {}, "Only the record changes: no message is removed, no session goes on, no run ends. The host looks for the message once more before."),
+      about: h("p", {}, "The host searches for the message again, then changes only the tracking record. Messages and sessions are not affected."),
       run: ({ reason }) => post(`${path}/skip-record`, { endpoint: event.endpoint, reason }),
     });
     if (answer === undefined) return;
@@ -143,20 +143,20 @@ function recovery(event, reload) {
   };
   const check = button("Check deferred message", async () => {
     check.disabled = true;
-    place.replaceChildren(h("p", { class: "hint" }, "Looking, for up to 20 seconds…"));
+    place.replaceChildren(h("p", { class: "hint" }, "Searching for up to 20 seconds…"));
     try {
       const found = await get(`${path}/check`, { endpoint: event.endpoint });
       const end = found.recorded;
       place.replaceChildren(
         facts([
-          ["Recorded outcome", end ? h("span", {}, badge(end.outcome), " ", time(end.at), end.is_overtaken && h("span", { class: "hint" }, " something came after it, of which this says nothing")) : "no end of it is recorded"],
+          ["Recorded outcome", end ? h("span", {}, badge(end.outcome), " ", time(end.at), end.is_overtaken && h("span", { class: "hint" }, " the event changed again later")) : "no final outcome"],
           ["Message", badge(found.message)],
         ]),
-        table("Places that were looked at", [
-          ["Place", (it) => it.entity], ["Part", (it) => it.part], ["Messages", (it) => it.messages, "count"],
-          ["Result", (it) => (it.found !== null ? `found as ${it.found}` : it.unknown ?? "not there"), "wide"],
+        table("Searched queues", [
+          ["Entity", (it) => it.entity], ["Subqueue", (it) => it.part], ["Messages", (it) => it.messages, "count"],
+          ["Result", (it) => (it.found !== null ? `found as ${it.found}` : it.unknown ?? "not found"), "wide"],
         ], found.places),
-        h("p", {}, found.can_skip ? "The message is nowhere. That alone does not mean that it was processed." : `The record cannot be skipped: ${found.why_not}.`),
+        h("p", {}, found.can_skip ? "The message was not found. This does not prove that it was processed." : `The record cannot be skipped: ${found.why_not}.`),
         found.can_skip ? button("Skip tracking record", skip, { ...operator(), class: "danger" }) : "");
     } catch (error) {
       place.replaceChildren(problem(error));
@@ -164,26 +164,26 @@ function recovery(event, reload) {
       check.disabled = false;
     }
   });
-  return h("section", {}, h("h2", {}, "Is its message there?"), h("p", { class: "hint" }, "It waits behind its session's block. If it does not run once that is resolved, look for it."), check, place);
+  return h("section", {}, h("h2", {}, "Find the parked message"), h("p", { class: "hint" }, "If this event does not run after its session is unblocked, check that the broker still has its message."), check, place);
 }
 
 const known = (event) => facts([
   ["Outcome", badge(event.outcome)], event.reason && ["Reason", event.reason], ["Type", event.event_type], ["Session", sessionLink(event.session, event.endpoint)],
   ["Endpoint", link("events", { endpoint: event.endpoint }, event.endpoint)], ["Handler", h("span", {}, text(event.handler), " ", event.digest && digest(event.digest))],
-  ["Attempts", event.attempts], event.retry_at && ["Runs again", time(event.retry_at)], ["Duplicates", event.duplicates], ["Enqueued", time(event.enqueued_at)], ["Changed", time(event.updated_at)],
+  ["Attempts", event.attempts], event.retry_at && ["Next retry", time(event.retry_at)], ["Duplicates", event.duplicates], ["Enqueued", time(event.enqueued_at)], ["Changed", time(event.updated_at)],
   event.source_id && event.source_id !== event.event_id && ["First delivered as", code(event.source_id)],
   event.cause && ["Came from", h("span", {}, link("events", { id: event.cause.message_id }, code(event.cause.message_id)), became(event.cause.events))],
   event.elsewhere.length > 0 && ["Also at", event.elsewhere.map((it, n) => h("span", {}, n ? ", " : "", link(`events/${segment(it.event_id)}`, { endpoint: it.endpoint }, it.endpoint), " ", badge(it.outcome)))],
-  event.group && ["Failed alike", link("events", { group: event.group }, "events of its group")],
+  event.group && ["Similar failures", link("events", { group: event.group }, "view the group")],
 ]);
 
 const waits = ({ outcome }) => ["deferred", "pending"].includes(outcome);
 
 const unkept = (event) => empty("There is no message to show",
-  event.why_no_message ?? (waits(event) ? "It waits in its queue, and is kept here when it has run." : "It is not kept any more. How long messages stay is in sprag.toml."));
+  event.why_no_message ?? (waits(event) ? "The message is still queued." : "The message is no longer stored; see `retention.bodies`."));
 
 // The same id at several endpoints.
-const choose = (id, choices) => h("div", { class: "empty" }, h("p", { class: "what" }, "This id is at several endpoints"),
+const choose = (id, choices) => h("div", { class: "empty" }, h("p", { class: "what" }, "This id exists on several endpoints"),
   h("ul", {}, choices.map((endpoint) => h("li", {}, link(`events/${segment(id)}`, { endpoint }, endpoint)))));
 
 export function event(main, { id, query }, life) {
@@ -213,8 +213,8 @@ export function event(main, { id, query }, life) {
     } catch (error) {
       if (error.choices?.length) redraw(place, choose(id, error.choices));
       else if (error.status === 404) {
-        redraw(place, empty("There is no such event", h("span", {}, "It is known once it has run: before that it ", link("waiting", {}, "waits"), " or is ", link("scheduled", {}, "scheduled"),
-          ". Or it was purged, or the id is not whole: ", link("events", { id }, "search for ids that begin like this"), ".")));
+        redraw(place, empty("Event not found", h("span", {}, "Events appear once they are received. The message may still be ", link("waiting", {}, "waiting"), " or ", link("scheduled", {}, "scheduled"),
+          ", or the event was purged. If the id is incomplete, ", link("events", { id }, "search by prefix"), ".")));
       } else throw error;
       return;
     }
@@ -232,14 +232,14 @@ export function event(main, { id, query }, life) {
     const open = found.open_action;
     return [
       keep("standing", [found, session === undefined, session], () => standing(found, session)),
-      open !== null && keep("open", open, () => h("p", { class: "standing warn", role: "status" }, `Action ${open} is open: it is applied when the session's turn comes. This page says so then.`)),
-      !may("operator") && keep("role", null, () => h("p", { class: "hint" }, "Your role is reader: actions need the role operator.")),
+      open !== null && keep("open", open, () => h("p", { class: "standing warn", role: "status" }, `Action ${open} is open and will be applied when the session is next processed.`)),
+      !may("operator") && keep("role", null, () => h("p", { class: "hint" }, "Your role is reader: actions require the operator role.")),
       keep("actions", [found, blocks, endpoints], () => actions(found, blocks, endpoints, life.again)),
       found.error && keep("error", found.error, () => h("pre", { class: "error", tabindex: "0", "aria-label": "Error" }, `${found.error.kind}: ${found.error.text}`)),
       keep("known", found, () => known(found)),
       keep("timeline", found.history, () => h("section", {}, h("h2", {}, "Timeline"), timeline(found.history))),
       keep("message", [found.message, found.outcome], () => h("section", {}, h("h2", {}, "Message"), found.message ? message(found, found.message) : unkept(found))),
-      found.original && keep("original", found.original, () => h("section", {}, h("h2", {}, "Before it was changed"), message(null, found.original))),
+      found.original && keep("original", found.original, () => h("section", {}, h("h2", {}, "Original message"), message(null, found.original))),
       found.outcome === "deferred" && keep("recovery", found.event_id, () => recovery(found, life.again)),
     ];
   };

@@ -31,8 +31,8 @@ const AS_IN_FILE = "as in the file";
 async function bring(done) {
   const names = await get("endpoints").then(({ items }) => items.map((it) => it.endpoint), () => []);
   const answer = await ask({
-    title: "Import a message", verb: "Send it",
-    about: h("p", {}, "A file that Export or ", h("code", {}, "sprag export"), " has written. It is sent as a new event, which names the original as its cause."),
+    title: "Import a message", verb: "Send",
+    about: h("p", {}, "Choose a file from Export or ", h("code", {}, "sprag export"), ". It is sent as a new event, which names the original as its cause."),
     fields: [{ name: "file", label: "File", type: "file", required: true }, { name: "to", label: "Endpoint", type: "choice", choices: [AS_IN_FILE, ...names], value: AS_IN_FILE }],
     run: async ({ file, to }) => post("import", `{"file":${await readJsonFile(file)},"to":${JSON.stringify(to === AS_IN_FILE ? null : to)}}`),
   });
@@ -48,8 +48,8 @@ export function events(main, { query }, life) {
     query: () => asked(query),
     render: (items) => table("Events", columns, items),
     none: () => (Object.values(query).some(Boolean)
-      ? empty("No event is like that", h("span", {}, "Take a filter away, or ", h("a", { href: "#/events" }, "see all events"), "."))
-      : empty("No event yet", h("span", {}, "Send one: ", h("code", {}, "sprag send QUEUE --session S --type T --body TEXT")))),
+      ? empty("No matching events", h("span", {}, "Remove a filter, or ", h("a", { href: "#/events" }, "see all events"), "."))
+      : empty("No events yet", h("span", {}, "Send one: ", h("code", {}, "sprag send QUEUE --session S --type T --body TEXT")))),
   });
-  main.append(heading("Events", "What became of every message, the newest change first.", button("Import…", () => bring(life.again), operator())), filters("events", query, FIELDS), place);
+  main.append(heading("Events", "The outcome of each message, most recently changed first.", button("Import…", () => bring(life.again), operator())), filters("events", query, FIELDS), place);
 }

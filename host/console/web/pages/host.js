@@ -8,9 +8,9 @@ import { badge, button, code, digest, empty, facts, h, heading, link, number, re
 import { table } from "../table.js";
 
 const TURNS = {
-  Pause: { path: "pause", about: "What is being run is finished; what waits stays where it is, in order, and no delivery is counted.", reason: REASON },
-  Resume: { path: "resume", about: "It takes up its messages again, in order.", reason: MAY_SAY_WHY },
-  "Close circuit": { path: "resume", about: "It takes messages at once instead of trying one at a time. When what it depends on is still down, the circuit opens again.", reason: MAY_SAY_WHY },
+  Pause: { path: "pause", about: "Running handlers finish. Queued messages keep their order and delivery count.", reason: REASON },
+  Resume: { path: "resume", about: "The endpoint continues processing messages in order.", reason: MAY_SAY_WHY },
+  "Close circuit": { path: "resume", about: "Resumes processing at full concurrency. If failures continue, the circuit opens again.", reason: MAY_SAY_WHY },
 };
 
 const turn = (verb, endpoint, done) => button(verb, async () => {
@@ -32,7 +32,7 @@ function turns(it, health, done) {
   return h("div", { class: "row" }, verbs.map((verb) => turn(verb, it.endpoint, done)));
 }
 
-const NONE = ["There is no endpoint", "An [[endpoint]] in sprag.toml names a queue and its handlers; then restart."];
+const NONE = ["No endpoints", "Add an [[endpoint]] to sprag.toml. Under sprag run, restart the host afterwards."];
 
 // `hour` and `health` may be missing: the rest is shown without them.
 export function endpointTable(items, { hour, health }, done) {
@@ -59,10 +59,10 @@ export function endpoints(main, _route, life) {
     const [{ items }, hour, health] = await Promise.all([get("endpoints"), part("overview"), part("health")]);
     redraw(place, endpointTable(items, { hour, health }, life.again));
   };
-  main.append(heading("Endpoints", "Who is subscribed, and what waits for them."), place);
+  main.append(heading("Endpoints", "The state and backlog of each endpoint."), place);
 }
 
-export const NO_HANDLER = ["There is no handler", "Put a component into the folder handlers/, or build one: sprag new, then sprag build."];
+export const NO_HANDLER = ["No handlers", "Copy a component into handlers/, or build one: sprag new, then sprag build."];
 
 const list = (items, none) => (items.length ? items.join(", ") : none);
 
@@ -72,15 +72,15 @@ export function handlers(main, _route, life) {
     const { items } = await get("handlers");
     redraw(place, items.length === 0 ? empty(...NO_HANDLER) : items.map((it) => h("article", { class: "card" },
       h("h2", {}, it.name, " ", badge(it.state)),
-      it.error && h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, it.digest ? "The newest file was refused; the older version serves on" : "The file was refused"), h("pre", {}, it.error)),
+      it.error && h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, it.digest ? "The new file was refused; the previous version keeps serving" : "The file was refused"), h("pre", {}, it.error)),
       facts([
         ["Endpoints", it.endpoints.map((endpoint, n) => [n ? ", " : "", link("events", { endpoint }, endpoint)])],
         ["Event types", list(it.event_types, text(null))],
-        ["Grants", list(it.grants, "none: it can reach nothing but its message")],
+        ["Grants", list(it.grants, "none")],
         it.running?.length > 0 && ["Running now", it.running.map(({ digest: version, runs }, n) => [n ? ", " : "", number(runs), version !== it.digest && h("span", {}, " on ", digest(version))])],
         ["Isolation", text(it.isolation)], ["Loaded", time(it.loaded_at)], ["File", code(it.file)], ["Version", digest(it.digest)],
         it.limits && Object.keys(it.limits).length > 0 && ["Limits", h("ul", { class: "limits" }, Object.entries(it.limits).map(([name, value]) => h("li", {}, `${name} `, h("b", {}, String(value)))))],
       ]))));
   };
-  main.append(heading("Handlers", "Components, what they may reach, and which version serves."), place);
+  main.append(heading("Handlers", "Loaded components with their versions, grants and limits."), place);
 }

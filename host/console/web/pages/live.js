@@ -11,7 +11,7 @@ const said = (value) => (value === null || value === undefined ? "" : typeof val
 
 function row(it, detail) {
   const cell = (title, kind, ...content) => h("td", { "data-title": title, class: kind }, content);
-  return h("tr", {}, cell("When", "when", h("span", { title: it.at }, clock(it.at, EXACT))), cell("What", null, badge(it.kind)), cell("Event", "id", eventLink(it.event_id, it.endpoint)),
+  return h("tr", {}, cell("Time", "when", h("span", { title: it.at }, clock(it.at, EXACT))), cell("Activity", null, badge(it.kind)), cell("Event", "id", eventLink(it.event_id, it.endpoint)),
     cell("Type", null, short(it.event_type)), cell("Session", null, sessionLink(it.session, it.endpoint)), cell("Endpoint", null, short(it.endpoint)),
     cell("Detail", "wide", h("span", { class: "clip", title: detail }, detail)));
 }
@@ -19,7 +19,7 @@ function row(it, detail) {
 export function live(main, _route, life) {
   const lines = h("tbody", {});
   const state = h("span", { class: "hint", role: "status" }, "connecting…");
-  const note = h("div", {}, empty("Nothing has happened since you came", "Lines appear here as messages are run."));
+  const note = h("div", {}, empty("No activity yet", "Lines appear here as messages are processed."));
   const wanted = h("input", { id: "live-text", placeholder: "any", spellcheck: "false", autocomplete: "off" });
   // While it is held, what comes waits here. Null: it is not.
   let held = null;
@@ -29,16 +29,16 @@ export function live(main, _route, life) {
     lines.prepend(...rows);
     while (lines.rows.length > KEPT) lines.lastElementChild.remove();
   };
-  const hold = button("Hold", () => {
+  const hold = button("Pause", () => {
     if (held) {
       put(held);
-      if (lost) note.replaceChildren(h("p", { class: "hint" }, `${number(lost)} older lines came while it was held and are not shown: ${KEPT} are kept. Events has them all.`));
+      if (lost) note.replaceChildren(h("p", { class: "hint" }, `${number(lost)} older lines were dropped during the pause (limit: ${KEPT}). See the Events page.`));
     }
     [held, lost] = [held ? null : [], 0];
-    hold.textContent = held ? "Go on" : "Hold";
+    hold.textContent = held ? "Resume" : "Pause";
     hold.setAttribute("aria-pressed", String(held !== null));
   }, { "aria-pressed": "false" });
-  const titles = ["When", "What", "Event", "Type", "Session", "Endpoint", "Detail"].map((title) => h("th", { scope: "col" }, title));
+  const titles = ["Time", "Activity", "Event", "Type", "Session", "Endpoint", "Detail"].map((title) => h("th", { scope: "col" }, title));
   main.append(heading("Live", state, h("label", { for: "live-text" }, "Contains"), wanted, hold, button("Clear", () => lines.replaceChildren())), note,
     h("div", { class: "page" }, h("table", {}, h("caption", { class: "unseen" }, "Live"), h("thead", {}, h("tr", {}, titles)), lines)));
 
@@ -52,7 +52,7 @@ export function live(main, _route, life) {
     }
     held.unshift(row(it, detail));
     if (held.length > KEPT) { held.pop(); lost += 1; }
-    hold.textContent = `Go on (${number(held.length + lost)} new)`;
+    hold.textContent = `Resume (${number(held.length + lost)} new)`;
   };
 
   const follow = async () => {
@@ -60,11 +60,11 @@ export function live(main, _route, life) {
     while (!life.over) {
       try {
         await stream("live", add, life.signal, () => { pause = 500; state.textContent = "connected"; });
-        state.textContent = "the host closed the stream; connecting again…";
+        state.textContent = "the host closed the stream; reconnecting…";
       } catch (error) {
         if (life.over || error.name === "AbortError") return;
         if (error.status === 401 || error.status === 403) { state.textContent = error.message; return; }
-        state.textContent = `${error.message} Connecting again…`;
+        state.textContent = `${error.message} Reconnecting…`;
       }
       await new Promise((resolve) => { setTimeout(resolve, pause); });
       pause = Math.min(pause * 2, LONGEST_PAUSE);

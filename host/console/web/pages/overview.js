@@ -28,7 +28,7 @@ function padded(minutes) {
 
 // Nothing is said before its answer has come.
 const tile = ({ value: answer, error }, label, value, about, to, tone) =>
-  h("a", { class: `tile ${answer ? tone : ""}`, href: to }, h("span", { class: "label" }, label), h("strong", {}, answer ? value : error ? "?" : "…"), h("span", { class: "hint" }, answer ? about : error && "not known now"));
+  h("a", { class: `tile ${answer ? tone : ""}`, href: to }, h("span", { class: "label" }, label), h("strong", {}, answer ? value : error ? "?" : "…"), h("span", { class: "hint" }, answer ? about : error && "unavailable"));
 
 // What needs somebody comes first.
 function tiles({ endpoints, groups, blocked }) {
@@ -43,19 +43,19 @@ function tiles({ endpoints, groups, blocked }) {
   return h("section", { class: "tiles", "aria-label": "Now" },
     tile(groups, "Failures open", number(failures), failures ? `in ${plural(groups.value.items.length, "group")}` : "nothing to resolve", "#/groups", failures ? "bad" : ""),
     // A store that does not answer may know of more.
-    tile(blocked, "Sessions blocked", `${number(sessions)}${counts.includes(null) ? "+" : ""}`, sessions ? "their messages wait" : counts.includes(null) ? "not known of all" : "nobody waits", address("sessions", { blocked: "true" }), sessions ? "warn" : ""),
-    tile(endpoints, "Parked", number(parked), oldest ? h("span", {}, "oldest ", time(oldest)) : "none is waiting", "#/parked", parked ? "warn" : ""),
+    tile(blocked, "Sessions blocked", `${number(sessions)}${counts.includes(null) ? "+" : ""}`, sessions ? "their messages wait" : counts.includes(null) ? "count incomplete" : "none", address("sessions", { blocked: "true" }), sessions ? "warn" : ""),
+    tile(endpoints, "Parked", number(parked), oldest ? h("span", {}, "oldest ", time(oldest)) : "none", "#/parked", parked ? "warn" : ""),
     tile(endpoints, "Dead letters", number(dead), dead ? "can be replayed" : "none", "#/dead-letters", dead ? "bad" : ""),
-    tile(endpoints, "Circuits open", number(open), open ? "they try again by themselves" : closed.length ? `${plural(closed.length, "endpoint")} paused` : "every endpoint takes messages", "#/endpoints", closed.length ? "warn" : ""),
-    tile(endpoints, "Waiting", number(sum("active")), "to be run next", "#/waiting", ""),
-    tile(endpoints, "Scheduled", number(sum("scheduled")), "retries, later events", "#/scheduled", ""));
+    tile(endpoints, "Circuits open", number(open), open ? "retrying automatically" : closed.length ? `${plural(closed.length, "endpoint")} paused` : "all endpoints running", "#/endpoints", closed.length ? "warn" : ""),
+    tile(endpoints, "Waiting", number(sum("active")), "queued messages", "#/waiting", ""),
+    tile(endpoints, "Scheduled", number(sum("scheduled")), "retries and timers", "#/scheduled", ""));
 }
 
 function healthLine({ value, error }, reload) {
   if (error) return problem(error);
   const bad = value.checks.filter((check) => !check.ok);
-  if (value.ready && bad.length === 0) return h("p", { class: "health good" }, "Ready: every check is well.");
-  return h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, value.ready ? "Ready, with a part degraded" : "Not ready"),
+  if (value.ready && bad.length === 0) return h("p", { class: "health good" }, "Ready: all health checks pass.");
+  return h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, value.ready ? "Ready, but degraded" : "Not ready"),
     h("ul", {}, bad.map((check) => h("li", {}, h("b", {}, check.name), ": ", check.reason ?? "no reason given"))),
     bad.some((check) => check.name === "storage") && freeSpaceButton(reload));
 }
@@ -73,7 +73,7 @@ export function overview(main, _route, life) {
   const keep = parts();
   // The last answer for each part; none until the first has come.
   const known = Object.fromEntries(Object.keys(PARTS).map((name) => [name, {}]));
-  main.append(heading("Overview", "What runs, what failed, and who waits."), place);
+  main.append(heading("Overview", "Throughput, failures and backlog."), place);
   const draw = () => {
     if (life.over) return;
     const { hour, endpoints, handlers, groups, blocked, health } = known;

@@ -13,7 +13,7 @@ const sure = (label, name, spec, done) => button(label, async () => {
   const answer = await ask({ verb: label.replace("…", ""), fields: [MAY_SAY_WHY], ...spec, run: ({ reason }) => spec.run(reason.trim() ? { reason } : {}) });
   if (answer === undefined) return;
   tellDone(answer, `${spec.done}: ${plural(answer.count ?? 1, "message")}.`);
-  if (answer.left) notify("bad", `Left where it was: ${plural(answer.left, "message")}. ${answer.why_left}`);
+  if (answer.left) notify("bad", `Not replayed: ${plural(answer.left, "message")}. ${answer.why_left}`);
   await done();
 }, { "aria-label": name, class: spec.danger ? "danger" : null, ...operator() });
 
@@ -30,7 +30,7 @@ const page = ({ path, from = path, part, title, about, fields = [], columns, non
 // What lies in a queue that no endpoint reads has no event here.
 const eventOf = (it) => (it.endpoint ? eventLink(it.event_id, it.endpoint) : code(it.event_id));
 
-const WAITING = { path: "waiting", title: "Waiting", about: "Messages that are run next, in the order in which they came. Their events are known once they have run." };
+const WAITING = { path: "waiting", title: "Waiting", about: "Queued messages in arrival order. They appear under Events once they are received." };
 
 const waitingIn = page({
   ...WAITING, from: "peek", part: "active", fields: [FIELD.entity, FIELD.session],
@@ -40,7 +40,7 @@ const waitingIn = page({
     ["Event", (it) => code(it.event_id), "id"], ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session)], ["Queue", (it) => short(it.entity)],
     ["Deliveries", (it) => it.delivery_count, "count"], ["Enqueued", (it) => time(it.enqueued_at)], ["", (it) => look("active", it), "act"],
   ],
-  none: () => ["Nothing waits here", "What was sent has run, is being run, or is parked behind its session's block."],
+  none: () => ["No queued messages", "Messages in blocked sessions are listed under Parked."],
 });
 
 // Each queue is looked into by itself; without one there is a choice.
@@ -57,19 +57,19 @@ export function waiting(main, route, life) {
 }
 
 export const parked = page({
-  path: "parked", title: "Parked", about: "Messages that wait behind their session's block, in order: the lowest position runs first.",
+  path: "parked", title: "Parked", about: "Messages in blocked sessions. The lowest position runs first.",
   fields: [FIELD.endpoint, FIELD.type, FIELD.session, ...TIMES],
   columns: () => [
     ["Event", eventOf, "id"], ["Position", (it) => text(it.position), "count"], ["Session", (it) => sessionLink(it.session, it.endpoint)],
     ["Type", (it) => short(it.event_type)], ["Endpoint", (it) => short(it.endpoint)], ["Enqueued", (it) => time(it.enqueued_at)], ["Parked", (it) => time(it.parked_at)],
   ],
-  none: () => ["Nothing is parked", "When an event fails, what comes after it in its session waits here."],
+  none: () => ["Nothing is parked", "When an event fails, later messages in its session wait here."],
 });
 
 const due = (it) => (it.due_at ? new Date(it.due_at).getTime() : Infinity);
 
 export const scheduled = page({
-  path: "scheduled", title: "Scheduled", about: "Retries and events that become visible later, the next one first.",
+  path: "scheduled", title: "Scheduled", about: "Retries and delayed messages, earliest first.",
   fields: [FIELD.endpoint, FIELD.entity, FIELD.type, FIELD.session, ...TIMES],
   // The host lists queue by queue; a page of a thousand is in order by itself.
   limit: 1_000, rows: (items) => items.toSorted((one, other) => due(one) - due(other)),
@@ -77,12 +77,12 @@ export const scheduled = page({
     ["Event", eventOf, "id"], ["Kind", (it) => badge(it.kind)], ["Due", (it) => time(it.due_at)], ["Attempt", (it) => text(it.attempt), "count"],
     ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session, it.endpoint)], ["Queue", (it) => short(it.entity)],
     ["", (it) => h("div", { class: "row" }, look("scheduled", it), sure("Cancel…", `Cancel ${it.event_id}`, {
-      title: "Cancel what is scheduled?", verb: "Cancel it", danger: true, done: "Cancelled",
-      about: h("p", {}, h("code", {}, it.event_id), ` on ${it.entity}, number ${it.sequence_number}, does not become visible any more.`),
+      title: "Cancel this scheduled message?", verb: "Cancel message", danger: true, done: "Cancelled",
+      about: h("p", {}, h("code", {}, it.event_id), ` on ${it.entity}, number ${it.sequence_number}, will not be delivered.`),
       run: (why) => post("scheduled/cancel", { entity: it.entity, sequence_number: it.sequence_number, ...why }),
     }, again)), "act"],
   ],
-  none: () => ["Nothing is scheduled", "Retries wait here, and messages that were sent with a time."],
+  none: () => ["Nothing is scheduled", "Retries and delayed messages appear here."],
 });
 
 // One letter, or all of its queue.
@@ -91,20 +91,20 @@ const about = (it, all, one, many) => h("p", {}, all ? many : h("span", {}, h("c
 const which = (verb, it, all) => (all ? [`${verb} all of ${it.entity}…`, `${verb} all of ${it.entity}`] : [`${verb}…`, `${verb} ${it.event_id}`]);
 
 const replay = (it, all, again) => sure(...which("Replay", it, all), {
-  title: all ? `Replay all dead letters of ${it.entity}?` : "Replay this dead letter?", verb: "Replay", done: "Put back",
-  about: h("div", {}, about(it, all, ` goes back to ${it.entity}.`, "Those that are there now go back to the queue, also those on other pages."),
-    it.endpoint && h("p", {}, "An event that was given up is resubmitted: it runs again, and waits first if its session is blocked.")),
+  title: all ? `Replay all dead letters of ${it.entity}?` : "Replay this dead letter?", verb: "Replay", done: "Replayed",
+  about: h("div", {}, about(it, all, ` goes back to ${it.entity}.`, "All current dead letters return to the queue, including those on other pages."),
+    it.endpoint && h("p", {}, "A dead-lettered event is resubmitted: it runs again, and waits first if its session is blocked.")),
   run: (why) => post("dead-letters/replay", { ...letters(it, all), ...why }),
 }, again);
 
 const drop = (it, all, again) => sure(...which("Drop", it, all), {
   title: all ? `Drop all dead letters of ${it.entity}?` : "Drop this dead letter?", verb: "Drop", danger: true, done: "Dropped", fields: [REASON],
-  about: about(it, all, " is deleted. What it carried is gone.", "Those that are there now are deleted, also those on other pages. What they carried is gone."),
+  about: about(it, all, " will be deleted permanently.", "All current dead letters will be deleted permanently, including those on other pages."),
   run: (why) => post("dead-letters/drop", { ...letters(it, all), ...why }),
 }, again);
 
 export const deadLetters = page({
-  path: "dead-letters", title: "Dead letters", about: "Messages that were given up. Mend the cause, then replay them: their events run again.",
+  path: "dead-letters", title: "Dead letters", about: "Messages that could not be processed. Fix the cause, then replay them.",
   fields: [FIELD.endpoint, FIELD.entity, FIELD.type, FIELD.session, ...TIMES],
   tools: (items, again) => h("div", { class: "row" }, [...new Map(items.map((it) => [it.entity, it])).values()].map((it) => [replay(it, true, again), drop(it, true, again)])),
   columns: (again) => [
@@ -113,30 +113,30 @@ export const deadLetters = page({
     ["Deliveries", (it) => it.delivery_count, "count"], ["Dead since", (it) => time(it.dead_at)],
     ["", (it) => h("div", { class: "row" }, look("dead-letters", it), replay(it, false, again), drop(it, false, again)), "act"],
   ],
-  none: () => ["No dead letters", "What expires, or fails for good, is kept here until somebody replays it."],
+  none: () => ["No dead letters", "Messages that expire or fail permanently appear here."],
 });
 
 export const inbox = page({
-  path: "inbox", title: "Inbox", about: "Which messages were processed, so that a duplicate is known; and leases on those in hand.",
+  path: "inbox", title: "Inbox", about: "Deduplication records, and leases on messages in flight.",
   fields: [FIELD.endpoint, { name: "message_id", label: "Message id" }, ...TIMES],
   columns: () => [
     ["Message", (it) => code(it.message_id), "id"], ["Endpoint", (it) => short(it.endpoint)], ["State", (it) => badge(it.state)], ["Recorded", (it) => time(it.recorded_at)],
-    ["Lapses", (it) => time(it.expires_at)], ["Owner", (it) => text(it.owner)],
+    ["Expires", (it) => time(it.expires_at)], ["Owner", (it) => text(it.owner)],
   ],
   none: (query) => [query.message_id ? "No record of that message" : "The inbox is empty", "Only endpoints with `inbox = { mode = … }` keep records, for as long as their `retention`."],
 });
 
 export const outbox = page({
-  path: "outbox", title: "Outbox", about: "Messages of handlers that have not left yet.",
+  path: "outbox", title: "Outbox", about: "Published messages that have not been sent yet.",
   fields: [FIELD.endpoint, FIELD.session, ...TIMES],
   columns: (again) => [
     ["Message", (it) => h("div", {}, code(it.message_id), it.poison && badge("stopped")), "id"], ["To", (it) => short(it.entity)], ["From", (it) => h("span", {}, it.endpoint, " ", it.event_id && eventLink(it.event_id, it.endpoint))],
     ["Tries", (it) => it.tries, "count"], ["Error", (it) => text(it.error), "wide"], ["Created", (it) => time(it.created_at)],
     ["", (it) => h("div", { class: "row" },
-      sure("Retry…", `Retry message ${it.id}`, { title: "Try to send it again?", verb: "Retry", done: "Tried again", run: (why) => post(`outbox/${it.id}/retry`, why) }, again),
-      sure("Drop…", `Drop message ${it.id}`, { title: "Drop this message?", verb: "Drop", danger: true, done: "Dropped", about: h("p", {}, "It is never sent. Nobody is told but the audit."), run: (why) => post(`outbox/${it.id}/drop`, why) }, again)), "act"],
+      sure("Retry…", `Retry message ${it.id}`, { title: "Try to send it again?", verb: "Retry", done: "Retried", run: (why) => post(`outbox/${it.id}/retry`, why) }, again),
+      sure("Drop…", `Drop message ${it.id}`, { title: "Drop this message?", verb: "Drop", danger: true, done: "Dropped", about: h("p", {}, "The message will never be sent. Only the audit log records this."), run: (why) => post(`outbox/${it.id}/drop`, why) }, again)), "act"],
   ],
-  none: () => ["The outbox is empty", "Everything that handlers published has left."],
+  none: () => ["The outbox is empty", "All published messages have been sent."],
 });
 
 // What a line of the audit is about, as something to go to.
@@ -150,12 +150,12 @@ function target({ verb, target: on, endpoint }) {
 }
 
 export const audit = page({
-  path: "audit", title: "Audit", about: "What operators did, newest first.",
-  fields: [FIELD.endpoint, { name: "by", label: "Who" }, { name: "verb", label: "What" }, { name: "target", label: "On", hint: "event, session, queue" }, ...TIMES],
+  path: "audit", title: "Audit", about: "Operator actions, newest first.",
+  fields: [FIELD.endpoint, { name: "by", label: "User" }, { name: "verb", label: "Action" }, { name: "target", label: "Target", hint: "event, session, queue" }, ...TIMES],
   columns: () => [
-    ["When", (it) => time(it.at), "when"], ["Who", (it) => it.by], ["What", (it) => h("b", {}, it.verb), "when"], ["On", target, "id"], ["Endpoint", (it) => short(it.endpoint)],
+    ["Time", (it) => time(it.at), "when"], ["User", (it) => it.by], ["Action", (it) => h("b", {}, it.verb), "when"], ["Target", target, "id"], ["Endpoint", (it) => short(it.endpoint)],
     ["Reason", (it) => text(it.reason), "wide"], ["Count", (it) => number(it.count), "count"],
     ["Actions", (it) => h("div", { class: "row" }, Object.entries(it.actions).filter(([, n]) => n > 0).map(([name, n]) => h("span", { class: "when" }, badge(name), ` ${number(n)}`)))],
   ],
-  none: (query) => (Object.values(query).some(Boolean) ? ["Nothing was done that is like that", "Take a filter away."] : ["Nobody has done anything yet", "Every action of an operator is written down here, with its reason."]),
+  none: (query) => (Object.values(query).some(Boolean) ? ["No matching actions", "Remove a filter."] : ["No actions yet", "Operator actions are recorded here with their reasons."]),
 });

@@ -14,10 +14,10 @@ async function skipSession(line, done) {
     const dry = await post(path, { endpoint: line.endpoint, reason: "dry run", dry_run: true });
     const answer = await ask({
       title: `Skip the session ${line.session}?`, verb: `Skip ${plural(dry.parked + dry.queued + (dry.blocked_by ? 1 : 0), "message")}`, danger: true,
-      about: h("div", {}, h("p", {}, "A dry run says what it takes, of what was there ", time(dry.cut_off), ":"),
+      about: h("div", {}, h("p", {}, "This skips the following, counted ", time(dry.cut_off), ":"),
         h("ul", {}, h("li", {}, dry.blocked_by ? h("span", {}, "the event that blocks it, ", h("code", {}, dry.blocked_by)) : "no event blocks it"),
           h("li", {}, `${plural(dry.parked, "parked message")}`), h("li", {}, `${plural(dry.queued, "queued message")}`)),
-        h("p", {}, "What arrives later is run as usual.")),
+        h("p", {}, "Later messages are processed as usual.")),
       fields: [REASON],
       run: ({ reason }) => post(path, { endpoint: line.endpoint, reason }),
     });
@@ -34,8 +34,8 @@ async function skipSession(line, done) {
 // Its state is none of Sprag's. What is parked stays in its order.
 async function mendSession(line, done) {
   const answer = await ask({
-    title: `Mend the session ${line.session}?`, verb: "Mend", fields: [REASON],
-    about: h("div", {}, h("p", {}, "Its state was not written by Sprag, so nothing in it runs. It is made anew from what is recorded: the event that blocks the session, if there is one, and what is parked."),
+    title: `Repair the session ${line.session}?`, verb: "Repair", fields: [REASON],
+    about: h("div", {}, h("p", {}, "The session is blocked because Sprag cannot read its state. Repair rebuilds the state from the recorded failures and parked messages."),
       h("p", {}, "If another program reads this queue too, its state is lost.")),
     run: ({ reason }) => post(`sessions/${segment(line.session)}/mend`, { endpoint: line.endpoint, reason }, { wait: "20s" }),
   });
@@ -46,7 +46,7 @@ async function mendSession(line, done) {
 
 const blockedBy = ({ blocked, blocked_by: block, endpoint }) => {
   if (block) return h("span", {}, badge(block.kind), " ", block.event_id && eventLink(block.event_id, endpoint));
-  return blocked === null ? h("span", { title: "Somebody is at work in it, and nothing that is recorded blocks it." }, badge("unknown")) : h("span", { class: "none" }, "not blocked");
+  return blocked === null ? h("span", { title: "The session is locked, and no blocking event is recorded." }, badge("unknown")) : h("span", { class: "none" }, "not blocked");
 };
 
 export function sessions(main, { query }, life) {
@@ -62,13 +62,13 @@ export function sessions(main, { query }, life) {
       ["Parked", (it) => (it.parked ? link("parked", { session: it.session, endpoint: it.endpoint }, number(it.parked)) : "0"), "count"],
       ["Oldest parked", (it) => time(it.oldest_parked_at)],
       // The host skips only what waits behind something.
-      ["", (it) => (it.blocked_by?.kind === "unreadable" ? button("Mend…", () => mendSession(it, life.again), { ...operator(), "aria-label": `Mend session ${it.session}` })
+      ["", (it) => (it.blocked_by?.kind === "unreadable" ? button("Repair…", () => mendSession(it, life.again), { ...operator(), "aria-label": `Repair session ${it.session}` })
         : (it.blocked_by || it.parked > 0) && button("Skip…", () => skipSession(it, life.again), { ...operator(), class: "danger", "aria-label": `Skip session ${it.session}` })), "act"],
     ], items),
-    none: () => (query.session ? empty("This session has nothing that waits", h("span", {}, "It may have ended well: see ", link("events", { session: query.session }, "its events"), "."))
-      : empty("No session waits", query.blocked ? "Nothing is blocked." : "Sessions show up here while they have messages, a block, or something parked.")),
+    none: () => (query.session ? empty("This session has no waiting messages", h("span", {}, "For its history, see ", link("events", { session: query.session }, "its events"), "."))
+      : empty("No sessions to show", query.blocked ? "Nothing is blocked." : "Sessions appear here while they are blocked or have messages.")),
   });
-  main.append(heading("Sessions", "Order is kept within each: one that failed holds up what comes after it.",
+  main.append(heading("Sessions", "Each session is processed in order, so a failed event blocks later messages.",
     h("a", { class: "button", href: address("sessions", { ...query, blocked: query.blocked ? "" : "true" }) }, query.blocked ? "Show all" : "Only blocked")),
   filters("sessions", query, [FIELD.session, FIELD.endpoint]), place);
 }
@@ -81,27 +81,27 @@ async function actOnGroup(group, kind, only, done) {
   const verb = VERBS[kind];
   try {
     const dry = await post(path, { ...only, reason: "dry run", dry_run: true });
-    const leftAlone = ({ refused }) => show("Left alone", table("Left alone", [["Event", (it) => code(it.event_id)], ["Why", (it) => it.text]], refused));
+    const leftAlone = ({ refused }) => show("Excluded events", table("Excluded events", [["Event", (it) => code(it.event_id)], ["Reason", (it) => it.text]], refused));
     if (dry.count === 0 && dry.refused.length) return leftAlone(dry);
     const takes = plural(dry.count, "event");
     const answer = await ask({
       title: `${verb} ${takes}?`, verb: `${verb} ${takes}`, danger: kind === "skip",
       about: h("div", {}, h("p", {}, h("b", {}, group.kind), ": ", group.first_line),
-        h("p", {}, `A dry run found ${plural(dry.count + dry.refused.length, "event")}. Failures after `, time(dry.cut_off), " are left alone."),
+        h("p", {}, `A dry run found ${plural(dry.count + dry.refused.length, "event")}. Failures after `, time(dry.cut_off), " are excluded."),
         dry.refused.length > 0 && h("p", {}, `${plural(dry.refused.length, "event")} will be left out: ${dry.refused[0].text}`)),
       fields: [REASON],
       run: ({ reason }) => post(path, { ...only, reason, until: dry.cut_off }),
     });
     if (answer === undefined) return;
     if (answer.refused.length) leftAlone(answer);
-    const bar = h("progress", { max: answer.accepted, value: 0, "aria-label": `${verb}: how many have ended` });
+    const bar = h("progress", { max: answer.accepted, value: 0, "aria-label": `${verb}: progress` });
     // Said aloud once, and not at each step.
     const words = h("span", { "aria-live": "off" });
-    const note = notify("busy", h("p", {}, `${verb}: ${number(answer.accepted)} of ${number(answer.count)} accepted${answer.refused.length ? `, ${number(answer.refused.length)} left alone` : ""}`), bar, " ", words);
+    const note = notify("busy", h("p", {}, `${verb}: ${number(answer.accepted)} of ${number(answer.count)} accepted${answer.refused.length ? `, ${number(answer.refused.length)} excluded` : ""}`), bar, " ", words);
     await done();
     const end = answer.accepted > 0 && await groupEnded(`${kind}-group`, group.key, ({ open, applied, conflict }) => {
       bar.value = applied + conflict;
-      words.textContent = `${number(applied)} applied${conflict ? `, ${number(conflict)} lost to a conflict` : ""}${open ? `, ${number(open)} open` : ""}`;
+      words.textContent = `${number(applied)} applied${conflict ? `, ${number(conflict)} in conflict` : ""}${open ? `, ${number(open)} open` : ""}`;
     });
     settle(note, answer.refused.length || end?.conflict ? "bad" : "good");
     await done();
@@ -139,8 +139,8 @@ export function groups(main, { query }, life) {
       ["Versions", (it) => it.digests.map((value, n) => [n ? " " : "", link("events", { ...query, group: it.key, digest: value }, digest(value))])],
       ["First and last", (it) => h("div", { class: "when" }, span(it.oldest_at, it.newest_at, axis), h("div", { class: "ends" }, time(it.oldest_at), time(it.newest_at)))],
       ["", (it) => h("div", { class: "row" }, act(it, "resubmit"), act(it, "skip")), "act"],
-    ], items) : Object.values(query).some(Boolean) ? empty("No failure is like that", h("span", {}, "Take a filter away, or ", link("groups", {}, "see all groups"), "."))
-      : empty("Nothing has failed", "Failures that have the same cause show up here as one."));
+    ], items) : Object.values(query).some(Boolean) ? empty("No matching failures", h("span", {}, "Remove a filter, or ", link("groups", {}, "see all groups"), "."))
+      : empty("Nothing has failed", "Failures with the same cause are grouped here."));
   };
   main.append(heading("Failed groups", "Failed, dead-lettered and unsupported events, grouped by cause: fix the cause, then resubmit them together."),
     filters("groups", query, [FIELD.endpoint, FIELD.type, FIELD.session, { name: "error", label: "Error contains" }, ...TIMES]), place);

@@ -20,18 +20,18 @@ pub const LOOK_BUDGET: Duration = Duration::from_secs(20);
 /// How long a record must not have changed before it can be skipped.
 pub const UNCHANGED_FOR: Duration = Duration::from_secs(15 * 60);
 
-/// What a check has found.
+/// The result of searching for a deferred event's message.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RecordCheck {
     pub event: Event,
     pub checked_at: Time,
-    /// The last end that is recorded of the event; null when there is none.
+    /// The event's last recorded outcome, if any.
     pub recorded: Option<RecordedEnd>,
     pub message: Presence,
     pub places: Vec<LookedAt>,
     /// Whether its tracking record can be skipped.
     pub can_skip: bool,
-    /// Why not.
+    /// Why the record cannot be skipped.
     pub why_not: Option<String>,
 }
 
@@ -41,7 +41,7 @@ pub struct RecordedEnd {
     pub message_id: Option<MessageId>,
     pub attempt: u32,
     pub at: Time,
-    /// Something came after it: another attempt, or the deferral.
+    /// A later attempt or deferral followed this outcome.
     pub is_overtaken: bool,
 }
 
@@ -50,9 +50,9 @@ pub struct RecordedEnd {
 #[serde(rename_all = "kebab-case")]
 pub enum Presence {
     Found,
-    /// Every place was looked at to its end.
+    /// All subqueues were searched completely.
     NotFound,
-    /// A place could not be looked at, or not to its end: no proof of anything.
+    /// The search was incomplete, so the message may exist.
     Unknown,
 }
 
@@ -66,14 +66,14 @@ impl Presence {
     }
 }
 
-/// One place that was looked at.
+/// A subqueue that was searched.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LookedAt {
     pub entity: EntityName,
     pub part: Part,
     pub messages: u64,
     pub found: Option<SequenceNumber>,
-    /// Why this place says nothing; null when it was looked at to its end, or the message was found.
+    /// Why the search was incomplete; null if it finished or found the message.
     pub unknown: Option<String>,
 }
 
@@ -83,11 +83,11 @@ impl LookedAt {
     }
 }
 
-/// A tracking record that was skipped. Nothing else was touched: no message, no session, no run.
+/// A skipped tracking record. Messages and sessions are not affected.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RecordSkipped {
     #[serde(flatten)]
     pub event: Event,
-    /// Why its line of the audit trail could not be written; null when it was. The record is skipped all the same.
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
 }

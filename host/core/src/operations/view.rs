@@ -18,11 +18,11 @@ use crate::{
     time::Timestamp,
 };
 
-/// A part of a listing.
+/// One page of a listing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Listing<T> {
     pub items: Vec<T>,
-    /// Give it back as `after` for what follows. Null: that was all.
+    /// Pagination cursor: pass it as `after` for the next page. Null on the last page.
     pub next: Option<String>,
 }
 
@@ -50,7 +50,7 @@ pub struct Event {
     pub updated_at: Time,
 }
 
-/// An event with everything that is known about it.
+/// An event with its history, message and related events.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EventDetail {
     #[serde(flatten)]
@@ -58,29 +58,29 @@ pub struct EventDetail {
     /// The id under which the transport first delivered it.
     pub source_id: Option<MessageId>,
     pub duplicates: u32,
-    /// The key of its group of failures, when it failed.
+    /// The key of its failure group, if it failed.
     pub group: Option<String>,
-    /// The action on it that is not applied yet.
+    /// The pending operator action, if any.
     pub open_action: Option<ActionId>,
-    /// The trace in which it came, or was handled: known while its message is kept. Null when it carried none and traces are not pushed.
+    /// The trace id, available while the message is stored. Null if the message has no trace context.
     pub trace_id: Option<String>,
-    /// The message that it came from, when its sender has named one.
+    /// The message that caused this event, if the sender named one.
     pub cause: Option<Related>,
     /// The same event at other endpoints.
     pub elsewhere: Vec<EventRef>,
-    /// When it runs again by itself; null when no retry is scheduled.
+    /// Time of the next retry; null if none is scheduled.
     pub retry_at: Option<Time>,
     /// Oldest first.
     pub history: Vec<History>,
-    /// As it ran last, or as it waits behind its session's block.
+    /// The message that was last processed, or that is parked.
     pub message: Option<MessageView>,
-    /// As it was before an operator changed it; null when nobody has.
+    /// The message before an operator edited it; null if it is unedited.
     pub original: Option<MessageView>,
     /// Why there is no message to show; null when there is one.
     pub why_no_message: Option<String>,
 }
 
-/// One line of an event's history.
+/// One entry of an event's history.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct History {
     pub kind: String,
@@ -97,11 +97,11 @@ pub struct History {
     pub by: Option<String>,
     /// How long the delivery had waited when its run began.
     pub queued_ms: Option<u64>,
-    /// How many messages left with it.
+    /// The number of messages published.
     pub published_count: u32,
-    /// The first hundred of them.
+    /// The first 100 published messages.
     pub published: Vec<Sending>,
-    /// When the event was to run again by itself.
+    /// Time of the retry that this attempt scheduled.
     pub retry_at: Option<Time>,
     /// The last 8 KiB of a failed attempt's log, with its stack trace. Requires the operator role; `mask` applies.
     pub log: Option<String>,
@@ -117,7 +117,7 @@ impl History {
     }
 }
 
-/// An event, as another one names it.
+/// A reference to an event.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EventRef {
     pub event_id: EventId,
@@ -125,7 +125,7 @@ pub struct EventRef {
     pub outcome: Outcome,
 }
 
-/// A message by its id, and the events that came of it.
+/// A message id and the events that it produced.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Related {
     pub message_id: MessageId,
@@ -133,16 +133,16 @@ pub struct Related {
     pub events: Option<Vec<EventRef>>,
 }
 
-/// A message that left with a run, or that an operator made of the event.
+/// A message published by a handler, or copied from the event by an operator.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Sending {
     pub entity: EntityName,
     pub message_id: Option<MessageId>,
     pub event_type: EventType,
     pub session: Option<SessionId>,
-    /// When it becomes visible, for one that was scheduled.
+    /// Delivery time of a scheduled message.
     pub due_at: Option<Time>,
-    /// What became of it, as far as endpoints here have handled it. Null when it was not looked up.
+    /// Its outcomes at this host's endpoints. Null if they were not looked up.
     pub events: Option<Vec<EventRef>>,
 }
 
@@ -186,7 +186,7 @@ impl From<HistoryLine> for History {
     }
 }
 
-/// A message as an operator reads it.
+/// A message, with masks applied.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MessageView {
     pub message_id: Option<MessageId>,
@@ -200,7 +200,7 @@ pub struct MessageView {
     pub body: Option<String>,
     pub body_base64: Option<String>,
     pub body_bytes: u64,
-    /// The paths of the body that are hidden; `$` is all of it.
+    /// Masked JSON paths; `$` is the whole body.
     pub masked: Vec<String>,
 }
 
@@ -244,28 +244,28 @@ fn body_texts(bytes: &[u8]) -> (Option<String>, Option<String>) {
     }
 }
 
-/// Failures that failed in the same way.
+/// Failures with the same cause.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Group {
     pub key: String,
     pub endpoint: EndpointName,
     pub event_type: EventType,
     pub kind: String,
-    /// With `#` for each number and id in it, which differ from one failure to the next.
+    /// The first line of the error, with numbers and ids replaced by `#`.
     pub first_line: String,
     pub count: u64,
     pub oldest_at: Time,
     pub newest_at: Time,
-    /// The versions of the component that failed so.
+    /// The handler versions that produced these failures.
     pub digests: Vec<String>,
 }
 
-/// A session that has messages, a block or something parked.
+/// A session that is blocked or has queued or parked messages.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SessionLine {
     pub endpoint: EndpointName,
     pub session: SessionId,
-    /// Null when it is not known: somebody is at work in it, and nothing that is recorded blocks it.
+    /// Null if unknown: the session is locked and no blocking event is recorded.
     pub blocked: Option<bool>,
     pub blocked_by: Option<BlockedBy>,
     pub parked: u64,
@@ -274,27 +274,27 @@ pub struct SessionLine {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BlockedBy {
-    /// Null when it is no event.
+    /// Null if the cause is not an event.
     pub event_id: Option<EventId>,
-    /// `failure` or `handoff`; `unreadable` when the session's state is none of Sprag's, until an operator mends the session.
+    /// `failure`, `handoff`, or `unreadable` if the session's state needs repair.
     pub kind: String,
     pub since: Option<Time>,
 }
 
-/// How many sessions of an endpoint wait for an event, or to be mended.
+/// The number of blocked sessions at an endpoint.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BlockedSessions {
     pub endpoint: EndpointName,
-    /// Null when nobody can tell now.
+    /// Null if the count is unavailable.
     pub count: Option<u64>,
 }
 
-/// A message that waits behind its session's block.
+/// A message in a blocked session.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ParkedMessage {
     pub endpoint: EndpointName,
     pub session: Option<SessionId>,
-    /// Its place in the line: the lowest runs first.
+    /// Position in the session; the lowest runs first.
     pub position: Option<u32>,
     pub event_id: EventId,
     pub message_id: Option<MessageId>,
@@ -308,10 +308,10 @@ pub struct ParkedMessage {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ScheduledMessage {
     pub entity: EntityName,
-    /// The endpoint whose source it is; null for an entity that no endpoint reads.
+    /// The endpoint that reads the entity, if any.
     pub endpoint: Option<EndpointName>,
     pub sequence_number: SequenceNumber,
-    /// `event`, `retry`, `handoff-deadline`, or another kind of the host's own.
+    /// `event`, `retry`, `handoff-deadline`, `drain` or `action`.
     pub kind: String,
     pub event_id: EventId,
     pub message_id: Option<MessageId>,
@@ -323,7 +323,7 @@ pub struct ScheduledMessage {
     pub enqueued_at: Time,
 }
 
-/// A message that was given up.
+/// A message in a dead-letter queue.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DeadLetter {
     pub entity: EntityName,
@@ -340,7 +340,7 @@ pub struct DeadLetter {
     pub dead_at: Option<Time>,
 }
 
-/// A message that was looked at.
+/// A message read without receiving it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PeekedMessage {
     /// The id and type that the message's format gives it. Older hosts omit them.
@@ -356,7 +356,7 @@ pub struct PeekedMessage {
     pub message: MessageView,
 }
 
-/// A record of the inbox, or a lease on a message in hand.
+/// A deduplication record, or a lease on a message in flight.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InboxLine {
     pub endpoint: EndpointName,
@@ -365,31 +365,31 @@ pub struct InboxLine {
     pub recorded_at: Time,
     /// `processed`, or `in-progress` for a lease.
     pub state: String,
-    /// When the lease lapses unless it is renewed; null for a record, and for what was handed off, which waits for its settlement.
+    /// When the lease expires unless it is renewed. Null for records and handoffs.
     pub expires_at: Option<Time>,
-    /// Who took the lease: host, process and a number of its own.
+    /// The lease holder: host, process and a unique number.
     pub owner: Option<String>,
 }
 
-/// A component and who uses it.
+/// A handler and its endpoints.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Handler {
     pub name: HandlerName,
     pub file: Option<String>,
-    /// The version that serves; null when none does.
+    /// The loaded version, if any.
     pub digest: Option<String>,
     pub event_types: Vec<String>,
     pub endpoints: Vec<EndpointName>,
-    /// `serving`, `loading`, `refused` or `missing`.
+    /// `serving`, `loading`, `refused`, `retired` or `missing`.
     pub state: String,
-    /// Why the newest file was refused; an older version may serve on.
+    /// Why the newest file was refused. An earlier version may still be serving.
     pub error: Option<String>,
     pub loaded_at: Option<Time>,
     pub isolation: Option<String>,
     pub grants: Vec<String>,
-    /// What one run may use, by the names and with the units of `limits` in the configuration. Empty when no version serves.
+    /// Limits per run, with the names and units of the configuration. Empty if no version is loaded.
     pub limits: BTreeMap<String, String>,
-    /// Runs that have not ended, by version: after a reload those that began on the one before end on it.
+    /// Runs in progress per version. After a reload, earlier runs finish on the old version.
     pub running: Vec<Running>,
 }
 
@@ -400,15 +400,15 @@ pub struct Running {
     pub runs: u64,
 }
 
-/// A subscriber and what waits for it.
+/// An endpoint with its state and backlog.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Endpoint {
     pub endpoint: EndpointName,
     pub source: EntityName,
-    /// `running`; `paused` by an operator or for want of a handler (P27); `circuit-open`, half-open too; `stopped` while its store does not say
-    /// whether it is paused.
+    /// `running`, `paused` (by an operator or a missing handler), `circuit-open` (including half-open), or `stopped`
+    /// while the pause state cannot be read from the store.
     pub state: String,
-    /// Why it is not running, or why its source cannot be looked at: what only the source knows is null then.
+    /// Why it is not running or its source is unavailable. In the latter case, the source's values are null.
     pub reasons: Vec<String>,
     pub requires_session: Option<bool>,
     pub concurrency: u32,
@@ -419,7 +419,7 @@ pub struct Endpoint {
     pub scheduled: Option<u64>,
     pub parked: Option<u64>,
     pub dead_letters: Option<u64>,
-    /// Since when the oldest parked message has been parked. Null when none is.
+    /// When the oldest parked message was parked; null if there is none.
     pub oldest_parked_at: Option<Time>,
 }
 
@@ -428,11 +428,11 @@ pub struct Endpoint {
 pub struct EndpointTurned {
     #[serde(flatten)]
     pub endpoint: Endpoint,
-    /// As in [`Done`].
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
 }
 
-/// What an operator did.
+/// An audit log entry.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditLine {
     pub id: i64,
@@ -443,7 +443,7 @@ pub struct AuditLine {
     pub target: String,
     pub reason: Option<String>,
     pub count: u64,
-    /// How its actions stand: `{"open": n, "applied": n, "conflict": n}`.
+    /// The number of its actions in each state.
     pub actions: ActionCounts,
 }
 
@@ -454,7 +454,7 @@ pub struct ActionCounts {
     pub conflict: u64,
 }
 
-/// A message of a handler that has not left yet.
+/// A published message that has not been sent yet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct OutboxLine {
     pub id: i64,
@@ -466,11 +466,11 @@ pub struct OutboxLine {
     pub created_at: Time,
     pub tries: u32,
     pub error: Option<String>,
-    /// It is not tried again until an operator says so.
+    /// Automatic retries have stopped; an operator must retry or drop it.
     pub poison: bool,
 }
 
-/// What became of a message that was sent.
+/// The broker's confirmation of a sent message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Sent {
     pub message_id: Option<MessageId>,
@@ -482,29 +482,29 @@ pub struct Sent {
 pub struct AllSent {
     #[serde(flatten)]
     pub messages: Listing<Sent>,
-    /// As in [`Done`]. Null also where none was asked for, and while it is still being written.
+    /// Why the audit entry could not be written. Null on success, while it is pending, and for unaudited sends.
     pub audit_error: Option<String>,
 }
 
-/// What an action that takes effect at once did.
+/// The result of an immediate action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Done {
-    /// How many things it touched.
+    /// The number of affected items.
     pub count: u64,
-    /// Why its line of the audit trail could not be written; null when it was. The action has taken effect all the same.
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
 }
 
-/// Dead letters that went back to work, and those that did not.
+/// The result of replaying dead letters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Replayed {
-    /// How many went back.
+    /// The number of replayed messages.
     pub count: u64,
-    /// How many stay dead letters, as their events do not go together with a replay now.
+    /// The number not replayed because their events' state conflicts with a replay.
     pub left: u64,
-    /// Why the first of them stays; null when none does.
+    /// Why the first of those was not replayed.
     pub why_left: Option<String>,
-    /// As in [`Done`].
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
 }
 
@@ -513,7 +513,7 @@ pub struct Replayed {
 pub struct BackupDone {
     pub file: String,
     pub bytes: u64,
-    /// As in [`Done`].
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
 }
 
@@ -522,16 +522,16 @@ pub struct BackupDone {
 pub struct Copied {
     #[serde(flatten)]
     pub sent: Sent,
-    /// As in [`Done`].
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
 }
 
-/// Something that has just happened. No payload, ever.
+/// A lifecycle notification. It never includes a payload.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LiveEvent {
     pub at: Time,
-    /// A signal (`received`, `completed`, `failed`, `dead_lettered`, `session_blocked`, `duplicate_detected`, `circuit_changed`, `handler_reloaded`); another
-    /// outcome, written likewise; `put_back`; `missed` when this listener was too slow.
+    /// `received`, `session_blocked`, `duplicate_detected`, `circuit_changed`, `handler_reloaded`, an outcome in snake
+    /// case, `put_back` (released for redelivery), or `missed` if the client read too slowly.
     pub kind: String,
     pub endpoint: Option<EndpointName>,
     pub session: Option<SessionId>,
@@ -541,25 +541,25 @@ pub struct LiveEvent {
     pub attempt: u32,
     pub took_ms: Option<u64>,
     pub error: Option<Failure>,
-    /// Why; what blocks the session (`failure`, `handoff`); which version of the handler serves; or how many were missed.
+    /// Depending on `kind`: the reason, the type of block, the handler version or the number of missed notifications.
     pub text: Option<String>,
     pub retry_in_ms: Option<u64>,
 }
 
-/// What happened in the last hour.
+/// Statistics for the last hour.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Overview {
     /// When the host started, or an hour ago when that is later.
     pub since: Time,
-    /// Oldest first; the last one is not over.
+    /// Oldest first. The last minute is incomplete.
     pub minutes: Vec<Minute>,
     /// Since the start of the host.
     pub total: Counted,
-    /// Each endpoint's part of it.
+    /// Statistics per endpoint.
     pub endpoints: Vec<EndpointMinutes>,
 }
 
-/// What happened at one endpoint: a number for each of [`Overview::minutes`].
+/// One endpoint's counts, one for each entry of the overview's `minutes`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointMinutes {
     pub endpoint: EndpointName,
@@ -568,7 +568,7 @@ pub struct EndpointMinutes {
     pub parked: Vec<u64>,
 }
 
-/// A minute of the clock.
+/// The counts of one minute.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Minute {
     pub at: Time,
@@ -576,7 +576,7 @@ pub struct Minute {
     pub counted: Counted,
 }
 
-/// How many events had which end.
+/// Event counts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Counted {
     pub received: u64,
@@ -633,32 +633,32 @@ impl From<action::Action> for Action {
     }
 }
 
-/// What an action on a group did, or would do.
+/// The result of a group action or its dry run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupResult {
     pub group: String,
     pub kind: ActionKind,
     pub dry_run: bool,
-    /// Failures after this time were left alone.
+    /// Failures after this time are excluded.
     pub cut_off: Time,
-    /// Failures in the group until then. Of a dry run: those that would be acted on.
+    /// Failures in the group up to the cut-off. In a dry run, only those that would be affected.
     pub count: u64,
     pub accepted: u64,
-    /// Those that were, or would be, left alone.
+    /// Events excluded from the action.
     pub refused: Vec<Refused>,
     /// The events that would be acted on, when it was a dry run.
     pub events: Vec<EventId>,
     pub actions: Vec<ActionId>,
 }
 
-/// An event of a group that was left alone, and why.
+/// An event excluded from a group action, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Refused {
     pub event_id: EventId,
     pub text: String,
 }
 
-/// What skipping a session takes.
+/// The messages affected by skipping a session.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SessionSkip {
     pub endpoint: EndpointName,
@@ -672,10 +672,10 @@ pub struct SessionSkip {
     pub action: Option<ActionId>,
 }
 
-/// Whether the host can do its work.
+/// The results of the health checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Health {
-    /// Every part that is needed is well.
+    /// Whether all required checks pass.
     pub ready: bool,
     pub checks: Vec<HealthCheck>,
 }
@@ -693,13 +693,12 @@ impl Health {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HealthCheck {
-    /// `source <entity>`, `store <name>`, `endpoint <name>` (its handlers), `intake <name>` (whether it takes messages), `engine` (whether the embedded one
-    /// still writes), `purge <name>` (whether old records go), `outbox <name>` (whether messages wait for an operator), `handler <name>` (whether its file
-    /// was taken), `storage` (free space), `webhook <name>`, or `amqp` and `administration` where another program has their port.
+    /// `source <entity>`, `store <name>`, `endpoint <name>` (handlers loaded), `intake <name>` (receiving), `engine`
+    /// (writable), `purge <name>`, `outbox <name>` (poison messages), `handler <name>` (file accepted), `storage` (free
+    /// space), `webhook <name>`, `reload`, or `amqp` and `administration` (port in use).
     pub name: String,
     pub ok: bool,
-    /// Whether the host is not ready without it. A pause, a circuit that is not closed, a purge that fails, poison in an outbox, a file that was refused, a
-    /// webhook that does not answer and a port that `dev` goes on without leave it ready.
+    /// Whether readiness depends on this check.
     pub needed: bool,
     pub reason: Option<String>,
 }

@@ -57,7 +57,7 @@ impl Backup for Folder {
         if free < needed {
             let [free, needed] = [free, needed].map(|bytes| bytesize::ByteSize(bytes).display().iec());
             return Err(unwritten(format_args!(
-                "{} has {free} free, and a copy beside the engine needs {needed}",
+                "{} has {free} free, but a temporary copy of the database needs {needed}",
                 self.data.display()
             )));
         }
@@ -71,7 +71,7 @@ pub(crate) fn write_beside(data: &Path, beside: &[Beside]) -> io::Result<()> {
         if !CARRIED.contains(&name.as_str()) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("the backup carries {name:?}, which is unknown"),
+                format!("the backup contains the unknown file {name:?}"),
             ));
         }
         let path = data.join(name);

@@ -179,7 +179,7 @@ pub(super) fn start(
     if plan.watch
         && let Err(error) = std::fs::create_dir_all(folder)
     {
-        return Err(Failure::failed(format!("the handlers' folder {} cannot be made: {error}", folder.display()))
+        return Err(Failure::failed(format!("cannot create the handlers directory {}: {error}", folder.display()))
             .code("SPR0403"));
     }
     let config = WatchConfig {

@@ -165,8 +165,8 @@ async fn run(
     // Nobody listens when everything has stopped by itself already.
     let _ = started.stop.send(true);
     let left = tokio::select! {
-        left = started.running => left.map_err(|error| Failure::failed(format!("the worker has ended: {error}")))?,
-        () = signals.recv() => return Err(unclean("a second signal came before everything was finished", &started.in_flight.list())),
+        left = started.running => left.map_err(|error| Failure::failed(format!("the worker stopped unexpectedly: {error}")))?,
+        () = signals.recv() => return Err(unclean("a second signal interrupted the shutdown", &started.in_flight.list())),
     };
     if let Some(pushing) = started.pushing {
         tokio::select! {
@@ -376,9 +376,10 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
 
 /// Whether the engine still writes: after a full disk or a failed fsync it can be read, and takes nothing any more (A60).
 fn writes(engine: &Engine) -> HealthCheck {
-    let reason = engine.stats().closed.map(|why| {
-        format!("nothing is written until this host is started again, with room on a disk that works: {why}")
-    });
+    let reason = engine
+        .stats()
+        .closed
+        .map(|why| format!("writes are disabled until the disk is fixed and the host is started again: {why}"));
     HealthCheck { name: "engine".to_owned(), ok: reason.is_none(), needed: true, reason }
 }
 
@@ -409,7 +410,7 @@ async fn bind(config: &Config, token: String, previous: Option<&Handover>) -> Re
         let code = if matches!(error, sprag_console::Error::PortTaken(_)) { "SPR0402" } else { "SPR0104" };
         Failure::failed(error.to_string())
             .code(code)
-            .help("another address: [host] console in sprag.toml, or --console 127.0.0.1:0; beyond loopback with [host] console_names")
+            .help("choose another address with [host] console or --console 127.0.0.1:0; a non-loopback address also needs [host] console_names")
     })
 }
 
@@ -435,7 +436,9 @@ fn unclean(why: &str, left: &[Left]) -> Failure {
             run.running_for.as_secs_f64()
         ));
     }
-    Failure::failed(text).code("SPR0404").help("nothing is lost: what was left is delivered again at the next start")
+    Failure::failed(text)
+        .code("SPR0404")
+        .help("no messages are lost: unfinished ones are redelivered at the next start")
 }
 
 /// Whoever runs the host holds its token, so actions are theirs.

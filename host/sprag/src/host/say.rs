@@ -47,9 +47,9 @@ pub(super) fn follow(signals: &Signals, show: Option<Show>) -> Option<Following>
                 Ok(signal) if show.is_some() => line(&signal).iter().for_each(|line| anstream::println!("{line}")),
                 Ok(signal) => log(&signal),
                 Err(RecvError::Lagged(missed)) if show.is_some() => {
-                    anstream::println!("{FAINT}… {missed} lines left out{FAINT:#}")
+                    anstream::println!("{FAINT}… {missed} lines omitted{FAINT:#}")
                 }
-                Err(RecvError::Lagged(missed)) => tracing::debug!(missed, "lifecycle signals left out of the log"),
+                Err(RecvError::Lagged(missed)) => tracing::debug!(missed, "lifecycle signals omitted from the log"),
                 Err(RecvError::Closed) => break,
             }
         }
@@ -75,13 +75,13 @@ fn line(signal: &Signal) -> Option<String> {
                 (None, None) => String::new(),
             };
             let next =
-                retry_in.map(|delay| format!(" {WAITING}again in {}{WAITING:#}", short(delay))).unwrap_or_default();
+                retry_in.map(|delay| format!(" {WAITING}retry in {}{WAITING:#}", short(delay))).unwrap_or_default();
             let word = if *outcome == Outcome::Deferred { "parked" } else { outcome.name() };
             (word, output::of_outcome(*outcome), format!("{why}{next}"))
         }
         SignalKind::DuplicateDetected => ("duplicate", FAINT, String::new()),
         SignalKind::PutBack { text, pause } => {
-            ("put back", WAITING, format!(" {}; again in {}", one_line(text), short(*pause)))
+            ("released", WAITING, format!(" {}; retry in {}", one_line(text), short(*pause)))
         }
         SignalKind::CircuitChanged { to, reason, .. } => {
             let style = if *to == State::Closed { GOOD } else { BAD };
@@ -124,7 +124,7 @@ fn log(signal: &Signal) {
             tracing::info!(%endpoint, session, event = %event_id, r#type = %event_type, "duplicate detected")
         }
         SignalKind::PutBack { text, pause } => {
-            tracing::warn!(%endpoint, session, event = %event_id, ?pause, "put back: {text}")
+            tracing::warn!(%endpoint, session, event = %event_id, ?pause, "released for redelivery: {text}")
         }
         SignalKind::CircuitChanged { from, to, reason } => {
             tracing::warn!(%endpoint, from = from.name(), to = to.name(), reason, "circuit changed")
@@ -158,7 +158,7 @@ pub(super) fn handler(event: &HandlerEvent) {
                 "{GOOD}loaded{GOOD:#}        {name} {} in {}{}",
                 digest.short(),
                 short(*took),
-                if *cached { ", compiled before" } else { "" }
+                if *cached { ", cached" } else { "" }
             );
         }
         HandlerEvent::Replaced { name, before, digest, took, .. } => {
@@ -170,7 +170,7 @@ pub(super) fn handler(event: &HandlerEvent) {
             );
         }
         HandlerEvent::Refused { name, error, serving } => {
-            let rest = if *serving { "; the version before serves on" } else { "" };
+            let rest = if *serving { "; the previous version keeps serving" } else { "" };
             anstream::println!(
                 "{BAD}refused{BAD:#}       {name}.wasm: {}{rest} [SPR0405]",
                 output::safe(&error.to_string())
@@ -181,10 +181,10 @@ pub(super) fn handler(event: &HandlerEvent) {
         }
         HandlerEvent::Retired { name } => anstream::println!("{FAINT}retired{FAINT:#}       {name}"),
         HandlerEvent::PollingOnly { why } => {
-            anstream::eprintln!("changes of handlers are seen once a second only: {why}")
+            anstream::eprintln!("file notifications are unavailable, so handlers are polled once a second: {why}")
         }
         HandlerEvent::FolderUnreadable { why } => {
-            anstream::eprintln!("{BAD}the handlers' folder cannot be read:{BAD:#} {why}")
+            anstream::eprintln!("{BAD}cannot read the handlers directory:{BAD:#} {why}")
         }
         HandlerEvent::Unchanged { .. } | HandlerEvent::FirstPass { .. } => {}
     }
@@ -198,7 +198,7 @@ pub(super) fn ready(plan: &Plan, address: SocketAddr, link: &str, reached: &Reac
         return;
     }
     anstream::eprintln!("{GOOD}ready{GOOD:#} in {}", short(took));
-    anstream::eprintln!("  console    {link} (signs a browser in, once)");
+    anstream::eprintln!("  console    {link} (one-time sign-in link)");
     anstream::eprintln!("  API        http://{address} (token in {}/.sprag/host.json)", plan.folder.display());
     if let Some(amqp) = reached.amqp {
         let key = if reached.emulator { Access::EMULATOR_KEY } else { "<key>" };
@@ -213,7 +213,7 @@ pub(super) fn ready(plan: &Plan, address: SocketAddr, link: &str, reached: &Reac
     if let Some(administration) = reached.administration {
         // Beyond this machine there is nothing else.
         let scheme = if administration.ip().is_loopback() { "http" } else { "https" };
-        anstream::eprintln!("  entities   {scheme}://{administration} (administration clients: docs/azure-sdk.md)");
+        anstream::eprintln!("  admin API  {scheme}://{administration} (for Service Bus administration clients)");
     }
     anstream::eprintln!(
         "  handlers   {}{}",
@@ -272,7 +272,7 @@ fn send_command(plan: &Plan, endpoint: &Endpoint, registry: &Registry) -> String
 pub(super) fn stopping(plan: &Plan) {
     let grace = show_duration(plan.config.host.shutdown_grace);
     if plan.show.is_some() {
-        anstream::eprintln!("stopping; what runs has {grace} to finish (a second signal ends it at once)");
+        anstream::eprintln!("stopping; running handlers have {grace} to finish (press Ctrl-C again to exit now)");
     } else {
         tracing::info!(grace, "stopping");
     }

@@ -13,7 +13,7 @@ pub(super) fn tell(state: &str) {
     let Some(name) = env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else { return };
     let told = UnixDatagram::unbound().and_then(|socket| socket.send_to(state.as_bytes(), &name));
     if let Err(error) = told {
-        tracing::warn!("NOTIFY_SOCKET cannot be told {state:?}: {error}");
+        tracing::warn!("cannot send {state:?} to NOTIFY_SOCKET: {error}");
     }
 }
 
@@ -25,8 +25,8 @@ pub(super) fn wait_for_orphans() -> Result<(), Failure> {
     if std::process::id() != 1 {
         return Ok(());
     }
-    let mut ended = signal(SignalKind::child())
-        .map_err(|error| Failure::failed(format!("cannot listen for the end of processes: {error}")))?;
+    let mut ended =
+        signal(SignalKind::child()).map_err(|error| Failure::failed(format!("cannot listen for SIGCHLD: {error}")))?;
     tokio::spawn(async move {
         loop {
             // Several may have ended at one signal. An error says that there are none.

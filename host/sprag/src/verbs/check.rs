@@ -129,7 +129,7 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
         if let Err(why) = registry.ready(&endpoint.name) {
             let folder = config.host.handlers.display();
             found.push(error(format!(
-                "endpoint {:?} would take no messages: {why} (handlers are in {folder})",
+                "endpoint {:?} cannot process messages: {why} (handlers are in {folder})",
                 endpoint.name.as_str()
             )));
         }
@@ -153,13 +153,13 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
             match databases::look(config, name, database).await {
                 Ok(()) => {}
                 Err(Problem::Schema(text)) if database.auto_create_table => {
-                    let text =
-                        format!("[store.{name}]: the start of a host makes or updates what it needs; now: {text}");
+                    let text = format!(
+                        "[store.{name}]: the host will create or migrate the schema when it starts; currently: {text}"
+                    );
                     all.push(found("warning", "SPR0504", text));
                 }
                 Err(Problem::Schema(text)) if database.kind != StoreKind::Cosmos => {
-                    let text =
-                        format!("[store.{name}]: {text}; `sprag schema {name}` prints the steps that are missing");
+                    let text = format!("[store.{name}]: {text}; `sprag schema {name}` prints the pending migrations");
                     all.push(found("error", "SPR0504", text));
                 }
                 Err(problem) => all.push(found("error", "SPR0504", format!("[store.{name}]: {}", problem.text()))),
@@ -183,7 +183,7 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
                     found(level, "SPR0503", format!("[servicebus.{name}] {problem}"))
                 })),
                 Err(error) => {
-                    let text = format!("[servicebus.{name}]: its entities are not checked: {error}");
+                    let text = format!("[servicebus.{name}]: cannot check its entities: {error}");
                     all.push(found("warning", "SPR0501", text));
                 }
             }

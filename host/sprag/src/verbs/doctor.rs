@@ -145,7 +145,7 @@ fn fsync(folder: &Path) -> Finding {
         Ok(median) => finding(
             "fsync",
             median < Duration::from_millis(20),
-            format!("{:.2} ms at the median of {ROUNDS}", median.as_secs_f64() * 1_000.0),
+            format!("{:.2} ms (median of {ROUNDS})", median.as_secs_f64() * 1_000.0),
         ),
         Err(error) => finding("fsync", false, format!("cannot write in {}: {error}", folder.display())),
     }
@@ -163,19 +163,21 @@ fn ports(config: &Config, folder: &Path) -> Vec<Finding> {
         .flatten()
         .collect();
     [
-        ("port", Some(config.host.console), "`sprag dev --console 127.0.0.1:0` takes another"),
-        ("port of AMQP", config.embedded.listen.address, "`sprag dev --amqp 127.0.0.1:0` takes another"),
+        ("port", Some(config.host.console), "`sprag dev --console 127.0.0.1:0` uses a free port"),
+        ("port of AMQP", config.embedded.listen.address, "`sprag dev --amqp 127.0.0.1:0` uses a free port"),
         (
             "port of administration",
             config.embedded.administration.address,
-            "`sprag dev --administration 127.0.0.1:0` takes another",
+            "`sprag dev --administration 127.0.0.1:0` uses a free port",
         ),
     ]
     .into_iter()
     .filter_map(|(name, address, advice)| Some((name, address?, advice)))
     .map(|(name, address, advice)| match TcpListener::bind(address) {
         Ok(_) => finding(name, true, format!("{address} is free")),
-        Err(_) if served.contains(&address) => finding(name, true, format!("{address} is this folder's host's")),
+        Err(_) if served.contains(&address) => {
+            finding(name, true, format!("{address} is used by this directory's host"))
+        }
         Err(error) => finding(name, false, format!("{address}: {error}; {advice}")),
     })
     .collect()
@@ -184,7 +186,7 @@ fn ports(config: &Config, folder: &Path) -> Vec<Finding> {
 /// Whether one runs here, and what of it is not well: what `/readyz` says.
 fn host(args: &HostArgs) -> Vec<Finding> {
     let (path, file) = match HostFile::find(&args.dir) {
-        Ok(None) => return vec![finding("host", true, "none runs here")],
+        Ok(None) => return vec![finding("host", true, "not running in this directory")],
         Err(error) => return vec![finding("host", false, error.to_string())],
         Ok(Some(found)) => found,
     };
@@ -194,7 +196,7 @@ fn host(args: &HostArgs) -> Vec<Finding> {
         Err(_) => vec![finding(
             "host",
             false,
-            format!("{} names process {} at {}, which does not answer", path.display(), file.pid, file.address),
+            format!("{} names process {} at {}, which does not respond", path.display(), file.pid, file.address),
         )],
     }
 }

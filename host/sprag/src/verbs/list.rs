@@ -214,7 +214,7 @@ fn show(id: &str, endpoint: Option<&String>, plain: &PlainArgs) -> Outcome {
         ("reason", or_none(event.reason.clone())),
         ("error", or_none(event.error.as_ref().map(|error| format!("{}: {}", error.kind, error.text)))),
         ("runs", event.attempts.to_string()),
-        ("runs again", or_none(detail.retry_at.map(|at| at.to_string()))),
+        ("next retry", or_none(detail.retry_at.map(|at| at.to_string()))),
         ("duplicates", detail.duplicates.to_string()),
         ("handler", or_none(event.handler.as_ref().map(|name| format!("{name} {}", short(event.digest.as_deref()))))),
         ("message id", optional_id_cell(event.message_id.as_ref()).0),

@@ -76,7 +76,9 @@ fn refused(error: sprag_build::Error) -> Failure {
     use sprag_build::Error::{MissingTool, Name, NoProject, NotEmpty, Unsupported};
     match error {
         error @ (NoProject(_) | Name { .. } | NotEmpty(_) | Unsupported(_)) => Failure::usage(error.to_string()),
-        error @ MissingTool { .. } => Failure::failed(error.to_string()).help("`sprag doctor` lists what is there"),
+        error @ MissingTool { .. } => {
+            Failure::failed(error.to_string()).help("`sprag doctor` lists the installed toolchains")
+        }
         error => Failure::failed(error.to_string()),
     }
 }

@@ -22,10 +22,10 @@ pub(crate) fn schema(args: &SchemaArgs) -> Outcome {
     let started = started.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
     let steps = started.block_on(databases::schema_steps(&config, name, database, args.from))?;
     match (steps.sql.is_empty(), steps.found) {
-        (true, found) => anstream::eprintln!("[store.{name}] has tables of version {found}, and no step is missing"),
-        (false, 0) => anstream::eprintln!("[store.{name}] has no tables: this makes them"),
+        (true, found) => anstream::eprintln!("[store.{name}] is up to date at schema version {found}"),
+        (false, 0) => anstream::eprintln!("[store.{name}] has no tables; this SQL creates them"),
         (false, found) => {
-            anstream::eprintln!("[store.{name}] has tables of version {found}: these are the steps that are missing")
+            anstream::eprintln!("[store.{name}] is at schema version {found}; this SQL migrates it")
         }
     }
     io::stdout().lock().write_all(steps.sql.as_bytes()).map_err(|error| Failure::failed(error.to_string()))?;

@@ -18,7 +18,7 @@ use crate::{
 pub(crate) fn dev(args: &DevArgs) -> Outcome {
     start_log(LogFormat::Human, if args.quiet { "warn" } else { "warn,sprag::handler=info" })?;
     if !args.dir.is_dir() {
-        return Err(Failure::usage(format!("{} is no folder", args.dir.display())));
+        return Err(Failure::usage(format!("{} is not a directory", args.dir.display())));
     }
     let (dev, settings) = DevLoop::new(args)?;
     host::serve(settings, &args.dir, Some((dev, Show { messages: !args.quiet })))
@@ -29,10 +29,10 @@ pub(crate) fn run(args: &RunArgs) -> Outcome {
     for endpoint in config.endpoints.iter().filter(|endpoint| !endpoint.allow_volatile) {
         if let Some(what) = endpoint.volatile() {
             let name = endpoint.name.as_str();
-            let text = format!("endpoint {name:?} keeps {what} in memory, which forgets when the host stops");
+            let text = format!("endpoint {name:?} keeps {what} in memory, so the data is lost when the host stops");
             return Err(Failure::new(Exit::Configuration, text)
                 .code("SPR0104")
-                .help("another store, or allow_volatile = true in its [[endpoint]]; `sprag dev` takes it as it is"));
+                .help("use a durable store, or set allow_volatile = true in its [[endpoint]]"));
         }
     }
     start_log(args.log, "info")?;
@@ -67,5 +67,5 @@ fn start_log(format: LogFormat, otherwise: &str) -> Result<(), Failure> {
             registry.with(fmt::layer().json().flatten_event(true).with_writer(writer)).try_init()
         }
     };
-    started.map_err(|error| Failure::failed(format!("the log cannot be started: {error}")))
+    started.map_err(|error| Failure::failed(format!("cannot set up logging: {error}")))
 }

@@ -71,10 +71,10 @@ fn chosen<'c>(config: &'c Config, args: &TopologyArgs) -> Result<Vec<(&'c str, &
     let Some(wanted) = &args.transport else {
         let all: Vec<_> = all.collect();
         if all.is_empty() {
-            let text = format!("{} has no [servicebus.NAME]: there is no namespace to look at", args.config.display());
+            let text = format!("{} has no [servicebus.NAME] section", args.config.display());
             return Err(Failure::new(Exit::Configuration, text)
                 .code("SPR0106")
-                .help("entities of the embedded engine are made by [[queue]] and [[topic]] at the start of a host"));
+                .help("the embedded broker creates each [[queue]] and [[topic]] when the host starts"));
         }
         return Ok(all);
     };
@@ -95,7 +95,9 @@ fn tell(progress: &Progress<'_>) {
         Progress::Doing(change) => anstream::eprintln!("  {WAITING}…{WAITING:#} {change}"),
         Progress::Done(change) => anstream::eprintln!("  {GOOD}done{GOOD:#} {change}"),
         Progress::LookingAgain { change, error } => {
-            anstream::eprintln!("  {WAITING}again{WAITING:#} {change}: somebody else was there first ({error})");
+            anstream::eprintln!(
+                "  {WAITING}retry{WAITING:#} {change}: another client changed it concurrently ({error})"
+            );
         }
     }
 }

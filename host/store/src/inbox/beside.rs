@@ -108,7 +108,9 @@ impl InboxBeside {
             return Ok(());
         }
         let recorded = self.inbox.record(endpoint, ids).await;
-        recorded.map_err(|error| Error::Unavailable(format!("decided, and not yet recorded in the inbox: {error}")))
+        recorded.map_err(|error| {
+            Error::Unavailable(format!("the outcome is committed but not yet recorded in the inbox: {error}"))
+        })
     }
 
     /// Whether the delivery's own id and its source id are recorded.
@@ -326,6 +328,6 @@ async fn to_its_end<T: Send + 'static>(
 ) -> Result<T, Error> {
     match tokio::spawn(work).await {
         Ok(result) => result,
-        Err(error) => Err(Error::Unavailable(format!("the write did not end: {error}"))),
+        Err(error) => Err(Error::Unavailable(format!("the write did not finish: {error}"))),
     }
 }

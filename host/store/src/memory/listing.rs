@@ -234,7 +234,7 @@ fn matches(filter: &EventFilter, endpoint: &EndpointName, event: &Event) -> bool
 /// The first of what is left, as many as the page may hold, and where the next part begins.
 fn cut<T>(mut rest: Vec<T>, page: &Page, cursor: impl Fn(&T) -> String) -> Result<Listing<T>, Error> {
     if !(1..=1_000).contains(&page.limit) {
-        return Err(Error::Invalid(format!("a listing takes 1 to 1000 at a time, not {}", page.limit)));
+        return Err(Error::Invalid(format!("the page size must be 1 to 1000, not {}", page.limit)));
     }
     let limit = page.limit as usize;
     let more = rest.len() > limit;
@@ -244,7 +244,7 @@ fn cut<T>(mut rest: Vec<T>, page: &Page, cursor: impl Fn(&T) -> String) -> Resul
 }
 
 fn strange(cursor: &str) -> Error {
-    Error::Invalid(format!("{cursor:?} is not where a listing goes on"))
+    Error::Invalid(format!("{cursor:?} is not a valid pagination cursor"))
 }
 
 fn after_number(page: &Page) -> Result<Option<i64>, Error> {

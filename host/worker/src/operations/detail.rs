@@ -115,13 +115,13 @@ fn retry_at(row: &EventRow, history: &[HistoryLine]) -> Option<Timestamp> {
 async fn waiting(host: &Host, row: &EventRow) -> std::result::Result<Message, String> {
     let outcome = row.outcome.outcome;
     if outcome.is_final() {
-        return Err("it is not kept any more".to_owned());
+        return Err("it is no longer stored".to_owned());
     }
     let missing = |why: &str| format!("the event is {}, and its message {why}", outcome.name());
     match tokio::time::timeout(LOOK, record::find_message(host, row)).await {
         Ok(Ok(Some(message))) => Ok(message),
-        Ok(Ok(None)) => Err(missing("was not found among those that wait")),
-        Ok(Err(error)) => Err(missing(&format!("cannot be looked at: {error}"))),
+        Ok(Ok(None)) => Err(missing("was not found in the queue")),
+        Ok(Err(error)) => Err(missing(&format!("cannot be peeked: {error}"))),
         Err(_) => Err(missing(&format!("was not found within {} s", LOOK.as_secs()))),
     }
 }

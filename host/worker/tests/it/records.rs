@@ -95,7 +95,7 @@ async fn a_record_without_a_message_is_skipped_alone(bench: Bench) {
     let why = detail.why_no_message.expect("a reason");
     assert_eq!(
         (detail.message, why.as_str()),
-        (None, "the event is deferred, and its message was not found among those that wait")
+        (None, "the event is deferred, and its message was not found in the queue")
     );
     let recorded = old.recorded.expect("an earlier attempt failed");
     assert_eq!((recorded.outcome, recorded.is_overtaken), (Outcome::Failed, true));
