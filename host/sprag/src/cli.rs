@@ -276,6 +276,9 @@ pub(crate) struct CheckArgs {
     /// Print the documented sample configuration instead
     #[arg(long)]
     pub print_sample: bool,
+    /// Also run test messages through temporary entities and tables, then remove them
+    #[arg(long, conflicts_with = "print_sample")]
+    pub live: bool,
     /// Print JSON
     #[arg(long)]
     pub json: bool,
