@@ -12,6 +12,7 @@ pub mod format;
 pub mod identity;
 pub mod ids;
 pub mod input;
+pub mod limits;
 pub mod machine;
 pub mod message;
 pub mod operations;

@@ -357,6 +357,15 @@ impl Message {
         self.rare.get_or_insert_default()
     }
 
+    /// Removes the expiry from a copy. Azure's SDKs state it twice: as a duration, and as creation and expiry times.
+    pub fn clear_expiry(&mut self) {
+        self.time_to_live = None;
+        if let Some(rare) = self.rare.as_mut().filter(|rare| rare.absolute_expiry_time.is_some()) {
+            (rare.creation_time, rare.absolute_expiry_time) = (None, None);
+        }
+        self.rare.take_if(|rare| **rare == Rare::default());
+    }
+
     pub fn set_property(&mut self, name: &str, value: Value) {
         self.properties.insert(name.into(), value);
     }

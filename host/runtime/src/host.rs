@@ -8,6 +8,7 @@ use bytes::Bytes;
 use sprag_core::{
     identity::{MAX_MESSAGE_ID, outgoing_id, utf16_len},
     ids::{EntityName, MessageId, SessionId},
+    limits::Violation,
     message::{Body, Message, Properties, Value, property},
     run::Outgoing,
     time::Timestamp,
@@ -144,6 +145,13 @@ impl RunState {
             body: Body::Data(Bytes::from(message.body)),
             ..Message::default()
         };
+        self.input.destinations.check_message(&message).map_err(|violation| match violation {
+            Violation::Invalid(text) => PublishError::Invalid(text),
+            Violation::TooLarge(text) => {
+                self.faults.output.get_or_insert_with(|| text.clone());
+                PublishError::TooMuch(text)
+            }
+        })?;
         self.work.bytes += bytes;
         self.work.outgoing.push(Outgoing { entity, message });
         Ok(id.to_string())

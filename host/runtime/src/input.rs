@@ -7,6 +7,7 @@ use bytes::Bytes;
 use sprag_core::{
     format::Decoded,
     ids::{EndpointName, EntityName, EventId, EventType, MessageId, SessionId},
+    limits::Violation,
     message::Message,
     run::{End, UnitOfWork, Version},
     sql::{Rows, Statement, StatementError},
@@ -61,6 +62,11 @@ pub struct RunOutput {
 pub trait Destinations: Send + Sync + 'static {
     /// Why not, in one line.
     fn check(&self, entity: &EntityName) -> Result<(), String>;
+
+    /// Checks the broker's limits other than the size of the body.
+    fn check_message(&self, _: &Message) -> Result<(), Violation> {
+        Ok(())
+    }
 }
 
 /// Every entity: for tests and tools that commit nothing.

@@ -90,6 +90,7 @@ pub struct EndpointConfig {
     pub keep_bodies: bool,
     /// Who is told of outcomes: an entity of its transport.
     pub resolver: Option<EntityName>,
+    pub nimbus: NimbusConfig,
     /// Where its handlers may send.
     pub destinations: Arc<dyn Destinations>,
     /// The largest body its transport takes.
@@ -102,6 +103,15 @@ pub struct EndpointConfig {
     pub unreadable: Arc<Unreadable>,
     /// Told when something is left in an outbox. One for all endpoints of a host, and for its operators.
     pub outbox: watch::Sender<()>,
+}
+
+/// An endpoint's part in a NimBus system.
+#[derive(Debug, Clone, Default)]
+pub struct NimbusConfig {
+    /// Apply the Manager's unsigned commands.
+    pub commands: bool,
+    /// Events published to this topic are made readable for NimBus.
+    pub topic: Option<EntityName>,
 }
 
 /// How long what is known of events is kept (P38).

@@ -9,12 +9,11 @@ use std::{
 use sprag_core::{
     action::Action,
     effect::{Commit, Effect, HistoryKind, HistoryLine, StoreWrite},
-    format::{self, PublishContext},
     identity,
     machine::{self, Arrival, Claim, Concluded, Ended, Known, Next},
-    message::{Delivery, Message, MessageType, Origin, Value, property},
+    message::{Delivery, MessageType, Origin},
     outcome::{Failure, kind},
-    run::{End, Outgoing, UnitOfWork},
+    run::{End, UnitOfWork},
     session_state::SessionState,
     time::Timestamp,
 };
@@ -33,7 +32,8 @@ use crate::{
     identify::{self, Identified},
     intake::Pass,
     lease::{Lease, Taken},
-    resolver,
+    nimbus, outgoing,
+    resolver::{self, Response},
     signal::{Counters, Signal, SignalKind, Told},
     sql::Transaction,
     suspects::{self, Crashes, RunPermit},
@@ -66,8 +66,6 @@ pub(crate) enum Step {
 const MAX_CONFLICTS: u32 = 10;
 /// Kind of the history line of a run whose commit did not happen.
 const NOT_COMMITTED: &str = "not-committed";
-/// Hops after which a message is taken for a loop (spec 9).
-const MAX_HOPS: i64 = 32;
 
 /// Handles one delivery as far as it can be. `again`: it was looked at before, and what is parked came first. What is to be given back may come with who
 /// is to be told how that went.
@@ -80,6 +78,11 @@ pub(crate) async fn handle(
     again: bool,
 ) -> (Step, Option<Ending>) {
     let arrival = Arrival::read(&endpoint.config.source, delivery, &endpoint.rules.seal, &endpoint.config.formats);
+    if let Some(request) = nimbus::Request::recognize(&endpoint.config, &arrival, &live.state) {
+        let held = Held { source: &endpoint.config.source, session, delivery };
+        return (nimbus::handle(endpoint, request, held, &arrival, live).await, None);
+    }
+    let arrival = nimbus::trust_source_id(&endpoint.config, arrival);
     if !again {
         Counters::add(&endpoint.counters.received);
         endpoint.signals.received(&endpoint.config.name, &arrival);
@@ -176,7 +179,7 @@ async fn handle_leased(way: &Way<'_>, facts: &Facts, live: &mut Live) -> Step {
     let (step, after) = match (machine::decide(&endpoint.rules, arrival, &known), &resolved) {
         (Next::Commit(commit), _) => {
             let attempt = answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
-            match way.commit(&known, commit, attempt, None).await {
+            match way.commit(&known, commit, attempt, None, None).await {
                 Ok(after) => {
                     if let Err(error) =
                         endpoint.recorder.forget(&endpoint.config.name, suspects::flight_key(&endpoint.config, arrival))
@@ -333,7 +336,13 @@ impl Way<'_> {
                 return (self.not_committed(CommitError::Unavailable(text)).await, None);
             }
             let end = match end {
-                End::Done | End::Handoff { .. } => self.prepare_outgoing(end, &mut unit),
+                End::Done | End::Handoff { .. } => match outgoing::prepare(endpoint, arrival, &mut unit.outgoing) {
+                    Ok(()) => end,
+                    Err(failure) => {
+                        unit = UnitOfWork::default();
+                        End::Failed { failure, retry_after: None }
+                    }
+                },
                 end => end,
             };
             let end = if conflicts == MAX_CONFLICTS {
@@ -399,11 +408,12 @@ impl Way<'_> {
             End::Transient { text, .. } => text.clone(),
             _ => String::new(),
         };
+        let result = (end.clone(), took);
         let ended =
             Ended { end, unit, attempt, handler: handler.name(), digest: handler.digest(), started_at, took, random };
         match machine::conclude(&self.endpoint.rules, self.arrival, known, ended) {
             Concluded::Commit(commit) => {
-                let after = self.commit(known, commit, attempt, Some((handler, took))).await?;
+                let after = self.commit(known, commit, attempt, Some((handler, took)), Some(result)).await?;
                 self.endpoint.config.intake.record(self.pass, verdict);
                 Ok((Step::Settled, Some(after)))
             }
@@ -453,6 +463,7 @@ impl Way<'_> {
         mut commit: Commit,
         attempt: u32,
         run: Option<(&Arc<dyn Handler>, Duration)>,
+        result: Option<(End, Duration)>,
     ) -> Result<Live, CommitError> {
         let config = &self.endpoint.config;
         let settlement = trace::settlement(config, &commit);
@@ -460,7 +471,7 @@ impl Way<'_> {
             trail.commits(config, known.state, &mut commit);
         }
         let began = Instant::now();
-        let done = self.carry_out(known, commit, attempt, run).await;
+        let done = self.carry_out(known, commit, attempt, run, result).await;
         let failure = done.as_ref().err().map(|error| (trace::kind(error), error));
         self.endpoint.signals.operated(&config.name, settlement, began.elapsed(), failure.map(|(kind, _)| kind));
         if let Some(trail) = self.trail {
@@ -476,6 +487,7 @@ impl Way<'_> {
         commit: Commit,
         attempt: u32,
         run: Option<(&Arc<dyn Handler>, Duration)>,
+        result: Option<(End, Duration)>,
     ) -> Result<Live, CommitError> {
         let endpoint = self.endpoint;
         let (state, changed) = machine::after_commit(known, self.arrival, &commit);
@@ -496,7 +508,7 @@ impl Way<'_> {
             .any(|effect| matches!(effect, Effect::Store(write) if write.unit.transaction.is_some()));
         let told_too = match has_sql && self.resolver_is_gone().await {
             true => None,
-            false => self.with_outcome_told(&commit, run.map(|(_, took)| took)),
+            false => self.with_response(known, &commit, result).await?,
         };
         let written = match told_too {
             None => self.submit(commit).await?,
@@ -505,7 +517,7 @@ impl Way<'_> {
                 // transaction of SQL is over with its first try; that its resolver is there was looked up before.
                 Err(CommitError::Refused(why)) if !has_sql => {
                     let decided = self.submit(commit).await?;
-                    error!(endpoint = %endpoint.config.name, event = %self.arrival.event_id, "the resolver is not told of this outcome: {why}");
+                    error!(endpoint = %endpoint.config.name, event = %self.arrival.event_id, "no response was sent to the resolver: {why}");
                     decided
                 }
                 other => other?,
@@ -534,6 +546,9 @@ impl Way<'_> {
                         .after(attempt, run)
                 });
                 debug!(endpoint = %endpoint.config.name, event = %self.arrival.event_id, "decided before: this run's work was dropped");
+                if let Err(error) = resolver::answer_lost_race(&endpoint.config, self.arrival, endpoint.now()).await {
+                    error!(endpoint = %endpoint.config.name, event = %self.arrival.event_id, "no response was sent to the resolver: {error}");
+                }
             }
         }
         Ok(Live { state, changed })
@@ -546,30 +561,32 @@ impl Way<'_> {
         };
         match transport.settings(resolver).await {
             Err(error @ sprag_transport::Error::NoSuchEntity(_)) => {
-                error!(endpoint = %name, event = %self.arrival.event_id, "the resolver is not told of this outcome: {error}");
+                error!(endpoint = %name, event = %self.arrival.event_id, "no response was sent to the resolver: {error}");
                 true
             }
             _ => false,
         }
     }
 
-    /// The commit with a message to the endpoint's resolver, when it has one and the commit decides.
-    fn with_outcome_told(&self, commit: &Commit, took: Option<Duration>) -> Option<Commit> {
+    /// The commit with a response to the endpoint's resolver, if one is due.
+    async fn with_response(
+        &self,
+        known: &Known<'_>,
+        commit: &Commit,
+        run: Option<(End, Duration)>,
+    ) -> Result<Option<Commit>, CommitError> {
         let config = &self.endpoint.config;
-        let resolver = config.resolver.as_ref()?;
-        let mut commit = commit.clone();
-        let write = commit.effects.iter_mut().find_map(|effect| match effect {
-            Effect::Store(write) if write.outcome.is_some() => Some(write),
-            _ => None,
-        })?;
-        let outcome = write.outcome.as_ref()?;
-        let mut told = resolver::told(&config.name, resolver, self.arrival, outcome, took)?;
-        self.mark_echo(&mut told.message);
+        let Some(mut commit) = config.resolver.as_ref().map(|_| commit.clone()) else { return Ok(None) };
+        let Some(Effect::Store(write)) = commit.effects.first_mut() else { return Ok(None) };
+        let response = Response::for_commit(config, self.arrival, known, write).await;
+        let response = response.map_err(|error| CommitError::Unavailable(error.to_string()))?;
+        let outgoing = response.and_then(|response| Response { run, ..response }.into_outgoing(config, self.arrival));
+        let Some(mut outgoing) = outgoing else { return Ok(None) };
         if let Some(trail) = self.trail {
-            told.message.set_trace(&trail.context());
+            outgoing.message.set_trace(&trail.context());
         }
-        write.unit.outgoing.push(told);
-        Some(commit)
+        write.unit.outgoing.push(outgoing);
+        Ok(Some(commit))
     }
 
     /// What to do with a delivery whose commit did not happen, or not whole: it comes again and finds out.
@@ -671,53 +688,6 @@ impl Way<'_> {
             sql: transaction.map(|transaction| transaction as Arc<dyn RunSql>),
             max_body: endpoint.config.max_body,
             trace: self.trail.map(Trail::context).or_else(|| arrival.decoded.trace.clone()),
-        }
-    }
-
-    /// Every outgoing message has come one handler further; one that has come through too many is a loop. Each is written
-    /// in the endpoint's `publish_format`.
-    fn prepare_outgoing(&self, end: End, unit: &mut UnitOfWork) -> End {
-        if unit.outgoing.is_empty() {
-            return end;
-        }
-        let hops = self.arrival.message.property(property::HOP_COUNT).and_then(Value::as_i64).unwrap_or(0) + 1;
-        if hops > MAX_HOPS {
-            *unit = UnitOfWork::default();
-            return End::failed(
-                kind::COMPONENT_ERROR,
-                format!("the message has come through {MAX_HOPS} handlers: it goes in a circle"),
-            );
-        }
-        for outgoing in &mut unit.outgoing {
-            outgoing.message.set_property(property::HOP_COUNT, Value::Long(hops));
-            self.mark_echo(&mut outgoing.message);
-            if let Err(why) = self.encode(outgoing) {
-                *unit = UnitOfWork::default();
-                return why;
-            }
-        }
-        end
-    }
-
-    fn encode(&self, Outgoing { entity, message }: &mut Outgoing) -> Result<(), End> {
-        let EndpointConfig { name, formats, max_body, .. } = &self.endpoint.config;
-        let Arrival { message: cause, decoded: decoded_cause, .. } = self.arrival;
-        let context = PublishContext { endpoint: name, entity, now: self.endpoint.now(), cause, decoded_cause };
-        let payload = message.body.len();
-        format::encode(message, formats.publish_format, &context)
-            .map_err(|why| End::failed(kind::COMPONENT_ERROR, why))?;
-        let size = message.body.len();
-        if size > payload.max(*max_body) {
-            let text = format!("the message to {entity} has {size} bytes with its envelope; the limit is {max_body}");
-            return Err(End::failed(kind::OUTPUT_LIMIT, text));
-        }
-        Ok(())
-    }
-
-    /// What is sent because of a signal says so.
-    fn mark_echo(&self, message: &mut Message) {
-        if let Some(hook) = self.arrival.message.property(property::SIGNAL) {
-            message.set_property(property::SIGNAL, hook.clone());
         }
     }
 }

@@ -15,7 +15,9 @@ mod identify;
 mod intake;
 mod lease;
 mod messages;
+mod nimbus;
 pub mod operations;
+mod outgoing;
 mod relay;
 mod renew;
 mod resolver;
@@ -28,7 +30,7 @@ mod unreadable;
 mod upkeep;
 mod worker;
 
-pub use config::{EndpointConfig, InboxConfig, Keep, Named};
+pub use config::{EndpointConfig, InboxConfig, Keep, Named, NimbusConfig};
 pub use flight::FlightRecorder;
 pub use intake::Intake;
 pub use unreadable::Unreadable;

@@ -1,115 +1,258 @@
-//! Outcomes as messages, for who keeps track of events elsewhere: NimBus's Resolver, or what reads as it does.
+//! Responses for NimBus's Resolver, in the format of its `ResponseService`.
 //!
-//! A message leaves through the outbox, in the transaction of the decision that it tells of, under an id that follows from that decision: a
-//! decision that is not carried out twice is not told twice, and one that is sent again has the same id. Names and forms are NimBus's
-//! (its `MessageType` values, its body of two parts); what it calls `To` and `From` is written as it does.
+//! The Resolver shows an event as Pending after each request, and otherwise by the last response under its `EventId`.
+//! So every request needs a response, and one that changed nothing gets the event's current outcome again. A response
+//! leaves through the outbox, in the transaction of the decision that it reports.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use sprag_core::{
-    effect::{OutcomeGuard, OutcomeWrite},
+    effect::{ActionResult, HistoryKind, OutcomeGuard, OutcomeWrite, StoreWrite},
+    format::{self, Decoded, nimbus},
     identity,
-    ids::{EndpointName, EntityName},
-    machine::Arrival,
-    message::{Body, Message, Value, property},
-    outcome::Outcome,
-    run::Outgoing,
+    ids::{Digest, EndpointName, EventId},
+    limits,
+    machine::{self, Arrival, Known},
+    message::{Body, Message, MessageType, Value, property},
+    outcome::{Outcome, clip},
+    run::{End, Outgoing},
+    time::Timestamp,
 };
+use sprag_store::{Error, query::EventRow};
+use tracing::warn;
 
-/// Who outcomes are for, in NimBus's words.
-const TO: &str = "Resolver";
-/// What stands where a message has no message before it.
-const SELF: &str = "self";
+use crate::config::EndpointConfig;
 
-/// The message that tells of a decision. None for an outcome that is not told: a duplicate's, and one that is no end.
-pub(crate) fn told(
-    endpoint: &EndpointName,
-    resolver: &EntityName,
-    arrival: &Arrival,
-    write: &OutcomeWrite,
-    took: Option<Duration>,
-) -> Option<Outgoing> {
-    // A duplicate rewrites nothing where there is an outcome (P8), and what is told last counts there.
-    if write.guard == OutcomeGuard::IfAbsent {
-        return None;
-    }
-    let kind = match write.outcome {
-        Outcome::Completed => "ResolutionResponse",
-        Outcome::Failed | Outcome::DeadLettered => "ErrorResponse",
-        Outcome::Deferred => "DeferralResponse",
-        Outcome::Skipped => "SkipResponse",
-        Outcome::Unsupported => "UnsupportedResponse",
-        Outcome::Handoff => "PendingHandoffResponse",
-        Outcome::Pending => return None,
-    };
-    let inbound = &arrival.message;
-    let own = inbound.message_id.as_ref().map_or(arrival.place.as_str(), |id| id.as_str());
-    let mut message = Message {
-        message_id: Some(identity::outgoing_id(
-            endpoint,
-            own,
-            &format!("{TO}/{}", write.outcome.name()),
-            write.attempts,
-        )),
-        session_id: write.session.clone(),
-        correlation_id: Some(own.into()),
-        content_type: Some("application/json".into()),
-        body: body(arrival, write),
-        ..Message::default()
-    };
-    let inherited = |name: &str| inbound.text_property(name).filter(|text| !text.is_empty() && *text != SELF);
-    let event_id = if write.event_id == arrival.event_id { &arrival.producer_id } else { &write.event_id };
-    let texts = [
-        ("To", TO),
-        ("From", endpoint.as_str()),
-        (property::MESSAGE_TYPE, kind),
-        (property::EVENT_ID, event_id.as_str()),
-        (property::EVENT_TYPE_ID, write.event_type.as_str()),
-        (property::PARENT_MESSAGE_ID, own),
-        (property::ORIGINATING_MESSAGE_ID, inherited(property::ORIGINATING_MESSAGE_ID).unwrap_or(own)),
-        ("OriginatingFrom", inherited("From").unwrap_or(SELF)),
-    ];
-    for (name, text) in texts {
-        message.set_property(name, Value::string(text));
-    }
-    if write.outcome == Outcome::DeadLettered {
-        let (kind, text) = write.error.as_ref().map_or(("", ""), |error| (error.kind.as_str(), error.text.as_str()));
-        message.set_property(property::DEAD_LETTER_REASON, Value::string(write.reason.as_deref().unwrap_or(kind)));
-        message.set_property(property::DEAD_LETTER_DESCRIPTION, Value::string(text));
-    }
-    if write.outcome == Outcome::Handoff {
-        message.set_property("HandoffReason", Value::string(write.reason.as_deref().unwrap_or_default()));
-    }
-    message.set_property(property::RETRY_COUNT, Value::Int(i32::try_from(write.attempts).unwrap_or(i32::MAX)));
-    let millis = |time: Duration| Value::Long(i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
-    let took = took.unwrap_or_default();
-    message.set_property("ProcessingTimeMs", millis(took));
-    message.set_property("QueueTimeMs", millis(write.at.since(write.enqueued_at).saturating_sub(took)));
-    if let Some(trace) = inbound.trace() {
-        message.set_trace(&trace);
-    }
-    Some(Outgoing { entity: resolver.clone(), message })
+/// An outcome to report in response to a delivery.
+pub(crate) struct Response {
+    pub(crate) outcome: OutcomeWrite,
+    pub(crate) payload: Option<String>,
+    /// The result and duration of the run that led to the outcome.
+    pub(crate) run: Option<(End, Duration)>,
 }
 
-/// The event as it came, and what went wrong. A body that is not NimBus's is wrapped as it would have been.
-fn body(arrival: &Arrival, write: &OutcomeWrite) -> Body {
-    let text: Option<Arc<str>> = match &arrival.message.body {
-        Body::Data(bytes) => std::str::from_utf8(bytes).ok().map(Into::into),
-        Body::Value(value) => value.as_str().map(Into::into),
-        Body::None | Body::Sections(_) | Body::Lists(_) => None,
+impl Response {
+    /// A response under the delivery's own event id.
+    pub(crate) fn new(arrival: &Arrival, outcome: Outcome, at: Timestamp) -> Self {
+        let event_id = request_id(arrival);
+        Self::of_write(arrival, &OutcomeWrite { outcome, event_id, ..arrival.undecided(at) })
+    }
+
+    fn of_write(arrival: &Arrival, write: &OutcomeWrite) -> Self {
+        Self { outcome: write.clone(), payload: payload(&arrival.message, &arrival.decoded), run: None }
+    }
+
+    fn duplicate(arrival: &Arrival, at: Timestamp) -> Self {
+        let mut response = Self::new(arrival, Outcome::Skipped, at);
+        response.outcome.reason = Some(machine::DUPLICATE.to_owned());
+        response
+    }
+
+    /// The stored outcome of the delivery's event.
+    pub(crate) async fn current(config: &EndpointConfig, arrival: &Arrival) -> Result<Option<Self>, Error> {
+        let Some(row) = find_event(config, &arrival.event_id).await? else { return Ok(None) };
+        let mut response = Self::of_write(arrival, &row.outcome);
+        if let Some(kept) = config.store.kept_message(&config.name, &arrival.event_id).await? {
+            response.payload = payload(&kept, &format::decode(&kept, &config.formats));
+        }
+        Ok(Some(response))
+    }
+
+    /// The response that belongs in a commit's store transaction.
+    pub(crate) async fn for_commit(
+        config: &EndpointConfig,
+        arrival: &Arrival,
+        known: &Known<'_>,
+        write: &StoreWrite,
+    ) -> Result<Option<Self>, Error> {
+        let outcome = write.outcome.as_ref();
+        if let Some(outcome) = outcome.filter(|outcome| outcome.guard != OutcomeGuard::IfAbsent) {
+            return Ok(Some(Self::of_write(arrival, outcome)));
+        }
+        if let Some(ActionResult::Conflict { text }) = write.action.as_ref().map(|action| &action.result)
+            && known.action.is_some_and(|action| action.by == crate::nimbus::OPERATOR)
+        {
+            crate::nimbus::log_refusal(config, arrival, text);
+            return Self::current(config, arrival).await;
+        }
+        let is_duplicate = write.history.as_ref().is_some_and(|line| line.kind == HistoryKind::Duplicate);
+        if !is_duplicate || !is_request(arrival) {
+            return Ok(None);
+        }
+        // A forwarding rule gives each copy of a message its own event id.
+        if request_id(arrival).as_str() != producer_id(&arrival.event_id) {
+            return Ok(Some(Self::duplicate(arrival, known.now)));
+        }
+        match known.answer.outcome {
+            Some(_) => Self::current(config, arrival).await,
+            None => Ok(outcome.map(|outcome| Self::of_write(arrival, outcome))),
+        }
+    }
+
+    /// None: the endpoint has no resolver, or the event is pending.
+    pub(crate) fn into_outgoing(self, config: &EndpointConfig, arrival: &Arrival) -> Option<Outgoing> {
+        let entity = config.resolver.clone()?;
+        Some(Outgoing { entity, message: self.into_message(&config.name, arrival, config.max_body)? })
+    }
+
+    fn into_message(mut self, endpoint: &EndpointName, arrival: &Arrival, max_size: usize) -> Option<Message> {
+        let mut message = self.headers(endpoint, arrival)?;
+        self.add_details(&mut message, arrival);
+        message.body = self.body();
+        if limits::header_size(&message) + message.body.len() > max_size {
+            warn!(%endpoint, event = %arrival.event_id, "the payload is too large for the resolver's response and is omitted");
+            self.payload = None;
+            message.body = self.body();
+        }
+        Some(message)
+    }
+
+    fn headers(&self, endpoint: &EndpointName, arrival: &Arrival) -> Option<Message> {
+        let (write, inbound) = (&self.outcome, &arrival.message);
+        let kind = match write.outcome {
+            Outcome::Completed => "ResolutionResponse",
+            Outcome::Failed | Outcome::DeadLettered => "ErrorResponse",
+            Outcome::Deferred => "DeferralResponse",
+            Outcome::Skipped => "SkipResponse",
+            Outcome::Unsupported => "UnsupportedResponse",
+            Outcome::Handoff => "PendingHandoffResponse",
+            Outcome::Pending => return None,
+        };
+        let event_id =
+            if write.event_id == arrival.event_id { request_id(arrival) } else { producer_id(&write.event_id).into() };
+        let event_id = event_id.as_str();
+        let parent = inbound.message_id.as_ref().map_or(arrival.place.as_str(), |id| id.as_str());
+        // Copies of a message share its id, and the Resolver stores responses by theirs.
+        let scope = format!("{}/{}/{}", nimbus::RESOLVER, write.outcome.name(), arrival.place);
+        // The Resolver's subscription requires a session.
+        let fallback_session = || match event_id.len() <= limits::MAX_ID {
+            true => event_id.into(),
+            false => Digest::of(event_id.as_bytes()).to_string().into(),
+        };
+        let mut message = Message {
+            message_id: Some(identity::outgoing_id(endpoint, parent, &scope, write.attempts)),
+            session_id: Some(arrival.session.clone().unwrap_or_else(fallback_session)),
+            correlation_id: Some(parent.into()),
+            content_type: Some("application/json".into()),
+            ..Message::default()
+        };
+        let inherited = |name: &str| inbound.text_property(name).filter(|text| *text != nimbus::SELF);
+        for (name, text) in [
+            (nimbus::TO, nimbus::RESOLVER),
+            (nimbus::FROM, endpoint.as_str()),
+            (property::MESSAGE_TYPE, kind),
+            (property::EVENT_ID, event_id),
+            (property::EVENT_TYPE_ID, write.event_type.as_str()),
+            (property::PARENT_MESSAGE_ID, parent),
+            (property::ORIGINATING_MESSAGE_ID, inherited(property::ORIGINATING_MESSAGE_ID).unwrap_or(parent)),
+            (nimbus::ORIGINATING_FROM, inherited(nimbus::FROM).unwrap_or(nimbus::SELF)),
+        ] {
+            message.set_property(name, Value::string(text));
+        }
+        if let Some(trace) = inbound.trace() {
+            message.set_trace(&trace);
+        }
+        if let Some(hook) = inbound.property(property::SIGNAL) {
+            message.set_property(property::SIGNAL, hook.clone());
+        }
+        Some(message)
+    }
+
+    fn add_details(&self, message: &mut Message, arrival: &Arrival) {
+        let write = &self.outcome;
+        let mut set = |name: &str, text: Option<&str>| {
+            if let Some(text) = text {
+                message.set_property(name, Value::string(clip(text)));
+            }
+        };
+        match (write.outcome, &self.run) {
+            (Outcome::DeadLettered, _) => {
+                let (kind, text) = write.error.as_ref().map_or(("", ""), |error| (&*error.kind, &*error.text));
+                set(property::DEAD_LETTER_REASON, write.reason.as_deref().or(Some(kind)));
+                set(property::DEAD_LETTER_DESCRIPTION, Some(text));
+            }
+            (Outcome::Handoff, Some((End::Handoff { reason, external_id, expected_by }, _))) => {
+                set("HandoffReason", Some(reason));
+                set("ExternalJobId", external_id.as_deref());
+                set("ExpectedBy", expected_by.map(|time| time.to_string()).as_deref());
+            }
+            (Outcome::Handoff, _) => set("HandoffReason", write.reason.as_deref()),
+            _ => {}
+        }
+        let attributes = &arrival.decoded.attributes;
+        if attributes.contains_key("specversion") {
+            for name in ["Id", "Source", "Type", "Subject"] {
+                set(&format!("CloudEvent{name}"), attributes.get(&*name.to_lowercase()).and_then(Value::as_str));
+            }
+        }
+        message.set_property(property::RETRY_COUNT, Value::Int(i32::try_from(write.attempts).unwrap_or(i32::MAX)));
+        let millis = |time: Duration| Value::Long(i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+        let took = self.run.as_ref().map_or(Duration::ZERO, |(_, took)| *took);
+        message.set_property("ProcessingTimeMs", millis(took));
+        message.set_property("QueueTimeMs", millis(write.at.since(arrival.enqueued_at).saturating_sub(took)));
+    }
+
+    fn body(&self) -> Body {
+        let write = &self.outcome;
+        let content = json!({ "EventTypeId": write.event_type.as_str(), "EventJson": self.payload });
+        let error = match (&write.error, write.outcome) {
+            (Some(error), _) => json!({ "ErrorText": error.text, "ErrorType": error.kind }),
+            (None, Outcome::Skipped | Outcome::Deferred) => json!({ "ErrorText": write.reason, "ErrorType": null }),
+            (None, _) => Json::Null,
+        };
+        Body::Data(json!({ "EventContent": content, "ErrorContent": error }).to_string().into())
+    }
+}
+
+/// Adds the response for an outcome that is written outside a delivery.
+pub(crate) fn attach(config: &EndpointConfig, arrival: &Arrival, write: &mut StoreWrite) {
+    let response = write.outcome.as_ref().map(|outcome| Response::of_write(arrival, outcome));
+    write.unit.outgoing.extend(response.and_then(|response| response.into_outgoing(config, arrival)));
+}
+
+/// Answers a delivery whose commit lost to a concurrent copy. The store dropped its response with its unit of work.
+pub(crate) async fn answer_lost_race(config: &EndpointConfig, arrival: &Arrival, now: Timestamp) -> Result<(), Error> {
+    if config.resolver.is_none() || !is_request(arrival) {
+        return Ok(());
+    }
+    let current = Response::current(config, arrival).await?.filter(|it| it.outcome.outcome != Outcome::Pending);
+    let response = current.unwrap_or_else(|| Response::duplicate(arrival, now));
+    let mut write = StoreWrite::default();
+    write.unit.outgoing.extend(response.into_outgoing(config, arrival));
+    config.store.write(&config.name, write).await?;
+    config.outbox.send_replace(());
+    Ok(())
+}
+
+pub(crate) async fn find_event(config: &EndpointConfig, id: &EventId) -> Result<Option<EventRow>, Error> {
+    let rows = config.store.find_events(id.as_str()).await?;
+    Ok(rows.into_iter().find(|row| row.endpoint == config.name && row.outcome.event_id == *id))
+}
+
+/// The payload without its envelope, if it is text.
+pub(crate) fn payload(message: &Message, decoded: &Decoded) -> Option<String> {
+    let text = match (&decoded.payload, &message.body) {
+        (Some(bytes), _) | (_, Body::Data(bytes)) => str::from_utf8(bytes).ok(),
+        (_, Body::Value(value)) => value.as_str(),
+        _ => None,
     };
-    let sent: Option<Json> = text.as_deref().and_then(|text| serde_json::from_str(text).ok());
-    let content = match sent.as_ref().and_then(|sent| sent.get("EventContent")) {
-        Some(content) => content.clone(),
-        None => json!({ "EventTypeId": write.event_type.as_str(), "EventJson": text.as_deref() }),
-    };
-    let error = match (&write.error, write.outcome) {
-        (Some(error), _) => json!({ "ErrorText": error.text, "ErrorType": error.kind }),
-        (None, Outcome::Skipped | Outcome::Deferred) => json!({ "ErrorText": write.reason, "ErrorType": null }),
-        (None, _) => Json::Null,
-    };
-    Body::Data(json!({ "EventContent": content, "ErrorContent": error }).to_string().into_bytes().into())
+    text.filter(|text| !text.is_empty()).map(str::to_owned)
+}
+
+/// Whether NimBus routed the message, so that the Resolver has a copy and waits for a response.
+fn is_request(arrival: &Arrival) -> bool {
+    let was_forwarded = matches!(arrival.message.property(property::EVENT_ID), Some(Value::Uuid(_)));
+    arrival.kind == MessageType::Event && (was_forwarded || arrival.message.property(nimbus::TO).is_some())
+}
+
+/// The id by which the Resolver knows a delivery, even if the endpoint tracks it by another.
+fn request_id(arrival: &Arrival) -> EventId {
+    nimbus::event_id(&arrival.message).unwrap_or_else(|| arrival.producer_id.clone())
+}
+
+fn producer_id(tracked: &EventId) -> &str {
+    machine::without_suffix(tracked.as_str()).unwrap_or(tracked.as_str())
 }
 
 #[cfg(test)]

@@ -120,6 +120,7 @@ impl Host {
                     store_enqueues: is_one_engine,
                     sql: None,
                     resolver: None,
+                    nimbus: Default::default(),
                     transport: shared,
                     records: Named::new("main", Arc::clone(&store)),
                     inbox_at: Named::new("main", Arc::new(InboxOf::new(Arc::clone(&store)))),

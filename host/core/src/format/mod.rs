@@ -13,7 +13,7 @@ mod ids;
 mod input;
 mod json;
 mod masstransit;
-mod nimbus;
+pub mod nimbus;
 mod nservicebus;
 mod publish;
 mod rebus;
@@ -143,6 +143,7 @@ fn read(format: Format, input: &Input<'_>) -> Result<Decoded, String> {
     input.body()?;
     let decoded = match format {
         Format::Plain | Format::Jms | Format::DataContract => Decoded::default(),
+        Format::CloudEvents if input.message.property(nimbus::TO).is_some() => nimbus::read_cloud_event(input)?,
         Format::CloudEvents => cloudevents::read(input)?,
         Format::NimBus => nimbus::read(input)?,
         Format::BareWire => barewire::read(input)?,

@@ -6,13 +6,29 @@ use super::{
     json::{self, Object},
     publish::Output,
 };
-use crate::message::{Message, MessageType, property};
+use crate::{
+    ids::{EndpointName, EventId},
+    message::{Body, Message, MessageType, Value, property, uuid_text},
+};
 
-const TO: &str = "To";
-const ORIGINATING_FROM: &str = "OriginatingFrom";
+pub const TO: &str = "To";
+pub const FROM: &str = "From";
+pub const ORIGINATING_FROM: &str = "OriginatingFrom";
+/// The address and topic of the service that tracks outcomes.
+pub const RESOLVER: &str = "Resolver";
+/// The parent or origin of a message that has none.
+pub const SELF: &str = "self";
+
+/// The `EventId` property as NimBus reads it. Forwarding rules set a UUID; NimBus's own code sends text.
+pub fn event_id(message: &Message) -> Option<EventId> {
+    match message.property(property::EVENT_ID)? {
+        Value::Uuid(id) => Some(uuid_text(id).into()),
+        _ => message.text_property(property::EVENT_ID).map(Into::into),
+    }
+}
 
 /// NimBus writes these on every message, and the host never adds them to a copy.
-pub(super) fn has_headers(message: &Message) -> bool {
+pub fn has_headers(message: &Message) -> bool {
     message.property(ORIGINATING_FROM).is_some() && message.property(TO).is_some()
 }
 
@@ -35,12 +51,16 @@ fn event_content<'a>(envelope: &Object<'a>) -> Option<Object<'a>> {
     Object::parse(envelope.raw("EventContent")?).ok()
 }
 
+/// A NimBus subscriber also accepts CloudEvents, and dispatches on the last segment of their type.
+pub(super) fn read_cloud_event(input: &Input<'_>) -> Result<Decoded, String> {
+    let decoded = cloudevents::read(input)?;
+    let event_types = dotnet::type_names(decoded.event_types.iter().map(|name| name.as_str()));
+    Ok(Decoded { event_types, ..decoded })
+}
+
 pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {
-    // A NimBus subscriber also accepts CloudEvents, and dispatches on the last segment of their type.
     if cloudevents::is_structured(input) || cloudevents::is_binary(input.message) {
-        let decoded = cloudevents::read(input)?;
-        let event_types = dotnet::type_names(decoded.event_types.iter().map(|name| name.as_str()));
-        return Ok(Decoded { event_types, ..decoded });
+        return read_cloud_event(input);
     }
     let envelope = input.envelope()?;
     let content = event_content(&envelope).ok_or("`EventContent` is missing or not an object")?;
@@ -57,16 +77,49 @@ pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {
     })
 }
 
+/// Whether a published message has the event type and JSON body that NimBus's envelope needs.
+pub fn can_wrap(message: &Message) -> bool {
+    let is_json = matches!(&message.body, Body::Data(body) if body.is_empty() || json::validate(body).is_ok());
+    let is_cloud_event = cloudevents::is_binary(message) || cloudevents::is_structured(&Input::new(message, false));
+    is_json && !is_cloud_event && !message.event_type().as_str().trim().is_empty()
+}
+
+/// Adds the headers that NimBus's rules, subscribers and Resolver need on a message that `cause` led to.
+///
 /// `From` and `EventId` stay unset: the forwarding rule matches only messages without `From`, and sets both.
+pub fn address(message: &mut Message, endpoint: &EndpointName, cause: &Message) {
+    // A handler may copy the headers that it received. They would route the message back to its own endpoint.
+    if message.property(TO).is_some_and(|to| cause.property(TO) == Some(to))
+        && message.property(FROM) == cause.property(FROM)
+    {
+        for name in [TO, FROM, ORIGINATING_FROM, property::EVENT_ID] {
+            message.properties.remove(name);
+        }
+    }
+    message.set_property(property::MESSAGE_TYPE, Value::string(MessageType::Event.name()));
+    let event_type = message.event_type();
+    for (name, text) in [
+        (TO, event_type.as_str()),
+        (ORIGINATING_FROM, endpoint.as_str()),
+        (property::PARENT_MESSAGE_ID, SELF),
+        (property::ORIGINATING_MESSAGE_ID, SELF),
+    ] {
+        message.properties.entry(name.into()).or_insert_with(|| Value::string(text));
+    }
+}
+
 pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
-    let content = serde_json::json!({ "EventTypeId": output.event_type, "EventJson": output.json_payload()? });
-    output.set(property::MESSAGE_TYPE, MessageType::Event.name());
-    output.set_default(TO, output.event_type.clone());
-    output.set_default(ORIGINATING_FROM, output.context.endpoint);
-    output.set_default(property::PARENT_MESSAGE_ID, "self");
-    output.set_default(property::ORIGINATING_MESSAGE_ID, "self");
+    let payload = output.json_payload()?;
+    let envelope = if Object::parse(payload).is_ok_and(|object| is_envelope(&object)) {
+        // The handler has wrapped the payload itself.
+        payload.to_owned()
+    } else {
+        let content = serde_json::json!({ "EventTypeId": output.event_type, "EventJson": payload });
+        format!(r#"{{"EventContent":{content},"ErrorContent":null}}"#)
+    };
+    address(output.message, output.context.endpoint, output.context.cause);
     // Subscriptions require a session, and a NimBus handler cannot publish without an incoming correlation id.
     output.message.session_id.get_or_insert_with(|| output.id.as_str().into());
     output.ensure_correlation_id();
-    output.set_envelope(format!(r#"{{"EventContent":{content},"ErrorContent":null}}"#), json::CONTENT_TYPE)
+    output.set_envelope(envelope, json::CONTENT_TYPE)
 }

@@ -206,6 +206,11 @@ pub(super) fn run_line(
         queued: Some(ended.started_at.since(arrival.enqueued_at)),
         handler: Some(ended.handler.clone()),
         digest: Some(ended.digest),
+        published: ended
+            .unit
+            .log_tail
+            .clone()
+            .map(|log| Box::new(Published { log: Some(log), ..Published::default() })),
         ..history(
             arrival,
             known,
@@ -257,8 +262,9 @@ pub(super) fn unblock_own(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -
 
 /// A drain trigger on the session's own queue. Its id is fresh: it is outside the inbox, and one too many is harmless.
 pub(super) fn trigger(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Effect {
-    let id = format!("drain-{}-{}-{}", arrival.place, known.now.0, known.state.next_sequence);
-    trigger_at(rules, arrival, id.into(), None)
+    let id =
+        identity::derived(&["drain", &arrival.place, &known.now.0.to_string(), &known.state.next_sequence.to_string()]);
+    trigger_at(rules, arrival, id, None)
 }
 
 pub(super) fn trigger_at(rules: &Rules, arrival: &Arrival, id: MessageId, scheduled_for: Option<Timestamp>) -> Effect {
@@ -293,7 +299,15 @@ pub(super) fn stand_in(
 
 /// The event's message without what made an earlier copy a stand-in; what is kept for an operator and what the next stand-in is made from.
 pub(super) fn plain(arrival: &Arrival) -> Message {
-    let mut message = (*arrival.message).clone();
+    let message_id = match arrival.kind {
+        MessageType::Event => arrival.wire_id.clone(),
+        _ => arrival.source_id().cloned(),
+    };
+    Message { message_id, ..without_delivery_fields((*arrival.message).clone()) }
+}
+
+/// Removes the schedule, expiry and host properties of one delivery, so that the message can be sent again.
+pub fn without_delivery_fields(mut message: Message) -> Message {
     for name in property::RESERVED {
         if !property::OF_THE_EVENT.contains(&name) {
             message.properties.remove(name);
@@ -303,11 +317,7 @@ pub(super) fn plain(arrival: &Arrival) -> Message {
     if message.text_property(property::MESSAGE_TYPE).and_then(MessageType::from_name).is_some() {
         message.properties.remove(property::MESSAGE_TYPE);
     }
-    message.message_id = match arrival.kind {
-        MessageType::Event => arrival.wire_id.clone(),
-        _ => arrival.source_id().cloned(),
-    };
-    message.time_to_live = None;
+    message.clear_expiry();
     message.scheduled_for = None;
     message
 }
@@ -471,7 +481,7 @@ pub(super) fn duplicate(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> 
 }
 
 /// The reason given to a delivery whose event is done already.
-pub(super) const DUPLICATE: &str = "DuplicateDetected";
+pub const DUPLICATE: &str = "DuplicateDetected";
 
 /// An event failed: outcome, retry, block, complete. The retry is scheduled before the block, so that no crash between loses it.
 pub(super) struct Fail<'a> {
@@ -499,7 +509,7 @@ pub(super) fn fail(rules: &Rules, arrival: &Arrival, known: &Known<'_>, fail: Fa
             ..outcome(arrival, known, end, attempt)
         }),
         history: Some(HistoryLine { outcome: Some(end), error: Some(failure.clone()), retry_at, ..line }),
-        action: applied(known, format!("ran and failed: {}: {}", failure.kind, failure.text)),
+        action: applied(known, format!("the event failed again: {}: {}", failure.kind, failure.text)),
         ..Default::default()
     };
     if dead {

@@ -78,10 +78,10 @@ fn resolved(
         keep: if is_kept(rules, arrival, outcome) { build::kept(arrival) } else { None },
         ..build::outcome(arrival, known, outcome, ended.attempt)
     });
-    let published = build::published(&write.unit);
     let line = build::run_line(arrival, known, ended, Some(outcome));
+    let published = build::published(&write.unit).or_else(|| line.published.clone());
     write.history = Some(HistoryLine { published, ..build::with_reason(reason, line) });
-    write.action = build::applied(known, format!("ran and ended {}", outcome.name()));
+    write.action = build::applied(known, format!("the event is now {}", outcome.name()));
     let mut rest = build::unblock_own(rules, arrival, known);
     rest.extend(settle);
     build::decided(rules, arrival, known, write, rest)
@@ -174,7 +174,7 @@ fn handoff(
             published,
             ..build::with_reason(Some(reason), build::run_line(arrival, known, &ended, Some(Outcome::Handoff)))
         }),
-        action: build::applied(known, "ran and handed off"),
+        action: build::applied(known, "the event was handed off"),
         ..Default::default()
     };
     let mut rest = vec![];

@@ -29,13 +29,14 @@ use crate::{
     message::{MessageType, Origin},
     outcome::Outcome,
     retry::RetryPolicy,
-    run::{End, UnitOfWork},
+    run::{End, Outgoing, UnitOfWork},
     seal::Seal,
     session_state::{Backoff, SessionState},
     time::Timestamp,
 };
 pub use arrival::{Arrival, set_kind};
-pub use ownership::Ownership;
+pub use build::{DUPLICATE, without_delivery_fields};
+pub use ownership::{Ownership, without_suffix};
 pub use transient::{backoff_delay, pause_drain};
 
 /// What an endpoint's configuration says about its deliveries.
@@ -178,6 +179,12 @@ pub fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
         Next::Commit(commit) => Next::Commit(finish(commit, arrival, known)),
         other => other,
     }
+}
+
+/// Completes a message that the host answers itself and does not track as an event.
+pub fn acknowledge(rules: &Rules, arrival: &Arrival, known: &Known<'_>, reply: Option<Outgoing>) -> Commit {
+    let unit = UnitOfWork { outgoing: reply.into_iter().collect(), ..UnitOfWork::default() };
+    build::complete_with(rules, arrival, known, StoreWrite { unit, ..StoreWrite::default() })
 }
 
 fn by_kind(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {

@@ -69,7 +69,7 @@ impl Arrival {
 }
 
 /// The producer's id within one that [`Arrival::renamed`] gave.
-pub(super) fn without_suffix(event_id: &str) -> Option<&str> {
+pub fn without_suffix(event_id: &str) -> Option<&str> {
     let (id, suffix) = event_id.rsplit_once('~')?;
     (suffix.len() == SUFFIX_DIGITS && suffix.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(id)
 }

@@ -588,3 +588,25 @@ fn the_decision_of_a_copy_in_another_session_is_not_applied() {
     let commit = committed(case.decide(&arrival(Origin::Main, |_| {})));
     assert_eq!(words(&commit), ["store skipped record [] final []", "complete"]);
 }
+
+#[test]
+fn copies_lose_every_expiry_field() {
+    let sent = arrival(Origin::Main, |message| {
+        message.time_to_live = Some(Duration::from_secs(1));
+        message.rare_mut().creation_time = Some(Timestamp(0));
+        message.rare_mut().absolute_expiry_time = Some(Timestamp(1_000));
+    });
+    let [_, parked, _] = build::parking(&rules(true), &sent, SessionState::default());
+    let retry = build::stand_in(&rules(true), &sent, MessageType::Retry, "r".into(), 1, Timestamp(5_000));
+    for effect in [parked, retry] {
+        let (Effect::Park { copy, .. } | Effect::Enqueue(copy)) = effect else { panic!("{effect:?}") };
+        assert_eq!((copy.time_to_live, copy.rare), (None, None));
+    }
+}
+
+#[test]
+fn a_drain_trigger_fits_service_bus_whatever_the_source_name() {
+    let sent = Arrival { place: "q".repeat(260), ..arrival(Origin::Main, |_| {}) };
+    let Effect::Enqueue(trigger) = build::trigger(&rules(true), &sent, &Case::default().known()) else { panic!() };
+    assert_eq!(crate::limits::check_service_bus(&trigger, 1024), Ok(()));
+}

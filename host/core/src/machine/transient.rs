@@ -75,7 +75,7 @@ fn reschedule(rules: &Rules, arrival: &Arrival, known: &Known<'_>, backoff: Back
     let mut copy = (*arrival.message).clone();
     copy.message_id = Some(backoff.ended_by.clone());
     copy.scheduled_for = Some(backoff.until);
-    copy.time_to_live = None;
+    copy.clear_expiry();
     copy.set_property(property::EVENT_ID, Value::string(arrival.event_id.as_str()));
     set_kind(&mut copy, arrival.kind);
     rules.seal.sign(&mut copy);

@@ -10,8 +10,13 @@ use std::{
     time::Duration,
 };
 
-use sprag_broker::{DeclareError, Engine, OpenError, Options};
-use sprag_core::ids::EntityName;
+use sprag_broker::{DeclareError, Engine, OpenError, Options, Tier};
+use sprag_core::{
+    format::{PublishFormat, nimbus},
+    ids::EntityName,
+    limits::{self, Violation},
+    message::Message,
+};
 use sprag_runtime::{Destinations, Runtime, RuntimeConfig, registry::EndpointHandlers};
 use sprag_servicebus::{administration, topology::Severity};
 use sprag_store::{
@@ -20,7 +25,7 @@ use sprag_store::{
     memory::MemoryStore,
 };
 use sprag_transport::{Committer, EntitySettings, Transport, ordered::Ordered};
-use sprag_worker::{EndpointConfig, InboxConfig, Intake, Named};
+use sprag_worker::{EndpointConfig, InboxConfig, Intake, Named, NimbusConfig};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -37,8 +42,12 @@ use crate::{
 /// First pause before a delivery that ended transiently comes again.
 const BACK_OFF: Duration = Duration::from_millis(500);
 
-pub(super) async fn open(config: &Config) -> Result<Engine, Failure> {
-    let options = Options { max_size: Some(config.host.max_size), ..Options::new(&config.host.data) };
+pub(crate) async fn open(config: &Config) -> Result<Engine, Failure> {
+    let options = Options {
+        emulate: config.embedded.emulate,
+        max_size: Some(config.host.max_size),
+        ..Options::new(&config.host.data)
+    };
     let opened = tokio::task::spawn_blocking(move || Engine::open(options)).await;
     opened.map_err(|error| Failure::failed(format!("opening the engine failed: {error}")))?.map_err(|error| {
         let (exit, code) = match &error {
@@ -50,7 +59,7 @@ pub(super) async fn open(config: &Config) -> Result<Engine, Failure> {
     })
 }
 
-pub(super) async fn declare(engine: &Engine, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn declare(engine: &Engine, config: &Config) -> Result<(), Failure> {
     engine.declare(entities::specs(config)).await.map_err(|error| match error {
         DeclareError::Store(error) => Failure::failed(error.to_string()).code("SPR0406"),
         error => {
@@ -61,7 +70,7 @@ pub(super) async fn declare(engine: &Engine, config: &Config) -> Result<(), Fail
 }
 
 /// What endpoints are put together from: transports and stores, each once.
-pub(super) struct Parts {
+pub(crate) struct Parts {
     engine: Engine,
     near: Arc<dyn Transport>,
     remote: BTreeMap<String, Arc<dyn Transport>>,
@@ -75,7 +84,7 @@ pub(super) struct Parts {
 impl Parts {
     /// Opens what endpoints use. A namespace that cannot be reached is no error: it is tried again. A database has to answer once, because
     /// nothing is known of its tables before.
-    pub(super) async fn build(engine: &Engine, config: &Config) -> Result<Self, Failure> {
+    pub(crate) async fn build(engine: &Engine, config: &Config) -> Result<Self, Failure> {
         let mut remote: BTreeMap<String, Arc<dyn Transport>> = BTreeMap::new();
         for (name, namespace) in &config.servicebus {
             remote.insert(name.clone(), namespaces::transport(config, name, namespace)?);
@@ -109,7 +118,7 @@ impl Parts {
         config.endpoints.iter().map(|endpoint| self.endpoint(endpoint, config)).collect()
     }
 
-    fn endpoint(&self, endpoint: &config::Endpoint, config: &Config) -> EndpointConfig {
+    pub(crate) fn endpoint(&self, endpoint: &config::Endpoint, config: &Config) -> EndpointConfig {
         // The reader of the configuration has refused names that stand for nothing.
         let transport = match &endpoint.remote {
             None => &self.near,
@@ -158,7 +167,13 @@ impl Parts {
             formats: endpoint.formats.clone(),
             host_ended_limit: endpoint.host_ended_limit,
             keep_bodies: endpoint.keep_bodies,
-            resolver: endpoint.resolver.clone(),
+            resolver: resolver(endpoint),
+            nimbus: NimbusConfig {
+                commands: endpoint.nimbus_commands,
+                topic: nimbus_topic(endpoint).filter(|_| {
+                    !endpoint.has_publish_format || endpoint.formats.publish_format != PublishFormat::Plain
+                }),
+            },
             destinations: self.destinations(endpoint, config),
             max_body: largest_body(endpoint, config),
             back_off: BACK_OFF,
@@ -191,13 +206,15 @@ impl Parts {
 
     fn destinations(&self, endpoint: &config::Endpoint, config: &Config) -> Arc<dyn Destinations> {
         let publish = endpoint.publish.clone();
+        let is_service_bus = endpoint.remote.is_some() || config.embedded.emulate.is_some();
+        let service_bus_limit = is_service_bus.then(|| largest_body(endpoint, config));
         match endpoint.remote {
             None => {
                 let known = config.entities().cloned().collect();
-                Arc::new(Allowed { here: Some((known, self.engine.clone())), publish })
+                Arc::new(Allowed { here: Some((known, self.engine.clone())), publish, service_bus_limit })
             }
             // Whether a namespace has an entity is found out when the run commits.
-            Some(_) => Arc::new(Allowed { here: None, publish }),
+            Some(_) => Arc::new(Allowed { here: None, publish, service_bus_limit }),
         }
     }
 }
@@ -243,6 +260,17 @@ pub(super) async fn refuse_unsafe_topology(config: &Config) -> Result<(), Failur
     Ok(())
 }
 
+fn nimbus_topic(endpoint: &config::Endpoint) -> Option<EntityName> {
+    (endpoint.remote.as_ref()?.topology == config::Topology::Nimbus).then(|| endpoint.name.as_str().into())
+}
+
+/// On NimBus's topology, responses go through the endpoint's topic like the requests do. Sent straight to the Resolver,
+/// a response could overtake its request, which would then leave the event Pending.
+fn resolver(endpoint: &config::Endpoint) -> Option<EntityName> {
+    let is_default = endpoint.resolver.as_ref().is_none_or(|name| name.as_str().eq_ignore_ascii_case(nimbus::RESOLVER));
+    nimbus_topic(endpoint).filter(|_| is_default).or_else(|| endpoint.resolver.clone())
+}
+
 /// The largest body that a handler of the endpoint may publish.
 fn largest_body(endpoint: &config::Endpoint, config: &Config) -> usize {
     let largest = match &endpoint.remote {
@@ -254,7 +282,11 @@ fn largest_body(endpoint: &config::Endpoint, config: &Config) -> usize {
             .chain(config.topics.iter().map(|topic| topic.max_message_size))
             .max(),
     };
-    largest.and_then(|size| usize::try_from(size).ok()).unwrap_or(1 << 20)
+    let largest = largest.and_then(|size| usize::try_from(size).ok()).unwrap_or(1 << 20);
+    match (&endpoint.remote, config.embedded.emulate) {
+        (None, Some(Tier::Standard)) => largest.min(limits::STANDARD_MESSAGE_BYTES),
+        _ => largest,
+    }
 }
 
 /// Where an endpoint's handlers may send.
@@ -262,9 +294,15 @@ struct Allowed {
     /// The entities as configured, and the engine, which knows those that came by the administration. None: they are elsewhere.
     here: Option<(BTreeSet<EntityName>, Engine)>,
     publish: Option<Vec<EntityName>>,
+    /// The largest message, where Service Bus's limits apply.
+    service_bus_limit: Option<usize>,
 }
 
 impl Destinations for Allowed {
+    fn check_message(&self, message: &Message) -> Result<(), Violation> {
+        self.service_bus_limit.map_or(Ok(()), |limit| limits::check_service_bus(message, limit))
+    }
+
     fn check(&self, entity: &EntityName) -> Result<(), String> {
         if let Some((known, engine)) = &self.here
             && !known.contains(entity)
@@ -330,7 +368,8 @@ pub(super) fn control_key(config: &Config) -> Result<Vec<u8>, Failure> {
     match fs::read(&path) {
         Ok(key) if !key.is_empty() => Ok(key),
         Ok(_) => Err(Failure::failed(format!(
-            "{} is empty; delete it, and messages of the host that wait are treated as strangers'",
+            "signing key {} is empty; restore it, or delete it to generate a new key. With a new key, queued retries \
+             and control messages fail signature verification",
             path.display()
         ))
         .code("SPR0403")),

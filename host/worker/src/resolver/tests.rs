@@ -1,8 +1,9 @@
+use std::sync::Arc;
+
 use sprag_core::{
     message::{Delivery, LockToken, Origin},
     outcome::Failure,
     seal::Seal,
-    time::Timestamp,
 };
 
 use super::*;
@@ -69,10 +70,14 @@ fn published() -> Arrival {
 }
 
 fn sent(outcome: Outcome, error: Option<Failure>) -> (Message, Json) {
-    let took = Some(Duration::from_millis(1_500));
-    let told = told(&"billing".into(), &"Resolver".into(), &published(), &write(outcome, error), took);
-    let Outgoing { entity, message } = told.expect("it is told");
-    assert_eq!(entity.as_str(), "Resolver");
+    respond(&published(), &write(outcome, error))
+}
+
+fn respond(arrival: &Arrival, write: &OutcomeWrite) -> (Message, Json) {
+    let response =
+        Response { run: Some((End::Done, Duration::from_millis(1_500))), ..Response::of_write(arrival, write) };
+    let message =
+        response.into_message(&"billing".into(), arrival, limits::STANDARD_MESSAGE_BYTES).expect("a response");
     let Body::Data(bytes) = &message.body else { panic!("a body of data") };
     let body = serde_json::from_slice(bytes).expect("JSON");
     (message, body)
@@ -120,13 +125,6 @@ fn what_went_wrong_is_told() {
     assert_eq!(message.text_property("MessageType"), Some("DeferralResponse"));
 }
 
-/// P8: to who believes the last message, a duplicate's skip would undo the completion that it is a duplicate of.
-#[test]
-fn a_duplicate_is_not_told() {
-    let duplicate = OutcomeWrite { guard: OutcomeGuard::IfAbsent, ..write(Outcome::Skipped, None) };
-    assert_eq!(told(&"billing".into(), &"Resolver".into(), &published(), &duplicate, None), None);
-}
-
 /// The same decision is told under the same id, another one under another.
 #[test]
 fn ids_follow_from_the_decision() {
@@ -143,15 +141,16 @@ fn another_body_is_wrapped() {
         body: Body::Data("{\"a\":1}".as_bytes().into()),
         ..Message::default()
     });
-    let Some(told) = told(&"e".into(), &"r".into(), &plain, &write(Outcome::Completed, None), None) else {
-        panic!("told")
-    };
-    let Body::Data(bytes) = told.message.body else { panic!("data") };
-    let body: Json = serde_json::from_slice(&bytes).expect("JSON");
+    let (message, body) = respond(&plain, &write(Outcome::Completed, None));
     assert_eq!(body["EventContent"], json!({ "EventTypeId": "OrderPlaced", "EventJson": "{\"a\":1}" }));
-    assert!(told_nothing(Outcome::Pending));
+    assert_eq!(message.session_id, Some("E1".into()), "the Resolver requires a session");
 }
 
-fn told_nothing(outcome: Outcome) -> bool {
-    told(&"e".into(), &"r".into(), &published(), &write(outcome, None), None).is_none()
+#[test]
+fn a_payload_that_outgrows_the_limit_when_escaped_is_omitted() {
+    let quotes = arrival(Message { body: Body::Data(vec![b'"'; 200_000].into()), ..Message::default() });
+    let (message, body) = respond(&quotes, &write(Outcome::Failed, Some(Failure::new("timeout", "too slow"))));
+    assert_eq!(limits::check_service_bus(&message, limits::STANDARD_MESSAGE_BYTES), Ok(()));
+    assert_eq!(body["EventContent"], json!({ "EventTypeId": "OrderPlaced", "EventJson": null }));
+    assert_eq!(body["ErrorContent"]["ErrorText"], "too slow");
 }

@@ -81,7 +81,7 @@ async fn a_message_that_goes_in_a_circle_fails(bench: Bench) {
     world.until_outcome("E31", Outcome::Completed).await;
     world.until_outcome("E32", Outcome::Failed).await;
     let error = world.row("E32").await.expect("it is known").outcome.error.expect("an error");
-    assert!(error.text.contains("circle"), "{}", error.text);
+    assert!(error.text.contains("loop"), "{}", error.text);
     until("one message", async || !world.peek(OUT, Part::Active).await.is_empty()).await;
     let sent = world.peek(OUT, Part::Active).await;
     assert_eq!(sent.len(), 1);

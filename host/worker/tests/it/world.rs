@@ -396,6 +396,7 @@ impl World {
             host_ended_limit: 3,
             keep_bodies: false,
             resolver: setup.resolver.map(Into::into),
+            nimbus: Default::default(),
             destinations: Arc::new(Anywhere),
             max_body: 1 << 20,
             back_off: Duration::from_millis(20),

@@ -1,0 +1,172 @@
+//! NimBus's platform messages, which the host answers without a handler, as NimBus's `StrictMessageHandler` does.
+
+mod commands;
+
+use serde_json::{Value as Json, json};
+use sprag_core::{
+    action::ActionKind,
+    format::nimbus,
+    identity,
+    ids::MessageId,
+    machine::{self, Answer, Arrival, Claim, Known},
+    message::{MessageType, property},
+    outcome::Outcome,
+    session_state::SessionState,
+    time::Timestamp,
+};
+use sprag_transport::{CommitError, Held, Settlement};
+use tracing::{error, warn};
+
+pub(crate) use self::commands::{OPERATOR, log_refusal};
+use crate::{
+    config::EndpointConfig,
+    delivery::{Live, Step},
+    endpoint::Endpoint,
+    resolver::Response,
+};
+
+const HEARTBEAT: &str = "NimBus.Platform.Heartbeat";
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Request {
+    Heartbeat,
+    /// From NimBus's web application or its handoff client.
+    Command(ActionKind),
+    /// Asks for a message that an old NimBus version deferred in the broker.
+    Continuation,
+    /// NimBus scheduled it for an event that has been resolved since.
+    StaleRetry,
+}
+
+impl Request {
+    /// None: the delivery takes the ordinary processing path.
+    pub(crate) fn recognize(config: &EndpointConfig, arrival: &Arrival, state: &SessionState) -> Option<Self> {
+        let message = &arrival.message;
+        if message.property(property::SIGNATURE).is_some() {
+            return None;
+        }
+        let is_from = |name| message.text_property(nimbus::FROM).is_some_and(|from| from.eq_ignore_ascii_case(name));
+        let has_resolver = config.resolver.is_some();
+        let kind = match message.message_type() {
+            MessageType::Event if message.text_property(property::MESSAGE_TYPE) == Some("ContinuationRequest") => {
+                // Other producers use a `MessageType` property too.
+                let is_routed = message.property(nimbus::TO).or(message.property(property::EVENT_ID)).is_some();
+                return is_routed.then_some(Self::Continuation);
+            }
+            MessageType::Event if has_resolver && arrival.event_type.as_str().eq_ignore_ascii_case(HEARTBEAT) => {
+                return Some(Self::Heartbeat);
+            }
+            MessageType::Retry if is_from("Retry") && nimbus::has_headers(message) => {
+                let is_due =
+                    state.block.as_ref().is_some_and(|it| it.is_of(&arrival.event_id) || arrival.is_copy_of(it));
+                return (!is_due).then_some(Self::StaleRetry);
+            }
+            MessageType::Resubmission => ActionKind::Resubmit,
+            MessageType::Skip => ActionKind::Skip,
+            MessageType::HandoffCompleted => ActionKind::HandoffComplete,
+            MessageType::HandoffFailed => ActionKind::HandoffFail,
+            _ => return None,
+        };
+        if !is_from("Manager") || nimbus::event_id(message).is_none() {
+            return None;
+        }
+        if !has_resolver && !config.nimbus.commands {
+            // No response can tell the sender, so the message is kept as an unsupported event.
+            log_refusal(config, arrival, commands::DISABLED);
+            return None;
+        }
+        Some(Self::Command(kind))
+    }
+
+    /// Acts on the request. This is repeatable; the caller commits the response and completes the delivery.
+    async fn answer(
+        self,
+        endpoint: &Endpoint,
+        arrival: &Arrival,
+        state: &SessionState,
+    ) -> Result<Option<Response>, sprag_store::Error> {
+        let (config, event) = (&endpoint.config, &arrival.event_id);
+        match self {
+            Self::Heartbeat => return Ok(Some(heartbeat(config, arrival, endpoint.now()))),
+            Self::Command(kind) => return commands::apply(endpoint, kind, arrival, state).await,
+            Self::Continuation => {
+                warn!(endpoint = %config.name, %event, "completed a legacy NimBus ContinuationRequest without a run; Sprag does not fetch messages that NimBus deferred in the broker");
+            }
+            Self::StaleRetry => {
+                warn!(endpoint = %config.name, %event, "completed a NimBus RetryRequest without a run; its event no longer blocks the session");
+            }
+        }
+        Response::current(config, arrival).await
+    }
+}
+
+/// Answers and completes a request, also in a blocked session.
+pub(crate) async fn handle(
+    endpoint: &Endpoint,
+    request: Request,
+    held: Held<'_>,
+    arrival: &Arrival,
+    live: &mut Live,
+) -> Step {
+    let Endpoint { config, rules, .. } = endpoint;
+    let known = Known {
+        now: endpoint.now(),
+        state: &live.state,
+        state_changed: live.changed,
+        answer: &Answer::default(),
+        action: None,
+        claim: Claim::Nobody,
+        host_ended: 0,
+        lease: machine::Lease::Off,
+        too_large: None,
+    };
+    let commit = |reply| config.committer.commit(held, machine::acknowledge(rules, arrival, &known, reply));
+    let mut result = match request.answer(endpoint, arrival, known.state).await {
+        Ok(response) => commit(response.and_then(|response| response.into_outgoing(config, arrival))).await,
+        Err(error) => Err(CommitError::Unavailable(error.to_string())),
+    };
+    if let Err(CommitError::Refused(why)) = &result {
+        error!(endpoint = %config.name, event = %arrival.event_id, "no response was sent to the resolver: {why}");
+        result = commit(None).await;
+    }
+    match result {
+        Ok(_) => {
+            config.outbox.send_replace(());
+            let (state, changed) =
+                machine::after_commit(&known, arrival, &machine::acknowledge(rules, arrival, &known, None));
+            *live = Live { state, changed };
+            Step::Settled
+        }
+        Err(CommitError::LockLost) => Step::LockLost,
+        Err(error) => {
+            endpoint.gate.log(&config.name, &error);
+            Step::GiveBack { settlement: Settlement::Release, pause: config.back_off }
+        }
+    }
+}
+
+fn heartbeat(config: &EndpointConfig, arrival: &Arrival, now: Timestamp) -> Response {
+    let mut response = Response::new(arrival, Outcome::Completed, now);
+    let probe = response.payload.as_deref().and_then(|text| serde_json::from_str(text).ok());
+    let mut reply = probe.filter(Json::is_object).unwrap_or_else(|| json!({}));
+    reply["ForwardReceivedTime"] = now.to_string().into();
+    reply["BackwardSendTime"] = now.to_string().into();
+    reply["Endpoint"] = config.name.as_str().into();
+    reply["SdkVersion"] = concat!("sprag-", env!("CARGO_PKG_VERSION")).into();
+    response.payload = Some(reply.to_string());
+    response
+}
+
+/// Identifies a copy that NimBus made by its `InboxMessageId`, so that the inbox records the original message.
+/// The property is unsigned, so it counts only where senders are trusted with commands.
+pub(crate) fn trust_source_id(config: &EndpointConfig, arrival: Arrival) -> Arrival {
+    let message = &arrival.message;
+    if !config.nimbus.commands || !nimbus::has_headers(message) || message.property(property::SIGNATURE).is_some() {
+        return arrival;
+    }
+    let source = message.text_property(property::INBOX_MESSAGE_ID).map(MessageId::from);
+    match identity::usable(source.as_ref()) {
+        Ok(_) => Arrival { message_id: source, unusable: None, stands_for: None, ..arrival },
+        Err(_) => arrival,
+    }
+}

@@ -1,0 +1,216 @@
+//! Turns a command from NimBus's Manager into an operator action, so that it is audited and ordered like any other.
+
+use serde_json::Value as Json;
+use sprag_core::{
+    action::ActionKind,
+    effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
+    format::{self, Format},
+    identity,
+    ids::{ActionId, MessageId},
+    machine::{self, Arrival},
+    message::{Body, Message, Value, property},
+    outcome::{Failure, Outcome, clip, kind},
+    session_state::{Block, SessionState},
+};
+use sprag_store::{Error, NewAction, query::AuditEntry};
+use tracing::warn;
+
+use crate::{
+    config::EndpointConfig,
+    endpoint::Endpoint,
+    resolver::{self, Response},
+};
+
+/// The author of these actions in histories and the audit log.
+pub(crate) const OPERATOR: &str = "nimbus:Manager";
+pub(super) const DISABLED: &str = "nimbus_commands is off; enable it on the endpoint, or use Sprag's own commands";
+
+pub(crate) fn log_refusal(config: &EndpointConfig, arrival: &Arrival, reason: &str) {
+    let command = arrival.unsigned_control.unwrap_or(arrival.kind).name();
+    warn!(endpoint = %config.name, event = %arrival.event_id, command, "NimBus command not applied: {reason}");
+}
+
+/// Returns no response for an accepted command: the action's own outcome follows.
+pub(super) async fn apply(
+    endpoint: &Endpoint,
+    kind: ActionKind,
+    arrival: &Arrival,
+    state: &SessionState,
+) -> Result<Option<Response>, Error> {
+    let config = &endpoint.config;
+    let event_id = format::nimbus::event_id(&arrival.message).unwrap_or_else(|| arrival.event_id.clone());
+    let arrival = &Arrival { event_id, ..arrival.clone() };
+    // The Manager's resubmissions and skips have no message id of their own.
+    let delivery = format!("{}@{}", arrival.place, arrival.enqueued_at.0);
+    let command = Command { endpoint, kind, arrival, id: identity::outgoing_id(&config.name, &delivery, OPERATOR, 0) };
+    if !config.nimbus.commands {
+        return command.refuse(DISABLED).await;
+    }
+    if config.store.action_of_key(command.id.as_str()).await?.is_some() {
+        return Ok(None);
+    }
+    let newest_seen = config.store.action_snapshot().await?.newest;
+    let block = state.block.as_ref().filter(|block| block.is_of(&arrival.event_id));
+    let event = match (resolver::find_event(config, &arrival.event_id).await?, kind, block) {
+        (Some(row), ..) => row.outcome,
+        (None, ActionKind::Skip | ActionKind::HandoffComplete, None) | (None, ActionKind::HandoffFail, _) => {
+            return Ok(Some(command.acknowledge()));
+        }
+        (None, ..) => command.adopt(block).await?,
+    };
+    let can_resubmit = matches!(event.outcome, Outcome::Failed | Outcome::DeadLettered | Outcome::Unsupported);
+    match kind {
+        _ if endpoint.rules.sessions && event.session != arrival.session => {
+            command.refuse("the event belongs to another session").await
+        }
+        ActionKind::Skip if event.outcome == Outcome::DeadLettered => Ok(Some(command.acknowledge())),
+        ActionKind::Resubmit if !can_resubmit => {
+            command.refuse(&format!("the event is {}", event.outcome.name())).await
+        }
+        _ => command.create_action(&event, newest_seen).await,
+    }
+}
+
+struct Command<'a> {
+    endpoint: &'a Endpoint,
+    kind: ActionKind,
+    arrival: &'a Arrival,
+    /// The action's idempotency key and the id of its control message. A redelivery has the same.
+    id: MessageId,
+}
+
+impl Command<'_> {
+    async fn refuse(&self, reason: &str) -> Result<Option<Response>, Error> {
+        log_refusal(&self.endpoint.config, self.arrival, reason);
+        let current = Response::current(&self.endpoint.config, self.arrival).await?;
+        Ok(Some(current.unwrap_or_else(|| self.failure(Failure::new("command-refused", reason)))))
+    }
+
+    /// Nothing changes at this endpoint, but the command settles the event in the Resolver.
+    fn acknowledge(&self) -> Response {
+        let outcome = match self.kind {
+            ActionKind::HandoffFail => return self.failure(Failure::new(kind::HANDOFF_FAILED, self.reason())),
+            ActionKind::HandoffComplete => Outcome::Completed,
+            _ => Outcome::Skipped,
+        };
+        Response { payload: self.payload(), ..Response::new(self.arrival, outcome, self.endpoint.now()) }
+    }
+
+    fn failure(&self, failure: Failure) -> Response {
+        let mut response = Response::new(self.arrival, Outcome::Failed, self.endpoint.now());
+        response.outcome.error = Some(failure);
+        Response { payload: self.payload(), ..response }
+    }
+
+    /// Records an event that NimBus left unresolved before this endpoint took over.
+    async fn adopt(&self, block: Option<&Block>) -> Result<OutcomeWrite, Error> {
+        let (config, now, event_id) = (&self.endpoint.config, self.endpoint.now(), &self.arrival.event_id);
+        let source_id = block.and_then(|block| block.source_id.clone()).unwrap_or_else(|| event_id.as_str().into());
+        let reason = Some("left unresolved by NimBus".to_owned());
+        let event = OutcomeWrite {
+            outcome: Outcome::Failed,
+            reason: reason.clone(),
+            message_id: Some(source_id.clone()),
+            source_id: Some(source_id),
+            ..self.arrival.undecided(now)
+        };
+        let line = HistoryLine { reason, ..HistoryLine::new(event_id.clone(), HistoryKind::Decided, now) };
+        let write = StoreWrite { outcome: Some(event.clone()), history: Some(line), ..StoreWrite::default() };
+        config.store.write(&config.name, write).await?;
+        Ok(event)
+    }
+
+    async fn create_action(&self, event: &OutcomeWrite, newest_seen: ActionId) -> Result<Option<Response>, Error> {
+        let config = &self.endpoint.config;
+        let kept = config.store.kept_message(&config.name, &event.event_id).await?;
+        let (message, is_edit) = match (self.kind, kept) {
+            (ActionKind::Resubmit, Some(kept)) => self.edit(&kept).map_or((kept, false), |edited| (edited, true)),
+            (ActionKind::Resubmit, None) if self.payload().is_none() => {
+                return self.refuse("it has no payload, and the event's message is not stored").await;
+            }
+            // The retry of a failed handoff is a copy of this message.
+            (ActionKind::HandoffFail, Some(kept)) => (kept, false),
+            (ActionKind::Resubmit, None) => (Message::clone(&self.arrival.message), false),
+            _ => (Message { body: Body::None, ..Message::clone(&self.arrival.message) }, false),
+        };
+        let reason = Some(self.reason() + if is_edit { " (edited)" } else { "" });
+        let audit = AuditEntry {
+            at: self.endpoint.now(),
+            by: OPERATOR.to_owned(),
+            verb: self.kind.name().to_owned(),
+            endpoint: Some(config.name.clone()),
+            target: event.event_id.to_string(),
+            reason: reason.clone(),
+            count: 1,
+        };
+        let action = NewAction {
+            kind: self.kind,
+            endpoint: config.name.clone(),
+            event_id: Some(event.event_id.clone()),
+            session: event.session.clone(),
+            reason,
+            by: OPERATOR.to_owned(),
+            idempotency_key: Some(self.id.to_string()),
+            is_edit,
+            newest_seen,
+            control: self.control_message(message, event),
+            source: config.source.clone(),
+            store_enqueues: config.store_enqueues,
+        };
+        if let Some(Err(refused)) = config.store.create_actions(vec![action], audit).await?.pop() {
+            return self.refuse(&refused.to_string()).await;
+        }
+        config.outbox.send_replace(());
+        Ok(None)
+    }
+
+    /// The stored message with the command's payload and type. None if the operator changed neither.
+    fn edit(&self, kept: &Message) -> Option<Message> {
+        let (command, payload) = (&self.arrival.message, self.payload()?);
+        let decoded = format::decode(kept, &self.endpoint.config.formats);
+        let is_retyped = !decoded.event_types.contains(&self.arrival.event_type);
+        if !is_retyped && resolver::payload(kept, &decoded).as_ref() == Some(&payload) {
+            return None;
+        }
+        let body = match decoded.payload {
+            None if !is_retyped => Body::Data(payload.into()),
+            Some(_)
+                if !is_retyped
+                    && decoded.format == Format::NimBus
+                    && !decoded.attributes.contains_key("specversion") =>
+            {
+                command.body.clone()
+            }
+            // The stored headers would describe another type or envelope.
+            _ => return Some(Message::clone(command)),
+        };
+        Some(Message { body, ..kept.clone() })
+    }
+
+    fn control_message(&self, message: Message, event: &OutcomeWrite) -> Message {
+        let mut message = machine::without_delivery_fields(message);
+        (message.message_id, message.session_id) = (Some(self.id.clone()), event.session.clone());
+        machine::set_kind(&mut message, self.kind.message_type());
+        message.set_property(property::EVENT_ID, Value::string(event.event_id.as_str()));
+        if let Some(source) = event.source_id.as_ref().or(event.message_id.as_ref()) {
+            message.set_property(property::INBOX_MESSAGE_ID, Value::string(source.as_str()));
+        }
+        self.endpoint.rules.seal.sign(&mut message);
+        message
+    }
+
+    fn reason(&self) -> String {
+        clip(self.envelope_text("/ErrorContent/ErrorText").as_deref().unwrap_or("requested through NimBus"))
+    }
+
+    fn payload(&self) -> Option<String> {
+        self.envelope_text("/EventContent/EventJson")
+    }
+
+    /// Commands are in NimBus's envelope whatever the endpoint's `format` is.
+    fn envelope_text(&self, pointer: &str) -> Option<String> {
+        let Body::Data(body) = &self.arrival.message.body else { return None };
+        let envelope: Json = serde_json::from_slice(body).ok()?;
+        envelope.pointer(pointer)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned)
+    }
+}

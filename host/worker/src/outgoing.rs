@@ -1,0 +1,65 @@
+//! Finishes the messages that a run has published, before they are committed.
+
+use sprag_core::{
+    format::{self, PublishContext, PublishFormat, nimbus},
+    limits::Violation,
+    machine::Arrival,
+    message::{Value, property},
+    outcome::{Failure, kind},
+    run::Outgoing,
+};
+
+use crate::{config::EndpointConfig, endpoint::Endpoint};
+
+/// A longer chain of handlers is treated as a loop.
+const MAX_HOPS: i64 = 32;
+
+/// Counts the hop, applies the endpoint's `publish_format`, and checks the result against the broker's limits.
+pub(crate) fn prepare(endpoint: &Endpoint, arrival: &Arrival, messages: &mut [Outgoing]) -> Result<(), Failure> {
+    for outgoing in messages {
+        let hops = arrival.message.property(property::HOP_COUNT).and_then(Value::as_i64).unwrap_or(0);
+        if hops >= MAX_HOPS {
+            let text = format!("the message has passed through {MAX_HOPS} handlers, which indicates a loop");
+            return Err(Failure::new(kind::COMPONENT_ERROR, text));
+        }
+        outgoing.message.set_property(property::HOP_COUNT, Value::Long(hops + 1));
+        // Messages caused by a notification are marked, so that they cause no further notifications.
+        if let Some(hook) = arrival.message.property(property::SIGNAL) {
+            outgoing.message.set_property(property::SIGNAL, hook.clone());
+        }
+        let payload_size = outgoing.message.body.len();
+        encode(endpoint, arrival, outgoing).map_err(|why| Failure::new(kind::COMPONENT_ERROR, why))?;
+        check_limits(&endpoint.config, outgoing, payload_size)?;
+    }
+    Ok(())
+}
+
+fn encode(endpoint: &Endpoint, arrival: &Arrival, Outgoing { entity, message }: &mut Outgoing) -> Result<(), String> {
+    let config = &endpoint.config;
+    let Arrival { message: cause, decoded: decoded_cause, .. } = arrival;
+    let mut format = config.formats.publish_format;
+    if config.nimbus.topic.as_ref() == Some(entity) {
+        match format {
+            PublishFormat::Plain if nimbus::can_wrap(message) => format = PublishFormat::NimBus,
+            PublishFormat::CloudEvents | PublishFormat::CloudEventsBinary => {
+                nimbus::address(message, &config.name, cause)
+            }
+            _ => {}
+        }
+    }
+    let context = PublishContext { endpoint: &config.name, entity, now: endpoint.now(), cause, decoded_cause };
+    format::encode(message, format, &context)
+}
+
+fn check_limits(config: &EndpointConfig, outgoing: &Outgoing, payload_size: usize) -> Result<(), Failure> {
+    let (Outgoing { entity, message }, limit) = (outgoing, config.max_body);
+    let size = message.body.len();
+    if size > payload_size.max(limit) {
+        let text = format!("the message to {entity} has {size} bytes with its envelope; the limit is {limit}");
+        return Err(Failure::new(kind::OUTPUT_LIMIT, text));
+    }
+    config.destinations.check_message(message).map_err(|violation| {
+        let kind = if matches!(violation, Violation::TooLarge(_)) { kind::OUTPUT_LIMIT } else { kind::COMPONENT_ERROR };
+        Failure::new(kind, format!("cannot publish to {entity}: {violation}"))
+    })
+}
