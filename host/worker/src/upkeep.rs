@@ -19,7 +19,7 @@ use crate::{
 
 /// Rows that one purge deletes at a time.
 const PURGE_BATCH: u32 = 1_000;
-/// Longest that one pass of a purge goes on.
+/// How long a purge runs at full speed. After that it uses the store half of the time.
 const PURGE_BUDGET: Duration = Duration::from_secs(30);
 /// How often tracking is purged.
 const PURGE_TRACKING: Duration = Duration::from_secs(3_600);
@@ -38,26 +38,36 @@ pub(crate) async fn purge_inbox(endpoint: Arc<Endpoint>, config: InboxConfig, st
     let mut wait = first_pause(config.cleanup_interval);
     while stop.pause(wait).await == Wait::Passed {
         wait = spread(config.cleanup_interval);
-        let until = Instant::now() + PURGE_BUDGET;
-        loop {
-            match purge_expired(&endpoint, config.retention).await {
-                Ok(deleted) => {
-                    endpoint.counters.purged.fetch_add(deleted.into(), Ordering::Relaxed);
-                    if deleted < PURGE_BATCH {
-                        endpoint.counters.purged_at.store(endpoint.now().0, Ordering::Relaxed);
-                    }
-                    if deleted < PURGE_BATCH || Instant::now() >= until || stop.is_set() {
-                        break;
-                    }
-                }
-                Err(error) => {
-                    Counters::add(&endpoint.counters.purge_errors);
-                    warn!(endpoint = %endpoint.config.name, %error, "the inbox could not be purged; tried again at the next interval");
-                    break;
-                }
+        let batch = || async {
+            let deleted = purge_expired(&endpoint, config.retention).await?;
+            endpoint.counters.purged.fetch_add(deleted.into(), Ordering::Relaxed);
+            if deleted < PURGE_BATCH {
+                endpoint.counters.purged_at.store(endpoint.now().0, Ordering::Relaxed);
             }
+            Ok(deleted)
+        };
+        if let Err(error) = catch_up(&stop, batch).await {
+            Counters::add(&endpoint.counters.purge_errors);
+            warn!(endpoint = %endpoint.config.name, %error, "the inbox could not be purged; retrying at the next interval");
         }
     }
+}
+
+/// Deletes batches until one is short. With a time limit, a slow store would fall ever further behind.
+async fn catch_up<F: Future<Output = Result<u32, sprag_store::Error>>>(
+    stop: &Stop,
+    batch: impl Fn() -> F,
+) -> Result<(), sprag_store::Error> {
+    let slow_from = Instant::now() + PURGE_BUDGET;
+    while !stop.is_set() {
+        let started = Instant::now();
+        if batch().await? < PURGE_BATCH
+            || (started >= slow_from && stop.pause(started.elapsed()).await == Wait::Stopped)
+        {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// One batch, by the clock that has dated the records: this host's may be ahead by more than the retention.
@@ -75,7 +85,7 @@ pub(crate) async fn measure_inbox(endpoint: Arc<Endpoint>, stop: Stop) {
         match endpoint.config.store.inbox_size(&endpoint.config.name).await {
             Ok(size) => endpoint.counters.inbox_size.store(i64::try_from(size).unwrap_or(i64::MAX), Ordering::Relaxed),
             Err(error) => {
-                warn!(endpoint = %endpoint.config.name, %error, "the size of the inbox is not known now; it is asked for again later")
+                warn!(endpoint = %endpoint.config.name, %error, "cannot measure the inbox; retrying later")
             }
         }
         let rest = began.elapsed().saturating_mul(1_000).clamp(SOONEST_SIZE, LATEST_SIZE);
@@ -103,7 +113,7 @@ pub(crate) async fn measure_outbox(store: Named<dyn Store>, endpoints: Vec<Arc<E
                 }
             }
             Err(error) => {
-                warn!(store = %store.name, %error, "what is in the outbox is not known now; it is asked for again later")
+                warn!(store = %store.name, %error, "cannot measure the outbox; retrying later")
             }
         }
         let rest = began.elapsed().saturating_mul(100).clamp(SOONEST_OUTBOX, LATEST_OUTBOX);
@@ -123,16 +133,8 @@ pub(crate) async fn purge_tracking(store: Named<dyn Store>, keep: Keep, stop: St
     let mut wait = first_pause(PURGE_TRACKING);
     while stop.pause(wait).await == Wait::Passed {
         wait = spread(PURGE_TRACKING);
-        let until = Instant::now() + PURGE_BUDGET;
-        loop {
-            match purge_old(&*store, keep).await {
-                Ok(deleted) if deleted >= PURGE_BATCH && Instant::now() < until && !stop.is_set() => {}
-                Ok(_) => break,
-                Err(error) => {
-                    warn!(%error, "tracking could not be purged; tried again in an hour");
-                    break;
-                }
-            }
+        if let Err(error) = catch_up(&stop, || purge_old(&*store, keep)).await {
+            warn!(%error, "tracking could not be purged; retrying within an hour");
         }
     }
 }
@@ -167,6 +169,20 @@ mod tests {
         assert!(store.faults().calls(Call::Purge) >= 2, "then again within an interval");
         purging.abort();
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_purge_continues_at_half_speed_until_it_catches_up() {
+        let (_running, stop) = Stop::new();
+        let (started, batches) = (Instant::now(), std::cell::Cell::new(10));
+        let batch = || async {
+            tokio::time::sleep(PURGE_BUDGET).await;
+            batches.set(batches.get() - 1);
+            Ok(if batches.get() == 0 { 1 } else { PURGE_BATCH })
+        };
+        catch_up(&stop, batch).await.unwrap();
+        assert_eq!((batches.get(), started.elapsed()), (0, PURGE_BUDGET * (10 + 8)));
+    }
+
     /// A49: two processes with the same number, as in containers, and one process at different times, have different pauses.
     #[test]
     fn purges_are_spread() {
