@@ -146,11 +146,11 @@ fn a_start_without_the_store() {
     let server = Server::start(Setup::default());
     let url = server.url("postgres");
     let place = place(CONFIG, &url.replace(PASSWORD, "other-secret"));
-    refused(&place, 1, &["does not let user", "28P01"]);
+    refused(&place, 1, &["rejected the login", "28P01"]);
     set_url(&place, &server.url("nowhere"));
     refused(&place, 1, &["has no database", "nowhere"]);
     set_url(&place, &url.replacen("sprag:", "nobody:", 1));
-    refused(&place, 1, &["does not let user", "nobody"]);
+    refused(&place, 1, &["rejected the login", "nobody"]);
     set_url(&place, &url);
     server.stop();
     refused(&place, 75, &["cannot be reached", "127.0.0.1:"]);

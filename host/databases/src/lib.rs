@@ -7,6 +7,8 @@
 
 mod calls;
 pub mod cosmos;
+mod entra;
+mod pool;
 pub mod postgres;
 mod rotation;
 pub mod sqlserver;
@@ -14,6 +16,7 @@ mod together;
 mod trust;
 mod url;
 
+pub use entra::{TokenError, Tokens};
 pub use rotation::UrlSource;
 
 /// What an administrator runs where hosts may not make their tables.

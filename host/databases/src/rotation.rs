@@ -26,6 +26,28 @@ pub(crate) trait Connector: Sized + Send + Sync + 'static {
     fn ca_files(&self) -> &[PathBuf];
 }
 
+/// Implements [`Connector`] for a SQL store's login, which has `new(options)`, `options` and `address`.
+macro_rules! impl_connector {
+    ($login:ty) => {
+        impl $crate::rotation::Connector for $login {
+            fn rebuild(&self, url: Option<&str>) -> Result<Self, String> {
+                let mut options = self.options.clone();
+                options.url = url.map_or(options.url, $crate::url::Url::new);
+                Self::new(options).map_err(|error| error.to_string())
+            }
+
+            fn target(&self) -> String {
+                self.options.target().unwrap_or_default()
+            }
+
+            fn ca_files(&self) -> &[std::path::PathBuf] {
+                &self.address.roots
+            }
+        }
+    };
+}
+pub(crate) use impl_connector;
+
 /// A connector and the inputs that it was built from.
 pub(crate) struct Version<T> {
     pub(crate) connector: T,

@@ -3,10 +3,10 @@
 use std::{path::PathBuf, sync::Arc};
 
 use tokio_rustls::rustls::{
-    self, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    self, CertificateError, DigitallySignedStruct, PeerMisbehaved, RootCertStore, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime},
 };
 
 /// Why there are no authorities to trust.
@@ -59,7 +59,16 @@ impl ServerCertVerifier for Unchecked {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+        let key = public_key(certificate)?;
+        let key = webpki::RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+        let mut schemes = self.0.signature_verification_algorithms.mapping.iter();
+        let (_, algorithms) = schemes
+            .find(|(scheme, _)| *scheme == signed.scheme)
+            .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+        match algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok()) {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
     }
 
     fn verify_tls13_signature(
@@ -68,10 +77,35 @@ impl ServerCertVerifier for Unchecked {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+        rustls::crypto::verify_tls13_signature_with_raw_key(
+            message,
+            &public_key(certificate)?,
+            signed,
+            &self.0.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.signature_verification_algorithms.supported_schemes()
     }
+}
+
+/// Uses the trust anchor parser, the only one that accepts X.509 version 1. The handshake signature cannot simply be
+/// skipped, because SCRAM channel binding relies on it.
+fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
+    let anchor = webpki::anchor_from_trusted_cert(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    Ok(webpki::spki_for_anchor(&anchor))
+}
+
+/// Adds the cause and the fix to certificate errors that rustls reports only by name.
+pub(crate) fn explain(problem: String) -> String {
+    let advice = if problem.contains("CaUsedAsEndEntity") {
+        "the server's certificate is marked as a CA, which is the default of `openssl req -x509`; reissue it with \
+         basicConstraints=CA:FALSE and a subjectAltName"
+    } else if problem.contains("UnsupportedCertVersion") {
+        "an X.509 version 1 certificate cannot be verified; reissue it with a subjectAltName"
+    } else {
+        return problem;
+    };
+    format!("{problem}: {advice}")
 }

@@ -124,16 +124,23 @@ impl Identity {
 impl TokenSource for Identity {
     /// One token is good for the whole namespace: the resource does not matter.
     async fn token(&self, _audience: &str) -> Result<Token, TokenError> {
-        let asked = tokio::time::timeout(LIMIT, self.credential.get_token(&[SCOPE], None)).await;
+        self.token_for(SCOPE).await
+    }
+}
+
+impl Identity {
+    /// Returns a token for any Azure service.
+    pub async fn token_for(&self, scope: &str) -> Result<Token, TokenError> {
+        let asked = tokio::time::timeout(LIMIT, self.credential.get_token(&[scope], None)).await;
         let token = match asked {
             Ok(answer) => answer.map_err(|error| refusal(&error))?,
-            Err(_elapsed) => return Err(TokenError::Unavailable(format!("none within {LIMIT:?}"))),
+            Err(_elapsed) => return Err(TokenError::Unavailable(format!("the request timed out after {LIMIT:?}"))),
         };
         let expires_at = i64::try_from(token.expires_on.unix_timestamp_nanos() / 1_000_000).unwrap_or(i64::MAX);
         let expires_at = Timestamp(expires_at);
         if expires_at <= clock::now() {
             // Shown all the same it would be due again at once.
-            let text = format!("the one that was given ended at {expires_at}, by this machine's clock");
+            let text = format!("the new token expired at {expires_at}; check this machine's clock");
             return Err(TokenError::Unavailable(text));
         }
         Ok(Token { text: token.token.secret().to_owned(), kind: KIND, expires_at })

@@ -2,15 +2,9 @@
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
-use async_trait::async_trait;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
-/// Gives tokens of Microsoft Entra. Asked at every request, so it has to keep its token until shortly before that ends.
-#[async_trait]
-pub trait Tokens: Send + Sync + 'static {
-    /// A token for the scope. The error says why there is none, without a secret in it.
-    async fn token(&self, scope: &str) -> Result<String, String>;
-}
+use crate::Tokens;
 
 /// With what right. Its `Debug` text holds no secret.
 #[derive(Clone)]
@@ -47,8 +41,10 @@ pub enum Malformed {
     NoPair(usize),
     #[error("the connection string has no AccountEndpoint")]
     NoEndpoint,
-    #[error("the connection string has no AccountKey")]
+    #[error("the connection string has no AccountKey; add it, or set the store's `credential`")]
     NoKey,
+    #[error("the connection string has an AccountKey and the store has a `credential`; remove one")]
+    KeyAndCredential,
     #[error("the account's key is not base64")]
     Key,
     #[error("the account's endpoint is not https://HOST/ or https://HOST:PORT/")]
@@ -108,6 +104,14 @@ impl Account {
 
     /// By a connection string, as the portal gives it: `AccountEndpoint=…;AccountKey=…;`. Other parts are passed over, as the SDKs do.
     pub fn parse(text: &str) -> Result<Self, Malformed> {
+        Self::parse_with(text, None)
+    }
+
+    /// With `tokens`, the text has no key and may be the bare endpoint.
+    pub fn parse_with(text: &str, tokens: Option<Arc<dyn Tokens>>) -> Result<Self, Malformed> {
+        if text.contains("://") && !text.contains('=') {
+            return Self::new(text, Credential::Tokens(tokens.ok_or(Malformed::NoKey)?));
+        }
         let (mut endpoint, mut key) = (None, None);
         for (at, part) in text.trim().split(';').enumerate().filter(|(_, part)| !part.trim().is_empty()) {
             // Keys have `=` in them themselves.
@@ -119,7 +123,26 @@ impl Account {
             }
         }
         let endpoint = endpoint.ok_or(Malformed::NoEndpoint)?;
-        Self::new(endpoint, Credential::key(key.ok_or(Malformed::NoKey)?)?)
+        match (key, tokens) {
+            (Some(key), None) => Self::new(endpoint, Credential::key(key)?),
+            (None, Some(tokens)) => Self::new(endpoint, Credential::Tokens(tokens)),
+            (Some(_), Some(_)) => Err(Malformed::KeyAndCredential),
+            (None, None) => Err(Malformed::NoKey),
+        }
+    }
+
+    pub(crate) fn tokens(&self) -> Option<Arc<dyn Tokens>> {
+        match &self.credential {
+            Credential::Tokens(tokens) => Some(Arc::clone(tokens)),
+            Credential::Key(_) => None,
+        }
+    }
+
+    /// The base URL of a regional endpoint. `None` outside the account's domain, where credentials must not go.
+    pub(crate) fn region(&self, endpoint: &str) -> Option<String> {
+        let region = Self::new(endpoint, self.credential.clone()).ok()?;
+        let domain = |host: &str| host.split_once('.').map_or(host, |(_, domain)| domain).to_ascii_lowercase();
+        (region.plain == self.plain && domain(&region.host) == domain(&self.host)).then_some(region.base)
     }
 
     /// What a token of Entra is asked for.
@@ -141,6 +164,8 @@ mod tests {
         assert_eq!((account.base.as_str(), account.plain), ("https://shop.documents.azure.com:443", false));
         assert_eq!(account.scope(), "https://shop.documents.azure.com/.default");
         assert!(matches!(&account.credential, Credential::Key(key) if **key == *b"geheim"));
+        assert!(account.region("https://shop-westus.documents.azure.com:443/").is_some());
+        assert_eq!(account.region("https://shop-westus.example.com/"), None);
         let shown = format!("{account:?}");
         assert!(!shown.contains(KEY) && !shown.contains("geheim"), "{shown}");
     }

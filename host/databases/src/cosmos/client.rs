@@ -26,7 +26,7 @@ use ureq::http;
 use super::{
     account::{Account, Credential},
     document::{Document, Key},
-    fault::Fault,
+    fault::{Fault, is_failover},
     http::{Http, Received, Sent},
     options::{OpenError, Options},
     signature,
@@ -160,7 +160,7 @@ impl Connector for Login {
     fn rebuild(&self, url: Option<&str>) -> Result<Self, String> {
         let mut options = self.options.clone();
         if let Some(url) = url {
-            options.account = Account::parse(url).map_err(|error| error.to_string())?;
+            options.account = Account::parse_with(url, options.account.tokens()).map_err(|error| error.to_string())?;
         }
         Ok(Self { http: Http::new(&options).map_err(|error| error.to_string())?, options })
     }
@@ -177,6 +177,8 @@ impl Connector for Login {
 pub(crate) struct Client {
     login: Rotating<Login>,
     place: Place,
+    /// The write region after a failover. `None`: the configured endpoint.
+    region: Mutex<Option<String>>,
     room: Arc<Semaphore>,
     time_limit: Duration,
     throttled: AtomicU64,
@@ -214,6 +216,7 @@ impl Client {
                 database: options.database.clone(),
                 container: options.container.clone(),
             },
+            region: Mutex::default(),
             room: Arc::new(Semaphore::new(options.concurrency)),
             time_limit: options.time_limit,
             throttled: AtomicU64::new(0),
@@ -260,6 +263,16 @@ impl Client {
     async fn attempt(&self, request: &Request, tries: u32) -> Result<Next, Fault> {
         let current = self.login.current();
         let next = self.send(&current.connector, request, tries).await?;
+        match next {
+            Next::Again { because: Fault::Refused { status, substatus }, .. } if is_failover(status, substatus) => {
+                self.find_write_region(&current.connector).await?;
+            }
+            // The configured endpoint leads to a region that is up.
+            Next::Again { because: Fault::NoAnswer(_) | Fault::Refused { status: 503, .. }, .. } => {
+                *self.region.lock() = None
+            }
+            _ => {}
+        }
         if next.login_failure().is_none() {
             return Ok(next);
         }
@@ -268,6 +281,20 @@ impl Client {
             next.login_failure().map_or(Ok(next), Err)
         });
         Ok(rotated.await.unwrap_or(next))
+    }
+
+    /// Rereads the account. If that fails, the caller's next attempt reports the failover again.
+    async fn find_write_region(&self, login: &Login) -> Result<(), Fault> {
+        if let Next::Take(answer @ Answer { status: 200, .. }) = self.send(login, &Request::get(On::Account), 0).await?
+        {
+            let account: serde_json::Value = answer.json()?;
+            let endpoint = account["writableLocations"][0]["databaseAccountEndpoint"].as_str();
+            let region = endpoint.and_then(|endpoint| login.options.account.region(endpoint));
+            if std::mem::replace(&mut *self.region.lock(), region.clone()) != region {
+                warn!(account = %self.place.at, region, "the Cosmos DB write region has changed");
+            }
+        }
+        Ok(())
     }
 
     async fn send(&self, login: &Login, request: &Request, tries: u32) -> Result<Next, Fault> {
@@ -293,6 +320,11 @@ impl Client {
                 let answer = Answer::of(received);
                 // Timed out there, moving, changed by others at this moment, not available.
                 match answer.status {
+                    // A partition key range that was split never returns; the query reloads the ranges.
+                    410 if request.headers.iter().any(|(name, _)| *name == RANGE_ID) && answer.substatus != 0 => {
+                        Next::Take(answer)
+                    }
+                    status if is_failover(status, answer.substatus) => Next::Again { pause, because: answer.refused() },
                     408 | 410 | 449 | 502 | 503 | 504 => Next::Again { pause, because: answer.refused() },
                     _ => Next::Take(answer),
                 }
@@ -306,7 +338,7 @@ impl Client {
         if told.is_none_or(|(at, _)| at.elapsed() >= TOLD_EVERY) {
             let more = count.saturating_sub(told.map_or(0, |(_, before)| before));
             let container = &self.place.container;
-            warn!(%container, requests = more, "Azure Cosmos DB puts requests off (429): they are sent again when it says, and messages wait; more request units for the container end it");
+            warn!(%container, requests = more, "Cosmos DB is throttling requests (429), which delays messages; raise the container's throughput");
             *told = Some((Instant::now(), count));
         }
     }
@@ -329,8 +361,9 @@ impl Client {
             ("accept", "application/json".to_owned()),
         ]);
         let path = utf8_percent_encode(&path, ENCODED);
+        let region = self.region.lock().clone().filter(|_| request.on != On::Account);
         // The library's error could repeat what it does not take.
-        let uri = format!("{}{path}", self.place.at).parse();
+        let uri = format!("{}{path}", region.as_ref().unwrap_or(&self.place.at)).parse();
         let uri = uri.map_err(|_| Fault::Invalid("the address of a document cannot be written".to_owned()))?;
         Ok(Sent { method: request.method.clone(), uri, headers, body: request.body.clone() })
     }
@@ -354,6 +387,7 @@ impl Client {
     }
 }
 
+pub(crate) const RANGE_ID: &str = "x-ms-documentdb-partitionkeyrangeid";
 const HINT: &str = "x-ms-retry-after-ms";
 
 /// How long the service asks to wait. Some of its answers have a fraction.

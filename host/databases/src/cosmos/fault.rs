@@ -18,15 +18,21 @@ pub(crate) enum Fault {
     Throttled(Duration),
     #[error("the inbox's account cannot be reached: {0}")]
     NoAnswer(String),
-    #[error("there is no token for the inbox's account: {0}")]
-    NoToken(String),
+    #[error(transparent)]
+    NoToken(crate::TokenError),
     #[error("an answer of the inbox's account cannot be read: {0}")]
     Unreadable(String),
+}
+
+/// The region no longer accepts writes (3), or was removed from the account (1008).
+pub(crate) fn is_failover(status: u16, substatus: u32) -> bool {
+    matches!((status, substatus), (403, 3 | 1008))
 }
 
 fn refusal(status: u16, substatus: u32) -> String {
     let what = match status {
         401 => "the account does not take the key or the token",
+        403 if is_failover(status, substatus) => "the account is failing over to another region",
         403 => "the account refuses: by its firewall, for want of rights, or because the container is full",
         404 => "the database or the container is not there",
         408 | 410 | 449 | 503 => "the account is not available at the moment",
@@ -53,8 +59,10 @@ impl Fault {
         use super::OpenError;
         let at = place.at.clone();
         match self {
-            Self::Refused { status: status @ (401 | 403), .. } => OpenError::Refused { at, status },
-            Self::NoToken(problem) => OpenError::NoToken { at, problem },
+            Self::Refused { status: status @ (401 | 403), substatus } if !is_failover(status, substatus) => {
+                OpenError::Refused { at, status }
+            }
+            Self::NoToken(problem) => OpenError::Token(problem),
             other => OpenError::Unavailable(format!("{other} ({at})")),
         }
     }

@@ -20,6 +20,7 @@ mod fault;
 mod http;
 mod opening;
 mod options;
+mod purge;
 mod query;
 mod signature;
 
@@ -37,7 +38,7 @@ use sprag_store::{
     query::{InboxFilter, InboxRow, Listing, Page},
 };
 
-pub use account::{Account, Credential, Malformed, Tokens};
+pub use account::{Account, Credential, Malformed};
 #[cfg(feature = "test-server")]
 pub use opening::drop_database;
 pub use options::{OpenError, Options};
@@ -53,6 +54,7 @@ pub struct CosmosInbox(Arc<Inner>);
 struct Inner {
     client: Client,
     concurrency: usize,
+    purger: purge::Purger,
 }
 
 impl std::fmt::Debug for CosmosInbox {
@@ -70,7 +72,7 @@ impl CosmosInbox {
     pub async fn open(options: Options) -> Result<Self, OpenError> {
         let client = Client::new(&options)?;
         opening::prepare(&client, &options).await?;
-        Ok(Self(Arc::new(Inner { client, concurrency: options.concurrency })))
+        Ok(Self(Arc::new(Inner { client, concurrency: options.concurrency, purger: purge::Purger::default() })))
     }
 
     /// How often the service has said since the start that there were too many requests (429). Each was waited out, within the time of its call (A59).
@@ -96,22 +98,6 @@ impl CosmosInbox {
             400 | 413 => Err(Fault::Invalid(format!("the inbox cannot hold an id (status {})", answer.status))),
             _ => Err(answer.refused()),
         }
-    }
-
-    /// Deletes what has not been written again since it was found. Someone else may have been faster, or an id may have been purged and recorded
-    /// again: then it stays.
-    async fn delete(&self, found: query::Found) -> Result<bool, Fault> {
-        let answer = self.0.client.call(Request::delete(&found.id, &found.etag)).await?;
-        match (answer.status, answer.substatus) {
-            (200 | 204, _) => Ok(true),
-            (404, 0) | (412, _) => Ok(false),
-            _ => Err(answer.refused()),
-        }
-    }
-
-    async fn purge_found(&self, found: Vec<query::Found>) -> Result<u32, Fault> {
-        let gone = stream::iter(found).map(|it| self.delete(it)).buffer_unordered(self.0.concurrency);
-        gone.try_fold(0, async |gone, one| Ok(gone + u32::from(one))).await
     }
 }
 
@@ -144,8 +130,7 @@ impl Inbox for CosmosInbox {
     }
 
     async fn purge(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error> {
-        let found = query::oldest(&self.0.client, endpoint, before, limit).await?;
-        Ok(self.purge_found(found).await?)
+        Ok(self.0.purger.purge(&self.0.client, endpoint, before, limit).await?)
     }
 
     async fn size(&self, endpoint: &EndpointName) -> Result<u64, Error> {

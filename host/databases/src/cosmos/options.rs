@@ -79,15 +79,15 @@ impl Options {
 pub enum OpenError {
     #[error("{0}")]
     Options(String),
-    #[error("`authorities`: {0}")]
+    #[error("`ca_files`: {0}")]
     Roots(#[from] sprag_http::Error),
     /// 401 or 403.
     #[error(
-        "the account {at} does not let this host in (status {status}): check the key or the identity's rights, the account's firewall, and this machine's clock"
+        "the account {at} denied access (status {status}): check the key or the identity's role, the account's firewall, and this machine's clock"
     )]
     Refused { at: String, status: u16 },
-    #[error("there is no token for the account {at}: {problem}")]
-    NoToken { at: String, problem: String },
+    #[error(transparent)]
+    Token(crate::TokenError),
     /// Case 130.
     #[error(
         "the account {at} has the consistency {found}, and an inbox needs Strong: under less, a redelivery on another host may not see a record and runs again. \
@@ -95,11 +95,11 @@ pub enum OpenError {
     )]
     Consistency { at: String, found: String },
     #[error(
-        "there is no container {container:?} in the database {database:?}: make it with the partition key /id, or set auto_create_container = true"
+        "there is no container {container:?} in the database {database:?}: create it with the partition key /id, or set auto_create_table = true"
     )]
     NoContainer { database: String, container: String },
     #[error(
-        "the container {container:?} may not be made with this right (status {status}): an identity of Entra cannot; make it beforehand, with the partition key /id"
+        "no permission to create the container {container:?} (status {status}); with Entra ID, create it beforehand with the partition key /id"
     )]
     Rights { container: String, status: u16 },
     #[error("the container {container:?} has the partition key {found}; an inbox needs /id")]

@@ -10,13 +10,15 @@ use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_store::query::{InboxFilter, InboxRow, Listing, Page};
 
 use super::{
-    client::{Client, On, Request},
+    client::{Client, On, RANGE_ID, Request},
     document::{self, Document, Key},
     fault::Fault,
 };
 
 /// Partitions that are asked at the same time.
 const TOGETHER: usize = 8;
+/// How often a query restarts because a partition was split or moved.
+const MAX_RESTARTS: u32 = 4;
 /// The most that one page of the service holds.
 const MOST_OF_A_PAGE: u32 = 1_000;
 
@@ -132,6 +134,8 @@ struct Ranges {
 struct Range {
     /// A text; emulators have a number.
     id: Value,
+    /// The ranges that this one replaces.
+    parents: Option<Vec<Value>>,
 }
 
 #[derive(Deserialize)]
@@ -143,6 +147,19 @@ struct Part<T> {
 /// The first `limit` of every partition.
 async fn everywhere<T: DeserializeOwned>(client: &Client, query: Query, limit: u32) -> Result<Vec<T>, Fault> {
     let query = query.json();
+    let mut restarts = 0;
+    loop {
+        let parts = stream::iter(live_ranges(client).await?).map(|range| within(client, range, &query, limit));
+        match parts.buffer_unordered(TOGETHER).try_concat().await {
+            Err(Fault::Refused { status: 410, .. }) if restarts < MAX_RESTARTS => restarts += 1,
+            result => return result,
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(50 << restarts)).await;
+    }
+}
+
+/// Around a split, the service lists a range together with those that replace it.
+async fn live_ranges(client: &Client) -> Result<Vec<String>, Fault> {
     let mut ranges = Vec::new();
     let mut continuation = None;
     loop {
@@ -154,17 +171,15 @@ async fn everywhere<T: DeserializeOwned>(client: &Client, query: Query, limit: u
         if answer.status != 200 {
             return Err(answer.refused());
         }
-        ranges.extend(answer.json::<Ranges>()?.ranges.into_iter().map(|range| match range.id {
-            Value::String(id) => id,
-            other => other.to_string(),
-        }));
+        ranges.extend(answer.json::<Ranges>()?.ranges);
         continuation = answer.continuation;
         if continuation.is_none() {
             break;
         }
     }
-    let parts = stream::iter(ranges).map(|range| within(client, range, &query, limit)).buffer_unordered(TOGETHER);
-    parts.try_concat().await
+    let replaced: Vec<&Value> = ranges.iter().flat_map(|range| range.parents.iter().flatten()).collect();
+    let live = ranges.iter().map(|range| &range.id).filter(|id| !replaced.contains(id));
+    Ok(live.map(|id| id.as_str().map_or_else(|| id.to_string(), str::to_owned)).collect())
 }
 
 async fn within<T: DeserializeOwned>(
@@ -181,7 +196,7 @@ async fn within<T: DeserializeOwned>(
             .with("content-type", "application/query+json".to_owned())
             .with("x-ms-documentdb-isquery", "True".to_owned())
             .with("x-ms-documentdb-query-enablecrosspartition", "True".to_owned())
-            .with("x-ms-documentdb-partitionkeyrangeid", range.clone())
+            .with(RANGE_ID, range.clone())
             .with("x-ms-max-item-count", left.min(MOST_OF_A_PAGE).to_string());
         if let Some(place) = continuation {
             request = request.with("x-ms-continuation", place);

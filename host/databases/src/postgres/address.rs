@@ -116,6 +116,10 @@ impl Address {
         let mode = match mode {
             None | Some(TlsMode::VerifyFull) if system_roots => TlsMode::VerifyFull,
             _ if system_roots => return Err("`sslrootcert=system` requires `sslmode=verify-full`".to_owned()),
+            None if options.tokens.is_some() => TlsMode::VerifyFull,
+            Some(TlsMode::Disable | TlsMode::Prefer) if options.tokens.is_some() => {
+                return Err("`credential` requires TLS; set `sslmode=verify-full`".to_owned());
+            }
             Some(TlsMode::Require) if !roots.is_empty() => TlsMode::VerifyCa,
             mode => mode.unwrap_or(TlsMode::Prefer),
         };
@@ -137,6 +141,9 @@ impl Address {
         }
         if config.get_user().is_none() {
             return Err("the user is missing".to_owned());
+        }
+        if options.tokens.is_some() && config.get_password().is_some_and(|password| !password.is_empty()) {
+            return Err("it has a password and the store has a `credential`; remove one".to_owned());
         }
         if config.get_application_name().is_none() {
             config.application_name("sprag");

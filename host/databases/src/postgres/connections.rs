@@ -4,7 +4,6 @@
 //! lent again: nobody knows what is still on its way, or whether a transaction is open (A31).
 
 use std::{
-    path::PathBuf,
     pin::Pin,
     sync::{Arc, Weak},
     task::{Context, Poll},
@@ -12,23 +11,23 @@ use std::{
 };
 
 use deadpool_postgres::{
-    ConfigConnectImpl, Connect, Hook, HookError, Manager, ManagerConfig, Object, Pool, PoolError, QueueMode,
-    RecyclingMethod, Runtime, TimeoutType,
+    Hook, HookError, Manager, ManagerConfig, Object, Pool, PoolError, QueueMode, RecyclingMethod, Runtime, TimeoutType,
 };
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use parking_lot::Mutex;
 use sprag_store::Error;
-use tokio::{sync::Notify, task::JoinHandle};
+use tokio::sync::Notify;
 use tokio_postgres::{Row, error::SqlState, types::ToSql};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{
-    address::{Address, TlsMode},
     fault::{Fault, Peer},
-    options::{OpenError, Options, Url},
-    tls,
+    login::{Login, PoolLogin},
+    options::{OpenError, Options},
 };
-use crate::rotation::{Connector, Rotating};
+use crate::{
+    pool::{self, Backoff, IDLE},
+    rotation::Rotating,
+};
 
 /// Values for a statement's places.
 pub(crate) type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
@@ -38,12 +37,13 @@ pub(crate) struct Connections(Arc<Inner>);
 
 struct Inner {
     pool: Pool,
+    login: PoolLogin,
     peer: Peer,
     /// Longest wait for the answer to one statement: the server gives up before.
     patience: Duration,
     /// Longest wait for a connection.
     wait: Duration,
-    down: Mutex<Option<Down>>,
+    backoff: Backoff,
     /// Until then the server is not asked for another connection: it has none.
     full: Mutex<Option<Instant>>,
     /// A connection has come back.
@@ -51,91 +51,19 @@ struct Inner {
     size: usize,
 }
 
-/// No connection could be made, and there is none: until the pause is over callers are told so without another try, so that an outage
-/// costs neither processor nor log (A52).
-struct Down {
-    until: Instant,
-    pause: Duration,
-    told: Error,
-}
-
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// So long a connection may be of no use to anybody here before it is given back: where hosts want more of them than a server has, those that one
-/// of them opened in a busy moment would keep another from starting.
-const IDLE: Duration = Duration::from_secs(4);
 /// A server that has no connection left is asked for one this often, by all callers together.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
 
-struct Login {
-    options: Options,
-    address: Address,
-    tls: ConfigConnectImpl<MakeRustlsConnect>,
-}
-
-impl Login {
-    fn new(options: Options) -> Result<Self, OpenError> {
-        let address = Address::read(&options)?;
-        Ok(Self { tls: ConfigConnectImpl { tls: tls::connector(&address)? }, address, options })
-    }
-}
-
-impl Connector for Login {
-    fn rebuild(&self, url: Option<&str>) -> Result<Self, String> {
-        let url = url.map_or_else(|| self.options.url.clone(), Url::new);
-        Self::new(Options { url, ..self.options.clone() }).map_err(|error| error.to_string())
-    }
-
-    fn target(&self) -> String {
-        self.options.target().unwrap_or_default()
-    }
-
-    fn ca_files(&self) -> &[PathBuf] {
-        &self.address.roots
-    }
-}
-
-impl Connect for Rotating<Login> {
-    fn connect(
-        &self,
-        _: &tokio_postgres::Config,
-    ) -> BoxFuture<'_, Result<(tokio_postgres::Client, JoinHandle<()>), tokio_postgres::Error>> {
-        Box::pin(async move {
-            let current = self.current();
-            let rotated = self.try_changed(&current, |new| async move {
-                let Login { address, tls, .. } = &new.connector;
-                tls.connect(&address.config).await.map_err(|error| peer(address).refused(&error).to_string())
-            });
-            match rotated.await {
-                Some(connection) => Ok(connection),
-                None => current.connector.tls.connect(&current.connector.address.config).await,
-            }
-        })
-    }
-}
-
-fn peer(address: &Address) -> Peer {
-    Peer {
-        at: address.at(),
-        user: address.user(),
-        database: address.database(),
-        encrypted: address.mode != TlsMode::Disable,
-    }
-}
-
 impl Connections {
     pub(crate) fn new(options: &Options) -> Result<Self, OpenError> {
-        if options.pool_size == 0 {
-            return Err(OpenError::Options("a pool needs at least one connection".to_owned()));
-        }
-        if options.statement_timeout < Duration::from_millis(1) || options.connect_timeout < Duration::from_millis(1) {
-            return Err(OpenError::Options("a time-out of a database is at least a millisecond".to_owned()));
-        }
+        pool::check_limits(options.pool_size, [options.statement_timeout, options.connect_timeout])
+            .map_err(OpenError::Options)?;
         let login = Login::new(options.clone())?;
-        let (peer, config) = (peer(&login.address), login.address.config.clone());
-        let login = Rotating::new(login, Some(options.url.reveal()), options.url_source.clone());
+        let (peer, config) = (login.peer(), tokio_postgres::Config::new());
+        let login = PoolLogin::new(Rotating::new(login, Some(options.url.reveal()), options.url_source.clone()));
         let settings = settings(options);
-        let manager = Manager::from_connect(config, login, ManagerConfig { recycling_method: RecyclingMethod::Fast });
+        let manager =
+            Manager::from_connect(config, login.clone(), ManagerConfig { recycling_method: RecyclingMethod::Fast });
         let pool = Pool::builder(manager)
             .max_size(options.pool_size)
             // The same few are used again, and the others can be given back.
@@ -152,8 +80,8 @@ impl Connections {
             .map_err(|error| OpenError::Options(error.to_string()))?;
         let patience = options.statement_timeout + options.connect_timeout;
         let wait = options.statement_timeout;
-        let (down, full, freed) = (Mutex::default(), Mutex::default(), Arc::default());
-        Ok(Self(Arc::new(Inner { pool, peer, patience, wait, down, full, freed, size: options.pool_size })))
+        let (backoff, full, freed) = (Backoff::default(), Mutex::default(), Arc::default());
+        Ok(Self(Arc::new(Inner { pool, login, peer, patience, wait, backoff, full, freed, size: options.pool_size })))
     }
 
     pub(crate) fn peer(&self) -> &Peer {
@@ -184,11 +112,11 @@ impl Connections {
         work: impl for<'c> FnOnce(Connection<'c>) -> BoxFuture<'c, Result<T, Fault>> + Send + 'static,
     ) -> Result<T, E> {
         let connections = self.clone();
-        let call = tokio::spawn(async move {
+        pool::detach(async move {
             let lease = connections.lend().await?;
             Ok(connections.run(lease, work).await?)
-        });
-        call.await.unwrap_or_else(|error| Err(Error::Unavailable(format!("the call did not end: {error}")).into()))
+        })
+        .await
     }
 
     /// As [`Self::call`], for opening: in the caller's own task, with the names that opening has for what goes wrong.
@@ -197,6 +125,7 @@ impl Connections {
         work: impl for<'c> FnOnce(Connection<'c>) -> BoxFuture<'c, Result<T, OpenFault>> + Send,
     ) -> Result<T, OpenError> {
         tokio::spawn(give_back_idle(Arc::downgrade(&self.0)));
+        self.0.login.prefetch_token().await?;
         // Hosts that start together may find the server full for a moment.
         let mut lease = self.leased(self.get().await.map_err(|error| self.why(&error))?);
         let result = work(lease.connection(self.0.patience)).await;
@@ -219,27 +148,18 @@ impl Connections {
     }
 
     pub(crate) async fn lend(&self) -> Result<Lease, Error> {
-        if let Some(down) = self.0.down.lock().as_ref()
-            && down.until > Instant::now()
+        if let Some(error) = self.0.backoff.pending_error()
             && self.0.pool.status().size == 0
         {
-            return Err(down.told.clone());
+            return Err(error);
         }
         match self.get().await {
-            Ok(object) => {
-                *self.0.down.lock() = None;
-                Ok(self.leased(object))
-            }
             // It is only busy.
             Err(PoolError::Timeout(TimeoutType::Wait)) => {
                 Err(Error::Unavailable("no connection to the database became free in time".to_owned()))
             }
-            Err(error) => {
-                let told = Error::Unavailable(self.why(&error).to_string());
-                let mut down = self.0.down.lock();
-                let pause = down.as_ref().map_or(FIRST_PAUSE, |down| (down.pause * 2).min(LONGEST_PAUSE));
-                *down = Some(Down { until: Instant::now() + pause, pause, told: told.clone() });
-                Err(told)
+            attempt => {
+                self.0.backoff.record(attempt.map(|object| self.leased(object)).map_err(|error| self.why(&error)))
             }
         }
     }
@@ -274,7 +194,7 @@ impl Connections {
     fn why(&self, error: &PoolError) -> OpenError {
         match error {
             PoolError::Backend(error) | PoolError::PostCreateHook(HookError::Backend(error)) => {
-                self.0.peer.refused(error)
+                self.0.login.token_error().map_or_else(|| self.0.peer.refused(error), OpenError::Token)
             }
             PoolError::Timeout(_) => {
                 OpenError::Unreachable { at: self.0.peer.at.clone(), problem: "it did not answer in time".to_owned() }
@@ -304,10 +224,15 @@ fn says_full(error: &PoolError) -> bool {
 /// What is set on every connection before its first call.
 fn settings(options: &Options) -> String {
     let timeout = options.statement_timeout.as_millis();
+    let search_path = options
+        .schema
+        .as_deref()
+        .map(|name| format!("SET search_path = {}; ", super::sql::quoted(name)))
+        .unwrap_or_default();
     // Nobody is told *done* before it is on the disk, whatever the database's or the user's default is; stronger settings stay. A temporary table, which a
     // handler can make by a SELECT, is found after the host's table of that name and not before it.
     format!(
-        "SET statement_timeout = {timeout}; SET {}; \
+        "{search_path}SET statement_timeout = {timeout}; SET {}; \
          SET default_transaction_isolation = 'read committed'; SET client_min_messages = 'warning'; SET standard_conforming_strings = on; \
          SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'; \
          SELECT set_config('search_path', current_setting('search_path') || ', pg_temp', false) WHERE current_schema() IS NOT NULL",
@@ -323,22 +248,11 @@ pub(crate) fn end_of_idle(statement_timeout: Duration, may_idle: Duration) -> St
 }
 
 /// Errors of opening, and of the calls that it makes.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
 pub(crate) enum OpenFault {
-    Open(OpenError),
-    Fault(Fault),
-}
-
-impl From<Fault> for OpenFault {
-    fn from(fault: Fault) -> Self {
-        Self::Fault(fault)
-    }
-}
-
-impl From<OpenError> for OpenFault {
-    fn from(error: OpenError) -> Self {
-        Self::Open(error)
-    }
+    Open(#[from] OpenError),
+    Fault(#[from] Fault),
 }
 
 /// A connection that is lent. Unless its call ended well it is closed when it comes back.

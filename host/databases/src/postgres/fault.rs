@@ -162,7 +162,7 @@ impl Peer {
             let problem = chain(error);
             // The driver has no name for "the server offers none" but a cause that is not of the network.
             return if is_tls(error) || (self.encrypted && io_in(error).is_none() && !error.is_closed()) {
-                OpenError::Tls { at, problem }
+                OpenError::Tls { at, problem: crate::trust::explain(problem) }
             } else {
                 OpenError::Unreachable { at, problem }
             };
@@ -170,6 +170,11 @@ impl Peer {
         let state = state.code();
         match state {
             "3D000" => OpenError::NoDatabase { at, database },
+            "08P01" => OpenError::Pooler(format!(
+                "{at} rejected the connection (SQLSTATE 08P01), as PgBouncer does for a wrong password, an unknown \
+                 database, a connection limit or the `options` parameter; see its log, and use ALTER ROLE ... SET \
+                 instead of `options`"
+            )),
             "42501" => OpenError::Rights { user },
             _ if state.starts_with("28") => OpenError::Refused { at, user, state: state.to_owned() },
             _ => match told(error) {

@@ -14,8 +14,10 @@ mod connections;
 mod fault;
 mod leases;
 mod listings;
+mod login;
 mod options;
 mod outbox;
+mod pooler;
 mod purge;
 mod schema;
 mod sql;
@@ -44,6 +46,7 @@ use sprag_store::{
 };
 
 pub use options::{OpenError, Options, Url};
+pub use pooler::check_pooler;
 pub use schema::{VERSION as SCHEMA_VERSION, schema_sql};
 
 use crate::{
@@ -97,6 +100,20 @@ impl PostgresStore {
     /// What is missing of the tables, for an administrator. Nothing is made.
     pub async fn schema_steps(options: &Options) -> Result<SchemaSteps, OpenError> {
         Connections::new(options)?.open(|connection| Box::pin(schema::steps(connection))).await
+    }
+
+    pub async fn create_schema(options: &Options, schema: &str) -> Result<(), OpenError> {
+        Self::execute(options, format!("CREATE SCHEMA {}", sql::quoted(schema))).await
+    }
+
+    /// Drops a schema with everything in it, if it exists.
+    pub async fn drop_schema(options: &Options, schema: &str) -> Result<(), OpenError> {
+        Self::execute(options, format!("DROP SCHEMA IF EXISTS {} CASCADE", sql::quoted(schema))).await
+    }
+
+    async fn execute(options: &Options, sql: String) -> Result<(), OpenError> {
+        check_pooler(options).await?;
+        Connections::new(options)?.open(|connection| Box::pin(async move { Ok(connection.batch(&sql).await?) })).await
     }
 }
 

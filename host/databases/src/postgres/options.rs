@@ -1,6 +1,6 @@
 //! What a store on PostgreSQL is opened with, and every way that opening can fail.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 pub use crate::url::Url;
 
@@ -10,6 +10,10 @@ pub struct Options {
     pub url: Url,
     /// Where to re-read the connection string, so that credentials can be rotated.
     pub url_source: Option<crate::UrlSource>,
+    /// Authenticates with Entra ID instead of a password.
+    pub tokens: Option<Arc<dyn crate::Tokens>>,
+    /// Replaces the `search_path` with this schema.
+    pub schema: Option<String>,
     /// Authorities beside the platform's, in PEM. The URL's `sslrootcert` is one more.
     pub extra_roots: Vec<PathBuf>,
     /// Connections at most. At least as many as the endpoints' concurrency where handlers use SQL (P36).
@@ -35,6 +39,8 @@ impl Options {
         Self {
             url: Url::new(url),
             url_source: None,
+            tokens: None,
+            schema: None,
             extra_roots: Vec::new(),
             pool_size: 16,
             auto_create_table: true,
@@ -51,9 +57,11 @@ pub enum OpenError {
     /// The URL or another option is wrong. The text does not repeat the URL.
     #[error("{0}")]
     Options(String),
-    #[error("the authorities in {}: {problem}", file.display())]
+    #[error(transparent)]
+    Token(#[from] crate::TokenError),
+    #[error("cannot read the CA certificates in {}: {problem}", file.display())]
     Roots { file: PathBuf, problem: String },
-    #[error("no authority is known that could vouch for the server; name a file of them")]
+    #[error("the system has no CA certificates; install them or set `ca_files`")]
     NoRoots,
     #[error("the server {at} cannot be reached: {problem}")]
     Unreachable { at: String, problem: String },
@@ -61,9 +69,11 @@ pub enum OpenError {
     Tls { at: String, problem: String },
     /// SQLSTATE class 28.
     #[error(
-        "the server {at} does not let user {user:?} in (SQLSTATE {state}): check the password and the server's pg_hba.conf"
+        "the server {at} rejected the login of {user:?} (SQLSTATE {state}): check the password or Entra ID role, and the server's pg_hba.conf"
     )]
     Refused { at: String, user: String, state: String },
+    #[error("{0}")]
+    Pooler(String),
     #[error("the server {at} has no database {database:?}")]
     NoDatabase { at: String, database: String },
     #[error("the database is encoded in {found}; it must be UTF8, because ids and texts can hold any character")]
@@ -79,10 +89,10 @@ pub enum OpenError {
     )]
     Older { found: i32, known: i32 },
     /// What is not there or is otherwise than it must be, one entry each.
-    #[error("the database's tables are not as they must be: {}", .0.join("; "))]
+    #[error("the database's tables do not match the expected schema: {}", .0.join("; "))]
     Schema(Vec<String>),
     #[error(
-        "the tables may not be made by user {user:?} (SQLSTATE 42501): grant CREATE on the schema, or have an administrator run what `sprag schema` prints and set auto_create_table = false"
+        "user {user:?} may not create the tables (SQLSTATE 42501): grant CREATE on the schema, or have an administrator run what `sprag schema` prints and set auto_create_table = false"
     )]
     Rights { user: String },
     #[error("the role {role:?} for handlers' SQL (sql_role): {problem}")]

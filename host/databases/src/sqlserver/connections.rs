@@ -5,7 +5,6 @@
 //! which a waiter that goes away does not take with it (A32).
 
 use std::{
-    path::PathBuf,
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
@@ -13,7 +12,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use sprag_store::Error;
-use tiberius::{AuthMethod, Client, Config, Query, Row};
+use tiberius::{Client, Query, Row};
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time::timeout,
@@ -21,19 +20,21 @@ use tokio::{
 use tracing::{instrument::WithSubscriber as _, subscriber::NoSubscriber};
 
 use super::{
-    address::Address,
     fault::{Fault, NO_TRANSACTION, NoConnection, Peer},
-    options::{OpenError, Options, Url},
+    login::Login,
+    options::{OpenError, Options},
     script::{Names, Script},
-    tls,
-    wire::{self, Pulse, Tls, Wire},
+    wire::{Pulse, Wire},
 };
-use crate::rotation::{Connector, Rotating};
+use crate::{
+    pool::{self, Backoff, IDLE},
+    rotation::Rotating,
+};
 
 /// How often a statement outside of a transaction is tried that others were in the way of.
 const TRIES: u32 = 5;
-/// A server may send a client on to another one, as Azure SQL does from its gateway to its nodes; not for ever.
-const MOST_HOPS: usize = 3;
+/// How long a response may take beyond the statement timeout, so that the server's own timeout error arrives first.
+const RESPONSE_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(crate) struct Connections(Arc<Inner>);
@@ -48,7 +49,7 @@ struct Inner {
     freed: Notify,
     statement_timeout: Duration,
     connect_timeout: Duration,
-    down: Mutex<Option<Down>>,
+    backoff: Backoff,
     size: usize,
 }
 
@@ -61,63 +62,18 @@ struct Open {
     idle: Vec<(Instant, Connection)>,
 }
 
-/// No connection could be made: until the pause is over there is no other try, so that an outage costs neither processor nor log (A52). Callers are told so, or
-/// wait for one that another call has.
-struct Down {
-    until: Instant,
-    pause: Duration,
-    told: Error,
-}
-
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// So long a connection may be of no use to anybody before it is closed: one that firewalls have forgotten, or that another host has no room for.
-const IDLE: Duration = Duration::from_secs(4);
-
 pub(crate) const BEGIN: &str = "BEGIN TRANSACTION";
-
-struct Login {
-    options: Options,
-    address: Address,
-    tls: Option<Tls>,
-}
-
-impl Login {
-    fn new(options: Options) -> Result<Self, OpenError> {
-        let address = Address::read(&options)?;
-        Ok(Self { tls: tls::of(&address)?, address, options })
-    }
-}
-
-impl Connector for Login {
-    fn rebuild(&self, url: Option<&str>) -> Result<Self, String> {
-        let url = url.map_or_else(|| self.options.url.clone(), Url::new);
-        Self::new(Options { url, ..self.options.clone() }).map_err(|error| error.to_string())
-    }
-
-    fn target(&self) -> String {
-        self.options.target().unwrap_or_default()
-    }
-
-    fn ca_files(&self) -> &[PathBuf] {
-        &self.address.roots
-    }
-}
 
 impl Connections {
     pub(crate) fn new(options: &Options) -> Result<Self, OpenError> {
-        if options.pool_size == 0 || options.pool_size > Semaphore::MAX_PERMITS {
-            return Err(OpenError::Options("a pool needs at least one connection".to_owned()));
-        }
-        if options.statement_timeout < Duration::from_millis(1) || options.connect_timeout < Duration::from_millis(1) {
-            return Err(OpenError::Options("a time-out of a database is at least a millisecond".to_owned()));
-        }
+        pool::check_limits(options.pool_size, [options.statement_timeout, options.connect_timeout])
+            .map_err(OpenError::Options)?;
         let names = Names::new(options)?;
         let login = Login::new(options.clone())?;
         let address = &login.address;
         let peer = Peer {
             at: address.at(),
-            user: address.user.clone(),
+            user: if options.tokens.is_some() { "Entra ID identity".to_owned() } else { address.user.clone() },
             database: address.database.clone().unwrap_or_else(|| "(the login's own)".to_owned()),
         };
         Ok(Self(Arc::new(Inner {
@@ -129,7 +85,7 @@ impl Connections {
             freed: Notify::new(),
             statement_timeout: options.statement_timeout,
             connect_timeout: options.connect_timeout,
-            down: Mutex::new(None),
+            backoff: Backoff::default(),
             size: options.pool_size,
         })))
     }
@@ -157,13 +113,13 @@ impl Connections {
         work: impl for<'c> FnOnce(&'c mut Connection) -> BoxFuture<'c, Result<T, Fault>> + Send + 'static,
     ) -> Result<T, E> {
         let connections = self.clone();
-        let call = tokio::spawn(async move {
+        pool::detach(async move {
             let mut lease = connections.lend().await?.for_a_call();
             let result = work(lease.connection()).await;
             lease.ended_well = result.as_ref().map_or_else(Fault::leaves_connection_clean, |_| true);
             Ok(result?)
-        });
-        call.await.unwrap_or_else(|error| Err(Error::Unavailable(format!("the call did not end: {error}")).into()))
+        })
+        .await
     }
 
     /// As [`Self::call`], for opening: in the caller's own task, with the names that opening has for what goes wrong.
@@ -172,6 +128,8 @@ impl Connections {
         work: impl for<'c> FnOnce(&'c mut Connection) -> BoxFuture<'c, Result<T, OpenFault>> + Send,
     ) -> Result<T, OpenError> {
         tokio::spawn(close_idle(Arc::downgrade(&self.0)));
+        // The first token can take longer than a connection may.
+        self.0.login.current().connector.authentication().await?;
         let permit = self.permit().await.map_err(|error| OpenError::Unavailable(error.to_string()))?;
         let connection = self.connect().await.map_err(|error| self.0.peer.no_connection(&error))?;
         let mut lease = self.leased(connection, permit);
@@ -210,7 +168,7 @@ impl Connections {
             if let Some(connection) = self.idle() {
                 return Ok(self.leased(connection, permit));
             }
-            let told = match self.told() {
+            let told = match self.0.backoff.pending_error() {
                 Some(told) => told,
                 None => match self.try_to_connect().await {
                     Ok(connection) => return Ok(self.leased(connection, permit)),
@@ -221,30 +179,12 @@ impl Connections {
             if self.0.open.lock().in_calls == 0 || Instant::now() >= until {
                 return Err(told);
             }
-            let _either_way = timeout(FIRST_PAUSE, self.0.freed.notified()).await;
+            let _either_way = timeout(pool::MIN_BACKOFF, self.0.freed.notified()).await;
         }
-    }
-
-    /// What callers are told while no connection can be made.
-    fn told(&self) -> Option<Error> {
-        let down = self.0.down.lock();
-        down.as_ref().filter(|down| down.until > Instant::now()).map(|down| down.told.clone())
     }
 
     async fn try_to_connect(&self) -> Result<Connection, Error> {
-        match self.connect().await {
-            Ok(connection) => {
-                *self.0.down.lock() = None;
-                Ok(connection)
-            }
-            Err(error) => {
-                let told = Error::Unavailable(self.0.peer.no_connection(&error).to_string());
-                let mut down = self.0.down.lock();
-                let pause = down.as_ref().map_or(FIRST_PAUSE, |down| (down.pause * 2).min(LONGEST_PAUSE));
-                *down = Some(Down { until: Instant::now() + pause, pause, told: told.clone() });
-                Err(told)
-            }
-        }
+        self.0.backoff.record(self.connect().await.map_err(|error| self.0.peer.no_connection(&error)))
     }
 
     /// A connection that waits to be used, passing over those whose server has hung up.
@@ -266,47 +206,24 @@ impl Connections {
 
     async fn connect_as(&self, login: &Login) -> Result<Connection, NoConnection> {
         let connecting = async {
-            let (mut host, mut port) = (login.address.host.clone(), login.address.port);
-            for _ in 0..MOST_HOPS {
-                match self.connect_to(login, &host, port).await {
-                    Err(NoConnection::Login(tiberius::error::Error::Routing { host: next, port: its })) => {
-                        (host, port) = (next, its);
-                    }
-                    Ok(mut connection) => return connection.settle().await.map(|()| connection),
-                    Err(error) => return Err(error),
-                }
-            }
-            Err(NoConnection::SentOn)
+            let mut connection = self.connection(login.connect().await?);
+            connection.settle().await.map(|()| connection)
         };
-        timeout(self.0.connect_timeout, connecting).await.unwrap_or(Err(NoConnection::TimedOut))
+        let limit = login.address.connect_timeout.unwrap_or(self.0.connect_timeout);
+        timeout(limit, connecting).await.unwrap_or(Err(NoConnection::TimedOut))
     }
 
-    async fn connect_to(&self, login: &Login, host: &str, port: u16) -> Result<Connection, NoConnection> {
-        let address = &login.address;
-        let (wire, pulse) = wire::open(host, port, login.tls.as_ref()).await?;
-        let mut config = Config::new();
-        config.host(host);
-        config.port(port);
-        if let Some(database) = &address.database {
-            config.database(database);
-        }
-        config.application_name(&address.application);
-        config.authentication(AuthMethod::sql_server(&address.user, &address.password));
-        // Both are bounded here, by tokio's clock.
-        config.handshake_timeout(None);
-        config.command_timeout(None);
-        // The driver logs what servers say, at a level that people see.
-        let client = Client::connect(config, wire).with_subscriber(NoSubscriber::default()).await?;
-        Ok(Connection {
+    fn connection(&self, (client, pulse): (Client<Wire>, Pulse)) -> Connection {
+        Connection {
             client,
             pulse,
             names: self.0.names.clone(),
-            patience: self.0.statement_timeout + self.0.connect_timeout,
+            patience: self.0.statement_timeout + self.0.connect_timeout.min(RESPONSE_GRACE),
             in_transaction: false,
             is_other: false,
             lock_time: self.0.statement_timeout.as_millis().min(i32::MAX as u128),
             bounds_locks: true,
-        })
+        }
     }
 }
 
@@ -320,22 +237,11 @@ async fn close_idle(connections: Weak<Inner>) {
 }
 
 /// Errors of opening, and of the calls that it makes.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
 pub(crate) enum OpenFault {
-    Open(OpenError),
-    Fault(Fault),
-}
-
-impl From<Fault> for OpenFault {
-    fn from(fault: Fault) -> Self {
-        Self::Fault(fault)
-    }
-}
-
-impl From<OpenError> for OpenFault {
-    fn from(error: OpenError) -> Self {
-        Self::Open(error)
-    }
+    Open(#[from] OpenError),
+    Fault(#[from] Fault),
 }
 
 /// A connection that is lent. Unless its call ended well it is closed when it comes back.

@@ -8,8 +8,8 @@ use super::{options::OpenError, wire};
 
 /// A unique key is there already: of a constraint, of an index.
 pub(crate) const DUPLICATE_KEY: [u32; 2] = [2627, 2601];
-/// An object, a schema, an index, a type of that name is there already.
-pub(crate) const DUPLICATE_OBJECT: [u32; 4] = [2714, 2759, 1913, 219];
+/// An object, a schema, an index, a column, a type of that name is there already.
+pub(crate) const DUPLICATE_OBJECT: [u32; 5] = [2705, 2714, 2759, 1913, 219];
 /// What Babelfish says of every error that it has no number of SQL Server's for, a wait for a lock that was given up among them.
 pub(crate) const NO_NUMBER: u32 = 33_557_097;
 /// A rollback where there is no transaction.
@@ -22,10 +22,9 @@ const CANNOT_HOLD: [u32; 8] = [2628, 8152, 8115, 220, 241, 511, 1946, 7119];
 const NO_RIGHTS: [u32; 7] = [229, 230, 262, 297, 300, 2760, 15247];
 const NO_LOGIN: [u32; 7] = [18456, 18452, 18470, 18486, 18487, 18488, 18450];
 const NO_DATABASE: [u32; 3] = [4060, 911, 4063];
+/// Azure SQL: no firewall rule, no virtual network rule, public access disabled.
+const FIREWALL: [u32; 3] = [40615, 40914, 47073];
 
-/// Full, read-only, stopping or starting, without room: what it is, is in [`named`].
-const AWAY: [u32; 17] =
-    [1105, 9002, 3906, 922, 927, 6005, 17142, 18401, 40613, 701, 1204, 10928, 10929, 17809, 40501, 49918, 49919];
 /// Errors of this severity end the connection.
 const ENDS_CONNECTION: u8 = 20;
 
@@ -92,7 +91,7 @@ impl Fault {
     pub(crate) fn is_outage(&self) -> bool {
         match self {
             Self::Sql(tiberius::error::Error::Server(told)) => {
-                told.class() >= ENDS_CONNECTION || AWAY.contains(&told.code())
+                told.class() >= ENDS_CONNECTION || outage(told.code()).is_some()
             }
             Self::Sql(_) | Self::NoAnswer => true,
             Self::Conflict
@@ -170,15 +169,25 @@ fn told(error: &tiberius::error::Error) -> Error {
 fn named(number: u32) -> Option<&'static str> {
     Some(match number {
         LOCK_TIMEOUT => "another transaction held what was needed for too long",
-        1105 | 9002 => "the database's disk or log is full",
-        3906 => "the database takes no writes: it is read-only",
         207 | 208 | 2812 => "the database's tables are not there or not as they must be",
-        922 | 927 | 6005 | 17142 | 18401 | 40613 => "the database is stopping or starting",
-        701 | 1204 | 10928 | 10929 | 17809 | 40501 | 49918 | 49919 | 49920 => "the database has no room left",
         _ if NO_RIGHTS.contains(&number) => "the database's user may not do what the store needs",
         _ if NO_LOGIN.contains(&number) => "the database does not let the user in",
         _ if IN_THE_WAY.contains(&number) || DUPLICATE_KEY.contains(&number) => {
             "another transaction was in the way again and again"
+        }
+        _ => return outage(number),
+    })
+}
+
+/// Errors that no statement is to blame for, including those that Microsoft lists as transient.
+fn outage(number: u32) -> Option<&'static str> {
+    Some(match number {
+        1105 | 9002 | 40544 => "the database's disk or log is full",
+        3906 => "the database is read-only",
+        922 | 927 | 6005 | 17142 | 18401 | 40613 | 42108 | 42109 => "the database is stopping or starting",
+        615 | 926 | 4060 | 4221 | 40143 | 40197 | 40540 => "the database is temporarily unavailable",
+        701 | 1204 | 10928 | 10929 | 10936 | 17809 | 40501 | 49918..=49920 => {
+            "the database has reached a resource limit"
         }
         _ => return None,
     })
@@ -191,9 +200,11 @@ pub(crate) enum NoConnection {
     Wire(#[from] wire::Error),
     #[error(transparent)]
     Login(#[from] tiberius::error::Error),
+    #[error(transparent)]
+    Token(#[from] crate::TokenError),
     #[error("it did not answer in time")]
     TimedOut,
-    #[error("it sends its clients on, from one server to the next")]
+    #[error("too many redirects")]
     SentOn,
 }
 
@@ -212,6 +223,7 @@ impl Peer {
         let at = self.at.clone();
         match error {
             NoConnection::Wire(wire::Error::Tls(problem)) => OpenError::Tls { at, problem: problem.clone() },
+            NoConnection::Token(error) => error.clone().into(),
             NoConnection::Login(error) if error.code().is_some() => self.refused(error),
             other => OpenError::Unreachable { at, problem: other.to_string() },
         }
@@ -225,6 +237,7 @@ impl Peer {
         };
         match number {
             _ if NO_LOGIN.contains(&number) => OpenError::Refused { at, user, number },
+            _ if FIREWALL.contains(&number) => OpenError::Firewall { at, number },
             _ if NO_DATABASE.contains(&number) => OpenError::NoDatabase { at, database, number },
             _ if NO_RIGHTS.contains(&number) => OpenError::Rights { user, number },
             _ => match named(number) {

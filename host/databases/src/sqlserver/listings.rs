@@ -196,7 +196,7 @@ pub(crate) async fn events(
         }
     }
     let Listing { items, next } = cut(found, limit, |(place, _)| cursor(place));
-    let below = |reach: Timestamp| cursor(&(reach.0 - 1, vec![0; 32]));
+    let below = |reach: Timestamp| cursor(&(reach.0 - 1, vec![u8::MAX; 32]));
     Ok(Listing { items: items.into_iter().map(|(_, row)| row).collect(), next: next.or(reach.map(below)) })
 }
 
@@ -242,6 +242,7 @@ async fn reach(
 }
 
 /// One walk per outcome along its index, or along that of the session, each no longer than the batch; then the newest of all of them.
+/// Both columns descend, because SQL Server reads an index in one direction only.
 async fn newest_first(
     connection: &mut Connection,
     filter: &EventFilter,
@@ -254,19 +255,19 @@ async fn newest_first(
     if let Some((at, key)) = after {
         let (at, key) = (script.place((*at).into()), script.hash(key.clone().into()));
         // The first part is for the index.
-        text.push_str(&format!(" AND e.noted_at <= {at} AND (e.noted_at < {at} OR e.hash > {key})"));
+        text.push_str(&format!(" AND e.noted_at <= {at} AND (e.noted_at < {at} OR e.hash < {key})"));
     }
     let batch = script.place(batch.into());
     let walk = |outcome: Outcome| {
         let is_it = is_it(outcome);
         format!(
             "SELECT {EVENT_COLUMNS} FROM (SELECT TOP ({batch}) {EVENT_COLUMNS} FROM #event AS e WHERE e.outcome {is_it}{text} \
-             ORDER BY e.noted_at DESC, e.hash) AS w"
+             ORDER BY e.noted_at DESC, e.hash DESC) AS w"
         )
     };
     let walks: Vec<String> = filter.possible_outcomes().into_iter().map(walk).collect();
     let sql = format!(
-        "SELECT TOP ({batch}) {EVENT} FROM ({}) AS e ORDER BY e.noted_at DESC, e.hash",
+        "SELECT TOP ({batch}) {EVENT} FROM ({}) AS e ORDER BY e.noted_at DESC, e.hash DESC",
         walks.join(" UNION ALL ")
     );
     script.add(&sql, vec![]);
@@ -427,8 +428,7 @@ pub(crate) async fn blocked_sessions(connection: &mut Connection) -> Result<Vec<
 }
 
 /// Newest first along the index on time. A listing for one endpoint or one id passes over the others' rows: the table is NimBus's, and has no index for it.
-const INBOX: &str = "SELECT TOP (?) IdentityHash, EndpointId, MessageId, CreatedAtUtc FROM #inbox WHERE CreatedAtUtc <= ? \
-     AND (CreatedAtUtc < ? OR IdentityHash > CAST(? AS binary(32)))";
+const INBOX: &str = "IdentityHash, EndpointId, MessageId, CreatedAtUtc";
 
 pub(crate) async fn inbox(
     connection: &mut Connection,
@@ -443,10 +443,11 @@ pub(crate) async fn inbox(
     let mut script = Script::new(&names);
     // Leases first: what ends between the two statements is shown twice, not lost.
     let leases = leases(connection, &filter, &page, (at, &key)).await?;
-    script.add(INBOX, vec![(i64::from(page.limit) + 1).into(), time(at), time(at), key.into()]);
+    let (at, key) = (script.place(time(at)), script.hash(key.into()));
+    let mut rows = format!("#inbox WHERE CreatedAtUtc <= {at} AND (CreatedAtUtc < {at} OR IdentityHash > {key})");
     match (&filter.endpoint, &filter.message_id) {
         (Some(endpoint), Some(id)) => {
-            script.add(" AND IdentityHash = CAST(? AS binary(32))", vec![message_key(endpoint, id).into()]);
+            rows += &format!(" AND IdentityHash = {}", script.hash(message_key(endpoint, id).into()));
         }
         (endpoint, id) => {
             let parts = [
@@ -456,11 +457,11 @@ pub(crate) async fn inbox(
             for (column, value) in parts {
                 let Some(value) = value else { continue };
                 let place = script.place(owned(value));
-                script.add(&format!(" AND {column} = {place} AND DATALENGTH({column}) = DATALENGTH({place})"), vec![]);
+                rows += &format!(" AND {column} = {place} AND DATALENGTH({column}) = DATALENGTH({place})");
             }
         }
     }
-    script.add(" ORDER BY CreatedAtUtc DESC, IdentityHash", vec![]);
+    script.page(INBOX, &rows, ("CreatedAtUtc", "DESC"), "IdentityHash", page.limit + 1);
     let rows = connection.rows(script).await?;
     let read = |row: &Row| {
         let at = ticks(row, 3)?;

@@ -14,6 +14,8 @@ mod connections;
 pub(crate) mod fault;
 mod leases;
 mod listings;
+mod login;
+mod nulls;
 mod options;
 mod outbox;
 mod purge;
@@ -22,7 +24,7 @@ pub(crate) mod script;
 mod sql;
 mod state;
 mod tls;
-pub mod wire;
+mod wire;
 mod write;
 
 use std::{sync::Arc, time::Duration};
@@ -46,7 +48,6 @@ use sprag_store::{
 
 pub use options::{OpenError, Options, Url};
 pub use schema::{VERSION as SCHEMA_VERSION, schema_sql};
-#[cfg(feature = "test-server")]
 pub use schema::{drop_sql, removal_sql};
 
 use crate::{
@@ -103,8 +104,30 @@ impl SqlServerStore {
         Connections::new(options)?.open(|connection| Box::pin(schema::steps(connection))).await
     }
 
-    /// Carries batches out on a real server, for tests that need users and tables there.
-    #[cfg(feature = "test-server")]
+    /// Describes settings of the connection and the database that are unsafe in production.
+    pub async fn warnings(options: &Options) -> Result<Vec<String>, OpenError> {
+        const LOCKING_READS: &str =
+            "SELECT 1 FROM sys.databases WHERE name = DB_NAME() AND is_read_committed_snapshot_on = 0";
+        let mut warnings = Vec::new();
+        if !address::Address::read(options)?.encrypt.is_required() {
+            warnings.push(
+                "the connection may be unencrypted, which exposes messages and the password; set Encrypt=True"
+                    .to_owned(),
+            );
+        }
+        let connections = Connections::new(options)?;
+        let locking = connections.open(|connection| Box::pin(async { Ok(connection.batch_row(LOCKING_READS).await?) }));
+        if locking.await?.is_some() {
+            warnings.push(
+                "READ_COMMITTED_SNAPSHOT is off, so reads wait for writers and can see part of a commit; run \
+                 ALTER DATABASE CURRENT SET READ_COMMITTED_SNAPSHOT ON"
+                    .to_owned(),
+            );
+        }
+        Ok(warnings)
+    }
+
+    /// Executes batches without opening a store.
     pub async fn prepare(options: &Options, batches: Vec<String>) -> Result<(), OpenError> {
         let connections = Connections::new(options)?;
         connections

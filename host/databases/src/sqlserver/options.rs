@@ -1,6 +1,6 @@
 //! What a store on SQL Server is opened with, and every way that opening can fail.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 pub use crate::url::Url;
 
@@ -11,6 +11,8 @@ pub struct Options {
     pub url: Url,
     /// Where to re-read the connection string, so that credentials can be rotated.
     pub url_source: Option<crate::UrlSource>,
+    /// Authenticates with Entra ID instead of a password.
+    pub tokens: Option<Arc<dyn crate::Tokens>>,
     /// The schema of the host's own tables.
     pub schema: String,
     /// Schema and name of the inbox's table, which may be shared with NimBus.
@@ -30,7 +32,7 @@ pub struct Options {
     pub auto_create_table: bool,
     /// Longest time of one statement, and of the wait for a free connection.
     pub statement_timeout: Duration,
-    /// Longest time until a new connection is ready for statements.
+    /// Longest time until a new connection is ready for statements, unless the URL has a `Connection Timeout`.
     pub connect_timeout: Duration,
 }
 
@@ -45,6 +47,7 @@ impl Options {
         Self {
             url: Url::new(url),
             url_source: None,
+            tokens: None,
             schema: "sprag".to_owned(),
             inbox_schema: "nimbus".to_owned(),
             inbox_table: "InboxMessages".to_owned(),
@@ -54,7 +57,7 @@ impl Options {
             sql_as_store: false,
             auto_create_table: true,
             statement_timeout: crate::STATEMENT_TIMEOUT,
-            connect_timeout: Duration::from_secs(5),
+            connect_timeout: Duration::from_secs(15),
         }
     }
 }
@@ -65,18 +68,29 @@ pub enum OpenError {
     /// The URL or another option is wrong. The text does not repeat the URL.
     #[error("{0}")]
     Options(String),
-    #[error("the authorities in {}: {problem}", file.display())]
+    #[error(transparent)]
+    Token(#[from] crate::TokenError),
+    #[error("cannot read the CA certificates in {}: {problem}", file.display())]
     Roots { file: PathBuf, problem: String },
-    #[error("no authority is known that could vouch for the server; name a file of them (TrustServerCertificateCA)")]
+    #[error("the system has no CA certificates; install them or set `ca_files`")]
     NoRoots,
     #[error("the server {at} cannot be reached: {problem}")]
     Unreachable { at: String, problem: String },
     /// The server offers no encryption, or its certificate is not trusted. Never answered by going on without (A56).
     #[error("TLS with {at} failed: {problem}; see Encrypt, TrustServerCertificateCA and TrustServerCertificate")]
     Tls { at: String, problem: String },
-    #[error("the server {at} does not let user {user:?} in (error {number}): check the login and its password")]
+    #[error(
+        "the server {at} rejected the login of {user:?} (error {number}): check the password, or that the identity is a user of the database"
+    )]
     Refused { at: String, user: String, number: u32 },
-    #[error("the server {at} has no database {database:?} for this login (error {number})")]
+    #[error(
+        "the firewall of {at} blocks this machine (error {number}); allow its address in the server's network settings"
+    )]
+    Firewall { at: String, number: u32 },
+    /// Azure SQL also reports this during a failover.
+    #[error(
+        "the server {at} cannot open database {database:?} (error {number}): it is missing, offline or closed to this login"
+    )]
     NoDatabase { at: String, database: String, number: u32 },
     #[error(
         "the database's tables are of version {found}; this binary knows versions up to {known}: use a newer sprag"
@@ -87,10 +101,10 @@ pub enum OpenError {
     )]
     Older { found: i32, known: i32 },
     /// What is not there or is otherwise than it must be, one entry each.
-    #[error("the database's tables are not as they must be: {}", .0.join("; "))]
+    #[error("the database's tables do not match the expected schema: {}", .0.join("; "))]
     Schema(Vec<String>),
     #[error(
-        "the tables may not be made by user {user:?} (error {number}): grant CREATE TABLE and CREATE SCHEMA, or have an administrator run what `sprag schema` prints and set auto_create_table = false"
+        "user {user:?} may not create the tables (error {number}): grant CREATE TABLE and CREATE SCHEMA, or have an administrator run what `sprag schema` prints and set auto_create_table = false"
     )]
     Rights { user: String, number: u32 },
     /// The user for handlers' SQL is not there, or could reach the host's tables.

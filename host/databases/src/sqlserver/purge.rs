@@ -202,7 +202,7 @@ async fn purge(connection: &mut Connection, names: &Names, script: Script<'_>, w
             ended_actions(connection, names, &entries).await?;
         } else {
             let events: Vec<Key> = gone.iter().map(|row| Ok(bytes(row, 0)?.to_vec())).collect::<Result<_, Fault>>()?;
-            with_them(connection, names, "DELETE FROM #history WHERE event IN ", &events).await?;
+            delete_history(connection, names, &events).await?;
         }
         Ok(gone.len())
     }
@@ -210,12 +210,17 @@ async fn purge(connection: &mut Connection, names: &Names, script: Script<'_>, w
     connection.end(result).await.map(|gone| small(gone as u64))
 }
 
-async fn with_them(connection: &mut Connection, names: &Names, sql: &str, keys: &[Key]) -> Result<(), Fault> {
-    for part in keys.chunks(rows_together(1)) {
-        let mut script = Script::new(names);
-        let list = script.hashes(part.iter().map(Value::from));
-        script.add(&format!("{sql}{list}"), vec![]);
-        connection.execute(script).await?;
+/// An event has any number of history rows, and a statement that takes 5,000 locks may lock the whole table.
+async fn delete_history(connection: &mut Connection, names: &Names, events: &[Key]) -> Result<(), Fault> {
+    for part in events.chunks(rows_together(1)) {
+        loop {
+            let mut script = Script::new(names);
+            let rows = format!("FROM #history WHERE event IN {}", script.hashes(part.iter().map(Value::from)));
+            script.add(&format!("DELETE {rows} AND n IN (SELECT TOP ({MOST}) n {rows} ORDER BY event, n)"), vec![]);
+            if connection.execute(script).await? < MOST.into() {
+                break;
+            }
+        }
     }
     Ok(())
 }

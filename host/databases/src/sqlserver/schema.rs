@@ -322,17 +322,15 @@ fn missing(names: &Names, found: i32) -> Vec<String> {
     before.into_iter().chain(steps).chain([names.fill(&after), names.fill(&note())]).collect()
 }
 
-/// The statements that remove the tables and their schemas, for tests on a real server.
-#[cfg(feature = "test-server")]
+/// The statements that remove the tables and their schemas, if they exist.
 pub fn removal_sql(options: &super::Options) -> Result<Vec<String>, OpenError> {
     let names = Names::new(options)?;
     let tables = tables(&names).map(|table| drop_sql(&table));
-    let schemas = schemas(&names).map(|schema| format!("DROP SCHEMA [{schema}]"));
+    let schemas = schemas(&names).map(|schema| format!("IF SCHEMA_ID('{schema}') IS NOT NULL DROP SCHEMA [{schema}]"));
     Ok(tables.chain(schemas).collect())
 }
 
 /// Removes a table, if it is there. `DROP TABLE IF EXISTS` is not known everywhere.
-#[cfg(feature = "test-server")]
 pub fn drop_sql(table: &str) -> String {
     format!("IF OBJECT_ID('{table}') IS NOT NULL DROP TABLE {table}")
 }
@@ -473,7 +471,11 @@ async fn in_transaction(connection: &mut Connection, names: &Names) -> Result<()
             connection.batch(&text).await?;
         }
     }
-    let found = version(connection, names).await?;
+    let mut found = version(connection, names).await?;
+    if (1..VERSION).contains(&found) {
+        lock_version(connection, names).await?;
+        found = version(connection, names).await?;
+    }
     // Nothing is missing any more when a newer host was here.
     let mut batches = missing(names, found);
     if found == 0 && has_table(connection, names, &names.schema, "schema_version").await? {
@@ -483,6 +485,19 @@ async fn in_transaction(connection: &mut Connection, names: &Names) -> Result<()
         connection.long_batch(&batch).await?;
     }
     connection.end(Ok(())).await?;
+    Ok(())
+}
+
+/// Waits for another host's migration, and excludes other migrations until the transaction ends.
+async fn lock_version(connection: &mut Connection, names: &Names) -> Result<(), Fault> {
+    let batches = [
+        connection.bound_of_locks(Some(crate::MIGRATION_TIMEOUT.as_millis())),
+        names.fill("UPDATE #schema_version SET version = version WHERE one = 1"),
+        connection.bound_of_locks(None),
+    ];
+    for batch in batches.iter().filter(|batch| !batch.is_empty()) {
+        connection.long_batch(batch.trim_end_matches("; ")).await?;
+    }
     Ok(())
 }
 
@@ -645,7 +660,7 @@ mod tests {
             let made = &batches[start..start + batches[start..].find("\n)").or(batches[start..].find(";\n")).unwrap()];
             let added: Vec<&str> = batches.split(&format!("ALTER TABLE {name} ADD")).skip(1).collect();
             let added = added.iter().map(|text| text.split(";\n").next().unwrap()).collect::<String>();
-            let body = format!("{made}{added}");
+            let body = format!("{made}{added}").replace("[version]", "version");
             for (column, kind) in columns {
                 let kind = kind.name();
                 assert!(body.contains(&format!("{column} {kind} ")), "{name}: {column} {kind} in {body}");

@@ -83,7 +83,7 @@ CREATE TABLE #state (
   endpoint_key binary(32) NOT NULL,
   key_start varbinary(800) NOT NULL,
   state_key varbinary(max) NOT NULL,
-  version bigint IDENTITY(1,1) NOT NULL,
+  [version] bigint IDENTITY(1,1) NOT NULL,
   content varbinary(max) NOT NULL
 );
 CREATE INDEX state_order ON #state (endpoint_key, key_start);

@@ -151,7 +151,7 @@ impl From<Option<Vec<u8>>> for Value<'_> {
 }
 
 impl Value<'_> {
-    /// Of the same type for the server, for a row that stands for nothing: bytes that may be null are declared otherwise than those that are there.
+    /// Of the same type for the server, for a row that stands for nothing.
     fn of_nothing(&self) -> Self {
         Self(match &self.0 {
             ColumnData::Binary(Some(bytes)) if bytes.len() <= MOST_SHORT_BYTES => {
@@ -270,6 +270,22 @@ impl<'a> Script<'a> {
     pub(crate) fn in_one_transaction(mut self) -> Self {
         self.text = format!("{BEGINS}{}{ENDS}", self.text);
         self
+    }
+
+    /// Selects the first rows of `source` (`TABLE WHERE ...`) by an indexed column and a tie-breaker that the index
+    /// lacks. SQL Server would sort every matching row, so a subquery first limits them by the indexed column.
+    pub(crate) fn page(
+        &mut self,
+        columns: &str,
+        source: &str,
+        (indexed, direction): (&str, &str),
+        tie: &str,
+        limit: u32,
+    ) {
+        let top = format!("SELECT TOP ({})", self.place(i64::from(limit).into()));
+        let order = format!("ORDER BY {indexed} {direction}");
+        let first = format!("{top} {indexed} FROM {source} {order}");
+        self.add(&format!("{top} {columns} FROM {source} AND {indexed} IN ({first}) {order}, {tie};"), vec![]);
     }
 
     /// The place of a value, to be named more than once.

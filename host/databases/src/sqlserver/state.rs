@@ -112,19 +112,15 @@ impl Range {
 
     /// Adds a statement that reads `first`, key and version.
     fn select_into<'a>(&'a self, script: &mut Script<'a>, first: &str, endpoint_key: &'a Key, limit: u32) {
-        let sql = format!(
-            "SELECT TOP (?) {first}, state_key, version FROM #state WHERE endpoint_key = CAST(? AS binary(32)) \
-             AND key_start >= ? AND key_start <= ? AND state_key >= ? AND state_key < ? ORDER BY key_start, state_key;"
+        let rows = format!(
+            "#state WHERE endpoint_key = {} AND key_start >= {} AND key_start <= {} AND state_key >= {} AND state_key < {}",
+            script.hash(endpoint_key.into()),
+            script.place(start(&self.from).into()),
+            script.place(start(&self.below).into()),
+            script.place(Value::from(&self.from)),
+            script.place(Value::from(&self.below)),
         );
-        let values = vec![
-            i64::from(limit).into(),
-            endpoint_key.into(),
-            start(&self.from).into(),
-            start(&self.below).into(),
-            Value::from(&self.from),
-            Value::from(&self.below),
-        ];
-        script.add(&sql, values);
+        script.page(&format!("{first}, state_key, version"), &rows, ("key_start", "ASC"), "state_key", limit);
     }
 }
 

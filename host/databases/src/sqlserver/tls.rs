@@ -1,35 +1,72 @@
-//! TLS with a server, as the address asks for it.
+//! TLS settings for a connection string.
 
 use std::sync::Arc;
 
-use tokio_rustls::rustls::{ClientConfig, crypto::ring, pki_types::ServerName, version::TLS12};
+use tokio_rustls::rustls::{
+    ClientConfig, DEFAULT_VERSIONS, RootCertStore,
+    client::Resumption,
+    crypto::ring,
+    pki_types::{InvalidDnsNameError, ServerName},
+    version::TLS12,
+};
 
 use crate::trust::{self, NoTrust, Unchecked};
 
-use super::{address::Address, options::OpenError, wire::Tls};
+use super::{
+    address::{Address, Encrypt},
+    options::OpenError,
+};
 
-/// None: nothing is encrypted.
-pub(crate) fn of(address: &Address) -> Result<Option<Tls>, OpenError> {
-    if !address.encrypt {
-        return Ok(None);
+pub(crate) struct Tls {
+    pub(crate) mode: Encrypt,
+    pub(crate) session: Arc<ClientConfig>,
+    /// SqlClient does not verify the certificate when only the login is encrypted.
+    pub(crate) login_only: Arc<ClientConfig>,
+    certificate_name: Option<String>,
+}
+
+impl Tls {
+    pub(crate) fn new(address: &Address) -> Result<Self, OpenError> {
+        let mode = address.encrypt;
+        let verifies = !address.trust_any && mode != Encrypt::Disable;
+        let roots = match verifies.then(|| trust::roots(&address.roots)) {
+            Some(Ok(roots)) => roots,
+            Some(Err(NoTrust::File { file, problem })) => return Err(OpenError::Roots { file, problem }),
+            Some(Err(NoTrust::Nobody)) if mode.is_required() => return Err(OpenError::NoRoots),
+            _ => RootCertStore::empty(),
+        };
+        let provider = Arc::new(ring::default_provider());
+        // TLS 1.3 sends messages after the handshake, which PRELOGIN framing cannot carry.
+        let framed_versions = [&TLS12];
+        let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(if mode == Encrypt::Strict { DEFAULT_VERSIONS } else { &framed_versions })
+            .map_err(|error| OpenError::Options(error.to_string()))?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        // tiberius never resumes a session, so only the full handshake is known to work.
+        config.resumption = Resumption::disabled();
+        if mode == Encrypt::Strict {
+            config.alpn_protocols = vec![b"tds/8.0".to_vec()];
+        }
+        let mut unverified = config.clone();
+        unverified.dangerous().set_certificate_verifier(Arc::new(Unchecked::new(provider)));
+        let login_only = Arc::new(unverified);
+        let session = if verifies { Arc::new(config) } else { Arc::clone(&login_only) };
+        let tls = Self { mode, session, login_only, certificate_name: address.certificate_name.clone() };
+        if mode.is_required() && tls.server_name(&address.host).is_err() {
+            return Err(OpenError::Options(
+                "`Server` or `HostNameInCertificate` is not a valid name for this server's certificate".to_owned(),
+            ));
+        }
+        Ok(tls)
     }
-    let options = |error: &dyn std::fmt::Display| OpenError::Options(error.to_string());
-    let provider = Arc::new(ring::default_provider());
-    // The handshake inside the greeting's packets is TLS 1.2: 1.3 sends more after its end, which neither side would know how to wrap.
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&[&TLS12])
-        .map_err(|error| options(&error))?;
-    let builder = if address.trust_any {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(Unchecked::new(provider)))
-    } else {
-        builder.with_root_certificates(trust::roots(&address.roots).map_err(|problem| match problem {
-            NoTrust::File { file, problem } => OpenError::Roots { file, problem },
-            NoTrust::Nobody => OpenError::NoRoots,
-        })?)
-    };
-    let name = address.certificate_name.clone().unwrap_or_else(|| address.host.clone());
-    let name = ServerName::try_from(name).map_err(|_| {
-        OpenError::Options("the server's name in the address cannot be that of a certificate".to_owned())
-    })?;
-    Ok(Some(Tls { config: Arc::new(builder.with_no_client_auth()), name }))
+
+    /// The name to verify on this hop. JDBC strings have `*.DOMAIN`, which stands for any host in that domain.
+    pub(crate) fn server_name(&self, host: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
+        let covers_host = |name: &str| {
+            name.strip_prefix('*')
+                .is_some_and(|domain| host.to_ascii_lowercase().ends_with(&domain.to_ascii_lowercase()))
+        };
+        self.certificate_name.as_deref().filter(|name| !covers_host(name)).unwrap_or(host).to_owned().try_into()
+    }
 }

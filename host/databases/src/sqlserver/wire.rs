@@ -1,46 +1,48 @@
 //! The bytes between the driver and a server.
 //!
-//! TLS is done here and not by the driver, whose own feature for it brings a second crypto provider (A56). The greeting of the protocol says
-//! whether there is to be encryption, so the greeting is done here too, and the handshake in its packets after it. The driver then believes
-//! that it speaks plain text: its own greeting goes no further than this file and is answered with what the server said to ours.
+//! tiberius's `rustls` feature enables the default features of `tokio-rustls`, which compile aws-lc as a second crypto
+//! provider. So this module does the handshake, and does it as tiberius does: the driver's own PRELOGIN message, then
+//! one PRELOGIN packet per TLS flight. The driver sees an unencrypted stream that replays the server's response.
 //!
-//! *Invariant:* where encryption is asked for nothing but the greeting leaves in plain text.
+//! *Invariant:* where encryption is required, nothing but PRELOGIN leaves in plain text.
 
 use std::{
     io::{self, ErrorKind},
+    net::SocketAddr,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
+use bytes::{Buf as _, Bytes};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
     net::{TcpSocket, TcpStream, lookup_host},
 };
-use tokio_rustls::{
-    TlsConnector,
-    client::TlsStream,
-    rustls::{ClientConfig, pki_types::ServerName},
-};
+use tokio_rustls::{TlsConnector, client::TlsStream, rustls::ClientConfig};
+
+use super::{address::Encrypt, nulls, tls::Tls};
 
 /// Of a packet: type, status, length (two bytes, with the header), process, number, window.
-pub const HEADER: usize = 8;
-pub const GREETING: u8 = 0x12;
-pub const ANSWER: u8 = 0x04;
-pub const LAST: u8 = 0x01;
+const HEADER: usize = 8;
+const GREETING: u8 = 0x12;
+const ANSWER: u8 = 0x04;
+const RPC: u8 = 0x03;
+const LAST: u8 = 0x01;
 /// Longer than any greeting.
 const MOST_GREETING: usize = 4_096;
 
-pub const ENCRYPT_OFF: u8 = 0;
-pub const ENCRYPT_ON: u8 = 1;
-pub const ENCRYPT_NOT_SUPPORTED: u8 = 2;
-pub const ENCRYPT_REQUIRED: u8 = 3;
+const ENCRYPT_OFF: u8 = 0;
+const ENCRYPT_ON: u8 = 1;
+const ENCRYPT_NOT_SUPPORTED: u8 = 2;
+const ENCRYPT_REQUIRED: u8 = 3;
 
-/// What a connection is opened with.
-pub(crate) struct Tls {
-    pub(crate) config: Arc<ClientConfig>,
-    pub(crate) name: ServerName<'static>,
-}
+/// The packet size that the driver requests at login.
+const PACKET_SIZE: usize = 4_096;
+/// How long one address may stay silent before the next is tried as well.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -51,13 +53,8 @@ pub(crate) enum Error {
 }
 
 /// A TCP connection that the pool can look at while the driver has it.
-pub struct Socket(Arc<TcpStream>);
-
-impl Socket {
-    pub fn new(tcp: Arc<TcpStream>) -> Self {
-        Self(tcp)
-    }
-}
+#[derive(Clone)]
+struct Socket(Arc<TcpStream>);
 
 /// Looks at a connection that nobody uses.
 pub(crate) struct Pulse(Arc<TcpStream>);
@@ -69,64 +66,93 @@ impl Pulse {
     }
 }
 
-/// Greets the server. With `tls` the rest of the conversation is encrypted or there is none.
-pub(crate) async fn open(host: &str, port: u16, tls: Option<&Tls>) -> Result<(Wire, Pulse), Error> {
-    let tcp = Arc::new(connect(host, port).await?);
-    let pulse = Pulse(Arc::clone(&tcp));
-    let mut socket = Socket(tcp);
-    let wanted = if tls.is_some() { ENCRYPT_ON } else { ENCRYPT_NOT_SUPPORTED };
-    socket.write_all(&greeting(GREETING, wanted)).await?;
-    socket.flush().await?;
-    let answer = read_greeting(&mut socket).await?;
-    let inner = match (tls, offered(&answer)?) {
-        (Some(tls), ENCRYPT_ON | ENCRYPT_REQUIRED) => Inner::Tls(Box::new(handshake(socket, tls).await?)),
-        (Some(_), _) => return Err(Error::Tls("the server offers no encryption, and Encrypt asks for it".to_owned())),
-        (None, ENCRYPT_OFF | ENCRYPT_NOT_SUPPORTED) => Inner::Plain(socket),
-        (None, _) => return Err(Error::Tls("the server demands encryption, and Encrypt is false".to_owned())),
+/// Connects and negotiates encryption. `prelogin` is the driver's first packet.
+pub(crate) async fn open(host: &str, port: u16, mut prelogin: Vec<u8>, tls: &Tls) -> Result<(Wire, Pulse), Error> {
+    let tcp = Arc::new(connect(lookup_host((host, port)).await?.collect()).await?);
+    let socket = Socket(Arc::clone(&tcp));
+    let secure = |config| handshake(socket.clone(), tls, config, host);
+    let mut inner: Box<dyn Stream> = match tls.mode {
+        Encrypt::Strict => Box::new(secure(&tls.session).await?),
+        _ => Box::new(socket.clone()),
     };
-    Ok((Wire { inner, greeting: Vec::new(), answer, answered: 0, greeted: false }, pulse))
+    *encryption(&mut prelogin)? = match tls.mode {
+        Encrypt::Disable => ENCRYPT_NOT_SUPPORTED,
+        Encrypt::Optional => ENCRYPT_OFF,
+        Encrypt::Mandatory => ENCRYPT_ON,
+        Encrypt::Strict => ENCRYPT_REQUIRED,
+    };
+    inner.write_all(&prelogin).await?;
+    inner.flush().await?;
+    let mut replay = read_greeting(&mut inner).await?;
+    let mut after_login = None;
+    match (tls.mode, *encryption(&mut replay)?) {
+        (Encrypt::Strict, _)
+        | (Encrypt::Disable, ENCRYPT_OFF)
+        | (Encrypt::Disable | Encrypt::Optional, ENCRYPT_NOT_SUPPORTED) => {}
+        (Encrypt::Disable, _) => {
+            return Err(Error::Tls("the server requires encryption, but Encrypt is Disable".to_owned()));
+        }
+        (Encrypt::Optional, ENCRYPT_OFF) => {
+            after_login = Some(std::mem::replace(&mut inner, Box::new(secure(&tls.login_only).await?)));
+        }
+        (_, ENCRYPT_ON | ENCRYPT_REQUIRED) => inner = Box::new(secure(&tls.session).await?),
+        _ => return Err(Error::Tls("the server offers no encryption, but Encrypt requires it".to_owned())),
+    }
+    Ok((
+        Wire { inner, after_login, replay, written: Vec::new(), scanned: 0, packet: Bytes::new(), out: Bytes::new() },
+        Pulse(tcp),
+    ))
 }
 
-/// To the first of the host's addresses that answers. The system looks after the connection while nothing is said on it (SO_KEEPALIVE), as in the transaction of a run that
-/// does something else for long.
-async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+/// Returns the first connection that succeeds. In a multi-subnet availability group, all addresses but one are silent.
+async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut last = io::Error::new(ErrorKind::NotFound, "its name has no address");
-    for address in lookup_host((host, port)).await? {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        socket.set_keepalive(true)?;
-        socket.set_nodelay(true)?;
-        match socket.connect(address).await {
-            Ok(tcp) => return Ok(tcp),
-            Err(error) => last = error,
+    let (mut addresses, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
+    loop {
+        attempts.extend(addresses.next().map(connect_one));
+        match tokio::time::timeout(NEXT_ADDRESS_DELAY, attempts.next()).await {
+            Ok(Some(Ok(tcp))) => return Ok(tcp),
+            Ok(Some(Err(error))) => last = error,
+            Ok(None) => return Err(last),
+            Err(_silent) => {}
         }
     }
-    Err(last)
 }
 
-/// Version, encryption, no instance, no thread, one conversation.
-pub fn greeting(kind: u8, encryption: u8) -> Vec<u8> {
-    const OPTIONS: [(u8, &[u8]); 5] = [(0, &[0; 6]), (1, &[0]), (2, &[0]), (3, &[0; 4]), (4, &[0])];
-    let mut body = Vec::new();
-    let mut offset = OPTIONS.len() * 5 + 1;
-    for (token, value) in OPTIONS {
-        body.push(token);
-        body.extend_from_slice(&(offset as u16).to_be_bytes());
-        body.extend_from_slice(&(value.len() as u16).to_be_bytes());
-        offset += value.len();
-    }
-    body.push(0xff);
-    for (token, value) in OPTIONS {
-        body.extend_from_slice(if token == 1 { std::slice::from_ref(&encryption) } else { value });
-    }
-    packet(kind, &body)
+/// Keepalive protects a connection that stays idle inside a handler's transaction.
+async fn connect_one(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_keepalive(true)?;
+    socket.set_nodelay(true)?;
+    socket.connect(address).await
 }
 
-pub fn packet(kind: u8, body: &[u8]) -> Vec<u8> {
-    let length = (HEADER + body.len()) as u16;
-    let mut packet = vec![kind, LAST, 0, 0, 0, 0, 1, 0];
-    packet[2..4].copy_from_slice(&length.to_be_bytes());
-    packet.extend_from_slice(body);
-    packet
+/// Splits a message into packets of at most `size` bytes.
+fn frame(kind: u8, id: u8, body: &[u8], size: usize) -> Bytes {
+    let mut out = Vec::new();
+    let mut parts = body.chunks(size - HEADER);
+    while let Some(part) = parts.next() {
+        let [high, low] = ((HEADER + part.len()) as u16).to_be_bytes();
+        out.extend_from_slice(&[kind, if parts.len() == 0 { LAST } else { 0 }, high, low, 0, 0, id, 0]);
+        out.extend_from_slice(part);
+    }
+    out.into()
+}
+
+/// The packet at the start of `bytes`, if it is complete.
+fn first_packet(bytes: &[u8]) -> Option<&[u8]> {
+    let [_, _, high, low, ..] = *bytes else { return None };
+    bytes.get(..usize::from(u16::from_be_bytes([high, low])).max(HEADER))
+}
+
+fn poll_send(stream: &mut impl Stream, out: &mut Bytes, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    while !out.is_empty() {
+        match ready!(Pin::new(&mut *stream).poll_write(context, out))? {
+            0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
+            count => out.advance(count),
+        }
+    }
+    Pin::new(stream).poll_flush(context)
 }
 
 fn strange(what: &str) -> io::Error {
@@ -134,46 +160,54 @@ fn strange(what: &str) -> io::Error {
 }
 
 /// The server's greeting as a whole packet.
-async fn read_greeting(socket: &mut Socket) -> io::Result<Vec<u8>> {
+async fn read_greeting(socket: &mut impl Stream) -> io::Result<Vec<u8>> {
     let mut answer = vec![0; HEADER];
     socket.read_exact(&mut answer).await?;
     let length = usize::from(u16::from_be_bytes([answer[2], answer[3]]));
     // Engines answer as one answers, or as one greets.
     if !matches!(answer[0], ANSWER | GREETING) || answer[1] & LAST == 0 || !(HEADER..=MOST_GREETING).contains(&length) {
-        return Err(strange("its greeting is none"));
+        return Err(strange("invalid PRELOGIN response"));
     }
     answer.resize(length, 0);
     socket.read_exact(&mut answer[HEADER..]).await?;
     Ok(answer)
 }
 
-/// What a greeting says of encryption.
-pub fn offered(packet: &[u8]) -> io::Result<u8> {
-    let body = &packet[HEADER..];
+/// The encryption option of a PRELOGIN packet.
+fn encryption(packet: &mut [u8]) -> io::Result<&mut u8> {
+    let body = packet.get_mut(HEADER..).unwrap_or_default();
     let mut at = 0;
     loop {
         match body.get(at..at + 5) {
             Some(&[1, high, low, ..]) => {
                 let offset = usize::from(u16::from_be_bytes([high, low]));
-                return body.get(offset).copied().ok_or_else(|| strange("its greeting is cut off"));
+                return body.get_mut(offset).ok_or_else(|| strange("truncated PRELOGIN response"));
             }
-            Some(&[0xff, ..]) | None => return Err(strange("its greeting does not speak of encryption")),
+            Some(&[0xff, ..]) | None => return Err(strange("the PRELOGIN response has no encryption option")),
             Some(_) => at += 5,
         }
     }
 }
 
-async fn handshake(socket: Socket, tls: &Tls) -> Result<TlsStream<InPackets>, Error> {
-    let io = InPackets::new(socket);
-    let connector = TlsConnector::from(Arc::clone(&tls.config));
-    match connector.connect(tls.name.clone(), io).await {
+async fn handshake(
+    socket: Socket,
+    tls: &Tls,
+    config: &Arc<ClientConfig>,
+    host: &str,
+) -> Result<TlsStream<InPackets>, Error> {
+    let name =
+        tls.server_name(host).map_err(|error| Error::Tls(format!("no certificate name for {host:?}: {error}")))?;
+    // TDS 8.0 starts with ordinary TLS.
+    let done = tls.mode == Encrypt::Strict;
+    let io = InPackets { socket, done, header: [0; HEADER], read: 0, left: 0, flight: Vec::new(), out: Bytes::new() };
+    match TlsConnector::from(Arc::clone(config)).connect(name, io).await {
         Ok(mut stream) => {
-            stream.get_mut().0.end();
+            stream.get_mut().0.done = true;
             Ok(stream)
         }
         // The network's own troubles keep their name.
         Err(error) if error.get_ref().is_none() => Err(Error::Io(error)),
-        Err(error) => Err(Error::Tls(error.to_string())),
+        Err(error) => Err(Error::Tls(crate::trust::explain(error.to_string()))),
     }
 }
 
@@ -215,7 +249,7 @@ impl AsyncWrite for Socket {
 }
 
 /// Until the handshake is done its bytes travel in packets of the greeting; after that, as they are.
-pub struct InPackets {
+struct InPackets {
     socket: Socket,
     done: bool,
     header: [u8; HEADER],
@@ -223,29 +257,9 @@ pub struct InPackets {
     read: usize,
     /// Bytes of the packet that have not come yet.
     left: usize,
-    out: Vec<u8>,
-}
-
-impl InPackets {
-    pub fn new(socket: Socket) -> Self {
-        Self { socket, done: false, header: [0; HEADER], read: 0, left: 0, out: Vec::new() }
-    }
-
-    /// The handshake is over.
-    pub fn end(&mut self) {
-        self.done = true;
-    }
-
-    fn poll_out(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.out.is_empty() {
-            let count = ready!(Pin::new(&mut self.socket).poll_write(context, &self.out))?;
-            if count == 0 {
-                return Poll::Ready(Err(ErrorKind::WriteZero.into()));
-            }
-            self.out.drain(..count);
-        }
-        Poll::Ready(Ok(()))
-    }
+    /// TLS records written since the last flush.
+    flight: Vec<u8>,
+    out: Bytes,
 }
 
 impl AsyncRead for InPackets {
@@ -264,7 +278,7 @@ impl AsyncRead for InPackets {
             if this.read == HEADER {
                 let length = usize::from(u16::from_be_bytes([this.header[2], this.header[3]]));
                 if !matches!(this.header[0], GREETING | ANSWER) || length < HEADER {
-                    return Poll::Ready(Err(strange("a packet of the handshake is none")));
+                    return Poll::Ready(Err(strange("invalid packet in the TLS handshake")));
                 }
                 (this.read, this.left) = (0, length - HEADER);
             }
@@ -282,17 +296,18 @@ impl AsyncRead for InPackets {
 impl AsyncWrite for InPackets {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        ready!(this.poll_out(context))?;
         if this.done {
             return Pin::new(&mut this.socket).poll_write(context, buf);
         }
-        let part = &buf[..buf.len().min(MOST_GREETING - HEADER)];
-        this.out = packet(GREETING, part);
-        Poll::Ready(Ok(part.len()))
+        this.flight.extend_from_slice(buf);
+        Poll::Ready(Ok(buf.len()))
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().poll_out(context)
+        let this = self.get_mut();
+        ready!(poll_send(&mut this.socket, &mut this.out, context))?;
+        this.out = frame(GREETING, 0, &std::mem::take(&mut this.flight), PACKET_SIZE);
+        poll_send(&mut this.socket, &mut this.out, context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -300,84 +315,91 @@ impl AsyncWrite for InPackets {
     }
 }
 
-enum Inner {
-    Plain(Socket),
-    Tls(Box<TlsStream<InPackets>>),
-}
+trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for S {}
 
 /// What the driver reads and writes.
 pub(crate) struct Wire {
-    inner: Inner,
-    /// The driver's greeting, as far as it has written it.
-    greeting: Vec<u8>,
-    /// What the server answered to ours, and how much of it the driver has read.
-    answer: Vec<u8>,
-    answered: usize,
-    greeted: bool,
+    inner: Box<dyn Stream>,
+    /// The plain stream, if only the login is encrypted.
+    after_login: Option<Box<dyn Stream>>,
+    /// The part of the server's PRELOGIN response that the driver has not read.
+    replay: Vec<u8>,
+    /// The driver's current message, and the length of its complete packets.
+    written: Vec<u8>,
+    scanned: usize,
+    /// The rest of the packet that is being sent, and the packets after it.
+    packet: Bytes,
+    out: Bytes,
 }
 
 impl Wire {
-    /// How many of the bytes are the driver's greeting, which goes nowhere.
-    fn swallow(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let wanted = |greeting: &[u8]| match greeting {
-            [_, _, high, low, ..] if greeting.len() >= HEADER => usize::from(u16::from_be_bytes([*high, *low])),
-            _ => HEADER,
-        };
-        let mut taken = 0;
-        while self.greeting.len() < wanted(&self.greeting) && taken < bytes.len() {
-            self.greeting.push(bytes[taken]);
-            taken += 1;
+    /// The bytes to send for the driver's message, once it is complete.
+    fn take_message(&mut self) -> Option<Bytes> {
+        loop {
+            let packet = first_packet(&self.written[self.scanned..])?;
+            self.scanned += packet.len();
+            if packet[1] & LAST != 0 {
+                break;
+            }
         }
-        self.greeted = self.greeting.len() >= HEADER && self.greeting.len() == wanted(&self.greeting);
-        if self.greeted && self.greeting[0] != GREETING {
-            return Err(strange("the driver does not greet"));
-        }
-        Ok(taken)
+        let rest = self.written.split_off(std::mem::take(&mut self.scanned));
+        let message = std::mem::replace(&mut self.written, rest);
+        Some(match message[0] {
+            // `open` has sent it already.
+            GREETING => Bytes::new(),
+            RPC => with_typed_nulls(&message).unwrap_or_else(|| message.into()),
+            _ => message.into(),
+        })
     }
+}
+
+fn with_typed_nulls(message: &[u8]) -> Option<Bytes> {
+    // Every packet but the last has the negotiated size.
+    let first = first_packet(message)?;
+    let size = if first[1] & LAST == 0 { first.len() } else { first.len().max(PACKET_SIZE) };
+    let body = message.chunks(size).map(|packet| &packet[HEADER..]).collect::<Vec<_>>().concat();
+    Some(frame(RPC, first[6], &nulls::add_types(&body)?, size))
 }
 
 impl futures_util::io::AsyncRead for Wire {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        if this.greeted && this.answered < this.answer.len() {
-            let count = buf.len().min(this.answer.len() - this.answered);
-            buf[..count].copy_from_slice(&this.answer[this.answered..this.answered + count]);
-            this.answered += count;
+        if !this.replay.is_empty() {
+            let count = buf.len().min(this.replay.len());
+            buf[..count].copy_from_slice(this.replay.drain(..count).as_slice());
             return Poll::Ready(Ok(count));
         }
+        if let Some(plain) = this.after_login.take() {
+            this.inner = plain;
+        }
         let mut buf = ReadBuf::new(buf);
-        ready!(match &mut this.inner {
-            Inner::Plain(socket) => Pin::new(socket).poll_read(context, &mut buf),
-            Inner::Tls(stream) => Pin::new(stream).poll_read(context, &mut buf),
-        })?;
+        ready!(Pin::new(&mut this.inner).poll_read(context, &mut buf))?;
         Poll::Ready(Ok(buf.filled().len()))
     }
 }
 
 impl futures_util::io::AsyncWrite for Wire {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        if !this.greeted {
-            return Poll::Ready(this.swallow(buf));
-        }
-        match &mut this.inner {
-            Inner::Plain(socket) => Pin::new(socket).poll_write(context, buf),
-            Inner::Tls(stream) => Pin::new(stream).poll_write(context, buf),
-        }
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.get_mut().written.extend_from_slice(buf);
+        Poll::Ready(Ok(buf.len()))
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().inner {
-            Inner::Plain(socket) => Pin::new(socket).poll_flush(context),
-            Inner::Tls(stream) => Pin::new(stream).poll_flush(context),
+        let this = self.get_mut();
+        loop {
+            // One write, and so one TLS record, per packet, as in tiberius.
+            while !this.out.is_empty() || !this.packet.is_empty() {
+                ready!(poll_send(&mut this.inner, &mut this.packet, context))?;
+                this.packet = this.out.split_to(first_packet(&this.out).map_or(this.out.len(), <[u8]>::len));
+            }
+            let Some(message) = this.take_message() else { return Pin::new(&mut this.inner).poll_flush(context) };
+            this.out = message;
         }
     }
 
     fn poll_close(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().inner {
-            Inner::Plain(socket) => Pin::new(socket).poll_shutdown(context),
-            Inner::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-        }
+        Pin::new(&mut self.get_mut().inner).poll_shutdown(context)
     }
 }
 
@@ -388,7 +410,19 @@ mod tests {
     #[tokio::test]
     async fn idle_lines_are_looked_after() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let tcp = connect("127.0.0.1", listener.local_addr().unwrap().port()).await.unwrap();
+        let tcp = connect(vec![listener.local_addr().unwrap()]).await.unwrap();
         assert!(TcpSocket::from_std_stream(tcp.into_std().unwrap()).keepalive().unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_block_the_next() {
+        // Linux ignores connection requests while a listener's backlog is full.
+        let silent = TcpSocket::new_v4().unwrap();
+        silent.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let silent = silent.listen(0).unwrap();
+        let _queued = TcpStream::connect(silent.local_addr().unwrap()).await.unwrap();
+        let live = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let connecting = connect(vec![silent.local_addr().unwrap(), live.local_addr().unwrap()]);
+        tokio::time::timeout(Duration::from_secs(60), connecting).await.expect("the second address is tried").unwrap();
     }
 }

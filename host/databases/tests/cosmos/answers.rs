@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use serde_json::json;
 use sprag_core::ids::{EndpointName, MessageId};
-use sprag_databases::cosmos::{Account, CosmosInbox, Credential, OpenError, Options, Tokens};
+use sprag_databases::cosmos::{Account, CosmosInbox, Credential, OpenError, Options};
+use sprag_databases::{TokenError, Tokens};
 use sprag_store::{Error, inbox::Inbox};
 use sprag_testkit::store::sample;
 
@@ -195,10 +196,10 @@ async fn a_container_is_made_or_asked_for() {
 /// Tokens of Entra in place of a key.
 #[tokio::test]
 async fn a_token_is_asked_for_and_shown() {
-    struct Given(Result<String, String>);
+    struct Given(Result<String, TokenError>);
     #[async_trait::async_trait]
     impl Tokens for Given {
-        async fn token(&self, scope: &str) -> Result<String, String> {
+        async fn token(&self, scope: &str) -> Result<String, TokenError> {
             assert_eq!(scope, "https://127.0.0.1/.default");
             self.0.clone()
         }
@@ -213,9 +214,9 @@ async fn a_token_is_asked_for_and_shown() {
     let inbox = CosmosInbox::open(with(Ok("a.b.c".into()))).await.unwrap();
     assert_eq!(inbox.recorded(&asked(&["m"])).await.unwrap(), [true]);
     assert_eq!(service.seen()[0].header("authorization"), "type%3Daad%26ver%3D1.0%26sig%3Da.b.c");
-    let refused = CosmosInbox::open(with(Err("no such identity".into()))).await;
+    let refused = CosmosInbox::open(with(Err(TokenError::Denied("no such identity".into())))).await;
     assert!(
-        matches!(&refused, Err(OpenError::NoToken { problem, .. }) if problem == "no such identity"),
+        matches!(&refused, Err(OpenError::Token(TokenError::Denied(problem))) if problem == "no such identity"),
         "{refused:?}"
     );
 }

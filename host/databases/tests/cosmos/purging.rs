@@ -1,5 +1,7 @@
 //! Purges and listings over several partitions of the service, in pages.
 
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
 use serde_json::{Value, json};
 use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_store::{
@@ -129,4 +131,34 @@ async fn a_document_that_is_no_record_is_an_error() {
     .await;
     let refused = service.open().await.list(&InboxFilter::default(), &Page::default()).await;
     assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_query_survives_a_partition_split() {
+    let is_split = AtomicBool::new(false);
+    let service = Service::usual(move |seen| match seen.header("x-ms-documentdb-partitionkeyrangeid") {
+        "" if !is_split.swap(true, Relaxed) => ranges(&["0"]),
+        "" => {
+            let child = |id| json!({ "id": id, "parents": ["0"] });
+            reply(200, json!({ "PartitionKeyRanges": [{ "id": "0", "parents": [] }, child("1"), child("2")] }))
+        }
+        "0" => Reply(410, vec![("x-ms-substatus", "1002".into())], json!({})),
+        _ => reply(200, json!({ "Documents": [21] })),
+    })
+    .await;
+    assert_eq!(service.open().await.size(&sample::endpoint()).await.unwrap(), 42);
+}
+
+#[tokio::test]
+async fn a_purge_slows_down_when_throttled_and_outlasts_a_competitor() {
+    let (queries, deletes) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let service = Service::usual(move |seen| match seen.what.split(' ').next() {
+        Some("GET") => ranges(&["0"]),
+        Some("POST") => reply(200, json!({ "Documents": [found(queries.fetch_add(1, Relaxed), 1)] })),
+        _ => reply([429, 404, 204][deletes.fetch_add(1, Relaxed)], json!({})),
+    })
+    .await;
+    assert_eq!(service.open().await.purge(&sample::endpoint(), Timestamp(1_800_000_000_000), 1).await.unwrap(), 1);
+    let deletes: Vec<_> = service.seen().into_iter().filter(|seen| seen.what.starts_with("DELETE")).collect();
+    assert!((deletes[2].at - deletes[1].at).as_millis() >= 500);
 }

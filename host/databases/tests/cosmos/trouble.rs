@@ -164,3 +164,21 @@ async fn after_an_outage_the_next_call_works() {
     down.store(false, Ordering::Relaxed);
     assert_eq!(inbox.recorded(&asked).await.unwrap(), [false]);
 }
+
+#[tokio::test]
+async fn writes_follow_a_failover() {
+    let new = Service::usual(|_| reply(201, json!({}))).await;
+    let locations = json!([{ "name": "West US", "databaseAccountEndpoint": format!("{}/", new.options().target()) }]);
+    let old = Service::start(move |seen| match seen.what.as_str() {
+        "GET /" => {
+            let mut account = account("Strong");
+            account.2["writableLocations"] = locations.clone();
+            account
+        }
+        what if what.starts_with("GET") => crate::recorded::container(),
+        _ => Reply(403, vec![("x-ms-substatus", "3".into())], json!({})),
+    })
+    .await;
+    old.open().await.record(&sample::endpoint(), &["a".into(), "b".into()]).await.unwrap();
+    assert_eq!((old.seen().len(), new.seen().len()), (1, 2));
+}

@@ -79,3 +79,11 @@ async fn each_mode_checks_what_it_says() {
         Options { extra_roots: vec![file("server-key.pem")], ..options(&by_name.replace("prefer", "verify-full")) };
     assert!(matches!(PostgresStore::open(strange).await, Err(OpenError::Roots { .. })));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_1_certificate_is_accepted_without_verification() {
+    let server = server("version-1.pem");
+    for mode in ["prefer", "require&channel_binding=require"] {
+        PostgresStore::schema_steps(&options(&server.url("postgres").replace("prefer", mode))).await.expect(mode);
+    }
+}

@@ -7,6 +7,7 @@ mod interruptions;
 mod numbers;
 mod opening;
 mod outage;
+mod plans;
 mod shared;
 mod sql;
 mod support;

@@ -73,7 +73,7 @@ async fn what_each_number_means() {
         (208, "tables are not there"),
         (229, "may not do"),
         (6005, "stopping or starting"),
-        (10928, "no room"),
+        (10928, "resource limit"),
         (50_000, "refused a statement"),
     ] {
         fake.plan("[InboxMessages]", 0, Trouble::Error(number));

@@ -13,11 +13,11 @@ use sprag_databases::{
 use sprag_store::{Retention, Store as _, lease::Leased};
 use sprag_testkit::databases::{
     PASSWORD,
-    tds::{Fake, Trouble},
+    tds::{Fake, LoginPolicy, Trouble},
 };
 use sprag_testkit::store::sample::{at, message, outcome, record};
 
-use crate::support::{ask, fake, open, options, shop};
+use crate::support::{ask, fake, open, options, shop, until};
 
 fn strict(fake: &Fake) -> Options {
     Options { auto_create_table: false, ..options(&fake.url()) }
@@ -279,4 +279,56 @@ async fn rights_that_are_not_enough() {
     for sent in fake.sent() {
         assert!(!elsewhere.iter().any(|name| sent.text.contains(name)), "{}", sent.text);
     }
+}
+
+#[tokio::test]
+async fn two_hosts_migrate_concurrently() {
+    let fake = Fake::start_without_users().await;
+    open(options(&fake.url())).await;
+    let (blocker, observer) = (fake.database().client().await, fake.database().client().await);
+    let version_3 = "ALTER TABLE sprag.history DROP retry_at; DROP INDEX sprag.outbox_tries; \
+        ALTER TABLE sprag.event DROP original_session, DROP original_header, DROP original_body, DROP kept_at; \
+        UPDATE sprag.schema_version SET version = 3";
+    blocker.batch_execute(version_3).await.unwrap();
+    blocker.batch_execute("BEGIN; LOCK sprag.history").await.unwrap();
+    let release = async {
+        let waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        until("both hosts have read version 3", async || observer.execute(waiting, &[]).await.unwrap() >= 2).await;
+        blocker.batch_execute("ROLLBACK").await.unwrap();
+    };
+    let patient = || open(Options { statement_timeout: Duration::from_secs(60), ..options(&fake.url()) });
+    fake.sent();
+    tokio::join!(patient(), patient(), release);
+    assert_eq!(fake.sent().iter().filter(|sent| sent.text.contains("ADD retry_at")).count(), 1);
+}
+
+#[tokio::test]
+async fn azure_login_errors_are_classified() {
+    let fake = Fake::start().await;
+    let reject = async |number| {
+        fake.set_policy(LoginPolicy { error: Some(number), ..LoginPolicy::default() });
+        refused(options(&fake.url())).await
+    };
+    for number in [615, 926, 4221, 40143, 40197, 40501, 40540, 40613, 49920] {
+        assert!(matches!(reject(number).await, OpenError::Unavailable(_)), "{number}");
+    }
+    assert!(reject(40615).await.to_string().contains("firewall"));
+}
+
+#[tokio::test]
+async fn the_connection_strings_timeout_overrides_the_default() {
+    let fake = Fake::start().await;
+    for seconds in [60, 0] {
+        let url = fake.url_with(&format!("encrypt=false&connection_timeout={seconds}"));
+        SqlServerStore::warnings(&Options { connect_timeout: Duration::from_millis(1), ..options(&url) })
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_server_without_lock_timeouts_is_usable() {
+    let fake = Fake::start().await;
+    fake.plan("SET LOCK_TIMEOUT", 0, Trouble::Error(50_000));
+    assert!(!ask(&open(options(&fake.url())).await, "m").await.unwrap().own_recorded);
 }

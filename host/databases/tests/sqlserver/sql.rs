@@ -102,6 +102,16 @@ mod by_the_text {
 
     sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_lock_timeout_without_an_error_number_is_a_conflict() {
+        let (store, _fake) = fresh().await;
+        let (holder, waiter) = (begin(&store).await, begin(&store).await);
+        // The server's error must arrive within the last tenth of this time.
+        let update = || Statement { time: Duration::from_secs(10), ..statement(TAKE, vec![Value::Integer(1)]) };
+        store.statement(holder, update()).await.unwrap();
+        assert_eq!(store.statement(waiter, update()).await, Err(StatementError::Conflict));
+    }
+
     /// P37: the host's tables by their names, in every way of writing them.
     #[tokio::test(flavor = "multi_thread")]
     async fn the_hosts_tables_cannot_be_named() {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use sprag_databases::sqlserver::{OpenError, Options, SqlServerStore};
 use sprag_store::{Store as _, Written};
-use sprag_testkit::databases::tds::Fake;
+use sprag_testkit::databases::tds::{Encryption, Fake, LoginPolicy};
 
 use crate::support::{ask, options, shop, success};
 
@@ -82,4 +82,57 @@ async fn there_is_no_way_back_to_plain_text() {
         }
     }
     assert!(fake.sent().is_empty(), "nobody has logged in");
+}
+
+/// The expectations are SqlClient's, from Microsoft's "Encryption and certificate validation".
+#[tokio::test]
+async fn encrypt_has_the_meaning_that_it_has_in_ado_net() {
+    let fake = Fake::start_with_tls(&pem("server.pem"), &pem("server-key.pem")).await;
+    for (settings, force_encryption, expected) in [
+        ("encrypt=false", false, Some(Encryption::Login)),
+        ("encrypt=false", true, None),
+        ("encrypt=optional&trust_cert=true", true, Some(Encryption::Session)),
+        ("encrypt=strict&ca=tests/tls/root.pem", false, Some(Encryption::Strict)),
+        ("encrypt=strict&trust_cert=true", false, None),
+        ("encrypt=disable", false, Some(Encryption::None)),
+        ("encrypt=disable", true, None),
+    ] {
+        fake.set_policy(LoginPolicy { force_encryption, ..LoginPolicy::default() });
+        let result = SqlServerStore::warnings(&options(&fake.url_with(settings))).await;
+        assert_eq!(result.is_ok(), expected.is_some(), "{settings}: {result:?}");
+        assert_eq!(fake.last_login().map(|(_, encryption)| encryption), expected, "{settings}");
+    }
+}
+
+#[tokio::test]
+async fn a_redirect_verifies_the_name_of_the_node() {
+    let gateway = Fake::start_with_tls(&pem("server.pem"), &pem("server-key.pem")).await;
+    let node = Fake::start_with_tls(&pem("node.pem"), &pem("server-key.pem")).await;
+    let routed = r"127.0.0.1\instance".to_owned();
+    gateway.set_policy(LoginPolicy { redirect: Some((routed.clone(), node.port())), ..LoginPolicy::default() });
+    let url = gateway
+        .url_with("ca=tests/tls/root.pem&ca=tests/tls/node.pem")
+        .replace(gateway.database().name(), node.database().name());
+    SqlServerStore::warnings(&options(&url)).await.unwrap();
+    assert_eq!(node.last_login(), Some((routed, Encryption::Session)));
+    let pinned = SqlServerStore::warnings(&options(&format!("{url}&HostNameInCertificate=localhost"))).await;
+    assert!(matches!(pinned, Err(OpenError::Tls { .. })), "{pinned:?}");
+}
+
+#[tokio::test]
+async fn unverifiable_certificates_can_be_trusted_and_are_explained() {
+    for (certificate, advice) in [("version-1.pem", "X.509 version 1"), ("self-signed-ca.pem", "CA:FALSE")] {
+        let fake = Fake::start_with_tls(&pem(certificate), &pem("server-key.pem")).await;
+        SqlServerStore::warnings(&options(&fake.url_with("trust_cert=true"))).await.unwrap();
+        let verifying = options(&fake.url_with(&format!("ca=tests/tls/{certificate}")));
+        let error = SqlServerStore::warnings(&verifying).await.unwrap_err().to_string();
+        assert!(error.contains(advice), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_trusted_server_must_still_own_its_key() {
+    let fake = Fake::start_with_tls(&pem("other-root.pem"), &pem("server-key.pem")).await;
+    let error = SqlServerStore::warnings(&options(&fake.url_with("trust_cert=true"))).await.unwrap_err();
+    assert!(error.to_string().contains("BadSignature"), "{error}");
 }

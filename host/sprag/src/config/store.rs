@@ -32,6 +32,12 @@ pub(crate) static STORE: Section = Section {
              AccountEndpoint=...;AccountKey=...",
         ),
         optional(
+            "credential",
+            Kind::Choice(&["environment", "workload-identity", "managed-identity"]),
+            "\"managed-identity\"",
+            "Authenticate with Microsoft Entra ID. `url` must then have no password or key.",
+        ),
+        optional(
             "pool",
             Kind::Count(1, 1_000),
             "16",
@@ -102,6 +108,7 @@ pub(crate) struct Database {
     pub kind: StoreKind,
     pub url: String,
     pub url_file: Option<SecretFile>,
+    pub credential: Option<String>,
     pub allow_relaxed_consistency: bool,
     /// None: what is needed.
     pub pool: Option<u32>,
@@ -242,6 +249,7 @@ pub(super) fn read_store(name: &str, table: &Table<'_, '_>, base: &Path) -> Opti
     }
     Some(Written::Database(Database {
         kind,
+        credential: table.text("credential"),
         allow_relaxed_consistency: relaxed,
         pool: table.count("pool").and_then(|count| u32::try_from(count).ok()),
         sql_role: table.text("sql_role"),

@@ -1,9 +1,11 @@
 //! The stores on database servers: how each kind is opened, and what its errors mean for the host's exit code.
 
+mod entra;
+
 use std::sync::Arc;
 
 use sprag_databases::{
-    SchemaSteps, UrlSource,
+    SchemaSteps, TokenError, Tokens, UrlSource,
     cosmos::{self, Account, CosmosInbox},
     postgres::{self, PostgresStore},
     sqlserver::{self, SqlServerStore},
@@ -41,12 +43,23 @@ impl Problem {
     }
 }
 
+impl From<TokenError> for Problem {
+    fn from(error: TokenError) -> Self {
+        match error {
+            TokenError::Configuration(_) => Self::Options(error.to_string()),
+            TokenError::Denied(_) => Self::Other(error.to_string()),
+            TokenError::Unavailable(_) => Self::Away(error.to_string()),
+        }
+    }
+}
+
 impl From<postgres::OpenError> for Problem {
     fn from(error: postgres::OpenError) -> Self {
         use postgres::OpenError as E;
         let text = error.to_string();
         match error {
             E::Unreachable { .. } | E::Unavailable(_) => Self::Away(text),
+            E::Token(error) => error.into(),
             E::Options(_) => Self::Options(text),
             E::Schema(_) | E::Older { .. } => Self::Schema(text),
             _ => Self::Other(text),
@@ -59,7 +72,8 @@ impl From<sqlserver::OpenError> for Problem {
         use sqlserver::OpenError as E;
         let text = error.to_string();
         match error {
-            E::Unreachable { .. } | E::Unavailable(_) => Self::Away(text),
+            E::NoDatabase { number: 4060, .. } | E::Unreachable { .. } | E::Unavailable(_) => Self::Away(text),
+            E::Token(error) => error.into(),
             E::Options(_) => Self::Options(text),
             E::Schema(_) | E::Older { .. } => Self::Schema(text),
             _ => Self::Other(text),
@@ -73,6 +87,7 @@ impl From<cosmos::OpenError> for Problem {
         let text = error.to_string();
         match error {
             E::Unavailable(_) => Self::Away(text),
+            E::Token(error) => error.into(),
             E::Options(_) => Self::Options(text),
             E::NoContainer { .. } => Self::Schema(text),
             _ => Self::Other(text),
@@ -82,23 +97,7 @@ impl From<cosmos::OpenError> for Problem {
 
 /// Opens one. It has to answer once: what is in its tables decides whether anything may run.
 pub(super) async fn open(config: &Config, name: &str, database: &Database) -> Result<Opened, Failure> {
-    let opened = match database.kind {
-        StoreKind::Postgres => {
-            let opened = PostgresStore::open(postgres_options(config, name, database)).await;
-            opened.map(|store| Opened::Store(Arc::new(store))).map_err(Problem::from)
-        }
-        StoreKind::SqlServer => {
-            let opened = SqlServerStore::open(sqlserver_options(config, name, database)).await;
-            opened.map(|store| Opened::Store(Arc::new(store))).map_err(Problem::from)
-        }
-        StoreKind::Cosmos => match cosmos_options(config, name, database) {
-            Ok(options) => {
-                let opened = CosmosInbox::open(options).await;
-                opened.map(|inbox| Opened::Inbox(Arc::new(inbox))).map_err(Problem::from)
-            }
-            Err(problem) => Err(problem),
-        },
-    };
+    let opened = connect(config, name, database, |warning| tracing::warn!("[store.{name}]: {warning}")).await;
     opened.map_err(|problem| {
         let failure = not_opened(name, &problem);
         match problem {
@@ -107,6 +106,27 @@ pub(super) async fn open(config: &Config, name: &str, database: &Database) -> Re
             }
             _ => failure,
         }
+    })
+}
+
+async fn connect(
+    config: &Config,
+    name: &str,
+    database: &Database,
+    warn: impl FnMut(String),
+) -> Result<Opened, Problem> {
+    Ok(match database.kind {
+        StoreKind::Postgres => {
+            let options = postgres_options(config, name, database);
+            postgres::check_pooler(&options).await?.into_iter().for_each(warn);
+            Opened::Store(Arc::new(PostgresStore::open(options).await?))
+        }
+        StoreKind::SqlServer => {
+            let options = sqlserver_options(config, name, database);
+            SqlServerStore::warnings(&options).await?.into_iter().for_each(warn);
+            Opened::Store(Arc::new(SqlServerStore::open(options).await?))
+        }
+        StoreKind::Cosmos => Opened::Inbox(Arc::new(CosmosInbox::open(cosmos_options(config, name, database)?).await?)),
     })
 }
 
@@ -142,15 +162,13 @@ pub(crate) async fn schema_steps(
             sql.map(|sql| SchemaSteps { found, sql }).map_err(Problem::from)
         }
         (StoreKind::Cosmos, _) => {
-            return Err(Failure::usage(format!(
-                "[store.{name}] is Cosmos DB, which has containers and no SQL to make them"
-            )));
+            return Err(Failure::usage(format!("[store.{name}] is Cosmos DB, which has no SQL schema")));
         }
     };
     steps.map_err(|problem| {
         let failure = not_opened(name, &problem);
         match problem {
-            Problem::Away(_) => failure.help("--from VERSION asks no database; 0 is an empty one"),
+            Problem::Away(_) => failure.help("--from VERSION works offline; 0 is an empty database"),
             _ => failure,
         }
     })
@@ -158,19 +176,51 @@ pub(crate) async fn schema_steps(
 
 /// Looks at one, and makes nothing: a check changes nothing.
 pub(crate) async fn look(config: &Config, name: &str, database: &Database) -> Result<(), Problem> {
+    inspect(config, name, database, drop).await
+}
+
+/// Like [`look`], and reports unsafe settings to `warn`.
+pub(crate) async fn inspect(
+    config: &Config,
+    name: &str,
+    database: &Database,
+    warn: impl FnMut(String),
+) -> Result<(), Problem> {
+    connect(config, name, &Database { auto_create_table: false, ..database.clone() }, warn).await.map(drop)
+}
+
+/// The schema of a live check. No other schema may be created or dropped.
+fn temporary_schema(database: &Database) -> Result<&str, Problem> {
+    let owns_inbox = database.kind != StoreKind::SqlServer || database.inbox_schema == database.schema;
+    let schema = database.schema.as_deref().filter(|schema| schema.starts_with("sprag_check_") && owns_inbox);
+    schema.ok_or_else(|| Problem::Other("the schema is not a temporary one".to_owned()))
+}
+
+/// Creates a temporary schema on PostgreSQL. The SQL Server store creates its own.
+pub(crate) async fn create_schema(config: &Config, name: &str, database: &Database) -> Result<(), Problem> {
+    if database.kind != StoreKind::Postgres {
+        return Ok(());
+    }
+    match PostgresStore::create_schema(&postgres_options(config, name, database), temporary_schema(database)?).await {
+        Err(postgres::OpenError::Rights { user }) => {
+            Err(Problem::Other(format!("user {user:?} needs CREATE on the database to create a temporary schema")))
+        }
+        result => Ok(result?),
+    }
+}
+
+/// Drops a temporary schema and its tables, if they exist.
+pub(crate) async fn drop_schema(config: &Config, name: &str, database: &Database) -> Result<(), Problem> {
     match database.kind {
         StoreKind::Postgres => {
-            let options = postgres_options(config, name, database);
-            PostgresStore::open(postgres::Options { auto_create_table: false, ..options }).await.map(drop)?;
+            PostgresStore::drop_schema(&postgres_options(config, name, database), temporary_schema(database)?).await?
         }
         StoreKind::SqlServer => {
+            temporary_schema(database)?;
             let options = sqlserver_options(config, name, database);
-            SqlServerStore::open(sqlserver::Options { auto_create_table: false, ..options }).await.map(drop)?;
+            SqlServerStore::prepare(&options, sqlserver::removal_sql(&options)?).await?;
         }
-        StoreKind::Cosmos => {
-            let options = cosmos_options(config, name, database)?;
-            CosmosInbox::open(cosmos::Options { auto_create_container: false, ..options }).await.map(drop)?;
-        }
+        StoreKind::Cosmos => {}
     }
     Ok(())
 }
@@ -189,10 +239,16 @@ fn url_source(database: &Database) -> Option<UrlSource> {
     database.url_file.clone().map(|file| UrlSource(Arc::new(move || file.read())))
 }
 
+fn tokens(database: &Database) -> Option<Arc<dyn Tokens>> {
+    Some(Arc::new(entra::EntraTokens::new(database)?))
+}
+
 fn postgres_options(config: &Config, name: &str, database: &Database) -> postgres::Options {
     let defaults = postgres::Options::new(database.url.clone());
     postgres::Options {
         statement_timeout: config.time_in_store(name, defaults.statement_timeout),
+        schema: database.schema.clone(),
+        tokens: tokens(database),
         url_source: url_source(database),
         extra_roots: database.authorities.clone(),
         pool_size: config.pool(name, database) as usize,
@@ -210,6 +266,7 @@ fn sqlserver_options(config: &Config, name: &str, database: &Database) -> sqlser
         inbox_schema: database.inbox_schema.clone().unwrap_or(defaults.inbox_schema),
         inbox_table: database.inbox_table.clone().unwrap_or(defaults.inbox_table),
         sql_as_store: database.sql_as_store,
+        tokens: tokens(database),
         url_source: url_source(database),
         extra_roots: database.authorities.clone(),
         pool_size: config.pool(name, database) as usize,
@@ -220,7 +277,8 @@ fn sqlserver_options(config: &Config, name: &str, database: &Database) -> sqlser
 }
 
 fn cosmos_options(config: &Config, name: &str, database: &Database) -> Result<cosmos::Options, Problem> {
-    let account = Account::parse(&database.url).map_err(|error| Problem::Options(error.to_string()))?;
+    let account =
+        Account::parse_with(&database.url, tokens(database)).map_err(|error| Problem::Options(error.to_string()))?;
     let defaults = cosmos::Options::new(account);
     let time_limit = config.time_in_store(name, defaults.time_limit);
     Ok(cosmos::Options {

@@ -15,12 +15,14 @@
 mod cosmos;
 mod database;
 mod folder;
+mod pgbouncer;
 mod programs;
 mod server;
 pub mod tds;
 
 pub use cosmos::{Cosmos, KEY as COSMOS_KEY, cosmos};
 pub use database::{Database, fresh_database};
+pub use pgbouncer::PgBouncer;
 pub use server::{Server, Setup, processor_time};
 pub use tokio_postgres::Client;
 

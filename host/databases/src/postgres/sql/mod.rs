@@ -27,6 +27,7 @@ use sprag_store::{Error, Written};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use role::check as check_role;
+pub(crate) use role::quoted;
 
 use crate::calls;
 

@@ -35,7 +35,7 @@ use crate::calls;
 use super::{
     batch,
     connections::{Connection, Connections, Lease, OpenFault},
-    fault::Fault,
+    fault::{Fault, NO_NUMBER},
     script::optional_number,
     write::Prepared,
 };
@@ -276,12 +276,19 @@ async fn behind_savepoint(
     let lock_time = time - time.div_ceil(10);
     let locks = connection.bound_of_locks(Some(lock_time));
     connection.batch(&format!("{locks}SAVE TRANSACTION run")).await.map_err(unavailable)?;
+    let started = std::time::Instant::now();
     match tokio::time::timeout(statement.time, carry_out(connection, query, statement, cookie)).await {
         Err(_) => Err(StatementError::Over(format!(
             "a statement took more than {} ms (limits.sql_time)",
             statement.time.as_millis()
         ))),
         Ok(Ok(rows)) => Ok(rows),
+        // Babelfish has no error number for a lock timeout, so only its timing identifies it.
+        Ok(Err(StatementError::Failed { code, .. }))
+            if code.parse() == Ok(NO_NUMBER) && !locks.is_empty() && started.elapsed().as_millis() >= lock_time =>
+        {
+            Err(StatementError::Conflict)
+        }
         Ok(Err(error)) if is_over(&error) => Err(error),
         Ok(Err(error)) => {
             let open = match connection.batch_row(BACK).await {

@@ -1,6 +1,6 @@
 //! Transactions, settings and users: what the fake does itself, since the statements for it differ or have no counterpart.
 
-use super::{NO_NUMBER, NO_TRANSACTION};
+use super::NO_TRANSACTION;
 
 use super::{
     protocol::Writer,
@@ -24,11 +24,12 @@ impl Session {
 
     async fn control(&mut self, text: &str, out: &mut Writer) -> Result<bool, Refusal> {
         if let Some(milliseconds) = text.strip_prefix("SET LOCK_TIMEOUT ") {
-            if !self.shared.has_users {
-                return Err(Refusal(NO_NUMBER, "die Einstellung ist unbekannt".to_owned()));
-            }
             self.user.lock_timeout = milliseconds.parse().map_err(|_| "a time-out is a number".to_owned())?;
             self.plain(&format!("SET lock_timeout = {}", self.user.lock_timeout)).await?;
+            return Ok(true);
+        }
+        if let Some((_, dropped)) = text.strip_prefix("IF ").and_then(|text| text.split_once("') IS NOT NULL DROP ")) {
+            self.plain(&format!("DROP {}", dropped.replacen(' ', " IF EXISTS ", 1).replace(['[', ']'], "\""))).await?;
             return Ok(true);
         }
         match text {

@@ -15,6 +15,7 @@
 //! With `SPRAG_TEST_SQLSERVER` set, the conformance suite runs against that server and not against this.
 
 mod control;
+mod handshake;
 mod lexer;
 mod meanwhile;
 mod protocol;
@@ -36,7 +37,10 @@ use tokio_rustls::rustls::{
     ServerConfig,
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    sign::{CertifiedKey, SingleCertAndKey},
 };
+
+pub use handshake::{Encryption, LoginPolicy};
 
 use super::{Database, PASSWORD, USER, fresh_database};
 
@@ -79,6 +83,9 @@ struct Planned {
     /// A part of the statement's text, how many such statements go well before, and what happens then.
     troubles: Vec<(String, u32, Trouble)>,
     sent: Vec<Sent>,
+    policy: LoginPolicy,
+    last_login: Option<(String, Encryption)>,
+    plans: Option<Vec<String>>,
 }
 
 struct Shared {
@@ -117,12 +124,14 @@ impl Fake {
             .collect::<Result<Vec<_>, _>>()
             .expect("a certificate in PEM");
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("a key in PEM");
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        // `with_single_cert` would reject an X.509 version 1 certificate.
+        let key = CertifiedKey::new(certificates, ring::sign::any_supported_type(&key).expect("a supported key"));
+        let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("ring knows them")
             .with_no_client_auth()
-            .with_single_cert(certificates, key)
-            .expect("the key is the certificate's");
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+        config.alpn_protocols = vec![b"tds/8.0".to_vec()];
         Self::start_with(Some(Arc::new(config)), true).await
     }
 
@@ -183,6 +192,24 @@ impl Fake {
     /// The next statement that holds this text goes wrong, after `before` others that do not.
     pub fn plan(&self, text: &str, before: u32, trouble: Trouble) {
         self.shared.planned.lock().troubles.push((text.to_owned(), before, trouble));
+    }
+
+    pub fn port(&self) -> u16 {
+        self.at.port()
+    }
+
+    pub fn set_policy(&self, policy: LoginPolicy) {
+        self.shared.planned.lock().policy = policy;
+    }
+
+    /// Takes the server name and the encryption of the last login.
+    pub fn last_login(&self) -> Option<(String, Encryption)> {
+        self.shared.planned.lock().last_login.take()
+    }
+
+    /// Returns PostgreSQL's plans for the queries since the last call. The first call starts recording.
+    pub fn query_plans(&self) -> Vec<String> {
+        self.shared.planned.lock().plans.replace(Vec::new()).unwrap_or_default()
     }
 
     /// Everything that was sent since the last call.

@@ -8,8 +8,10 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use sprag_databases::sqlserver::wire::{ANSWER, HEADER, LAST};
+const HEADER: usize = 8;
+const LAST: u8 = 1;
 
+pub(super) const ANSWER: u8 = 4;
 pub(super) const BATCH: u8 = 1;
 pub(super) const RPC: u8 = 3;
 pub(super) const ATTENTION: u8 = 6;
@@ -38,7 +40,7 @@ pub(super) async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> std::
         stream.read_exact(&mut header).await?;
         let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
         let start = message.len();
-        if length < HEADER || start + length > MOST {
+        if !(HEADER..=PACKET).contains(&length) || (header[1] & LAST == 0 && length < PACKET) || start + length > MOST {
             return Err(std::io::ErrorKind::InvalidData.into());
         }
         message.resize(start + length - HEADER, 0);
@@ -61,6 +63,12 @@ pub(super) async fn write_message(stream: &mut (impl AsyncWrite + Unpin), body: 
         stream.write_all(&packet).await?;
     }
     stream.flush().await
+}
+
+/// A message of one packet.
+pub(super) fn packet(kind: u8, body: &[u8]) -> Vec<u8> {
+    let [high, low] = ((HEADER + body.len()) as u16).to_be_bytes();
+    [&[kind, LAST, high, low, 0, 0, 1, 0], body].concat()
 }
 
 /// Reads what a client sent.
@@ -121,6 +129,8 @@ pub(super) struct Login {
     pub(super) user: String,
     pub(super) password: String,
     pub(super) database: String,
+    pub(super) server: String,
+    pub(super) token: Option<String>,
 }
 
 pub(super) fn read_login(message: &[u8]) -> Result<Login> {
@@ -130,7 +140,20 @@ pub(super) fn read_login(message: &[u8]) -> Result<Login> {
         message.get(offset..offset + length).ok_or_else(|| "a login is cut off".to_owned())
     };
     let password: Vec<u8> = part(44)?.iter().map(|byte| (byte ^ 0xa5).rotate_left(4)).collect();
-    Ok(Login { user: utf16(part(40)?)?, password: utf16(&password)?, database: utf16(part(68)?)? })
+    let (server, has_extensions) = (utf16(part(52)?)?, message[27] & 0x10 != 0);
+    let token = has_extensions.then(|| read_token(message)).transpose()?;
+    Ok(Login { server, token, user: utf16(part(40)?)?, password: utf16(&password)?, database: utf16(part(68)?)? })
+}
+
+/// The access token in a login's FEDAUTH extension.
+fn read_token(message: &[u8]) -> Result<String> {
+    let at = |offset: usize| message.get(offset..).map(Reader).ok_or("a login is cut off");
+    let mut feature = at(at(at(56)?.u16()?.into())?.u32()? as usize)?;
+    // The options are the security token library, and the echo of PRELOGIN's FEDAUTHREQUIRED.
+    let (2, _, 0b11, length) = (feature.u8()?, feature.u32()?, feature.u8()?, feature.u32()?) else {
+        return Err("federated authentication was not negotiated".to_owned());
+    };
+    feature.text(length as usize / 2)
 }
 
 /// A value of a call. None is null, whatever it is declared as.
@@ -186,8 +209,7 @@ fn read_types(declared: &str) -> Result<Vec<String>> {
 
 fn read_value(reader: &mut Reader<'_>) -> Result<Option<Value>> {
     match reader.u8()? {
-        // A null of no type.
-        0x1f => Ok(None),
+        0x1f => Err("Babelfish rejects NULLTYPE parameters".to_owned()),
         0x26 => {
             reader.u8()?;
             Ok(match reader.u8()? {
@@ -229,13 +251,15 @@ fn read_long(reader: &mut Reader<'_>, most: u16) -> Result<Option<Vec<u8>>> {
         let length = reader.u16()?;
         return if length == 0xffff { Ok(None) } else { Ok(Some(reader.take(usize::from(length))?.to_vec())) };
     }
-    if reader.u64()? == u64::MAX {
+    let total = reader.u64()?;
+    if total == u64::MAX {
         return Ok(None);
     }
     let mut bytes = Vec::new();
     loop {
         match reader.u32()? {
-            0 => return Ok(Some(bytes)),
+            0 if total == u64::MAX - 1 || total == bytes.len() as u64 => return Ok(Some(bytes)),
+            0 => return Err("the chunks do not add up to the total length".to_owned()),
             length => bytes.extend_from_slice(reader.take(length as usize)?),
         }
     }
@@ -288,6 +312,19 @@ impl Writer {
             inner.0.extend_from_slice(&0x7400_0004_u32.to_be_bytes());
             inner.short_text("a fake");
             inner.u32(14);
+        });
+    }
+
+    /// The routing ENVCHANGE token.
+    pub(super) fn route(&mut self, server: &str, port: u16) {
+        self.sized(0xe3, |change| {
+            change.sized(20, |value| {
+                value.0.push(0);
+                value.u16(port);
+                value.u16(server.len() as u16);
+                server.encode_utf16().for_each(|unit| value.u16(unit));
+            });
+            change.u16(0);
         });
     }
 

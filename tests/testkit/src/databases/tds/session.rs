@@ -3,32 +3,23 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
+    io::{AsyncWrite, AsyncWriteExt as _},
     net::TcpStream,
     sync::mpsc,
     task::JoinHandle,
 };
 use tokio_postgres::{Client, NoTls, error::SqlState, types::ToSql};
-use tokio_rustls::TlsAcceptor;
 
 use super::{BEGINS, ENDS, NO_NUMBER};
-use sprag_databases::sqlserver::wire::{
-    ANSWER, ENCRYPT_NOT_SUPPORTED, ENCRYPT_ON, ENCRYPT_REQUIRED, GREETING, HEADER, InPackets, Socket, greeting,
-    offered, packet,
-};
-
 use super::{
-    PASSWORD, Sent, Shared, Trouble, USER,
+    PASSWORD, Sent, Shared, Trouble, USER, handshake,
     protocol::{
-        ATTENTION, BATCH, Call, LOGIN, RPC, Reader, Writer, bound, read_call, read_login, read_message, type_of,
+        ANSWER, ATTENTION, BATCH, Call, RPC, Reader, Writer, bound, packet, read_call, read_message, type_of,
         write_message,
     },
     translate::{Declared, Statement, translate},
     user::User,
 };
-
-trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for S {}
 
 type Message = (u8, Vec<u8>);
 
@@ -56,28 +47,22 @@ pub(super) async fn serve(tcp: TcpStream, shared: Arc<Shared>) {
 
 async fn converse(tcp: TcpStream, shared: Arc<Shared>) -> std::io::Result<()> {
     tcp.set_nodelay(true)?;
-    let mut socket = Socket::new(Arc::new(tcp));
-    let (kind, body) = read_message(&mut socket).await?;
-    if kind != GREETING {
-        return Ok(());
+    let policy = shared.planned.lock().policy.clone();
+    let (stream, login) = handshake::accept(tcp, &shared, policy.force_encryption).await?;
+    let (mut reading, mut writing) = tokio::io::split(stream);
+    if let Some((server, port)) = &policy.redirect {
+        let mut out = Writer::default();
+        out.login_ack();
+        out.route(server, *port);
+        out.done(false);
+        return write_message(&mut writing, &out.0).await;
     }
-    let wanted = offered(&packet(GREETING, &body))?;
-    let encrypted = shared.tls.clone().filter(|_| matches!(wanted, ENCRYPT_ON | ENCRYPT_REQUIRED));
-    let answer = if encrypted.is_some() { ENCRYPT_ON } else { ENCRYPT_NOT_SUPPORTED };
-    socket.write_all(&greeting(ANSWER, answer)).await?;
-    let stream: Box<dyn Stream> = match encrypted {
-        Some(config) => {
-            let mut stream = TlsAcceptor::from(config).accept(InPackets::new(socket)).await?;
-            stream.get_mut().0.end();
-            Box::new(stream)
-        }
-        None => Box::new(socket),
-    };
-    let (mut reading, writing) = tokio::io::split(stream);
-    let (kind, body) = read_message(&mut reading).await?;
-    let Some(postgres) = log_in(&shared, kind, &body).await else {
-        return refuse_login(writing, &shared, &body).await;
-    };
+    let is_known =
+        login.token == policy.token && (login.token.is_some() || (login.user == USER && login.password == PASSWORD));
+    let has_database = shared.postgres.contains(&format!("/{}?", login.database));
+    let cause = policy.error.or((is_known && !has_database).then_some(4060));
+    let postgres = if is_known && cause.is_none() { log_in(&shared).await } else { None };
+    let Some(postgres) = postgres else { return refuse_login(writing, cause).await };
     let (sender, messages) = mpsc::channel(4);
     let reader = Guard(tokio::spawn(async move {
         while let Ok(message) = read_message(&mut reading).await {
@@ -121,13 +106,7 @@ impl Drop for Guard {
 }
 
 /// The connection to PostgreSQL of who may come in.
-async fn log_in(shared: &Shared, kind: u8, body: &[u8]) -> Option<Client> {
-    let login = read_login(body).ok().filter(|_| kind == LOGIN)?;
-    let known =
-        login.user == USER && login.password == PASSWORD && shared.postgres.contains(&format!("/{}?", login.database));
-    if !known {
-        return None;
-    }
+async fn log_in(shared: &Shared) -> Option<Client> {
     let url = shared.postgres.replace("sslmode=prefer", "sslmode=disable");
     let (client, connection) = tokio_postgres::connect(&url, NoTls).await.ok()?;
     tokio::spawn(async move {
@@ -135,18 +114,16 @@ async fn log_in(shared: &Shared, kind: u8, body: &[u8]) -> Option<Client> {
         let _ = connection.await;
     });
     // A name without a schema is one of dbo's. PostgreSQL would look into the schema of the user's name first, which is the store's.
-    client.batch_execute("SET search_path = public").await.ok()?;
+    // SQL Server has no incremental sort.
+    client.batch_execute("SET search_path = public; SET enable_incremental_sort = off").await.ok()?;
     Some(client)
 }
 
 /// A database that cannot be opened is told first, and then that nobody is let in; without a database at all, nobody is.
-async fn refuse_login(mut writing: impl AsyncWrite + Unpin, shared: &Shared, body: &[u8]) -> std::io::Result<()> {
+async fn refuse_login(mut writing: impl AsyncWrite + Unpin, cause: Option<u32>) -> std::io::Result<()> {
     let mut out = Writer::default();
-    if let Ok(login) = read_login(body)
-        && login.password == PASSWORD
-        && !shared.postgres.contains(&format!("/{}?", login.database))
-    {
-        out.error(4060, "Die Datenbank kann nicht ge\u{f6}ffnet werden.");
+    if let Some(number) = cause {
+        out.error(number, "Die Datenbank kann nicht ge\u{f6}ffnet werden.");
     }
     out.error(18456, "Fehler bei der Anmeldung.");
     out.done(true);
@@ -217,9 +194,7 @@ impl Session {
                 return Ok(false);
             }
             Some(Trouble::HalfAnAnswer) => {
-                let length = (HEADER + out.0.len()) as u16;
-                let mut whole = packet(ANSWER, &out.0);
-                whole[2..4].copy_from_slice(&length.to_be_bytes());
+                let whole = packet(ANSWER, &out.0);
                 self.stream.write_all(&whole[..whole.len() / 2]).await?;
                 self.stream.flush().await?;
                 return Ok(false);
@@ -346,6 +321,16 @@ impl Session {
         let sql = &outer.as_ref().unwrap_or(statement).sql;
         let cancel = self.postgres.cancel_token();
         let work = async {
+            if sql.starts_with("SELECT") && self.shared.planned.lock().plans.is_some() {
+                let explain = format!("EXPLAIN (ANALYZE, TIMING OFF, SUMMARY OFF, COSTS OFF) {sql}");
+                let plan = self.postgres.query(&self.postgres.prepare_typed(&explain, &types).await?, &values).await?;
+                self.shared
+                    .planned
+                    .lock()
+                    .plans
+                    .get_or_insert_default()
+                    .extend(plan.iter().map(|row| row.get::<_, String>(0)));
+            }
             let prepared = self.postgres.prepare_typed(sql, &types).await?;
             if prepared.columns().is_empty() {
                 return Ok((
@@ -384,7 +369,7 @@ impl Session {
     pub(super) fn refusal(&self, error: &tokio_postgres::Error) -> Refusal {
         let Some(state) = error.code() else { return Refusal(50_000, error.to_string()) };
         let number = match state.code() {
-            "42P01" | "3F000" | "42703" | "42601" | "42P06" | "55P03" if !self.shared.has_users => NO_NUMBER,
+            "42P01" | "3F000" | "42703" | "42601" | "42P06" | "42701" | "55P03" if !self.shared.has_users => NO_NUMBER,
             "23505" => {
                 // One is told of constraints, the other of indexes.
                 let turn = self.shared.duplicates.fetch_add(1, Ordering::Relaxed);
@@ -400,6 +385,7 @@ impl Session {
             "22012" => 8134,
             "42P01" | "3F000" => 208,
             "42703" => 207,
+            "42701" => 2705,
             "42P06" | "42P07" => 2714,
             "42501" => 262,
             "22001" => 2628,

@@ -73,7 +73,8 @@ const REFUSED: [&str; 22] = [
     "HAVING", "DISTINCT", "OVER", "NEXT", "GOTO", "RETURN", "TRY", "CATCH", "WITH", "OFFSET",
 ];
 /// By their names here and there.
-const FUNCTIONS: [(&str, &str); 16] = [
+const FUNCTIONS: [(&str, &str); 17] = [
+    ("DB_NAME", "current_database"),
     ("LOWER", "lower"),
     ("SCHEMA_NAME", "schema_name"),
     ("HAS_PERMS_BY_NAME", "has_perms_by_name"),
@@ -491,7 +492,9 @@ fn columns(schema: &str, table: &str, parts: &[Token]) -> Result<(Vec<Declared>,
             out.push(key);
             continue;
         }
-        let (Some(Token::Name(column)), rest) = (part.first(), part.get(1..).unwrap_or_default()) else {
+        let (Some(Token::Name(column) | Token::Quoted(column)), rest) =
+            (part.first(), part.get(1..).unwrap_or_default())
+        else {
             return Err("a column has a name".to_owned());
         };
         let (kind, used) = kind_of(rest)?;

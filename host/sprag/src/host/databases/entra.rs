@@ -1,0 +1,42 @@
+//! Entra ID tokens for a store with a `credential`.
+
+use std::sync::OnceLock;
+
+use async_trait::async_trait;
+use sprag_databases::{TokenError, Tokens};
+use sprag_servicebus::Identity;
+
+use crate::config::Database;
+
+pub(super) struct EntraTokens {
+    credential: String,
+    ca_files: Vec<std::path::PathBuf>,
+    /// Created on first use, so that offline commands need no identity.
+    identity: OnceLock<Result<Identity, String>>,
+}
+
+impl EntraTokens {
+    pub(super) fn new(database: &Database) -> Option<Self> {
+        Some(Self {
+            credential: database.credential.clone()?,
+            ca_files: database.authorities.clone(),
+            identity: OnceLock::new(),
+        })
+    }
+}
+
+#[async_trait]
+impl Tokens for EntraTokens {
+    async fn token(&self, scope: &str) -> Result<String, TokenError> {
+        let create = || Identity::from_name(&self.credential, &self.ca_files).map_err(|error| error.to_string());
+        let identity = self.identity.get_or_init(create).clone().map_err(TokenError::Configuration)?;
+        let scope = scope.to_owned();
+        // In its own task, a slow request still fills the cache after the caller has timed out.
+        match tokio::spawn(async move { identity.token_for(&scope).await }).await {
+            Ok(Ok(token)) => Ok(token.text),
+            Ok(Err(sprag_servicebus::TokenError::Denied(text))) => Err(TokenError::Denied(text)),
+            Ok(Err(sprag_servicebus::TokenError::Unavailable(text))) => Err(TokenError::Unavailable(text)),
+            Err(error) => Err(TokenError::Unavailable(error.to_string())),
+        }
+    }
+}
