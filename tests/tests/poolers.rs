@@ -1,6 +1,9 @@
 //! `sprag check` and the host behind a real PgBouncer, and the check's other database diagnostics.
 
-use sprag_testkit::databases::{PgBouncer, fresh_database, tds::Fake};
+use sprag_testkit::databases::{
+    PgBouncer, fresh_database,
+    tds::{Fake, Trouble},
+};
 use sprag_tests::flow;
 
 #[test]
@@ -50,4 +53,6 @@ fn unsafe_sql_server_settings_are_warnings() {
     assert!(first.contains("Encrypt=True") && !first.contains("READ_COMMITTED_SNAPSHOT"), "{first}");
     runtime.block_on(fake.batch("UPDATE sys.databases SET is_read_committed_snapshot_on = 0"));
     assert!(report().contains("SET READ_COMMITTED_SNAPSHOT ON"));
+    fake.plan("sys.databases", 0, Trouble::Error(229));
+    assert!(report().contains("cannot check that READ_COMMITTED_SNAPSHOT"));
 }

@@ -116,14 +116,16 @@ impl SqlServerStore {
             );
         }
         let connections = Connections::new(options)?;
-        let locking = connections.open(|connection| Box::pin(async { Ok(connection.batch_row(LOCKING_READS).await?) }));
-        if locking.await?.is_some() {
-            warnings.push(
+        let query = connections.open(|connection| Box::pin(async { Ok(connection.batch_row(LOCKING_READS).await) }));
+        warnings.extend(match query.await? {
+            Ok(row) => row.map(|_| {
                 "READ_COMMITTED_SNAPSHOT is off, so reads wait for writers and can see part of a commit; run \
                  ALTER DATABASE CURRENT SET READ_COMMITTED_SNAPSHOT ON"
-                    .to_owned(),
-            );
-        }
+                    .to_owned()
+            }),
+            // The store itself does not need access to sys.databases.
+            Err(fault) => Some(format!("cannot check that READ_COMMITTED_SNAPSHOT is on: {}", fault.into_error())),
+        });
         Ok(warnings)
     }
 
