@@ -39,7 +39,8 @@ console = "127.0.0.1:0"
 
 [embedded]
 listen = "127.0.0.1:0"
-administration = "off"
+administration = "127.0.0.1:0"
+emulate = "standard"
 keys = [{ name = "hosts", key = "file:key.txt" }]
 
 [[queue]]
@@ -75,6 +76,7 @@ shutdown_grace = "20s"
 
 [servicebus.a]
 connection = "file:connection.txt"
+administration_port = PORT
 
 [store.main]
 kind = "postgres"
@@ -132,8 +134,9 @@ impl World {
             "Endpoint=sb://{};SharedAccessKeyName=hosts;SharedAccessKey={KEY};UseDevelopmentEmulator=true",
             file["amqp"].as_str().expect("it serves AMQP")
         );
+        let port = file["administration"].as_str().and_then(|it| it.rsplit(':').next()).expect("it has an address");
         let client = || {
-            let place = Place::new(CLIENT, &[("test-ledger", "ledger")]);
+            let place = Place::new(&CLIENT.replace("PORT", port), &[("test-ledger", "ledger")]);
             for (name, text) in [("key.txt", KEY), ("connection.txt", &connection), ("database.txt", &url)] {
                 fs::write(place.path().join(name), text).expect("written");
             }
@@ -434,7 +437,8 @@ fn a_broker_that_is_silent_for_a_while() {
     let through = connection.replace(broker, &proxy.address().to_string());
     fs::write(place.join("connection.txt"), through).expect("written");
     let impatient = "connection = \"file:connection.txt\"\nidle_timeout = \"2s\"\noperation_timeout = \"2s\"";
-    let config = CLIENT.replace("connection = \"file:connection.txt\"", impatient);
+    let config = fs::read_to_string(place.join("sprag.toml")).expect("it is there");
+    let config = config.replace("connection = \"file:connection.txt\"", impatient);
     fs::write(place.join("sprag.toml"), config).expect("written");
     let mut host = world.run(0);
     let send = |id: &str| world.send(0, &[Sent { id: id.into(), body: "ok".into() }]);

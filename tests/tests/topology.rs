@@ -14,6 +14,7 @@ console = "127.0.0.1:0"
 [embedded]
 listen = "127.0.0.1:0"
 administration = "127.0.0.1:0"
+emulate = "standard"
 keys = [{ name = "hosts", key = "file:key.txt" }]
 "#;
 

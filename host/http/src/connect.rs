@@ -119,7 +119,8 @@ impl Connector {
         }
     }
 
-    async fn through(&self, proxy: &Proxy, to: &Place) -> Result<Box<dyn Wire>, Fault> {
+    /// Opens a tunnel through an HTTP proxy.
+    pub async fn through(&self, proxy: &Proxy, to: &Place) -> Result<Box<dyn Wire>, Fault> {
         let fault = |problem: String| Fault::Proxy { proxy: format!("{}:{}", proxy.host(), proxy.port()), problem };
         let host = proxy.host().trim_matches(['[', ']']);
         let stream = straight(host, proxy.port(), |_| true).await.map_err(|error| fault(error.to_string()))?;

@@ -27,6 +27,10 @@ pub(crate) fn transfer_dead_letters(entity: &EntityName) -> EntityName {
     format!("{entity}{TRANSFER_DEAD_LETTERS}").into()
 }
 
+pub(crate) fn is_transfer_dead_letters(entity: &EntityName) -> bool {
+    entity.as_str().ends_with(TRANSFER_DEAD_LETTERS)
+}
+
 /// The entity whose dead letters these are, of either kind; any other entity is itself.
 pub(crate) fn without_dead_letters(entity: &EntityName) -> EntityName {
     let name = entity.as_str();

@@ -1,6 +1,6 @@
 //! How the transport is opened.
 
-use std::{sync::Arc, time::Duration};
+use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
 use sprag_core::ids::{EndpointName, EntityName};
 
@@ -9,12 +9,10 @@ use crate::{connection_string::ConnectionString, token::TokenSource};
 /// How deliveries are settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Settle {
-    /// By a request, whose answer is awaited: a refusal is seen (A30), and completions that wait together share one.
-    #[default]
+    /// With an `update-disposition` request. A release still uses the link, because the request has no such status.
     Management,
-    /// By a disposition on the link, as the SDKs settle. Its answer is awaited too, though the client library keeps it to itself: it is overheard. What
-    /// this cannot do: settle over another connection than the one on which the message came. After that one has broken, its deliveries come
-    /// again when their locks have lapsed.
+    /// With a disposition on the link, as Microsoft's SDKs do, and with a request if the link fails.
+    #[default]
     Link,
 }
 
@@ -61,6 +59,17 @@ pub struct Config {
     /// there among its dead letters.
     pub ingress: Vec<(EntityName, EntityName)>,
     pub settle: Settle,
+    /// Overrides the connection string's `TransportType`.
+    pub websockets: Option<bool>,
+    pub proxy: Option<crate::Proxy>,
+    /// Port of the administration API, which provides message counts.
+    pub administration_port: Option<u16>,
+    /// Messages per second that listings and counts may peek. The Standard tier has 1,000 credits per second in all.
+    pub peek_rate: NonZeroU32,
+    /// How often dead-letter queues are polled.
+    pub dead_letter_interval: Duration,
+    /// The first delay after a throttled operation. Azure asks for two seconds.
+    pub throttle_delay: Duration,
     /// How long one request, send or link may take. Default 30 s.
     pub operation_timeout: Duration,
     /// A broker that is silent for so long is gone (it is asked for a sign of life at half of it). Default 30 s.
@@ -72,6 +81,10 @@ pub struct Config {
 }
 
 impl Config {
+    pub(crate) fn uses_websockets(&self) -> bool {
+        self.websockets.unwrap_or(self.connection.websockets)
+    }
+
     pub fn new(connection: ConnectionString) -> Self {
         Self {
             connection,
@@ -81,6 +94,12 @@ impl Config {
             nimbus: Vec::new(),
             ingress: Vec::new(),
             settle: Settle::default(),
+            websockets: None,
+            proxy: None,
+            administration_port: None,
+            peek_rate: NonZeroU32::new(400).expect("not zero"),
+            dead_letter_interval: Duration::from_secs(60),
+            throttle_delay: Duration::from_secs(2),
             operation_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(30),
             backoff: (Duration::from_millis(200), Duration::from_secs(30)),

@@ -25,7 +25,6 @@ use fe2o3_amqp::{
 use parking_lot::Mutex;
 use sprag_core::time::Timestamp;
 use tokio::{
-    net::TcpStream,
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time::Instant,
 };
@@ -34,12 +33,14 @@ use tracing::{debug, info, warn};
 use crate::{
     clock,
     config::Config,
+    connection_string::Credential,
     ear::{Heard, Listening},
-    fault::Fault,
+    fault::{Fault, condition},
     requests::Requests,
     rotation::Rotation,
     sender::Sender,
-    tls::Tls,
+    socket::Dialer,
+    throttle::{PeekBudget, Throttle},
     token::TokenSource,
 };
 
@@ -48,7 +49,11 @@ pub(crate) struct Client {
     pub(crate) config: Config,
     tokens: Arc<dyn TokenSource>,
     rotation: Option<Rotation>,
-    tls: Option<Tls>,
+    dialer: Dialer,
+    pub(crate) throttle: Throttle,
+    pub(crate) peek_budget: PeekBudget,
+    /// Counts sends and settlements, which outdate cached counts.
+    pub(crate) changes: AtomicU64,
     state: tokio::sync::Mutex<Dialling>,
     /// Before every name: another host may have the same process id, and a link of the same name would be taken for ours.
     process: String,
@@ -110,10 +115,6 @@ const LOOK: Duration = Duration::from_secs(1);
 
 impl Client {
     pub(crate) fn new(config: Config) -> Result<Self, crate::BuildError> {
-        let tls = match config.connection.plain {
-            true => None,
-            false => Some(Tls::new(&config)?),
-        };
         let tokens = config.tokens.clone().unwrap_or_else(|| Arc::new(config.connection.credential.clone()));
         let source = config.connection_source.clone().filter(|_| config.tokens.is_none());
         let rotation = source.map(|source| Rotation::new(source, config.connection.clone()));
@@ -122,15 +123,23 @@ impl Client {
         let process = random.iter().map(|byte| format!("{byte:02x}")).collect();
         let state = Dialling { open: Vec::new(), failures: 0, not_before: Instant::now() };
         Ok(Self {
+            dialer: Dialer::new(&config)?,
+            throttle: Throttle::new(&config),
+            peek_budget: PeekBudget::new(config.peek_rate),
+            changes: AtomicU64::new(0),
             config,
             tokens,
             rotation,
-            tls,
             state: tokio::sync::Mutex::new(state),
             process,
             names: AtomicU64::new(1),
             requests: AtomicU64::new(0),
         })
+    }
+
+    /// The key or signature in use, which rotation may replace.
+    pub(crate) fn credential(&self) -> Credential {
+        self.rotation.as_ref().map_or_else(|| self.config.connection.credential.clone(), Rotation::accepted)
     }
 
     /// A name that no other link has.
@@ -208,12 +217,8 @@ impl Client {
     }
 
     async fn open(&self, heard: &Arc<Heard>) -> Result<ConnectionHandle<()>, Fault> {
-        let (host, port) = (&self.config.connection.host, self.config.connection.port);
-        let gone = |what: &str, error: &dyn std::fmt::Display| Fault::Gone(format!("{what} {host}:{port}: {error}"));
-        let stream = TcpStream::connect((host.as_str(), port)).await.map_err(|error| gone("no way to", &error))?;
-        if let Err(error) = stream.set_nodelay(true) {
-            debug!(%error, "a socket keeps small packets back");
-        }
+        let host = &self.config.connection.host;
+        let stream = self.dialer.connect().await?;
         let container = self.unique_name("host");
         let idle = u32::try_from(self.config.idle_timeout.as_millis()).unwrap_or(u32::MAX);
         let builder = fe2o3_amqp::Connection::builder()
@@ -224,16 +229,10 @@ impl Client {
             .max_frame_size(64 * 1024_u32)
             .channel_max(CHANNELS)
             .idle_time_out(idle);
-        let opened = match &self.tls {
-            None => builder.open_with_stream(Listening::new(stream, Arc::clone(heard))).await,
-            Some(tls) => {
-                let stream = tls.connect(host, stream).await.map_err(|error| gone("no TLS with", &error))?;
-                builder.open_with_stream(Listening::new(stream, Arc::clone(heard))).await
-            }
-        };
+        let opened = builder.open_with_stream(Listening::new(stream, Arc::clone(heard))).await;
         opened.map_err(|error| match error {
             OpenError::SaslError { .. } => Fault::Unauthorized(error.to_string()),
-            other => gone("no AMQP with", &other),
+            other => self.dialer.failed("the AMQP handshake with", other),
         })
     }
 }
@@ -368,6 +367,7 @@ impl Connection {
                     rotation.accept(latest);
                     return Ok(());
                 }
+                Err(fault) if fault.is(condition::NOT_FOUND) => return Err(fault),
                 Err(fault) => rotation.report(fault.to_string()),
             }
             self.put_token(path, &rotation.accepted()).await?;
@@ -461,9 +461,14 @@ async fn refresh(connection: Weak<Connection>) {
             }
         };
         for path in due {
-            if let Err(fault) = connection.show(&path).await {
-                warn!(path, %fault, "a token could not be shown anew; it is tried again");
-                connection.show_again_later(&path);
+            match connection.show(&path).await {
+                Ok(()) => {}
+                // The entity was deleted. Its next use reports that.
+                Err(fault) if fault.is(condition::NOT_FOUND) => drop(connection.shown.lock().remove(&path)),
+                Err(fault) => {
+                    warn!(path, %fault, "cannot renew a Service Bus token; retrying");
+                    connection.show_again_later(&path);
+                }
             }
         }
     }

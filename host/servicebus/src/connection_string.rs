@@ -1,7 +1,7 @@
 //! Connection strings, as the Azure portal gives them and the SDKs take them.
 //!
 //! `Endpoint=sb://NAMESPACE[:PORT]/;SharedAccessKeyName=…;SharedAccessKey=…[;EntityPath=…]`, or `SharedAccessSignature=…` in place of name and key.
-//! `UseDevelopmentEmulator=true` means plain TCP.
+//! `UseDevelopmentEmulator=true` means plain TCP, and `TransportType=AmqpWebSockets` selects WebSockets.
 
 use std::fmt;
 
@@ -10,12 +10,16 @@ use sprag_core::ids::EntityName;
 /// The port of AMQP in TLS, and in the clear.
 const TLS_PORT: u16 = 5671;
 const PLAIN_PORT: u16 = 5672;
+const HTTPS_PORT: u16 = 443;
 
 /// Where a namespace is, and with what right it is used. Its `Debug` text holds no secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ConnectionString {
     pub host: String,
     pub port: u16,
+    pub websockets: bool,
+    /// Replaces `port` for AMQP over WebSockets.
+    pub websocket_port: u16,
     /// Plain TCP: a development broker.
     pub plain: bool,
     pub credential: Credential,
@@ -53,9 +57,13 @@ impl ConnectionString {
         *self == Self { credential: self.credential.clone(), ..other.clone() }
     }
 
+    pub(crate) fn has_default_port(&self) -> bool {
+        [TLS_PORT, PLAIN_PORT, HTTPS_PORT].contains(&self.port)
+    }
+
     pub fn parse(text: &str) -> Result<Self, Malformed> {
         let (mut endpoint, mut name, mut key, mut signature, mut entity) = (None, None, None, None, None);
-        let mut plain = false;
+        let (mut plain, mut websockets) = (false, false);
         for (at, part) in text.trim().split(';').enumerate().filter(|(_, part)| !part.trim().is_empty()) {
             // Keys and signatures have `=` in them themselves.
             let (field, value) = part.split_once('=').ok_or(Malformed::NoPair(at + 1))?;
@@ -66,6 +74,7 @@ impl ConnectionString {
                 "sharedaccesskey" => key = Some(value),
                 "sharedaccesssignature" => signature = Some(value),
                 "entitypath" => entity = Some(value).filter(|value| !value.is_empty()),
+                "transporttype" => websockets = value.to_ascii_lowercase().contains("websocket"),
                 "usedevelopmentemulator" => {
                     plain = match value.to_ascii_lowercase().as_str() {
                         "true" => true,
@@ -85,8 +94,9 @@ impl ConnectionString {
             (_, _, Some(signature)) if !signature.is_empty() => Credential::Signature(signature.to_owned()),
             _ => return Err(Malformed::NoCredential),
         };
+        let websocket_port = port.unwrap_or(if plain { PLAIN_PORT } else { HTTPS_PORT });
         let port = port.unwrap_or(if plain { PLAIN_PORT } else { TLS_PORT });
-        Ok(Self { host, port, plain, credential, entity: entity.map(Into::into) })
+        Ok(Self { host, port, websockets, websocket_port, plain, credential, entity: entity.map(Into::into) })
     }
 }
 

@@ -10,6 +10,7 @@ use sprag_core::{
 use sprag_transport::{Error, Settlement};
 
 use crate::{
+    browser::Browser,
     fault::{Fault, condition},
     link::Link,
     management::Management,
@@ -35,8 +36,8 @@ impl ServiceBus {
         session: Option<&SessionId>,
     ) -> Result<Vec<SequenceNumber>, Error> {
         let mut found = Vec::new();
-        let look = Management::of(&self.shared.client, source);
-        let walked = look.walk(session, SequenceNumber(0), |received| {
+        let look = Browser::open(&self.shared, source, session).await.map_err(|fault| fault.about(source))?;
+        let walked = look.scan(SequenceNumber(0), usize::MAX, usize::MAX, |received| {
             found.extend((received.state == State::Deferred).then_some(received.sequence));
             true
         });
@@ -90,6 +91,7 @@ impl Deferred {
     /// Abandoned or released, a message is deferred as before.
     pub async fn settle(&self, sequence: SequenceNumber, settlement: Settlement) -> Result<(), Error> {
         let at = self.messages.iter().position(|(number, _)| *number == sequence).ok_or(Error::LockLost)?;
+        let settlement = if settlement == Settlement::Release { Settlement::Abandon } else { settlement };
         let settled = self.management.settle(self.session.as_ref(), [self.locks[at]], &settlement).await;
         settled.map_err(|fault| fault.about(&self.source))
     }

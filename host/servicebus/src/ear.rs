@@ -26,7 +26,10 @@ use tokio::{
     sync::{Notify, oneshot},
 };
 
-use crate::fault::Fault;
+use crate::{
+    fault::{Fault, condition},
+    link::{SESSION_FILTER, SESSION_LINK},
+};
 
 /// Reasons that nobody asked for are forgotten, the oldest first.
 const KEPT: usize = 256;
@@ -82,7 +85,11 @@ impl Heard {
 
     fn attach(&self, channel: u16, attach: Attach) {
         let leads_nowhere = match attach.role {
-            Role::Sender => attach.source.is_none(),
+            // With no session to grant, Azure may return a source without a session id before it detaches.
+            Role::Sender => attach.source.as_ref().is_none_or(|source| {
+                attach.name.ends_with(SESSION_LINK)
+                    && source.filter(SESSION_FILTER).is_none_or(|id| id.as_str().is_none())
+            }),
             Role::Receiver => attach.target.is_none(),
         };
         let mut state = self.state.lock();
@@ -132,7 +139,10 @@ impl Heard {
         for key in answered {
             let Some(give) = state.asked.remove(&key) else { continue };
             let result = match &disposition.state {
-                Some(DeliveryState::Rejected(Some(error))) => Err(said(error.clone())),
+                // A broker may confirm a dead-lettering by echoing its outcome.
+                Some(DeliveryState::Rejected(Some(error))) if error.condition.as_str() != condition::DEAD_LETTER => {
+                    Err(said(error.clone()))
+                }
                 _ => Ok(()),
             };
             // Who does not wait any more does not hear of it.
@@ -315,6 +325,17 @@ mod tests {
         attach.source = Some(sprag_amqp::performative::Source::default());
         frame::write_amqp(&mut out, channel, &Performative::Attach(Box::new(attach)), &[]);
         out
+    }
+
+    #[tokio::test]
+    async fn an_attach_without_a_session_id_takes_the_condition_of_its_detach() {
+        let mut bytes = link(SESSION_LINK, 1);
+        let error = AmqpError::new(Symbol::from_static(condition::TIMEOUT), "no session is available");
+        let detach = Detach { handle: 0, closed: true, error: Some(error) };
+        frame::write_amqp(&mut bytes, 1, &Performative::Detach(detach), &[]);
+        let heard = Heard::default();
+        Frames::default().feed(&bytes, &heard);
+        assert!(heard.why(SESSION_LINK, Fault::Gone(String::new())).await.is(condition::TIMEOUT));
     }
 
     fn answers(channel: u16, first: u32, last: Option<u32>, state: DeliveryState) -> Vec<u8> {

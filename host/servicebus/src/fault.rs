@@ -12,6 +12,9 @@ use crate::token::TokenError;
 
 /// Conditions that the broker names.
 pub(crate) mod condition {
+    pub(crate) const SERVER_BUSY: &str = "com.microsoft:server-busy";
+    pub(crate) const UNAUTHORIZED: &str = "amqp:unauthorized-access";
+    pub(crate) const DEAD_LETTER: &str = "com.microsoft:dead-letter";
     pub(crate) const NOT_FOUND: &str = "amqp:not-found";
     pub(crate) const DETACH_FORCED: &str = "amqp:link:detach-forced";
     pub(crate) const TIMEOUT: &str = "com.microsoft:timeout";

@@ -5,7 +5,7 @@
 //! what an error of the broker means. Apart from all that, [`administration`] reads and makes entities over HTTP, and [`topology`] says which ones
 //! an endpoint needs. `identity` is there with the feature `azure-identity` only.
 //!
-//! What differs from the embedded engine is the broker's: a batch's numbers are not told, counts are found by looking at every message, a
+//! What differs from the embedded engine is the broker's: a batch's numbers are not told, peeking has a price (`counts`, `browser`), a
 //! session given back with a pause is held for as long, and parked messages are copies on a queue of their own beside the endpoint's
 //! (`<endpoint>.deferred`, P21), where one look is no proof (P17). An endpoint on NimBus's topology has a topic in place of both: `way` says how
 //! its own messages come back to it there, and only to it.
@@ -17,10 +17,12 @@ mod address;
 pub mod administration;
 #[cfg(feature = "azservicebus")]
 pub mod azservicebus;
+mod browser;
 mod clock;
 mod config;
 mod connection;
 mod connection_string;
+mod counts;
 mod deferred;
 mod ear;
 mod fault;
@@ -36,9 +38,11 @@ mod requests;
 mod rotation;
 mod sender;
 mod session;
+mod session_listing;
 mod settle;
+mod socket;
+mod throttle;
 mod tls;
-mod together;
 mod token;
 pub mod topology;
 mod transport;
@@ -50,6 +54,7 @@ pub use deferred::Deferred;
 #[cfg(feature = "azure-identity")]
 pub use identity::{Identity, IdentityError};
 pub use rotation::ConnectionSource;
+pub use socket::Proxy;
 pub use token::{Token, TokenError, TokenSource};
 pub use transport::{Counts, ServiceBus};
 
@@ -62,6 +67,8 @@ pub enum BuildError {
     Roots { file: std::path::PathBuf, problem: String },
     #[error("TLS cannot be set up: {0}")]
     Tls(String),
+    #[error("{0:?} in the connection string is not a valid host name")]
+    Host(String),
     #[error("the system gives no random numbers: {0}")]
     Random(getrandom::Error),
 }

@@ -34,12 +34,13 @@ use crate::{
     message::Received,
 };
 
-const SESSION_FILTER: &str = "com.microsoft:session-filter";
+/// Ends the name of every link that requests a session.
+pub(crate) const SESSION_LINK: &str = "session";
+pub(crate) const SESSION_FILTER: &str = "com.microsoft:session-filter";
 /// How long the broker's answer to our goodbye is awaited.
 const GOODBYE: Duration = Duration::from_secs(5);
 /// A broker that does not heed the time it is told looks for a session for so long (A12).
 const LONGEST_ACCEPT: Duration = Duration::from_secs(60);
-const DEAD_LETTER: &str = "com.microsoft:dead-letter";
 
 /// What a link is to receive.
 #[derive(Debug, Clone)]
@@ -94,6 +95,10 @@ enum Command {
 impl Link {
     /// Attaches. Dropped, it leaves nothing: an attach that is under way is taken back with the session that is its own.
     pub(crate) async fn open(client: &Arc<Client>, path: &str, from: From) -> Result<Self, Fault> {
+        client.throttle.retry(|| Self::open_once(client, path, from.clone())).await
+    }
+
+    async fn open_once(client: &Arc<Client>, path: &str, from: From) -> Result<Self, Fault> {
         let (connection, room) = client.with_room().await?;
         connection.authorize(path).await?;
         let (give, opened) = oneshot::channel();
@@ -226,7 +231,8 @@ async fn attach(
     gone: oneshot::Receiver<()>,
 ) -> Result<Link, Fault> {
     let mut session = connection.begin().await?;
-    let (name, limit) = (connection.client().unique_name("receive"), connection.limit());
+    let kind = if matches!(from, From::Plain) { "receive" } else { SESSION_LINK };
+    let (name, limit) = (connection.client().unique_name(kind), connection.limit());
     let limit = match from {
         From::NextSession(wait) => limit + wait.max(LONGEST_ACCEPT),
         _ => limit,
@@ -247,8 +253,9 @@ async fn attach(
     };
     let granted = granted(&mut receiver);
     if granted.is_none() && !matches!(from, From::Plain) {
+        let fault = connection.why(&name, Fault::Gone("the broker returned no session id".to_owned())).await;
         say_goodbye(Some(receiver), session).await;
-        return Err(Fault::Gone("the broker grants a session and does not say which".to_owned()));
+        return Err(fault);
     }
     let shared = Arc::new(Shared::default());
     let (commands, queue) = mpsc::unbounded_channel();
@@ -403,7 +410,7 @@ fn closed() -> Fault {
 /// A message that the client library cannot decode can never be handled, and it would stand before all others of its session for ever: it goes to the
 /// dead letters, under a name of its own. Whoever waits goes on waiting.
 async fn set_aside(receiver: &mut Receiver, info: DeliveryInfo, problem: &str, credit: u32) -> Result<(), Fault> {
-    warn!(problem, "a message cannot be decoded and goes to the dead letters");
+    warn!(problem, "dead-lettering a message that cannot be decoded");
     let why = Settlement::DeadLetter { reason: "UndecodableMessage".to_owned(), description: problem.to_owned() };
     dispose(receiver, info, why).await?;
     receiver.set_credit(credit).await.map_err(|error| Fault::Gone(error.to_string()))
@@ -422,7 +429,7 @@ async fn dispose(receiver: &Receiver, info: DeliveryInfo, settlement: Settlement
             let mut why = Fields::new();
             why.insert(Symbol::from("DeadLetterReason"), Value::String(reason));
             why.insert(Symbol::from("DeadLetterErrorDescription"), Value::String(description));
-            let error = AmqpError::new(ErrorCondition::Custom(Symbol::from(DEAD_LETTER)), None, Some(why));
+            let error = AmqpError::new(ErrorCondition::Custom(Symbol::from(condition::DEAD_LETTER)), None, Some(why));
             receiver.reject(info, Rejected { error: Some(error) }.error).await
         }
     };

@@ -1,28 +1,26 @@
-//! What operators look at: messages without locking them, counts, sessions, dead letters and their way back.
+//! Listing messages, and replaying or removing dead letters.
 //!
-//! AMQP has no counts: they are found by looking at every message, so they cost as much as the entity holds. Dead letters of an entity are those
+//! Dead letters of an entity are those
 //! of its own dead-letter queue and those of its parked side (P24); the numbers of the latter are set apart by a bit that no number of a
 //! queue reaches ([`OF_PARKED`]).
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use sprag_core::{
     ids::{EntityName, SequenceNumber, SessionId},
     message::{Message, Origin, property},
 };
-use sprag_transport::{EntityInfo, Error, Part, Peeked, Place, SessionInfo, Settlement};
+use sprag_transport::{Error, Part, Peeked, Place, SCAN_LIMIT, Scan, Settlement};
 use tokio::time::Instant;
 use tracing::debug;
 
 use crate::{
     address,
+    browser::Browser,
+    counts,
     fault::{Fault, condition},
     link::{Arrival, From, Link},
-    management::{Management, WITH_MESSAGES, WITH_STATE},
+    management::Management,
     message::{Received, State},
     settle::{self, Hand},
     transport::Shared,
@@ -36,7 +34,7 @@ const OF_PARKED: i64 = 1 << 62;
 const DEAD_WAIT: Duration = Duration::from_secs(5);
 
 /// Nothing, where the entity has no such side.
-fn or_nothing<T: Default>(result: Result<T, Fault>) -> Result<T, Fault> {
+pub(crate) fn or_nothing<T: Default>(result: Result<T, Fault>) -> Result<T, Fault> {
     match result {
         Err(fault) if fault.is(condition::NOT_FOUND) => Ok(T::default()),
         other => other,
@@ -75,254 +73,95 @@ pub(crate) fn dead_letter_places(shared: &Shared, source: &EntityName) -> Vec<Pl
         let transfer = Place { is_transports: true, ..place(address::transfer_dead_letters(entity)) };
         [Place { is_transports, ..place(address::dead_letters(entity)) }, transfer]
     };
-    let parked = shared.way(source).parked(source);
+    let parked = shared.parking(source).into_iter().flat_map(|parking| kinds(&parking, true, false));
     let ingress = shared.client.config.ingress.iter().filter(|(fed, _)| fed == source);
     let ingress = ingress.flat_map(|(_, subscription)| kinds(subscription, true, true));
-    kinds(source, false, false).into_iter().chain(kinds(&parked, true, false)).chain(ingress).collect()
+    kinds(source, false, false).into_iter().chain(parked).chain(ingress).collect()
 }
 
-async fn collect(
-    shared: &Arc<Shared>,
-    entity: &EntityName,
-    session: Option<&SessionId>,
-    from: SequenceNumber,
-    max: usize,
-    mut wanted: impl FnMut(&Received) -> bool + Send,
-) -> Result<Vec<Received>, Fault> {
-    let mut found = Vec::new();
-    let management = Management::of(&shared.client, entity);
-    management
-        .walk(session, from, |received| {
-            if wanted(&received) && found.len() < max {
-                found.push(received);
-            }
-            found.len() < max
-        })
-        .await?;
-    Ok(found)
+/// Selects up to `max` messages, examining at most `limit` in each queue.
+#[derive(Clone, Copy)]
+pub(crate) struct Query<'a> {
+    pub(crate) part: Part,
+    pub(crate) session: Option<&'a SessionId>,
+    pub(crate) from: SequenceNumber,
+    pub(crate) max: usize,
+    pub(crate) limit: usize,
 }
 
-pub(crate) async fn peek(
-    shared: &Arc<Shared>,
-    entity: &EntityName,
-    part: Part,
-    session: Option<&SessionId>,
-    from: SequenceNumber,
-    max: usize,
-) -> Result<Vec<Peeked>, Error> {
-    let way = shared.way(entity);
-    let found = match part {
-        Part::Active => {
-            let found = collect(shared, entity, session, from, max, |received| received.state == State::Active).await;
-            let is_dead = address::without_dead_letters(entity) != *entity;
-            let (part, way) = (if is_dead { Part::DeadLetters } else { part }, shared.way_into(entity));
-            found.map(|found| found.into_iter().map(|received| peeked(received, part, &way)).collect())
-        }
-        Part::Scheduled => {
-            let entry = way.entry(entity);
-            // A topic has no sessions to ask for, and what waits there may be for others.
-            let asked = session.filter(|_| entry == *entity);
-            let is_wanted = |received: &Received| {
-                received.state == State::Scheduled && of(received, session) && way.leads_here(&received.message)
-            };
-            let found = collect(shared, &entry, asked, from, max, is_wanted).await;
-            found.map(|found| found.into_iter().map(|received| peeked(received, part, &way)).collect())
-        }
-        Part::Parked => parked(shared, entity, session, from, max).await,
-        Part::DeadLetters => dead(shared, entity, session, from, max).await,
+/// Runs a query on one queue or subqueue.
+async fn collect(shared: &Shared, queue: &EntityName, way: &Way, query: Query<'_>) -> Result<Scan, Fault> {
+    let Query { part, session, from, max, limit } = query;
+    let browser = match part {
+        Part::Active | Part::Parked => Browser::open(shared, queue, session).await?,
+        // Topics and dead-letter queues have no sessions, and a scheduled message is not yet in its session.
+        Part::Scheduled | Part::DeadLetters => Browser::unlocked(shared, queue, session),
     };
-    found.map_err(|fault| fault.about(entity))
-}
-
-/// All of them have to be looked at, to put them in the order of their parking numbers.
-async fn parked(
-    shared: &Arc<Shared>,
-    entity: &EntityName,
-    session: Option<&SessionId>,
-    from: SequenceNumber,
-    max: usize,
-) -> Result<Vec<Peeked>, Fault> {
-    Management::of(&shared.client, entity).exists().await?;
-    let way = shared.way(entity);
-    let all = collect(shared, &way.parked(entity), session, from, usize::MAX, |_| true).await;
-    let mut all: Vec<_> = or_nothing(all)?.into_iter().map(|received| peeked(received, Part::Parked, &way)).collect();
-    all.sort_by_key(|peeked| (peeked.parked_as, peeked.sequence));
-    all.truncate(max);
-    Ok(all)
-}
-
-async fn dead(
-    shared: &Arc<Shared>,
-    entity: &EntityName,
-    session: Option<&SessionId>,
-    from: SequenceNumber,
-    max: usize,
-) -> Result<Vec<Peeked>, Fault> {
-    let way = shared.way(entity);
-    let own = match from.0 < OF_PARKED {
-        // The dead-letter queue may be looked at by session as well, but not everywhere: sorted out here.
-        true => {
-            collect(shared, &address::dead_letters(entity), None, from, max, |received| of(received, session)).await?
-        }
-        false => Vec::new(),
-    };
-    let mut all: Vec<_> = own.into_iter().map(|received| peeked(received, Part::DeadLetters, &way)).collect();
-    if all.len() < max {
-        let beside = address::dead_letters(&way.parked(entity));
-        let from = SequenceNumber(from.0.saturating_sub(OF_PARKED).max(0));
-        let rest = collect(shared, &beside, None, from, max - all.len(), |received| of(received, session)).await;
-        all.extend(or_nothing(rest)?.into_iter().map(|received| {
-            let mut peeked = peeked(received, Part::DeadLetters, &way);
-            peeked.sequence.0 = peeked.sequence.0.saturating_add(OF_PARKED);
-            peeked
-        }));
-    }
-    Ok(all)
-}
-
-fn of(received: &Received, session: Option<&SessionId>) -> bool {
-    session.is_none_or(|session| received.message.session_id.as_ref() == Some(session))
-}
-
-pub(crate) async fn describe(shared: &Arc<Shared>, entity: &EntityName) -> Result<EntityInfo, Error> {
-    let known = shared.settings(entity, false);
-    let way = shared.way(entity);
-    let counted = async {
-        let (mut active, mut scheduled) = (0, 0);
-        let count = |received: Received| {
-            match received.state {
-                State::Active => active += 1,
-                State::Scheduled if way.leads_here(&received.message) => scheduled += 1,
-                State::Scheduled | State::Deferred => {}
-            }
-            true
+    let mut messages = Vec::new();
+    let scanned = browser.scan(from, max, limit, |received| {
+        let is_wanted = match part {
+            Part::Active => received.state == State::Active,
+            Part::Scheduled => received.state == State::Scheduled && way.leads_here(&received.message),
+            Part::Parked | Part::DeadLetters => true,
         };
-        Management::of(&shared.client, entity).walk(None, SequenceNumber(0), count).await?;
-        if way.entry(entity) != *entity {
-            let waits = |received: &Received| received.state == State::Scheduled && way.leads_here(&received.message);
-            let waiting = collect(shared, &way.entry(entity), None, SequenceNumber(0), usize::MAX, waits).await?;
-            scheduled += waiting.len() as u64;
-        }
-        let parked = count_all(shared, &way.parked(entity)).await?;
-        let dead = count_all(shared, &address::dead_letters(entity)).await?
-            + count_all(shared, &address::dead_letters(&way.parked(entity))).await?;
-        Ok::<_, Fault>((active, scheduled, parked, dead))
-    };
-    let (active, scheduled, parked, dead_letters) = counted.await.map_err(|fault| fault.about(entity))?;
-    Ok(EntityInfo {
-        name: entity.clone(),
-        requires_session: known.requires_session,
-        lock_duration: known.lock_duration,
-        max_delivery_count: known.max_delivery_count,
-        active,
-        scheduled,
-        parked,
-        dead_letters,
-    })
-}
-
-async fn count_all(shared: &Arc<Shared>, entity: &EntityName) -> Result<u64, Fault> {
-    let mut count = 0;
-    let management = Management::of(&shared.client, entity);
-    let walked = management.walk(None, SequenceNumber(0), |_| {
-        count += 1;
-        true
+        messages.extend(is_wanted.then(|| peeked(received, part, way)));
+        is_wanted
     });
-    or_nothing(walked.await)?;
-    Ok(count)
+    let resume_at = scanned.await?;
+    Ok(Scan { messages, resume_at })
 }
 
-/// Sessions that have messages, parked ones or state.
-pub(crate) async fn sessions(
-    shared: &Arc<Shared>,
-    entity: &EntityName,
-    after: Option<&SessionId>,
-    max: usize,
-) -> Result<Vec<SessionInfo>, Error> {
-    listed(shared, entity, after, max).await.map_err(|fault| fault.about(entity))
-}
-
-async fn listed(
-    shared: &Arc<Shared>,
-    entity: &EntityName,
-    after: Option<&SessionId>,
-    max: usize,
-) -> Result<Vec<SessionInfo>, Fault> {
-    let main = Management::of(&shared.client, entity);
-    let beside = shared.way(entity).parked(entity);
-    let mut ids: BTreeSet<SessionId> = main.sessions(WITH_MESSAGES).await?.into_iter().collect();
-    ids.extend(main.sessions(WITH_STATE).await?);
-    ids.extend(or_nothing(Management::of(&shared.client, &beside).sessions(WITH_MESSAGES).await)?);
-    let mut found = Vec::new();
-    for id in ids.into_iter().filter(|id| after.is_none_or(|after| id > after)) {
-        if found.len() >= max {
-            break;
+pub(crate) async fn scan(shared: &Shared, entity: &EntityName, query: Query<'_>) -> Result<Scan, Fault> {
+    let way = shared.way_into(entity);
+    match query.part {
+        Part::Active if address::without_dead_letters(entity) != *entity => {
+            let scan = collect(shared, entity, &way, Query { part: Part::DeadLetters, ..query }).await;
+            // Some emulators cannot peek a transfer dead-letter queue. A count of zero also proves it empty.
+            if scan.is_err() && counts::dead_letters(shared, entity, Duration::ZERO).await == Some(0) {
+                return Ok(Scan::default());
+            }
+            scan
         }
-        found.extend(session(shared, entity, &id).await?);
+        Part::Active => collect(shared, entity, &way, query).await,
+        Part::Scheduled => {
+            let way = shared.way(entity);
+            let entry = way.entry(entity);
+            let mut scan = collect(shared, &entry, &way, query).await?;
+            // Scheduled messages lie among the backlog. The count can show that none is left to find.
+            if scan.resume_at.is_some()
+                && query.limit >= SCAN_LIMIT
+                && let Some(counts) = counts::reported(shared, &entry, Duration::ZERO).await
+                && counts.scheduled <= scan.messages.len() as u64
+            {
+                scan.resume_at = None;
+            }
+            Ok(scan)
+        }
+        Part::Parked => {
+            Management::of(&shared.client, entity).exists().await?;
+            let Some(parking) = shared.parking(entity) else { return Ok(Scan::default()) };
+            let mut scan = or_nothing(collect(shared, &parking, &way, query).await)?;
+            scan.messages.sort_by_key(|peeked| (peeked.parked_as, peeked.sequence));
+            Ok(scan)
+        }
+        Part::DeadLetters => dead(shared, entity, &way, query).await,
     }
-    Ok(found)
 }
 
-/// None: it has neither messages nor state, and nobody holds it.
-pub(crate) async fn session(
-    shared: &Arc<Shared>,
-    entity: &EntityName,
-    id: &SessionId,
-) -> Result<Option<SessionInfo>, Fault> {
-    let main = Management::of(&shared.client, entity);
-    let beside = Management::of(&shared.client, &shared.way(entity).parked(entity));
-    let active = async {
-        let mut count = 0;
-        let counted = main.walk(Some(id), SequenceNumber(0), |received| {
-            count += u64::from(received.state == State::Active);
-            true
-        });
-        counted.await?;
-        Ok::<_, Fault>(count)
+async fn dead(shared: &Shared, entity: &EntityName, way: &Way, query: Query<'_>) -> Result<Scan, Fault> {
+    let mut scan = match query.from.0 < OF_PARKED {
+        true => collect(shared, &address::dead_letters(entity), way, query).await?,
+        false => Scan::default(),
     };
-    let parked = async {
-        let (mut count, mut oldest) = (0, None);
-        let counted = beside.walk(Some(id), SequenceNumber(0), |received| {
-            count += 1;
-            oldest = oldest.into_iter().chain([received.enqueued_at]).min();
-            true
-        });
-        or_nothing(counted.await)?;
-        Ok::<_, Fault>((count, oldest))
-    };
-    // Asked side by side: an operator waits for it.
-    let (active, (parked, oldest_parked_at), state) = tokio::try_join!(active, parked, state_of(shared, entity, id))?;
-    let locked = state.is_none();
-    let is_there = active > 0 || parked > 0 || locked || matches!(state, Some(Some(_)));
-    Ok(is_there.then(|| SessionInfo {
-        session: id.clone(),
-        state: state.flatten(),
-        is_state_known: !locked,
-        active,
-        parked,
-        oldest_parked_at,
-        locked,
-    }))
-}
-
-/// State is for who holds the session: it is held for the moment of reading. None: somebody else holds it.
-async fn state_of(
-    shared: &Arc<Shared>,
-    entity: &EntityName,
-    id: &SessionId,
-) -> Result<Option<Option<bytes::Bytes>>, Fault> {
-    let (link, _since) = match shared.named(entity, id, Duration::ZERO).await {
-        Ok(link) => link,
-        Err(fault) if fault.is(condition::SESSION_HELD) => return Ok(None),
-        Err(fault) => return Err(fault),
-    };
-    let state = Management::of_link(&link, entity).state(id).await;
-    link.close().await;
-    match state {
-        Ok(state) => Ok(Some(state)),
-        Err(fault) if fault.is_lock_lost() => Ok(None),
-        Err(fault) => Err(fault),
+    if let Some(parking) = shared.parking(entity).filter(|_| scan.resume_at.is_none()) {
+        let from = SequenceNumber(query.from.0.saturating_sub(OF_PARKED).max(0));
+        let query = Query { from, max: query.max - scan.messages.len(), ..query };
+        let rest = or_nothing(collect(shared, &address::dead_letters(&parking), way, query).await)?;
+        let mark = |number: SequenceNumber| SequenceNumber(number.0.saturating_add(OF_PARKED));
+        scan.messages.extend(rest.messages.into_iter().map(|it| Peeked { sequence: mark(it.sequence), ..it }));
+        scan.resume_at = rest.resume_at.map(mark);
     }
+    Ok(scan)
 }
 
 /// The message without what a broker writes into a dead letter.
@@ -358,7 +197,7 @@ pub(crate) async fn end_dead_letters(
     let beside = beside.into_iter().map(|number| number - OF_PARKED).collect();
     let way = shared.way(entity);
     let entry = (how == Ended::Replayed).then(|| way.entry(entity));
-    let again = |message| way.again(message, Origin::Main);
+    let again = |message| shared.aliased(entity, way.again(message, Origin::Main));
     let own = end_from(shared, entity, own, entry, again).await;
     let own = own.map_err(|fault| fault.about(entity))?;
     let parked = way.parked(entity);
@@ -377,44 +216,41 @@ async fn end_from(
 ) -> Result<u64, Fault> {
     let Some(first) = wanted.first() else { return Ok(0) };
     let place = address::dead_letters(entity);
-    let mut there = BTreeMap::new();
+    let mut there = BTreeSet::new();
     let (first, last) = (*first, *wanted.last().expect("there is a first one"));
-    let look = Management::of(&shared.client, &place);
-    let seen = look.walk(None, SequenceNumber(first), |received| {
+    let seen = Browser::unlocked(shared, &place, None).scan(SequenceNumber(first), 1, usize::MAX, |received| {
         if wanted.contains(&received.sequence.0) {
-            there.insert(received.sequence.0, ());
+            there.insert(received.sequence.0);
         }
-        received.sequence.0 < last
+        received.sequence.0 >= last
     });
     or_nothing(seen.await)?;
     if there.is_empty() {
         return Ok(0);
     }
     let link = Arc::new(Link::open(&shared.client, &address::path(&place), From::Plain).await?);
-    let management = Management::of_link(&link, &place);
     let hand = |arrival: Arrival| Hand { arrival, link: Arc::clone(&link), origin: Origin::Main };
-    let how = shared.client.config.settle;
     let mut aside = Vec::new();
     let mut ended = 0;
     let result = async {
         while !there.is_empty() {
             let Some(arrival) = link.receive(Instant::now() + DEAD_WAIT).await? else { break };
-            if there.remove(&arrival.received.sequence.0).is_none() {
+            if !there.remove(&arrival.received.sequence.0) {
                 aside.push(arrival);
                 continue;
             }
             if let Some(entry) = &entry {
                 let message = again(without_death(arrival.received.message.clone()));
-                link.connection.sender(&address::path(entry)).await?.send(&[message]).await?;
+                shared.put(entry, &[message]).await?;
             }
-            settle::settle(how, &management, None, &hand(arrival), Settlement::Complete).await?;
+            settle::settle(&place, &hand(arrival), Settlement::Complete).await?;
             ended += 1;
         }
         Ok(ended)
     };
     let result = result.await;
     for arrival in aside {
-        if let Err(fault) = settle::settle(how, &management, None, &hand(arrival), Settlement::Release).await {
+        if let Err(fault) = settle::settle(&place, &hand(arrival), Settlement::Release).await {
             debug!(%place, %fault, "a dead letter goes back when its lock has lapsed");
         }
     }

@@ -7,6 +7,7 @@ use sprag_amqp::value::{Array, Map, Value};
 use sprag_core::{
     ids::{EntityName, SequenceNumber, SessionId},
     message::Message,
+    time::Timestamp,
 };
 use sprag_transport::Settlement;
 use tracing::warn;
@@ -14,19 +15,17 @@ use tracing::warn;
 use crate::{
     address,
     connection::{Client, Connection},
-    fault::Fault,
+    fault::{Fault, condition},
     message::{self, Received, State},
     requests::Answer,
 };
 
 /// Messages looked at with one request.
-const PAGE: i32 = 100;
+pub(crate) const PAGE: usize = 100;
 /// Asks for messages that are to be settled.
 const LOCKED: u32 = 1;
-/// Sessions listed with one request.
-const SESSIONS: i32 = 100;
-/// What .NET calls the end of time, in milliseconds since 1970: asks for sessions that have messages.
-pub(crate) const WITH_MESSAGES: i64 = 253_402_300_799_999;
+/// Selects sessions with messages or state. Azure requires exactly this value: .NET's `DateTime.MaxValue`, rounded up.
+pub(crate) const ALL_SESSIONS: i64 = 253_402_300_800_000;
 /// Asks for sessions whose state was ever set.
 pub(crate) const WITH_STATE: i64 = 0;
 
@@ -65,7 +64,19 @@ impl Management {
         }
     }
 
+    /// For a delivery without a session, whose lock outlives its link and connection.
+    pub(crate) fn of_delivery(link: &crate::link::Link, entity: &EntityName) -> Self {
+        match link.end().is_some() || link.connection.is_dead() {
+            true => Self::of(link.connection.client(), entity),
+            false => Self::of_link(link, entity),
+        }
+    }
+
     async fn ask(&self, operation: &str, body: Map) -> Result<Answer, Fault> {
+        self.client.throttle.retry(|| self.ask_once(operation, body.clone())).await
+    }
+
+    async fn ask_once(&self, operation: &str, body: Map) -> Result<Answer, Fault> {
         let connection = match &self.connection {
             Some(connection) => Arc::clone(connection),
             None => self.client.connected().await?,
@@ -80,36 +91,21 @@ impl Management {
         self.client.connected().await?.management(&self.path).await.map(drop)
     }
 
-    /// One page of messages, from a number on. Empty at the end.
-    pub(crate) async fn peek(&self, session: Option<&SessionId>, from: SequenceNumber) -> Result<Vec<Received>, Fault> {
-        self.look(session, from, PAGE).await
-    }
-
-    /// Whether a message is in the entity, in whatever state.
-    pub(crate) async fn is_there(&self, number: SequenceNumber) -> Result<bool, Fault> {
-        Ok(self.look(None, number, 1).await?.iter().any(|received| received.sequence == number))
-    }
-
     /// Whether a session has a message that can be received. The first one is asked for alone: a page brings the bodies of all that are on it.
     pub(crate) async fn has_active(&self, session: &SessionId) -> Result<bool, Fault> {
-        let Some(first) = self.look(Some(session), SequenceNumber(0), 1).await?.pop() else { return Ok(false) };
-        let mut found = first.state == State::Active;
-        if !found {
-            let walked = self.walk(Some(session), SequenceNumber(first.sequence.0.saturating_add(1)), |received| {
-                found = received.state == State::Active;
-                !found
-            });
-            walked.await?;
-        }
-        Ok(found)
+        let Some(first) = self.peek(Some(session), SequenceNumber(0), 1).await?.pop() else { return Ok(false) };
+        let is_active = |received: &Received| received.state == State::Active;
+        Ok(is_active(&first) || self.peek(Some(session), first.next_sequence(), PAGE).await?.iter().any(is_active))
     }
 
-    async fn look(
+    /// Peeks one page. Only an empty page marks the end. With `session`, Azure is reliable only for the lock's holder.
+    pub(crate) async fn peek(
         &self,
         session: Option<&SessionId>,
         from: SequenceNumber,
-        count: i32,
+        count: usize,
     ) -> Result<Vec<Received>, Fault> {
+        let count = count.min(PAGE) as i32;
         let body = map([("from-sequence-number", Value::Long(from.0.max(0))), ("message-count", Value::Int(count))]);
         let answer = self.ask("peek-message", with_session(body, session)).await?;
         let Some(entries) = answer.body.get("messages").and_then(Value::as_items) else { return Ok(Vec::new()) };
@@ -118,36 +114,12 @@ impl Management {
             match Received::read(bytes.clone()) {
                 Ok(received) => Some(received),
                 Err(error) => {
-                    warn!(path = self.path, %error, "a message that was looked at cannot be read and is left out");
+                    warn!(path = self.path, %error, "skipping a peeked message that cannot be decoded");
                     None
                 }
             }
         });
         Ok(read.collect())
-    }
-
-    /// Walks all messages from a number on, page by page, until `look` has had enough.
-    pub(crate) async fn walk(
-        &self,
-        session: Option<&SessionId>,
-        from: SequenceNumber,
-        mut look: impl FnMut(Received) -> bool + Send,
-    ) -> Result<(), Fault> {
-        let mut from = from;
-        loop {
-            let page = self.peek(session, from).await?;
-            let Some(last) = page.iter().map(|received| received.sequence).max() else { return Ok(()) };
-            for received in page {
-                if !look(received) {
-                    return Ok(());
-                }
-            }
-            match last.0.checked_add(1) {
-                Some(next) if next > from.0 => from = SequenceNumber(next),
-                // A broker that numbers down would be walked for ever.
-                _ => return Ok(()),
-            }
-        }
     }
 
     /// Deferred messages, each with its lock.
@@ -190,7 +162,7 @@ impl Management {
             true => Ok(numbers),
             // They are scheduled: not an error that would make somebody send them again.
             false => {
-                warn!(path = self.path, "the broker does not tell the numbers of scheduled messages");
+                warn!(path = self.path, "the broker returned no sequence numbers for scheduled messages");
                 Ok(Vec::new())
             }
         }
@@ -200,12 +172,16 @@ impl Management {
         self.ask("cancel-scheduled-message", map([("sequence-numbers", Array::longs([number.0]))])).await.map(drop)
     }
 
-    pub(crate) async fn renew(&self, lock: [u8; 16]) -> Result<(), Fault> {
-        self.ask("renew-lock", map([("lock-tokens", Array::uuids([lock]))])).await.map(drop)
+    /// Returns the lock's new expiry by the broker's clock.
+    pub(crate) async fn renew(&self, lock: [u8; 16]) -> Result<Option<Timestamp>, Fault> {
+        let answer = self.ask("renew-lock", map([("lock-tokens", Array::uuids([lock]))])).await?;
+        let expirations = answer.body.get("expirations").and_then(Value::as_items).unwrap_or_default();
+        Ok(expirations.first().and_then(Value::as_i64).map(Timestamp))
     }
 
-    pub(crate) async fn renew_session(&self, session: &SessionId) -> Result<(), Fault> {
-        self.ask("renew-session-lock", with_session(Map::new(), Some(session))).await.map(drop)
+    pub(crate) async fn renew_session(&self, session: &SessionId) -> Result<Option<Timestamp>, Fault> {
+        let answer = self.ask("renew-session-lock", with_session(Map::new(), Some(session))).await?;
+        Ok(answer.body.get("expiration").and_then(Value::as_i64).map(Timestamp))
     }
 
     /// Null and no bytes are both no state (P32).
@@ -221,25 +197,17 @@ impl Management {
         self.ask("set-session-state", with_session(body, Some(session))).await.map(drop)
     }
 
-    /// Sessions that have messages ([`WITH_MESSAGES`]) or a state that was set since a time.
-    pub(crate) async fn sessions(&self, since: i64) -> Result<Vec<SessionId>, Fault> {
-        let mut found = Vec::new();
-        let mut skip = 0;
-        loop {
-            let body = map([
-                ("last-updated-time", Value::Timestamp(since)),
-                ("skip", Value::Int(skip)),
-                ("top", Value::Int(SESSIONS)),
-            ]);
-            let answer = self.ask("get-message-sessions", body).await?;
-            let ids = answer.body.get("sessions-ids").and_then(Value::as_items).unwrap_or_default();
-            if ids.is_empty() {
-                return Ok(found);
-            }
-            found.extend(ids.iter().filter_map(Value::as_str).map(SessionId::from));
-            let next = answer.body.get("skip").and_then(Value::as_i64).and_then(|skip| i32::try_from(skip).ok());
-            skip = next.filter(|next| *next > skip).unwrap_or(skip + i32::try_from(ids.len()).unwrap_or(SESSIONS));
-        }
+    /// Lists one page of [`ALL_SESSIONS`], or of those whose state was set since a time.
+    pub(crate) async fn sessions(&self, since: i64, skip: usize, count: usize) -> Result<Vec<SessionId>, Fault> {
+        let int = |number: usize| Value::Int(i32::try_from(number).unwrap_or(i32::MAX));
+        let body = map([("last-updated-time", Value::Timestamp(since)), ("skip", int(skip)), ("top", int(count))]);
+        let answer = match self.ask("get-message-sessions", body).await {
+            // The SDKs also read this as an empty page.
+            Err(fault) if fault.is(condition::MESSAGE_NOT_FOUND) => return Ok(Vec::new()),
+            answer => answer?,
+        };
+        let ids = answer.body.get("sessions-ids").and_then(Value::as_items).unwrap_or_default();
+        Ok(ids.iter().filter_map(Value::as_str).map(SessionId::from).collect())
     }
 
     /// Settles deliveries, all in the same way.
@@ -252,6 +220,7 @@ impl Management {
         let status = match settlement {
             Settlement::Complete => "completed",
             Settlement::Abandon => "abandoned",
+            // Not in Azure's reference. Only the `azservicebus` client sends it, as it cannot release on a link.
             Settlement::Release => "unlocked",
             Settlement::DeadLetter { .. } => "suspended",
         };

@@ -1,10 +1,14 @@
 //! The messages of a session that are parked: copies on the queue beside, or on the subscription `Deferred` of NimBus's (P16 to P21).
 //!
-//! The queue has sessions, no time to live and the largest delivery limit. A look peeks first, so that a session without parked messages costs
-//! one request and locks nothing; then it takes the session there and one copy, and further ones only as far as the lowest parking number is
-//! behind them. Further looks are only at what has come since. What is not wanted goes back by closing, never by abandoning (P19).
+//! A drain locks the session there and receives, and only an empty receive means that nothing is parked. Peeking, which
+//! can miss messages on Azure, only looks ahead for copies that are out of order. Unprocessed copies are released by
+//! closing the link, which does not increment their delivery count.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use sprag_core::{
     ids::{EntityName, SequenceNumber, SessionId},
@@ -17,8 +21,9 @@ use tracing::debug;
 use crate::{
     fault::{Fault, condition},
     link::{Arrival, Link},
-    management::Management,
+    management::{Management, PAGE},
     message::{Received, State},
+    session::ROUND_TRIPS,
     settle::{self, Hand, Hands},
     transport::Shared,
     way::Way,
@@ -42,23 +47,59 @@ pub(crate) struct ParkedSide {
 struct Held {
     link: Arc<Link>,
     management: Management,
-    order: Order,
-    /// Taken on the way to a copy with a lower number.
-    aside: VecDeque<Arrival>,
+    /// Copies that were peeked or received, and not yet returned.
+    upcoming: BTreeSet<Position>,
+    /// Copies that arrived before one with a lower parking number.
+    early: BTreeMap<Position, Arrival>,
+    peek_from: SequenceNumber,
+    peeked_all: bool,
 }
 
-/// What is known of the copies that are to come.
-#[derive(Default)]
-struct Order {
-    /// By [`place`], the last one first.
-    numbers: Vec<u32>,
-    /// What has come since has numbers of the broker's from here on: a dead letter that went back, say.
-    from: i64,
-}
+/// The parking number, then the sequence number. A copy without a parking number comes last.
+type Position = (u32, SequenceNumber);
 
-/// By parking number. Whether a copy is ours its seal says to whoever reads it; here its word is taken as it stands, and one that says none comes last.
-fn place(received: &Received) -> u32 {
-    received.parked_as().unwrap_or(u32::MAX)
+impl Held {
+    fn track(&mut self, received: &Received) -> Position {
+        let position = (received.parked_as().unwrap_or(u32::MAX), received.sequence);
+        self.peek_from = self.peek_from.max(received.next_sequence());
+        if received.state == State::Active {
+            self.upcoming.insert(position);
+        }
+        position
+    }
+
+    /// Peeks until a page of copies is known, so the cost of starting a drain does not depend on its length.
+    async fn look_ahead(&mut self) -> Result<(), Fault> {
+        self.peeked_all &= !self.upcoming.is_empty();
+        while !self.peeked_all && self.upcoming.len() < PAGE {
+            let from = self.peek_from;
+            for received in self.management.peek(self.link.session(), from, PAGE).await? {
+                self.track(&received);
+            }
+            self.peeked_all = self.peek_from == from;
+        }
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Found, Fault> {
+        self.look_ahead().await?;
+        loop {
+            if let Some(arrival) = self.upcoming.first().and_then(|first| self.early.remove(first)) {
+                self.upcoming.pop_first();
+                return Ok(Found::Copy(Box::new(arrival), Arc::clone(&self.link)));
+            }
+            // The credit stays open after an empty result, so a caller that expects more can wait and ask again.
+            let (wait, otherwise) = match self.upcoming.is_empty() {
+                true => (self.link.connection.round_trip() * ROUND_TRIPS, Found::Nothing),
+                false => (COPY_WAIT, Found::Elsewhere),
+            };
+            let Some(arrival) = self.link.receive(Instant::now() + wait).await? else { return Ok(otherwise) };
+            let position = self.track(&arrival.received);
+            // A delivered message counts whatever its state annotation says.
+            self.upcoming.insert(position);
+            self.early.insert(position, arrival);
+        }
+    }
 }
 
 /// What a look has found.
@@ -91,7 +132,10 @@ impl ParkedSide {
                 Ok(Parked::Copy(settle::delivery(*arrival, lock, Origin::Parked, &settings)))
             }
             Ok(Found::Nothing) => Ok(Parked::Empty { certain: false }),
-            Ok(Found::Elsewhere) => Ok(Parked::Busy),
+            Ok(Found::Elsewhere) => {
+                *held = None;
+                Ok(Parked::Busy)
+            }
             Err(fault) if fault.is(condition::SESSION_HELD) => Ok(Parked::Busy),
             Err(fault) => {
                 *held = None;
@@ -104,57 +148,22 @@ impl ParkedSide {
         if held.as_ref().is_some_and(|held| held.link.end().is_some()) {
             *held = None;
         }
-        // Taken out of it meanwhile: whoever stops waiting here makes the next look a whole one.
-        let known = held.as_mut().map(|side| std::mem::take(&mut side.order)).unwrap_or_default();
-        let order = self.look(known).await?;
-        if order.numbers.is_empty() {
-            return Ok(Found::Nothing);
-        }
         let side = match held {
             Some(side) => side,
             None => {
                 let (link, _since) = self.shared.named(&self.entity, &self.id, BUSY_AFTER).await?;
                 let management = Management::of_link(&link, &self.entity);
-                held.insert(Held { link: Arc::new(link), management, order: Order::default(), aside: VecDeque::new() })
+                held.insert(Held {
+                    link: self.shared.held.register(&self.entity, &self.id, link),
+                    management,
+                    upcoming: BTreeSet::new(),
+                    early: BTreeMap::new(),
+                    peek_from: SequenceNumber(0),
+                    peeked_all: false,
+                })
             }
         };
-        side.order = order;
-        let next = side.order.numbers.pop();
-        let is_next = |arrival: &Arrival| Some(place(&arrival.received)) == next;
-        if let Some(at) = side.aside.iter().position(is_next) {
-            let arrival = side.aside.remove(at).expect("it was just found");
-            return Ok(Found::Copy(Box::new(arrival), Arc::clone(&side.link)));
-        }
-        let until = Instant::now() + COPY_WAIT;
-        while let Some(arrival) = side.link.receive(until).await? {
-            if is_next(&arrival) {
-                return Ok(Found::Copy(Box::new(arrival), Arc::clone(&side.link)));
-            }
-            side.aside.push_back(arrival);
-        }
-        // What was seen is not true any more.
-        side.order = Order::default();
-        Ok(Found::Elsewhere)
-    }
-
-    /// What is there, looked at only as far as it is not known. When nothing is known to be left, all of it is looked at again.
-    async fn look(&self, known: Order) -> Result<Order, Fault> {
-        let mut order = if known.numbers.is_empty() { Order::default() } else { known };
-        let before = order.numbers.len();
-        let all = Management::of(&self.shared.client, &self.entity);
-        all.walk(Some(&self.id), SequenceNumber(order.from), |received| {
-            order.from = order.from.max(received.sequence.0.saturating_add(1));
-            // What is scheduled or deferred there nobody of us has put there, and it does not come.
-            if received.state == State::Active {
-                order.numbers.push(place(&received));
-            }
-            true
-        })
-        .await?;
-        if order.numbers.len() > before {
-            order.numbers.sort_unstable_by(|one, other| other.cmp(one));
-        }
-        Ok(order)
+        side.next().await
     }
 
     /// Sends a copy with what it says under the hosts' seal (P31).
@@ -176,12 +185,12 @@ impl ParkedSide {
             return Ok(());
         }
         let held = self.held.lock().await;
-        let Some(side) = held.as_ref().filter(|side| Arc::ptr_eq(&side.link, &hand.link)) else {
+        if !held.as_ref().is_some_and(|side| Arc::ptr_eq(&side.link, &hand.link)) {
             hands.take(lock);
             return Err(Error::LockLost);
-        };
-        let how = self.shared.client.config.settle;
-        let result = settle::settle(how, &side.management, Some(&self.id), hand, settlement).await;
+        }
+        drop(held);
+        let result = settle::settle(&self.entity, hand, settlement).await;
         if result.as_ref().is_ok() || result.as_ref().is_err_and(Fault::is_lock_lost) {
             hands.take(lock);
         }
@@ -191,13 +200,13 @@ impl ParkedSide {
     pub(crate) async fn renew(&self) -> Result<(), Error> {
         let held = self.held.lock().await;
         let Some(side) = held.as_ref() else { return Ok(()) };
-        side.management.renew_session(&self.id).await.map_err(|fault| fault.about(&self.entity))
+        side.management.renew_session(&self.id).await.map(drop).map_err(|fault| fault.about(&self.entity))
     }
 
     /// Gives back what is held, uncounted as far as the broker lets.
     pub(crate) async fn close(&self) {
         if let Some(side) = self.held.lock().await.take() {
-            debug!(session = %self.id, aside = side.aside.len(), "parked messages are given back");
+            debug!(session = %self.id, early = side.early.len(), "releasing parked messages");
             side.link.close().await;
         }
     }

@@ -20,12 +20,10 @@ use tracing::debug;
 
 use crate::{
     address,
-    config::Settle,
     fault::{Fault, condition},
     link::{Arrival, From, Link},
     management::Management,
     settle::{self, Hand, Hands},
-    together::{self, Completion},
     transport::Shared,
 };
 
@@ -74,23 +72,20 @@ async fn watch(shared: Weak<Shared>, source: EntityName, link: Arc<Link>) {
         let Some(shared) = shared.upgrade() else { return };
         let Some(unwanted) = shared.plain.unwanted(&source, &link, arrived) else { return };
         for arrival in unwanted {
-            give_back(&shared, &source, &link, arrival).await;
+            give_back(&source, &link, arrival).await;
         }
     }
 }
 
-async fn give_back(shared: &Arc<Shared>, source: &EntityName, link: &Arc<Link>, arrival: Arrival) {
+async fn give_back(source: &EntityName, link: &Arc<Link>, arrival: Arrival) {
     let hand = Hand { arrival, link: Arc::clone(link), origin: Origin::Main };
-    let management = Management::of_link(link, source);
-    let how = shared.client.config.settle;
-    if let Err(fault) = settle::settle(how, &management, None, &hand, Settlement::Release).await {
+    if let Err(fault) = settle::settle(source, &hand, Settlement::Release).await {
         debug!(%source, %fault, "a message that nobody took comes again when its lock has lapsed");
     }
 }
 
 /// Gives back what was received for a caller that does not wait any more.
 struct Got {
-    shared: Arc<Shared>,
     source: EntityName,
     link: Arc<Link>,
     arrivals: Vec<Arrival>,
@@ -99,8 +94,8 @@ struct Got {
 impl Drop for Got {
     fn drop(&mut self) {
         for arrival in std::mem::take(&mut self.arrivals) {
-            let (shared, source, link) = (Arc::clone(&self.shared), self.source.clone(), Arc::clone(&self.link));
-            tokio::spawn(async move { give_back(&shared, &source, &link, arrival).await });
+            let (source, link) = (self.source.clone(), Arc::clone(&self.link));
+            tokio::spawn(async move { give_back(&source, &link, arrival).await });
         }
     }
 }
@@ -182,7 +177,7 @@ pub(crate) async fn receive(
         }
     };
     let link = Arc::clone(&loan.link);
-    let mut got = Got { shared: Arc::clone(shared), source: source.clone(), link, arrivals: vec![first] };
+    let mut got = Got { source: source.clone(), link, arrivals: vec![first] };
     while got.arrivals.len() < max {
         match loan.link.receive(Instant::now() + NEXT).await {
             Ok(Some(next)) => got.arrivals.push(next),
@@ -212,13 +207,13 @@ pub(crate) async fn renew(shared: &Arc<Shared>, source: &EntityName, lock: LockT
     let hands = shared.plain.hands(source);
     let Some(hand) = hands.get(lock) else { return Err(Error::LockLost) };
     let asked = Instant::now();
-    let management = Management::of(&shared.client, source);
-    if let Err(fault) = management.renew(hand.arrival.lock).await {
+    let expiry = Management::of_delivery(&hand.link, source).renew(hand.arrival.lock).await.map_err(|fault| {
         if fault.is_lock_lost() {
             hands.take(lock);
         }
-        return Err(fault.about(source));
-    }
+        fault.about(source)
+    })?;
+    shared.check_lock_duration(source, asked, expiry);
     hands.renewed(lock, asked);
     Ok(shared.settings(source, false).lock_duration.saturating_sub(asked.elapsed()))
 }
@@ -231,19 +226,7 @@ pub(crate) async fn settle(
 ) -> Result<(), Error> {
     let hands = shared.plain.hands(source);
     let Some(hand) = hands.get(lock) else { return Err(Error::LockLost) };
-    // The lock is the entity's, not the connection's: it can be settled over another one.
-    let how = shared.client.config.settle;
-    let result = if settlement == Settlement::Complete && how == Settle::Management {
-        let completion = Completion {
-            lock: hand.arrival.lock,
-            sequence: hand.arrival.received.sequence,
-            holds_until: hand.arrival.at + shared.settings(source, false).lock_duration,
-        };
-        together::complete(shared, source, completion).await
-    } else {
-        let management = Management::of(&shared.client, source);
-        settle::settle(how, &management, None, &hand, settlement).await
-    };
+    let result = settle::settle(source, &hand, settlement).await;
     let over = match &result {
         Ok(()) => true,
         Err(fault) => fault.is_lock_lost() || fault.is(condition::MESSAGE_NOT_FOUND),

@@ -29,7 +29,11 @@ use sprag_amqp::{
 use tokio::sync::{mpsc, oneshot};
 use tracing::debug;
 
-use crate::{connection::Connection, fault::Fault, token::Token};
+use crate::{
+    connection::Connection,
+    fault::{Fault, condition},
+    token::Token,
+};
 
 /// Answers that the broker may have under way.
 const CREDIT: u32 = 100;
@@ -148,7 +152,10 @@ impl Requests {
             .insert("name", audience)
             .insert("expiration", SimpleValue::Timestamp(token.expires_at.0.into()));
         match self.exchange(properties.build(), &Value::String(token.text.clone())).await {
-            Err(Fault::Broker { text, .. }) => Err(Fault::Unauthorized(text)),
+            // Azure also reports a missing entity here, with status 404.
+            Err(Fault::Broker { condition, text }) if condition == condition::UNAUTHORIZED => {
+                Err(Fault::Unauthorized(text))
+            }
             other => other.map(drop),
         }
     }
@@ -173,12 +180,13 @@ impl Requests {
         let answer = tokio::time::timeout(self.limit, exchange).await.map_err(|_| Fault::Timeout(self.limit))??;
         match answer.status {
             200..300 => Ok(answer),
+            401 => Err(Fault::Broker { condition: condition::UNAUTHORIZED.to_owned(), text: answer.text }),
             status => {
                 let condition = answer.condition.unwrap_or_else(|| match status {
-                    401 => "amqp:unauthorized-access".to_owned(),
-                    404 => crate::fault::condition::NOT_FOUND.to_owned(),
-                    410 => crate::fault::condition::MESSAGE_LOCK_LOST.to_owned(),
-                    503 => "com.microsoft:server-busy".to_owned(),
+                    403 => condition::UNAUTHORIZED.to_owned(),
+                    404 => condition::NOT_FOUND.to_owned(),
+                    410 => condition::MESSAGE_LOCK_LOST.to_owned(),
+                    429 | 503 => condition::SERVER_BUSY.to_owned(),
                     status => format!("status {status}"),
                 });
                 Err(Fault::Broker { condition, text: answer.text })

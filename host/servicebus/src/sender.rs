@@ -1,14 +1,16 @@
 //! A link on which messages are sent.
 //!
-//! Everything goes as a batch, one message too: the message-format of Service Bus in which each data section is one encoded message. So the
-//! bytes of a message are ours, whatever types it has, and all of a batch is taken or none.
+//! Several messages go as a batch, in which each data section is one encoded message; the broker takes all or none.
+//! A single message goes in the standard format, because a batch is limited to 1 MB even where a message is not.
 
 use std::{sync::Arc, time::Duration};
 
 use fe2o3_amqp::Sendable;
 use fe2o3_amqp_types::messaging::{
-    Batch, Data, Message as AmqpMessage, MessageAnnotations, MessageId, Outcome, Properties,
+    Batch, Body, Data, Message as AmqpMessage, MessageAnnotations, MessageId, Outcome, Properties,
+    message::__private::Deserializable,
 };
+use fe2o3_amqp_types::primitives::LazyValue;
 use sprag_amqp::message::BATCH_FORMAT;
 use sprag_core::message::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -24,7 +26,7 @@ pub(crate) struct Sender {
 }
 
 struct Job {
-    batch: AmqpMessage<Batch<Data>>,
+    transfer: Sendable<Body<LazyValue>>,
     done: oneshot::Sender<Result<(), Fault>>,
 }
 
@@ -56,7 +58,7 @@ impl Sender {
     pub(crate) async fn send(&self, messages: &[Message]) -> Result<(), Fault> {
         let gone = || Fault::Gone("the link for sending is closed".to_owned());
         let (done, outcome) = oneshot::channel();
-        let job = Job { batch: batch(messages), done };
+        let job = Job { transfer: transfer(messages), done };
         let sent = async {
             self.jobs.send(job).await.map_err(|_| gone())?;
             outcome.await.map_err(|_| gone())?
@@ -65,8 +67,21 @@ impl Sender {
     }
 }
 
+fn transfer(messages: &[Message]) -> Sendable<Body<LazyValue>> {
+    // The AMQP library alters a message that has no body or has a footer. A batch carries those unchanged.
+    if let [single] = messages
+        && let Ok(Deserializable(decoded)) =
+            serde_amqp::from_slice::<Deserializable<AmqpMessage<Body<LazyValue>>>>(&message::encode(single))
+        && !decoded.body.is_empty()
+        && decoded.footer.is_none()
+    {
+        return Sendable::builder().message(decoded).build();
+    }
+    Sendable::builder().message(batch(messages)).message_format(BATCH_FORMAT).build()
+}
+
 /// The envelope has the id, the session and the key of the first one, as the SDKs write it: partitions are chosen by it.
-fn batch(messages: &[Message]) -> AmqpMessage<Batch<Data>> {
+fn batch(messages: &[Message]) -> AmqpMessage<Body<LazyValue>> {
     let sections: Vec<_> = messages.iter().map(|one| Data(message::encode(one).into())).collect();
     let mut properties = Properties::new();
     let mut annotations = MessageAnnotations::builder();
@@ -81,7 +96,7 @@ fn batch(messages: &[Message]) -> AmqpMessage<Batch<Data>> {
     AmqpMessage::builder()
         .message_annotations(Some(annotations.build()))
         .properties(Some(properties))
-        .body(Batch::new(sections))
+        .body(Body::Data(Batch::new(sections)))
         .build()
 }
 
@@ -95,9 +110,8 @@ async fn write(mut sender: fe2o3_amqp::Sender, mut queue: mpsc::Receiver<Job>) {
                 return;
             }
         };
-        let Some(Job { batch, done }) = job else { break };
-        let sendable = Sendable::builder().message(batch).message_format(BATCH_FORMAT).build();
-        match sender.send_batchable(sendable).await {
+        let Some(Job { transfer, done }) = job else { break };
+        match sender.send_batchable(transfer).await {
             Ok(outcome) => {
                 tokio::spawn(async move {
                     // Who does not wait any more does not hear of it.

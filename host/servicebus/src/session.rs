@@ -44,7 +44,7 @@ pub(crate) struct HeldSession {
 /// While a session is held back after its release, its lock is renewed when this part of it is left.
 const RENEW_AT: u32 = 3;
 /// A message that is there comes within so many round trips; else the broker is asked whether it is.
-const ROUND_TRIPS: u32 = 2;
+pub(crate) const ROUND_TRIPS: u32 = 2;
 /// One that the broker shows comes within this time. What has expired it may show and never hand over.
 pub(crate) const SEEN: Duration = Duration::from_secs(1);
 
@@ -53,6 +53,7 @@ impl HeldSession {
     pub(crate) fn new(shared: Arc<Shared>, source: EntityName, id: SessionId, link: Link, since: Instant) -> Self {
         let settings = shared.settings(&source, true);
         let management = Management::of_link(&link, &source);
+        let link = shared.held.register(&source, &id, link);
         Self {
             lock: shared.locks.next(),
             parked: ParkedSide::new(Arc::clone(&shared), source.clone(), id.clone()),
@@ -62,7 +63,7 @@ impl HeldSession {
             source,
             settings,
             id,
-            link: Arc::new(link),
+            link,
             management,
             hands: Hands::default(),
             changed: Notify::new(),
@@ -98,7 +99,8 @@ impl HeldSession {
 
     async fn renew_main(&self) -> Result<(), Error> {
         let asked = Instant::now();
-        self.management.renew_session(&self.id).await.map_err(|fault| self.failed(fault))?;
+        let expiry = self.management.renew_session(&self.id).await.map_err(|fault| self.failed(fault))?;
+        self.shared.check_lock_duration(&self.source, asked, expiry);
         let mut until = self.until.lock();
         *until = (asked + self.settings.lock_duration).max(*until);
         Ok(())
@@ -200,8 +202,7 @@ impl Session for HeldSession {
             return self.parked.settle(&self.hands, lock, &hand, settlement).await;
         }
         self.check()?;
-        let how = self.shared.client.config.settle;
-        let result = settle::settle(how, &self.management, Some(&self.id), &hand, settlement).await;
+        let result = settle::settle(&self.source, &hand, settlement).await;
         match &result {
             Ok(()) => {}
             Err(fault) if fault.is(crate::fault::condition::MESSAGE_LOCK_LOST) => {}
@@ -219,8 +220,7 @@ impl Session for HeldSession {
         // What came for nobody goes back uncounted.
         for arrival in self.link.left_over() {
             let hand = Hand { arrival, link: Arc::clone(&self.link), origin: Origin::Main };
-            let how = self.shared.client.config.settle;
-            let back = settle::settle(how, &self.management, Some(&self.id), &hand, Settlement::Release).await;
+            let back = settle::settle(&self.source, &hand, Settlement::Release).await;
             if let Err(fault) = back {
                 debug!(session = %self.id, %fault, "a message that nobody took goes back with its session");
             }

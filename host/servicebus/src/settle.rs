@@ -4,13 +4,13 @@ use std::{
     collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
 use parking_lot::Mutex;
 use sprag_core::{
-    ids::SessionId,
+    ids::EntityName,
     message::{Delivery, LockToken, Origin},
 };
 use sprag_transport::Settlement;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::{
     config::{EntitySettings, Settle},
-    fault::Fault,
+    fault::{Fault, condition},
     link::{Arrival, Link},
     management::Management,
 };
@@ -96,26 +96,37 @@ pub(crate) fn delivery(arrival: Arrival, lock: LockToken, origin: Origin, settin
     }
 }
 
-/// Whether the broker knows the word for giving a message back uncounted. Azure's documents name three outcomes only, so it is found out.
-static KNOWS_UNLOCKED: AtomicBool = AtomicBool::new(true);
+/// Settles a delivery of `entity` and waits for the broker's confirmation.
+pub(crate) async fn settle(entity: &EntityName, hand: &Hand, settlement: Settlement) -> Result<(), Fault> {
+    let result = dispose(entity, hand, settlement).await;
+    hand.link.connection.client().changes.fetch_add(1, Relaxed);
+    result
+}
 
-/// Settles what is in hand. `session` is the one that holds it.
-pub(crate) async fn settle(
-    how: Settle,
-    management: &Management,
-    session: Option<&SessionId>,
-    hand: &Hand,
-    settlement: Settlement,
-) -> Result<(), Fault> {
-    let by_link = how == Settle::Link || (settlement == Settlement::Release && !KNOWS_UNLOCKED.load(Relaxed));
-    if by_link {
-        return hand.link.settle(hand.arrival.info.clone(), settlement).await;
-    }
-    match management.settle(session, [hand.arrival.lock], &settlement).await {
-        Err(fault) if settlement == Settlement::Release && fault.is("com.microsoft:argument-error") => {
-            KNOWS_UNLOCKED.store(false, Relaxed);
-            hand.link.settle(hand.arrival.info.clone(), settlement).await
+async fn dispose(entity: &EntityName, Hand { arrival, link, .. }: &Hand, settlement: Settlement) -> Result<(), Fault> {
+    let client = link.connection.client();
+    let is_release = settlement == Settlement::Release;
+    if is_release || client.config.settle == Settle::Link {
+        match link.settle(arrival.info.clone(), settlement.clone()).await {
+            // The rejection ends the delivery on the link, but its lock is still valid.
+            Err(fault) if fault.is(condition::SERVER_BUSY) => {
+                let delay = client.throttle.record(0);
+                if is_release {
+                    return Err(fault);
+                }
+                tokio::time::sleep(delay).await;
+            }
+            // A session's lock ends with its link. A message's lock does not.
+            Err(fault)
+                if !is_release
+                    && link.session().is_none()
+                    && (link.end().is_some() || matches!(fault, Fault::Gone(_))) => {}
+            result => return result,
         }
-        result => result,
     }
+    let management = match link.session() {
+        Some(_) => Management::of_link(link, entity),
+        None => Management::of_delivery(link, entity),
+    };
+    management.settle(link.session(), [arrival.lock], &settlement).await
 }

@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
+use sprag_http::connect::Wire;
 use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
@@ -76,7 +76,7 @@ impl Tls {
         Ok(TlsConnector::from(Arc::new(config)))
     }
 
-    pub(crate) async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn connect<S: Wire>(&self, host: &str, stream: S) -> io::Result<TlsStream<S>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         self.reload().await?.connect(name, stream).await.map_err(|error| match advice(&error) {
             Some(advice) => io::Error::other(format!("{error}: {advice}")),

@@ -1,7 +1,7 @@
 //! The transport.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, HashSet, VecDeque},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -10,26 +10,31 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
-    message::{Delivery, LockToken, Message},
+    message::{Body, Delivery, LockToken, Message, MessageType},
+    time::Timestamp,
 };
 use sprag_transport::{
-    EntityInfo, EntitySettings as Settings, Error, Part, Peeked, Place, Session, SessionInfo, Settlement, Transport,
+    Depth, EntityInfo, EntitySettings as Settings, Error, Metered, Part, Peeked, Place, SCAN_LIMIT, Scan, Session,
+    SessionInfo, SessionPage, Settlement, Transport,
 };
 use tokio::time::Instant;
 
 use crate::{
     BuildError, address,
+    browser::HeldLinks,
+    clock,
     config::{Config, EntitySettings},
     connection::Client,
+    counts::{self, CountCache},
     fault::{Fault, condition},
     link::{From, Link},
-    listing,
-    management::Management,
-    message::{State, is_simple},
+    listing::{self, Query},
+    management::{Management, PAGE},
+    message::{alias, is_simple},
     plain::{self, Plain},
     session::HeldSession,
+    session_listing,
     settle::Locks,
-    together::Together,
     way::Way,
 };
 
@@ -41,6 +46,8 @@ const ASKED_FOR: u32 = 4;
 const KNOWN_WITHIN: u32 = 8;
 /// Scheduled messages of our own whose numbers are remembered. One that is forgotten is looked for.
 const REMEMBERED: usize = 10_000;
+/// Clock differences up to this are not reported.
+const CLOCK_SKEW: Duration = Duration::from_secs(3);
 
 /// Azure Service Bus as a transport. Cheap to clone.
 #[derive(Clone)]
@@ -55,15 +62,15 @@ pub struct Counts {
     pub connections: usize,
     /// To entities, since the beginning.
     pub requests: u64,
-    /// Of these, for completions of entities without sessions. Those that wait together share one.
-    pub completion_requests: u64,
 }
 
 pub(crate) struct Shared {
     pub(crate) client: Arc<Client>,
     pub(crate) locks: Locks,
     pub(crate) plain: Plain,
-    pub(crate) together: Together,
+    pub(crate) held: HeldLinks,
+    pub(crate) counts: CountCache,
+    warnings: Mutex<HashSet<(EntityName, String)>>,
     scheduled: Mutex<Remembered>,
 }
 
@@ -95,7 +102,9 @@ impl ServiceBus {
             client: Arc::new(Client::new(config)?),
             locks: Locks::default(),
             plain: Plain::default(),
-            together: Together::default(),
+            held: HeldLinks::default(),
+            counts: CountCache::default(),
+            warnings: Mutex::default(),
             scheduled: Mutex::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
@@ -106,7 +115,6 @@ impl ServiceBus {
         Counts {
             connections: self.shared.client.connections().await,
             requests: self.shared.client.requests.load(Relaxed),
-            completion_requests: self.shared.together.requests(),
         }
     }
 
@@ -117,7 +125,8 @@ impl ServiceBus {
         // The lock began when the broker granted, at some time since we asked. After a long wait it is renewed, to know.
         if since.elapsed() > self.shared.settings(source, true).lock_duration / KNOWN_WITHIN {
             since = Instant::now();
-            Management::of_link(&link, source).renew_session(&id).await?;
+            let expiry = Management::of_link(&link, source).renew_session(&id).await?;
+            self.shared.check_lock_duration(source, since, expiry);
         }
         let session = HeldSession::new(Arc::clone(&self.shared), source.clone(), id, link, since);
         Ok(Arc::new(session))
@@ -129,6 +138,36 @@ impl Shared {
     pub(crate) fn settings(&self, entity: &EntityName, requires_session: bool) -> EntitySettings {
         let known = self.client.config.entities.iter().find(|known| known.name == *entity);
         known.cloned().unwrap_or_else(|| EntitySettings { requires_session, ..EntitySettings::plain(entity.clone()) })
+    }
+
+    /// The entity that holds the parked messages of `source`. A source without sessions has none.
+    pub(crate) fn parking(&self, source: &EntityName) -> Option<EntityName> {
+        self.settings(source, true).requires_session.then(|| self.way(source).parked(source))
+    }
+
+    pub(crate) fn warn_once(&self, entity: &EntityName, text: &str) {
+        if self.warnings.lock().insert((entity.clone(), text.to_owned())) {
+            tracing::warn!(%entity, "{text}");
+        }
+    }
+
+    /// Compares a renewed lock with the configuration, which nothing else checks without the Manage permission.
+    pub(crate) fn check_lock_duration(&self, entity: &EntityName, asked: Instant, expiry: Option<Timestamp>) {
+        let Some(expiry) = expiry else { return };
+        let configured = self.settings(entity, false).lock_duration;
+        if expiry.since(clock::now()) + asked.elapsed() + CLOCK_SKEW < configured {
+            let text = "the broker's locks expire earlier than `lock_duration` says; set it to the entity's lock \
+                        duration, or correct this machine's clock";
+            self.warn_once(entity, text);
+        }
+    }
+
+    /// Gives the message an [`alias`] if it goes to a source queue. Other consumers would not restore the id.
+    pub(crate) fn aliased(&self, entity: &EntityName, mut message: Message) -> Message {
+        if self.way(entity) == Way::Own && self.client.config.entities.iter().any(|source| source.name == *entity) {
+            alias::assign(&mut message, &self.client);
+        }
+        message
     }
 
     pub(crate) fn way(&self, entity: &EntityName) -> Way {
@@ -172,41 +211,19 @@ impl Shared {
 
     /// As they stand, to where they are sent.
     pub(crate) async fn put(&self, entry: &EntityName, messages: &[Message]) -> Result<(), Fault> {
-        let connection = self.client.connected().await?;
-        connection.sender(&address::path(entry)).await?.send(messages).await
+        let path = address::path(entry);
+        let send = || async { self.client.connected().await?.sender(&path).await?.send(messages).await };
+        self.client.throttle.retry(send).await?;
+        self.client.changes.fetch_add(1, Relaxed);
+        Ok(())
     }
 
     async fn schedule(&self, entity: &EntityName, messages: &[Message]) -> Result<Vec<SequenceNumber>, Error> {
         let way = self.way(entity);
         let entry = Management::of(&self.client, &way.entry(entity));
         let numbers = entry.schedule(&way.addressed(messages)).await.map_err(|fault| fault.about(entity))?;
-        let mut remembered = self.scheduled.lock();
-        for (message, number) in messages.iter().zip(&numbers) {
-            if let Some(id) = &message.message_id {
-                remembered.put(entity, id, *number);
-            }
-        }
+        self.client.changes.fetch_add(1, Relaxed);
         Ok(numbers)
-    }
-
-    /// Whether a message of this id is in its session already.
-    async fn is_there(&self, source: &EntityName, message: &Message) -> Result<bool, Fault> {
-        let (Some(id), Some(session)) = (&message.message_id, &message.session_id) else { return Ok(false) };
-        let entry = self.way(source).entry(source);
-        let remembered = self.scheduled.lock().numbers.get(&(source.clone(), id.clone())).copied();
-        if let Some(number) = remembered.filter(|_| entry != *source)
-            && Management::of(&self.client, &entry).is_there(number).await?
-        {
-            return Ok(true);
-        }
-        let mut found = false;
-        let main = Management::of(&self.client, source);
-        let walked = main.walk(Some(session), SequenceNumber(0), |received| {
-            found = received.message.message_id.as_ref() == Some(id);
-            !found
-        });
-        walked.await?;
-        Ok(found)
     }
 
     /// Refuses what the broker or other receivers could not read.
@@ -234,6 +251,7 @@ impl Transport for ServiceBus {
     /// The broker is asked for a part of the time, again and again: what a host that is frozen had asked for is granted to it, and nobody has it for
     /// as long as a lock holds. So no question is open any more when the first of its locks lapses (A27).
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
+        self.shared.client.throttle.admit().await;
         let until = Instant::now() + wait;
         let most = self.shared.settings(source, true).lock_duration / ASKED_FOR;
         loop {
@@ -266,6 +284,7 @@ impl Transport for ServiceBus {
     }
 
     async fn receive(&self, source: &EntityName, max: usize, wait: Duration) -> Result<Vec<Delivery>, Error> {
+        self.shared.client.throttle.admit().await;
         plain::receive(&self.shared, source, max, wait).await
     }
 
@@ -289,19 +308,23 @@ impl Transport for ServiceBus {
         self.shared.send(entity, &messages).await.map(|()| Vec::new())
     }
 
-    /// Whether an id is there already is looked up in its session only: without one, the whole entity would have to be looked at.
-    /// The same for what waits for its time on a topic, whose messages cannot be looked at by session: there one is found that this process has
-    /// sent. A second one is found out by its id when it is delivered (P1).
-    async fn enqueue(&self, source: &EntityName, message: Message) -> Result<(), Error> {
+    async fn enqueue(&self, source: &EntityName, mut message: Message) -> Result<(), Error> {
         self.shared.check(source, std::slice::from_ref(&message))?;
-        let is_there = self.shared.is_there(source, &message).await.map_err(|fault| fault.about(source))?;
-        if is_there {
-            return Ok(());
+        if message.time_to_live.is_none() {
+            message.clear_expiry();
         }
-        match message.scheduled_for {
-            Some(_) => self.shared.schedule(source, &[message]).await.map(drop),
-            None => self.shared.send(source, &[message]).await,
+        // AMQP requires a body section, so control messages get an empty one.
+        let carries_event =
+            matches!(message.message_type(), MessageType::Event | MessageType::Retry | MessageType::Resubmission);
+        if !carries_event && message.body == Body::None {
+            message.body = Body::Data(bytes::Bytes::new());
         }
+        let id = message.message_id.clone();
+        let numbers = self.send(source, vec![self.shared.aliased(source, message)]).await?;
+        if let (Some(id), [number]) = (id, &*numbers) {
+            self.shared.scheduled.lock().put(source, &id, *number);
+        }
+        Ok(())
     }
 
     async fn cancel_scheduled(&self, entity: &EntityName, sequence: SequenceNumber) -> Result<(), Error> {
@@ -310,6 +333,7 @@ impl Transport for ServiceBus {
             return Err(none());
         }
         let entry = self.shared.way(entity).entry(entity);
+        self.shared.client.changes.fetch_add(1, Relaxed);
         match Management::of(&self.shared.client, &entry).cancel(sequence).await {
             Err(fault) if fault.is(condition::MESSAGE_NOT_FOUND) => Err(none()),
             result => result.map_err(|fault| fault.about(entity)),
@@ -320,19 +344,13 @@ impl Transport for ServiceBus {
         let remembered = self.shared.scheduled.lock().numbers.remove(&(source.clone(), id.clone()));
         let number = match remembered {
             Some(number) => Some(number),
+            // A stale retry is ignored on delivery, which is cheaper than a long search inside a commit.
+            None if self.shared.client.peek_budget.is_exhausted() => None,
             None => {
-                let mut found = None;
-                let way = self.shared.way(source);
-                let entry = Management::of(&self.shared.client, &way.entry(source));
-                let walked = entry.walk(None, SequenceNumber(0), |received| {
-                    let is_it = received.state == State::Scheduled
-                        && received.message.message_id.as_ref() == Some(id)
-                        && way.leads_here(&received.message);
-                    found = is_it.then_some(received.sequence);
-                    !is_it
-                });
-                walked.await.map_err(|fault| fault.about(source))?;
-                found
+                let query =
+                    Query { part: Part::Scheduled, session: None, from: SequenceNumber(0), max: PAGE, limit: PAGE };
+                let scan = listing::scan(&self.shared, source, query).await.map_err(|fault| fault.about(source))?;
+                scan.messages.iter().find(|it| it.message.message_id.as_ref() == Some(id)).map(|it| it.sequence)
             }
         };
         let Some(number) = number else { return Ok(false) };
@@ -351,14 +369,14 @@ impl Transport for ServiceBus {
         from: SequenceNumber,
         max: usize,
     ) -> Result<Vec<Peeked>, Error> {
-        listing::peek(&self.shared, entity, part, session, from, max).await
+        let query = Query { part, session, from, max, limit: usize::MAX };
+        Ok(listing::scan(&self.shared, entity, query).await.map_err(|fault| fault.about(entity))?.messages)
     }
 
     fn places(&self, source: &EntityName) -> Vec<Place> {
         let waiting = [Part::Active, Part::Scheduled].map(|part| Place::new(source.clone(), part));
-        let parked = Place::new(self.shared.way(source).parked(source), Part::Active);
-        let parked = Place { is_optional: true, ..parked };
-        waiting.into_iter().chain([parked]).chain(self.dead_letter_places(source)).collect()
+        let parked = self.shared.parking(source).map(|it| Place { is_optional: true, ..Place::new(it, Part::Active) });
+        waiting.into_iter().chain(parked).chain(self.dead_letter_places(source)).collect()
     }
 
     fn dead_letter_places(&self, source: &EntityName) -> Vec<Place> {
@@ -388,13 +406,25 @@ impl Transport for ServiceBus {
     }
 
     async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
-        listing::describe(&self.shared, entity).await
+        Ok(counts::measure(&self.shared, entity).await.map_err(|fault| fault.about(entity))?.info)
+    }
+
+    async fn depth(&self, entity: &EntityName) -> Result<Depth, Error> {
+        counts::cached(&self.shared, entity).await
+    }
+
+    fn metered(&self) -> Option<&dyn Metered> {
+        Some(self)
+    }
+
+    fn throttled(&self) -> u64 {
+        self.shared.client.throttle.count()
     }
 
     async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
         let mut all = Vec::new();
         for known in &self.shared.client.config.entities {
-            all.push(listing::describe(&self.shared, &known.name).await?);
+            all.push(self.describe(&known.name).await?);
         }
         Ok(all)
     }
@@ -409,10 +439,52 @@ impl Transport for ServiceBus {
         after: Option<&SessionId>,
         max: usize,
     ) -> Result<Vec<SessionInfo>, Error> {
-        listing::sessions(&self.shared, entity, after, max).await
+        let SessionPage { mut sessions, mut next } = self.session_page(entity, None, false, PAGE).await?;
+        while let Some(cursor) = next {
+            let page = self.session_page(entity, Some(&cursor), false, PAGE).await?;
+            sessions.extend(page.sessions);
+            next = page.next;
+        }
+        sessions.retain(|info| after.is_none_or(|after| info.session > *after));
+        sessions.sort_by(|left, right| left.session.cmp(&right.session));
+        sessions.truncate(max);
+        Ok(sessions)
     }
 
     async fn session(&self, entity: &EntityName, session: &SessionId) -> Result<Option<SessionInfo>, Error> {
-        listing::session(&self.shared, entity, session).await.map_err(|fault| fault.about(entity))
+        session_listing::inspect(&self.shared, entity, session, SCAN_LIMIT).await.map_err(|fault| fault.about(entity))
+    }
+}
+
+#[async_trait]
+impl Metered for ServiceBus {
+    async fn scan(
+        &self,
+        entity: &EntityName,
+        part: Part,
+        session: Option<&SessionId>,
+        from: SequenceNumber,
+        max: usize,
+    ) -> Result<Scan, Error> {
+        let query = Query { part, session, from, max, limit: SCAN_LIMIT };
+        listing::scan(&self.shared, entity, query).await.map_err(|fault| fault.about(entity))
+    }
+
+    async fn session_page(
+        &self,
+        entity: &EntityName,
+        cursor: Option<&str>,
+        with_state: bool,
+        max: usize,
+    ) -> Result<SessionPage, Error> {
+        session_listing::page(&self.shared, entity, cursor, with_state, max).await.map_err(|fault| fault.about(entity))
+    }
+
+    async fn dead_letter_count(&self, place: &Place) -> Option<u64> {
+        counts::dead_letters(&self.shared, &place.entity, self.poll_interval() / 2).await
+    }
+
+    fn poll_interval(&self) -> Duration {
+        self.shared.client.config.dead_letter_interval
     }
 }

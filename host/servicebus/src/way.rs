@@ -104,7 +104,8 @@ impl Way {
                 copy
             }
         };
-        (copy.session_id, copy.scheduled_for, copy.time_to_live) = (Some(session.clone()), None, None);
+        (copy.session_id, copy.scheduled_for) = (Some(session.clone()), None);
+        copy.clear_expiry();
         copy
     }
 

@@ -9,12 +9,13 @@ use sprag_store::memory::MemoryStore;
 use sprag_testkit::{transport as conformance, transport::Bench};
 use sprag_transport::ordered::Ordered;
 
-use support::{Broker, any_port, config, specs};
+use support::{Broker, config, specs};
 
 async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let specs = specs(entities);
-    let broker = Broker::start(dir.path(), specs.clone(), any_port()).await;
+    // This client releases and peeks in ways that the strict broker rejects.
+    let broker = Broker::emulating(None, dir.path(), specs.clone()).await;
     let transport = AzServiceBus::new(config(broker.address(), &specs)).expect("it has a key");
     let (store, transport) = (Arc::new(MemoryStore::new()), Arc::new(transport));
     Bench {

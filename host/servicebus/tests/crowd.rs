@@ -166,8 +166,9 @@ async fn parked_messages_are_looked_at_once() {
     send(&transport, "orders", vec![message(Some("s"), "m")]).await;
     let session = next_session(&transport).await;
     let delivery = session.receive(EVENTUALLY).await.expect("receiving works").expect("a message comes");
-    let copies =
-        (0..MANY).rev().map(|number| Message { session_id: Some("s".into()), ..parked_copy(&delivery, number) });
+    let numbers: Vec<u32> = (0..MANY).collect();
+    let shuffled = numbers.chunks(90).flat_map(|chunk| chunk.iter().rev());
+    let copies = shuffled.map(|number| Message { session_id: Some("s".into()), ..parked_copy(&delivery, *number) });
     send(&transport, "orders.deferred", copies.collect()).await;
     session.settle(delivery.lock, Settlement::Complete).await.expect("it is completed");
     let before = transport.counts().await.requests;
@@ -179,8 +180,8 @@ async fn parked_messages_are_looked_at_once() {
         session.settle(copy.lock, Settlement::Complete).await.expect("it is completed");
     }
     assert!(matches!(session.receive_parked().await, Ok(Parked::Empty { .. })));
-    // Three pages and their end; for each copy a settlement, and a look at what has come since.
-    assert_eq!(transport.counts().await.requests - before, 2 * u64::from(MANY) + 4);
+    // Three pages, their end, and a last peek before the empty receive.
+    assert_eq!(transport.counts().await.requests - before, 5);
 }
 
 async fn complete_all(transport: &ServiceBus, entity: &str, all: &[Delivery]) -> Vec<Result<(), Error>> {
@@ -194,27 +195,7 @@ async fn complete_all(transport: &ServiceBus, entity: &str, all: &[Delivery]) ->
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Completions that wait together share a request, and a lone one waits for nobody.
-#[tokio::test]
-async fn completions_share_requests() {
-    const MANY: usize = 150;
-    let (_broker, _dir, transport) = bench().await;
-    send(&transport, "mails", (0..=MANY).map(|n| message(None, &format!("m{n}"))).collect()).await;
-    let mut taken = take(&transport, "mails", MANY + 1).await;
-    let alone = taken.split_off(MANY);
-    assert_eq!(complete_all(&transport, "mails", &alone).await.len(), 1);
-    assert_eq!(transport.counts().await.completion_requests, 1);
-    for result in complete_all(&transport, "mails", &taken).await {
-        result.expect("it is completed");
-    }
-    // The first one alone, then as many as a request takes.
-    let requests = transport.counts().await.completion_requests - 1;
-    assert!((2..=10).contains(&requests), "{requests} requests for {MANY} completions");
-    let left = transport.peek(&"mails".into(), Part::Active, None, SequenceNumber(0), 10).await;
-    assert!(left.expect("peeking works").is_empty());
-}
-
-/// A30: of those that share a request, each hears of its own: a lock that was lost is its owner's alone.
+/// A30: of concurrent completions, each hears of its own: a lock that was lost is its owner's alone.
 #[tokio::test]
 async fn a_lost_lock_is_its_owners_alone() {
     let (_broker, _dir, transport) = bench().await;
@@ -235,7 +216,6 @@ async fn a_lost_lock_is_its_owners_alone() {
             id => result.unwrap_or_else(|error| panic!("{id}: {error}")),
         }
     }
-    assert!(transport.counts().await.completion_requests < 21 + 21, "some were together");
     let left = transport.peek(&brief, Part::Active, None, SequenceNumber(0), 10).await.expect("peeking works");
     assert_eq!(left.len(), 1, "what was lost is there, and nothing else: {left:?}");
     // And is still the second holder's to complete, if its lock holds until then.

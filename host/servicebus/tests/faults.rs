@@ -261,10 +261,10 @@ async fn a_lapsed_lock_is_seen() {
     next.settle(again.lock, Settlement::Complete).await.expect("it is the next one's");
 }
 
-/// `settle = "link"`: the same, as far as it can be seen.
+/// `settle = "management"`: the same, as far as it can be seen.
 #[tokio::test]
-async fn settling_by_the_link() {
-    let bench = bench(|config| config.settle = Settle::Link).await;
+async fn settling_by_request() {
+    let bench = bench(|config| config.settle = Settle::Management).await;
     let orders = "orders".into();
     bench.transport.send(&orders, vec![message(Some("s"), "1"), message(Some("s"), "2")]).await.expect("it is taken");
     let held = session(&bench.transport).await;

@@ -10,6 +10,7 @@ mod place;
 mod prefixed;
 mod support;
 
+mod azure;
 mod conformance;
 mod crowd;
 mod edges;
@@ -19,3 +20,4 @@ mod secure;
 mod tokens;
 mod topology;
 mod trust;
+mod websockets;

@@ -584,7 +584,7 @@ async fn listings_are_text_and_json() {
     let steps = view::steps(&diff(&wanted, &before));
     let carrier = |deliveries: u32| {
         format!(
-            "requires_session true, duplicate_detection false, partitioned false, lock_duration 30s, max_delivery_count {deliveries}, \
+            "requires_session true, partitioned false, lock_duration 30s, max_delivery_count {deliveries}, \
              ttl never, dead_letter_on_expiry true, forward_to none, auto_delete_on_idle never"
         )
     };
@@ -592,8 +592,8 @@ async fn listings_are_text_and_json() {
         view::steps_text(&steps),
         format!(
             "create  queue         billing           {}\n\
-             create  queue         billing.deferred  {}\n\
-             create  topic         shop\n\
+             create  queue         billing.deferred  {}, duplicate_detection false\n\
+             create  topic         shop              support_ordering true\n\
              create  subscription  shop/billing      requires_session false, forward_to billing, rule $Default: a = 1\n",
             carrier(10),
             carrier(2_000)

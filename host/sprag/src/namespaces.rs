@@ -47,6 +47,11 @@ pub(crate) fn transport(
             })
             .collect(),
         settle: namespace.settle,
+        websockets: namespace.websockets,
+        proxy: namespace.proxy.clone(),
+        administration_port: namespace.administration_port,
+        peek_rate: namespace.peek_rate,
+        dead_letter_interval: namespace.dead_letter_interval,
         operation_timeout: namespace.operation_timeout,
         idle_timeout: namespace.idle_timeout,
         extra_roots: namespace.authorities.clone(),
@@ -78,18 +83,10 @@ fn alternative(name: &str, _: sprag_servicebus::Config) -> Result<Arc<dyn Transp
 /// The tokens of an identity, where one stands in place of a key.
 fn tokens(name: &str, namespace: &config::ServiceBus) -> Result<Option<Arc<dyn TokenSource>>, Failure> {
     let Some(credential) = &namespace.credential else { return Ok(None) };
-    #[cfg(feature = "azure-identity")]
-    return match sprag_servicebus::Identity::from_name(credential, &namespace.authorities) {
+    match sprag_servicebus::Identity::from_name(credential, &namespace.authorities) {
         Ok(identity) => Ok(Some(Arc::new(identity))),
         Err(error) => Err(refused(name, &error)),
-    };
-    #[cfg(not(feature = "azure-identity"))]
-    Err(refused(
-        name,
-        &format!(
-            "`credential = {credential:?}` needs a build with the feature azure-identity (cargo build --release --features azure-identity)"
-        ),
-    ))
+    }
 }
 
 /// Its administration.
@@ -97,6 +94,7 @@ pub(crate) fn administration(name: &str, namespace: &config::ServiceBus) -> Resu
     let options = administration::Config {
         tokens: tokens(name, namespace)?,
         port: namespace.administration_port,
+        proxy: namespace.proxy.clone(),
         extra_roots: namespace.authorities.clone(),
         ..administration::Config::new(namespace.connection.clone())
     };
@@ -133,13 +131,17 @@ pub(crate) fn wanted(config: &Config, name: &str) -> Vec<Wanted> {
                     topology::Source::Topic { topic: topic.clone(), subscription: name.clone(), filter: filter.clone() }
                 }
             };
-            topology::wanted(&topology::Endpoint {
+            let mut entities = topology::wanted(&topology::Endpoint {
                 name: endpoint.name.clone(),
                 source,
                 requires_session: remote.requires_session,
                 lock_duration: remote.lock_duration,
                 max_delivery_count: remote.max_delivery_count,
-            })
+            });
+            if let Some(window) = remote.duplicate_window {
+                topology::detect_duplicates(&mut entities, window);
+            }
+            entities
         })
         .collect()
 }

@@ -241,7 +241,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Takes a scheduled message back.
     async fn cancel_scheduled(&self, entity: &EntityName, sequence: SequenceNumber) -> Result<(), Error>;
 
-    /// Takes a scheduled message of the host's own back, by its id. False when there is none.
+    /// Takes a scheduled message of the host's own back, by its id. False if none was found; a remote transport
+    /// searches only briefly.
     async fn cancel_scheduled_id(&self, source: &EntityName, id: &MessageId) -> Result<bool, Error>;
 
     /// Looks without locking, from a sequence number on, in sequence order (parked: in parking order). Empty when there is nothing.
@@ -289,6 +290,21 @@ pub trait Transport: Send + Sync + 'static {
     async fn settings(&self, entity: &EntityName) -> Result<EntitySettings, Error> {
         let EntityInfo { requires_session, lock_duration, max_delivery_count, .. } = self.describe(entity).await?;
         Ok(EntitySettings { requires_session, lock_duration, max_delivery_count })
+    }
+
+    /// [`Metered::scan`] on a remote broker, else [`Transport::peek`].
+    async fn peek_bounded(
+        &self,
+        entity: &EntityName,
+        part: Part,
+        session: Option<&SessionId>,
+        from: SequenceNumber,
+        max: usize,
+    ) -> Result<Scan, Error> {
+        match self.metered() {
+            Some(metered) => metered.scan(entity, part, session, from, max).await,
+            None => Ok(Scan { messages: self.peek(entity, part, session, from, max).await?, resume_at: None }),
+        }
     }
 
     /// The bounded queries of a remote broker. `None` if peeking is free.

@@ -133,7 +133,9 @@ impl Step {
                 Err(error @ (Error::NoSuchEntity(_) | Error::Refused(_) | Error::TooLarge(_))) => {
                     return Err(CommitError::Refused(error.to_string()));
                 }
-                Err(error) => return Err(CommitError::Unavailable(error.to_string())),
+                // Failing here would rerun the handler for as long as a permission is missing. The outbox keeps the
+                // message, and its relay reports the error.
+                Err(error) => tracing::debug!(%entity, %error, "cannot check a destination; committing anyway"),
             }
         }
         Ok(())

@@ -11,7 +11,7 @@ use sprag_core::{
     seal::Seal,
     time::Timestamp,
 };
-use sprag_transport::{Error, Peeked, Place};
+use sprag_transport::{Error, Peeked, Place, SCAN_LIMIT};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -23,23 +23,31 @@ use crate::{
     worker::{Stop, Wait},
 };
 
-/// How often the dead letters are looked at.
+/// How often the dead letters of the embedded broker are polled.
 const LOOK: Duration = Duration::from_secs(5);
 /// Of the time, at most one part in so many goes into looking at all of them.
 const WHOLE_LOOKS: u32 = 50;
-const AT_ONCE: usize = 200;
+const AT_ONCE: usize = 100;
 
 /// Looks for ever, in every place where a message of the endpoint can have been given up.
 pub(crate) async fn watch(endpoint: Arc<Endpoint>, stop: Stop) {
     let places = endpoint.config.transport.dead_letter_places(&endpoint.config.source);
     let mut places: Vec<Watched> = places.into_iter().map(Watched::new).collect();
+    let metered = endpoint.config.transport.metered();
     loop {
         for place in &mut places {
-            if let Err(error) = place.look(&endpoint).await {
-                debug!(endpoint = %endpoint.config.name, place = %place.place.entity, error, "the dead letters could not be looked at");
+            let polled = match metered {
+                Some(metered) => {
+                    let count = metered.dead_letter_count(&place.place).await;
+                    place.poll_metered(&endpoint, count).await
+                }
+                None => place.poll(&endpoint).await,
+            };
+            if let Err(error) = polled {
+                debug!(endpoint = %endpoint.config.name, place = %place.place.entity, error, "cannot poll dead letters");
             }
         }
-        if stop.pause(LOOK).await == Wait::Stopped {
+        if stop.pause(metered.map_or(LOOK, |metered| metered.poll_interval())).await == Wait::Stopped {
             return;
         }
     }
@@ -51,43 +59,90 @@ struct Watched {
     seen: BTreeSet<SequenceNumber>,
     /// When to look at all of them: a letter keeps the number of its message, so one that dies late may stand before those that are known.
     whole_at: Instant,
+    /// On a remote broker that search is spread over many polls, and continues here.
+    sweep_from: SequenceNumber,
+    swept_last: bool,
+}
+
+const START: SequenceNumber = SequenceNumber(0);
+
+fn after(number: &SequenceNumber) -> SequenceNumber {
+    SequenceNumber(number.0.saturating_add(1))
 }
 
 impl Watched {
     fn new(place: Place) -> Self {
-        Self { place, seen: BTreeSet::new(), whole_at: Instant::now() }
+        Self { place, seen: BTreeSet::new(), whole_at: Instant::now(), sweep_from: START, swept_last: false }
     }
 
-    async fn look(&mut self, endpoint: &Endpoint) -> Result<(), String> {
+    fn tail(&self) -> SequenceNumber {
+        self.seen.last().map_or(START, after)
+    }
+
+    async fn poll(&mut self, endpoint: &Endpoint) -> Result<(), String> {
         let began = Instant::now();
         let is_whole = began >= self.whole_at;
-        let next = |number: &SequenceNumber| SequenceNumber(number.0.saturating_add(1));
-        let mut from = self.seen.last().filter(|_| !is_whole).map_or(SequenceNumber(0), next);
-        let mut there = BTreeSet::new();
-        loop {
-            let Place { entity, part, is_optional, is_transports } = &self.place;
-            let found = match endpoint.config.transport.peek(entity, *part, None, from, AT_ONCE).await {
-                Err(Error::NoSuchEntity(_)) if *is_optional => return Ok(()),
+        self.scan(endpoint, if is_whole { START } else { self.tail() }, usize::MAX).await?;
+        if is_whole {
+            self.whole_at = Instant::now() + began.elapsed() * WHOLE_LOOKS;
+        }
+        Ok(())
+    }
+
+    /// Peeks at most once if nothing has changed. `count` is the size of the queue, if the broker reports it.
+    async fn poll_metered(&mut self, endpoint: &Endpoint, count: Option<u64>) -> Result<(), String> {
+        let differs = |seen: &BTreeSet<_>| count.is_some_and(|count| count != seen.len() as u64);
+        // An equal count can hide one removal and one addition, so the sweep never stops. Without a count it
+        // alternates with reading the tail.
+        self.swept_last = match count {
+            Some(_) => !differs(&self.seen),
+            None => !self.swept_last && !self.seen.is_empty(),
+        };
+        let max = if self.swept_last {
+            self.seen.range(self.sweep_from..).take(AT_ONCE).count()
+        } else {
+            self.scan(endpoint, self.tail(), usize::MAX).await?;
+            if differs(&self.seen) { SCAN_LIMIT } else { 0 }
+        };
+        let next = self.scan(endpoint, self.sweep_from, max).await?;
+        self.sweep_from = if next < self.tail() { next } else { START };
+        Ok(())
+    }
+
+    /// Reads up to `max` dead letters, records the new ones and forgets removed ones. Returns where it stopped.
+    async fn scan(
+        &mut self,
+        endpoint: &Endpoint,
+        mut from: SequenceNumber,
+        mut max: usize,
+    ) -> Result<SequenceNumber, String> {
+        let Place { entity, part, is_optional, is_transports } = &self.place;
+        let Endpoint { config, rules, signals, .. } = endpoint;
+        while max > 0 && !endpoint.is_stopping() {
+            let mut found = match config.transport.peek(entity, *part, None, from, max.min(AT_ONCE)).await {
+                Err(Error::NoSuchEntity(_)) if *is_optional => Vec::new(),
                 found => found.map_err(|error| error.to_string())?,
             };
-            let Some(last) = found.iter().map(|dead| dead.sequence).max() else { break };
+            if found.is_empty() {
+                drop(self.seen.split_off(&from));
+                break;
+            }
+            max = max.saturating_sub(found.len());
+            found.sort_by_key(|dead| dead.sequence);
             for dead in found {
                 let number = dead.sequence;
-                there.insert(number);
+                while let Some(removed) = self.seen.range(from..).next().copied().filter(|seen| *seen < number) {
+                    self.seen.remove(&removed);
+                }
                 if !self.seen.contains(&number) {
-                    let Endpoint { config, rules, signals, .. } = endpoint;
                     let noted = note(config, &rules.seal, signals, endpoint.now(), dead, *is_transports).await;
                     noted.map_err(|error| error.to_string())?;
                     self.seen.insert(number);
                 }
+                from = after(&number);
             }
-            from = next(&last);
         }
-        if is_whole {
-            self.seen = there;
-            self.whole_at = Instant::now() + began.elapsed() * WHOLE_LOOKS;
-        }
-        Ok(())
+        Ok(from)
     }
 }
 
@@ -173,7 +228,7 @@ pub(crate) async fn note(
         })
     };
     let source = arrival.source_id().cloned();
-    let write = StoreWrite {
+    let mut write = StoreWrite {
         claims_event,
         finals: source.iter().chain(&arrival.message_id).cloned().collect::<BTreeSet<_>>().into_iter().collect(),
         outcome: Some(OutcomeWrite {
@@ -194,16 +249,18 @@ pub(crate) async fn note(
             keep: Some(Box::new(dead.message)),
         }),
         history: Some(HistoryLine {
-            message_id: arrival.message_id,
+            message_id: arrival.message_id.clone(),
             outcome: Some(Outcome::DeadLettered),
             attempt: attempts,
             reason: Some(format!("given up by the transport: {reason}")),
             error: Some(failure),
-            ..HistoryLine::new(arrival.event_id, HistoryKind::Decided, at)
+            ..HistoryLine::new(arrival.event_id.clone(), HistoryKind::Decided, at)
         }),
         ..Default::default()
     };
+    crate::resolver::attach(config, &arrival, &mut write);
     config.store.write(&config.name, write).await?;
+    config.outbox.send_replace(());
     signals.send(|| signal);
     Ok(())
 }

@@ -27,7 +27,7 @@ use crate::{
 
 /// Pause before a session whose parked messages are not what they can be is looked at again.
 const STRANGE_PAUSE: Duration = Duration::from_secs(30);
-/// Between two looks at parked messages that a transport may not show at once (P17).
+/// How long a receive must stay empty before counted parked messages are taken to be missing.
 const SECOND_LOOK: Duration = Duration::from_secs(5);
 /// Pause before parked messages that somebody else holds are tried again.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
@@ -160,7 +160,7 @@ async fn drain(endpoint: &Endpoint, session: &Arc<dyn Session>, pass: &Pass, liv
         }
         match session.receive_parked().await {
             Ok(Parked::Copy(copy)) => {
-                // A remote broker scans all parked copies to find the first: that stays a small part of a turn.
+                // Starting a drain on a remote broker takes several round trips: that stays a small part of a turn.
                 turn.get_or_insert_with(|| TURN.max(since.elapsed() * 10));
                 debug_assert_eq!(copy.origin, Origin::Parked);
                 if Instant::now() >= check_skips_at {

@@ -258,7 +258,7 @@ impl Bench {
         if self.far {
             let compound =
                 |value: &Value| matches!(value, Value::List(_) | Value::Map(_) | Value::Array(_) | Value::Described(_));
-            full.properties.retain(|_, value| !compound(value));
+            full.properties.retain(|_, value| !compound(value) && !matches!(value, Value::Binary(_)));
             // On the wire an id has the type that its text fits, and the usual priority is no priority.
             full.correlation_id = Some("c0ffee".into());
             full.rare_mut().priority = Some(9);

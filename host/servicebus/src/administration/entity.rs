@@ -109,6 +109,15 @@ impl fmt::Display for Status {
     }
 }
 
+/// An entity's `CountDetails`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MessageCounts {
+    pub active: u64,
+    pub scheduled: u64,
+    pub dead_letters: u64,
+    pub transfer_dead_letters: Option<u64>,
+}
+
 /// An entity that is there. What its kind has not is at its default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entity {
@@ -121,6 +130,7 @@ pub struct Entity {
     pub time_to_live: Option<Duration>,
     pub dead_letter_on_expiry: bool,
     pub duplicate_detection: bool,
+    pub duplicate_window: Duration,
     pub partitioned: bool,
     pub forward_to: Option<EntityName>,
     pub forward_dead_letters_to: Option<EntityName>,
@@ -153,6 +163,7 @@ impl Entity {
             time_to_live: it.time("DefaultMessageTimeToLive")?,
             dead_letter_on_expiry: it.flag("DeadLetteringOnMessageExpiration", false)?,
             duplicate_detection: it.flag("RequiresDuplicateDetection", false)?,
+            duplicate_window: it.time("DuplicateDetectionHistoryTimeWindow")?.unwrap_or_default(),
             partitioned: it.flag("EnablePartitioning", false)?,
             forward_to: it.target("ForwardTo"),
             forward_dead_letters_to: it.target("ForwardDeadLetteredMessagesTo"),
@@ -183,6 +194,18 @@ impl Entity {
         Self::read(title, topic, new(path, settings, "host")).expect("it was just written")
     }
 
+    /// `None` if the broker reports no usable counts.
+    pub fn counts(&self) -> Option<MessageCounts> {
+        let details = self.description.child("CountDetails")?;
+        let count = |name: &str| details.said(name)?.parse().ok();
+        Some(MessageCounts {
+            active: count("ActiveMessageCount")?,
+            scheduled: count("ScheduledMessageCount").unwrap_or(0),
+            dead_letters: count("DeadLetterMessageCount")?,
+            transfer_dead_letters: count("TransferDeadLetterMessageCount"),
+        })
+    }
+
     /// This setting with the value that the entity has.
     pub fn setting(&self, like: &Setting) -> Setting {
         match like {
@@ -192,6 +215,7 @@ impl Entity {
             Setting::TimeToLive(_) => Setting::TimeToLive(self.time_to_live),
             Setting::DeadLetterOnExpiry(_) => Setting::DeadLetterOnExpiry(self.dead_letter_on_expiry),
             Setting::DuplicateDetection(_) => Setting::DuplicateDetection(self.duplicate_detection),
+            Setting::DuplicateWindow(_) => Setting::DuplicateWindow(self.duplicate_window),
             Setting::Partitioned(_) => Setting::Partitioned(self.partitioned),
             Setting::ForwardTo(_) => Setting::ForwardTo(self.forward_to.clone()),
             Setting::AutoDeleteOnIdle(_) => Setting::AutoDeleteOnIdle(self.auto_delete_on_idle),

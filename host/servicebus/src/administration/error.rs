@@ -19,7 +19,7 @@ pub enum Error {
     /// The service does not take the request as it is.
     #[error("{what}: the namespace refuses it (status {status}){}", said(detail))]
     Refused { what: String, status: u16, detail: String },
-    #[error("no way to {address}: {problem}")]
+    #[error("cannot reach {address}: {problem}")]
     Unreachable { address: String, problem: String },
     #[error("no answer from {address} within {limit:?}")]
     Timeout { address: String, limit: Duration },

@@ -65,6 +65,9 @@ impl Http {
             true => builder.proxy(None),
             false => builder.https_only(true).tls_config(tls_config(config)?),
         };
+        if let Some(proxy) = &config.proxy {
+            builder = builder.proxy(Some(proxy.0.clone()));
+        }
         Ok(Self { agent: builder.build().new_agent(), base, limit: config.request_timeout })
     }
 

@@ -23,7 +23,7 @@ use std::{num::NonZeroU32, path::PathBuf, sync::Arc, time::Duration};
 use sprag_core::ids::EntityName;
 use tracing::debug;
 
-pub use entity::{Entity, Status};
+pub use entity::{Entity, MessageCounts, Status};
 pub use error::Error;
 pub use path::Path;
 pub use rule::{DEFAULT as DEFAULT_RULE, Filter, OtherFilter, Rule};
@@ -54,6 +54,8 @@ pub struct Config {
     pub tokens: Option<Arc<dyn TokenSource>>,
     /// Of the HTTP API. The connection string's port is the one of AMQP. Default: 443, and the emulator's 5300 without TLS.
     pub port: Option<u16>,
+    /// Replaces the environment's proxy.
+    pub proxy: Option<crate::Proxy>,
     /// How long one request may take. Default 60 s.
     pub request_timeout: Duration,
     /// How often a request is sent at most while the namespace is busy (429, 5xx). Default 5.
@@ -72,6 +74,7 @@ impl Config {
             connection,
             tokens: None,
             port: None,
+            proxy: None,
             request_timeout: Duration::from_secs(60),
             tries: NonZeroU32::new(5).expect("five is not zero"),
             backoff: (Duration::from_secs(1), Duration::from_secs(30)),
@@ -184,7 +187,13 @@ impl Administration {
         if let Some(rule) = rule.filter(|_| matches!(path, Path::Subscription { .. })) {
             entity::place(&mut description, rule.write(entity::DEFAULT_RULE));
         }
-        self.put(path, description, false).await
+        let mut created = self.put(path, description, false).await;
+        if let Err(Error::Refused { detail, .. }) = &mut created
+            && detail.to_lowercase().contains("partition")
+        {
+            detail.push_str(" (Sprag does not support partitioned Premium namespaces)");
+        }
+        created
     }
 
     /// Changes these settings and leaves all others as they are at this moment.

@@ -16,6 +16,7 @@ pub enum Setting {
     TimeToLive(Option<Duration>),
     DeadLetterOnExpiry(bool),
     DuplicateDetection(bool),
+    DuplicateWindow(Duration),
     Partitioned(bool),
     ForwardTo(Option<EntityName>),
     /// None: the entity stays when nobody uses it.
@@ -36,6 +37,7 @@ impl Setting {
             Self::TimeToLive(_) => "ttl",
             Self::DeadLetterOnExpiry(_) => "dead_letter_on_expiry",
             Self::DuplicateDetection(_) => "duplicate_detection",
+            Self::DuplicateWindow(_) => "duplicate_window",
             Self::Partitioned(_) => "partitioned",
             Self::ForwardTo(_) => "forward_to",
             Self::AutoDeleteOnIdle(_) => "auto_delete_on_idle",
@@ -56,7 +58,7 @@ impl Setting {
             | Self::DeadLetterOnFilterErrors(on)
             | Self::BatchedOperations(on)
             | Self::SupportOrdering(on) => on.to_string(),
-            Self::LockDuration(time) => duration::plain(*time),
+            Self::LockDuration(time) | Self::DuplicateWindow(time) => duration::plain(*time),
             Self::MaxDeliveryCount(count) => count.to_string(),
             Self::TimeToLive(time) | Self::AutoDeleteOnIdle(time) => {
                 time.map_or_else(|| "never".to_owned(), duration::plain)
@@ -89,6 +91,7 @@ impl Setting {
             Self::TimeToLive(_) => "DefaultMessageTimeToLive",
             Self::DeadLetterOnExpiry(_) => "DeadLetteringOnMessageExpiration",
             Self::DuplicateDetection(_) => "RequiresDuplicateDetection",
+            Self::DuplicateWindow(_) => "DuplicateDetectionHistoryTimeWindow",
             Self::Partitioned(_) => "EnablePartitioning",
             Self::ForwardTo(_) => "ForwardTo",
             Self::AutoDeleteOnIdle(_) => "AutoDeleteOnIdle",
@@ -102,7 +105,7 @@ impl Setting {
     /// What stands in the element. None: the element is left out, which means for ever or nowhere; some servers take no number for that.
     pub(crate) fn text(&self, host: &str) -> Option<String> {
         match self {
-            Self::LockDuration(time) => Some(duration::write(*time)),
+            Self::LockDuration(time) | Self::DuplicateWindow(time) => Some(duration::write(*time)),
             Self::TimeToLive(time) | Self::AutoDeleteOnIdle(time) => time.map(duration::write),
             Self::ForwardTo(target) => target.as_ref().map(|target| format!("sb://{host}/{target}")),
             other => Some(other.value()),

@@ -28,7 +28,8 @@ use sprag_core::{
     message::{Delivery, LockToken, Message},
 };
 use sprag_transport::{
-    EntityInfo, EntitySettings as Settings, Error, Part, Peeked, Place, Session, SessionInfo, Settlement, Transport,
+    Depth, EntityInfo, EntitySettings as Settings, Error, Metered, Part, Peeked, Place, Session, SessionInfo,
+    Settlement, Transport,
 };
 use tokio::time::Instant;
 
@@ -60,6 +61,8 @@ pub enum Unsupported {
         "the client `azservicebus` does not serve endpoints on NimBus's topology: that is for the client of our own"
     )]
     Nimbus,
+    #[error("`client = \"azservicebus\"` supports neither WebSockets nor a proxy; use the default client")]
+    Tunnel,
 }
 
 /// Azure Service Bus through the crate `azservicebus`. Cheap to clone.
@@ -87,6 +90,9 @@ impl AzServiceBus {
         }
         if !config.nimbus.is_empty() {
             return Err(Unsupported::Nimbus);
+        }
+        if config.uses_websockets() || config.proxy.is_some() {
+            return Err(Unsupported::Tunnel);
         }
         let clients = Arc::new(worker::Clients::new(config.connection.clone(), config.operation_timeout));
         let own = ServiceBus::new(config)?;
@@ -237,6 +243,18 @@ impl Transport for AzServiceBus {
 
     async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
         self.inner.own.describe(entity).await
+    }
+
+    async fn depth(&self, entity: &EntityName) -> Result<Depth, Error> {
+        self.inner.own.depth(entity).await
+    }
+
+    fn metered(&self) -> Option<&dyn Metered> {
+        self.inner.own.metered()
+    }
+
+    fn throttled(&self) -> u64 {
+        self.inner.own.throttled()
     }
 
     async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {

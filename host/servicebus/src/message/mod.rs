@@ -3,6 +3,7 @@
 //! Start at [`encode`] (what is sent) and [`Received`] (what a receiver gets). The message itself is read and written by `sprag-messages`, as the
 //! broker's gateway does it; what is here is what only a client says and hears.
 
+pub(crate) mod alias;
 mod received;
 #[cfg(test)]
 mod tests;

@@ -42,6 +42,7 @@ impl Received {
             _ => State::Active,
         };
         let mut message = read(payload)?;
+        super::alias::restore(&mut message);
         if let Some(source) = map.get(annotations::DEAD_LETTER_SOURCE.as_str()).and_then(|value| value.as_str()) {
             message.rare_mut().dead_letter_source = Some(source.into());
         }
@@ -53,6 +54,10 @@ impl Received {
             id_assigned: map.get(annotations::ASSIGNED_ID.as_str()).is_some_and(|value| value.as_bool() != Some(false)),
             message,
         })
+    }
+
+    pub(crate) fn next_sequence(&self) -> SequenceNumber {
+        SequenceNumber(self.sequence.0.saturating_add(1))
     }
 
     /// The parking number of a parked copy.

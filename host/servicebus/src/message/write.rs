@@ -4,10 +4,18 @@ use sprag_amqp::{
     message::{self as wire, Header},
     value::Map,
 };
-use sprag_core::message::{Message, Rare, Value};
+use sprag_core::{
+    message::{Message, Rare, Value, property},
+    seal::Seal,
+};
 
 /// The encoded message.
 pub(crate) fn encode(message: &Message) -> Vec<u8> {
+    if let Some(Value::Binary(_)) = message.property(property::SIGNATURE) {
+        let mut upgraded = message.clone();
+        Seal::upgrade(&mut upgraded);
+        return encode(&upgraded);
+    }
     let none = Rare::default();
     let rare = message.rare.as_deref().unwrap_or(&none);
     let mut bare = Vec::with_capacity(message.body.len() + 256);

@@ -41,6 +41,7 @@ pub fn check(wanted: &[Wanted], current: &Current) -> Vec<Problem> {
         of_change(change, &mut all);
     }
     all.extend(wanted.iter().filter_map(|wanted| of_status(&wanted.path, current)));
+    all.extend(wanted.iter().filter_map(|wanted| check_ordering(wanted, current)));
     let reached = reach::reached(wanted, current);
     let is_told = |left: &Leftover| {
         let named = format!("\"{}\"", left.rule);
@@ -147,6 +148,17 @@ fn is_parked(path: &Path) -> bool {
         Path::Subscription { name, .. } => name == crate::way::DEFERRED,
         Path::Topic(_) => false,
     }
+}
+
+/// The topic belongs to its publishers, so `apply` does not change it.
+fn check_ordering(wanted: &Wanted, current: &Current) -> Option<Problem> {
+    let topic = &current.get(&wanted.path)?.entity;
+    (wanted.made_with.contains(&Setting::SupportOrdering(true)) && !topic.support_ordering).then(|| Problem {
+        severity: Severity::Warning,
+        path: wanted.path.clone(),
+        text: "SupportOrdering is off, so the messages of a session may arrive out of order".to_owned(),
+        remedy: "Enable SupportOrdering on the topic; `topology apply` leaves it.".to_owned(),
+    })
 }
 
 fn of_status(path: &Path, current: &Current) -> Option<Problem> {

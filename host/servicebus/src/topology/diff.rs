@@ -191,19 +191,13 @@ fn fixed(path: &Path, wanted: &Setting) -> Conflict {
     let reason = match wanted {
         Setting::RequiresSession(true) => "it has no sessions, and it needs them",
         Setting::RequiresSession(_) => "it requires sessions, and must not",
-        Setting::DuplicateDetection(_) => {
-            "it has duplicate detection, which swallows retries and parked messages that keep their id"
-        }
-        _ => "it is partitioned, and must not be",
+        Setting::DuplicateDetection(true) => "it has no duplicate detection, which `duplicate_window` requires",
+        Setting::DuplicateDetection(false) => "it has duplicate detection, which would discard parked messages",
+        _ => "it is partitioned; Sprag supports neither partitioned entities nor partitioned Premium namespaces",
     };
-    let anew = format!(
-        "receive what it holds, delete it, and run `sprag topology apply` again: {path} is then made as it has to be"
+    let remedy = format!(
+        "This setting cannot be changed: give the endpoint another name, or empty and delete {path} and run \
+         `sprag topology apply` again"
     );
-    let remedy = match wanted {
-        Setting::DuplicateDetection(_) => {
-            format!("Duplicate detection belongs on the entity that publishers send to; here, {anew}")
-        }
-        _ => format!("This is decided when an entity is made: give the endpoint another name, or {anew}"),
-    };
     Conflict { path: path.clone(), setting: wanted.name(), reason: reason.to_owned(), remedy }
 }

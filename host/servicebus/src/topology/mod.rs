@@ -21,7 +21,7 @@ pub use check::{Problem, Severity, check};
 pub use current::{Current, Found, current, read_settings};
 pub use diff::{Change, Changed, Conflict, Difference, Leftover, diff};
 pub use nimbus::{Forward, NimbusEndpoint, nimbus_source_of, wanted_nimbus};
-pub use wanted::{Endpoint, Source, source_of, wanted};
+pub use wanted::{Endpoint, Source, detect_duplicates, source_of, wanted};
 
 use crate::administration::{Path, Rule, Setting};
 

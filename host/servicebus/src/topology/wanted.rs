@@ -44,11 +44,15 @@ pub fn wanted(endpoint: &Endpoint) -> Vec<Wanted> {
     if endpoint.requires_session {
         // P19: parked copies burn no deliveries and do not expire.
         let parked = Path::Queue(address::parked(&source));
-        all.push(Wanted::new(parked, carrier(endpoint, MOST_DELIVERIES)));
+        let mut settings = carrier(endpoint, MOST_DELIVERIES);
+        // A message can be parked more than once under the same id.
+        settings.push(Setting::DuplicateDetection(false));
+        all.push(Wanted::new(parked, settings));
     }
     if let Source::Topic { topic, subscription, filter } = &endpoint.source {
         // It belongs to those who publish: how it is set up is their affair.
-        all.push(Wanted::new(Path::Topic(topic.clone()), Vec::new()));
+        let made_with = Vec::from_iter(endpoint.requires_session.then_some(Setting::SupportOrdering(true)));
+        all.push(Wanted { made_with, ..Wanted::new(Path::Topic(topic.clone()), Vec::new()) });
         // Without sessions of its own: it only forwards.
         let settings = vec![Setting::RequiresSession(false), Setting::ForwardTo(Some(source))];
         let rules = vec![Rule::of(DEFAULT_RULE, filter.as_deref())];
@@ -58,11 +62,17 @@ pub fn wanted(endpoint: &Endpoint) -> Vec<Wanted> {
     all
 }
 
-/// A queue that carries stand-ins: never with duplicate detection, which would swallow them (P25), in one piece, and nothing goes on from it.
+/// Requires duplicate detection on the entity that publishers send to: the topic if there is one, else the queue.
+/// `entities` is the result of [`wanted`].
+pub fn detect_duplicates(entities: &mut [Wanted], window: Duration) {
+    let entry = entities.iter().position(|entity| matches!(entity.path, Path::Topic(_))).unwrap_or(0);
+    entities[entry].settings.extend([Setting::DuplicateDetection(true), Setting::DuplicateWindow(window)]);
+}
+
+/// The settings that a source queue and its parking queue share.
 fn carrier(endpoint: &Endpoint, deliveries: u32) -> Vec<Setting> {
     vec![
         Setting::RequiresSession(endpoint.requires_session),
-        Setting::DuplicateDetection(false),
         Setting::Partitioned(false),
         Setting::LockDuration(endpoint.lock_duration),
         Setting::MaxDeliveryCount(deliveries),

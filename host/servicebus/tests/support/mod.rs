@@ -7,7 +7,7 @@ pub mod way;
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use sprag_broker::{Engine, EntitySpec, Options};
+use sprag_broker::{Engine, EntitySpec, Options, Tier};
 use sprag_core::message::{Body, Message};
 use sprag_gateway::amqp::{Gateway, Handle};
 pub use sprag_gateway::{access::Access, amqp::Config as GatewayConfig};
@@ -67,8 +67,19 @@ impl Broker {
         Self::with(folder, specs, GatewayConfig { listen: Some(listen), access, ..GatewayConfig::default() }).await
     }
 
+    /// Emulates the Standard tier. Tests throttle explicitly, so that their timing does not decide.
     pub async fn with(folder: &Path, specs: Vec<EntitySpec>, config: GatewayConfig) -> Self {
+        Self::open(Some(Tier::Standard), folder, specs, config).await
+    }
+
+    pub async fn emulating(tier: Option<Tier>, folder: &Path, specs: Vec<EntitySpec>) -> Self {
+        let config = GatewayConfig { listen: Some(any_port()), access: Access::emulator(), ..GatewayConfig::default() };
+        Self::open(tier, folder, specs, config).await
+    }
+
+    async fn open(tier: Option<Tier>, folder: &Path, specs: Vec<EntitySpec>, config: GatewayConfig) -> Self {
         let mut options = Options::new(folder);
+        (options.emulate, options.credits_per_second) = (tier, Some(u32::MAX));
         options.clock = Arc::new(sprag_store::clock::now);
         let engine = Engine::open(options).expect("the folder opens");
         engine.declare(specs).await.expect("the entities are taken");
@@ -108,7 +119,11 @@ pub fn connection_string(address: SocketAddr) -> ConnectionString {
 }
 
 pub fn config(address: SocketAddr, specs: &[EntitySpec]) -> Config {
-    Config { entities: settings(specs), ..Config::new(connection_string(address)) }
+    Config {
+        entities: settings(specs),
+        peek_rate: std::num::NonZeroU32::MAX,
+        ..Config::new(connection_string(address))
+    }
 }
 
 pub fn transport(address: SocketAddr, specs: &[EntitySpec]) -> ServiceBus {

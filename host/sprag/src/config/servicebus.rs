@@ -1,15 +1,16 @@
 //! The `[servicebus.NAME]` section.
 
 use std::{
+    num::NonZeroU32,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use sprag_servicebus::{ConnectionString, Settle};
+use sprag_servicebus::{ConnectionString, Proxy, Settle};
 
 use super::{
     keys::{Kind, Section, key, optional, required},
-    parse::{DECLARED, authorities},
+    parse::{DECLARED, authorities, count},
     read::{self, Table},
     secrets,
 };
@@ -38,9 +39,28 @@ pub(crate) static SERVICEBUS: Section = Section {
         key(
             "settle",
             Kind::Choice(&["management", "link"]),
-            "\"management\"",
-            "`management` waits for the broker to confirm each settlement. `link` is faster but does not detect \
-             rejections.",
+            "\"link\"",
+            "`link` settles messages as Microsoft's SDKs do. `management` always uses their fallback, a request.",
+        ),
+        optional(
+            "transport",
+            Kind::Choice(&["amqp", "websockets"]),
+            "\"websockets\"",
+            "`websockets` uses port 443 instead of 5671. Default: the connection string's TransportType, or `amqp`.",
+        ),
+        optional(
+            "proxy",
+            Kind::Text,
+            "\"http://proxy.example:3128\"",
+            "HTTP proxy for this namespace. Give a URL with a password as env:NAME or file:PATH. Default: HTTPS_PROXY \
+             for WebSockets and the administration API.",
+        ),
+        key("peek_rate", Kind::Count(100, 1_000_000), "400", "Messages per second that listings and counts may peek."),
+        key(
+            "dead_letter_interval",
+            Kind::Duration("1s", "1h"),
+            "\"1m\"",
+            "How often to poll for messages that the broker has dead-lettered.",
         ),
         key("operation_timeout", Kind::Duration("1s", "5m"), "\"30s\"", "Timeout for a request, send or link attach."),
         key(
@@ -59,7 +79,7 @@ pub(crate) static SERVICEBUS: Section = Section {
             "administration_port",
             Kind::Count(1, 65_535),
             "5300",
-            "Administration API port, for `sprag topology` and `sprag check`. Default: 443, or 5300 with \
+            "Administration API port, for counts, `sprag topology` and `sprag check`. Default: 443, or 5300 with \
              UseDevelopmentEmulator=true.",
         ),
         optional(
@@ -82,6 +102,11 @@ pub(crate) struct ServiceBus {
     /// Through the crate `azservicebus` instead of the client of our own.
     pub by_azservicebus: bool,
     pub settle: Settle,
+    /// `None` leaves it to the connection string.
+    pub websockets: Option<bool>,
+    pub proxy: Option<Proxy>,
+    pub peek_rate: NonZeroU32,
+    pub dead_letter_interval: Duration,
     pub operation_timeout: Duration,
     pub idle_timeout: Duration,
     pub max_message_size: u64,
@@ -100,13 +125,17 @@ pub(super) fn read_servicebus(table: &Table<'_, '_>, base: &Path) -> Option<Serv
             .ok()
     });
     let settle = match table.text("settle").as_deref() {
-        Some("link") => Settle::Link,
-        _ => Settle::Management,
+        Some("management") => Settle::Management,
+        _ => Settle::Link,
     };
     Some(ServiceBus {
         credential,
         by_azservicebus: table.text("client").as_deref() == Some("azservicebus"),
         settle,
+        websockets: table.text("transport").map(|transport| transport == "websockets"),
+        proxy: read_proxy(table),
+        peek_rate: NonZeroU32::new(count(table, "peek_rate")).expect(DECLARED),
+        dead_letter_interval: table.duration("dead_letter_interval").expect(DECLARED),
         operation_timeout: table.duration("operation_timeout").expect(DECLARED),
         idle_timeout: table.duration("idle_timeout").expect(DECLARED),
         max_message_size: table.bytes("max_message_size").expect(DECLARED),
@@ -115,4 +144,11 @@ pub(super) fn read_servicebus(table: &Table<'_, '_>, base: &Path) -> Option<Serv
         connection: connection?,
         connection_file: secrets::SecretFile::of(table, "connection"),
     })
+}
+
+fn read_proxy(table: &Table<'_, '_>) -> Option<Proxy> {
+    let text = table.text("proxy")?;
+    let is_secret = text.starts_with("env:") || text.starts_with("file:") || text.contains('@');
+    let url = if is_secret { table.secret("proxy")? } else { text };
+    Proxy::parse(&url).map_err(|error| table.source.found(table.span_of("proxy"), read::BAD_VALUE, error)).ok()
 }

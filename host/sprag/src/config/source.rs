@@ -39,7 +39,9 @@ pub(super) fn read_source(table: &Table<'_, '_>, endpoint: &str) -> Option<(Enti
         table.source.found(table.span_of("filter"), read::BAD_VALUE, "`filter` of a source requires a subscription");
     }
     let Some(transport) = table.text("transport") else {
-        for name in ["filter", "topology", "requires_session", "lock_duration", "max_delivery_count"] {
+        for name in
+            ["filter", "topology", "requires_session", "lock_duration", "max_delivery_count", "duplicate_window"]
+        {
             if table.has(name) {
                 let text = format!(
                     "`{name}` of a source is for Service Bus only; for the embedded broker, configure the queue or \
@@ -85,6 +87,9 @@ fn read_nimbus_source(table: &Table<'_, '_>, endpoint: &str) -> Option<(EntityNa
     }
     if table.boolean("requires_session") == Some(false) {
         refuse("requires_session", "`topology = \"nimbus\"` requires sessions".to_owned());
+    }
+    if table.has("duplicate_window") {
+        refuse("duplicate_window", "`topology = \"nimbus\"` does not support duplicate detection".to_owned());
     }
     let is_taken = NIMBUS_NAMES.iter().any(|taken| taken.eq_ignore_ascii_case(endpoint));
     if is_taken || endpoint.contains('/') {

@@ -12,7 +12,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::query;
-use sprag_transport::{Peeked, Transport};
+use sprag_transport::{Peeked, SCAN_LIMIT, Scan, Transport};
 
 use super::{
     Host, convert,
@@ -322,17 +322,19 @@ async fn peek_places<T>(
     for (place, at) in places.iter().enumerate().skip(from.place) {
         let Place { transport, entity, endpoint } = at;
         let mut labeller = at.labeller(host)?;
+        let mut examined = 0;
         loop {
             let left = limit - items.len();
-            if left == 0 {
+            if left == 0 || transport.metered().is_some() && examined >= SCAN_LIMIT {
                 return Ok(view::Listing { items, next: Some(format!("{place}:{start}")) });
             }
             let many = if is_narrow { left.max(AT_ONCE) } else { left };
-            let mut peeked = transport
-                .peek(entity, convert::part(part), filter.session.as_ref(), SequenceNumber(start), many)
+            let Scan { messages: mut peeked, resume_at } = transport
+                .peek_bounded(entity, convert::part(part), filter.session.as_ref(), SequenceNumber(start), many)
                 .await
                 .map_err(convert::transport_error)?;
             let whole = peeked.len() < many;
+            examined += peeked.len();
             peeked.sort_by_key(|message| message.sequence);
             for message in peeked {
                 if items.len() == limit {
@@ -343,6 +345,9 @@ async fn peek_places<T>(
                     let label = labeller.label(&message).await;
                     items.extend(make(entity, endpoint.as_ref(), label, message));
                 }
+            }
+            if let Some(resume_at) = resume_at {
+                return Ok(view::Listing { items, next: Some(format!("{place}:{resume_at}")) });
             }
             if whole {
                 break;
@@ -374,7 +379,9 @@ pub(super) async fn parked(
             parked_at: peeked.moved_at.map(Into::into),
         })
     };
-    if filter.session.is_none() {
+    let places = places(host, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await?;
+    // A remote broker numbers copies as they are parked, so paging by sequence number keeps their order.
+    if filter.session.is_none() || places.iter().any(|place| place.transport.metered().is_some()) {
         return peek_places(host, filter, false, Part::Parked, page, line).await;
     }
     // One session comes in parking order, which is not the order of numbers: page by position.
@@ -382,7 +389,7 @@ pub(super) async fn parked(
     let skip = usize::try_from(number(from.within.as_deref())?).unwrap_or(0);
     let mut items = Vec::new();
     let (mut position, end) = (0, skip.saturating_add(page.limit as usize));
-    for at in places(host, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await? {
+    for at in places {
         let Place { transport, entity, endpoint } = &at;
         let mut labeller = at.labeller(host)?;
         let peeked = transport
@@ -487,16 +494,12 @@ pub(super) async fn endpoints(host: &Host) -> Result<view::Listing<view::Endpoin
 
 /// What is known of it, whether or not its source answers.
 pub(super) async fn endpoint(host: &Host, endpoint: &EndpointConfig) -> view::Endpoint {
-    let described = endpoint.transport.describe(&endpoint.source).await;
+    let described = endpoint.transport.depth(&endpoint.source).await;
     let (state, mut reasons) = super::intake::state(host, endpoint);
-    let info = described.map_err(|error| reasons.push(format!("its source cannot be looked at: {error}"))).ok();
-    let info = info.as_ref();
-    let oldest_parked = match info {
-        Some(info) if info.parked > 0 => oldest_parked(endpoint).await,
-        _ => Ok(None),
-    };
-    let oldest_parked =
-        oldest_parked.map_err(|error| reasons.push(format!("its parked messages cannot be looked at: {error}")));
+    let depth = described.map_err(|error| reasons.push(format!("cannot count its messages: {error}"))).ok();
+    let depth = depth.as_ref();
+    reasons.extend(depth.and_then(|depth| depth.caveat.clone()));
+    let info = depth.map(|depth| &depth.info);
     let expected = endpoint.expected.map(|expected| expected.requires_session);
     view::Endpoint {
         endpoint: endpoint.name.clone(),
@@ -511,17 +514,8 @@ pub(super) async fn endpoint(host: &Host, endpoint: &EndpointConfig) -> view::En
         scheduled: info.map(|info| info.scheduled),
         parked: info.map(|info| info.parked),
         dead_letters: info.map(|info| info.dead_letters),
-        oldest_parked_at: oldest_parked.ok().flatten().map(Into::into),
+        oldest_parked_at: depth.and_then(|depth| depth.oldest_parked_at).map(Into::into),
     }
-}
-
-/// Since when the first of the parked messages is that. A copy is as old as it is parked.
-async fn oldest_parked(
-    endpoint: &EndpointConfig,
-) -> std::result::Result<Option<sprag_core::time::Timestamp>, sprag_transport::Error> {
-    let EndpointConfig { transport, source, .. } = endpoint;
-    let first = transport.peek(source, sprag_transport::Part::Parked, None, SequenceNumber(0), 1).await?;
-    Ok(first.first().map(|first| first.moved_at.unwrap_or(first.enqueued_at)))
 }
 
 /// How long a check may take before it counts as failed.

@@ -17,7 +17,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::query::EventRow;
-use sprag_transport::{Part, Peeked, Place, Transport};
+use sprag_transport::{Part, Peeked, Place, SCAN_LIMIT, Scan, Transport};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Host, convert, listings, needs_reason};
@@ -140,9 +140,11 @@ async fn walk(
     let session = wanted.event.session.as_ref().filter(|_| by_session);
     let mut from = SequenceNumber(0);
     loop {
-        let found = transport.peek(&place.entity, place.part, session, from, AT_ONCE).await?;
-        let Some(last) = found.iter().map(|peeked| peeked.sequence.0).max() else { return Ok(None) };
-        result.messages += found.len() as u64;
+        let Scan { messages: found, resume_at } =
+            transport.peek_bounded(&place.entity, place.part, session, from, AT_ONCE).await?;
+        let after_last = found.iter().map(|peeked| SequenceNumber(peeked.sequence.0.saturating_add(1))).max();
+        let Some(next) = resume_at.or(after_last) else { return Ok(None) };
+        result.messages += if resume_at.is_some() { SCAN_LIMIT } else { found.len() } as u64;
         if let Some(it) = found.into_iter().find(|peeked| wanted.is(peeked)) {
             return Ok(Some(it));
         }
@@ -150,7 +152,7 @@ async fn walk(
             result.unknown = Some(format!("there are more than the {MOST_LOOKED_AT} messages that are looked at"));
             return Ok(None);
         }
-        from = SequenceNumber(last.saturating_add(1));
+        from = next;
     }
 }
 

@@ -25,7 +25,8 @@ pub(super) async fn cancel(
     // Once it is gone, nothing tells what it was.
     let found = match endpoint {
         Some(_) => {
-            transport.peek(entity, Part::Scheduled, None, sequence, 1).await.map_err(convert::transport_error)?
+            let scan = transport.peek_bounded(entity, Part::Scheduled, None, sequence, 1).await;
+            scan.map_err(convert::transport_error)?.messages
         }
         None => Vec::new(),
     };

@@ -40,6 +40,23 @@ pub(super) async fn list(host: &Host, filter: &SessionFilter, page: Page) -> Res
         if !has_sessions(endpoint).await? {
             continue;
         }
+        if let Some(metered) = endpoint.transport.metered().filter(|_| filter.session.is_none()) {
+            if items.len() == limit {
+                return Ok(view::Listing { items, next: Some(format!("{place}:")) });
+            }
+            let cursor = after.take();
+            let cursor = cursor.as_ref().map(SessionId::as_str).filter(|cursor| !cursor.is_empty());
+            let page = metered.session_page(&endpoint.source, cursor, filter.blocked, limit - items.len()).await;
+            let page = page.map_err(convert::transport_error)?;
+            for info in page.sessions {
+                let line = line(endpoint, info).await?;
+                items.extend((!filter.blocked || line.blocked == Some(true)).then_some(line));
+            }
+            match page.next {
+                Some(next) => return Ok(view::Listing { items, next: Some(format!("{place}:{next}")) }),
+                None => continue,
+            }
+        }
         loop {
             let found = match &filter.session {
                 Some(session) => look(endpoint, session).await?.into_iter().collect(),

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_broker::{Engine, EntitySpec, FilterSpec, Options};
+use sprag_broker::{Engine, EntitySpec, FilterSpec, Options, Tier};
 use sprag_databases::{
     postgres::{self, PostgresStore},
     sqlserver::{self, SqlServerStore},
@@ -206,7 +206,7 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             }
         }
         Bench::Embedded => {
-            let engine = engine(setup, dir, vec![]).await;
+            let engine = engine(None, setup, dir, vec![]).await;
             let shared = Arc::new(engine.clone());
             Parts {
                 transport: Arc::clone(&shared) as Arc<dyn Transport>,
@@ -227,8 +227,13 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
                 ..EntitySpec::queue(format!("{SOURCE}.deferred").as_str())
             };
             let ingress = [EntitySpec::topic(TOPIC), EntitySpec::subscription(&TOPIC.into(), "in", FilterSpec::All)];
-            let engine =
-                engine(setup, dir, setup.sessions.then_some(parked).into_iter().chain(ingress).collect()).await;
+            let engine = engine(
+                Some(Tier::Standard),
+                setup,
+                dir,
+                setup.sessions.then_some(parked).into_iter().chain(ingress).collect(),
+            )
+            .await;
             let listen = Some(([127, 0, 0, 1], 0).into());
             let gateway = GatewayConfig { listen, access: Access::emulator(), ..GatewayConfig::default() };
             let gateway = Gateway::build(gateway, engine.clone()).await.expect("there is a free port");
@@ -260,6 +265,8 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             let config = sprag_servicebus::Config {
                 entities: vec![source, EntitySettings::plain(OUT)],
                 ingress: vec![(SOURCE.into(), INGRESS.into())],
+                peek_rate: std::num::NonZeroU32::MAX,
+                dead_letter_interval: Duration::from_secs(1),
                 ..sprag_servicebus::Config::new(ConnectionString::parse(&connection).expect("it is one"))
             };
             let transport: Arc<dyn Transport> = Arc::new(ServiceBus::new(config).expect("it needs nothing"));
@@ -277,8 +284,10 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
     }
 }
 
-async fn engine(setup: &Setup, dir: &std::path::Path, more: Vec<EntitySpec>) -> Engine {
+async fn engine(tier: Option<Tier>, setup: &Setup, dir: &std::path::Path, more: Vec<EntitySpec>) -> Engine {
     let mut options = Options::new(dir.join("engine"));
+    // Scenarios poll the broker constantly, which would exhaust its credits.
+    (options.emulate, options.credits_per_second) = (tier, Some(u32::MAX));
     options.clock = Arc::new(clock::now);
     let engine = Engine::open(options).expect("an empty folder opens");
     let source = EntitySpec {

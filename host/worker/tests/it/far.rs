@@ -319,3 +319,20 @@ async fn a_session_in_another_hand_is_listed_with_what_blocks_it() {
     assert_eq!(list(Some("t"), false).await, []);
     world.end().await;
 }
+
+/// A dead letter keeps its sequence number, so a new one can appear before those that are already known.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_letter_with_a_lower_sequence_number_is_found() {
+    let world = World::start(Bench::ServiceBus, Setup { ready: false, ..Setup::default() }, |_, _| End::Done).await;
+    world.send(vec![event("E1", "E1"), event("E2", "E2")]).await;
+    let wait = Duration::from_secs(10);
+    for id in ["E2", "E1"] {
+        let session = world.engine().accept(&SOURCE.into(), &id.into(), wait).await.expect("free");
+        let delivery = session.receive(wait).await.expect("no error").expect("a message");
+        let expired = Settlement::DeadLetter { reason: "TTLExpiredException".into(), description: String::new() };
+        session.settle(delivery.lock, expired).await.expect("locked");
+        session.release(Duration::ZERO).await.expect("locked");
+        world.until_outcome(id, Outcome::DeadLettered).await;
+    }
+    world.end().await;
+}

@@ -193,6 +193,19 @@ async fn the_rest_of_a_late_decision_is_not_carried_out() {
     assert_eq!(world.decision().await, None);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_destination_that_cannot_be_checked_does_not_repeat_the_run() {
+    let (world, session, delivery) = World::with_delivery().await;
+    world.transport.faults().fail(Call::Look, 1, Error::Unavailable("not authorized".into()));
+    let write = StoreWrite { unit: sample::unit("key", "value", "published"), ..StoreWrite::default() };
+    let commit =
+        Commit { endpoint: sample::endpoint(), effects: vec![Effect::Store(Box::new(write)), Effect::Complete] };
+    world.commit(&session, &delivery, commit).await.unwrap();
+    assert_eq!(world.ids(Part::Active).await, [""; 0]);
+    let outbox = world.store.outbox(&sprag_store::query::Page { after: None, limit: 10 }).await.unwrap();
+    assert_eq!(outbox.items.len(), 1);
+}
+
 /// P11: taking a retry back is best effort.
 #[tokio::test(start_paused = true)]
 async fn a_retry_that_cannot_be_taken_back_stops_nothing() {

@@ -75,14 +75,12 @@ fn each_problem_is_named_with_what_to_do() {
         ),
         (
             |it, _| {
-                if it.path.name().as_str() == "billing" {
-                    it.duplicate_detection = true;
-                }
+                it.support_ordering = false;
                 true
             },
-            Error,
-            "queue billing: it has duplicate detection",
-            "entity that publishers send to",
+            Warning,
+            "topic shop: SupportOrdering is off",
+            "Enable SupportOrdering",
         ),
         (
             |it, _| {
@@ -93,7 +91,7 @@ fn each_problem_is_named_with_what_to_do() {
             },
             Error,
             "queue billing.deferred: it has duplicate detection",
-            "duplicate detection",
+            "empty and delete",
         ),
         (
             |it, _| {

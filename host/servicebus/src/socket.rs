@@ -1,0 +1,126 @@
+//! The byte stream under an AMQP connection: TCP or a proxy tunnel, then optionally TLS and a WebSocket.
+
+use std::fmt;
+
+use sprag_http::connect::{Connector, Place, Wire};
+use sprag_messages::WebSocketIo;
+use tokio::net::TcpStream;
+use tokio_tungstenite::tungstenite::ClientRequestBuilder;
+use ureq::{ProxyProtocol, http::Uri};
+
+use crate::{BuildError, config::Config, fault::Fault, tls::Tls};
+
+/// The path and subprotocol that Microsoft's Python SDK requests.
+const WEBSOCKET_PATH: &str = "/$servicebus/websocket";
+const SUBPROTOCOL: &str = "AMQPWSB10";
+
+/// An HTTP proxy that supports `CONNECT`. Its `Debug` text omits the credentials.
+#[derive(Clone)]
+pub struct Proxy(pub(crate) ureq::Proxy);
+
+impl Proxy {
+    /// The error does not repeat the URL, which may hold a password.
+    pub fn parse(url: &str) -> Result<Self, &'static str> {
+        ureq::Proxy::new(url.trim())
+            .ok()
+            .filter(|proxy| matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https))
+            .map(Self)
+            .ok_or("the proxy must be a URL of the form http[s]://[USER:PASSWORD@]HOST:PORT")
+    }
+}
+
+impl fmt::Debug for Proxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Proxy({}:{})", self.0.host(), self.0.port())
+    }
+}
+
+pub(crate) struct Dialer {
+    target: Place,
+    proxy: Option<(Connector, Proxy)>,
+    tls: Option<Tls>,
+    websocket: Option<Uri>,
+}
+
+impl Dialer {
+    pub(crate) fn new(config: &Config) -> Result<Self, BuildError> {
+        let connection = &config.connection;
+        let websockets = config.uses_websockets();
+        let port = if websockets { connection.websocket_port } else { connection.port };
+        let target = Place { host: connection.host.clone(), port, secure: !connection.plain };
+        let websocket = websockets.then(|| websocket_url(&target)).transpose()?;
+        // Proxies rarely allow the AMQP port, so the environment's proxy applies to WebSockets only.
+        let from_environment = || {
+            let url = websocket.as_ref().filter(|_| target.secure && !target.is_here())?;
+            ureq::Proxy::try_from_env().filter(|proxy| !proxy.is_no_proxy(url)).map(Proxy)
+        };
+        let proxy = config.proxy.clone().or_else(from_environment);
+        let tls = target.secure.then(|| Tls::new(config)).transpose()?;
+        let proxy = proxy.map(|proxy| Connector::new(&config.extra_roots).map(|connector| (connector, proxy)));
+        let proxy = proxy.transpose().map_err(|error| BuildError::Tls(error.to_string()))?;
+        Ok(Self { target, proxy, tls, websocket })
+    }
+
+    pub(crate) fn failed(&self, step: &str, error: impl fmt::Display) -> Fault {
+        Fault::Gone(format!("{step} {}:{} failed: {error}", self.target.host, self.target.port))
+    }
+
+    pub(crate) async fn connect(&self) -> Result<Box<dyn Wire>, Fault> {
+        let mut stream = self.tcp().await.map_err(|error| self.failed("connecting to", error))?;
+        if let Some(tls) = &self.tls {
+            let secured = tls.connect(&self.target.host, stream).await;
+            stream = Box::new(secured.map_err(|error| self.failed("the TLS handshake with", error))?);
+        }
+        let Some(url) = &self.websocket else { return Ok(stream) };
+        let request = ClientRequestBuilder::new(url.clone()).with_sub_protocol(SUBPROTOCOL);
+        let upgraded = tokio_tungstenite::client_async(request, stream).await;
+        let (socket, _response) = upgraded.map_err(|error| self.failed("the WebSocket handshake with", error))?;
+        Ok(Box::new(WebSocketIo::new(socket)))
+    }
+
+    async fn tcp(&self) -> std::io::Result<Box<dyn Wire>> {
+        if let Some((connector, proxy)) = &self.proxy {
+            return connector.through(&proxy.0, &self.target).await.map_err(std::io::Error::other);
+        }
+        let stream = TcpStream::connect((self.target.host.as_str(), self.target.port)).await?;
+        stream.set_nodelay(true)?;
+        Ok(Box::new(stream))
+    }
+}
+
+fn websocket_url(Place { host, port, secure }: &Place) -> Result<Uri, BuildError> {
+    let scheme = if *secure { "wss" } else { "ws" };
+    let name = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+    let port = if *secure && *port == 443 { String::new() } else { format!(":{port}") };
+    format!("{scheme}://{name}{port}{WEBSOCKET_PATH}").parse().map_err(|_| BuildError::Host(host.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ConnectionString;
+
+    #[test]
+    fn the_connection_string_selects_websockets() {
+        for (text, expected) in [
+            ("ns.example/", None),
+            ("ns.example/;TransportType=Amqp", None),
+            ("ns.example/;TransportType=AmqpWebSockets", Some("wss://ns.example")),
+            ("ns.example:5671;transporttype=amqpwebsockets", Some("wss://ns.example:5671")),
+            ("[::1];TransportType=AmqpWebSockets;UseDevelopmentEmulator=true", Some("ws://[::1]:5672")),
+        ] {
+            let connection = ConnectionString::parse(&format!("Endpoint=sb://{text};SharedAccessSignature=x"));
+            let dialer = Dialer::new(&Config::new(connection.expect("valid"))).expect("valid");
+            let expected = expected.map(|origin| format!("{origin}/$servicebus/websocket"));
+            assert_eq!(dialer.websocket.map(|url| url.to_string()), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_proxy_url_is_checked_and_its_password_hidden() {
+        assert_eq!(format!("{:?}", Proxy::parse("http://me:secret@proxy:3128\n")), "Ok(Proxy(proxy:3128))");
+        for url in ["", "socks5://proxy:1080", "ftp://proxy", "http://a b"] {
+            assert!(Proxy::parse(url).is_err(), "{url}");
+        }
+    }
+}
