@@ -3,7 +3,7 @@
 use serde::de::DeserializeOwned;
 
 use crate::Failure;
-use crate::bindings::sprag::handler::config;
+use crate::imports::config;
 
 /// The value of this key: a text as it is, everything else as JSON.
 pub fn get(key: &str) -> Option<String> {

@@ -1,8 +1,8 @@
 //! Where and how this run takes place.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use crate::bindings::sprag::handler::{context, envelope};
+use crate::imports::{context, envelope};
 
 pub use crate::bindings::sprag::handler::context::TraceContext;
 
@@ -24,6 +24,15 @@ pub fn attempt() -> u32 {
 /// What is left before the run is stopped as `timeout`.
 pub fn remaining() -> Duration {
     Duration::from_millis(context::remaining())
+}
+
+/// The current time. Unlike `SystemTime::now`, a test can freeze it. Both panic on `wasm32-unknown-unknown`.
+pub fn now() -> SystemTime {
+    #[cfg(not(target_family = "wasm"))]
+    if let Some(time) = context::frozen_time() {
+        return time;
+    }
+    SystemTime::now()
 }
 
 /// W3C trace context of the message, if it carries one.

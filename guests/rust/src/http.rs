@@ -56,7 +56,7 @@ pub fn delete(url: impl Into<String>) -> Request {
 
 /// A request before it is sent.
 #[derive(Debug, Clone)]
-#[must_use = "nothing leaves before `send`"]
+#[must_use = "call `send` to make the request"]
 pub struct Request {
     method: String,
     url: String,
@@ -102,7 +102,7 @@ impl Request {
         let (scheme, rest) = match self.url.split_once("://") {
             Some(("https", rest)) => (Scheme::Https, rest),
             Some(("http", rest)) => (Scheme::Http, rest),
-            _ => return Err(HttpError::Invalid("an address begins with https:// or http://".to_owned())),
+            _ => return Err(HttpError::Invalid("the URL must start with https:// or http://".to_owned())),
         };
         let rest = rest.split('#').next().unwrap_or_default();
         let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -113,12 +113,17 @@ impl Request {
         if let Some(body) = &self.body {
             headers.push(("Content-Length".to_owned(), body.len().to_string().into_bytes()));
         }
-        let headers = Fields::from_list(&headers).map_err(|error| invalid(&format!("its headers: {error}")))?;
+        #[cfg(not(target_family = "wasm"))]
+        if crate::testing::http::is_active() {
+            let url = format!("{}://{host}{path}", if matches!(scheme, Scheme::Https) { "https" } else { "http" });
+            return crate::testing::http::send(self.method, host, url, &headers, self.body.unwrap_or_default());
+        }
+        let headers = Fields::from_list(&headers).map_err(|error| invalid(&format!("invalid header: {error}")))?;
         let request = OutgoingRequest::new(headers);
-        request.set_method(&Method::Other(self.method)).map_err(|()| invalid("no such method"))?;
-        request.set_scheme(Some(&scheme)).map_err(|()| invalid("its scheme"))?;
-        request.set_authority(Some(host)).map_err(|()| invalid("its host"))?;
-        request.set_path_with_query(Some(&path)).map_err(|()| invalid("its path"))?;
+        request.set_method(&Method::Other(self.method)).map_err(|()| invalid("invalid method"))?;
+        request.set_scheme(Some(&scheme)).map_err(|()| invalid("invalid scheme"))?;
+        request.set_authority(Some(host)).map_err(|()| invalid("invalid host"))?;
+        request.set_path_with_query(Some(&path)).map_err(|()| invalid("invalid path"))?;
         let options = RequestOptions::new();
         if let Some(timeout) = self.timeout {
             let nanos = Some(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
@@ -128,7 +133,7 @@ impl Request {
             _ = options.set_between_bytes_timeout(nanos);
         }
         let body = match self.body {
-            Some(bytes) => Some((request.body().map_err(|()| invalid("its body"))?, bytes)),
+            Some(bytes) => Some((request.body().map_err(|()| invalid("cannot write the body"))?, bytes)),
             None => None,
         };
         let coming = outgoing_handler::handle(request, Some(options)).map_err(|code| HttpError::of(host, &code))?;
@@ -171,8 +176,8 @@ fn answered(coming: &FutureIncomingResponse) -> Result<IncomingResponse, ErrorCo
 
 fn read(host: &str, answer: &IncomingResponse) -> Result<Answer, HttpError> {
     let broken = |why: String| HttpError::Failed(format!("{host}: {why}"));
-    let body: IncomingBody = answer.consume().map_err(|()| broken("its answer was read before".to_owned()))?;
-    let stream = body.stream().map_err(|()| broken("its answer was read before".to_owned()))?;
+    let body: IncomingBody = answer.consume().map_err(|()| broken("the response was already read".to_owned()))?;
+    let stream = body.stream().map_err(|()| broken("the response was already read".to_owned()))?;
     let mut bytes = Vec::new();
     loop {
         match stream.blocking_read(PIECE) {
@@ -192,7 +197,7 @@ fn read(host: &str, answer: &IncomingResponse) -> Result<Answer, HttpError> {
 #[derive(Debug, Clone)]
 pub struct Answer {
     /// For errors. They are kept and shown, and what comes after the host may be secret.
-    host: String,
+    pub(crate) host: String,
     pub status: u16,
     /// Names are in lower case.
     pub headers: Vec<(String, Vec<u8>)>,

@@ -52,6 +52,13 @@ pub mod http;
 pub mod sql;
 #[cfg(feature = "state")]
 pub mod state;
+#[cfg(not(target_family = "wasm"))]
+pub mod testing;
+
+#[cfg(target_family = "wasm")]
+use bindings::sprag::handler as imports;
+#[cfg(not(target_family = "wasm"))]
+use testing::imports;
 
 pub use bindings::sprag::handler::envelope::Metadata;
 pub use bindings::sprag::handler::outgoing::PublishError;
@@ -116,9 +123,9 @@ macro_rules! export {
                 ) -> ::core::result::Result<$crate::Success, $crate::Failure> {
                     $crate::__handle::<$handler>(message)
                 }
-    }
+            }
 
-            $crate::bindings::export_bindings!(Exported with_types_in $crate::bindings);
+    $crate::bindings::export_bindings!(Exported with_types_in $crate::bindings);
         };
     };
 }

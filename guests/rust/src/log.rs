@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use crate::bindings::sprag::handler::log::{Level, write};
+use crate::imports::log::{Level, write};
 
 pub fn debug(text: impl Display) {
     write(Level::Debug, &text.to_string());

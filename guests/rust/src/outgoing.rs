@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 
-use crate::bindings::sprag::handler::outgoing::{self, OutgoingMessage};
+use crate::imports::outgoing::{self, OutgoingMessage};
 use crate::outcome::unix_millis;
 use crate::{Failure, Property, PropertyValue, PublishError};
 
@@ -18,7 +18,7 @@ use crate::{Failure, Property, PropertyValue, PublishError};
 /// # }
 /// ```
 #[derive(Debug, Clone)]
-#[must_use = "a message leaves only if it is published or scheduled"]
+#[must_use = "call `publish` or `schedule` to send the message"]
 pub struct Outgoing(OutgoingMessage);
 
 impl Outgoing {

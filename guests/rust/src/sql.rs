@@ -17,8 +17,8 @@
 //! ```
 
 use crate::Failure;
-use crate::bindings::sprag::handler::sql;
 use crate::errors::ToFailure;
+use crate::imports::sql;
 
 pub use crate::bindings::sprag::handler::sql::{Failure as StatementFailure, Rows, SqlError, Value};
 

@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::Failure;
-use crate::bindings::sprag::handler::state;
 use crate::errors::ToFailure;
+use crate::imports::state;
 
 pub use crate::bindings::sprag::handler::state::{Entry, StateError};
 
@@ -67,7 +67,7 @@ impl ToFailure for StateError {
         match self {
             StateError::Invalid(text) => Failure::failed("state-invalid", text),
             // The run ends as transient whatever it returns; this says the same.
-            StateError::Unavailable => Failure::transient("the state's store could not be reached"),
+            StateError::Unavailable => Failure::transient("the state store is unavailable"),
         }
     }
 }

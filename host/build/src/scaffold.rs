@@ -16,7 +16,7 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
     check_name(name)?;
     if language == Language::C && with.contains(&Import::Http) {
         return Err(Error::Unsupported(
-            "a handler in C cannot make requests over HTTP: take rust, javascript or python, or leave http out".into(),
+            "the C SDK has no HTTP client; choose another language, or remove http from --with".into(),
         ));
     }
     let folder = parent.join(name);
@@ -28,7 +28,7 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) if error.kind() == ErrorKind::NotADirectory => return Err(Error::NotEmpty(folder)),
-        Err(source) => return Err(Error::Io { doing: format!("looking at {}", folder.display()), source }),
+        Err(source) => return Err(Error::Io { doing: format!("reading {}", folder.display()), source }),
     }
 
     let with: Vec<Import> = BTreeSet::from_iter(with.iter().copied()).into_iter().collect();
@@ -48,9 +48,12 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
         Language::JavaScript => {
             write("package.json", &fill(include_str!("../templates/javascript/package.json")))?;
             write("handler.js", &fill(include_str!("../templates/javascript/handler.js")))?;
+            write("handler.test.js", &fill(include_str!("../templates/javascript/handler.test.js")))?;
         }
         Language::Python => {
             write("handler.py", &fill(include_str!("../templates/python/handler.py")))?;
+            write("tests/test_handler.py", &fill(include_str!("../templates/python/test_handler.py")))?;
+            write("pytest.ini", include_str!("../templates/python/pytest.ini"))?;
         }
         Language::C => {
             write("handler.c", &fill(include_str!("../templates/c/handler.c")))?;
@@ -75,10 +78,16 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
 /// Like [`new`], for TypeScript: a JavaScript project with a typed entry module.
 pub fn new_typescript(parent: &Path, name: &str, with: &[Import]) -> Result<PathBuf, Error> {
     let folder = new(parent, name, Language::JavaScript, with)?;
-    fs::rename(folder.join("handler.js"), folder.join("handler.ts")).doing(|| "renaming handler.js".to_owned())?;
+    for file in ["handler.js", "handler.test.js"].map(|name| folder.join(name)) {
+        fs::rename(&file, file.with_extension("ts")).doing(|| format!("renaming {}", file.display()))?;
+    }
     for (file, javascript, typescript) in [
         ("handler.ts", "message.json()", "message.json<{ name?: string }>()"),
         ("package.json", "handler.js", "handler.ts"),
+        // Node.js 20 cannot run TypeScript. `sprag build` would install tsx if it were a development dependency.
+        ("package.json", "node --import", "npx --yes --prefer-offline tsx@4.23.16 --import"),
+        // Nor does it find TypeScript tests by itself.
+        ("package.json", "--test", "--test $(find . -name node_modules -prune -o -name '*.test.ts' -print)"),
         ("README.md", "handler.js", "handler.ts"),
     ] {
         let file = folder.join(file);
@@ -100,18 +109,23 @@ fn source(language: Language) -> &'static str {
 fn sdk_text(language: Language) -> &'static str {
     match language {
         Language::Rust => {
-            "`sprag-handler/` is the Rust SDK with the contract in its `wit/`. Its features `state`, `sql`, `config` and `http`, in `Cargo.toml`, add those imports."
+            "Run the unit tests with `cargo test`.\n\n\
+             `sprag-handler/` is the SDK. Enable its features `state`, `sql`, `config` and `http` in `Cargo.toml`."
         }
         Language::JavaScript => {
-            "`sprag/` is the JavaScript SDK. `wit/world.wit` names the imports; `wit/deps` holds the contract. The dependencies in `package.json` are installed and bundled. `Date`, `Math.random` and `console.log` \
-             work, `fetch` where `wit/world.wit` imports `wasi:http/outgoing-handler@0.2.0`; there is nothing of Node."
+            "Run the unit tests with `npm test`.\n\n\
+             `sprag/` is the SDK, and `wit/world.wit` lists the host interfaces that the handler imports.\n\
+             The build bundles the dependencies in `package.json`. Web APIs work; Node.js modules do not.\n\
+             `fetch` needs the import `wasi:http/outgoing-handler@0.2.0`."
         }
         Language::Python => {
-            "`sprag/` is the Python SDK. `wit/world.wit` names the imports; `wit/deps` holds the contract. Pure Python packages in `requirements.txt` or `pyproject.toml` are installed and bundled."
+            "Run the unit tests with `pytest`.\n\n\
+             `sprag/` is the SDK, and `wit/world.wit` lists the host interfaces that the handler imports.\n\
+             The build bundles the pure Python packages in `requirements.txt` or `pyproject.toml`."
         }
         Language::C => {
-            "`sprag/` is the SDK in C: `sprag/sprag.h` says what there is. Every `.c` file in this folder and those below it is compiled. The C library is \
-             there: what is written to `stderr` goes to the log, as `printf` does after `fflush(stdout)`. There are no threads and no sockets."
+            "`sprag/sprag.h` documents the SDK. The build compiles every `.c` file in and below this directory.\n\
+             The C library works, without threads and sockets. `stderr` and flushed `stdout` go to the log."
         }
     }
 }
@@ -162,7 +176,7 @@ fn check_name(name: &str) -> Result<(), Error> {
         return refused("only a to z, 0 to 9 and hyphens are allowed");
     }
     if name.split('-').any(str::is_empty) {
-        return refused("a hyphen must stand between two words");
+        return refused("a hyphen must be between two words");
     }
     if RESERVED.contains(&name) {
         return refused("it is a reserved word or the name of a library");
@@ -287,10 +301,7 @@ mod tests {
                 let parent = tempfile::tempdir().unwrap();
                 if language == Language::C && with.contains(&Import::Http) {
                     let error = new(parent.path(), "orders", language, with).unwrap_err().to_string();
-                    assert!(
-                        error.contains("cannot make requests") && !parent.path().join("orders").exists(),
-                        "{error}"
-                    );
+                    assert!(error.contains("no HTTP client") && !parent.path().join("orders").exists(), "{error}");
                     continue;
                 }
                 let folder = new(parent.path(), "orders", language, with).unwrap();

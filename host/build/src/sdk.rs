@@ -17,9 +17,39 @@ fn layout(language: Language) -> (&'static str, &'static [embedded::File]) {
     }
 }
 
+macro_rules! test_host {
+    ($sdk:literal, $directory:literal: $($name:literal,)*) => {
+        &[$((
+            concat!($directory, "/", $name),
+            include_str!(concat!("../../../guests/", $sdk, "/", $directory, "/", $name)),
+        )),*]
+    };
+}
+
+/// The part of an SDK that only unit tests use.
+fn test_host(language: Language) -> &'static [embedded::File] {
+    match language {
+        Language::Rust => test_host!("rust", "src/testing":
+            "http.rs", "imports.rs", "mod.rs", "outgoing.rs", "run.rs", "sql.rs", "state.rs",
+        ),
+        Language::JavaScript => test_host!("javascript/sprag", "testing":
+            "http.js", "imports.js", "index.d.ts", "index.js", "outgoing.js", "register.js", "resolve.js", "run.js",
+            "state.js", "values.js",
+        ),
+        Language::Python => test_host!("python/sprag", "testing":
+            "__init__.py", "_context.py", "_http.py", "_outgoing.py", "_run.py", "_sql.py", "_state.py", "_values.py",
+            "bindings/componentize_py_async_support.py", "bindings/componentize_py_types.py", "bindings/wit_world.py",
+        ),
+        Language::C => &[],
+    }
+}
+
 pub(crate) fn install(project: &Path, language: Language) -> Result<(), Error> {
     let (directory, files) = layout(language);
-    files.iter().try_for_each(|(path, text)| write(&project.join(directory).join(path), text))
+    files
+        .iter()
+        .chain(test_host(language))
+        .try_for_each(|(path, text)| write(&project.join(directory).join(path), text))
 }
 
 /// Overwrites the project's copy of the SDK and of the contract with the current ones.

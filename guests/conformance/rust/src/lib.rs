@@ -2,6 +2,8 @@
 
 mod command;
 mod platform;
+#[cfg(test)]
+mod replay;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

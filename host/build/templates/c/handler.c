@@ -7,8 +7,8 @@
 
 static sprag_end greet(const sprag_message *message) {
   const char *name = sprag_json_text(sprag_message_json(message), "name");
-  if (name == NULL) return sprag_dead_letter("bad-body", "a greeting has a name");
-  if (*name == 0) return sprag_failed("no-name", "cannot greet somebody without a name");
+  if (name == NULL) return sprag_dead_letter("bad-body", "name must be a string");
+  if (*name == 0) return sprag_failed("no-name", "name must not be empty");
   const char *key = sprag_format("greeted/%s", name); {{state}}
   const char *before = sprag_state_get(key); {{state}}
   int times = before == NULL ? 1 : atoi(before) + 1; {{state}}

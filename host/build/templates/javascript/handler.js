@@ -9,8 +9,8 @@ import * as state from './sprag/state.js'; {{state}}
 export const { describe, handle } = handler({
   Greeting(message) {
     const greeting = message.json();
-    if (typeof greeting.name !== 'string') throw deadLetter('bad-body', 'a greeting has a name');
-    if (greeting.name === '') throw failed('no-name', 'cannot greet somebody without a name');
+    if (typeof greeting.name !== 'string') throw deadLetter('bad-body', 'name must be a string');
+    if (greeting.name === '') throw failed('no-name', 'name must not be empty');
     const key = `greeted/${greeting.name}`; {{state}}
     const times = (state.getJson(key) ?? 0) + 1; {{state}}
     state.setJson(key, times); {{state}}
@@ -18,9 +18,9 @@ export const { describe, handle } = handler({
     sql.execute('embedded', 'CREATE TABLE IF NOT EXISTS greeted (name TEXT PRIMARY KEY, times INTEGER NOT NULL)'); {{sql}}
     const count = 'INSERT INTO greeted VALUES ($1, 1) ON CONFLICT (name) DO UPDATE SET times = times + 1'; {{sql}}
     sql.execute('embedded', count, [greeting.name]); {{sql}}
-    // It is made again when the run is: what changes something there needs a key that stays the same, such as `message.eventId`. {{http}}
-    const console = http.get('http://localhost:8080/healthz').success(); {{http}}
-    log.info(`the host's console answered ${console.status}`); {{http}}
+    // A retry repeats the request. For requests with side effects, send `message.eventId` as an idempotency key. {{http}}
+    const response = http.get('http://localhost:8080/healthz').success(); {{http}}
+    log.info(`the health check returned ${response.status}`); {{http}}
     log.info(`${config.get('greeting') ?? 'Hello'}, ${greeting.name}!`); {{config}}
     log.info(`Hello, ${greeting.name}!`); {{no-config}}
   },

@@ -20,7 +20,7 @@ impl Handler for Greeter {
     fn handle(message: Message) -> Result<Success, Failure> {
         let greeting: Greeting = message.json()?;
         if greeting.name.is_empty() {
-            return Err(Failure::failed("no-name", "cannot greet somebody without a name"));
+            return Err(Failure::failed("no-name", "name must not be empty"));
         }
         let key = format!("greeted/{}", greeting.name); {{state}}
         let times = state::get_json::<u64>(&key)?.unwrap_or(0) + 1; {{state}}
@@ -30,9 +30,9 @@ impl Handler for Greeter {
         database.execute("CREATE TABLE IF NOT EXISTS greeted (name TEXT PRIMARY KEY, times INTEGER NOT NULL)", &[])?; {{sql}}
         let count = "INSERT INTO greeted VALUES ($1, 1) ON CONFLICT (name) DO UPDATE SET times = times + 1"; {{sql}}
         database.execute(count, &[greeting.name.as_str().into()])?; {{sql}}
-        // It is made again when the run is: what changes something there needs a key that stays the same, such as `message.event_id`. {{http}}
-        let console = http::get("http://localhost:8080/healthz").send()?.success()?; {{http}}
-        log::info(format_args!("the host's console answered {}", console.status)); {{http}}
+        // A retry repeats the request. For requests with side effects, send `message.event_id` as an idempotency key. {{http}}
+        let response = http::get("http://localhost:8080/healthz").send()?.success()?; {{http}}
+        log::info(format_args!("the health check returned {}", response.status)); {{http}}
         let hello = config::get("greeting").unwrap_or_else(|| "Hello".to_owned()); {{config}}
         log::info(format_args!("{hello}, {}!", greeting.name)); {{config}}
         log::info(format_args!("Hello, {}!", greeting.name)); {{no-config}}
@@ -44,11 +44,33 @@ sprag_handler::export!(Greeter);
 
 #[cfg(test)]
 mod tests {
+    use sprag_handler::testing::Response; {{http}}
+    use sprag_handler::testing::SqlResult; {{sql}}
+    use sprag_handler::testing::TestHost;
+
     use super::*;
 
     #[test]
-    fn nobody_is_not_greeted() {
-        let message = Message::new("Greeting", r#"{"name": ""}"#);
-        assert!(matches!(Greeter::handle(message), Err(Failure::Failed(failed)) if failed.kind == "no-name"));
+    fn greets_by_name() {
+        let mut host = TestHost::new::<Greeter>();
+        host.config.insert("greeting".into(), "Welcome".into()); {{config}}
+        host.http(|_| Ok(Response::new(200))); {{http}}
+        host.sql(|_| SqlResult::Changed(1)); {{sql}}
+        host.state.set_json("greeted/world", &1); {{state}}
+
+        let run = host.deliver(Message::new("Greeting", r#"{"name": "world"}"#));
+
+        assert!(matches!(run.result, Ok(Success::Done)), "{run:?}");
+        assert_eq!(run.logs.last().unwrap().text, "Welcome, world!"); {{config}}
+        assert_eq!(run.logs.last().unwrap().text, "Hello, world!"); {{no-config}}
+        assert_eq!(run.requests[0].url, "http://localhost:8080/healthz"); {{http}}
+        assert_eq!(run.statements[1].parameters[0].as_str(), Some("world")); {{sql}}
+        assert_eq!(host.state.get_json("greeted/world"), Some(2)); {{state}}
+    }
+
+    #[test]
+    fn fails_on_an_empty_name() {
+        let run = TestHost::new::<Greeter>().deliver(Message::new("Greeting", r#"{"name": ""}"#));
+        assert!(matches!(run.result, Err(Failure::Failed(failed)) if failed.kind == "no-name"));
     }
 }

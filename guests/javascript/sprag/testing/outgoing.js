@@ -1,0 +1,83 @@
+// The fake of sprag:handler/outgoing.
+
+import { Run } from "./run.js";
+import { Content, fromVariant, hostError } from "./values.js";
+
+/** @typedef {{ name: string, value: import("./values.js").Variant }} Property */
+/** @typedef {Omit<import("./index.js").Published, "properties"> & { properties: Property[] }} Outgoing */
+
+// Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
+const FORWARDABLE = /^(RetryCount|DeadLetterReason|DeadLetterErrorDescription)$/;
+const RESERVED = /^((Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature))$/;
+const CONTROL_TYPE = /^((Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired)$/;
+const MAX_LENGTHS = /** @type {const} */ ([["messageId", 512], ["sessionId", 128], ["correlationId", 128], ["contentType", 128]]);
+
+/** @type {(message: Outgoing, at?: bigint) => string} */
+export function publish(message, at) {
+  const run = Run.current();
+  const size = checkLimits(run, message);
+  if (run.options.destinations?.includes(message.entity) === false) {
+    const text = `${message.entity} is not one of the test host's destinations`;
+    run.deniedDestination ??= text;
+    throw hostError("not-allowed", text);
+  }
+  const received = run.message.properties ?? {};
+  const properties = message.properties.filter(({ name }) => !(FORWARDABLE.test(name) && name in received));
+  properties.forEach(checkProperty);
+  for (const [field, max] of MAX_LENGTHS) {
+    const text = message[field];
+    if (text !== undefined && (/^\p{White_Space}*$|\p{Cc}/u.test(text) || text.length > max)) {
+      throw hostError("invalid", `${field} must not be blank, contain control characters or exceed ${max} characters`);
+    }
+  }
+  const { body, ...fields } = message;
+  const published = Object.assign(new Content(body), fields, {
+    messageId: message.messageId ?? `${run.message.eventId}-${run.published.length}`,
+    sessionId: message.sessionId ?? run.message.sessionId,
+    properties: Object.fromEntries(properties.map(({ name, value }) => [name, fromVariant(value)])),
+    at: at === undefined ? undefined : new Date(Number(at)),
+  });
+  run.outputBytes += size;
+  run.published.push(published);
+  return published.messageId;
+}
+
+export { publish as schedule };
+
+/**
+ * Returns the size that counts towards the run's output.
+ * @type {(run: Run, message: Outgoing) => number}
+ */
+function checkLimits(run, message) {
+  const { body, entity, eventType, properties } = message;
+  const parts = [
+    ...[body, entity, eventType, eventType],
+    ...MAX_LENGTHS.map(([field]) => message[field] ?? ""),
+    ...properties.flatMap(({ name, value }) => [name, value.val]),
+  ];
+  const size = parts.reduce((sum, part) => sum + (part?.length === undefined ? 8 : Buffer.byteLength(part)), 64);
+  for (const [name, actual, limit] of [
+    ["body size", body.length, run.limits.body],
+    ["number of published messages", run.published.length + 1, run.limits.outgoing],
+    ["number of properties", properties.length, 1000],
+    ["size of published messages and state writes", run.outputBytes + size, run.limits.outgoingBytes],
+  ]) {
+    if (actual <= limit) continue;
+    run.exceededLimit ??= `the ${name} is ${actual}; the limit is ${limit}`;
+    throw hostError("too-much", run.exceededLimit);
+  }
+  return size;
+}
+
+/** @param {Property} property */
+function checkProperty({ name, value: { tag, val } }) {
+  if (name === "" || Buffer.byteLength(name) > 256 || /\p{Cc}/u.test(name)) {
+    throw hostError("invalid", "a property name must have 1 to 256 bytes and no control characters");
+  }
+  if (RESERVED.test(name) || FORWARDABLE.test(name) || (name === "MessageType" && CONTROL_TYPE.test(val))) {
+    throw hostError("invalid", `property ${name} is reserved for the host`);
+  }
+  if (tag === "uuid" && !/^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i.test(val)) {
+    throw hostError("invalid", `property ${name} is not a valid UUID`);
+  }
+}

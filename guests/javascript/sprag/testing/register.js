@@ -1,0 +1,45 @@
+// Lets Node.js load a handler: node --import ./sprag/testing/register.js --test
+
+import { register } from "node:module";
+import { format } from "node:util";
+
+import { fakeFetch } from "./http.js";
+import { imports } from "./imports.js";
+import { Run } from "./run.js";
+
+/** @type {(name: string, members: object) => string} */
+function moduleUrl(name, members) {
+  const lines = [
+    `import { imports } from ${JSON.stringify(new URL("./imports.js", import.meta.url))};`,
+    ...Object.keys(members).map((key) => `const _${key} = imports["${name}"].${key}; export { _${key} as ${key} };`),
+  ];
+  return `data:text/javascript,${encodeURIComponent(lines.join("\n"))}`;
+}
+
+const data = new Map(Object.entries(imports).map(([name, members]) => [name, moduleUrl(name, members)]));
+register("./resolve.js", import.meta.url, { data });
+
+Reflect.set(globalThis, Symbol.for("sprag.runtime"), { format, run: (/** @type {() => unknown} */ run) => run() });
+process.env.TZ = "UTC";
+
+// A module may keep a reference to these globals, so they are replaced before it loads. They differ only during a run.
+const nodeFetch = fetch;
+globalThis.fetch = (...request) => (Run.active() ? fakeFetch : nodeFetch)(...request);
+
+const NodeDate = Date;
+const now = () => Run.active()?.options.now?.getTime() ?? NodeDate.now();
+globalThis.Date = new Proxy(NodeDate, {
+  apply: () => new NodeDate(now()).toString(),
+  construct: (target, values, subclass) => Reflect.construct(target, values.length ? values : [now()], subclass),
+  get: (target, key) => (key === "now" && Run.active()?.options.now ? now : Reflect.get(target, key)),
+});
+
+for (const method of /** @type {const} */ (["debug", "log", "info", "warn", "error"])) {
+  const print = console[method];
+  // The host logs standard output as info and standard error as warn.
+  const level = method === "warn" || method === "error" ? "warn" : "info";
+  console[method] = (...values) => {
+    Run.active()?.logs.push({ level, text: format(...values) });
+    print(...values);
+  };
+}

@@ -1,0 +1,85 @@
+// One run of a handler: its input and its uncommitted effects.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+
+/** @import { Delivery, HostOptions, RunResult } from "./index.js" */
+
+export const DEFAULT_LIMITS = { body: 1 << 20, outgoing: 1000, outgoingBytes: 16 << 20, httpRequests: 32, httpBytes: 4 << 20 };
+
+/** @type {AsyncLocalStorage<Run>} */
+const storage = new AsyncLocalStorage();
+
+export class Run {
+  /** @type {Map<string, Uint8Array | undefined>} */
+  writes = new Map();
+  /** @type {RunResult["published"]} */
+  published = [];
+  /** @type {RunResult["statements"]} */
+  statements = [];
+  /** @type {RunResult["requests"]} */
+  requests = [];
+  /** @type {RunResult["logs"]} */
+  logs = [];
+  outputBytes = 0;
+  /** @type {string | undefined} Fails the run, whatever the handler returns. */
+  exceededLimit;
+  /** @type {string | undefined} Fails a run that would have succeeded. */
+  deniedDestination;
+  /** @type {unknown[]} */
+  #stubErrors = [];
+
+  /**
+   * @param {HostOptions} options
+   * @param {Map<string, Uint8Array>} state
+   * @param {Delivery & { eventType: string }} message
+   */
+  constructor(options, state, message) {
+    this.options = options;
+    this.limits = { ...DEFAULT_LIMITS, ...options.limits };
+    this.state = state;
+    this.message = message;
+  }
+
+  static active() {
+    return storage.getStore();
+  }
+
+  static current() {
+    const run = Run.active();
+    if (!run) throw new Error("the host was called outside a handler; run this code through TestHost.deliver()");
+    return run;
+  }
+
+  /**
+   * Keeps a stub's exception, such as a failed assertion, which the handler would turn into its own failure.
+   * @type {<T>(stub: () => T) => T}
+   */
+  callStub(stub) {
+    try {
+      return stub();
+    } catch (error) {
+      this.#stubErrors.push(error);
+      throw error;
+    }
+  }
+
+  /** @type {(handle: () => any) => Promise<import("./values.js").Variant>} */
+  async execute(handle) {
+    const result = await storage.run(this, async () => handle()).catch((failure) => {
+      if (!failure?.tag) throw failure;
+      return failure;
+    });
+    // As in a component, promise callbacks that are already queued still belong to the run.
+    await new Promise(nextTurn);
+    if (this.#stubErrors.length > 0) throw this.#stubErrors[0];
+    if (this.exceededLimit) return { tag: "failed", val: { kind: "output-limit", text: this.exceededLimit } };
+    if (this.deniedDestination && ["done", "discard", "handoff"].includes(result.tag)) {
+      return { tag: "failed", val: { kind: "component-error", text: this.deniedDestination } };
+    }
+    if (result.tag === "failed") result.val.kind = result.val.kind.trim() || "component-error";
+    return result;
+  }
+}
+
+// Kept here because a test may mock the timers.
+const nextTurn = setImmediate;

@@ -1,0 +1,121 @@
+"""A fake host for unit tests. The directory `sprag/testing/bindings` must be on the module search path."""
+
+import logging
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import KW_ONLY, dataclass, field
+from datetime import UTC, datetime
+from types import ModuleType
+from typing import Any
+
+from wit_world.imports import types
+
+from .. import _properties
+from .._arguments import to_body, to_bytes
+from .._logging import _HostHandler
+from ._run import Run
+from ._values import Limits, LogLine, Published, Request, Response, RunResult, SqlError, State, Statement
+
+__all__ = ["Limits", "LogLine", "Published", "Request", "Response", "RunResult", "SqlError", "Statement", "TestHost"]
+
+
+@dataclass
+class TestHost:
+    """Runs a handler in the test's process. A test can change the fields between deliveries."""
+
+    # Keeps pytest from collecting this class.
+    __test__ = False
+
+    handler: ModuleType
+    _: KW_ONLY
+    config: dict[str, Any] = field(default_factory=dict)
+    #: Freezes the clock inside the handler. Needs the package `time-machine`. A naive time is UTC.
+    now: datetime | None = None
+    #: Returns a response, a `ConnectionError`, or None to deny the request.
+    http: Callable[[Request], Response | OSError | None] | None = None
+    #: Returns rows, the number of changed rows, or the database's error.
+    sql: Callable[[Statement], list[dict[str, Any]] | int | SqlError] | None = None
+    #: The queues and topics that the handler may publish to. Default: any.
+    destinations: list[str] | None = None
+    limits: Limits = field(default_factory=Limits)
+    endpoint: str = "test"
+    #: Committed state.
+    state: State = field(default_factory=State, init=False)
+    _deliveries: int = field(default=0, init=False)
+
+    def deliver(
+        self,
+        event_type: str,
+        *,
+        json: Any = None,
+        body: str | bytes | None = None,
+        properties: dict[str, Any] | None = None,
+        message_id: str | None = None,
+        event_id: str | None = None,
+        session_id: str | None = None,
+        correlation_id: str | None = None,
+        content_type: str | None = None,
+        subject: str | None = None,
+        reply_to: str | None = None,
+        attempt: int = 1,
+        metadata: dict[str, Any] | None = None,
+    ) -> RunResult:
+        """Runs one message, and commits its effects if the result is `done` or `handoff`."""
+        # The constructor would replace the logging and asyncio setup of the whole test process.
+        world = object.__new__(self.handler.WitWorld)
+        claimed = world.describe().event_types
+        if event_type not in claimed and "*" not in claimed:
+            raise ValueError(f"the handler does not claim {event_type}; it claims {', '.join(claimed)}")
+        self.state.update({key: to_bytes(f"state[{key!r}]", value, "set_json") for key, value in self.state.items()})
+        self._deliveries += 1
+        message_id = message_id or f"test-{self._deliveries}"
+        with _freeze_clock(self.now), _capture_logging():
+            message = types.Message(
+                message_id=message_id,
+                event_id=event_id or message_id,
+                event_type=event_type,
+                session_id=session_id,
+                correlation_id=correlation_id,
+                content_type=content_type or (None if json is None else "application/json"),
+                subject=subject,
+                reply_to=reply_to,
+                enqueued_at=round(time.time() * 1000),
+                properties=_properties(properties or {}),
+                body=to_body(json, body) or b"",
+                body_kind=types.BodyKind_Data(),
+            )
+            run = Run(self, message, attempt, metadata or {})
+            result = run.execute(world)
+        result.requests, result.logs = run.requests, run.logs
+        if result.result in ("done", "handoff"):
+            result.published, result.statements = run.published, run.statements
+            for key, value in run.writes.items():
+                if value is None:
+                    self.state.pop(key, None)
+                else:
+                    self.state[key] = value
+        return result
+
+
+def _freeze_clock(now: datetime | None) -> AbstractContextManager[object]:
+    if now is None:
+        return nullcontext()
+    try:
+        import time_machine
+    except ImportError as error:
+        raise ImportError("TestHost.now needs the time-machine package: pip install time-machine") from error
+    return time_machine.travel(now.astimezone(UTC) if now.tzinfo else now.replace(tzinfo=UTC), tick=False)
+
+
+@contextmanager
+def _capture_logging() -> Iterator[None]:
+    root, handler = logging.getLogger(), _HostHandler()
+    level = root.level
+    root.setLevel(logging.INFO if level == logging.WARNING else level)
+    root.addHandler(handler)
+    try:
+        yield
+    finally:
+        root.removeHandler(handler)
+        root.setLevel(level)

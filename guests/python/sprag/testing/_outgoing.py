@@ -1,0 +1,79 @@
+"""The fake of the `outgoing` interface."""
+
+import re
+
+from componentize_py_types import Err
+from wit_world.imports import outgoing, types
+
+from .. import _plain_value, _time
+from ._run import Run, current
+from ._values import Published
+
+# Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
+_FORWARDABLE = {"RetryCount", "DeadLetterReason", "DeadLetterErrorDescription"}
+_RESERVED = "(Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature)"
+_CONTROL_TYPE = "(Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired"
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_UUID = "(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+_MAX_LENGTHS = {"message_id": 512, "session_id": 128, "correlation_id": 128, "content_type": 128}
+
+
+def publish(message: outgoing.OutgoingMessage, at: int | None = None) -> str:
+    run = current()
+    size = _check_limits(run, message)
+    if run.host.destinations is not None and message.entity not in run.host.destinations:
+        run.denied_destination = f"{message.entity} is not one of the test host's destinations"
+        raise Err(outgoing.PublishError_NotAllowed(run.denied_destination))
+    forwarded = _FORWARDABLE & {item.name for item in run.message.properties}
+    published = Published(**vars(message), at=None if at is None else _time(at))
+    published.properties = {it.name: _check_property(it) for it in message.properties if it.name not in forwarded}
+    for field, limit in _MAX_LENGTHS.items():
+        if (text := getattr(message, field)) is None:
+            continue
+        if not text.strip() or _CONTROL_CHARACTER.search(text) or len(text.encode("utf-16-le")) > 2 * limit:
+            raise _invalid(f"{field} must not be blank, contain control characters or exceed {limit} characters")
+    published.message_id = message.message_id or f"{run.message.event_id}-{len(run.published)}"
+    published.session_id = message.session_id or run.message.session_id
+    run.output_bytes += size
+    run.published.append(published)
+    return published.message_id
+
+
+schedule = publish
+
+
+def _check_limits(run: Run, message: outgoing.OutgoingMessage) -> int:
+    """Returns the size that counts towards the run's output."""
+    parts = [message.body, message.entity, message.event_type * 2]
+    parts += (getattr(message, field) or "" for field in _MAX_LENGTHS)
+    parts += (part for item in message.properties for part in (item.name, _plain_value(item.value)))
+    encoded = (part.encode() if isinstance(part, str) else part for part in parts)
+    size = 64 + sum(len(part) if isinstance(part, bytes) else 8 for part in encoded)
+    limits = run.host.limits
+    for name, actual, limit in (
+        ("body size", len(message.body), limits.body),
+        ("number of published messages", len(run.published) + 1, limits.outgoing),
+        ("number of properties", len(message.properties), 1000),
+        ("size of published messages and state writes", run.output_bytes + size, limits.outgoing_bytes),
+    ):
+        if actual > limit:
+            run.exceeded_limit = f"the {name} is {actual}; the limit is {limit}"
+            raise Err(outgoing.PublishError_TooMuch(run.exceeded_limit))
+    return size
+
+
+def _check_property(item: types.Property) -> object:
+    """Returns the property's plain value."""
+    name, value = item.name, _plain_value(item.value)
+    if not 1 <= len(name.encode()) <= 256 or _CONTROL_CHARACTER.search(name):
+        raise _invalid("a property name must have 1 to 256 bytes and no control characters")
+    is_control_type = name == "MessageType" and re.fullmatch(_CONTROL_TYPE, str(value))
+    if is_control_type or name in _FORWARDABLE or re.fullmatch(_RESERVED, name):
+        raise _invalid(f"property {name} is reserved for the host")
+    if isinstance(item.value, types.PropertyValue_Uuid) and not re.fullmatch(_UUID, value):
+        raise _invalid(f"property {name} is not a valid UUID")
+    return value
+
+
+def _invalid(text: str) -> Err:
+    return Err(outgoing.PublishError_Invalid(text))

@@ -1,0 +1,90 @@
+"""One run of a handler: its input and its uncommitted effects."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from componentize_py_types import Err
+from wit_world.imports import types
+
+from .. import WitWorld, _time
+from ._values import LogLine, Published, Request, RunResult, Statement
+
+if TYPE_CHECKING:
+    from . import TestHost
+
+active: ContextVar["Run | None"] = ContextVar("run", default=None)
+
+
+def current() -> "Run":
+    if run := active.get():
+        return run
+    raise RuntimeError("the host was called outside a handler; run this code through TestHost.deliver()")
+
+
+@dataclass
+class Run:
+    host: "TestHost"
+    message: types.Message
+    attempt: int
+    metadata: dict[str, Any]
+    writes: dict[str, bytes | None] = field(default_factory=dict)
+    published: list[Published] = field(default_factory=list)
+    statements: list[Statement] = field(default_factory=list)
+    requests: list[Request] = field(default_factory=list)
+    logs: list[LogLine] = field(default_factory=list)
+    output_bytes: int = 0
+    #: Fails the run, whatever the handler returns.
+    exceeded_limit: str | None = None
+    #: Fails a run that would have succeeded.
+    denied_destination: str | None = None
+    stub_error: BaseException | None = None
+
+    @contextmanager
+    def calling_stub(self) -> Iterator[None]:
+        """Keeps a stub's exception, such as a failed assertion, which the handler would turn into its own failure."""
+        try:
+            yield
+        except BaseException as error:
+            self.stub_error = self.stub_error or error
+            raise
+
+    def execute(self, world: WitWorld) -> RunResult:
+        token = active.set(self)
+        try:
+            returned = world.handle(self.message)
+        except Err as error:
+            if isinstance(error.__cause__, KeyboardInterrupt):
+                raise error.__cause__ from None
+            returned = error.value
+        finally:
+            active.reset(token)
+        if self.stub_error:
+            raise self.stub_error
+        if self.exceeded_limit:
+            return RunResult("failed", kind="output-limit", text=self.exceeded_limit)
+        if self.denied_destination and isinstance(returned, types.Success):
+            return RunResult("failed", kind="component-error", text=self.denied_destination)
+        return _to_result(returned)
+
+
+def _to_result(returned: Any) -> RunResult:
+    match returned:
+        case types.Success_Discard(reason):
+            return RunResult("discard", reason=reason)
+        case types.Success_Handoff(types.Handoff(reason, external_id, time)):
+            return RunResult("handoff", reason=reason, external_id=external_id, expected_by=time and _time(time))
+        case types.Failure_Transient(types.Transient(text, delay)):
+            return RunResult("transient", text=text, retry_after=_to_delay(delay))
+        case types.Failure_Failed(types.Failed(kind, text, delay)):
+            return RunResult("failed", kind=kind.strip() or "component-error", text=text, retry_after=_to_delay(delay))
+        case types.Failure_DeadLetter(types.DeadLetter(reason, text)):
+            return RunResult("dead-letter", reason=reason, text=text)
+    return RunResult("done")
+
+
+def _to_delay(millis: int | None) -> timedelta | None:
+    return None if millis is None else timedelta(milliseconds=millis)

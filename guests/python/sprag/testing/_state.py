@@ -1,0 +1,51 @@
+"""The fake of the `state` interface."""
+
+from componentize_py_types import Err
+from wit_world.imports.state import Entry, StateError_Invalid
+
+from ._run import current
+
+
+def _check_key(key: str) -> None:
+    if not 1 <= len(key.encode()) <= 1024:
+        raise Err(StateError_Invalid("a key must have 1 to 1024 bytes"))
+
+
+def get(key: str) -> bytes | None:
+    _check_key(key)
+    run = current()
+    return run.writes.get(key, run.host.state.get(key))
+
+
+def set(key: str, value: bytes | None) -> None:
+    _check_key(key)
+    if value and len(value) > 1 << 20:
+        raise Err(StateError_Invalid("a value must not exceed 1 MiB"))
+    run = current()
+    if key not in run.writes:
+        run.output_bytes += len(key.encode()) + 64
+    run.output_bytes += len(value or b"") - len(run.writes.get(key) or b"")
+    if run.output_bytes > run.host.limits.outgoing_bytes:
+        run.exceeded_limit = "published messages and state writes exceed limits.outgoing_bytes"
+        raise RuntimeError(run.exceeded_limit)
+    run.writes[key] = value
+
+
+def delete(key: str) -> None:
+    set(key, None)
+
+
+def compare_and_set(key: str, expected: bytes | None, value: bytes | None) -> bool:
+    if matches := get(key) == expected:
+        set(key, value)
+    return matches
+
+
+def scan(prefix: str, after: str | None, limit: int) -> list[Entry]:
+    if not 1 <= limit <= 1000:
+        raise Err(StateError_Invalid("the limit of a scan must be 1 to 1000"))
+    for bound in filter(None, (prefix, after)):
+        _check_key(bound)
+    run = current()
+    entries = (Entry(key, value) for key, value in sorted({**run.host.state, **run.writes}.items()))
+    return [it for it in entries if it.value is not None and it.key.startswith(prefix) and it.key > (after or "")][:limit]

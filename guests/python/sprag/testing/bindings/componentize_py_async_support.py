@@ -1,0 +1,1 @@
+"""Replaces a module of componentize-py that the SDK imports but does not call."""

@@ -1,0 +1,97 @@
+"""Replaces the bindings that componentize-py generates during a build. Calls go to the fakes in `sprag.testing`."""
+
+import sys
+from dataclasses import make_dataclass
+from enum import Enum
+from functools import partial, reduce
+from importlib import import_module
+from operator import or_
+from types import ModuleType
+from typing import Any
+
+
+class WitWorld:
+    """The base class of a component's exports."""
+
+
+imports = sys.modules["wit_world.imports"] = ModuleType("wit_world.imports")
+
+
+def _call(fake: str, function: str, *arguments: object) -> Any:
+    # Imported late because the fakes import the SDK, which imports this module.
+    return getattr(import_module(f"sprag.testing.{fake}"), function)(*arguments)
+
+
+def _add_interface(name: str, fake: str = "", functions: str = "", **records: str) -> Any:
+    module = sys.modules[f"wit_world.imports.{name}"] = ModuleType(f"wit_world.imports.{name}")
+    vars(module).update({function: partial(_call, fake, function) for function in functions.split()})
+    vars(module).update({record: make_dataclass(record, fields.split()) for record, fields in records.items()})
+    setattr(imports, name, module)
+    return module
+
+
+def _add_variant(module: ModuleType, name: str, with_value: str = "", empty: str = "") -> None:
+    cases = [make_dataclass(f"{name}_{case}", ["value"]) for case in with_value.split()]
+    cases += [make_dataclass(f"{name}_{case}", []) for case in empty.split()]
+    vars(module).update({case.__name__: case for case in cases}, **{name: reduce(or_, cases)})
+
+
+_types = _add_interface(
+    "types",
+    Property="name value",
+    Message="message_id event_id event_type session_id correlation_id content_type subject reply_to enqueued_at "
+    "properties body body_kind",
+    HandlerInfo="event_types",
+    Handoff="reason external_id expected_by",
+    Transient="text retry_after",
+    Failed="kind text retry_after",
+    DeadLetter="reason text",
+)
+_add_variant(_types, "PropertyValue", "Boolean Integer Unsigned Float Text Bytes Timestamp Uuid", empty="Null")
+_add_variant(_types, "BodyKind", "Sections", empty="None_ Data Value")
+_add_variant(_types, "Success", "Discard Handoff", empty="Done")
+_add_variant(_types, "Failure", "Transient Failed DeadLetter")
+
+_add_interface("config", "_context", "get all")
+_add_interface("context", "_context", "endpoint handler attempt remaining trace", TraceContext="traceparent tracestate")
+_add_interface("log", "_context", "write").Level = Enum("Level", "DEBUG INFO WARN ERROR", start=0)
+_add_interface(
+    "envelope",
+    "_context",
+    "payload get_metadata",
+    Metadata="format event_types deduplication_id payload_content_type attributes system_properties annotations footer",
+)
+
+_outgoing = _add_interface(
+    "outgoing",
+    "_outgoing",
+    "publish schedule",
+    OutgoingMessage="entity event_type message_id session_id correlation_id content_type properties body",
+)
+_add_variant(_outgoing, "PublishError", "NotAllowed Invalid TooMuch")
+
+_state = _add_interface("state", "_state", "get set delete compare_and_set scan", Entry="key value")
+_add_variant(_state, "StateError", "Invalid", empty="Unavailable")
+
+_sql = _add_interface("sql", "_sql", "query execute", Rows="columns rows", Failure="code constraint text")
+_add_variant(_sql, "Value", "Boolean Integer Float Text Bytes Decimal Timestamp Uuid Json", empty="Null")
+_add_variant(_sql, "SqlError", "Refused Failed TooMuch Over")
+
+_add_interface("outgoing_handler", "_http", "handle")
+_add_variant(_add_interface("streams"), "StreamError", "LastOperationFailed", empty="Closed")
+_http = _add_interface(
+    "wasi_http_types", "_http", "OutgoingRequest", Fields="", OutgoingBody="", RequestOptions="", IncomingResponse=""
+)
+_http.Fields.from_list = partial(_call, "_http", "to_headers")
+_http.OutgoingBody.finish = lambda body, trailers: None
+for _phase in ("connect", "first_byte", "between_bytes"):
+    setattr(_http.RequestOptions, f"set_{_phase}_timeout", lambda self, timeout: None)
+_add_variant(_http, "Method", "Other")
+_add_variant(_http, "Scheme", empty="Http Https")
+_add_variant(
+    _http,
+    "ErrorCode",
+    "HttpRequestHeaderSize HttpRequestBodySize",
+    empty="HttpRequestDenied DestinationIpProhibited HttpRequestUriInvalid HttpRequestMethodInvalid "
+    "ConnectionLimitReached ConnectionTerminated",
+)

@@ -1,0 +1,118 @@
+//! The fake HTTP client. It calls the test's stub.
+
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+
+use super::{TestHost, run::Run};
+use crate::http::{Answer, HttpError};
+
+const FORBIDDEN_HEADERS: &[&str] = &[
+    "connection",
+    "host",
+    "http2-settings",
+    "keep-alive",
+    "proxy-authenticate",
+    "proxy-authorization",
+    "proxy-connection",
+    "transfer-encoding",
+    "upgrade",
+];
+
+pub(super) type Stub = Rc<RefCell<dyn FnMut(&Request) -> Result<Response, HttpError>>>;
+
+#[derive(Debug, Clone)]
+pub struct Request {
+    pub method: String,
+    pub url: String,
+    /// Names are in lower case.
+    pub headers: BTreeMap<String, String>,
+    pub body: Vec<u8>,
+}
+
+impl Request {
+    /// Parses the body, and panics if it is not JSON of this type.
+    #[track_caller]
+    pub fn json<T: serde::de::DeserializeOwned>(&self) -> T {
+        super::parse_json(&self.body)
+    }
+}
+
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Response(Answer);
+
+impl Response {
+    pub fn new(status: u16) -> Self {
+        Self(Answer { host: String::new(), status, headers: Vec::new(), body: Vec::new() })
+    }
+
+    pub fn header(mut self, name: &str, value: &str) -> Self {
+        self.0.headers.push((name.to_ascii_lowercase(), value.into()));
+        self
+    }
+
+    pub fn body(self, body: impl Into<Vec<u8>>) -> Self {
+        Self(Answer { body: body.into(), ..self.0 })
+    }
+
+    pub fn json(self, value: &impl serde::Serialize) -> Self {
+        let body = serde_json::to_vec(value).expect("the value must serialize as JSON");
+        self.header("content-type", "application/json").body(body)
+    }
+}
+
+impl TestHost {
+    /// Sets the stub for HTTP requests. Without one, they are denied.
+    pub fn http(&mut self, stub: impl FnMut(&Request) -> Result<Response, HttpError> + 'static) {
+        self.http = Some(Rc::new(RefCell::new(stub)));
+    }
+}
+
+pub fn is_active() -> bool {
+    Run::try_with(|_| ()).is_some()
+}
+
+pub fn send(
+    method: String,
+    host: &str,
+    url: String,
+    fields: &[(String, Vec<u8>)],
+    body: Vec<u8>,
+) -> Result<Answer, HttpError> {
+    if !is_token(&method) || method == "CONNECT" {
+        return Err(HttpError::Invalid(format!("{host}: invalid method")));
+    }
+    if host.is_empty() || host.contains('@') || url.bytes().any(|byte| byte == b' ' || byte.is_ascii_control()) {
+        return Err(HttpError::Invalid("invalid URL".to_owned()));
+    }
+    let request = Request { method, url, headers: to_headers(fields)?, body };
+    let (stub, max_bytes) = Run::with(|run| {
+        if run.output.requests.len() >= run.host.limits.http_requests {
+            return Err(HttpError::TooMuch(format!("{host}: the run exceeds limits.http_requests")));
+        }
+        run.output.requests.push(request.clone());
+        Ok((run.host.http.clone(), run.host.limits.http_bytes))
+    })?;
+    let stub = stub.ok_or_else(|| HttpError::Denied(format!("{host}: the test host has no http stub")))?;
+    let Response(response) = Run::call_stub(|| stub.borrow_mut()(&request))?;
+    if response.body.len() > max_bytes {
+        return Err(HttpError::TooMuch(format!("{host}: the response exceeds limits.http_bytes")));
+    }
+    Ok(Answer { host: host.to_owned(), ..response })
+}
+
+fn to_headers(fields: &[(String, Vec<u8>)]) -> Result<BTreeMap<String, String>, HttpError> {
+    let mut headers = BTreeMap::<String, String>::new();
+    for (name, value) in fields {
+        let (name, value) = (name.to_ascii_lowercase(), String::from_utf8_lossy(value));
+        let has_control = value.bytes().any(|byte| byte.is_ascii_control() && byte != b'\t');
+        if !is_token(&name) || has_control || FORBIDDEN_HEADERS.contains(&name.as_str()) {
+            return Err(HttpError::Invalid(format!("header {name:?} is invalid or reserved for the host")));
+        }
+        headers.entry(name).and_modify(|list| list.extend([", ", &value])).or_insert_with(|| value.to_string());
+    }
+    Ok(headers)
+}
+
+fn is_token(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
+}

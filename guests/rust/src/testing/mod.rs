@@ -1,0 +1,181 @@
+//! A fake host for unit tests. It is not compiled for WebAssembly.
+//!
+//! ```
+//! use sprag_handler::{Failure, Handler, Message, Outgoing, Success, testing::TestHost};
+//!
+//! struct Orders;
+//!
+//! impl Handler for Orders {
+//!     const EVENT_TYPES: &[&str] = &["OrderPlaced"];
+//!
+//!     fn handle(_: Message) -> Result<Success, Failure> {
+//!         Outgoing::new("invoices", "InvoiceRequested").publish()?;
+//!         Ok(Success::Done)
+//!     }
+//! }
+//!
+//! let run = TestHost::new::<Orders>().deliver(Message::new("OrderPlaced", "{}"));
+//! assert_eq!(run.published[0].entity, "invoices");
+//! ```
+
+#[cfg(feature = "http")]
+pub(crate) mod http;
+pub(crate) mod imports;
+pub(crate) mod outgoing;
+mod run;
+#[cfg(feature = "sql")]
+pub(crate) mod sql;
+#[cfg(feature = "state")]
+pub(crate) mod state;
+
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+use std::time::SystemTime;
+
+use serde::{Serialize, de::DeserializeOwned};
+
+#[cfg(feature = "http")]
+pub use self::http::{Request, Response};
+pub use self::outgoing::Published;
+use self::run::Run;
+#[cfg(feature = "sql")]
+pub use self::sql::{SqlResult, Statement};
+pub use crate::bindings::sprag::handler::log::Level;
+use crate::{Failure, Handler, Message, Metadata, Success};
+
+/// Runs a handler on the test's thread. A test can change the fields between deliveries.
+#[derive(Clone)]
+pub struct TestHost {
+    /// Committed state.
+    pub state: State,
+    pub config: BTreeMap<String, String>,
+    /// Freezes [`context::now`](crate::context::now).
+    pub now: Option<SystemTime>,
+    /// The queues and topics that the handler may publish to. Default: any.
+    pub destinations: Option<Vec<String>>,
+    pub limits: Limits,
+    pub endpoint: String,
+    pub attempt: u32,
+    /// Default: the metadata of a message without an envelope.
+    pub metadata: Option<Metadata>,
+    event_types: &'static [&'static str],
+    handle: fn(Message) -> Result<Success, Failure>,
+    #[cfg(feature = "http")]
+    http: Option<http::Stub>,
+    #[cfg(feature = "sql")]
+    sql: Option<sql::Stub>,
+}
+
+impl TestHost {
+    pub fn new<H: Handler>() -> Self {
+        Self {
+            state: State::default(),
+            config: BTreeMap::new(),
+            now: None,
+            destinations: None,
+            limits: Limits {
+                body: 1 << 20,
+                outgoing: 1000,
+                outgoing_bytes: 16 << 20,
+                http_requests: 32,
+                http_bytes: 4 << 20,
+            },
+            endpoint: "test".to_owned(),
+            attempt: 1,
+            metadata: None,
+            event_types: H::EVENT_TYPES,
+            handle: H::handle,
+            #[cfg(feature = "http")]
+            http: None,
+            #[cfg(feature = "sql")]
+            sql: None,
+        }
+    }
+
+    /// Runs one message, and commits its effects if the result is `Done` or `Handoff`.
+    ///
+    /// # Panics
+    ///
+    /// If the handler does not claim the event type, or a stub panics. A panic in the handler is a failure of kind `trap`.
+    #[track_caller]
+    pub fn deliver(&mut self, mut message: Message) -> RunResult {
+        let is_claimed = self.event_types.iter().any(|name| *name == "*" || *name == message.event_type);
+        assert!(is_claimed, "the handler does not claim {}; it claims {:?}", message.event_type, self.event_types);
+        if message.enqueued_at == 0 {
+            message.enqueued_at = crate::outcome::unix_millis(self.now.unwrap_or_else(SystemTime::now));
+        }
+        let Run { host, mut output, .. } = Run::execute(self.clone(), message);
+        if matches!(output.result, Ok(Success::Done | Success::Handoff(_))) {
+            self.state = host.state;
+        } else {
+            output.published.clear();
+            #[cfg(feature = "sql")]
+            output.statements.clear();
+        }
+        output
+    }
+}
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Limits {
+    pub body: usize,
+    pub outgoing: usize,
+    pub outgoing_bytes: usize,
+    pub http_requests: usize,
+    pub http_bytes: usize,
+}
+
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RunResult {
+    pub result: Result<Success, Failure>,
+    /// Empty unless the run committed.
+    pub published: Vec<Published>,
+    /// Empty unless the run committed.
+    #[cfg(feature = "sql")]
+    pub statements: Vec<Statement>,
+    #[cfg(feature = "http")]
+    pub requests: Vec<Request>,
+    pub logs: Vec<LogLine>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogLine {
+    pub level: Level,
+    pub text: String,
+}
+
+/// A map from keys to bytes. Its JSON methods panic on a value of the wrong type.
+#[derive(Debug, Clone, Default)]
+pub struct State(BTreeMap<String, Vec<u8>>);
+
+impl State {
+    #[track_caller]
+    pub fn get_json<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        Some(parse_json(self.get(key)?))
+    }
+
+    pub fn set_json(&mut self, key: &str, value: &impl Serialize) {
+        self.insert(key.to_owned(), serde_json::to_vec(value).expect("the value must serialize as JSON"));
+    }
+}
+
+impl Deref for State {
+    type Target = BTreeMap<String, Vec<u8>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl DerefMut for State {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
+    }
+}
+
+#[track_caller]
+fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> T {
+    crate::json::from_slice(bytes).expect("the value must be JSON of the requested type")
+}

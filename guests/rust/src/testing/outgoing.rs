@@ -1,0 +1,146 @@
+//! The fake of the `outgoing` interface.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::run::Run;
+pub use crate::bindings::sprag::handler::outgoing::OutgoingMessage;
+use crate::{Property, PropertyValue, PublishError};
+
+/// Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
+const FORWARDABLE: &[&str] = &["RetryCount", "DeadLetterReason", "DeadLetterErrorDescription"];
+const RESERVED: &[&str] = &[
+    "InboxMessageId",
+    "BlockedByMessageId",
+    "OriginalSessionId",
+    "DeferralSequence",
+    "SpragActionId",
+    "SpragPlace",
+    "SpragHops",
+    "SpragSignal",
+    "SpragSignature",
+];
+const CONTROL_TYPES: &[&str] = &[
+    "RetryRequest",
+    "ResubmissionRequest",
+    "SkipRequest",
+    "HandoffCompletedRequest",
+    "HandoffFailedRequest",
+    "HandoffExpired",
+    "SkipSessionRequest",
+    "MendSessionRequest",
+    "ProcessDeferredRequest",
+];
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Published {
+    pub entity: String,
+    pub event_type: String,
+    pub message_id: String,
+    pub session_id: Option<String>,
+    pub correlation_id: Option<String>,
+    pub content_type: Option<String>,
+    pub properties: BTreeMap<String, PropertyValue>,
+    pub body: Vec<u8>,
+    /// The scheduled time.
+    pub at: Option<SystemTime>,
+}
+
+impl Published {
+    /// Parses the body, and panics if it is not JSON of this type.
+    #[track_caller]
+    pub fn json<T: serde::de::DeserializeOwned>(&self) -> T {
+        super::parse_json(&self.body)
+    }
+}
+
+pub fn publish(message: &OutgoingMessage) -> Result<String, PublishError> {
+    Run::with(|run| add(run, message.clone(), None))
+}
+
+pub fn schedule(message: &OutgoingMessage, at: u64) -> Result<String, PublishError> {
+    Run::with(|run| add(run, message.clone(), Some(UNIX_EPOCH + Duration::from_millis(at))))
+}
+
+fn add(run: &mut Run, mut message: OutgoingMessage, at: Option<SystemTime>) -> Result<String, PublishError> {
+    let size = check_limits(run, &message)?;
+    if run.host.destinations.as_ref().is_some_and(|names| !names.contains(&message.entity)) {
+        let text = format!("{} is not one of the test host's destinations", message.entity);
+        return Err(PublishError::NotAllowed(run.denied_destination.insert(text).clone()));
+    }
+    message.properties.retain(|it| !FORWARDABLE.contains(&&*it.name) || run.message.property(&it.name).is_none());
+    message.properties.iter().try_for_each(check_property).map_err(PublishError::Invalid)?;
+    for (field, text, max) in text_fields(&message) {
+        if text.trim().is_empty() || text.contains(char::is_control) || text.encode_utf16().count() > max {
+            let text = format!("{field} must not be blank, contain control characters or exceed {max} characters");
+            return Err(PublishError::Invalid(text));
+        }
+    }
+    let id = message.message_id.unwrap_or_else(|| format!("{}-{}", run.message.event_id, run.output.published.len()));
+    run.output_bytes += size;
+    run.output.published.push(Published {
+        entity: message.entity,
+        event_type: message.event_type,
+        message_id: id.clone(),
+        session_id: message.session_id.or_else(|| run.message.session_id.clone()),
+        correlation_id: message.correlation_id,
+        content_type: message.content_type,
+        properties: message.properties.into_iter().map(|it| (it.name, it.value)).collect(),
+        body: message.body,
+        at,
+    });
+    Ok(id)
+}
+
+/// The name, value and maximum length of each optional field that is set.
+fn text_fields(message: &OutgoingMessage) -> impl Iterator<Item = (&str, &str, usize)> {
+    let fields = [
+        ("message_id", &message.message_id, 512),
+        ("session_id", &message.session_id, 128),
+        ("correlation_id", &message.correlation_id, 128),
+        ("content_type", &message.content_type, 128),
+    ];
+    fields.into_iter().filter_map(|(name, text, max)| Some((name, text.as_deref()?, max)))
+}
+
+/// Returns the size that counts towards the run's output.
+fn check_limits(run: &mut Run, message: &OutgoingMessage) -> Result<usize, PublishError> {
+    let properties = message.properties.iter().map(|Property { name, value }| match value {
+        PropertyValue::Text(text) | PropertyValue::Uuid(text) => name.len() + text.len(),
+        PropertyValue::Bytes(bytes) => name.len() + bytes.len(),
+        _ => name.len() + 8,
+    });
+    let fields: usize = text_fields(message).map(|(_, text, _)| text.len()).chain(properties).sum();
+    let size = fields + message.body.len() + message.entity.len() + 2 * message.event_type.len() + 64;
+    let limits = &run.host.limits;
+    for (name, actual, limit) in [
+        ("body size", message.body.len(), limits.body),
+        ("number of published messages", run.output.published.len() + 1, limits.outgoing),
+        ("number of properties", message.properties.len(), 1000),
+        ("size of published messages and state writes", run.output_bytes + size, limits.outgoing_bytes),
+    ] {
+        if actual > limit {
+            let text = format!("the {name} is {actual}; the limit is {limit}");
+            return Err(PublishError::TooMuch(run.exceeded_limit.insert(text).clone()));
+        }
+    }
+    Ok(size)
+}
+
+fn check_property(Property { name, value }: &Property) -> Result<(), String> {
+    if !(1..=256).contains(&name.len()) || name.contains(char::is_control) {
+        return Err("a property name must have 1 to 256 bytes and no control characters".to_owned());
+    }
+    let is_control_type = matches!(value, PropertyValue::Text(text) if CONTROL_TYPES.contains(&text.as_str()));
+    if RESERVED.iter().chain(FORWARDABLE).any(|it| it == name) || (name == "MessageType" && is_control_type) {
+        return Err(format!("property {name} is reserved for the host"));
+    }
+    let hex_length = |group: &str| group.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(group.len());
+    match value {
+        PropertyValue::Uuid(text) if text.split('-').map(hex_length).ne([8, 4, 4, 4, 12].map(Some)) => {
+            Err(format!("property {name} is not a valid UUID"))
+        }
+        _ => Ok(()),
+    }
+}

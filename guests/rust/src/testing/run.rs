@@ -1,0 +1,86 @@
+//! One run of a handler: its input and its uncommitted effects.
+
+use std::cell::RefCell;
+use std::panic::{catch_unwind, resume_unwind};
+
+use super::{RunResult, TestHost};
+use crate::{Failed, Failure, Message, Success};
+
+thread_local! {
+    static ACTIVE: RefCell<Option<Run>> = const { RefCell::new(None) };
+}
+
+pub(super) struct Run {
+    /// A copy, whose state includes this run's writes.
+    pub host: TestHost,
+    pub message: Message,
+    pub output: RunResult,
+    pub output_bytes: usize,
+    /// Each written key's share of `output_bytes`.
+    #[cfg(feature = "state")]
+    pub write_sizes: std::collections::BTreeMap<String, usize>,
+    /// Fails the run, whatever the handler returns.
+    pub exceeded_limit: Option<String>,
+    /// Fails a run that would have succeeded.
+    pub denied_destination: Option<String>,
+    in_stub: bool,
+}
+
+impl Run {
+    pub fn execute(host: TestHost, message: Message) -> Self {
+        let handle = host.handle;
+        let outer = ACTIVE.replace(Some(Self {
+            host,
+            message: message.clone(),
+            output: RunResult {
+                result: Ok(Success::Done),
+                published: Vec::new(),
+                #[cfg(feature = "sql")]
+                statements: Vec::new(),
+                #[cfg(feature = "http")]
+                requests: Vec::new(),
+                logs: Vec::new(),
+            },
+            output_bytes: 0,
+            #[cfg(feature = "state")]
+            write_sizes: Default::default(),
+            exceeded_limit: None,
+            denied_destination: None,
+            in_stub: false,
+        }));
+        let returned = catch_unwind(|| handle(message));
+        let mut run = ACTIVE.replace(outer).expect("the run was set above");
+        run.output.result = match (returned, &run.exceeded_limit, &run.denied_destination) {
+            (Err(panic), ..) if run.in_stub => resume_unwind(panic),
+            (_, Some(text), _) => Err(Failure::failed("output-limit", text)),
+            (Ok(Ok(_)), _, Some(text)) => Err(Failure::failed("component-error", text)),
+            (Ok(Err(Failure::Failed(failed))), ..) => {
+                let kind = Some(failed.kind.trim()).filter(|kind| !kind.is_empty()).unwrap_or("component-error");
+                Err(Failure::Failed(Failed { kind: kind.to_owned(), ..failed }))
+            }
+            (Ok(result), ..) => result,
+            (Err(panic), ..) => {
+                let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+                Err(Failure::failed("trap", text.unwrap_or("the handler panicked")))
+            }
+        };
+        run
+    }
+
+    pub fn try_with<T>(action: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        ACTIVE.with_borrow_mut(|run| run.as_mut().map(action))
+    }
+
+    pub fn with<T>(action: impl FnOnce(&mut Self) -> T) -> T {
+        Self::try_with(action).expect("the host was called outside a handler; run this code through TestHost::deliver")
+    }
+
+    /// A panic in a stub, such as a failed assertion, fails the test instead of the handler.
+    #[cfg(any(feature = "http", feature = "sql"))]
+    pub fn call_stub<T>(stub: impl FnOnce() -> T) -> T {
+        Self::with(|run| run.in_stub = true);
+        let result = stub();
+        Self::with(|run| run.in_stub = false);
+        result
+    }
+}
