@@ -1,4 +1,4 @@
-# Sprag in an image without a shell, as a user without rights, on a root that is never written to.
+# An image without a shell. Sprag runs as an unprivileged user and supports a read-only root file system.
 #
 #   docker build -f docs/deploy/Dockerfile -t sprag .
 #   docker run --read-only --cap-drop ALL --security-opt no-new-privileges --stop-timeout 45 \
@@ -17,7 +17,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /out/sprag /usr/local/bin/sprag
 COPY docs/deploy/sprag.toml /etc/sprag/sprag.toml
-# A new volume takes its owner from here.
+# A new volume inherits the owner of this directory.
 COPY --from=build --chown=65532:65532 /out/data /data
 ENV SPRAG_CONFIG=/etc/sprag/sprag.toml SPRAG_HOST__DATA=/data SPRAG_HOST__HANDLERS=/handlers
 USER 65532:65532

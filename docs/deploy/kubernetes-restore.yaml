@@ -1,4 +1,5 @@
-# Makes the volume of kubernetes.yaml anew from a backup that comes by its standard input, while no host has it: docs/deploy.md, "Backup".
+# Restores the volume of kubernetes.yaml from a backup on standard input. Stop the host first.
+# See "Backup" in docs/deploy.md.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -1,4 +1,4 @@
-# Several hosts that share the work of their endpoints: messages are on Azure Service Bus, records in PostgreSQL (docs/run-on-service-bus.md).
+# Multiple hosts that share Azure Service Bus and PostgreSQL. See docs/multiple-hosts.md.
 #
 #   kubectl create secret generic sprag --from-literal=control-key="$(openssl rand -hex 32)" \
 #     --from-literal=servicebus='Endpoint=sb://…' --from-literal=database='postgres://…?sslmode=verify-full'
@@ -19,7 +19,7 @@ data:
     store = "main"
     inbox = {}
 
-    # Tokens of `sprag token create` are one host's own; people who may come to any of them are known by an identity provider.
+    # A token from `sprag token create` is valid on one host only. OIDC tokens work on every replica.
     [oidc]
     issuer = "https://login.example.com/realms/ops"
     audience = ["sprag"]
@@ -36,7 +36,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: sprag
   strategy:
-    # A new host is there before an old one goes; see docs/upgrade.md.
+    # Starts each new host before stopping an old one. See docs/upgrade.md.
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:
     metadata:
@@ -66,12 +66,12 @@ spec:
               value: /handlers
             - name: SPRAG_HOST__CONSOLE
               value: 0.0.0.0:8080
-            # Prometheus calls a pod by its address.
+            # Prometheus scrapes each pod by its IP address.
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: SPRAG_HOST__CONSOLE_NAMES
               value: sprag,$(POD_IP)
-            # The same for all hosts: it signs their own messages.
+            # Signs retries and control messages. All hosts need the same key.
             - name: SPRAG_HOST__CONTROL_KEY
               valueFrom: { secretKeyRef: { name: sprag, key: control-key } }
             - name: SPRAG_SERVICEBUS__PROD__CONNECTION
@@ -109,6 +109,6 @@ spec:
         - name: config
           configMap:
             name: sprag
-        # What a host has of its own: compiled handlers, and notes of runs that a restarted container finds again.
+        # Local data: compiled handlers, and the record of active runs that a container reads after a crash.
         - name: data
           emptyDir: {}

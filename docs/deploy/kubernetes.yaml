@@ -1,5 +1,5 @@
-# One host with the embedded engine: everything it has is on its volume, so there is one of it.
-# For several hosts that share their work see kubernetes-shared.yaml.
+# A single host with the embedded engine. All data is on its volume, so it cannot be replicated.
+# For multiple hosts, see kubernetes-shared.yaml.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -32,7 +32,7 @@ kind: StatefulSet
 metadata:
   name: sprag
 spec:
-  # One process at a time has the data folder; a StatefulSet ends the old one before it starts the new one.
+  # Only one process can lock the data directory. A StatefulSet stops the old pod before it starts the new one.
   replicas: 1
   serviceName: sprag
   selector:
@@ -43,7 +43,7 @@ spec:
       labels:
         app.kubernetes.io/name: sprag
     spec:
-      # Longer than host.shutdown_grace (30s), so that runs can end.
+      # Longer than host.shutdown_grace (30s), so that running handlers can finish.
       terminationGracePeriodSeconds: 45
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -57,7 +57,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: sprag
-          # Your image: this one with your components in /handlers.
+          # Extend the Sprag image with your components in /handlers.
           image: registry.example.com/sprag:latest
           args: [run, --log, json]
           env:
@@ -69,7 +69,7 @@ spec:
               value: /handlers
             - name: SPRAG_HOST__CONSOLE
               value: 0.0.0.0:8080
-            # Names that callers use; any other is refused. The probes below say the first one, Prometheus the last.
+            # Allowed Host headers. The probes below send the first, and Prometheus sends the pod's IP address.
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: SPRAG_HOST__CONSOLE_NAMES
@@ -77,7 +77,7 @@ spec:
           ports:
             - name: http
               containerPort: 8080
-          # A data folder of an older version is brought forward before the port answers.
+          # Allows time for data migrations, which run before the API responds.
           startupProbe:
             httpGet: { path: /healthz, port: http, httpHeaders: [{ name: Host, value: sprag }] }
             periodSeconds: 2

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/telemetry.md says what each metric means, docs/operate.md what to do.
+# Prometheus alert rules. See docs/telemetry.md for the metrics and docs/operate.md for troubleshooting.
 groups:
   - name: sprag
     rules:
@@ -7,27 +7,27 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.check }} is not well on {{ $labels.instance }}"
-          description: "GET /readyz says why."
+          summary: "{{ $labels.check }} is unhealthy on {{ $labels.instance }}"
+          description: "GET /readyz shows the cause."
       - alert: SpragDegraded
         expr: sprag_health_check{needed="no"} == 0
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.check }} has not been well on {{ $labels.instance }} for half an hour"
-          description: "The host is ready without it: a pause, an open circuit, messages that wait for an operator in the outbox, or a webhook that cannot be told. GET /readyz says why."
+          summary: "{{ $labels.check }} has been unhealthy on {{ $labels.instance }} for 30 minutes"
+          description: "The host is still ready. GET /readyz shows the cause: a pause, an open circuit, poison outbox messages or a failing webhook."
       - alert: SpragSignalsDropped
         expr: increase(sprag_webhook_signals_total{result="dropped"}[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "Signals for the webhook {{ $labels.webhook }} were dropped"
-          description: "Its receiver fails or is too slow. What happened is in sprag events and sprag sessions --blocked."
+          description: "The receiver is failing or too slow. Check sprag events and sprag sessions --blocked for missed failures."
       - alert: SpragEngineClosed
         expr: sprag_engine_closed == 1
         labels: { severity: critical }
         annotations:
-          summary: "The engine of {{ $labels.instance }} writes nothing any more"
-          description: "The log says why: most often the disk is full. Nothing is accepted until the host is started again."
+          summary: "The embedded engine on {{ $labels.instance }} has stopped writing"
+          description: "Check the log; the usual cause is a full disk. Sends are rejected until the host restarts."
       - alert: SpragEngineNearlyFull
         expr: sprag_engine_used_bytes / sprag_engine_limit_bytes >= 0.8
         for: 5m
@@ -52,7 +52,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "More than a tenth of the messages of {{ $labels.endpoint }} fail"
+          summary: "More than 10% of messages fail on {{ $labels.endpoint }}"
           description: "sprag events groups shows how they fail."
       - alert: SpragDeadLettersRise
         expr: delta(sprag_queue_messages{place="dead-letters"}[15m]) > 0
@@ -66,20 +66,20 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.endpoint }} has had parked messages for half an hour"
-          description: "A session is blocked: sprag sessions --blocked shows by which event."
+          description: "A session is blocked. sprag sessions --blocked shows the blocking event."
       - alert: SpragSessionsBlocked
         expr: max by (endpoint) (sprag_sessions_blocked) > 10
         for: 10m
         labels: { severity: critical }
         annotations:
-          summary: "More than ten sessions of {{ $labels.endpoint }} wait for a failed event each"
-          description: "So many at once have one cause: sprag events groups shows it, sprag resubmit --group runs them again together."
+          summary: "More than 10 sessions are blocked on {{ $labels.endpoint }}"
+          description: "Look for a common cause with sprag events groups, fix it, then run sprag resubmit --group."
       - alert: SpragSessionWaits
         expr: sprag_parked_oldest_age_seconds > 14400
         labels: { severity: critical }
         annotations:
           summary: "A message of {{ $labels.endpoint }} has been parked for more than four hours"
-          description: "Nobody has resolved what its session waits for: sprag sessions --blocked shows it."
+          description: "Resubmit or skip the blocking event, which sprag sessions --blocked shows."
       - alert: SpragMessagesAreLate
         expr: histogram_quantile(0.95, sum by (le, endpoint) (rate(sprag_critical_time_seconds_bucket[10m]))) > 300
         for: 10m
@@ -90,15 +90,15 @@ groups:
         expr: rate(sprag_inbox_bypasses_total[15m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Messages without a usable id come to {{ $labels.endpoint }}"
-          description: "A copy of them would run again. Their sender has to set a message id."
+          summary: "{{ $labels.endpoint }} receives messages without a usable id"
+          description: "They cannot be deduplicated. The producer must set a message id."
       - alert: SpragDuplicatesRise
         expr: sum by (endpoint) (rate(sprag_duplicates_total[15m])) > 0.05 * sum by (endpoint) (rate(messaging_client_consumed_messages_total[15m]))
         for: 15m
         labels: { severity: info }
         annotations:
-          summary: "More than one delivery of twenty to {{ $labels.endpoint }} is a duplicate"
-          description: "Locks are lost (sprag_locks_lost_total), a sender repeats itself, or it gives all its messages one id. sprag tail --signals names the events."
+          summary: "More than 5% of deliveries to {{ $labels.endpoint }} are duplicates"
+          description: "Check for lost locks (sprag_locks_lost_total) and for a producer that resends messages or reuses ids. sprag tail --signals shows the events."
       - alert: SpragInboxNotPurged
         expr: sprag_inbox_purge_lag_seconds > 86400
         labels: { severity: warning }
@@ -109,49 +109,49 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The inbox of {{ $labels.endpoint }} cannot be purged"
-          description: "The log has the store's error. Until it is mended the inbox grows."
+          description: "The inbox grows until the store error in the log is fixed."
       - alert: SpragInboxGrows
         expr: max by (endpoint) (sprag_inbox_rows) > 1000000 and max by (endpoint) (sprag_inbox_rows) > 2 * max by (endpoint) (sprag_inbox_rows offset 7d)
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "The inbox of {{ $labels.endpoint }} has twice as many rows as a week ago"
-          description: "More messages come, or old rows stay: compare sprag_inbox_purge_lag_seconds. A shorter retention keeps it smaller."
+          description: "Traffic has grown, or purging is behind (sprag_inbox_purge_lag_seconds). A shorter retention reduces the size."
       - alert: SpragLocksLost
         expr: increase(sprag_locks_lost_total[15m]) > 5
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.endpoint }} loses its locks"
-          description: "Runs take longer than the lock, or the transport cannot be reached. Nothing is lost; work is done twice."
+          summary: "{{ $labels.endpoint }} is losing locks"
+          description: "Runs outlast the lock, or the broker is unreachable. Messages are redelivered, not lost."
       - alert: SpragStoreErrors
         expr: rate(sprag_store_errors_total[5m]) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "The store of {{ $labels.endpoint }} fails"
+          summary: "The store of {{ $labels.endpoint }} is failing"
       - alert: SpragOutboxFails
         expr: rate(sprag_outbox_failures_total[10m]) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Messages of handlers of {{ $labels.endpoint }} cannot be sent"
-          description: "sprag outbox shows what waits."
+          summary: "{{ $labels.endpoint }} cannot send its outbox messages"
+          description: "sprag outbox lists the pending messages."
       - alert: SpragOutboxPoison
         expr: max by (endpoint) (sprag_outbox_messages{kind="poison"}) > 0
         labels: { severity: critical }
         annotations:
-          summary: "Messages of handlers of {{ $labels.endpoint }} are not tried any more"
-          description: "Each holds back the later ones of its session until an operator acts: sprag outbox --poison says why, then sprag outbox retry or drop."
+          summary: "{{ $labels.endpoint }} has poison outbox messages"
+          description: "Each blocks later outbox messages of its session. Inspect them with sprag outbox --poison, then run sprag outbox retry or drop."
       - alert: SpragHandlerRefused
         expr: increase(sprag_handler_changes_total{change="refused"}[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "A handler's new version was refused on {{ $labels.instance }}"
-          description: "The version before goes on serving. sprag handlers says why."
+          description: "The previous version keeps running. sprag handlers shows the reason."
       - alert: SpragTracesLost
         expr: rate(sprag_telemetry_spans_dropped_total[10m]) > 0
         for: 15m
         labels: { severity: info }
         annotations:
           summary: "Traces of {{ $labels.instance }} do not reach their collector"
-          description: "Messages are not affected. The log says why, once a minute."
+          description: "Message processing is unaffected. The cause is logged once a minute."

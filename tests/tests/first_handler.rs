@@ -63,7 +63,8 @@ fn the_first_handler_of_the_readme() {
     // Somebody else has the port; that is no reason not to run handlers, and A81 wants it seen.
     let _taken = TcpListener::bind("127.0.0.1:5672");
     let place = Place::of(&dir.path().join("hello"));
-    let mut host = place.spawn_with(&["dev"], PORTS);
+    let tools = tools().display().to_string();
+    let mut host = place.spawn_with(&["dev"], PORTS.into_iter().chain([("SPRAG_TOOLS", tools.as_str())]));
     host.ready();
     let health = host.get("/readyz");
     let amqp = health["checks"].as_array().expect("checks").iter().find(|check| check["name"] == "amqp");
@@ -95,8 +96,8 @@ fn the_first_handler_of_the_readme() {
     let text = fs::read_to_string(&source).expect("the handler");
     let mended = text.replace("greeting.name.is_empty()", "greeting.name.len() > 1_000");
     assert_ne!(text, mended);
-    fs::write(&source, mended).expect("written");
     let before = digest(&host);
+    fs::write(&source, mended).expect("written");
     typed(place.path(), "sprag build greet --out handlers");
     until("the host has taken it", PATIENCE, || (digest(&host) != before).then_some(()));
     place.sprag(&["resubmit", "b1"]).done();

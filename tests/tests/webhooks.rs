@@ -157,7 +157,7 @@ fn a_receiver_that_fails_and_comes_back() {
             assert!(ready, "a host is ready without its webhooks");
             (check["ok"] == false).then(|| check["reason"].as_str().expect("a reason").to_owned())
         });
-        assert!(reason.contains("it answers ") && !reason.contains(PATH), "{reason}");
+        assert!(reason.contains("returned HTTP ") && !reason.contains(PATH), "{reason}");
         until("it is tried again", PATIENCE, || {
             let tries = receiver.got().iter().filter(|got| got.body["data"]["event_id"] == event_id).count();
             (tries > 1).then_some(())
@@ -204,7 +204,7 @@ fn a_receiver_that_hangs_holds_nothing_up() {
     until("all are counted", PATIENCE, || {
         let (ready, check) = part(&host, "webhook alerts");
         assert!(ready, "a host is ready without its webhooks");
-        let counted = |why: &str| why.contains("21 signals wait, 179 were dropped");
+        let counted = |why: &str| why.contains("21 signals queued, 179 dropped");
         (check["ok"] == false && check["reason"].as_str().is_some_and(counted)).then_some(())
     });
     let began = Instant::now();

@@ -82,16 +82,16 @@ static sprag_bytes read_text(reader *reader) {
   // No text gets longer when it is read.
   const char *end = reader->at;
   while (*end != '"') {
-    if (end == reader->end) return wrong(reader, "a text has no end"), none;
+    if (end == reader->end) return wrong(reader, "unterminated string"), none;
     end += *end == '\\' && end + 1 < reader->end ? 2 : 1;
   }
   char *text = sprag_allocate((size_t)(end - reader->at) + 1);
   char *to = text;
   while (*reader->at != '"') {
-    if ((unsigned char)*reader->at < ' ') return wrong(reader, "a control character in a text"), none;
+    if ((unsigned char)*reader->at < ' ') return wrong(reader, "control character in a string"), none;
     if (*reader->at != '\\') {
       size_t length = sprag_character(reader->at);
-      if (length == 0) return wrong(reader, "a text that is no UTF-8"), none;
+      if (length == 0) return wrong(reader, "invalid UTF-8"), none;
       memcpy(to, reader->at, length);
       to += length;
       reader->at += length;
@@ -100,7 +100,7 @@ static sprag_bytes read_text(reader *reader) {
     reader->at++;
     if (take(reader, "u")) {
       int32_t character = read_escaped(reader);
-      if (character < 0) return wrong(reader, "an escape that stands for no character"), none;
+      if (character < 0) return wrong(reader, "invalid Unicode escape"), none;
       to = write_character(to, character);
       continue;
     }
@@ -142,7 +142,7 @@ static sprag_json *read_value(reader *reader, int depth);
 static sprag_json *read_items(reader *reader, sprag_json *list, int depth) {
   bool is_object = list->kind == SPRAG_JSON_OBJECT;
   const char *end = is_object ? "}" : "]";
-  if (depth == DEPTH) return wrong(reader, "too many values in values");
+  if (depth == DEPTH) return wrong(reader, "nested too deeply");
   skip_space(reader);
   if (take(reader, end)) return list;
   do {
@@ -153,7 +153,7 @@ static sprag_json *read_items(reader *reader, sprag_json *list, int depth) {
       sprag_bytes text = read_text(reader);
       if (text.data == NULL) return NULL;
       // It would be found under what comes before.
-      if (strlen(text.data) < text.length) return wrong(reader, "a name with a zero in it");
+      if (strlen(text.data) < text.length) return wrong(reader, "NUL in a member name");
       name = text.data;
       skip_space(reader);
       if (!take(reader, ":")) return wrong(reader, "a colon is missing");
@@ -212,7 +212,7 @@ const sprag_json *sprag_json_read(sprag_bytes text) {
   skip_space(&reader);
   if (value != NULL && reader.at == reader.end) return value;
   wrong(&reader, "more than one value");
-  const char *what = sprag_format("no JSON at byte %zu: %s", (size_t)(reader.at - reader.start), reader.wrong);
+  const char *what = sprag_format("invalid JSON at byte %zu: %s", (size_t)(reader.at - reader.start), reader.wrong);
   sprag_refuse((sprag_error){.name = "bad-body", .text = what, .end = sprag_dead_letter("bad-body", "%s", what)});
   return NULL;
 }

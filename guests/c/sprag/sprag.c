@@ -319,7 +319,7 @@ bool exports_bindings_handle(bindings_message_t *from_host, bindings_success_t *
   sprag_message message = message_of(from_host);
   const sprag_handler *handler = handler_of(message.event_type);
   has_error = false;
-  sprag_end end = handler == NULL ? sprag_failed("no-handler", "this handler takes no %s", message.event_type) : handler->handle(&message);
+  sprag_end end = handler == NULL ? sprag_failed("no-handler", "this handler does not claim %s", message.event_type) : handler->handle(&message);
   if (has_error && is_good(end)) end = error.end;
   is_over = true;
   if (is_good(end)) {
@@ -430,7 +430,7 @@ static void refuse_state(const sprag_handler_state_state_error_t *refused) {
     sprag_refuse((sprag_error){.name = "invalid", .text = text, .end = sprag_failed("state-invalid", "%s", text)});
   } else {
     // The run ends as transient whatever it returns; this says the same.
-    const char *text = "the state's store could not be reached";
+    const char *text = "the state store is unavailable";
     sprag_refuse((sprag_error){.name = "unavailable", .text = text, .end = sprag_transient("%s", text)});
   }
 }

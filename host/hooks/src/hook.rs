@@ -108,7 +108,7 @@ impl Hook {
     fn take(&self, signal: &Signal) {
         self.waiting.fetch_add(1, Relaxed);
         if self.queue.try_send(Waiting(signal.clone(), (self.clock)())).is_err() {
-            self.drops(1, "more wait than its `capacity`");
+            self.drops(1, "the queue is full; fix the receiver or raise `capacity`");
         }
     }
 
@@ -118,7 +118,7 @@ impl Hook {
         self.dropped.fetch_add(count, Relaxed);
         // One line until the other side has been told how many there were.
         if self.untold.fetch_add(count, Relaxed) == 0 {
-            warn!(webhook = self.name, "signals are dropped: {why}");
+            warn!(webhook = self.name, "dropping signals: {why}");
         }
     }
 
@@ -128,7 +128,7 @@ impl Hook {
         match &mut *trouble {
             Some(trouble) => trouble.text.clone_from(&fault.text),
             None => {
-                warn!(webhook = self.name, "it cannot be told, and is tried again: {}", fault.text);
+                warn!(webhook = self.name, "webhook delivery failed; retrying: {}", fault.text);
                 *trouble = Some(Trouble { since: (self.clock)(), text: fault.text.clone() });
             }
         }
@@ -136,7 +136,7 @@ impl Hook {
 
     fn answers(&self) {
         if let Some(trouble) = self.trouble.lock().take() {
-            info!(webhook = self.name, since = %trouble.since, "it takes signals again");
+            info!(webhook = self.name, since = %trouble.since, "webhook delivery recovered");
         }
     }
 
@@ -145,7 +145,7 @@ impl Hook {
         let left = self.waiting.swap(0, Relaxed);
         if left > 0 {
             self.dropped.fetch_add(left, Relaxed);
-            warn!(webhook = self.name, left, "the host ends before it was told everything");
+            warn!(webhook = self.name, left, "shutting down with undelivered signals");
         }
     }
 
@@ -161,7 +161,7 @@ impl Hook {
 
     pub(crate) fn check(&self) -> view::HealthCheck {
         let (waiting, untold) = (self.waiting.load(Relaxed), self.untold.load(Relaxed));
-        let counted = format!("{waiting} signals wait, {untold} were dropped");
+        let counted = format!("{waiting} signals queued, {untold} dropped");
         let reason = match &*self.trouble.lock() {
             Some(Trouble { since, text }) => Some(format!("{text} (since {since}; {counted})")),
             None => (untold > 0).then_some(counted),
@@ -206,7 +206,7 @@ impl Way {
                 let posted = move || told.iter().try_for_each(|told| post.run(told, at));
                 tokio::task::spawn_blocking(posted)
                     .await
-                    .unwrap_or_else(|error| Err(Fault::new(format!("the request was not made: {error}"))))
+                    .unwrap_or_else(|error| Err(Fault::new(format!("cannot send the request: {error}"))))
             }
             Self::Entity { transport, entity } => {
                 let messages = told.iter().map(|told| told.message(&hook.name)).collect();
@@ -253,7 +253,7 @@ pub(crate) async fn run(
             }
             // What is left is counted by who ends the hooks.
             false if *closing.borrow() => return,
-            false => hook.drops(count, "all `attempts` for one have failed"),
+            false => hook.drops(count, "all delivery `attempts` failed"),
         }
     }
 }
@@ -263,7 +263,7 @@ async fn tell_of_dropped(hook: &Hook, way: &Way, closing: &mut watch::Receiver<b
     let count = hook.untold.load(Relaxed);
     if count > 0 && tell(hook, way, [Told::missed(count, (hook.clock)())].into(), closing).await {
         hook.untold.fetch_sub(count, Relaxed);
-        info!(webhook = hook.name, dropped = count, "signals that were dropped; it has been told how many");
+        info!(webhook = hook.name, dropped = count, "reported the number of dropped signals to the receiver");
     }
 }
 

@@ -80,7 +80,7 @@ impl std::fmt::Debug for To {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("`authorities`: {0}")]
+    #[error("cannot load `ca_files`: {0}")]
     Authorities(#[from] sprag_http::Error),
 }
 

@@ -20,12 +20,13 @@ pub struct Address(Uri);
 impl Address {
     /// The error says nothing of the text.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        let uri: Uri = text.parse().map_err(|_| "it is not an address such as https://alerts.example.com/sprag")?;
+        let uri: Uri =
+            text.parse().map_err(|_| "the value is not an address such as https://alerts.example.com/sprag")?;
         if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.host().is_none_or(str::is_empty) {
-            return Err("it is not an address such as https://alerts.example.com/sprag");
+            return Err("the value is not an address such as https://alerts.example.com/sprag");
         }
         if uri.authority().is_some_and(|authority| authority.as_str().contains('@')) {
-            return Err("it has a name or password in it, which is not sent: the signature shows who calls");
+            return Err("the URL must not contain a user name or password; the signature authenticates requests");
         }
         Ok(Self(uri))
     }
@@ -106,7 +107,7 @@ impl Post {
             .header("webhook-signature", signatures.join(" "));
         let mut response = request.send(told.body.as_slice()).map_err(|error| {
             Fault::new(match error {
-                ureq::Error::Timeout(_) => format!("no answer within {:?}", self.timeout),
+                ureq::Error::Timeout(_) => format!("no response within {:?}", self.timeout),
                 other => other.to_string(),
             })
         })?;
@@ -120,7 +121,7 @@ impl Post {
             return Ok(());
         }
         let more = if status.is_redirection() { ", and redirects are not followed" } else { "" };
-        Err(Fault { text: format!("it answers {}{more}", status.as_u16()), retry_after })
+        Err(Fault { text: format!("the receiver returned HTTP {}{more}", status.as_u16()), retry_after })
     }
 }
 

@@ -28,7 +28,7 @@ impl Secret {
         let key = base64_decode(text.strip_prefix(PREFIX).unwrap_or(text)).filter(|key| SIZES.contains(&key.len()));
         let Some(key) = key else {
             return Err(format!(
-                "it is not {PREFIX} and {} to {} bytes in base64; `echo {PREFIX}$(head -c 32 /dev/urandom | base64)` makes one",
+                "expected {PREFIX} and {} to {} bytes in base64; generate a secret with `echo {PREFIX}$(head -c 32 /dev/urandom | base64)`",
                 SIZES.start(),
                 SIZES.end()
             ));

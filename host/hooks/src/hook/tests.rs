@@ -167,7 +167,7 @@ async fn who_does_not_listen_loses_the_newest_and_is_told_how_many() {
     let check = desk.hooks.view().checks().remove(0);
     assert_eq!((check.name.as_str(), check.ok, check.needed), ("webhook ops", false, false));
     let reason = check.reason.expect("it says why");
-    assert!(reason.contains("out of order") && reason.contains("11 signals wait, 5 were dropped"), "{reason}");
+    assert!(reason.contains("out of order") && reason.contains("11 signals queued, 5 dropped"), "{reason}");
 
     desk.transport.refuse_sends(None);
     let told = desk.told(12).await;

@@ -1,4 +1,4 @@
-// Counts transfers. A counter is what a second delivery would spoil: it commits with the record that the message is done.
+// Counts transfers. The counter commits with the inbox record, so a redelivered message is counted once.
 
 import { handler } from './sprag/index.js';
 import * as config from './sprag/config.js';

@@ -1,6 +1,6 @@
-"""Writes an account's balance down, as it is when the request is handled."""
+"""Records an account's current balance."""
 
-from sprag import WitWorld  # noqa: F401 (what the component exports)
+from sprag import WitWorld  # noqa: F401 (the component's export)
 from sprag import config, failed, on, sql
 
 

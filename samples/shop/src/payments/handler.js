@@ -1,4 +1,4 @@
-// Charges cards. The bank is made up: a card's token says how it behaves.
+// Charges cards. The bank is a fake whose response depends on the card token.
 
 import { context, failed, handler, log, publish } from './sprag/index.js';
 import * as config from './sprag/config.js';
@@ -18,9 +18,9 @@ export const { describe, handle } = handler({
 });
 
 function charge(card, cents) {
-  // This bank answers at the third attempt; the endpoint's retry policy gets there by itself.
+  // Succeeds on the third attempt, to demonstrate the endpoint's retry policy.
   if (card === 'tok_slow' && context.attempt() < 3) {
-    throw failed('bank-timeout', `the bank did not answer attempt ${context.attempt()}`);
+    throw failed('bank-timeout', `the bank timed out on attempt ${context.attempt()}`);
   }
   if (card === 'tok_declined') return { accepted: false, why: 'the bank declined the card' };
   const limit = Number(config.get('limit_cents'));

@@ -1,9 +1,9 @@
-"""Sends parcels: gives each a tracking number of the carrier."""
+"""Assigns a tracking number to each shipment."""
 
 import json
 import zlib
 
-from sprag import WitWorld  # noqa: F401 (what the component exports)
+from sprag import WitWorld  # noqa: F401 (the component's export)
 from sprag import config, dead_letter, log, on
 
 
@@ -12,10 +12,10 @@ def ship(message):
     shipment = message.json()
     countries = json.loads(config.get("countries", "[]"))
     if shipment["country"] not in countries:
-        raise dead_letter("undeliverable", f"{config.get('carrier')} does not go to {shipment['country']}")
-    log.info(f"order {shipment['order']} leaves as parcel {tracking_number(shipment['order'])}")
+        raise dead_letter("undeliverable", f"{config.get('carrier')} does not deliver to {shipment['country']}")
+    log.info(f"order {shipment['order']} shipped as parcel {tracking_number(shipment['order'])}")
 
 
 def tracking_number(order):
-    # From the order alone, so that a second run for the same order names the same parcel.
+    # Derived from the order id, so that a retry produces the same number.
     return f"BV{zlib.crc32(order.encode()):010}"

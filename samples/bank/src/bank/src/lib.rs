@@ -1,5 +1,4 @@
-//! Moves money between accounts. Adding to a number is what must not happen twice; here it cannot, because it commits with the record that the
-//! message is done.
+//! Moves money between accounts. The updates commit with the inbox record, so each transfer is booked once.
 
 use serde::{Deserialize, Serialize};
 use sprag_handler::{Failure, Handler, Message, Outgoing, Success, config, sql};
@@ -35,7 +34,7 @@ impl Handler for Bank {
 
 sprag_handler::export!(Bank);
 
-/// On the embedded engine handlers make their tables; on a database server its owner does (`tables.sql`).
+/// Creates the tables on the embedded engine. On a database server, an administrator runs `tables.sql`.
 fn found(bank: &sql::Database) -> Result<Success, Failure> {
     for statement in include_str!("../../../tables.sql").split(';').map(str::trim).filter(|it| !it.is_empty()) {
         bank.execute(statement, &[])?;
@@ -51,7 +50,7 @@ fn open(bank: &sql::Database, Account { account, cents }: Account) -> Result<Suc
 fn transfer(bank: &sql::Database, it: Transfer) -> Result<Success, Failure> {
     let Transfer { from, to, cents } = &it;
     let mut changes = [(from, -cents), (to, *cents)];
-    // Everybody takes the accounts in one order, so that no two transfers wait for each other.
+    // Locking accounts in a fixed order prevents deadlocks between transfers.
     changes.sort_by_key(|(account, _)| account.as_str());
     for (account, cents) in changes {
         let changed = bank
@@ -59,9 +58,9 @@ fn transfer(bank: &sql::Database, it: Transfer) -> Result<Success, Failure> {
         match changed {
             Ok(0) => return Err(Failure::failed("no-account", format!("there is no account {account:?}"))),
             Ok(_) => {}
-            // The table's check: nothing of the run takes effect, a first half neither.
+            // The balance would be negative. Failing also rolls back the other account's update.
             Err(sql::SqlError::Failed(failure)) if is_check(&failure.code) => {
-                return Err(Failure::failed("no-funds", format!("account {account:?} has less than {cents} cents")));
+                return Err(Failure::failed("no-funds", format!("account {account:?} has less than {} cents", -cents)));
             }
             Err(error) => return Err(error.into()),
         }
@@ -70,7 +69,7 @@ fn transfer(bank: &sql::Database, it: Transfer) -> Result<Success, Failure> {
     Ok(Success::Done)
 }
 
-/// As the embedded engine, PostgreSQL and SQL Server say it.
+/// Recognises a CHECK violation on the embedded engine, PostgreSQL and SQL Server.
 fn is_check(code: &str) -> bool {
     code.contains("CHECK") || ["23514", "547"].contains(&code)
 }

@@ -1,4 +1,4 @@
-//! Takes orders: checks them, remembers them, and asks for their payment.
+//! Validates and stores orders, and requests their payment.
 
 use serde::{Deserialize, Serialize};
 use sprag_handler::{Failure, Handler, Message, Outgoing, Success, log, state};
@@ -52,7 +52,7 @@ sprag_handler::export!(Orders);
 fn place(order: Order) -> Result<Success, Failure> {
     let expected = expected_total(&order);
     if order.total_cents != expected {
-        let text = format!("order {} says {} cents, its items cost {expected}", order.order, order.total_cents);
+        let text = format!("order {} totals {} cents, but its items cost {expected}", order.order, order.total_cents);
         return Err(Failure::failed("total-mismatch", text));
     }
     state::set(&key(&order.order), b"placed")?;
@@ -67,10 +67,10 @@ fn place(order: Order) -> Result<Success, Failure> {
     Ok(Success::Done)
 }
 
-/// What the items cost.
+/// The total price of the items.
 ///
-/// This is wrong on purpose: it forgets `order.discount_cents`, which the shop introduced last week. One order in `events.jsonl` has a
-/// discount; it fails, and its customer's later orders wait behind it. Subtract the discount, build, resubmit, and they go on.
+/// Deliberate bug: this ignores `order.discount_cents`. One order in `events.jsonl` has a discount, so it fails and
+/// blocks its session. Subtract the discount, rebuild and resubmit the order to unblock it.
 fn expected_total(order: &Order) -> u64 {
     let items: u64 = order.items.iter().map(|item| item.quantity * item.cents).sum();
     if order.discount_cents > 0 {
