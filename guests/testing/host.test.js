@@ -53,7 +53,10 @@ test("console output is logged", async () => {
 });
 
 test("mistakes in a test are reported", async () => {
-  await assert.rejects(deliver(() => {}, {}, { session: "s" }), /unknown key session/);
+  await assert.rejects(
+    deliver(() => {}, {}, { session: "s" }),
+    /unknown key session/,
+  );
   await assert.rejects(new TestHost(handler({})).deliver("Typo"), /does not claim Typo/);
   assert.throws(() => state.get("key"), /outside a handler/);
 });

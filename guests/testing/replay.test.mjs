@@ -17,6 +17,11 @@ for (const [body, expected] of recorded.cases) {
   host.state.set("seed/a", "1").set("seed/b", "2");
   const run = await host.deliver("Conformance", { body, sessionId: "s-1", properties: { RetryCount: 0 } });
   const sizes = Object.fromEntries([...host.state].map(([key, value]) => [key, value.length]));
-  const published = run.published.map((it) => [it.entity, it.sessionId, it.at?.getTime() ?? null, it.entity === "reports" ? it.json() : it.body.length]);
+  const published = run.published.map((it) => [
+    it.entity,
+    it.sessionId,
+    it.at?.getTime() ?? null,
+    it.entity === "reports" ? it.json() : it.body.length,
+  ]);
   assert.deepEqual([run.kind ?? run.result, sizes, published], expected);
 }

@@ -19,7 +19,12 @@ for body, expected in recorded["cases"]:
     host.state.update({"seed/a": b"1", "seed/b": b"2"})
     run = host.deliver("Conformance", body=body, session_id="s-1", properties={"RetryCount": 0})
     published = [
-        [it.entity, it.session_id, it.at and round(it.at.timestamp() * 1000), it.json() if it.entity == "reports" else len(it.body)]
+        [
+            it.entity,
+            it.session_id,
+            it.at and round(it.at.timestamp() * 1000),
+            it.json() if it.entity == "reports" else len(it.body),
+        ]
         for it in run.published
     ]
     actual = [run.kind or run.result, {key: len(value) for key, value in host.state.items()}, published]

@@ -7,6 +7,8 @@
 mod envelopes;
 #[path = "conformance/languages.rs"]
 mod languages;
+#[path = "conformance/test_hosts.rs"]
+mod test_hosts;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -5,7 +5,8 @@ import { Run } from "./run.js";
 import { Content, hostError } from "./values.js";
 
 const TOKEN = /^[\w!#$%&'*+.^`|~-]+$/;
-const FORBIDDEN_HEADER = /^(host|(proxy-)?connection|keep-alive|proxy-auth(enticate|orization)|transfer-encoding|upgrade|http2-settings)$/i;
+const FORBIDDEN_HEADER =
+  /^(host|(proxy-)?connection|keep-alive|proxy-auth(enticate|orization)|transfer-encoding|upgrade|http2-settings)$/i;
 
 /**
  * @param {{ method: string, url: string, headers: Record<string, string> }} head
@@ -14,7 +15,8 @@ const FORBIDDEN_HEADER = /^(host|(proxy-)?connection|keep-alive|proxy-auth(entic
 function send(head, content) {
   const run = Run.current();
   if (!TOKEN.test(head.method) || head.method === "CONNECT") throw hostError("HTTP-request-method-invalid");
-  if (!/^https?:\/\/[^/@]+\//.test(head.url) || /[ \p{Cc}]/u.test(head.url)) throw hostError("HTTP-request-URI-invalid");
+  if (!/^https?:\/\/[^/@]+\//.test(head.url) || /[ \p{Cc}]/u.test(head.url))
+    throw hostError("HTTP-request-URI-invalid");
   if (run.requests.length >= run.limits.httpRequests) throw hostError("connection-limit-reached");
   const request = Object.assign(new Content(content), head);
   run.requests.push(request);
@@ -35,7 +37,7 @@ function send(head, content) {
   return response;
 }
 
-/** @type {typeof fetch} */
+/** @type {(...request: Parameters<typeof fetch>) => Promise<Response>} */
 export async function fakeFetch(input, options) {
   const request = new Request(input, options);
   const head = { method: request.method, url: request.url, headers: Object.fromEntries(request.headers) };
@@ -77,7 +79,8 @@ function fromList(fields) {
   const headers = new Map();
   for (const [name, bytes] of fields) {
     if (FORBIDDEN_HEADER.test(name)) throw hostError("forbidden");
-    if (!TOKEN.test(name) || bytes.some((byte) => (byte < 32 && byte !== 9) || byte === 127)) throw hostError("invalid-syntax");
+    if (!TOKEN.test(name) || bytes.some((byte) => (byte < 32 && byte !== 9) || byte === 127))
+      throw hostError("invalid-syntax");
     const [key, value] = [name.toLowerCase(), new TextDecoder().decode(bytes)];
     headers.set(key, headers.has(key) ? `${headers.get(key)}, ${value}` : value);
   }

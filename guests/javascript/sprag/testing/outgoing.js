@@ -8,9 +8,16 @@ import { Content, fromVariant, hostError } from "./values.js";
 
 // Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
 const FORWARDABLE = /^(RetryCount|DeadLetterReason|DeadLetterErrorDescription)$/;
-const RESERVED = /^((Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature))$/;
-const CONTROL_TYPE = /^((Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired)$/;
-const MAX_LENGTHS = /** @type {const} */ ([["messageId", 512], ["sessionId", 128], ["correlationId", 128], ["contentType", 128]]);
+const RESERVED =
+  /^((Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature))$/;
+const CONTROL_TYPE =
+  /^((Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired)$/;
+const MAX_LENGTHS = /** @type {const} */ ([
+  ["messageId", 512],
+  ["sessionId", 128],
+  ["correlationId", 128],
+  ["contentType", 128],
+]);
 
 /** @type {(message: Outgoing, at?: bigint) => string} */
 export function publish(message, at) {

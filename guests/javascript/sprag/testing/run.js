@@ -4,7 +4,13 @@ import { AsyncLocalStorage } from "node:async_hooks";
 
 /** @import { Delivery, HostOptions, RunResult } from "./index.js" */
 
-export const DEFAULT_LIMITS = { body: 1 << 20, outgoing: 1000, outgoingBytes: 16 << 20, httpRequests: 32, httpBytes: 4 << 20 };
+export const DEFAULT_LIMITS = {
+  body: 1 << 20,
+  outgoing: 1000,
+  outgoingBytes: 16 << 20,
+  httpRequests: 32,
+  httpBytes: 4 << 20,
+};
 
 /** @type {AsyncLocalStorage<Run>} */
 const storage = new AsyncLocalStorage();
@@ -65,10 +71,12 @@ export class Run {
 
   /** @type {(handle: () => any) => Promise<import("./values.js").Variant>} */
   async execute(handle) {
-    const result = await storage.run(this, async () => handle()).catch((failure) => {
-      if (!failure?.tag) throw failure;
-      return failure;
-    });
+    const result = await storage
+      .run(this, async () => handle())
+      .catch((failure) => {
+        if (!failure?.tag) throw failure;
+        return failure;
+      });
     // As in a component, promise callbacks that are already queued still belong to the run.
     await new Promise(nextTurn);
     if (this.#stubErrors.length > 0) throw this.#stubErrors[0];

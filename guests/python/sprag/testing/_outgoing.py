@@ -12,7 +12,9 @@ from ._values import Published
 # Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
 _FORWARDABLE = {"RetryCount", "DeadLetterReason", "DeadLetterErrorDescription"}
 _RESERVED = "(Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature)"
-_CONTROL_TYPE = "(Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired"
+_CONTROL_TYPE = (
+    "(Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired"
+)
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _UUID = "(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _MAX_LENGTHS = {"message_id": 512, "session_id": 128, "correlation_id": 128, "content_type": 128}

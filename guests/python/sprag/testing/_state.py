@@ -48,4 +48,6 @@ def scan(prefix: str, after: str | None, limit: int) -> list[Entry]:
         _check_key(bound)
     run = current()
     entries = (Entry(key, value) for key, value in sorted({**run.host.state, **run.writes}.items()))
-    return [it for it in entries if it.value is not None and it.key.startswith(prefix) and it.key > (after or "")][:limit]
+    return [it for it in entries if it.value is not None and it.key.startswith(prefix) and it.key > (after or "")][
+        :limit
+    ]

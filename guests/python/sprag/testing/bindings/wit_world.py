@@ -54,7 +54,8 @@ _add_variant(_types, "Failure", "Transient Failed DeadLetter")
 
 _add_interface("config", "_context", "get all")
 _add_interface("context", "_context", "endpoint handler attempt remaining trace", TraceContext="traceparent tracestate")
-_add_interface("log", "_context", "write").Level = Enum("Level", "DEBUG INFO WARN ERROR", start=0)
+Level = Enum("Level", "DEBUG INFO WARN ERROR", start=0)
+_add_interface("log", "_context", "write").Level = Level
 _add_interface(
     "envelope",
     "_context",
