@@ -20,6 +20,7 @@ use crate::{
         databases::{self, Problem},
         parts,
     },
+    live_check::{self, StepResult},
     namespaces,
     output::{self, BAD, GOOD, WAITING},
 };
@@ -27,13 +28,15 @@ use crate::{
 /// Something that `check` found.
 #[derive(Debug, Serialize)]
 struct Found {
-    /// `error` or `warning`.
+    /// `error` or `warning`; for a step of the live check also `ok` or `skipped`.
     level: &'static str,
     code: Option<&'static str>,
     line: Option<usize>,
     column: Option<usize>,
     /// The environment variable that it is about.
     variable: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    step: Option<&'static str>,
     text: String,
 }
 
@@ -56,6 +59,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
                     line: finding.at.map(|at| at.0),
                     column: finding.at.map(|at| at.1),
                     variable: finding.variable,
+                    step: None,
                     text: finding.text,
                 })
                 .collect();
@@ -64,13 +68,13 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
         Ok(config) => {
             let mut found: Vec<Found> = components(&config)?;
             found.extend(elsewhere(&config)?);
-            let failed = found.iter().any(|found| found.level == "error");
             found.extend(config.warnings().into_iter().map(|text| Found {
                 level: "warning",
                 code: None,
                 line: None,
                 column: None,
                 variable: None,
+                step: None,
                 text,
             }));
             if !args.json {
@@ -79,9 +83,23 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
                     let code = one.code.map(|code| format!(" [{code}]")).unwrap_or_default();
                     anstream::eprintln!("{style}{}:{style:#} {}{code}", one.level, output::safe(&one.text));
                 }
-                if !failed {
-                    output::line(&format!("{GOOD}ok{GOOD:#} {}", args.config.display()))?;
+            }
+            if args.live {
+                for StepResult { level, step, text } in live_check::run(&config, !args.json)? {
+                    found.push(Found {
+                        level,
+                        code: None,
+                        line: None,
+                        column: None,
+                        variable: None,
+                        step: Some(step),
+                        text,
+                    });
                 }
+            }
+            let failed = found.iter().any(|found| found.level == "error");
+            if !args.json && !failed {
+                output::line(&format!("{GOOD}ok{GOOD:#} {}", args.config.display()))?;
             }
             (if failed { Exit::Failed } else { Exit::Done }, found)
         }
@@ -114,7 +132,15 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
     };
     let folder = WatchConfig { roster, ..WatchConfig::new(&config.host.handlers, settings) };
     watch::load_folder(&runtime, &registry, folder, on_event);
-    let error = |text| Found { level: "error", code: Some("SPR0405"), line: None, column: None, variable: None, text };
+    let error = |text| Found {
+        level: "error",
+        code: Some("SPR0405"),
+        line: None,
+        column: None,
+        variable: None,
+        step: None,
+        text,
+    };
     let mut found: Vec<Found> = board
         .refusals()
         .into_iter()
@@ -141,7 +167,15 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
 fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
     let started = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let started = started.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
-    let found = |level, code, text| Found { level, code: Some(code), line: None, column: None, variable: None, text };
+    let found = |level, code, text| Found {
+        level,
+        code: Some(code),
+        line: None,
+        column: None,
+        variable: None,
+        step: None,
+        text,
+    };
     started.block_on(async {
         let mut all = Vec::new();
         if let Some(provider) = host::identities(config)?
@@ -150,7 +184,8 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
             all.push(found("warning", "SPR0510", format!("[oidc]: {error}")));
         }
         for (name, database) in &config.stores {
-            match databases::look(config, name, database).await {
+            let warn = |text| all.push(found("warning", "SPR0504", format!("[store.{name}]: {text}")));
+            match databases::inspect(config, name, database, warn).await {
                 Ok(()) => {}
                 Err(Problem::Schema(text)) if database.auto_create_table => {
                     let text = format!(
