@@ -1,0 +1,228 @@
+//! A Sprag endpoint `billing` between fakes of NimBus's publisher, Manager, subscriber and Resolver.
+//!
+//! Rules and messages follow NimBus 3.1.2: `TopologyDescriptor`, `MessageHelper`, `PublisherClient` and `ManagerClient`.
+
+use std::{fs, sync::Arc};
+
+use serde_json::{Value as Json, json};
+use sprag_core::message::{Body, Message, Value, uuid_text};
+use sprag_servicebus::{Config, ConnectionString, EntitySettings, ServiceBus};
+use sprag_tests::host::{Host, PATIENCE, Place};
+use sprag_transport::{Session, Settlement, Transport as _};
+use tokio::runtime::{Builder, Runtime};
+
+pub(super) const HANDLER: &str = "[handler.echo]\ngrant = ['state', 'http:127.0.0.1']\nconfig = { unused = 1 }";
+const SESSION: &str = "customer-1";
+
+/// A host that acts as a namespace of the Standard tier.
+pub(crate) struct Namespace {
+    _host: Host,
+    _place: Place,
+    pub(crate) amqp: String,
+    pub(crate) administration_port: u16,
+}
+
+impl Namespace {
+    const KEY: &str = "a key for the tests of this file";
+
+    pub(crate) fn start(entities: &str) -> Self {
+        let config = format!(
+            "host = {{ console = '127.0.0.1:0' }}\n[embedded]\nemulate = 'standard'\nlisten = '127.0.0.1:0'\n\
+             administration = '127.0.0.1:0'\nkeys = [{{ name = 'all', key = 'file:key' }}]\n{entities}"
+        );
+        let place = Place::new(&config, &[]);
+        fs::write(place.path().join("key"), Self::KEY).expect("the key is written");
+        let host = place.run();
+        let file = fs::read(place.path().join(".sprag/host.json")).expect("host.json exists");
+        let file: Json = serde_json::from_slice(&file).expect("JSON");
+        let port = file["administration"].as_str().and_then(|address| address.rsplit(':').next()?.parse().ok());
+        let amqp = file["amqp"].as_str().expect("an address").to_owned();
+        Self { _host: host, _place: place, amqp, administration_port: port.expect("a port") }
+    }
+
+    pub(crate) fn connection(&self) -> String {
+        let (address, key) = (&self.amqp, Self::KEY);
+        format!("Endpoint=sb://{address};SharedAccessKeyName=all;SharedAccessKey={key};UseDevelopmentEmulator=true")
+    }
+
+    /// A project that has this namespace as `[servicebus.azure]`. `rest` continues that table.
+    pub(crate) fn project(&self, rest: &str, handlers: &[(&str, &str)]) -> Place {
+        let config = format!(
+            "host = {{ console = '127.0.0.1:0', control_key = 'file:key' }}\n\
+             [servicebus.azure]\nconnection = 'file:connection'\nadministration_port = {}\n{rest}",
+            self.administration_port
+        );
+        let place = Place::new(&config, handlers);
+        fs::write(place.path().join("key"), Self::KEY).expect("the key is written");
+        fs::write(place.path().join("connection"), self.connection()).expect("the connection string is written");
+        place
+    }
+}
+
+fn forwarding(producer: &str, event_type: &str, consumer: &str) -> String {
+    format!(
+        r#"[[topic]]
+name = "{producer}"
+[[topic.subscriptions]]
+name = "{consumer}"
+forward_to = "{consumer}"
+[[topic.subscriptions.rules]]
+name = "{event_type}"
+filter = "user.EventTypeId = '{event_type}' AND user.From IS NULL"
+action = "SET user.From = '{producer}'; SET user.EventId = newid(); SET user.To = '{consumer}';"
+"#
+    )
+}
+
+const RECEIVERS: &str = r#"
+[[topic]]
+name = "crm"
+subscriptions = [{ name = "crm", requires_session = true, lock_duration = "5m", filter = "user.To = 'crm'" }]
+[[topic]]
+name = "Resolver"
+subscriptions = [{ name = "Resolver", requires_session = true, lock_duration = "5m" }]
+"#;
+
+pub(super) struct System {
+    pub(super) place: Place,
+    client: ServiceBus,
+    runtime: Runtime,
+    _namespace: Namespace,
+}
+
+impl System {
+    /// The endpoint's host is not started yet.
+    pub(super) fn new(settings: &str) -> Self {
+        let rules = forwarding("shop", "Conformance", "billing") + &forwarding("billing", "Report", "crm");
+        let namespace = Namespace::start(&(rules + RECEIVERS));
+        let endpoint = "name = 'billing'\nsource = { topology = 'nimbus', transport = 'azure' }\nsingle_host = true";
+        let config = format!("[[endpoint]]\n{endpoint}\ninbox = {{}}\n{settings}\n{HANDLER}");
+        let place = namespace.project(&config, &[("conformance-rust", "echo")]);
+        place.sprag(&["topology", "apply"]).done();
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
+        let entities = ["Resolver/Resolver", "crm/crm", "billing/billing"].map(|name| EntitySettings {
+            name: name.into(),
+            requires_session: true,
+            lock_duration: 5 * PATIENCE,
+            max_delivery_count: 10,
+        });
+        let connection = ConnectionString::parse(&namespace.connection()).expect("a connection string");
+        let config = Config { entities: entities.into(), ..Config::new(connection) };
+        let client = runtime.block_on(async { ServiceBus::new(config) }).expect("a client");
+        Self { place, client, runtime, _namespace: namespace }
+    }
+
+    pub(super) fn send(&self, topic: &str, message: Message) {
+        self.runtime.block_on(self.client.send(&topic.into(), vec![message])).expect("the message is sent");
+    }
+
+    fn in_session<T>(&self, source: &str, work: impl AsyncFnOnce(&Arc<dyn Session>) -> T) -> T {
+        self.runtime.block_on(async {
+            let session = self.client.accept(&source.into(), &SESSION.into(), PATIENCE).await.expect("the session");
+            let result = work(&session).await;
+            session.release(std::time::Duration::ZERO).await.expect("the session is released");
+            result
+        })
+    }
+
+    pub(super) fn set_session_state(&self, state: &Json) {
+        let bytes = Some(state.to_string().into());
+        self.in_session("billing/billing", async |session| session.set_state(bytes).await).expect("the state is set");
+    }
+
+    /// Abandons the endpoint's first message until the broker dead-letters it.
+    pub(super) fn exhaust_deliveries(&self) {
+        self.in_session("billing/billing", async |session| {
+            for _ in 0..10 {
+                let delivery = session.receive(PATIENCE).await.expect("the broker answers").expect("a message");
+                session.settle(delivery.lock, Settlement::Abandon).await.expect("the message is abandoned");
+            }
+        });
+    }
+
+    /// Checks for the properties without which NimBus's `MessageContext` throws.
+    #[track_caller]
+    pub(super) fn receive(&self, source: &str) -> Received {
+        let message = self.in_session(source, async |session| {
+            let delivery = session.receive(PATIENCE).await.expect("the broker answers")?;
+            session.settle(delivery.lock, Settlement::Complete).await.expect("the message is completed");
+            Some(delivery.message)
+        });
+        let Some(message) = message else {
+            panic!("nothing reached {source}: {:?}", fs::read_to_string(self.place.path().join("host.log")));
+        };
+        let received = Received(message);
+        for name in ["From", "To", "EventId", "MessageType"] {
+            assert!(!received.get(name).is_empty(), "{name} is missing: {received:?}");
+        }
+        received
+    }
+
+    /// The Resolver's next message, which must be this response from the endpoint.
+    #[track_caller]
+    pub(super) fn response(&self, event_id: &str, kind: &str) -> Received {
+        let response = self.receive("Resolver/Resolver");
+        let found = ["MessageType", "EventId", "From"].map(|name| response.get(name));
+        assert_eq!(found, [kind, event_id, "billing"], "{response:?}");
+        response
+    }
+
+    /// Sends a request. The Resolver must get its copy of it, and then this response under the same event id.
+    #[track_caller]
+    pub(super) fn exchange(&self, topic: &str, request: Message, kind: &str) -> Received {
+        self.send(topic, request);
+        let copy = self.receive("Resolver/Resolver");
+        assert_eq!(copy.get("To"), "billing", "{copy:?}");
+        self.response(&copy.get("EventId"), kind)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Received(pub(super) Arc<Message>);
+
+impl Received {
+    /// NimBus reads every property as text.
+    pub(super) fn get(&self, name: &str) -> String {
+        match self.0.property(name) {
+            Some(Value::Uuid(id)) => uuid_text(id),
+            _ => self.0.text_property(name).unwrap_or_default().to_owned(),
+        }
+    }
+
+    pub(super) fn content(&self) -> Json {
+        let Body::Data(bytes) = &self.0.body else { panic!("no data: {self:?}") };
+        serde_json::from_slice(bytes).expect("a JSON envelope")
+    }
+
+    pub(super) fn payload(&self) -> Json {
+        serde_json::from_str(self.content()["EventContent"]["EventJson"].as_str().expect("a string")).expect("JSON")
+    }
+}
+
+pub(super) fn with(mut message: Message, properties: &[(&str, &str)]) -> Message {
+    message.properties.extend(properties.iter().map(|&(name, text)| (name.into(), Value::string(text))));
+    message
+}
+
+/// An event as `PublisherClient` sends it. A null payload stands for no content.
+pub(super) fn event(id: &str, payload: &Json) -> Message {
+    let content =
+        (!payload.is_null()).then(|| json!({ "EventTypeId": "Conformance", "EventJson": payload.to_string() }));
+    let message = Message {
+        message_id: Some(id.into()),
+        session_id: Some(SESSION.into()),
+        correlation_id: Some("conversation-1".into()),
+        properties: [("EventId".into(), Value::Null), ("RetryCount".into(), Value::Int(0))].into(),
+        body: Body::Data(format!(r#"{{"EventContent":{},"ErrorContent":null}}"#, json!(content)).into()),
+        ..Message::default()
+    };
+    let origin = ["OriginatingMessageId", "ParentMessageId", "OriginatingFrom"].map(|name| (name, "self"));
+    let kind = [("To", "Conformance"), ("EventTypeId", "Conformance"), ("MessageType", "EventRequest")];
+    with(message, &[origin, kind].concat())
+}
+
+/// A request as `ManagerClient` sends it, without a message id.
+pub(super) fn command(kind: &str, event_id: &str, payload: &Json) -> Message {
+    let message = Message { message_id: None, ..event("", payload) };
+    with(message, &[("To", "billing"), ("From", "Manager"), ("MessageType", kind), ("EventId", event_id)])
+}
