@@ -103,6 +103,8 @@ pub struct Sources {
     pub exports: Arc<otlp::Exports>,
     pub engine: Arc<dyn Fn() -> Engine + Send + Sync>,
     pub hooks: Arc<dyn Fn() -> Vec<Hook> + Send + Sync>,
+    /// Throttling responses received from all remote namespaces.
+    pub throttled: Arc<dyn Fn() -> u64 + Send + Sync>,
     pub clock: fn() -> Timestamp,
     pub version: &'static str,
 }

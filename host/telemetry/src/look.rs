@@ -245,6 +245,8 @@ impl Looking {
     }
 
     fn host(&self, page: &mut Page<'_>) -> fmt::Result {
+        let help = "Throttling responses from Service Bus namespaces";
+        page.counter("sprag_servicebus_throttled", help, (self.sources.throttled)())?;
         let changes = &self.sources.changes;
         page.counters("sprag_handler_changes", "Files of handlers that changed what serves, or were refused", |add| {
             add(&[("change", "loaded")], changes.loaded.load(Relaxed))?;

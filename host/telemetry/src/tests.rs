@@ -9,7 +9,7 @@ use serde_json::json;
 use sprag_core::time::Timestamp;
 use sprag_worker::signal::{CountersByEndpoint, Observer as _, Signals};
 
-use crate::{Changes, Engine, Sources, Telemetry, look::Look, otlp::Exports};
+use crate::{BrokerOperation, Changes, Engine, Sources, Telemetry, look::Look, otlp::Exports};
 
 const NOW: Timestamp = Timestamp(100_000);
 
@@ -19,8 +19,13 @@ fn telemetry(counters: &Arc<CountersByEndpoint>) -> Telemetry {
         counters: Arc::clone(counters),
         changes: Arc::<Changes>::default(),
         exports: Arc::<Exports>::default(),
-        engine: Arc::new(Engine::default),
+        engine: Arc::new(|| Engine {
+            operations: vec![BrokerOperation { kind: "peek", calls: 781, throttled: 782 }],
+            credits: 783,
+            ..Engine::default()
+        }),
         hooks: Arc::new(Vec::new),
+        throttled: Arc::new(|| 780),
         clock: || NOW,
         version: "0",
     })
@@ -70,6 +75,10 @@ fn every_counter_is_under_its_own_name() {
         holds(&text, &series.replace('{', "{endpoint=\"work\""), value);
     }
     holds(&text, "sprag_duplicates_total{endpoint=\"work\",kind=\"inbox\"}", 100);
+    holds(&text, "sprag_servicebus_throttled_total", 780);
+    holds(&text, "sprag_broker_operations_total{kind=\"peek\"}", 781);
+    holds(&text, "sprag_broker_throttled_total{kind=\"peek\"}", 782);
+    holds(&text, "sprag_broker_credits_total", 783);
     holds(&text, "sprag_inbox_rows{endpoint=\"work\"}", "777.0");
     holds(&text, "sprag_outbox_messages{endpoint=\"work\",kind=\"waiting\"}", "778.0");
     holds(&text, "sprag_outbox_messages{endpoint=\"work\",kind=\"poison\"}", "779.0");

@@ -1,6 +1,6 @@
 //! Puts the figures of a host together for whoever scrapes them, and pushes them and its traces where the configuration says.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, atomic::Ordering::Relaxed};
 
 use sprag_broker::{Engine, OperationCount};
 use sprag_console::Metrics;
@@ -11,6 +11,7 @@ use sprag_telemetry::{
     CONTENT_TYPE, Changes, Sources, Telemetry,
     otlp::{Exports, Otlp, Pushing, Reloader, Server, Settings},
 };
+use sprag_transport::Transport;
 use sprag_worker::signal::{CountersByEndpoint, Signals};
 
 use crate::{
@@ -22,6 +23,7 @@ use crate::{
 pub(super) struct Telling {
     telemetry: Arc<Telemetry>,
     otlp: Option<Otlp>,
+    transports: Arc<OnceLock<Vec<Arc<dyn Transport>>>>,
 }
 
 /// Counts from now on, and makes spans. Before the worker begins, so that it sees its first message.
@@ -50,6 +52,8 @@ pub(super) fn start(
         signals.trace(tracer);
     }
     let engine = engine.clone();
+    let transports = Arc::<OnceLock<Vec<Arc<dyn Transport>>>>::default();
+    let observed = Arc::clone(&transports);
     let telemetry = Telemetry::start(Sources {
         signals: signals.clone(),
         counters: Arc::clone(counters),
@@ -57,20 +61,26 @@ pub(super) fn start(
         exports,
         engine: Arc::new(move || figures(&engine)),
         hooks: Arc::new(move || hooks.figures().into_iter().map(hook).collect()),
+        throttled: Arc::new(move || observed.get().into_iter().flatten().map(|transport| transport.throttled()).sum()),
         clock: crate::cli::now,
         version: env!("CARGO_PKG_VERSION"),
     });
-    Ok(Telling { telemetry: Arc::new(telemetry), otlp })
+    Ok(Telling { telemetry: Arc::new(telemetry), otlp, transports })
 }
 
 impl Telling {
+    /// Sets the transports whose throttling is reported.
+    pub(super) fn observe_transports(&self, transports: Vec<Arc<dyn Transport>>) {
+        self.transports.get_or_init(|| transports);
+    }
+
     pub(super) fn reloader(&self) -> Option<Reloader> {
         self.otlp.as_ref().map(Otlp::reloader)
     }
 
     /// What the console answers a scraper with, and what pushes the same from now on.
     pub(super) fn tell(self, operations: &Arc<dyn Operations>) -> (Metrics, Option<Pushing>) {
-        let Self { telemetry, otlp } = self;
+        let Self { telemetry, otlp, .. } = self;
         let pushing = otlp.map(|otlp| otlp.push(Arc::clone(&telemetry), Arc::clone(operations)));
         let operations = Arc::clone(operations);
         let text = move || {
