@@ -6,7 +6,7 @@ use crate::support;
 use sprag_amqp::{
     message::BATCH_FORMAT,
     performative::{
-        Attach, DeliveryState, Disposition, Flow, Performative, Role, SenderSettle, Source, Target, Transfer,
+        Attach, DeliveryState, Disposition, Flow, Open, Performative, Role, SenderSettle, Source, Target, Transfer,
     },
     value::{Array, Map, Symbol, Value},
 };
@@ -611,4 +611,18 @@ async fn a_receive_and_delete_link_outlives_its_session_lock() {
     client.give(receiver, 0, 1, false).await;
     assert_eq!(client.detached(receiver).await.unwrap().condition.as_str(), "com.microsoft:session-lock-lost");
     assert!(start.elapsed() > Duration::from_secs(2), "the link was detached as soon as the lock expired");
+}
+
+#[tokio::test]
+async fn the_python_sdk_gets_time_to_register_a_renewal() {
+    let broker = Broker::start(vec![EntitySpec::queue("q")]).await;
+    let mut client = broker.connect().await;
+    client.log_in("ANONYMOUS", None).await.unwrap();
+    let mut open = Open::default();
+    open.properties.set(Symbol::from_static("product"), "azsdk-python-servicebus".into());
+    client.open_with(open).await;
+    let node = client.requests("q/$management").await.unwrap();
+    let start = std::time::Instant::now();
+    assert_eq!(client.manage(&node, "renew-lock", map([("lock-tokens", Value::List(Vec::new()))])).await.0, 200);
+    assert!(start.elapsed() >= Duration::from_millis(20));
 }

@@ -122,6 +122,7 @@ pub(super) struct Peer {
     stopping: bool,
     /// False: the broker has as many connections as it may.
     is_welcome: bool,
+    is_python_sdk: bool,
 }
 
 impl Peer {
@@ -141,6 +142,7 @@ impl Peer {
             unwritten: 0,
             stopping: false,
             is_welcome,
+            is_python_sdk: false,
         }
     }
 
@@ -247,7 +249,11 @@ impl Peer {
                 // Gone already is closed already.
                 let _ = self.amqp.close(Some(failure.to_error()));
             }
-            Event::Opened { .. } | Event::SessionBegun { .. } => {}
+            Event::Opened { open } => {
+                let product = open.properties.get("product").and_then(|product| product.as_str());
+                self.is_python_sdk = product == Some("azsdk-python-servicebus");
+            }
+            Event::SessionBegun { .. } => {}
             Event::AttachRequested { link, attach } => self.attach(link, attach),
             Event::Delivery(delivery) => self.received(delivery),
             Event::CreditChanged { link, drain, .. } => self.credit_changed(link, drain),

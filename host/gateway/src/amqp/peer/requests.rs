@@ -1,6 +1,10 @@
 //! Requests and their answers: with tokens (`$cbs`), and to entities (`$management`).
 
-use std::{collections::VecDeque, sync::Arc, time::Instant};
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use sprag_amqp::{
@@ -21,6 +25,12 @@ use crate::amqp::{
 
 /// Answers that wait for the client's credit. One that asks and never listens loses the link.
 const MAX_WAITING: usize = 1_000;
+
+/// The Python SDK registers a request only after sending it. If another thread reads the response first, the caller
+/// waits forever. Network latency hides this on Azure, so the requests that threads make concurrently get some here.
+const PYTHON_LATENCY: Duration = Duration::from_millis(20);
+const THREADED_OPERATIONS: [&str; 3] =
+    ["com.microsoft:renew-lock", "com.microsoft:renew-session-lock", "com.microsoft:peek-message"];
 
 /// A link on which answers go out.
 pub(super) struct Replies {
@@ -86,8 +96,12 @@ impl Peer {
             Ok(request) => {
                 self.used_by_request(&request);
                 let context = Arc::clone(&self.context);
+                let is_delayed = self.is_python_sdk && THREADED_OPERATIONS.contains(&request.operation.as_str());
                 self.write(async move {
                     let outcome = management::carry_out(&context, request).await;
+                    if is_delayed {
+                        tokio::time::sleep(PYTHON_LATENCY).await;
+                    }
                     Done::Answered(Box::new(Answered { to, outcome }))
                 });
             }
