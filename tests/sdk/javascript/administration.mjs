@@ -335,7 +335,7 @@ await scenario("only with the key", async () => {
   await expect("UnauthorizedRequestError", 401, () => sends.getQueue(`${prefix}q`), "Manage");
 });
 
-// As docs/service-bus.md has it.
+// As docs/azure-sdk.md has it.
 await scenario("plain HTTP on the same port", async () => {
   const plain = client();
   const sendRequest = (request, next) => {

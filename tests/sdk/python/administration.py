@@ -37,7 +37,7 @@ FOR_EVER = timedelta(days=10675199)
 
 
 class Plain(RequestsTransport):
-    """Plain HTTP, as docs/service-bus.md has it."""
+    """Plain HTTP, as docs/azure-sdk.md has it."""
 
     def send(self, request, **kwargs):
         request.url = request.url.replace("https://", "http://", 1)

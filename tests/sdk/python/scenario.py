@@ -1,5 +1,6 @@
 """One line for each scenario, and an exit code that says whether all went well."""
 
+import itertools
 import os
 import sys
 import time
@@ -20,12 +21,15 @@ if os.environ.get("SPRAG_TLS"):
 _failed = []
 _passed = 0
 _only = sys.argv[1] if len(sys.argv) > 1 else ""
+# SPRAG_SHARD=2/3 runs every third scenario, starting with the second.
+_shard, _shards = map(int, os.environ.get("SPRAG_SHARD", "1/1").split("/"))
+_turns = itertools.cycle(range(1, _shards + 1))
 
 
 def scenario(name):
     def run(function):
         global _passed
-        if _only not in name:
+        if _only not in name or next(_turns) != _shard:
             return function
         began = time.monotonic()
         try:

@@ -3,7 +3,7 @@
 //! `sprag-azservicebus-suite messages [PART OF A NAME]` runs the scenarios against the broker whose connection string is in SPRAG_SERVICEBUS,
 //! with the entities of tests/sdk/entities; `sprag-azservicebus-suite soak` is run by tests/sdk/faults.py. Both are started by tests/sdk/run.
 //!
-//! Start reading at [`scenario`]: it is how everything here is run, because of how this client is (docs/azure-sdk.md, "Rust"): on a runtime of
+//! Start reading at [`scenario`]: it is how everything here is run, because of how this client is (docs/internals/adr/006-servicebus-client.md): on a runtime of
 //! one thread, with no call ever given up and then gone on with, and a new client after one that failed to make a sender or a receiver.
 //! The scenarios stand in `plain`, `settling`, `scheduling`, `sessions` and `topics`; `traits` holds what is the client's way and not the
 //! broker's, so that a new version of the client that behaves otherwise is noticed.

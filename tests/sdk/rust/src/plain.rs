@@ -254,7 +254,7 @@ pub(crate) fn run(suite: &mut Suite) {
     });
 
     suite.scenario("what is not there, and what may not be", async || -> Outcome {
-        // One client for each: after a create that failed, it is not to be used (docs/azure-sdk.md).
+        // One client for each: after a create that failed, it is not to be used (docs/internals/adr/006-servicebus-client.md).
         let missing = impatient().await?.create_sender("no such queue", Default::default()).await;
         refused(missing, "NotFound")?;
         let missing = impatient().await?.create_receiver_for_queue("no such queue", Default::default()).await;

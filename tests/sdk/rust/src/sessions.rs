@@ -1,4 +1,4 @@
-//! Queues with sessions. One client for each session, which is how it is to be used (docs/azure-sdk.md).
+//! Queues with sessions. One client for each session, which is how it is to be used (docs/internals/adr/006-servicebus-client.md).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What is this client's way, not the broker's. Each stands in docs/azure-sdk.md with what to do about it; when one of these fails, a new
+//! What is this client's way, not the broker's. Each stands in docs/internals/adr/006-servicebus-client.md with what to do about it; when one of these fails, a new
 //! version of the client is better (or worse) than the text says.
 
 use std::time::Duration;
