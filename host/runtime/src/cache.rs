@@ -7,7 +7,10 @@ use std::{
     fs::File,
     hash::{Hash as _, Hasher as _},
     io::{self, Read as _, Write as _},
-    os::fd::{AsRawFd as _, OwnedFd},
+    os::{
+        fd::{AsRawFd as _, OwnedFd},
+        unix::fs::DirBuilderExt as _,
+    },
     path::{Path, PathBuf},
 };
 
@@ -24,6 +27,16 @@ use wasmtime::{Engine, component::Component};
 pub struct FolderError {
     pub path: PathBuf,
     pub why: String,
+}
+
+/// `SPRAG_CACHE`, else `sprag/compiled` in the user's cache directory if that is writable.
+pub fn default_cache_dir() -> Option<PathBuf> {
+    let named = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    named("SPRAG_CACHE").or_else(|| {
+        let path = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")))?.join("sprag/compiled");
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&path).ok()?;
+        rustix::fs::access(&path, rustix::fs::Access::WRITE_OK).is_ok().then_some(path)
+    })
 }
 
 /// The folder, open.
@@ -99,6 +112,13 @@ impl Cache {
         if let Err(error) = write() {
             tracing::warn!("compiled code was not kept in {}: {error}", self.path.display());
         }
+    }
+
+    /// Waits until no other thread or process compiles this entry. Without the lock, both would only repeat the work.
+    pub(crate) fn lock(&self, digest: Digest) -> Option<File> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let file = rustix::fs::openat(&self.folder, format!("{digest}.lock"), flags, Mode::RUSR | Mode::WUSR);
+        file.ok().map(File::from).filter(|file| file.lock().is_ok())
     }
 
     fn open_file(&self, name: &str) -> io::Result<File> {

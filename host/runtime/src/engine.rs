@@ -16,6 +16,7 @@ use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAlloc
 use crate::{
     cache::{self, Cache},
     config::{PoolMode, RuntimeConfig},
+    snapshot::memory::{self, ImageMemories},
 };
 
 /// How often a guest that only computes gives way to others, and how exactly `limits.time` is kept for it.
@@ -84,6 +85,8 @@ pub(crate) struct Inner {
     pub(crate) cache: Option<Cache>,
     /// By stack size. The first is the default's.
     engines: Mutex<BTreeMap<usize, Engine>>,
+    /// Engines whose memories are mappings of a snapshot, by stack size.
+    snapshot_engines: Mutex<BTreeMap<usize, Engine>>,
     /// A turn for each run.
     pub(crate) turns: Arc<Semaphore>,
     /// A place for each instance that is kept.
@@ -109,6 +112,7 @@ impl Runtime {
             turns: Arc::new(Semaphore::new(config.max_instances.max(1) as usize)),
             kept: Arc::new(Semaphore::new(config.max_kept as usize)),
             engines: Mutex::new(BTreeMap::from([(stack, engine)])),
+            snapshot_engines: Mutex::default(),
             config,
             mode,
             cache,
@@ -150,12 +154,24 @@ impl Runtime {
         engines.insert(stack, engine.clone());
         Ok(engine)
     }
+
+    /// The engine for components that were separated from their data, for a stack size that [`Self::engine`] accepts.
+    pub(crate) fn snapshot_engine(&self, stack: usize) -> wasmtime::Result<Engine> {
+        let mut engines = self.inner.snapshot_engines.lock();
+        if let Some(engine) = engines.get(&stack) {
+            return Ok(engine.clone());
+        }
+        let mut config = engine_config(stack, None);
+        config.memory_reservation(memory::RESERVATION as u64).memory_guard_size(memory::GUARD as u64);
+        config.memory_may_move(false).memory_init_cow(false).with_host_memory(Arc::new(ImageMemories));
+        Ok(engines.entry(stack).or_insert(Engine::new(&config)?).clone())
+    }
 }
 
 fn tick(stopped: &mpsc::Receiver<()>, inner: &Weak<Inner>) {
     while let Err(mpsc::RecvTimeoutError::Timeout) = stopped.recv_timeout(TICK) {
         let Some(inner) = inner.upgrade() else { return };
-        for engine in inner.engines.lock().values() {
+        for engine in inner.engines.lock().values().chain(inner.snapshot_engines.lock().values()) {
             engine.increment_epoch();
         }
     }

@@ -1,7 +1,9 @@
 //! One version of one handler: loaded once, run many times.
 
+mod compile;
 mod file_access;
 mod reconfigure;
+mod restore;
 
 use std::{
     sync::{
@@ -23,6 +25,8 @@ use wasmtime::{
 };
 use wasmtime_wasi::{FsPerms, WasiCtx};
 
+use self::compile::Compiled;
+pub(crate) use self::restore::SnapshotInstance;
 use crate::{
     bindings::{EverythingPre, sprag::handler as wit},
     component::{self, LoadError, Outside},
@@ -35,6 +39,10 @@ use crate::{
     instances::{Kept, Key, Live},
     log::{Pipe, Sink, Stdio},
     run_state::{MAX_HANDLES, RunState, Wasi},
+    snapshot::{
+        memory::Image,
+        pagemap::{PageFaults, watch_faults},
+    },
 };
 
 /// Time that `describe` has, and instantiation before it: a big component starts slowly on a busy machine.
@@ -72,7 +80,10 @@ pub struct Handler {
     cached: bool,
     reads_envelopes: bool,
     pre: EverythingPre<RunState>,
+    image: Option<Arc<Image>>,
     kept: Kept,
+    /// Instances that are back in their initial state.
+    restored: Kept,
     running: AtomicUsize,
 }
 
@@ -116,50 +127,48 @@ impl Runtime {
         progress: impl Fn(Compile) + Send + Sync,
     ) -> Result<Arc<Handler>, LoadError> {
         let started = Instant::now();
+        let mut handler = self.prepare(bytes, config, component::check, &progress)?;
+        handler.info = handler.describe()?;
+        handler.took = started.elapsed();
+        Ok(Arc::new_cyclic(|this| Handler { this: this.clone(), ..handler }))
+    }
+
+    /// Checks, compiles and links a component without running it.
+    fn prepare(
+        &self,
+        bytes: &[u8],
+        config: HandlerConfig,
+        check: fn(&Outside, &HandlerName, &HandlerConfig) -> Result<(), LoadError>,
+        progress: &dyn Fn(Compile),
+    ) -> Result<Handler, LoadError> {
+        let started = Instant::now();
         let name = config.name();
-        let engine = self.engine(config.limits.stack).map_err(|error| LoadError::Limits(error.to_string()))?;
         let whole = component::from_file(bytes)?;
         let outside = component::outside(&whole)?;
-        component::check(&outside, &name, &config)?;
+        check(&outside, &name, &config)?;
         let http = outside.imports_http().then(|| Outbound::of(&config)).transpose()?;
         let shared = Arc::new(Shared { name, imports_wasi: outside.imports_wasi(), config, http });
         shared.config.folders.iter().try_for_each(check_folder)?;
 
-        let digest = Digest::of(bytes);
-        let key = if matches!(whole, std::borrow::Cow::Borrowed(_)) { digest } else { Digest::of(&whole) };
-        let cached = self.inner.cache.as_ref().and_then(|cache| cache.load(&engine, key));
-        let was_cached = cached.is_some();
-        let component = match cached {
-            Some(component) => component,
-            None => {
-                progress(Compile::Started { bytes: whole.len() });
-                let component = Component::from_binary(&engine, &whole).map_err(|error| invalid(&error))?;
-                if let Some(cache) = &self.inner.cache {
-                    cache.store(&engine, key, &component);
-                }
-                component
-            }
-        };
-        progress(Compile::Ready { took: started.elapsed(), cached: was_cached });
+        let Compiled { component, image, cached } = self.compile(&whole, shared.config.limits.stack, progress)?;
+        progress(Compile::Ready { took: started.elapsed(), cached });
 
-        let pre = link(&engine, &component, &outside)?;
-        let mut handler = Handler {
+        Ok(Handler {
             this: Weak::new(),
             runtime: self.clone(),
-            engine,
-            digest,
+            engine: component.engine().clone(),
+            digest: Digest::of(bytes),
             info: Info { event_types: Vec::new() },
             took: Duration::ZERO,
-            cached: was_cached,
+            cached,
             reads_envelopes: outside.reads_envelopes(),
-            pre,
+            pre: link(component.engine(), &component, &outside)?,
+            image,
             kept: Kept::new(self.inner.kept.clone()),
+            restored: Kept::for_restored(),
             running: AtomicUsize::new(0),
             shared,
-        };
-        handler.info = handler.describe()?;
-        handler.took = started.elapsed();
-        Ok(Arc::new_cyclic(|this| Handler { this: this.clone(), ..handler }))
+        })
     }
 
     /// The same beside the async threads.
@@ -286,21 +295,25 @@ impl Handler {
         let limit = self.shared.config.limits.time;
         let deadline = started + limit;
         let key = Key::of(self.shared.config.isolation, &input);
-        if let Some(key) = &key
-            && let Some(mut live) = self.kept.take(key)
-        {
+        let idle = match &key {
+            Some(key) => self.kept.take(key),
+            None => self.image.as_ref().and_then(|_| self.restored.take(&Key::Any)),
+        };
+        if let Some(mut live) = idle {
             live.store.data_mut().begin(input.clone(), deadline);
             live.store.set_epoch_deadline(1);
             let parts = Parts::of(&input, &self.info.event_types, self.reads_envelopes);
             let properties = properties(&parts);
             let message = to_guest(&input, &parts, &properties);
-            let called = tokio::time::timeout(limit, live.exports.call_handle(&mut live.store, message)).await;
+            let call = tokio::time::timeout(limit, live.exports.call_handle(&mut live.store, message));
+            let (called, faults) =
+                if key.is_none() { watch_faults(call).await } else { (call.await, PageFaults::Possible) };
             let came = match called {
                 Ok(Ok(answer)) => Came::Answered(answer),
                 Ok(Err(error)) => Came::Broke(error),
                 Err(_) => Came::TimedOut,
             };
-            return self.finish(came, live, key.clone(), started);
+            return self.finish(came, live, key, faults, started).await;
         }
         let mut store = match self.store(input.clone(), deadline) {
             Ok(store) => store,
@@ -315,27 +328,35 @@ impl Handler {
         let properties = properties(&parts);
         let message = to_guest(&input, &parts, &properties);
         let called = tokio::time::timeout(limit, async {
-            let exports = self.pre.instantiate_async(&mut store).await?;
+            let exports = self.instantiate(&mut store).await?;
             let answer = exports.call_handle(&mut store, message).await?;
             wasmtime::Result::Ok((exports, answer))
         })
         .await;
         match called {
-            Ok(Ok((exports, answer))) => match key {
-                Some(key) => self.finish(Came::Answered(answer), Live::new(store, exports), key, started),
-                None => self.output(Came::Answered(answer), &mut store, started),
-            },
+            Ok(Ok((exports, answer))) => {
+                self.finish(Came::Answered(answer), Live::new(store, exports), key, PageFaults::Possible, started).await
+            }
             Ok(Err(error)) => self.output(Came::Broke(error), &mut store, started),
             Err(_) => self.output(Came::TimedOut, &mut store, started),
         }
     }
 
     /// Ends a run of an instance that may be used again.
-    fn finish(&self, came: Came, mut live: Live, key: Key, started: Instant) -> RunOutput {
+    async fn finish(
+        &self,
+        came: Came,
+        mut live: Live,
+        key: Option<Key>,
+        faults: PageFaults,
+        started: Instant,
+    ) -> RunOutput {
         let healthy = matches!(came, Came::Answered(_));
         let output = self.output(came, &mut live.store, started);
-        if healthy && live.store.data().limiter.has_room() {
-            self.kept.put(key, live);
+        match key {
+            Some(key) if healthy && live.store.data().limiter.has_room() => self.kept.put(key, live),
+            None if healthy => self.restore(live, faults).await,
+            _ => {}
         }
         output
     }
@@ -419,7 +440,7 @@ impl Handler {
             self.store(Arc::new(nothing()), Instant::now() + DESCRIBE_TIME).map_err(|stop| stop.to_string())?;
         let described = executor.block_on(async {
             tokio::time::timeout(DESCRIBE_TIME, async {
-                let exports = self.pre.instantiate_async(&mut store).await?;
+                let exports = self.instantiate(&mut store).await?;
                 exports.call_describe(&mut store).await
             })
             .await

@@ -69,6 +69,11 @@ impl Kept {
         Self { places, idle: Mutex::default() }
     }
 
+    /// For restored instances. They use no pool slots, so they have a bound of their own.
+    pub(crate) fn for_restored() -> Self {
+        Self::new(Arc::new(Semaphore::new(crate::snapshot::memory::MAX_IDLE)))
+    }
+
     pub(crate) fn take(&self, key: &Key) -> Option<Live> {
         let mut idle = self.idle.lock();
         let stack = idle.live.get_mut(key)?;

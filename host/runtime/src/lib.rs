@@ -26,10 +26,12 @@ mod keyvalue;
 mod log;
 pub mod registry;
 mod run_state;
+mod snapshot;
 mod sql;
 pub mod watch;
 
 pub use self::{
+    cache::default_cache_dir,
     component::LoadError,
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig},
     engine::{Error, Mode, Runtime},
@@ -37,4 +39,5 @@ pub use self::{
     http::HttpGrant,
     input::{Anywhere, Destinations, NoState, RunInput, RunOutput, RunSql, StateReader, Trace, Unavailable},
     registry::{Registry, Resolution},
+    snapshot::replace_snapshot,
 };

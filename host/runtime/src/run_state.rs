@@ -14,7 +14,13 @@ use sprag_core::{
 use wasmtime::{ResourceLimiter, component::ResourceTable};
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 
-use crate::{config::Limits, handler::Shared, http::Http, input::RunInput, log::Sink};
+use crate::{
+    config::Limits,
+    handler::{Shared, SnapshotInstance},
+    http::Http,
+    input::RunInput,
+    log::Sink,
+};
 
 /// Resources (streams, descriptors, pollables) one instance may hold at a time. Host memory that linear memory does not see (A67).
 pub(crate) const MAX_HANDLES: usize = 10_000;
@@ -29,6 +35,7 @@ pub(crate) struct RunState {
     pub(crate) work: Work,
     /// Only where the component imports WASI: it costs.
     pub(crate) wasi: Option<Box<Wasi>>,
+    pub(crate) snapshot: Option<SnapshotInstance>,
 }
 
 pub(crate) struct Wasi {
@@ -125,7 +132,17 @@ impl RunState {
         sink: Arc<Sink>,
     ) -> Self {
         let limiter = Limiter::new(&shared.config.limits);
-        Self { shared, limiter, input, sink, deadline, faults: Faults::default(), work: Work::default(), wasi }
+        Self {
+            shared,
+            limiter,
+            input,
+            sink,
+            deadline,
+            faults: Faults::default(),
+            work: Work::default(),
+            wasi,
+            snapshot: None,
+        }
     }
 
     /// Makes an instance that has run before ready for its next run.

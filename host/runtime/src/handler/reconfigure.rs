@@ -28,6 +28,8 @@ impl Handler {
             info: self.info.clone(),
             pre: self.pre.clone(),
             kept: Kept::new(self.runtime.inner.kept.clone()),
+            image: self.image.clone(),
+            restored: Kept::for_restored(),
             running: AtomicUsize::new(0),
             ..**self
         }))

@@ -1,0 +1,77 @@
+//! Obtains a component's native code, from the cache or from the compiler.
+
+use std::sync::Arc;
+
+use sprag_core::ids::Digest;
+use wasmtime::{Engine, component::Component};
+
+use super::{Compile, invalid};
+use crate::{
+    component::LoadError,
+    engine::{Mode, Runtime},
+    snapshot::{Split, memory::Image},
+};
+
+pub(super) struct Compiled {
+    pub(super) component: Component,
+    /// The initial memory, if the component was compiled without it.
+    pub(super) image: Option<Arc<Image>>,
+    pub(super) cached: bool,
+}
+
+impl Runtime {
+    pub(super) fn compile(
+        &self,
+        bytes: &[u8],
+        stack: usize,
+        progress: &dyn Fn(Compile),
+    ) -> Result<Compiled, LoadError> {
+        let engine = self.engine(stack).map_err(|error| LoadError::Limits(error.to_string()))?;
+        let announce = || {
+            progress(Compile::Started { bytes: bytes.len() });
+            Ok(())
+        };
+        // Snapshot memories need as much address space as pool slots do.
+        if matches!(self.mode(), Mode::Pool { .. }) {
+            match self.compile_snapshot(bytes, stack, announce) {
+                Ok(compiled) => return Ok(compiled),
+                Err(reason) => tracing::debug!("the component is compiled together with its data: {reason:#}"),
+            }
+        }
+        self.compile_cached(&engine, Digest::of(bytes), bytes, announce).map_err(|error| invalid(&error))
+    }
+
+    fn compile_snapshot(
+        &self,
+        bytes: &[u8],
+        stack: usize,
+        announce: impl FnOnce() -> wasmtime::Result<()>,
+    ) -> wasmtime::Result<Compiled> {
+        let split = Split::new(bytes)?;
+        let image = Some(Image::new(&split)?);
+        // No ordinary component has this key, so a cache hit proves that the code was validated.
+        let key = Digest::of(format!("snapshot {}", Digest::of(&split.code)).as_bytes());
+        let _lock = self.inner.cache.as_ref().and_then(|cache| cache.lock(key));
+        let on_miss = || split.validate().and_then(|()| announce());
+        Ok(Compiled { image, ..self.compile_cached(&self.snapshot_engine(stack)?, key, &split.code, on_miss)? })
+    }
+
+    fn compile_cached(
+        &self,
+        engine: &Engine,
+        key: Digest,
+        bytes: &[u8],
+        on_miss: impl FnOnce() -> wasmtime::Result<()>,
+    ) -> wasmtime::Result<Compiled> {
+        let cache = self.inner.cache.as_ref();
+        if let Some(component) = cache.and_then(|cache| cache.load(engine, key)) {
+            return Ok(Compiled { component, image: None, cached: true });
+        }
+        on_miss()?;
+        let component = Component::from_binary(engine, bytes)?;
+        if let Some(cache) = cache {
+            cache.store(engine, key, &component);
+        }
+        Ok(Compiled { component, image: None, cached: false })
+    }
+}

@@ -1,0 +1,237 @@
+//! Linear memories that are copy-on-write mappings of a snapshot, and can be restored to it.
+
+#![expect(unsafe_code, reason = "Wasmtime's interface for host-provided memory is unsafe")]
+
+use std::{
+    fs::File,
+    io,
+    ops::Range,
+    os::unix::fs::FileExt as _,
+    ptr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use parking_lot::Mutex;
+use rustix::{
+    fs::{MemfdFlags, memfd_create},
+    mm::{self, Advice, MapFlags, MprotectFlags, ProtFlags},
+};
+use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
+
+use super::{
+    Split,
+    pagemap::{self, PageFaults},
+};
+
+/// All that a 32-bit guest can address. With the guard after it, compiled code needs no bounds checks.
+pub(crate) const RESERVATION: usize = 4 << 30;
+pub(crate) const GUARD: usize = 32 << 20;
+/// Unused memories, and unused instances, that one handler keeps.
+pub(crate) const MAX_IDLE: usize = 128;
+/// A memory with more modified bytes than this is returned to the kernel instead of being overwritten.
+const MAX_RESIDENT: usize = 4 << 20;
+/// An overwritten page still counts as modified, so one large message would otherwise slow all later restores.
+const DISCARD_INTERVAL: usize = 1_024;
+
+/// Address space, inaccessible until parts of it are mapped, with a guard on both sides.
+struct Mapping {
+    base: usize,
+    restores: AtomicUsize,
+}
+
+impl Mapping {
+    const SIZE: usize = GUARD + RESERVATION + GUARD;
+
+    fn new(file: &File, size: usize, protection: ProtFlags) -> io::Result<Self> {
+        assert!(size <= RESERVATION);
+        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+        // SAFETY: the kernel chooses an unused address.
+        let start = unsafe { mm::mmap_anonymous(ptr::null_mut(), Self::SIZE, ProtFlags::empty(), flags)? };
+        let mapping = Self { base: start.expose_provenance() + GUARD, restores: AtomicUsize::new(1) };
+        // SAFETY: this replaces a part of the reservation that was just made.
+        unsafe { mm::mmap(mapping.at(0), size, protection, flags | MapFlags::FIXED, file, 0)? };
+        Ok(mapping)
+    }
+
+    fn at<T>(&self, offset: usize) -> *mut T {
+        ptr::with_exposed_provenance_mut(self.base + offset)
+    }
+}
+
+impl Drop for Mapping {
+    fn drop(&mut self) {
+        // SAFETY: this is the range that `new` reserved, and nothing refers to it any more.
+        if let Err(error) = unsafe { mm::munmap(ptr::with_exposed_provenance_mut(self.base - GUARD), Self::SIZE) } {
+            tracing::warn!("cannot unmap guest memory: {error}");
+        }
+    }
+}
+
+/// The initial memory of one handler. It never changes.
+pub(crate) struct Image {
+    pub(crate) size: usize,
+    pub(crate) declared_size: usize,
+    file: File,
+    original: Mapping,
+    /// Restored mappings, whose pages are already resident.
+    idle: Mutex<Vec<Mapping>>,
+}
+
+impl Image {
+    pub(crate) fn new(split: &Split<'_>) -> io::Result<Arc<Self>> {
+        let size = split.data.size;
+        let file = File::from(memfd_create("sprag-snapshot", MemfdFlags::CLOEXEC)?);
+        file.set_len(size as u64)?;
+        for (offset, bytes) in &split.data.segments {
+            file.write_all_at(bytes, *offset as u64)?;
+        }
+        let original = Mapping::new(&file, size, ProtFlags::READ)?;
+        Ok(Arc::new(Self { size, declared_size: split.declared_size, file, original, idle: Mutex::default() }))
+    }
+
+    /// Awaits `instantiation`, and gives the instance that it creates a copy of this image as its memory.
+    pub(crate) async fn instantiate<T>(
+        self: &Arc<Self>,
+        instantiation: impl Future<Output = wasmtime::Result<T>>,
+    ) -> wasmtime::Result<(T, Arc<GuestMemory>)> {
+        let idle = self.idle.lock().pop();
+        let mapping =
+            idle.map_or_else(|| Mapping::new(&self.file, self.size, ProtFlags::READ | ProtFlags::WRITE), Ok)?;
+        let memory = Arc::new(GuestMemory {
+            image: self.clone(),
+            mapping: Some(mapping),
+            size: self.size.into(),
+            modified: Mutex::default(),
+        });
+        Ok((NEXT_MEMORY.scope(Mutex::new(Some(memory.clone())), instantiation).await?, memory))
+    }
+}
+
+/// The memory of one instance.
+pub(crate) struct GuestMemory {
+    image: Arc<Image>,
+    mapping: Option<Mapping>,
+    size: AtomicUsize,
+    /// The ranges that the previous restore overwrote.
+    modified: Mutex<Option<Vec<Range<usize>>>>,
+}
+
+impl GuestMemory {
+    fn mapping(&self) -> &Mapping {
+        self.mapping.as_ref().expect("the mapping is taken only on drop")
+    }
+
+    pub(crate) fn has_grown(&self) -> bool {
+        self.size.load(Relaxed) != self.image.size
+    }
+
+    /// # Safety
+    /// The instance must not run, and the memory must not be restored, while the result is in use.
+    pub(crate) unsafe fn contents(&self) -> &[u8] {
+        // SAFETY: `size` bytes are readable, and the caller rules out writes.
+        unsafe { std::slice::from_raw_parts(self.mapping().at(0), self.size.load(Relaxed)) }
+    }
+
+    /// Undoes all writes within the image's size. `faults` must cover all writes since the previous restore.
+    ///
+    /// # Safety
+    /// The instance must not be running, and its memory must not be borrowed.
+    pub(crate) unsafe fn restore(&self, faults: PageFaults) -> io::Result<()> {
+        let (mapping, image) = (self.mapping(), &self.image);
+        let known = self.modified.lock().take().filter(|_| faults == PageFaults::None);
+        if !mapping.restores.fetch_add(1, Relaxed).is_multiple_of(DISCARD_INTERVAL)
+            && let Some(ranges) = known.or_else(|| pagemap::modified_ranges(mapping.base, image.size))
+            && ranges.iter().map(ExactSizeIterator::len).sum::<usize>() <= MAX_RESIDENT
+        {
+            for range in &ranges {
+                // SAFETY: the range lies within the image's size, which both mappings cover.
+                unsafe {
+                    ptr::copy_nonoverlapping::<u8>(image.original.at(range.start), mapping.at(range.start), range.len())
+                };
+            }
+            *self.modified.lock() = Some(ranges);
+            return Ok(());
+        }
+        // SAFETY: the range stays mapped, and reads as the file again.
+        Ok(unsafe { mm::madvise(mapping.at(0), image.size, Advice::LinuxDontNeed) }?)
+    }
+
+    fn shrink_and_restore(&mut self) -> io::Result<()> {
+        if self.has_grown() {
+            let (start, grown) = (self.mapping().at(self.image.size), self.size.load(Relaxed) - self.image.size);
+            let flags = MapFlags::PRIVATE | MapFlags::NORESERVE | MapFlags::FIXED;
+            // SAFETY: the range belongs to this mapping, and exclusive access shows that the instance is gone.
+            unsafe { mm::mmap_anonymous(start, grown, ProtFlags::empty(), flags)? };
+        }
+        // SAFETY: the instance is gone.
+        unsafe { self.restore(PageFaults::Possible) }
+    }
+}
+
+impl Drop for GuestMemory {
+    fn drop(&mut self) {
+        // A mapping that cannot be restored is unmapped.
+        if self.shrink_and_restore().is_ok() {
+            let mut idle = self.image.idle.lock();
+            if idle.len() < MAX_IDLE {
+                idle.extend(self.mapping.take());
+            }
+        }
+    }
+}
+
+tokio::task_local! {
+    /// A `MemoryCreator` belongs to the engine, and is not told which component it is called for.
+    static NEXT_MEMORY: Mutex<Option<Arc<GuestMemory>>>;
+}
+
+pub(crate) struct ImageMemories;
+
+// SAFETY: each memory goes to one instance, and has at least the requested size, reservation and guard. It is not
+// zeroed because it holds the data segments that were removed from the code.
+unsafe impl MemoryCreator for ImageMemories {
+    fn new_memory(
+        &self,
+        _: MemoryType,
+        minimum: usize,
+        _: Option<usize>,
+        reservation: Option<usize>,
+        guard: usize,
+    ) -> Result<Box<dyn LinearMemory>, String> {
+        match NEXT_MEMORY.try_with(|next| next.lock().take()) {
+            Ok(Some(memory)) if minimum <= memory.image.size && reservation <= Some(RESERVATION) && guard <= GUARD => {
+                Ok(Box::new(AttachedMemory(memory)))
+            }
+            _ => Err("no snapshot matches the requested memory".to_owned()),
+        }
+    }
+}
+
+struct AttachedMemory(Arc<GuestMemory>);
+
+// SAFETY: the base never moves, exactly `size` bytes are accessible, and the mapping lives as long as this value.
+unsafe impl LinearMemory for AttachedMemory {
+    fn byte_size(&self) -> usize {
+        self.0.size.load(Relaxed)
+    }
+
+    fn byte_capacity(&self) -> usize {
+        RESERVATION
+    }
+
+    fn grow_to(&mut self, size: usize) -> wasmtime::Result<()> {
+        let old = self.byte_size();
+        wasmtime::ensure!((old..=RESERVATION).contains(&size), "a memory cannot exceed 4 GiB");
+        // SAFETY: the range lies within the reservation.
+        unsafe { mm::mprotect(self.0.mapping().at(old), size - old, MprotectFlags::READ | MprotectFlags::WRITE)? };
+        self.0.size.store(size, Relaxed);
+        Ok(())
+    }
+
+    fn as_ptr(&self) -> *mut u8 {
+        self.0.mapping().at(0)
+    }
+}

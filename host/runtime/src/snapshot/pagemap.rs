@@ -1,0 +1,89 @@
+//! Finds the modified pages of a private file mapping with `PAGEMAP_SCAN` (Linux 6.7).
+//!
+//! Wasmtime's pool uses the same call, but stops after 32 ranges and discards the remaining pages. An interpreter's
+//! writes are more scattered than that, so each run would take hundreds of page faults.
+
+use std::{fs::File, future::poll_fn, mem::MaybeUninit, ops::Range, pin::pin, sync::LazyLock};
+
+use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
+
+const PAGEMAP_SCAN: Opcode = opcode::read_write::<ScanArguments>(b'f', 16);
+const PAGE_IS_FILE: u64 = 1 << 2;
+const PAGE_IS_PRESENT: u64 = 1 << 3;
+const PAGE_IS_SWAPPED: u64 = 1 << 4;
+const MAX_RANGES: usize = 500;
+
+static PAGEMAP: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/pagemap").ok());
+
+/// `struct pm_scan_arg` in `linux/fs.h`.
+#[repr(C)]
+#[derive(Default)]
+struct ScanArguments {
+    size: u64,
+    flags: u64,
+    start: u64,
+    end: u64,
+    walk_end: u64,
+    vec: u64,
+    vec_len: u64,
+    max_pages: u64,
+    category_inverted: u64,
+    category_mask: u64,
+    category_anyof_mask: u64,
+    return_mask: u64,
+}
+
+/// The offsets of all pages that the file no longer backs. None if the kernel cannot tell, or there are too many.
+pub(super) fn modified_ranges(address: usize, size: usize) -> Option<Vec<Range<usize>>> {
+    // Each is a `struct page_region`: start, end and categories.
+    let mut regions = [[0_u64; 3]; MAX_RANGES];
+    let mut arguments = ScanArguments {
+        size: size_of::<ScanArguments>() as u64,
+        start: address as u64,
+        end: (address + size) as u64,
+        vec: regions.as_mut_ptr().expose_provenance() as u64,
+        vec_len: MAX_RANGES as u64,
+        category_inverted: PAGE_IS_FILE,
+        category_mask: PAGE_IS_FILE,
+        category_anyof_mask: PAGE_IS_PRESENT | PAGE_IS_SWAPPED,
+        ..ScanArguments::default()
+    };
+    #[expect(unsafe_code, reason = "rustix has no wrapper for this ioctl")]
+    // SAFETY: the opcode matches the argument's layout, and the kernel writes only to it and to `regions`.
+    unsafe { ioctl(PAGEMAP.as_ref()?, Updater::<PAGEMAP_SCAN, _>::new(&mut arguments)) }.ok()?;
+    let filled = regions.iter().take_while(|[_, end, _]| *end != 0);
+    (arguments.walk_end == arguments.end)
+        .then(|| filled.map(|[start, end, _]| *start as usize - address..*end as usize - address).collect())
+}
+
+/// Whether a call may have modified pages that were unmodified before it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PageFaults {
+    /// The first write to a page of a private mapping always faults, so the previous scan is still complete.
+    None,
+    Possible,
+}
+
+/// Awaits `call`, and counts the page faults of whichever thread polls it. That costs far less than a scan.
+pub(crate) async fn watch_faults<T>(call: impl Future<Output = T>) -> (T, PageFaults) {
+    let (mut call, mut faults) = (pin!(call), PageFaults::None);
+    poll_fn(|context| {
+        let before = thread_faults();
+        let poll = call.as_mut().poll(context);
+        if before.is_none() || before != thread_faults() {
+            faults = PageFaults::Possible;
+        }
+        poll.map(|output| (output, faults))
+    })
+    .await
+}
+
+/// None if the kernel does not count them, as in some sandboxes.
+fn thread_faults() -> Option<libc::c_long> {
+    let mut usage = MaybeUninit::uninit();
+    #[expect(unsafe_code, reason = "rustix has no wrapper for getrusage")]
+    // SAFETY: a successful call fills `usage`.
+    let usage =
+        unsafe { (libc::getrusage(libc::RUSAGE_THREAD, usage.as_mut_ptr()) == 0).then(|| usage.assume_init()) }?;
+    Some(usage.ru_minflt + usage.ru_majflt).filter(|count| *count > 0)
+}

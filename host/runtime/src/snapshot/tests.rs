@@ -1,0 +1,133 @@
+#![expect(unsafe_code, reason = "the tests inspect and restore memories of instances that are not running")]
+
+use std::sync::Arc;
+
+use wasm_encoder::{
+    CodeSection, ComponentBuilder, ComponentExportKind, ExportKind, ExportSection, Function, FunctionSection,
+    GlobalSection, GlobalType, Instruction, Instruction::*, MemArg, MemorySection, Module, PrimitiveValType, RefType,
+    TableSection, TableType, TypeSection, ValType,
+};
+use wasmtime::{Store, component::Linker};
+
+use super::{
+    memory::{GuestMemory, Image},
+    *,
+};
+use crate::{Limits, Runtime, RuntimeConfig};
+
+const BYTE: MemArg = MemArg { offset: 0, align: 0, memory_index: 0 };
+
+/// A component that exports `run: func(n: u32) -> u32`, and has a table and a private global that starts at 7.
+fn component(memory: &[u8], body: &[Instruction<'_>]) -> Vec<u8> {
+    let (mut module, mut types, mut function) = (Module::new(), TypeSection::new(), Function::new([]));
+    types.ty().function([ValType::I32], [ValType::I32]);
+    for instruction in body.iter().chain([&End]) {
+        function.instruction(instruction);
+    }
+    let table = TableType { element_type: RefType::FUNCREF, table64: false, minimum: 2, maximum: None, shared: false };
+    let global = GlobalType { val_type: ValType::I32, mutable: true, shared: false };
+    module
+        .section(&types)
+        .section(FunctionSection::new().function(0))
+        .section(TableSection::new().table(table))
+        .section(MemorySection::new().memory(memory_type(0)))
+        .section(GlobalSection::new().global(global, &ConstExpr::i32_const(7)))
+        .section(ExportSection::new().export("run", ExportKind::Func, 0))
+        .section(CodeSection::new().function(&function));
+    let mut component = ComponentBuilder::default();
+    component.core_module(None, &module);
+    component.core_instantiate(None, 0, []);
+    component.core_alias_export(None, 0, "run", ExportKind::Func);
+    component.type_function(None).1.params([("n", PrimitiveValType::U32)]).result(Some(PrimitiveValType::U32.into()));
+    component.lift_func(None, 0, 0, []);
+    component.export("run", ComponentExportKind::Func, 0, None);
+    Data::from_memory(memory).write_into(&component.finish()).unwrap()
+}
+
+struct Guest {
+    store: Store<()>,
+    instance: wasmtime::component::Instance,
+    memory: Arc<GuestMemory>,
+}
+
+impl Guest {
+    async fn new(split: &Split<'_>, image: &Arc<Image>) -> Self {
+        let runtime = Runtime::new(RuntimeConfig { max_instances: 1, max_kept: 0, ..RuntimeConfig::default() });
+        let engine = runtime.unwrap().snapshot_engine(Limits::default().stack).unwrap();
+        let code = wasmtime::component::Component::from_binary(&engine, &split.code).unwrap();
+        let mut store = Store::new(&engine, ());
+        store.set_epoch_deadline(u32::MAX.into());
+        let (instance, memory) =
+            image.instantiate(Linker::new(&engine).instantiate_async(&mut store, &code)).await.unwrap();
+        Self { store, instance, memory }
+    }
+
+    fn run(&mut self, argument: usize) -> Result<u32> {
+        let run = self.instance.get_typed_func::<(u32,), (u32,)>(&mut self.store, "run")?;
+        Ok(run.call(&mut self.store, (argument.try_into()?,))?.0)
+    }
+}
+
+#[test]
+fn code_does_not_depend_on_the_data_or_its_size() {
+    let code = |memory: &[u8], result| Split::new(&component(memory, &[I32Const(result)])).unwrap().code;
+    assert_eq!(code(&vec![1; MIN_DATA], 0), code(&vec![2; 2 * MIN_DATA], 0));
+    assert_ne!(code(&vec![1; MIN_DATA], 0), code(&vec![1; MIN_DATA], 1));
+}
+
+#[test]
+fn code_that_can_modify_a_table_is_refused() {
+    let validate = |last| {
+        let body = [I32Const(0), I32Const(0), I32Const(1), I32Const(1), last];
+        Split::new(&component(&vec![1; MIN_DATA], &body)).unwrap().validate()
+    };
+    assert!(validate(MemoryCopy { src_mem: 0, dst_mem: 0 }).is_ok());
+    assert!(validate(TableCopy { src_table: 0, dst_table: 0 }).is_err());
+}
+
+#[tokio::test]
+async fn private_globals_are_reset() {
+    let component = component(&vec![1; MIN_DATA], &[GlobalGet(0), LocalGet(0), GlobalSet(0)]);
+    let split = Split::new(&component).unwrap();
+    let mut guest = Guest::new(&split, &Image::new(&split).unwrap()).await;
+    assert_eq!([guest.run(8).unwrap(), guest.run(9).unwrap()], [7, 8]);
+    let reset = guest.instance.get_typed_func::<(), ()>(&mut guest.store, RESET_GLOBALS).unwrap();
+    reset.call(&mut guest.store, ()).unwrap();
+    assert_eq!(guest.run(0).unwrap(), 7);
+}
+
+#[tokio::test]
+async fn every_write_is_undone() {
+    let original: Vec<u8> = (0..128).map(|page| vec![page % 5; WASM_PAGE]).collect::<Vec<_>>().concat();
+    let component = component(&original, &[LocalGet(0), I32Const(255), I32Store8(BYTE), I32Const(0)]);
+    let split = Split::new(&component).unwrap();
+    let mut guest = Guest::new(&split, &Image::new(&split).unwrap()).await;
+    // Few ranges, the same pages again, more ranges than one scan returns, and more bytes than stay resident.
+    for stride in [original.len() - 1, 50_000, 50_000, 12_288, 4_096, 70_000] {
+        let write = async { (0..original.len()).step_by(stride).try_for_each(|address| guest.run(address).map(drop)) };
+        let (written, faults) = pagemap::watch_faults(write).await;
+        written.unwrap();
+        // SAFETY: the calls have returned.
+        unsafe {
+            assert!(guest.memory.contents() != original);
+            guest.memory.restore(faults).unwrap();
+            assert!(guest.memory.contents() == original, "stride {stride}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_recycled_memory_loses_its_growth() {
+    // Grows by one page, then returns and overwrites the addressed byte.
+    let body =
+        [I32Const(1), MemoryGrow(0), Drop, LocalGet(0), I32Load8U(BYTE), LocalGet(0), I32Const(9), I32Store8(BYTE)];
+    let component = component(&vec![1; MIN_DATA], &body);
+    let split = Split::new(&component).unwrap();
+    let image = Image::new(&split).unwrap();
+    for _ in 0..2 {
+        let mut guest = Guest::new(&split, &image).await;
+        assert_eq!([MIN_DATA, MIN_DATA, 0].map(|address| guest.run(address).unwrap()), [0, 9, 1]);
+    }
+    let error = Guest::new(&split, &image).await.run(MIN_DATA + WASM_PAGE).unwrap_err();
+    assert_eq!(error.downcast_ref(), Some(&wasmtime::Trap::MemoryOutOfBounds));
+}
