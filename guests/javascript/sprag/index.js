@@ -282,3 +282,13 @@ export function answered(what, call) {
     throw failure;
   }
 }
+
+// `sprag build` runs this against a fake host, so that messages start with the common code paths initialised.
+const warmUp = handler({
+  '*'(message) {
+    publish({ entity: 'a', eventType: 'b', json: message.json() });
+    log.info(`${message.property('c') ?? message.text()}`);
+    lastPublishedId = undefined;
+  },
+});
+runtime.warmUps?.push((raw) => warmUp.handle(Object.assign(raw, { body: check.toBody({ a: [1, 'b'] }) })));

@@ -51,3 +51,6 @@ export function scan(prefix, options = {}) {
   const count = Number(check.toInteger('limit', limit, 0n, 2n ** 32n - 1n));
   return answered('state', () => state.scan(check.toText('prefix', prefix), start, count));
 }
+
+// `sprag build` runs this against a fake host.
+globalThis[Symbol.for('sprag.runtime')]?.warmUps?.push(() => setJson('a', getJson('a') ?? 1));

@@ -60,6 +60,18 @@ class WitWorld(wit_world.WitWorld):
         _logging.install()
         _asyncio.install()
 
+    def _warm_up(self) -> None:
+        """`sprag build` calls this with a fake host, so that messages start with specialised bytecode."""
+        body = b'{"a": [1, "b"]}'
+        for _ in range(20):
+            raw = types.Message("", "", "", "", None, None, None, None, 1, [], body, types.BodyKind_Data())
+            message = Message(raw)
+            publish("a", "b", json=message.property("c") or message.json())
+            log.info(message.text())
+            if state := globals().get("state"):
+                state.set_json("a", state.get_json("a"))
+            _success(None)
+
     def describe(self) -> types.HandlerInfo:
         return types.HandlerInfo(list(_functions))
 

@@ -6,7 +6,6 @@ commits and the run is repeated. Values are bytes; a text may be given for bytes
 """
 
 import json
-from contextlib import contextmanager
 from typing import Any, Optional, Union
 
 from componentize_py_types import Err
@@ -29,12 +28,15 @@ class StateFailed(Failure):
         super().__init__(failure.failure, str(failure))
 
 
-@contextmanager
-def _answered():
-    try:
-        yield
-    except Err as error:
-        raise StateFailed(error.value) from error
+class _answered:
+    """A class, because a generator-based context manager costs more than the host call itself."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: Optional[BaseException], trace: object) -> None:
+        if isinstance(error, Err):
+            raise StateFailed(error.value) from error
 
 
 def get(key: str) -> Optional[bytes]:

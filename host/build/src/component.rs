@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use wasi_preview1_component_adapter_provider::{
     WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME as PREVIEW1, WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER as ADAPTER,
 };
-use wit_component::{ComponentEncoder, DecodedWasm};
+use wit_component::{ComponentEncoder, DecodedWasm, WitPrinter};
 use wit_parser::{Resolve, World, WorldItem, WorldKey};
 
 use crate::{Doing, Error, Project, embedded, sdk};
@@ -17,6 +17,8 @@ pub(crate) struct Wit {
     pub(crate) world: String,
     /// The world has requests over HTTP.
     pub(crate) has_http: bool,
+    /// Equal for worlds that differ only in name, which can share a prepared interpreter.
+    pub(crate) fingerprint: String,
 }
 
 /// Copies the project's `wit/` into `scratch` and adds what it lacks: the contract, WASI's part for HTTP, and without any world of its own one that is just
@@ -55,7 +57,15 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
         .map_err(|error| not_a_handler(format!("its WIT must have one world: {error:#}")))?;
     let world = &resolve.worlds[world];
     let has_http = interfaces(&resolve, world).any(|interface| interface.starts_with("wasi:http/outgoing-handler@"));
-    Ok(Wit { folder, world: world.name.clone(), has_http })
+    let items = world.imports.keys().chain(world.exports.keys());
+    let mut parts: Vec<_> = items.map(|key| resolve.name_world_key(key)).collect();
+    for (dependency, _) in resolve.packages.iter().filter(|(id, _)| *id != package) {
+        let mut printer = WitPrinter::default();
+        printer.print(&resolve, dependency, &[]).map_err(|error| not_a_handler(format!("its WIT: {error:#}")))?;
+        parts.push(printer.output.to_string());
+    }
+    parts.sort();
+    Ok(Wit { folder, world: world.name.clone(), has_http, fingerprint: parts.join("\n") })
 }
 
 /// The interfaces that a world imports, as `sprag:handler/state@0.1.0`.
@@ -125,6 +135,10 @@ fn copy_folder(from: &Path, to: &Path) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+pub(crate) fn read_binary(file: &Path) -> Result<Vec<u8>, Error> {
+    fs::read(file).doing(|| format!("reading {}", file.display()))
 }
 
 pub(crate) fn write(file: &Path, text: &str) -> Result<(), Error> {

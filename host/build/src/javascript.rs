@@ -1,4 +1,6 @@
 //! JavaScript (and TypeScript): bundled by esbuild, made a component by componentize-js, both pinned and run by Node.
+//!
+//! The component is prepared once per world. A build only evaluates the bundle and replaces the memory snapshot.
 
 use std::fs;
 use std::process::Command;
@@ -7,9 +9,15 @@ use crate::project::{digest, read};
 use crate::toolbox::{find_program, run};
 use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk};
 
-const TOOLS: [embedded::File; 6] = [
+const PACKAGES: [embedded::File; 2] = [
     ("package.json", include_str!("../tools/javascript/package.json")),
     ("package-lock.json", include_str!("../tools/javascript/package-lock.json")),
+];
+const ENGINE_SCRIPT: &str = include_str!("../tools/javascript/engine.mjs");
+const SCRIPTS: [embedded::File; 7] = [
+    ("engine.mjs", ENGINE_SCRIPT),
+    ("snapshot.mjs", include_str!("../tools/javascript/snapshot.mjs")),
+    ("bindings.mjs", include_str!("../tools/javascript/bindings.mjs")),
     ("driver.mjs", include_str!("../tools/javascript/driver.mjs")),
     ("bundle.mjs", include_str!("../tools/javascript/bundle.mjs")),
     ("prelude.mjs", include_str!("../tools/javascript/prelude.mjs")),
@@ -34,12 +42,12 @@ impl Componentizer {
     }
 
     pub(crate) fn version(&self) -> String {
-        digest(TOOLS.map(|(_, text)| text).concat().as_bytes())
+        digest((self.tools() + &SCRIPTS.map(|(_, text)| text).concat()).as_bytes())
     }
 
     /// The folder of what npm brings.
     fn tools(&self) -> String {
-        format!("javascript-{}", &self.version()[..12])
+        format!("javascript-{}", &digest(PACKAGES.map(|(_, text)| text).concat().as_bytes())[..12])
     }
 
     pub(crate) fn describe(&self, toolbox: &Toolbox) -> Result<String, Error> {
@@ -49,9 +57,9 @@ impl Componentizer {
     }
 
     pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Compiled, Error> {
-        let tools = toolbox.installed(&self.tools(), |folder| {
+        toolbox.installed(&self.tools(), |folder| {
             report(Progress::Step("fetching componentize-js, this once (npm, about 400 MB on disk)"));
-            for (name, content) in TOOLS {
+            for (name, content) in PACKAGES {
                 fs::write(folder.join(name), content).doing(|| format!("writing {name} into {}", folder.display()))?;
             }
             let mut npm = Command::new("npm");
@@ -59,28 +67,35 @@ impl Componentizer {
             npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel", "http"]).current_dir(folder);
             run(toolbox, "npm ci", &mut npm, report).map(drop)
         })?;
+        let scripts = toolbox.installed(&format!("{}/scripts-{}", self.tools(), &self.version()[..12]), |folder| {
+            SCRIPTS.iter().try_for_each(|(name, text)| component::write(&folder.join(name), text))
+        })?;
 
         let name = &project.name;
-        report(Progress::Step(&format!("{name}: making a component of JavaScript (about 20 seconds)")));
         let scratch = tempfile::tempdir().doing(|| "creating a temporary folder".to_owned())?;
         let wit = component::prepare_wit(project, scratch.path())?;
-        let out = scratch.path().join("component.wasm");
+        let key = digest(format!("{ENGINE_SCRIPT}{}", wit.fingerprint).as_bytes());
+        let engine = toolbox.installed(&format!("{}/engine-{}", self.tools(), &key[..16]), |folder| {
+            report(Progress::Step(&format!("{name}: preparing the JavaScript engine (once per set of imports)")));
+            let mut node = Command::new("node");
+            node.arg(scripts.join("engine.mjs")).arg(&wit.folder).arg(&wit.world).args(wit.has_http.then_some("http"));
+            run(toolbox, &format!("{name}: componentize-js"), node.current_dir(folder), report).map(drop)
+        })?;
+
+        let step = format!("{name}: compiling JavaScript");
+        report(Progress::Step(&step));
         let entry = project.entry.as_ref().expect("a JavaScript project has an entry");
         let mut node = Command::new("node");
-        node.arg(tools.join("driver.mjs"))
-            .arg(project.folder.join(entry))
-            .args([&wit.folder])
-            .arg(&wit.world)
-            .arg(&out)
-            .args(wit.has_http.then_some("http"))
-            .args(sdk::is_current(project).then_some("prelude"));
-        // componentize-js finds the bundle by the current folder.
-        node.current_dir(scratch.path());
-        run(toolbox, &format!("{name}: componentize-js"), &mut node, &mut |progress| match progress {
+        node.arg(scripts.join("driver.mjs")).arg(project.folder.join(entry)).arg(&engine);
+        node.args(sdk::is_current(project).then_some("prelude")).current_dir(scratch.path());
+        run(toolbox, &step, &mut node, &mut |progress| match progress {
             Progress::Detail(line) if line.starts_with("warning: ") => report(Progress::Step(line)),
             other => report(other),
         })?;
-        let component = fs::read(&out).doing(|| format!("reading {}", out.display()))?;
+        let template = component::read_binary(&engine.join("component.wasm"))?;
+        let snapshot = component::read_binary(&scratch.path().join("snapshot.wasm"))?;
+        let component =
+            sprag_runtime::replace_snapshot(&template, &snapshot).map_err(|output| Error::Step { step, output })?;
         let files_read = read(&scratch.path().join("inputs.txt"))?.lines().map(Into::into).collect();
         Ok(Compiled { component, files_read })
     }

@@ -6,7 +6,7 @@
 //!
 //! Start reading at [`build`] and [`new`].
 //!
-//! *Invariant:* this crate knows the contract in `wit/` and the guests' SDKs, and nothing of the host that runs what it makes.
+//! *Invariant:* this crate knows the contract in `wit/` and the guests' SDKs. It uses the runtime only for snapshots.
 
 mod c;
 mod component;

@@ -1,18 +1,30 @@
 //! Python: made a component by componentize-py.
+//!
+//! componentize-py compiles the interpreter each time it runs, so it only prepares one per world. A build resumes that
+//! interpreter in the runtime, which caches native code, imports the handler, and saves the memory.
 
 mod packages;
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
+
+use sprag_runtime::{Folder, HandlerConfig, Limits, Runtime, RuntimeConfig};
 
 use self::packages::{Requirements, site_packages};
+use crate::component::{Wit, read_binary};
 use crate::project::{copy_sources, digest};
 use crate::pypi::Package;
 use crate::toolbox::run;
 use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk};
 
 const TIME_ZONES: &str = "tzdata==2026.6";
-const BUNDLER: [embedded::File; 2] = [
+const IMPORT_TIME: Duration = Duration::from_secs(300);
+const BUNDLER: [embedded::File; 4] = [
+    // The file overlay comes first, because some standard modules keep their own reference to `open`.
+    ("_sprag_start.py", "import _sprag_files\nfrom _sprag_main import WitWorld\n"),
+    ("_sprag_main.py", include_str!("../tools/python/_sprag_main.py")),
     ("_sprag_files.py", include_str!("../tools/python/_sprag_files.py")),
     ("_sprag_bundle.py", include_str!("../tools/python/_sprag_bundle.py")),
 ];
@@ -36,51 +48,77 @@ impl Componentizer {
         let tools = self.0.installed(toolbox, report)?;
 
         let name = &project.name;
-        report(Progress::Step(&format!("{name}: making a component of Python (about 20 seconds)")));
+        let step = format!("{name}: compiling Python");
         let scratch = tempfile::tempdir().doing(|| "creating a temporary folder".to_owned())?;
         let wit = component::prepare_wit(project, scratch.path())?;
-        let out = scratch.path().join("component.wasm");
         let entry = project.entry.as_ref().expect("a Python project has an entry");
         let module = entry.file_stem().expect("an entry is a file").to_string_lossy().into_owned();
-        let mut command = Command::new(tools.join("bin/componentize-py"));
-        command.arg("-d").arg(&wit.folder).args(["-w", &wit.world]);
-        // WASI has `types`, too, and then neither would be called so.
-        for version in [embedded::FIRST_VERSION, embedded::VERSION] {
-            command.arg("--import-interface-name").arg(format!("sprag:handler/types{version}=types"));
-        }
-        command.arg("componentize");
-        // componentize-py runs the module in a sandbox that follows no link out of its folders.
-        let sources = scratch.path().join("sources");
+        // The module runs in a sandbox that follows no link out of its folders.
+        let [sources, empty, bundler, build] =
+            ["sources", "empty", "bundler", "build"].map(|it| scratch.path().join(it));
         copy_sources(&project.folder, &sources)?;
-        command.arg("-p").arg(&sources).arg("-o").arg(&out);
         // The project's own packages, if it has some; never those that happen to be installed on this machine.
         let own_packages = project.folder.join(".venv");
         let installed = site_packages(&own_packages);
         let mut files_read = vec![installed.clone().unwrap_or_else(|| own_packages.clone())];
-        if sdk::is_current(project) {
-            let declared = Requirements::declared_by(project)?;
-            let (bundler, empty) = (scratch.path().join("bundler"), scratch.path().join("empty"));
-            fs::create_dir(&empty).doing(|| format!("creating {}", empty.display()))?;
-            let main = format!(
-                "import sys\nsys.dont_write_bytecode = True\nimport _sprag_files, _sprag_bundle\n\
-                 WitWorld = _sprag_bundle.load({module:?}).WitWorld\n"
-            );
-            for (name, text) in BUNDLER.into_iter().chain([("_sprag_main.py", main.as_str())]) {
-                component::write(&bundler.join(name), text)?;
-            }
-            // The bundler relies on this order.
-            command.arg("-p").arg(declared.install(project, &tools, toolbox, report)?);
-            command.arg("-p").arg(installed.unwrap_or(empty));
-            command.arg("-p").arg(Requirements::time_zones().install(project, &tools, toolbox, report)?);
-            command.arg("-p").arg(bundler).arg("_sprag_main").env("VIRTUAL_ENV", &tools);
-            files_read.extend(declared.files);
-        } else {
-            command.arg(module).env("VIRTUAL_ENV", if own_packages.is_dir() { own_packages } else { tools.clone() });
+        if !sdk::is_current(project) {
+            report(Progress::Step(&format!("{step} (`sprag build --update-sdk` makes rebuilds much faster)")));
+            let mut command = componentize(&tools, &wit, &[&sources], &module, scratch.path());
+            command.env("VIRTUAL_ENV", if own_packages.is_dir() { own_packages } else { tools });
+            run(toolbox, &step, &mut command, report).map_err(without_backtrace)?;
+            return Ok(Compiled { component: read_binary(&scratch.path().join("component.wasm"))?, files_read });
         }
-        command.env("PYTHONDONTWRITEBYTECODE", "1").current_dir(scratch.path());
-        run(toolbox, &format!("{name}: componentize-py"), &mut command, report).map_err(without_backtrace)?;
-        Ok(Compiled { component: fs::read(&out).doing(|| format!("reading {}", out.display()))?, files_read })
+
+        let declared = Requirements::declared_by(project)?;
+        let packages = declared.install(project, &tools, toolbox, report)?;
+        files_read.extend(declared.files);
+        fs::create_dir(&empty).doing(|| format!("creating {}", empty.display()))?;
+        let key = digest((self.version() + &wit.fingerprint).as_bytes());
+        let interpreter = toolbox.installed(&format!("python-interpreter-{}", &key[..16]), |folder| {
+            let time_zones = Requirements::time_zones().install(project, &tools, toolbox, report)?;
+            report(Progress::Step(&format!("{name}: preparing the Python interpreter (once per set of imports)")));
+            BUNDLER.iter().try_for_each(|(name, text)| component::write(&bundler.join(name), text))?;
+            // The bundler relies on this order. The empty directories reserve the paths that a build mounts.
+            let path = [&empty, &empty, &empty, &time_zones, &bundler];
+            let mut command = componentize(&tools, &wit, &path, "_sprag_start", folder);
+            run(toolbox, &format!("{name}: componentize-py"), command.env("VIRTUAL_ENV", &tools), report).map(drop)
+        })?;
+
+        report(Progress::Step(&step));
+        component::write(&build.join("entry"), &module)?;
+        let mounts = [("/0", sources), ("/1", packages), ("/2", installed.unwrap_or(empty)), ("/build", build)];
+        let config = HandlerConfig {
+            folders: mounts.map(|(guest, path)| Folder { path, guest: guest.to_owned(), write: false }).into(),
+            limits: Limits { time: IMPORT_TIME, memory: usize::MAX, ..Limits::default() },
+            ..HandlerConfig::named(name.as_str())
+        };
+        let component = import_handler(&read_binary(&interpreter.join("component.wasm"))?, config, toolbox)
+            .map_err(|output| without_backtrace(Error::Step { step, output }))?;
+        Ok(Compiled { component, files_read })
     }
+}
+
+/// The command that writes `component.wasm` into `out`.
+fn componentize(tools: &Path, wit: &Wit, python_path: &[&PathBuf], module: &str, out: &Path) -> Command {
+    let mut command = Command::new(tools.join("bin/componentize-py"));
+    command.arg("-d").arg(&wit.folder).args(["-w", &wit.world]);
+    // WASI has `types`, too, and then neither would be called so.
+    for version in [embedded::FIRST_VERSION, embedded::VERSION] {
+        command.arg("--import-interface-name").arg(format!("sprag:handler/types{version}=types"));
+    }
+    command.args(["componentize", module, "-o"]).arg(out.join("component.wasm"));
+    for directory in python_path {
+        command.arg("-p").arg(directory);
+    }
+    command.env("PYTHONDONTWRITEBYTECODE", "1").current_dir(out);
+    command
+}
+
+fn import_handler(interpreter: &[u8], config: HandlerConfig, toolbox: &Toolbox) -> Result<Vec<u8>, String> {
+    // This is the host's cache, and the finished handler has the same code, so the host need not compile it again.
+    let cache_dir = sprag_runtime::default_cache_dir();
+    let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() });
+    runtime.map_err(|error| error.to_string())?.preinitialize(interpreter, config, || toolbox.is_over())
 }
 
 /// Keeps the handler's own traceback. componentize-py wraps it in its own, repeats it, and adds a native backtrace.

@@ -11,6 +11,7 @@ use std::{env, fs};
 use sprag_build::{
     Built, Error, Import, Language, Progress, Project, Toolbox, build, invalidate, new, new_typescript, update_sdk,
 };
+use sprag_runtime::{HandlerConfig, Runtime, RuntimeConfig};
 use wit_component::DecodedWasm;
 use wit_parser::{WorldItem, WorldKey};
 
@@ -82,16 +83,63 @@ fn rust() {
     assert_eq!(with, interfaces(&["config", "envelope", "log", "state", "types"]));
 }
 
+/// The imports of the shop sample's handlers. Each further set would prepare and compile another interpreter.
+fn sample_imports(language: Language) -> &'static [Import] {
+    match language {
+        Language::JavaScript => &[Import::State, Import::Config],
+        Language::Python => &[Import::Config],
+        Language::Rust | Language::C => &[],
+    }
+}
+
 #[test]
 fn javascript() {
-    let with = new_builds("greeter-js", Language::JavaScript, &[Import::State, Import::Http]);
-    assert_eq!(with, interfaces(&["context", "envelope", "log", "outgoing", "state", "types"]));
+    let with = new_builds("greeter-js", Language::JavaScript, sample_imports(Language::JavaScript));
+    assert_eq!(with, interfaces(&["config", "context", "envelope", "log", "outgoing", "state", "types"]));
 }
 
 #[test]
 fn python() {
-    let with = new_builds("greeter-py", Language::Python, &[Import::Config, Import::Http]);
+    let with = new_builds("greeter-py", Language::Python, sample_imports(Language::Python));
     assert_eq!(with, interfaces(&["config", "context", "envelope", "log", "outgoing", "types"]));
+}
+
+#[test]
+fn an_edited_script_reuses_the_interpreters_native_code() {
+    let parent = tempfile::tempdir().unwrap();
+    let cache_dir = sprag_runtime::default_cache_dir();
+    let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() });
+    let grant = ["state", "sql:main", "http:localhost"].map(String::from).into();
+    let config = HandlerConfig { grant, config: Some([].into()), ..HandlerConfig::default() };
+    for (language, file) in [(Language::JavaScript, "handler.js"), (Language::Python, "handler.py")] {
+        let folder = new(parent.path(), &format!("edited-{language}"), language, &Import::ALL).unwrap();
+        let load = || {
+            let bytes = fs::read(build_one(&folder).unwrap().0.file).unwrap();
+            runtime.as_ref().unwrap().load(&bytes, config.clone(), |_| {}).unwrap()
+        };
+        load();
+        let (source, event_type) = (folder.join(file), format!("Edited{}", std::process::id()));
+        fs::write(&source, fs::read_to_string(&source).unwrap().replace("Greeting", &event_type)).unwrap();
+        let edited = load();
+        assert_eq!((edited.info().event_types[0].as_str(), edited.cached()), (event_type.as_str(), true));
+    }
+}
+
+#[test]
+fn mistakes_in_script_projects_are_explained() {
+    let poetry = "[tool.poetry.dependencies]\npython = '^3.11'\nattrs = '^25'";
+    for (language, file, text, expected) in [
+        (Language::JavaScript, "handler.js", "export const other = 1;", "must export describe and handle"),
+        (Language::JavaScript, "handler.js", "throw new Error('too early');", "too early"),
+        (Language::Python, "handler.py", "from sprag import config\nconfig.get('a')", "cannot call the host"),
+        (Language::Python, "pyproject.toml", poetry, "cannot install attrs from [tool.poetry.dependencies]"),
+    ] {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = new(parent.path(), "mistaken", language, sample_imports(language)).unwrap();
+        fs::write(folder.join(file), text).unwrap();
+        let error = build_one(&folder).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
 }
 
 /// A component in C imports what it calls, too; what its C library imports, the adapter for WASI has.
@@ -129,7 +177,7 @@ fn a_changed_file_outside_the_project_causes_a_rebuild() {
 #[test]
 fn typescript_dependencies_are_installed_and_count_as_inputs() {
     let parent = tempfile::tempdir().unwrap();
-    let folder = new_typescript(parent.path(), "typed", &[]).unwrap();
+    let folder = new_typescript(parent.path(), "typed", sample_imports(Language::JavaScript)).unwrap();
     let package = parent.path().join("vat");
     fs::create_dir(&package).unwrap();
     fs::write(package.join("package.json"), r#"{"name": "vat", "version": "1.0.0"}"#).unwrap();
@@ -147,7 +195,7 @@ fn typescript_dependencies_are_installed_and_count_as_inputs() {
 #[test]
 fn a_python_package_that_needs_native_code_is_named() {
     let parent = tempfile::tempdir().unwrap();
-    let folder = new(parent.path(), "native", Language::Python, &[]).unwrap();
+    let folder = new(parent.path(), "native", Language::Python, sample_imports(Language::Python)).unwrap();
     let package = folder.join(".venv/lib/python3.11/site-packages/fake");
     fs::create_dir_all(&package).unwrap();
     fs::write(package.join("__init__.py"), "from ._core import run").unwrap();
@@ -206,7 +254,7 @@ fn an_error_in_the_source_is_shown_with_its_place_and_the_old_component_stays() 
         (Language::Python, "handler.py", "import no_such_module", "no_such_module"),
         (Language::C, "handler.c", "char *broken(int a) { if (a) return 0; }", "handler.c:"),
     ] {
-        let folder = new(parent.path(), &format!("broken-{language}"), language, &[]).unwrap();
+        let folder = new(parent.path(), &format!("broken-{language}"), language, sample_imports(language)).unwrap();
         let old = folder.join(format!("handlers/broken-{language}.wasm"));
         fs::write(&old, "old").unwrap();
         let text = fs::read_to_string(folder.join(source)).unwrap();

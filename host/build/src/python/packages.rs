@@ -30,6 +30,10 @@ impl Requirements {
         if manifest.is_file() {
             let manifest = toml_file(&manifest)?;
             let listed = manifest.get("project").and_then(|project| project.get("dependencies")?.as_array());
+            if listed.is_none() && found.arguments.is_empty() && site_packages(&project.folder.join(".venv")).is_none()
+            {
+                reject_poetry_dependencies(&manifest)?;
+            }
             found.arguments.push("--".to_owned());
             found.arguments.extend(listed.into_iter().flatten().filter_map(|it| it.as_str().map(String::from)));
             found.arguments.pop_if(|last| last == "--");
@@ -78,6 +82,21 @@ impl Requirements {
             run(toolbox, &format!("{}: pip install", project.name), &mut pip, report).map(drop)
         })
     }
+}
+
+/// pip understands neither Poetry's version constraints nor its lock file.
+fn reject_poetry_dependencies(manifest: &toml::Table) -> Result<(), Error> {
+    let table = manifest.get("tool").and_then(|tool| tool.get("poetry")?.get("dependencies")?.as_table());
+    let names: Vec<_> =
+        table.into_iter().flatten().map(|(name, _)| name.as_str()).filter(|it| *it != "python").collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Unsupported(format!(
+        "cannot install {} from [tool.poetry.dependencies] in pyproject.toml. List the packages in [project] \
+         dependencies or requirements.txt, or install them into .venv: python3 -m venv .venv && poetry install --no-root",
+        names.join(", ")
+    )))
 }
 
 /// Where a virtual environment keeps its packages. Installing or removing one changes this directory.

@@ -36,6 +36,18 @@ pub(super) async fn check(guest: &Guest, language: &str, server: SocketAddr) {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
+    random_numbers_differ_between_messages(guest, language).await;
+}
+
+/// Every message starts from the same snapshot, which must not include a generator's state.
+async fn random_numbers_differ_between_messages(guest: &Guest, language: &str) {
+    let code = match language {
+        "javascript" => "return Math.random()",
+        "python" => "import random\nreturn random.random()",
+        _ => return,
+    };
+    let input = guest.input(json!({ "steps": [{ "op": "eval", "code": code }], "report": "reports" }));
+    assert_ne!(guest.results(input.clone()).await, guest.results(input).await);
 }
 
 /// The failure, or else session and body of each published message.

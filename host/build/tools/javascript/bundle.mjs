@@ -40,7 +40,7 @@ export async function bundle(entry, outfile, withPrelude) {
 
 /** @type {(base: { entryPoints: string[] }) => Promise<any>} */
 async function buildWithPrelude({ entryPoints: [entry], ...base }) {
-  const util = await readFile(resolve(TOOLS, "node_modules/node-inspect-extracted/dist/inspect.js"), "utf8");
+  const util = await readFile(resolve(TOOLS, "../node_modules/node-inspect-extracted/dist/inspect.js"), "utf8");
   const options = {
     ...base,
     // The engine has web APIs, so a package's browser build is the one that works.

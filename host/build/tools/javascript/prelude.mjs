@@ -2,7 +2,7 @@
 
 /* global SPRAG_UTIL_SOURCE, spragSourceLines */
 
-import { failOnUnhandledRejection } from "./rejections.mjs";
+import { failOnUnhandledRejection, hasPendingPromises } from "./rejections.mjs";
 
 /**
  * Node's own formatter. It is evaluated from source because it inspects native async functions, which bundling removes.
@@ -28,8 +28,20 @@ function loadUtil() {
 
 const util = loadUtil();
 
-// The SDK looks for these.
-Reflect.set(globalThis, Symbol.for("sprag.runtime"), { format: util.format, run: failOnUnhandledRejection });
+/** @type {((message: object) => void)[]} */
+const warmUps = [];
+
+// The SDK and the bindings look for these.
+Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
+  format: util.format,
+  run: failOnUnhandledRejection,
+  warmUps,
+  /** @param {object} message */
+  runWarmUp(message) {
+    // With a pending promise a run is asynchronous, and would finish during the first real message.
+    if (!hasPendingPromises()) for (const warmUp of warmUps) warmUp(message);
+  },
+});
 
 for (const level of /** @type {const} */ (["log", "debug", "info", "warn", "error"])) {
   const write = console[level].bind(console);

@@ -50,6 +50,9 @@ Promise = /** @type {any} */ (TrackedPromise);
 const nativeFetch = globalThis.fetch;
 if (nativeFetch) globalThis.fetch = (...request) => Promise.resolve(nativeFetch(...request));
 
+/** @type {() => boolean} */
+export const hasPendingPromises = () => pending > 0;
+
 /**
  * Calls `run`, and lets the promise callbacks that it queued finish before its result counts.
  * @type {(run: () => unknown) => unknown}

@@ -15,6 +15,16 @@ DECLARED, VENV, TIME_ZONES, STDLIB = "/1", "/2", "/3", "/python"
 UNUSED_STDLIB = {"test", "idlelib", "tkinter", "turtledemo", "ensurepip", "pydoc_data", "venv"}
 PATH_FUNCTIONS = {"open", "Path", "join", "joinpath", "with_name", "listdir", "files", "FileSystemLoader"}
 NATIVE = (".so", ".pyd", ".dylib")
+# Compiling a module takes much longer than the rest of a build, so those that the SDK needs are loaded in advance.
+PRELOADED = "_strptime asyncio base64 dataclasses datetime decimal json logging pathlib urllib.parse uuid"
+
+
+def prepare() -> None:
+    """Loads and embeds the parts that are the same for every handler."""
+    for name in [*PRELOADED.split(), "componentize_py_async_support"]:
+        importlib.import_module(name)
+    roots = [*(f"{STDLIB}/{name}" for name in sorted(set(os.listdir(STDLIB)) - UNUSED_STDLIB)), "/world", "/bundled"]
+    embed([*(path for root in roots for path in _walk(root) if path.endswith(".py")), *_walk(TIME_ZONES)])
 
 
 def load(entry: str) -> ModuleType:
@@ -27,7 +37,7 @@ def load(entry: str) -> ModuleType:
         raise
     imports, names = _scan(entry)
     # Every message gets a fresh instance, so a module that is not loaded now is compiled again for each message.
-    for name in sorted(imports | {"_strptime"}):
+    for name in sorted(imports):
         try:
             importlib.import_module(name)
         except Exception as error:
@@ -93,10 +103,7 @@ def _needed_files(names: set[str]) -> Iterator[str]:
     for name in os.listdir(VENV):
         if name.removesuffix(".py") in sys.modules:
             yield from _walk(f"{VENV}/{name}")
-    for name in sorted(set(os.listdir(STDLIB)) - UNUSED_STDLIB):
-        yield from (path for path in _walk(f"{STDLIB}/{name}") if path.endswith(".py"))
     yield from _walk(DECLARED)
-    yield from _walk(TIME_ZONES)
 
 
 def _reject_native_code(error: Exception, *roots: str) -> None:

@@ -1,0 +1,52 @@
+// node engine.mjs WIT WORLD [http]: prepares the JavaScript engine for a world, in the current directory.
+//
+// These are the steps of componentize-js that do not depend on the handler, and they take nearly all of its time.
+
+import { readFile, rm, writeFile } from "node:fs/promises";
+
+// @ts-expect-error: the package is installed with the build tools, not in this repository.
+import { componentNew, preview1AdapterReactorPath } from "@bytecodealliance/jco";
+
+import { takeSnapshot } from "./snapshot.mjs";
+
+/** @typedef {{ params: string[], paramptr: boolean, ret?: string, retptr: boolean, retsize: number }} Signature */
+
+/**
+ * The engine reads the world's functions from its environment.
+ * @type {(exports: [string, Signature][], imports: [string, string, number][]) => Record<string, string>}
+ */
+function environment(exports, imports) {
+  return Object.fromEntries([
+    ...Object.entries({ DEBUG: "", SOURCE_NAME: "handler", FEATURE_CLOCKS: "1" }),
+    ["EXPORT_CNT", `${exports.length}`],
+    ...exports.flatMap(([name, { params, paramptr, ret = "", retptr, retsize }], index) => [
+      [`EXPORT${index}_NAME`, name],
+      [`EXPORT${index}_ARGS`, `${paramptr ? "*" : ""}${params}`],
+      [`EXPORT${index}_RET`, `${retptr ? "*" : ""}${ret}`],
+      [`EXPORT${index}_RETSIZE`, `${retsize}`],
+    ]),
+    ["IMPORT_CNT", `${imports.length}`],
+    ...imports.flatMap(([, name, count], index) => [
+      [`IMPORT${index}_NAME`, name],
+      [`IMPORT${index}_ARGCNT`, `${count}`],
+    ]),
+  ]);
+}
+
+const [wit, world, ...optionalFeatures] = process.argv.slice(2);
+const target = [["stdio", "random", "clocks", ...optionalFeatures], undefined, wit, world];
+const library = new URL("../node_modules/@bytecodealliance/componentize-js/lib/", import.meta.url);
+const { splicer } = await import(`${library}spidermonkey-embedding-splicer.js`);
+
+const engine = await readFile(new URL("starlingmonkey_embedding.wasm", library));
+const { wasm, jsBindings, exports, imports } = splicer.spliceBindings(engine, ...target, false);
+await writeFile("engine.wasm", wasm);
+await writeFile("bindings.js", jsBindings);
+await writeFile("environment.json", JSON.stringify(environment(exports, imports)));
+
+// The component's own snapshot is a placeholder: each build replaces it.
+await writeFile("bundle.js", "export function describe() {}\nexport function handle() {}\n");
+const module = splicer.stubWasi(await takeSnapshot("."), ...target);
+const adapters = [["wasi_snapshot_preview1", await readFile(preview1AdapterReactorPath())]];
+await writeFile("component.wasm", await componentNew(module, adapters, false));
+await rm("snapshot.wasm");
