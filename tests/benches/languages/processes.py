@@ -1,0 +1,78 @@
+"""Servers for the benchmarks. All of them listen on loopback only."""
+
+import json
+import os
+import re
+import socket
+import subprocess
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+_CLIENT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def free_port() -> int:
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        return int(listener.getsockname()[1])
+
+
+def request(port: int, path: str, body: object = None, token: str = "") -> str:
+    headers = {"content-type": "application/json"} | ({"authorization": f"Bearer {token}"} if token else {})
+    data = None if body is None else json.dumps(body).encode()
+    with _CLIENT.open(urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers), timeout=60) as response:
+        return str(response.read().decode())
+
+
+class Server:
+    def __init__(self, process: subprocess.Popen[bytes], log: Path) -> None:
+        self.process, self.log = process, log
+
+    def wait_until(self, condition: Callable[[], object]) -> None:
+        deadline, problem = time.monotonic() + 600, "the condition was not met"
+        while time.monotonic() < deadline and self.process.poll() is None:
+            try:
+                if condition():
+                    return
+            except OSError as error:
+                problem = str(error)
+            time.sleep(0.05)
+        raise SystemExit(f"{self.process.args!r} exited or timed out: {problem}\n{self.log.read_text()[-4000:]}")
+
+
+@contextmanager
+def serve(command: list[object], log: Path, environment: dict[str, str]) -> Iterator[Server]:
+    with log.open("w") as output:
+        process = subprocess.Popen(list(map(str, command)), env=os.environ | environment, stdout=output, stderr=output)
+    try:
+        yield Server(process, log)
+    finally:
+        process.kill()
+        process.wait()
+
+
+class Host:
+    """A running Sprag host."""
+
+    def __init__(self, server: Server, directory: Path, port: int) -> None:
+        self.server, self.port = server, port
+        details = directory / ".sprag/host.json"
+        server.wait_until(details.exists)
+        self.token: str = json.loads(details.read_text())["token"]
+
+    def wait_for_handler(self, event_type: str) -> None:
+        self.server.wait_until(lambda: f'"{event_type}"' in request(self.port, "/api/handlers", token=self.token))
+
+    def completed(self) -> int:
+        metrics = request(self.port, "/metrics", token=self.token)
+        return sum(map(int, re.findall(r'^sprag_messages_processed_total.*"completed".* (\d+)$', metrics, re.M)))
+
+
+@contextmanager
+def start_host(command: list[object], directory: Path) -> Iterator[Host]:
+    port = free_port()
+    with serve(command, directory / "host.log", {"SPRAG_HOST__CONSOLE": f"127.0.0.1:{port}"}) as server:
+        yield Host(server, directory, port)
