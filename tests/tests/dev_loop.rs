@@ -180,6 +180,29 @@ fn send_waits_for_every_subscriber_that_gets_the_message() {
 }
 
 #[test]
+fn send_follows_envelope_ids_and_reused_ids() {
+    let place = Place::new(&format!("{}{GRANTS}", WORK.replace("inbox", "# inbox")), &GUEST);
+    let _host = start(&place, "sprag run");
+    let send = |rest: &str, code| paste(&place, &format!("sprag send work --wait {rest}"), code).stdout;
+    for (source, expected) in [("/a", "completed ce at work"), ("/b", "completed ce~")] {
+        let event = json!({ "specversion": "1.0", "type": "Conformance", "source": source, "id": "ce", "data": {} });
+        let output = send(&format!("--session s --body '{event}'"), 0);
+        assert!(output.starts_with(expected), "{output}");
+    }
+    let fails = r#"{"end": {"as": "exception", "text": "declined"}}"#;
+    for (id, session, body, code, expected) in [
+        ("x", "a", fails, 1, "failed x at"),
+        ("x", "b", "{}", 0, "completed x~"),
+        ("y", "c", "{}", 0, "completed y at"),
+        ("y", "c", "{}", 0, "completed y at"),
+        ("y", "c", fails, 1, "failed y"),
+    ] {
+        let output = send(&format!("--type Conformance --id {id} --session {session} --body '{body}'"), code);
+        assert!(output.starts_with(expected), "{output}");
+    }
+}
+
+#[test]
 fn a_failed_attempt_keeps_its_masked_log() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let database = runtime.block_on(fresh_database());
@@ -207,7 +230,7 @@ fn a_failed_attempt_keeps_its_masked_log() {
         }
         let attempt = |event: Value| event["history"][0].clone();
         let log = attempt(host.get("/api/events/trap"))["log"].to_string();
-        assert!(log.contains("lib.rs:") && log.contains("declined"), "{log}");
+        assert!(log.contains("lib.rs:") && log.contains("declined") && log.contains("at core::panicking"), "{log}");
         send("good", json!({ "as": "done" }), 0);
         assert_eq!(attempt(host.get("/api/events/good"))["why_no_log"], Value::Null);
 

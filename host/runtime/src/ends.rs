@@ -110,11 +110,13 @@ fn timeout(denied: Option<&str>, limit: Duration) -> End {
 }
 
 fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit: Duration) -> End {
-    // The frames of a stripped component are only numbers.
-    if let Some(backtrace) = error.downcast_ref::<WasmBacktrace>()
-        && backtrace.frames().iter().any(|frame| frame.func_name().is_some())
-    {
-        state.sink.record_backtrace(&backtrace.to_string());
+    if let Some(backtrace) = error.downcast_ref::<WasmBacktrace>() {
+        // The frames of a stripped component have no names.
+        let names = backtrace.frames().iter().filter_map(wasmtime::FrameInfo::func_name);
+        let frames: Vec<_> = names.map(|name| format!("at {:#}", rustc_demangle::demangle(name))).collect();
+        if !frames.is_empty() {
+            state.sink.record_backtrace(&format!("WebAssembly backtrace:\n{}", frames.join("\n")));
+        }
     }
     if let Some(stop) = error.downcast_ref::<Stop>() {
         return match stop {

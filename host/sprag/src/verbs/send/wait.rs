@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use serde::{Serialize, de::DeserializeOwned};
 use sprag_core::{
-    ids::{MessageId, SessionId},
-    operations::view::{Endpoint, EventDetail, Listing, PeekedMessage, Sent},
+    format::{self, FormatConfig},
+    ids::{EventId, MessageId, SessionId},
+    message::property,
+    operations::view::{Endpoint, Event, EventDetail, Listing, PeekedMessage, Sent},
     outcome::Outcome,
     time::Timestamp,
 };
@@ -26,6 +28,8 @@ const ROUTING_TIME: Duration = Duration::from_secs(2);
 /// A message to follow.
 pub(super) struct Tracked {
     id: MessageId,
+    /// The id in its envelope, under which endpoints record it.
+    envelope_id: Option<EventId>,
     session: Option<SessionId>,
     due: Option<Timestamp>,
     /// The event that had this id before the send, per endpoint. Its outcome must not be mistaken for the new one.
@@ -70,9 +74,14 @@ impl<'a> Waiter<'a> {
     /// Call this before sending the message, which must have an id.
     pub(super) fn track(&self, message: &sprag_console::wire::NewMessage) -> Result<Tracked, Failure> {
         let message = message.clone().into_message().map_err(Failure::usage)?;
+        let envelope_id = format::decode(&message, &FormatConfig::default()).event_id;
+        let envelope_id = envelope_id.or_else(|| message.text_property(property::EVENT_ID).map(EventId::from));
         let id = message.message_id.ok_or_else(|| Failure::usage("--wait needs a message id"))?;
-        let before = self.endpoints.iter().map(|endpoint| self.event(endpoint, &id)).collect::<Result<_, _>>()?;
-        Ok(Tracked { id, session: message.session_id, due: message.scheduled_for, before })
+        let tracked =
+            Tracked { id, envelope_id, session: message.session_id, due: message.scheduled_for, before: Vec::new() };
+        let before =
+            self.endpoints.iter().map(|endpoint| self.event(endpoint, &tracked, true)).collect::<Result<_, _>>()?;
+        Ok(Tracked { before, ..tracked })
     }
 
     /// Prints every message's outcomes. A failure takes precedence over an unfinished message in the exit code.
@@ -109,21 +118,31 @@ impl<'a> Waiter<'a> {
     fn poll(&self, message: &Tracked) -> Result<(Vec<EndpointResult>, Vec<&str>), Failure> {
         let (mut results, mut waiting) = (Vec::new(), Vec::new());
         for (endpoint, before) in self.endpoints.iter().zip(&message.before) {
-            let mut event = self.event(endpoint, &message.id)?;
-            let progress = |event: &Option<EventDetail>| event.as_ref().map(|it| (it.event.attempts, it.duplicates));
+            let mut event = self.event(endpoint, message, before.is_some())?;
+            let progress = |event: &Option<EventDetail>| event.as_ref().map(|it| (runs(it), it.duplicates));
             if progress(&event) == progress(before) {
                 if self.may_be_queued(endpoint, message)? {
                     waiting.push(endpoint.endpoint.as_str());
                     continue;
                 }
                 // An outcome is recorded before its message leaves the queue, so this second read is conclusive.
-                event = self.event(endpoint, &message.id)?;
+                event = self.event(endpoint, message, before.is_some())?;
             }
-            let Some(detail) = event else { continue };
+            let Some(mut detail) = event else { continue };
+            let duplicate = before.as_ref().is_some_and(|before| runs(before) == runs(&detail));
+            // Without an inbox a repeated id runs again, but a final outcome on record is never replaced.
+            if !duplicate
+                && before
+                    .as_ref()
+                    .is_some_and(|it| it.event.event_id == detail.event.event_id && it.event.outcome.is_final())
+                && let Some(run) = detail.history.iter().rfind(|entry| entry.started_at.is_some())
+            {
+                detail.event.outcome = run.outcome.unwrap_or(Outcome::Pending);
+                (detail.event.error, detail.event.reason) = (run.error.clone(), run.reason.clone());
+            }
             if detail.event.outcome == Outcome::Pending {
                 waiting.push(endpoint.endpoint.as_str());
             }
-            let duplicate = before.as_ref().is_some_and(|before| before.event.attempts == detail.event.attempts);
             results.push(EndpointResult { detail, duplicate });
         }
         Ok((results, waiting))
@@ -138,8 +157,36 @@ impl<'a> Waiter<'a> {
         Ok(page.next.is_some() || page.items.iter().any(|it| it.message.message_id.as_ref() == Some(&message.id)))
     }
 
-    fn event(&self, endpoint: &Endpoint, id: &MessageId) -> Result<Option<EventDetail>, Failure> {
-        match self.get(&format!("events/{}", encode(id.as_str())), &[("endpoint", endpoint.endpoint.to_string())]) {
+    /// The latest event with the message's id and session. If another message owns the id, that is `ID~SUFFIX`.
+    fn event(
+        &self,
+        endpoint: &Endpoint,
+        message: &Tracked,
+        may_be_taken: bool,
+    ) -> Result<Option<EventDetail>, Failure> {
+        let mut ids = message.envelope_id.iter().map(EventId::as_str).chain([message.id.as_str()]);
+        let Some(owner) = ids.find_map(|id| self.event_by_id(endpoint, id).transpose()).transpose()? else {
+            return Ok(None);
+        };
+        let is_same_session = owner.event.session == message.session;
+        if is_same_session && !may_be_taken {
+            return Ok(Some(owner));
+        }
+        let mut filter =
+            vec![("endpoint", endpoint.endpoint.to_string()), ("id", format!("{}~", owner.event.event_id))];
+        filter.extend(message.session.as_ref().map(|session| ("session", session.to_string())));
+        filter.extend(is_same_session.then(|| ("since", owner.event.updated_at.to_string())));
+        let mut page: Listing<Event> = self.get("events", &filter)?;
+        while page.items.is_empty()
+            && let Some(next) = page.next.take()
+        {
+            page = self.get("events", &[filter.clone(), vec![("after", next)]].concat())?;
+        }
+        page.items.first().map_or(Ok(Some(owner)), |event| self.event_by_id(endpoint, event.event_id.as_str()))
+    }
+
+    fn event_by_id(&self, endpoint: &Endpoint, id: &str) -> Result<Option<EventDetail>, Failure> {
+        match self.get(&format!("events/{}", encode(id)), &[("endpoint", endpoint.endpoint.to_string())]) {
             Err(failure) if failure.code.as_deref() == Some(NOT_FOUND) => Ok(None),
             result => result.map(Some),
         }
@@ -162,6 +209,10 @@ fn pause(time: Duration) {
     std::thread::sleep(time);
 }
 
+fn runs(detail: &EventDetail) -> (EventId, usize) {
+    (detail.event.event_id.clone(), detail.history.iter().filter(|entry| entry.started_at.is_some()).count())
+}
+
 fn exit_code(outcome: Outcome) -> Exit {
     match outcome {
         Outcome::Completed | Outcome::Skipped | Outcome::Handoff => Exit::Done,
@@ -172,7 +223,7 @@ fn exit_code(outcome: Outcome) -> Exit {
 
 fn not_received(id: &MessageId) -> Failure {
     Failure::failed(format!("{} was sent, but no endpoint of this host recorded it", output::id(id.as_str())))
-        .help("the entity has no reader, a filter excluded the message, or its envelope repeats an earlier id; see `sprag endpoints`")
+        .help("check the entity's readers and filters; if the endpoint sets id_from, pass that value as --id")
 }
 
 fn timed_out(id: &MessageId, endpoints: &[&str]) -> Failure {
