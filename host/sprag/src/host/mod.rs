@@ -279,6 +279,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     // The board is told once, and this is it.
     let _ = board.tells.set(lifecycle.clone());
     let telemetry = telemetry::start(&plan.config, &lifecycle, &counters, &board.changes, &engine, hooks.view())?;
+    telemetry.observe_transports(parts.transports());
     let worker = WorkerConfig {
         endpoints: endpoints.clone(),
         handlers: served_by.clone(),
