@@ -40,6 +40,13 @@ impl Default for MemoryStore {
     }
 }
 
+/// An independent copy of the contents.
+impl Clone for MemoryStore {
+    fn clone(&self) -> Self {
+        Self { tables: Mutex::new(self.tables.lock().clone()), now: self.now }
+    }
+}
+
 impl MemoryStore {
     /// Follows tokio's clock: see [`clock`].
     pub fn new() -> Self {

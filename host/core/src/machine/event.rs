@@ -13,7 +13,9 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
     let parked = arrival.origin == Origin::Parked;
     let recorded = known.answer.own_recorded || parked && known.answer.source_recorded;
     // What was handed off is being done somewhere: a copy of it must not start that again (P26).
-    if recorded || known.answer.is_final || known.lease == Lease::HandedOff {
+    let awaits_job = known.answer.outcome.as_ref().is_some_and(|stored| stored.outcome == Outcome::Handoff);
+    let handed_off = known.lease == Lease::HandedOff || awaits_job && rules.inbox && !rules.sessions;
+    if recorded || known.answer.is_final || handed_off {
         return Next::Commit(build::duplicate(rules, arrival, known));
     }
     if arrival.unsigned_control.is_some() && !known.state.is_blocked_by(&arrival.event_id) {

@@ -10,8 +10,6 @@ pub mod arrival;
 mod build;
 mod end;
 mod event;
-#[cfg(test)]
-mod explorer;
 mod lease;
 mod operator;
 mod ownership;

@@ -23,7 +23,7 @@ use crate::{
     race::{self, ActionSnapshot, Rivals},
 };
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Tables {
     pub(super) endpoints: BTreeMap<EndpointName, Endpoint>,
     pub(super) outbox: BTreeMap<i64, Row>,
@@ -34,7 +34,7 @@ pub(super) struct Tables {
     counter: i64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Endpoint {
     pub(super) inbox: BTreeMap<MessageId, Record>,
     pub(super) leases: BTreeMap<MessageId, Lease>,
@@ -45,14 +45,14 @@ pub(super) struct Endpoint {
     pub(super) history: BTreeMap<EventId, Vec<HistoryLine>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Record {
     pub(super) at: Timestamp,
     /// Tells apart what was recorded at the same moment.
     pub(super) number: i64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Lease {
     pub(super) owner: LeaseOwner,
     /// None: handed off.
@@ -61,7 +61,7 @@ pub(super) struct Lease {
     pub(super) number: i64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Event {
     /// `keep` and `guard` are at their defaults here.
     pub(super) outcome: OutcomeWrite,
@@ -77,7 +77,7 @@ impl Event {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Row {
     pub(super) endpoint: EndpointName,
     pub(super) entity: EntityName,

@@ -1,0 +1,187 @@
+//! A model of the worker's loop: every way in which one delivery, with the drain before it, can end.
+
+use std::{sync::Arc, time::Duration};
+
+use sprag_core::{
+    effect::{Commit, Effect},
+    ids::{Digest, SequenceNumber},
+    machine::{self, Arrival, Claim, Concluded, Ended, Known, Lease, Next},
+    message::{Delivery, LockToken, Message, Origin},
+    run::{End, Outgoing, StateRead, StateWrite, UnitOfWork},
+    session_state::SessionState,
+    time::Timestamp,
+};
+use sprag_store::{
+    Store as _,
+    lease::{Leased, Leases as _},
+};
+
+use crate::{
+    search::Search,
+    world::{Incident, LEDGER, NOW, World, endpoint, ready},
+};
+
+impl Search<'_> {
+    pub(crate) fn deliver(&mut self, mut world: World) {
+        world.broker.queue[0].deliveries += 1;
+        let state = world.broker.state.clone();
+        self.handle(world, &state, false, Origin::Main);
+    }
+
+    fn handle(&mut self, mut world: World, state: &SessionState, state_changed: bool, origin: Origin) {
+        assert!(world.schedule.len() < 4_000, "processing does not terminate{}", world.schedule);
+        let arrival = self.receive(&world, origin);
+        world.note(format_args!("receive {:?} {:.8} from {origin:?}", arrival.kind, arrival.event_id.as_str()));
+        world.ids.extend(arrival.message_id.clone());
+        let lease = self.take_lease(&mut world, &arrival);
+        let answer = world.check(arrival.message_id.as_ref(), arrival.stands_for.as_ref(), &arrival.event_id);
+        let action = world.actions.iter().find(|action| Some(action.id) == arrival.action).cloned();
+        let known = Known {
+            now: NOW,
+            state,
+            state_changed,
+            answer: &answer,
+            action: action.as_ref(),
+            claim: Claim::Handler,
+            host_ended: 0,
+            lease,
+            too_large: None,
+        };
+        match machine::decide(&self.rules, &arrival, &known) {
+            Next::Commit(commit) => self.commit(world, &arrival, &known, &commit),
+            Next::Drain => self.drain(world, state, state_changed),
+            Next::Run { attempt } => {
+                self.check_run(&world, &arrival, &answer);
+                for (world, end) in results(world) {
+                    self.conclude(world, &arrival, &known, end, attempt);
+                }
+            }
+            Next::PutBack => panic!("a message waits although its handler is loaded{}", world.schedule),
+        }
+    }
+
+    fn receive(&self, world: &World, origin: Origin) -> Arrival {
+        let (queued, parked_as) = match origin {
+            Origin::Main => (&world.broker.queue[0], None),
+            // A copy carries its position in a property.
+            Origin::Parked => (&world.broker.parked[0].1, world.atomic.then_some(world.broker.parked[0].0)),
+        };
+        let delivery = Delivery {
+            sequence: SequenceNumber(queued.sequence),
+            origin,
+            lock: LockToken(1),
+            delivery_count: queued.deliveries,
+            max_delivery_count: 100,
+            enqueued_at: Timestamp(1),
+            parked_as,
+            id_assigned: false,
+            message: Arc::new(Message::clone(&queued.message)),
+        };
+        Arrival::read(&"q".into(), &delivery, &self.rules.seal, &Default::default())
+    }
+
+    /// Leases expire at once, which is the worst case: the other host can always take one over.
+    fn take_lease(&self, world: &mut World, arrival: &Arrival) -> Lease {
+        if !self.scope.leases {
+            return Lease::Off;
+        }
+        let Some(id) = arrival.leased_as() else { return Lease::NotTaken };
+        let host = world.host();
+        match ready(world.store_mut().acquire(&endpoint(), id, &host, Duration::ZERO)) {
+            Leased::Acquired => Lease::Held(host),
+            Leased::HandedOff => Lease::HandedOff,
+            Leased::InProgress { .. } => panic!("an expired lease is still held{}", world.schedule),
+        }
+    }
+
+    fn drain(&mut self, world: World, state: &SessionState, state_changed: bool) {
+        if world.broker.parked.is_empty() {
+            self.handle(world, &machine::after_drain(state), true, Origin::Main);
+        } else {
+            self.handle(world, state, state_changed, Origin::Parked);
+        }
+    }
+
+    fn conclude(&mut self, mut world: World, arrival: &Arrival, known: &Known<'_>, end: End, attempt: u32) {
+        let succeeded = matches!(end, End::Done | End::Handoff { .. });
+        let ended = Ended {
+            end,
+            unit: if succeeded { unit_of_work(&world, arrival) } else { UnitOfWork::default() },
+            attempt,
+            handler: &"h".into(),
+            digest: Digest([0; 32]),
+            started_at: NOW,
+            took: Duration::ZERO,
+            random: 0.5,
+        };
+        match machine::conclude(&self.rules, arrival, known, ended) {
+            Concluded::Commit(commit) => {
+                if let Some(mut frozen) = world.with(Incident::FrozenHost) {
+                    // A transaction checks the lock itself.
+                    frozen.late = (!world.atomic).then(|| commit.clone());
+                    self.visit(frozen);
+                }
+                self.commit(world, arrival, known, &commit);
+            }
+            Concluded::PutBack { note, postpone, .. } => {
+                assert!(world.write(&note), "the store rejected a note{}", world.schedule);
+                match postpone {
+                    Some(commit) => self.commit(world, arrival, known, &commit),
+                    None => self.visit(world),
+                }
+            }
+        }
+    }
+
+    fn commit(&mut self, mut world: World, arrival: &Arrival, known: &Known<'_>, commit: &Commit) {
+        let (effects, origin) = (&commit.effects, arrival.origin);
+        for applied in (0..=effects.len()).filter(|count| !world.atomic || [0, effects.len()].contains(count)) {
+            if let Some(mut crashed) = world.with(Incident::Crash) {
+                crashed.note(format_args!("after {applied} of {} effects", effects.len()));
+                crashed.apply(&effects[..applied], origin);
+                self.visit(crashed);
+            }
+        }
+        assert!(world.apply(effects, origin), "the store rejected the lock holder's commit{}", world.schedule);
+        let settles = effects.iter().any(|effect| matches!(effect, Effect::Complete | Effect::DeadLetter { .. }));
+        if let Some(id) = arrival.message_id.as_ref().filter(|_| settles) {
+            ready(world.store_mut().decision_done(&endpoint(), id));
+        }
+        let (state, state_changed) = machine::after_commit(known, arrival, commit);
+        match origin {
+            Origin::Main => self.visit(world),
+            Origin::Parked if settles && state.block.is_none() => self.drain(world, &state, state_changed),
+            Origin::Parked => self.handle(world, &state, state_changed, Origin::Main),
+        }
+    }
+}
+
+fn results(mut world: World) -> Vec<(World, End)> {
+    world.note("run");
+    let ends = [
+        (Incident::Failure, End::failed("kind", "text")),
+        (Incident::Transient, End::transient("short")),
+        (Incident::Transient, End::Transient { text: "long".into(), retry_after: Some(Duration::from_secs(60)) }),
+        (
+            Incident::Handoff,
+            End::Handoff { reason: "job".into(), external_id: None, expected_by: Some(Timestamp(1_000)) },
+        ),
+        (Incident::DeadLetter, End::DeadLetter { reason: "reason".into(), text: "text".into() }),
+        (Incident::Discard, End::Discard { reason: "reason".into() }),
+    ];
+    let mut results: Vec<_> =
+        ends.into_iter().filter_map(|(incident, end)| Some((world.with(incident)?, end))).collect();
+    results.push((world, End::Done));
+    results
+}
+
+/// Appends the event to the ledger and publishes one message.
+fn unit_of_work(world: &World, arrival: &Arrival) -> UnitOfWork {
+    let (ledger, version) = world.ledger();
+    UnitOfWork {
+        reads: vec![StateRead::Key { key: LEDGER.into(), version }],
+        writes: vec![StateWrite { key: LEDGER.into(), value: Some((ledger + arrival.event_id.as_str()).into()) }],
+        outgoing: vec![Outgoing { entity: "out".into(), message: Message::default() }],
+        ..UnitOfWork::default()
+    }
+}

@@ -1,0 +1,71 @@
+//! Exhaustive exploration of the decision machine in small scopes.
+//!
+//! The machine and the store are the real ones; the broker and the worker's loop are models. Every run can end in each
+//! way that the scope allows, and a crash can follow any effect. A violation prints the shortest schedule that causes it.
+
+mod delivery;
+mod search;
+mod world;
+
+use search::Scope;
+use world::Incident::*;
+
+#[test]
+fn two_events_a_duplicate_a_failure_a_skip_and_a_crash() {
+    Scope::new("aab", &[Failure, Skip, Crash]).explore();
+}
+
+#[test]
+fn failures_of_both_events_and_two_crashes() {
+    Scope::new("ab", &[Failure, Failure, Skip, Crash, Crash]).explore();
+}
+
+#[test]
+fn a_handoff_a_failure_and_a_crash() {
+    Scope::new("aba", &[Handoff, Failure, SettleHandoff, Crash]).explore();
+}
+
+#[test]
+fn three_events_and_a_retry_that_fails_again() {
+    Scope::new("abc", &[Failure, Failure, Crash]).explore();
+}
+
+#[test]
+fn resubmission() {
+    Scope::new("ab", &[Failure, Failure, Resubmit, Crash]).explore();
+}
+
+#[test]
+fn session_skip() {
+    Scope::new("abc", &[Failure, SkipSession, Crash]).explore();
+}
+
+#[test]
+fn transient_results() {
+    Scope::new("ab", &[Failure, Transient, Skip, Crash]).explore();
+}
+
+#[test]
+fn dead_letters_and_discards() {
+    Scope::new("aba", &[Failure, DeadLetter, Discard, Crash]).explore();
+}
+
+#[test]
+fn without_sessions() {
+    Scope { sessions: false, ..Scope::new("aab", &[Failure, Handoff, Resubmit, Crash]) }.explore();
+}
+
+#[test]
+fn leases() {
+    Scope { leases: true, ..Scope::new("aab", &[Failure, Handoff, Crash]) }.explore();
+}
+
+#[test]
+fn a_commit_that_comes_after_its_session_was_lost() {
+    Scope::new("ab", &[Failure, Failure, Skip, FrozenHost]).explore();
+}
+
+#[test]
+fn a_commit_that_comes_after_its_lease_was_lost() {
+    Scope { leases: true, sessions: false, ..Scope::new("aa", &[Failure, Handoff, Skip, FrozenHost]) }.explore();
+}

@@ -1,0 +1,214 @@
+//! Breadth-first search over all schedules, and the invariants that it checks.
+
+use std::{
+    collections::{BTreeSet, HashSet, VecDeque},
+    time::Duration,
+};
+
+use sprag_core::{
+    action::{Action, ActionKind, ActionState},
+    effect::Effect,
+    ids::ActionId,
+    machine::{self, Answer, Arrival, Rules},
+    message::{Message, Origin, Value, property},
+    outcome::Outcome,
+    retry::{Jitter, RetryPolicy, Schedule, Strategy},
+    seal::Seal,
+};
+
+use crate::world::{Incident, NOW, World, endpoint};
+
+/// Far more than any scope reaches, so that an endless search fails before it exhausts memory.
+const MAX_WORLDS: usize = 200_000;
+
+pub(crate) struct Scope {
+    /// One letter per message, which is its id. First occurrences are in alphabetical order.
+    pub(crate) messages: &'static str,
+    pub(crate) incidents: &'static [Incident],
+    pub(crate) sessions: bool,
+    pub(crate) leases: bool,
+}
+
+impl Scope {
+    pub(crate) fn new(messages: &'static str, incidents: &'static [Incident]) -> Self {
+        Self { messages, incidents, sessions: true, leases: false }
+    }
+
+    pub(crate) fn explore(&self) {
+        for atomic in [true, false] {
+            let mut start = World::new(atomic, self.incidents);
+            for id in self.messages.chars() {
+                start.broker.enqueue(self.message(&id.to_string()));
+            }
+            let mut search = Search { scope: self, rules: self.rules(), seen: HashSet::new(), open: VecDeque::new() };
+            search.visit(start);
+            let mut used_whole_budget = false;
+            while let Some(world) = search.open.pop_front() {
+                used_whole_budget |= world.budget.is_empty();
+                search.expand(&world);
+            }
+            println!("atomic: {atomic}, {} worlds", search.seen.len());
+            assert!(used_whole_budget, "no schedule contains all incidents");
+        }
+    }
+
+    fn events(&self) -> BTreeSet<String> {
+        self.messages.chars().map(String::from).collect()
+    }
+
+    fn message(&self, id: &str) -> Message {
+        let mut message = Message {
+            message_id: Some(id.into()),
+            session_id: self.sessions.then(|| "s".into()),
+            ..Message::default()
+        };
+        message.set_property(property::EVENT_TYPE_ID, Value::string("T"));
+        message
+    }
+
+    fn rules(&self) -> Rules {
+        let base = Duration::from_millis(1);
+        let schedule = Schedule { strategy: Strategy::Fixed, base, max: None, attempts: 2, jitter: Jitter::None };
+        Rules {
+            endpoint: endpoint(),
+            sessions: self.sessions,
+            inbox: true,
+            retry: Some(RetryPolicy { schedule, on: vec![], rules: vec![] }),
+            backoff: Duration::from_secs(1),
+            max_deliveries: 10,
+            host_ended_limit: 3,
+            keep_bodies: false,
+            seal: Seal::new(b"k"),
+        }
+    }
+}
+
+pub(crate) struct Search<'a> {
+    pub(crate) scope: &'a Scope,
+    pub(crate) rules: Rules,
+    seen: HashSet<u64>,
+    open: VecDeque<World>,
+}
+
+impl Search<'_> {
+    pub(crate) fn visit(&mut self, world: World) {
+        self.check_effects(&world);
+        if self.seen.insert(world.fingerprint(self.scope.leases)) {
+            assert!(self.seen.len() < MAX_WORLDS, "the scope is too large{}", world.schedule);
+            self.open.push_back(world);
+        }
+    }
+
+    fn expand(&mut self, world: &World) {
+        // Without sessions, deliveries are processed in any order.
+        let deliverable = world.broker.queue.len().min(if self.scope.sessions { 1 } else { usize::MAX });
+        for index in 0..deliverable {
+            let mut next = world.clone();
+            next.broker.queue[..=index].rotate_right(1);
+            self.deliver(next);
+        }
+        if !world.broker.scheduled.is_empty() {
+            let mut next = world.clone();
+            next.note("a scheduled message is due");
+            next.broker.queue.push(next.broker.scheduled.remove(0));
+            self.visit(next);
+        }
+        if let Some(commit) = &world.late {
+            let mut next = world.clone();
+            next.note("the frozen host commits");
+            next.late = None;
+            let needs_no_lock = |effect: &&Effect| matches!(effect, Effect::Store(_) | Effect::Enqueue(_));
+            next.apply(&commit.effects[..commit.effects.iter().take_while(needs_no_lock).count()], Origin::Main);
+            self.visit(next);
+        }
+        let has_open_action = world.actions.iter().any(|action| action.state == ActionState::Open);
+        if !has_open_action {
+            self.operate(world);
+        }
+        if deliverable == 0 && world.broker.scheduled.is_empty() {
+            assert!(!has_open_action, "an action never ends{}", world.schedule);
+            self.finish(world);
+        }
+    }
+
+    /// The actions that the budget allows, at any moment.
+    fn operate(&mut self, world: &World) {
+        let choices: [(_, _, &[Outcome]); 5] = [
+            (Incident::Skip, ActionKind::Skip, &[Outcome::Failed, Outcome::Handoff, Outcome::Deferred]),
+            (Incident::SkipSession, ActionKind::SkipSession, &[Outcome::Failed, Outcome::Handoff]),
+            (Incident::Resubmit, ActionKind::Resubmit, &[Outcome::Failed]),
+            (Incident::SettleHandoff, ActionKind::HandoffComplete, &[Outcome::Handoff]),
+            (Incident::SettleHandoff, ActionKind::HandoffFail, &[Outcome::Handoff]),
+        ];
+        for event in self.scope.events() {
+            let Some(outcome) = world.outcome(&event) else { continue };
+            for (incident, kind, _) in choices.iter().filter(|(.., outcomes)| outcomes.contains(&outcome)) {
+                if let Some(next) = world.with(*incident) {
+                    self.act(next, *kind, &event);
+                }
+            }
+        }
+    }
+
+    /// The broker is idle: an operator skips what has failed, after which nothing may remain.
+    fn finish(&mut self, world: &World) {
+        let (events, schedule) = (self.scope.events(), &world.schedule);
+        let blocker = world.broker.state.block.as_ref().map(|block| block.event_id.to_string());
+        let has_failed = |event: &&String| matches!(world.outcome(event), Some(Outcome::Failed | Outcome::Handoff));
+        if let Some(event) = if self.scope.sessions { blocker.as_ref() } else { events.iter().find(has_failed) } {
+            assert!(world.actions.len() < 6, "skipping {event} has no effect{schedule}");
+            return self.act(world.clone(), ActionKind::Skip, event);
+        }
+        assert!(events.iter().all(|event| world.is_resolved(event)), "an event is lost{schedule}");
+        assert!(world.broker.parked.is_empty(), "a message stays parked{schedule}");
+        assert_eq!(world.broker.state.to_bytes(), None, "an idle session keeps state{schedule}");
+    }
+
+    fn act(&mut self, mut world: World, kind: ActionKind, event: &str) {
+        world.note(format_args!("request {kind:?} of {event}"));
+        let id = ActionId(world.actions.last().map_or(1, |last| last.id.0 + 1));
+        let event = Some(event).filter(|_| kind != ActionKind::SkipSession);
+        let mut control = self.scope.message(&format!("action-{id}"));
+        machine::set_kind(&mut control, kind.message_type());
+        control.set_property(property::ACTION_ID, Value::Long(id.0));
+        if let Some(event) = event {
+            control.set_property(property::EVENT_ID, Value::string(event));
+            control.set_property(property::INBOX_MESSAGE_ID, Value::string(event));
+        }
+        self.rules.seal.sign(&mut control);
+        world.actions.push(Action {
+            id,
+            kind,
+            endpoint: endpoint(),
+            event_id: event.map(Into::into),
+            session: control.session_id.clone(),
+            reason: Some("reason".into()),
+            by: "operator".into(),
+            at: NOW,
+            state: ActionState::Open,
+        });
+        world.broker.enqueue(control);
+        self.visit(world);
+    }
+
+    pub(crate) fn check_run(&self, world: &World, arrival: &Arrival, answer: &Answer) {
+        let (event, schedule) = (arrival.event_id.as_str(), &world.schedule);
+        assert!(!answer.own_recorded && !answer.source_recorded, "a recorded message runs{schedule}");
+        assert!(!answer.is_final, "a message with a final outcome runs{schedule}");
+        for earlier in self.scope.events().iter().filter(|other| self.scope.sessions && other.as_str() < event) {
+            assert!(world.is_resolved(earlier), "{event} overtakes {earlier}{schedule}");
+        }
+    }
+
+    fn check_effects(&self, world: &World) {
+        let ((ledger, _), schedule) = (world.ledger(), &world.schedule);
+        assert_eq!(world.published(), ledger.len() as u64, "a unit of work is applied in part{schedule}");
+        assert!(!self.scope.sessions || ledger.chars().is_sorted(), "effects are out of order: {ledger}{schedule}");
+        // A handoff commits its effects, and the handler runs again if the external job fails.
+        let repeats = ledger.len() - ledger.chars().collect::<BTreeSet<_>>().len();
+        assert!(repeats <= world.failed_handoffs, "effects are applied twice: {ledger}{schedule}");
+        for event in self.scope.events().iter().filter(|event| world.outcome(event) == Some(Outcome::Completed)) {
+            assert!(ledger.contains(event), "{event} completed without its effects{schedule}");
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! The state of the broker and the store between two steps, and what each effect does to it.
+
+use std::{
+    collections::BTreeSet,
+    hash::{DefaultHasher, Hash, Hasher},
+    rc::Rc,
+    time::Duration,
+};
+
+use futures_util::FutureExt as _;
+use sprag_core::{
+    action::{Action, ActionState},
+    effect::{Commit, Effect, StoreWrite},
+    ids::{EndpointName, EventId, LeaseOwner, MessageId},
+    message::{Message, Origin},
+    outcome::Outcome,
+    run::Version,
+    session_state::SessionState,
+    time::Timestamp,
+};
+use sprag_store::{Answer, Error, Question, Store as _, lease::Leases as _, memory::MemoryStore};
+
+pub(crate) const NOW: Timestamp = Timestamp(10);
+/// The state key to which each successful run appends its event's name.
+pub(crate) const LEDGER: &str = "ledger";
+
+/// Something that may happen at most as often as a scope lists it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Incident {
+    Failure,
+    Transient,
+    Handoff,
+    DeadLetter,
+    Discard,
+    Skip,
+    SkipSession,
+    Resubmit,
+    SettleHandoff,
+    Crash,
+    /// A host loses its locks after a run, and commits at any later time while a second host continues.
+    FrozenHost,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Queued {
+    pub(crate) sequence: i64,
+    pub(crate) message: Rc<Message>,
+    pub(crate) deliveries: u32,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Broker {
+    pub(crate) queue: Vec<Queued>,
+    pub(crate) scheduled: Vec<Queued>,
+    pub(crate) parked: Vec<(u32, Queued)>,
+    pub(crate) state: SessionState,
+    last_sequence: i64,
+}
+
+impl Broker {
+    fn number(&mut self, message: Message) -> Queued {
+        self.last_sequence += 1;
+        Queued { sequence: self.last_sequence, message: Rc::new(message), deliveries: 0 }
+    }
+
+    /// There is no duplicate detection: a message that is sent twice is delivered twice.
+    pub(crate) fn enqueue(&mut self, mut message: Message) {
+        let is_scheduled = message.scheduled_for.take().is_some();
+        let queued = self.number(message);
+        if is_scheduled { &mut self.scheduled } else { &mut self.queue }.push(queued);
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct World {
+    /// Commits are transactions and parking moves the message, as on the embedded engine.
+    pub(crate) atomic: bool,
+    pub(crate) broker: Broker,
+    store: Rc<MemoryStore>,
+    /// The message ids that the store may know.
+    pub(crate) ids: BTreeSet<MessageId>,
+    pub(crate) actions: Vec<Action>,
+    /// What the frozen host will commit.
+    pub(crate) late: Option<Commit>,
+    pub(crate) failed_handoffs: usize,
+    pub(crate) budget: Vec<Incident>,
+    pub(crate) schedule: String,
+}
+
+pub(crate) fn endpoint() -> EndpointName {
+    "e".into()
+}
+
+pub(crate) fn ready<T>(call: impl Future<Output = Result<T, Error>>) -> T {
+    call.now_or_never().expect("the memory store never waits").expect("the store accepts the call")
+}
+
+impl World {
+    pub(crate) fn new(atomic: bool, budget: &[Incident]) -> Self {
+        Self {
+            atomic,
+            broker: Broker::default(),
+            store: Rc::new(MemoryStore::with_clock(|| NOW)),
+            ids: BTreeSet::new(),
+            actions: vec![],
+            late: None,
+            failed_handoffs: 0,
+            budget: budget.to_vec(),
+            schedule: format!("\natomic: {atomic}"),
+        }
+    }
+
+    pub(crate) fn note(&mut self, step: impl std::fmt::Display) {
+        self.schedule += &format!("\n  {step}");
+    }
+
+    /// A copy in which the incident happens, if the budget allows it.
+    pub(crate) fn with(&self, incident: Incident) -> Option<Self> {
+        let index = self.budget.iter().position(|allowed| *allowed == incident)?;
+        let mut next = self.clone();
+        next.budget.remove(index);
+        next.note(format_args!("{incident:?}"));
+        Some(next)
+    }
+
+    pub(crate) fn store_mut(&mut self) -> &MemoryStore {
+        Rc::make_mut(&mut self.store)
+    }
+
+    /// The host that is processing messages.
+    pub(crate) fn host(&self) -> LeaseOwner {
+        if self.budget.contains(&Incident::FrozenHost) { "first" } else { "second" }.into()
+    }
+
+    pub(crate) fn check(
+        &self,
+        message_id: Option<&MessageId>,
+        source_id: Option<&MessageId>,
+        event_id: &EventId,
+    ) -> Answer {
+        ready(self.store.check(Question {
+            endpoint: &endpoint(),
+            message_id,
+            source_id,
+            event_id,
+            inbox: true,
+            outcome: true,
+        }))
+    }
+
+    pub(crate) fn outcome(&self, event: &str) -> Option<Outcome> {
+        self.check(None, None, &event.into()).outcome.map(|stored| stored.outcome)
+    }
+
+    pub(crate) fn is_resolved(&self, event: &str) -> bool {
+        self.outcome(event).is_some_and(Outcome::is_final)
+    }
+
+    pub(crate) fn ledger(&self) -> (String, Version) {
+        let stored = ready(self.store.state_get(&endpoint(), LEDGER));
+        stored.map(|stored| (String::from_utf8_lossy(&stored.value).into_owned(), stored.version)).unwrap_or_default()
+    }
+
+    pub(crate) fn published(&self) -> u64 {
+        ready(self.store.outbox_size()).iter().map(|(_, size)| size.waiting).sum()
+    }
+
+    /// Covers what can influence a later step, and so leaves out the history and the store's row numbers.
+    pub(crate) fn fingerprint(&self, leases: bool) -> u64 {
+        let answers = self.ids.iter().map(|id| (id, self.check(Some(id), None, &id.as_str().into())));
+        let answers: Vec<_> = answers.filter(|(_, answer)| *answer != Answer::default()).collect();
+        let lease = |id| {
+            let probe = MemoryStore::clone(&self.store);
+            let owners =
+                ["first", "second"].map(|host| ready(probe.renew(&endpoint(), id, &host.into(), Duration::ZERO)));
+            (owners, ready(probe.acquire(&endpoint(), id, &self.host(), Duration::ZERO)))
+        };
+        let leases: Vec<_> = self.ids.iter().filter(|_| leases).map(lease).collect();
+        let state = (
+            &self.broker,
+            answers,
+            leases,
+            self.ledger().0,
+            &self.actions,
+            &self.late,
+            &self.budget,
+            self.failed_handoffs,
+        );
+        let mut hasher = DefaultHasher::new();
+        format!("{state:?}").hash(&mut hasher);
+        hasher.finish()
+    }
+
+    /// Returns whether a committer would continue with the next effect.
+    pub(crate) fn write(&mut self, write: &StoreWrite) -> bool {
+        let outcome = |world: &Self| world.outcome(write.outcome.as_ref()?.event_id.as_str());
+        let before = outcome(self);
+        match self.store_mut().write(&endpoint(), write.clone()).now_or_never().expect("the memory store never waits") {
+            Ok(_) => {}
+            Err(Error::StateConflict | Error::LeaseLost) => return false,
+            Err(error) => panic!("{error}{}", self.schedule),
+        }
+        self.failed_handoffs += usize::from((before, outcome(self)) == (Some(Outcome::Handoff), Some(Outcome::Failed)));
+        if let Some(action) =
+            self.actions.iter_mut().find(|it| write.action.as_ref().is_some_and(|end| end.id == it.id))
+        {
+            action.state = ActionState::Applied { text: String::new(), at: NOW };
+        }
+        write.decision.as_ref().is_none_or(|own| {
+            self.check(Some(&own.message_id), None, &"".into()).decision.is_none_or(|first| first == *own)
+        })
+    }
+
+    /// Applies effects for the first message of `origin`. Returns false if the store rejected one.
+    pub(crate) fn apply(&mut self, effects: &[Effect], origin: Origin) -> bool {
+        for effect in effects {
+            let broker = &mut self.broker;
+            match effect {
+                Effect::Store(write) => {
+                    if !self.write(write) {
+                        return false;
+                    }
+                }
+                Effect::Enqueue(message) => broker.enqueue((**message).clone()),
+                // Cancellation is best effort on a remote broker.
+                Effect::CancelScheduled(id) => {
+                    broker.scheduled.retain(|queued| !self.atomic || queued.message.message_id.as_ref() != Some(id));
+                }
+                Effect::SetState(state) => {
+                    broker.state = SessionState::from_bytes(state.to_bytes().as_deref()).expect("it was just encoded");
+                }
+                Effect::Park { .. } if origin == Origin::Parked => {}
+                Effect::Park { sequence, copy } => {
+                    let parked = if self.atomic { broker.queue[0].clone() } else { broker.number((**copy).clone()) };
+                    broker.parked.push((*sequence, Queued { deliveries: 0, ..parked }));
+                }
+                Effect::Complete | Effect::DeadLetter { .. } => match origin {
+                    Origin::Main => drop(broker.queue.remove(0)),
+                    Origin::Parked => drop(broker.parked.remove(0)),
+                },
+            }
+        }
+        true
+    }
+}
