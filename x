@@ -21,7 +21,7 @@ usage() {
       --keep                  keep the data of the previous run
 ./x test [PART...]            Run all checks, or only the named parts:
       rust                    unit, integration and process tests
-      guests                  tests of the Rust handler SDK and the shop sample
+      guests                  tests of the handler SDKs, the templates and the shop sample
       azure                   the Azure Service Bus SDKs against the embedded broker
       api                     the HTTP API under a fuzzer
       browser                 the web console in Chromium
@@ -255,6 +255,7 @@ test_guests() {
   local cargo_test=(cargo test --release --quiet --target-dir "$SPRAG_GUEST_TARGET")
   "${cargo_test[@]}" --manifest-path guests/rust/Cargo.toml --all-features
   "${cargo_test[@]}" --manifest-path "$shop/src/orders/Cargo.toml"
+  guests/testing/run "$sprag"
 }
 
 # test_azure [SECONDS [SUITE...]]: each SDK runs for SECONDS while the broker is killed and connections are cut.
@@ -355,11 +356,14 @@ run_bench() {
   step 'Install compilers' install_compilers
   build_all --release
   # The first benchmark creates the JSON file and the others add to it.
-  local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' bench=(cargo bench --workspace --bench)
+  local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate'
+  local bench=(cargo bench --workspace --bench)
   [[ ! $part =~ ^(|inbox-cost|$inbox)$ ]] || step 'Install PostgreSQL' install_postgresql
-  [[ $part =~ ^($amqp|$inbox)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
+  [[ ! $part =~ ^(|restate)$ ]] || have wrk || apt wrk || die "wrk is missing: install wrk"
+  [[ $part =~ ^($amqp|$inbox|$languages)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
   [[ ! $part =~ ^(|$amqp)$ ]] || step 'Benchmark: AMQP broker' "${bench[@]}" amqp -- "${options[@]}"
   [[ ! $part =~ ^(|$inbox)$ ]] || step 'Benchmark: PostgreSQL inbox' "${bench[@]}" inbox -- "${options[@]}"
+  [[ ! $part =~ ^(|$languages)$ ]] || step 'Benchmark: languages' tests/benches/languages/run "$sprag" "${options[@]}"
   [ -n "$part" ] || step 'Benchmark: handler call against plain Wasmtime' "${bench[@]}" run
 }
 
