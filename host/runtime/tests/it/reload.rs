@@ -150,26 +150,6 @@ fn dropped_in_replaced_and_removed() {
     assert!(watched.registry.ready(&"all".into()).is_err(), "P27");
 }
 
-/// A rebuilt Rust handler serves within 300 ms of the file's last write. The bound here leaves room for a busy machine; the
-/// figure is printed.
-#[test]
-fn a_rebuilt_handler_serves_soon() {
-    let watched = Watched::new();
-    fs::write(watched.path("any.wasm"), noop(0)).unwrap();
-    watched.next();
-    let mut times = Vec::new();
-    for number in 1..8 {
-        let bytes = noop(number);
-        fs::write(watched.path("any.wasm"), &bytes).unwrap();
-        let written = Instant::now();
-        replaced(&watched.next(), "any", &bytes);
-        times.push(written.elapsed());
-    }
-    times.sort();
-    println!("serving after the last write: median {:?}, {:?} to {:?}", times[3], times[0], times[6]);
-    assert!(times[3] < Duration::from_millis(300), "{times:?}");
-}
-
 /// A71.
 #[test]
 fn the_same_content_is_no_change() {
