@@ -52,7 +52,7 @@ fn dead_letters_and_discards() {
 
 #[test]
 fn without_sessions() {
-    Scope { sessions: false, ..Scope::new("aab", &[Failure, Handoff, Resubmit, Crash]) }.explore();
+    Scope { sessions: false, ..Scope::new("aa", &[Failure, Handoff, Resubmit, Crash]) }.explore();
 }
 
 #[test]

@@ -194,7 +194,8 @@ impl Search<'_> {
     pub(crate) fn check_run(&self, world: &World, arrival: &Arrival, answer: &Answer) {
         let (event, schedule) = (arrival.event_id.as_str(), &world.schedule);
         assert!(!answer.own_recorded && !answer.source_recorded, "a recorded message runs{schedule}");
-        assert!(!answer.is_final, "a message with a final outcome runs{schedule}");
+        let revives_dead_letter = arrival.action.is_some() && world.outcome(event) == Some(Outcome::DeadLettered);
+        assert!(!answer.is_final || revives_dead_letter, "a message with a final outcome runs{schedule}");
         for earlier in self.scope.events().iter().filter(|other| self.scope.sessions && other.as_str() < event) {
             assert!(world.is_resolved(earlier), "{event} overtakes {earlier}{schedule}");
         }

@@ -200,7 +200,9 @@ impl World {
             Err(Error::StateConflict | Error::LeaseLost) => return false,
             Err(error) => panic!("{error}{}", self.schedule),
         }
-        self.failed_handoffs += usize::from((before, outcome(self)) == (Some(Outcome::Handoff), Some(Outcome::Failed)));
+        self.failed_handoffs += usize::from(
+            before == Some(Outcome::Handoff) && matches!(outcome(self), Some(Outcome::Failed | Outcome::DeadLettered)),
+        );
         if let Some(action) =
             self.actions.iter_mut().find(|it| write.action.as_ref().is_some_and(|end| end.id == it.id))
         {
