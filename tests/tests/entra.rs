@@ -192,12 +192,13 @@ fn service_bus_links_are_authorised_with_the_token() {
     let namespace = format!("sb://{}/", addresses["amqp"].as_str().unwrap());
     let port = addresses["administration"].as_str().unwrap().rsplit(':').next().unwrap();
     let client = r#"
-        host = { console = "127.0.0.1:0" }
+        host = { console = "127.0.0.1:0", control_key = "file:key" }
         servicebus.a = { connection = "file:connection", credential = "managed-identity", administration_port = PORT }
         endpoint = [{ name = "work", source = { queue = "work", transport = "a" }, single_host = true }]
     "#;
     let client = Place::new(&client.replace("PORT", port), &[("test-noop", "noop")]);
     fs::write(client.path().join("connection"), format!("Endpoint={namespace};UseDevelopmentEmulator=true")).unwrap();
+    fs::write(client.path().join("key"), "the key that signs control messages").unwrap();
     // Tokens are opaque to the client, so the fake issues the only kind that this broker can verify.
     let token = runtime.block_on(Credential::Key { name: "k".into(), key: TOKEN.into() }.token(&namespace)).unwrap();
     FakeIdentity::start(&runtime, Some(&token.text)).process(&client, "https://servicebus.azure.net");
