@@ -178,32 +178,31 @@ fn a_message_that_the_broker_dead_letters_is_reported() {
     assert_eq!(system.response(&id, "ErrorResponse").get("DeadLetterReason"), "MaxDeliveryCountExceeded");
 }
 
-/// Each would be rejected by Service Bus, with the error that `publish` returns for it.
-fn invalid_publishes(entity: &str) -> (Vec<Json>, Json) {
-    let cases = [
-        ("message_id", json!("m".repeat(129)), "invalid"),
-        ("properties", json!([{ "name": "hash", "type": "bytes", "value": "00ff" }]), "invalid"),
-        ("properties", json!([text("note", &"x".repeat(33_000))]), "too-much"),
-        ("properties", json!(["a", "b", "c"].map(|name| text(name, &"x".repeat(22_000)))), "too-much"),
-    ];
-    let steps = cases
-        .iter()
-        .map(|(key, value, _)| json!({ "op": "publish", "entity": entity, "event_type": "Note", *key: value }));
-    (steps.collect(), cases.iter().map(|(.., error)| json!({ "error": error })).collect())
+fn publish(entity: &str, member: &str, value: Json) -> Json {
+    json!({ "op": "publish", "entity": entity, "event_type": "Note", member: value })
+}
+
+/// Publishes an overlong id and a bytes property, then a report of both results.
+fn invalid_publishes(entity: &str) -> Json {
+    let bytes = json!([{ "name": "hash", "type": "bytes", "value": "00ff" }]);
+    let steps = [publish(entity, "message_id", json!("m".repeat(129))), publish(entity, "properties", bytes)];
+    json!({ "steps": steps, "report": entity })
 }
 
 #[test]
 fn service_bus_limits_are_checked_at_publish() {
-    let system = System::new("publish_format = 'nimbus'");
+    let system = System::new("");
     let _host = system.place.run();
-    let (steps, errors) = invalid_publishes("shop");
-    system.exchange("shop", event("a", &json!({ "steps": steps, "report": "billing" })), "ResolutionResponse");
-    assert_eq!(system.receive("crm/crm").payload()["results"], errors);
+    system.exchange("shop", event("a", &invalid_publishes("billing")), "ResolutionResponse");
+    assert_eq!(system.receive("crm/crm").payload()["results"], json!([{ "error": "invalid" }, { "error": "invalid" }]));
+    let oversized = json!({ "steps": [publish("billing", "properties", json!([text("note", &"x".repeat(33_000))]))] });
+    let failure = system.exchange("shop", event("b", &oversized), "ErrorResponse");
+    assert_eq!(failure.content()["ErrorContent"]["ErrorType"], "output-limit");
 }
 
 #[test]
 fn embedded_endpoints_have_these_limits_only_with_emulate() {
-    for (emulate, expected) in [("emulate = 'standard'", 1), ("", 5)] {
+    for (emulate, expected) in [("emulate = 'standard'", 1), ("", 3)] {
         let config = format!(
             "host = {{ console = '127.0.0.1:0' }}\nqueue = [{{ name = 'in' }}, {{ name = 'out' }}]\n\
              endpoint = [{{ name = 'in', source = {{ queue = 'in' }} }}]\n\
@@ -211,7 +210,7 @@ fn embedded_endpoints_have_these_limits_only_with_emulate() {
         );
         let place = Place::new(&config, &[("conformance-rust", "echo")]);
         let host = place.run();
-        let body = json!({ "steps": invalid_publishes("out").0, "report": "out" });
+        let body = invalid_publishes("out");
         host.send("in", &[json!({ "id": "a", "type": "Conformance", "body": body })]);
         host.outcome("a", "completed");
         let sent = place.sprag(&["peek", "out", "--json"]).done().json();

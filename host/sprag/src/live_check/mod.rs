@@ -54,8 +54,9 @@ async fn check_endpoints(config: &Config, print: bool) -> io::Result<Vec<StepRes
         let names: Vec<_> = group.iter().map(|endpoint| endpoint.name.as_str()).collect();
         let mut report = Report { subject: format!("endpoint {}", names.join(", ")), print, results: &mut results };
         if interrupts.has_any() {
+            report.print(&format!("{}: not checked", output::safe(&report.subject)));
             report.add("error", "setup", "interrupted");
-            break;
+            continue;
         }
         let mut sandbox = Sandbox::new(config, group[0])?;
         let name = sandbox.endpoint().name.clone();
