@@ -33,7 +33,7 @@ fn the_test_hosts_behave_as_the_runtime_does() {
     for (program, arguments) in [
         ("node", "--import ./javascript/sprag/testing/register.js testing/replay.test.mjs"),
         ("python3", "-B testing/test_replay.py"),
-        ("cargo", "test --release --quiet --lib --manifest-path conformance/rust/Cargo.toml"),
+        ("cargo", "test -rq --lib --config testing/unoptimized.toml --manifest-path conformance/rust/Cargo.toml"),
     ] {
         let mut command = Command::new(program);
         command.args(arguments.split(' ')).current_dir(&guests).env("CASES", file.path());
