@@ -16,7 +16,7 @@ use fe2o3_amqp::{
 use fe2o3_amqp_types::{
     definitions::{Error as AmqpError, ErrorCondition, Fields, ReceiverSettleMode, SenderSettleMode},
     messaging::{Body, Message, Modified, Rejected, Source, message::__private::Serializable},
-    primitives::{LazyValue, OrderedMap, Symbol, Value},
+    primitives::{OrderedMap, Symbol, Value},
 };
 use parking_lot::Mutex;
 use sprag_core::ids::SessionId;
@@ -31,7 +31,7 @@ use crate::{
     connection::{Client, Connection, Room},
     ear::Heard,
     fault::{Fault, condition},
-    message::Received,
+    message::{RawValue, Received},
 };
 
 /// Ends the name of every link that requests a session.
@@ -348,7 +348,7 @@ async fn run(
                     });
                 }
             },
-            delivery = receiver.recv::<Body<LazyValue>>() => match delivery {
+            delivery = receiver.recv::<Body<RawValue>>() => match delivery {
                 Ok(delivery) => {
                     let (tag, (info, message)) = (delivery.delivery_tag().to_vec(), delivery.into_parts());
                     match arrival(&tag, info.clone(), message) {
@@ -437,7 +437,7 @@ async fn dispose(receiver: &Receiver, info: DeliveryInfo, settlement: Settlement
 }
 
 /// The library's message, in our own reader's hands: what it decoded is encoded again, which loses nothing.
-fn arrival(tag: &[u8], info: DeliveryInfo, mut message: Message<Body<LazyValue>>) -> Result<Arrival, String> {
+fn arrival(tag: &[u8], info: DeliveryInfo, mut message: Message<Body<RawValue>>) -> Result<Arrival, String> {
     let at = Instant::now();
     let unwritten = |error: serde_amqp::Error| error.to_string();
     let footer = message.footer.take();

@@ -32,6 +32,7 @@ use tracing::debug;
 use crate::{
     connection::Connection,
     fault::{Fault, condition},
+    message::RawValue,
     token::Token,
 };
 
@@ -219,12 +220,12 @@ async fn read(mut receiver: Receiver, waiting: Arc<Waiting>, closed: impl Future
         let delivery = tokio::select! {
             // Whoever asked has gone, or the other half of the pair.
             () = &mut closed => break Fault::Gone("requests cannot be sent any more".to_owned()),
-            delivery = receiver.recv::<Body<LazyValue>>() => delivery,
+            delivery = receiver.recv::<Body<RawValue>>() => delivery,
         };
         let delivery = match delivery {
             Ok(delivery) => delivery,
             Err(fe2o3_amqp::link::RecvError::MessageDecode(error)) => {
-                debug!(%error, "an answer cannot be read");
+                tracing::warn!(%error, "cannot decode a response from Service Bus; its request will time out");
                 continue;
             }
             Err(error) => break error.into(),
@@ -247,7 +248,7 @@ async fn read(mut receiver: Receiver, waiting: Arc<Waiting>, closed: impl Future
     *waiting.by_id.lock() = None;
 }
 
-fn answered(waiting: &Waiting, message: Message<Body<LazyValue>>) {
+fn answered(waiting: &Waiting, message: Message<Body<RawValue>>) {
     let id = match message.properties.as_ref().and_then(|properties| properties.correlation_id.as_ref()) {
         Some(MessageId::String(id)) => id.clone(),
         other => return debug!(?other, "an answer to nobody"),
@@ -262,7 +263,7 @@ fn answered(waiting: &Waiting, message: Message<Body<LazyValue>>) {
     }
 }
 
-fn read_answer(message: Message<Body<LazyValue>>) -> Result<Answer, String> {
+fn read_answer(message: Message<Body<RawValue>>) -> Result<Answer, String> {
     let properties = message.application_properties.unwrap_or_default().0;
     let find = |names: [&str; 2]| names.iter().find_map(|name| properties.get(*name));
     let text = |value: &SimpleValue| match value {
@@ -276,7 +277,7 @@ fn read_answer(message: Message<Body<LazyValue>>) -> Result<Answer, String> {
         other => return Err(format!("its status is {other:?}")),
     };
     let body = match message.body {
-        Body::Value(AmqpValue(value)) => {
+        Body::Value(AmqpValue(RawValue(value))) => {
             let bytes: Bytes = value.into_bytes();
             match Reader::new(&bytes).value().map_err(|error| error.to_string())? {
                 Value::Map(map) => map,

@@ -130,6 +130,24 @@ async fn a_single_message_may_exceed_the_batch_limit() {
 }
 
 #[tokio::test]
+async fn bodies_and_responses_may_span_several_frames() {
+    let (_namespace, client) = start().await;
+    let (orders, text) = ("orders".into(), "x".repeat(200_000));
+    let session = client.accept(&orders, &"s".into(), EVENTUALLY).await.unwrap();
+    let value = Value::string(text.as_str());
+    for body in [Body::Data(text.clone().into()), Body::Value(value.clone()), Body::Lists(vec![vec![value]])] {
+        let sent = Message { body, ..message(Some("s"), "1") };
+        client.send(&orders, vec![sent.clone()]).await.unwrap();
+        assert!(client.peek(&orders, Part::Active, None, START, 1).await.unwrap()[0].message == sent);
+        let delivery = session.receive(EVENTUALLY).await.unwrap().unwrap();
+        assert!(*delivery.message == sent);
+        session.settle(delivery.lock, Settlement::Complete).await.unwrap();
+    }
+    session.set_state(Some(text.clone().into())).await.unwrap();
+    assert!(session.state().await.unwrap() == Some(text.into()));
+}
+
+#[tokio::test]
 async fn counts_are_cached_and_capped_only_without_the_administration_api() {
     let (namespace, client) = start().await;
     let (meter, orders) = (namespace.broker.engine.meter(), "orders".into());

@@ -4,11 +4,13 @@
 //! broker's gateway does it; what is here is what only a client says and hears.
 
 pub(crate) mod alias;
+mod raw;
 mod received;
 #[cfg(test)]
 mod tests;
 mod write;
 
+pub(crate) use raw::RawValue;
 pub(crate) use received::{Received, State};
 pub(crate) use sprag_messages::{Unreadable, annotations, read};
 pub(crate) use write::{encode, is_simple};
