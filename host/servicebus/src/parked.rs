@@ -52,7 +52,6 @@ struct Held {
     /// Copies that arrived before one with a lower parking number.
     early: BTreeMap<Position, Arrival>,
     peek_from: SequenceNumber,
-    peeked_all: bool,
 }
 
 /// The parking number, then the sequence number. A copy without a parking number comes last.
@@ -70,13 +69,14 @@ impl Held {
 
     /// Peeks until a page of copies is known, so the cost of starting a drain does not depend on its length.
     async fn look_ahead(&mut self) -> Result<(), Fault> {
-        self.peeked_all &= !self.upcoming.is_empty();
-        while !self.peeked_all && self.upcoming.len() < PAGE {
+        while self.upcoming.len() < PAGE {
             let from = self.peek_from;
             for received in self.management.peek(self.link.session(), from, PAGE).await? {
                 self.track(&received);
             }
-            self.peeked_all = self.peek_from == from;
+            if self.peek_from == from {
+                break;
+            }
         }
         Ok(())
     }
@@ -159,7 +159,6 @@ impl ParkedSide {
                     upcoming: BTreeSet::new(),
                     early: BTreeMap::new(),
                     peek_from: SequenceNumber(0),
-                    peeked_all: false,
                 })
             }
         };

@@ -162,7 +162,7 @@ async fn one_unsettled_delivery_starves_nobody() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parked_messages_are_looked_at_once() {
     const MANY: u32 = 250;
-    let (_broker, _dir, transport) = bench().await;
+    let (broker, _dir, transport) = bench().await;
     send(&transport, "orders", vec![message(Some("s"), "m")]).await;
     let session = next_session(&transport).await;
     let delivery = session.receive(EVENTUALLY).await.expect("receiving works").expect("a message comes");
@@ -171,7 +171,8 @@ async fn parked_messages_are_looked_at_once() {
     let copies = shuffled.map(|number| Message { session_id: Some("s".into()), ..parked_copy(&delivery, *number) });
     send(&transport, "orders.deferred", copies.collect()).await;
     session.settle(delivery.lock, Settlement::Complete).await.expect("it is completed");
-    let before = transport.counts().await.requests;
+    let peeked = || broker.engine.meter().messages(sprag_broker::Operation::Peek);
+    let before = peeked();
     for number in 0..MANY {
         let Parked::Copy(copy) = session.receive_parked().await.expect("the look works") else {
             panic!("{number} is parked")
@@ -180,8 +181,7 @@ async fn parked_messages_are_looked_at_once() {
         session.settle(copy.lock, Settlement::Complete).await.expect("it is completed");
     }
     assert!(matches!(session.receive_parked().await, Ok(Parked::Empty { .. })));
-    // Three pages, their end, and a last peek before the empty receive.
-    assert_eq!(transport.counts().await.requests - before, 5);
+    assert_eq!(peeked() - before, u64::from(MANY));
 }
 
 async fn complete_all(transport: &ServiceBus, entity: &str, all: &[Delivery]) -> Vec<Result<(), Error>> {

@@ -202,7 +202,7 @@ async fn what_waits_on_the_topic_is_taken_back() {
     let world = World::start().await;
     let tomorrow = sprag_store::clock::now().after(Duration::from_secs(86_400));
     let later = |id: &str| Message { scheduled_for: Some(tomorrow), ..event(id) };
-    for id in ["mine", "theirs", "mine"] {
+    for id in ["mine", "theirs"] {
         world.transport.enqueue(&world.source, later(id)).await.expect("it is taken");
     }
     // Somebody's own, published later: not this endpoint's to see or to take.

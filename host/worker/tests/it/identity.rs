@@ -37,7 +37,8 @@ async fn one_id_is_one_message_whatever_it_looks_like(bench: Bench) {
 /// A19: a missing, blank or overlong id tells nothing apart: all of them run, and each is counted.
 async fn unusable_ids_are_never_duplicates(bench: Bench) {
     let world = World::start(bench, Setup::default(), |_, _| End::Done).await;
-    let long = "x".repeat(513);
+    // Service Bus rejects an id that is too long for the inbox, so it gets a second blank one.
+    let long = if bench == Bench::ServiceBus { " ".repeat(128) } else { "x".repeat(513) };
     let ids = [None, Some("   "), Some(long.as_str())];
     for id in ids {
         world.send(vec![with_id(id); 2]).await;

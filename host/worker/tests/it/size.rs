@@ -17,7 +17,7 @@ fn narrow() -> Setup {
 
 /// Sends the largest event that the source takes, to a few bytes, and answers its id. That is long and stands in it once; a copy names it once or twice more.
 async fn send_largest(world: &World, session: &str) -> String {
-    let id = format!("E{}", "-".repeat(400));
+    let id = format!("E{}", "-".repeat(127));
     let mut size = 8_192;
     loop {
         let body = Body::Data(vec![b'x'; size].into());

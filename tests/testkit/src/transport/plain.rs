@@ -27,7 +27,7 @@ pub async fn two_receivers_never_get_the_same_message(bench: &Bench) {
                 let mut mine = Vec::new();
                 loop {
                     let got = transport.receive(&entity("plain"), 7, SOON).await.expect("receiving works");
-                    if got.is_empty() {
+                    if got.is_empty() && transport.describe(&entity("plain")).await.expect("it exists").active == 0 {
                         return mine;
                     }
                     for delivery in got {
