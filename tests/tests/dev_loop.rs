@@ -26,7 +26,7 @@ inbox = { mode = "record" }
 const GRANTS: &str = r#"
 [handler.guest]
 grant = ["state", "http:127.0.0.1"]
-config = { key = "value" }
+config = { key = "hunter2" }
 "#;
 const GUEST: [(&str, &str); 1] = [("conformance-rust", "guest")];
 
@@ -146,6 +146,26 @@ fn configuration_changes_are_applied_or_reported() {
 }
 
 #[test]
+fn failed_restarts_lose_nothing() {
+    let valid = format!("{WORK}store = 'memory'\n{GRANTS}[[queue]]\nname = 'hold'\n");
+    let place = Place::new(&valid, &GUEST);
+    let file = place.path().join("sprag.toml");
+    let host = start(&place, "sprag dev");
+    paste(&place, &format!("{} --id kept; sprag send hold --id held --body x", suggested_send(&host)), 0);
+    save(&host, &file, &format!("{valid}# a comment"), "unchanged");
+
+    // With an empty signing key, neither the new configuration nor the previous one starts.
+    let key = place.path().join(".sprag/control.key");
+    fs::write(&key, "").unwrap();
+    save(&host, &file, &format!("{valid}forward_to = 'void'\n[[topic]]\nname = 'void'"), "not serving");
+    fs::remove_file(key).unwrap();
+    save(&host, &file, &valid, "ready in");
+    assert!(paste(&place, "sprag peek hold", 0).stdout.contains("held"));
+    paste(&place, "sprag send void --body x", 1);
+    paste(&place, "sprag events show kept", 0);
+}
+
+#[test]
 fn send_waits_for_every_subscriber_that_gets_the_message() {
     let topic = r#"
         [[queue]]
@@ -211,7 +231,7 @@ fn a_failed_attempt_keeps_its_masked_log() {
         fs::write(place.path().join("url.txt"), database.url()).unwrap();
         let mut host = start(&place, "sprag run");
         host.ready();
-        let steps = ["4111222", "charging 4111222\0\u{1b}[2J"]
+        let steps = ["4111222", "hunter2 charging 4111222\0\u{1b}[2J"]
             .map(|text| json!({ "op": "log", "level": "debug", "text": text }));
         let send = |id: &str, end: Value, code| {
             let body = json!({ "steps": steps, "end": end });
@@ -226,7 +246,7 @@ fn a_failed_attempt_keeps_its_masked_log() {
             send("trap", json!({ "as": "exception", "text": "declined" }), 1),
             paste(&place, "sprag events show trap", 0),
         ] {
-            assert!(output.stdout.contains("\n  DEBUG charging ***\u{fffd}\u{fffd}[2J\n"), "{output:?}");
+            assert!(output.stdout.contains("\n  DEBUG *** charging ***\u{fffd}\u{fffd}[2J\n"), "{output:?}");
         }
         let attempt = |event: Value| event["history"][0].clone();
         let log = attempt(host.get("/api/events/trap"))["log"].to_string();

@@ -374,7 +374,7 @@ impl Handler {
         let unit = match &end {
             End::Done | End::Handoff { .. } => work.into_unit(),
             End::Discard { .. } => UnitOfWork::default(),
-            _ => UnitOfWork { log_tail: state.sink.take_tail(), ..UnitOfWork::default() },
+            _ => UnitOfWork { log_tail: state.sink.take_tail(&self.shared.config), ..UnitOfWork::default() },
         };
         RunOutput { end, unit, took: started.elapsed(), store_failed, log_dropped }
     }

@@ -15,7 +15,7 @@ use wasmtime_wasi::{
 };
 
 use self::tail::LogTail;
-use crate::input::RunInput;
+use crate::{config::HandlerConfig, input::RunInput};
 
 /// Bytes kept of what was said last on the way to a trap.
 const LAST_WORDS: usize = 4_096;
@@ -137,9 +137,14 @@ impl Sink {
         self.lines.lock().tail.push("ERROR ", backtrace);
     }
 
-    /// The last lines of the run that has just ended. None if it logged nothing.
-    pub(crate) fn take_tail(&self) -> Option<String> {
-        std::mem::take(&mut self.lines.lock().tail).finish()
+    /// The last lines of the run that has just ended. None if it logged nothing, or its log is turned off.
+    pub(crate) fn take_tail(&self, config: &HandlerConfig) -> Option<String> {
+        let tail = std::mem::take(&mut self.lines.lock().tail).finish().filter(|_| config.limits.log > 0)?;
+        // Any setting may be a secret. Short values, such as `1` or `true`, would match all over a stack trace.
+        let values = config.config.iter().flatten().flat_map(|(_, value)| value.lines()).map(str::trim);
+        let mut secrets: Vec<_> = values.filter(|value| value.len() >= 6).collect();
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        Some(secrets.iter().fold(tail, |tail, secret| tail.replace(secret, "***")))
     }
 
     /// The panic's message if there was one, else the last lines of stderr and of the log at level error.

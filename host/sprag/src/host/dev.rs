@@ -9,7 +9,10 @@ use std::{
 };
 
 use self::rebuild::Builder;
-use super::network::Reached;
+use super::{
+    databases::{self, Problem},
+    network::Reached,
+};
 use crate::{
     cli::{AddressOrOff, DevArgs},
     config::{self, Config, Listen},
@@ -88,22 +91,29 @@ impl DevLoop {
         if !self.args.no_build && self.builder.as_ref().is_none_or(|builder| builder.out != *out) {
             self.builder = Builder::start(&self.args.dir, out, self.args.build).inspect_err(Failure::report).ok();
         }
+        self.next_settings(Some(serving)).await
+    }
+
+    pub(super) async fn next_settings(&mut self, serving: Option<&Config>) -> HostSettings {
         let file = self.args.dir.join(config::FILE);
+        let values = |config: &Config| config.text.parse::<toml::Table>().map_err(|_| config.text.clone());
         loop {
             self.wait_for_save(&file).await;
-            match Config::load(&file) {
-                Ok(config) if config.text == serving.text => {
+            let failure = match Config::load(&file) {
+                Ok(config) if serving.is_some_and(|serving| values(serving) == values(&config)) => {
                     anstream::eprintln!("{GOOD}unchanged{GOOD:#}     {}", config::FILE);
+                    continue;
                 }
-                Ok(config) => {
-                    anstream::eprintln!("{WAITING}restarting{WAITING:#}    {} has changed", config::FILE);
-                    if serving.endpoints.iter().any(|endpoint| endpoint.volatile().is_some()) {
-                        tracing::warn!("the restart empties in-memory stores");
+                Ok(config) => match unreachable_store(&config).await {
+                    Some(failure) => failure,
+                    None => {
+                        anstream::eprintln!("{WAITING}restarting{WAITING:#}    {} has changed", config::FILE);
+                        return self.settings(config);
                     }
-                    return self.settings(config);
-                }
-                Err(wrong) => report_rejected(&wrong.into()),
-            }
+                },
+                Err(wrong) => wrong.into(),
+            };
+            if serving.is_some() { report_rejected(&failure) } else { failure.report() }
         }
     }
 
@@ -121,6 +131,16 @@ impl DevLoop {
             previous = current;
         }
     }
+}
+
+/// A running host survives a database outage, but could not start again during one.
+async fn unreachable_store(config: &Config) -> Option<Failure> {
+    for (name, database) in &config.stores {
+        if let Err(problem @ (Problem::Away(_) | Problem::Options(_))) = databases::look(config, name, database).await {
+            return Some(Failure::failed(format!("[store.{name}]: {}", problem.text())).code("SPR0504"));
+        }
+    }
+    None
 }
 
 pub(super) fn report_rejected(failure: &Failure) {

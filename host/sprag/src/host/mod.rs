@@ -87,10 +87,17 @@ struct Persistent {
     console: Option<Handover>,
     host_file: Option<hostfile::Written>,
     wasm: Option<Runtime>,
+    memory: Option<Arc<dyn sprag_store::Store>>,
     /// Closed before the next start, even if this one failed halfway.
     engine: Option<Engine>,
-    /// The last settings that worked, until the host has started with new ones.
-    fallback: Option<HostSettings>,
+    /// Set only during a restart.
+    fallback: Option<Fallback>,
+}
+
+/// What to do if a restart fails.
+enum Fallback {
+    Previous(Box<HostSettings>),
+    WaitForSave,
 }
 
 /// Runs a host until it receives a signal to stop.
@@ -112,10 +119,28 @@ pub(crate) fn serve(mut settings: HostSettings, folder: &Path, dev: Option<(DevL
         match (result, persistent.fallback.take()) {
             (Ok(None), _) => break Ok(Exit::Done),
             (Err(failure), None) => break Err(failure),
-            (Ok(Some(next)), _) => persistent.fallback = Some(std::mem::replace(&mut settings, next)),
-            (Err(failure), Some(previous)) => {
+            (Ok(Some(next)), _) => {
+                persistent.fallback = Some(Fallback::Previous(Box::new(std::mem::replace(&mut settings, next))))
+            }
+            (Err(failure), Some(Fallback::Previous(previous))) => {
                 dev::report_rejected(&failure);
-                settings = previous;
+                settings = *previous;
+                persistent.fallback = Some(Fallback::WaitForSave);
+            }
+            (Err(failure), Some(Fallback::WaitForSave)) => {
+                let Some(dev) = &mut dev else { break Err(failure) };
+                // Clients should be refused rather than queue for an unknown time.
+                persistent.console = None;
+                failure.help("the host is not serving; fix this and save sprag.toml again").report();
+                let saved = runtime.block_on(async {
+                    tokio::select! {
+                        () = signals.recv() => None,
+                        saved = dev.next_settings(None) => Some(saved),
+                    }
+                });
+                let Some(saved) = saved else { break Ok(Exit::Done) };
+                settings = saved;
+                persistent.fallback = Some(Fallback::WaitForSave);
             }
         }
         // A new runtime guarantees that no task or connection of the old configuration survives.
@@ -262,12 +287,11 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         plan.config = handlers::endpoints_for(&plan.folder, plan.config.clone(), &registry);
         registry.set_endpoints(parts::handlers_of(&plan.config));
     }
-    parts::declare(&engine, &plan.config).await?;
     parts::refuse_unsafe_topology(&plan.config).await?;
 
     let seal = Seal::new(&parts::control_key(&plan.config)?);
     let (stop, stopped) = Stop::new();
-    let parts = Parts::build(&engine, &plan.config).await?;
+    let parts = Parts::build(&engine, &plan.config).await?.keep_memory(&mut persistent.memory);
     let endpoints = parts.endpoints(&plan.config);
     let served_by = Arc::new(Registered(Arc::clone(&registry)));
     let lifecycle = Signals::default();
@@ -280,6 +304,8 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let _ = board.tells.set(lifecycle.clone());
     let telemetry = telemetry::start(&plan.config, &lifecycle, &counters, &board.changes, &engine, hooks.view())?;
     telemetry.observe_transports(parts.transports());
+    // As late as possible: a new forwarding rule moves messages at once, which a failed start cannot undo.
+    parts::declare(&engine, &plan.config).await?;
     let worker = WorkerConfig {
         endpoints: endpoints.clone(),
         handlers: served_by.clone(),

@@ -104,6 +104,12 @@ impl Parts {
         })
     }
 
+    /// Reuses the in-memory store of an earlier start, or leaves this one in `kept` for the next.
+    pub(super) fn keep_memory(mut self, kept: &mut Option<Arc<dyn Store>>) -> Self {
+        self.memory = Arc::clone(kept.get_or_insert(self.memory));
+        self
+    }
+
     /// The embedded engine first: it is asked first where an entity is.
     pub(super) fn transports(&self) -> Vec<Arc<dyn Transport>> {
         std::iter::once(&self.near).chain(self.remote.values()).cloned().collect()

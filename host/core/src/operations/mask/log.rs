@@ -54,6 +54,8 @@ impl LogMask {
             serde_json::Value::Object(members) => members.values().for_each(|member| self.add_decoded(member)),
             serde_json::Value::String(text) => {
                 self.add(text);
+                // The form in which Python prints bytes.
+                self.add(&text.as_bytes().escape_ascii().to_string());
                 // Python's `json.dumps` escapes everything outside ASCII.
                 let escape = |unit: u16| match u8::try_from(unit) {
                     Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
@@ -99,6 +101,7 @@ mod tests {
         let body = r#"{"card": ["4111 2222", "Müller", 7, 19.90], "order": 17}"#;
         for (log, expected) in [
             (body, r#"{"card": ["*** ***", "***", ***, ***.***], "order": 17}"#),
+            (r"b'M\xc3\xbcller'", r"b'***\***\***'"),
             ("card41112222 of MÜLLER\nat a.js:17", "*** of ***\nat a.js:17"),
             (r"'M\u00fcller' 19.9", r"'***\***' ***.***"),
         ] {
