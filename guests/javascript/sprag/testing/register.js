@@ -24,7 +24,8 @@ process.env.TZ = "UTC";
 
 // A module may keep a reference to these globals, so they are replaced before it loads. They differ only during a run.
 const nodeFetch = fetch;
-globalThis.fetch = (/** @type {Parameters<typeof fetch>} */ ...request) => (Run.active() ? fakeFetch : nodeFetch)(...request);
+globalThis.fetch = (/** @type {Parameters<typeof fetch>} */ ...request) =>
+  (Run.active() ? fakeFetch : nodeFetch)(...request);
 
 const NodeDate = Date;
 const now = () => Run.active()?.options.now?.getTime() ?? NodeDate.now();
