@@ -33,6 +33,11 @@ test("an HTTP failure is the handler's, and a stub's exception is the test's", a
   await assert.rejects(deliver(call, { http: () => assert.fail("wrong request") }), /wrong request/);
 });
 
+test("a SQL parameter of the wrong type is named", async () => {
+  const run = await deliver(() => sql.execute("db", "", [{ tag: "decimal", val: "1.50" }, {}]));
+  assert.match(run.text, /parameters\[1\] must be/);
+});
+
 test("SQL rows have the host's types, and a failed run commits no statement", async () => {
   const query = () => assert.deepEqual(sql.query("db", "SELECT", [now]), [{ count: 1n, at: now }]);
   assert.equal((await deliver(query, { sql: ({ parameters: [at] }) => [{ count: 1, at }] })).result, "done");

@@ -43,6 +43,17 @@ def test_an_http_failure_is_the_handlers_and_a_stubs_exception_is_the_tests() ->
         deliver(call, http=lambda request: request.headers["missing"])
 
 
+def test_sql_parameters_can_be_a_tuple_but_not_a_string() -> None:
+    def execute(parameters: object) -> RunResult:
+        def handler(*_: object) -> None:
+            sql.execute("db", "", parameters)
+
+        return deliver(handler, sql=lambda _: 1)
+
+    assert execute((1, "a")).statements[0].parameters == [1, "a"]
+    assert "parameters must be a list or a tuple" in execute("a").text
+
+
 def test_sql_rows_keep_their_types_and_a_failed_run_commits_no_statement() -> None:
     def query(_: sprag.Message) -> None:
         assert sql.query("db", "SELECT", [NOW]) == [{"sum": Decimal("1.10"), "at": NOW}]

@@ -3,7 +3,6 @@
 import * as sprag from './sprag/index.js';
 import * as config from './sprag/config.js';
 import * as http from './sprag/http.js';
-import * as sql from './sprag/sql.js';
 import * as state from './sprag/state.js';
 
 export const { describe, handle } = sprag.handler({
@@ -74,7 +73,7 @@ function run(step, message) {
     case 'envelope':
       return envelope(message);
     case 'eval':
-      return new Function('sprag', 'state', 'http', 'sql', 'message', step.code)(sprag, state, http, sql, message);
+      return new Function('sprag', 'state', 'http', 'message', step.code)(sprag, state, http, message);
     case 'context':
       return {
         endpoint: sprag.context.endpoint(),

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import sprag
-from sprag import WitWorld, config, context, dead_letter, http, log, on, sql, state  # noqa: F401 (WitWorld is what is exported)
+from sprag import WitWorld, config, context, dead_letter, http, log, on, state  # noqa: F401 (WitWorld is what is exported)
 from wit_world.imports import types
 
 # Naming the directory bundles it.

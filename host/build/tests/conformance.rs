@@ -543,10 +543,7 @@ fn load(language: &str, server: Option<SocketAddr>, config: HandlerConfig) -> Gu
         ..RuntimeConfig::default()
     });
     let config = HandlerConfig {
-        grant: [Some("state".into()), Some("sql:main".into()), server.map(|it| format!("http:{it}"))]
-            .into_iter()
-            .flatten()
-            .collect(),
+        grant: [Some("state".into()), server.map(|it| format!("http:{it}"))].into_iter().flatten().collect(),
         config: Some(BTreeMap::from([("currency".into(), "EUR".into()), ("limits".into(), "{\"max\":3}".into())])),
         name: Some("conformance".into()),
         ..config

@@ -24,8 +24,8 @@ BODY = {
 }
 CONFIG = """
 queue = [{ name = "q", requires_session = true }]
-endpoint = [{ name = "q", source = { queue = "q" }, inbox = { mode = "transaction" } }]
-handler.h = { grant = ["state", "http:127.0.0.1", "sql:embedded"], config = {} }
+endpoint = [{ name = "q", source = { queue = "q" }, inbox = {} }]
+handler.h = { grant = ["state", "http:127.0.0.1"], config = {} }
 """
 
 

@@ -7,12 +7,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use serde_json::json;
 use sprag_core::message::{Body, Value};
 use sprag_core::run::End;
-use sprag_core::sql::{Rows, Statement, StatementError};
-use sprag_runtime::{RunOutput, RunSql};
+use sprag_runtime::RunOutput;
 
 use super::Guest;
 
@@ -27,7 +25,6 @@ pub(super) async fn check(guest: &Guest, language: &str, server: SocketAddr) {
             Some(("async", code)) => json!({ "async": code }),
             _ => json!({ "steps": [{ "op": "eval", "code": code }], "report": "reports" }),
         });
-        input.sql = Some(Arc::new(FailingSql));
         // A reserved name that a producer may set, for the cases that forward the received properties.
         Arc::make_mut(&mut input.message).set_property("RetryCount", Value::Int(0));
         let summary = summarize(&guest.handler.run(input).await);
@@ -62,19 +59,5 @@ fn summarize(output: &RunOutput) -> String {
         End::Done => published.collect::<Vec<_>>().join("; "),
         End::Failed { failure, .. } => format!("{}: {}", failure.kind, failure.text),
         other => format!("{other:?}"),
-    }
-}
-
-/// A fake database that rejects every statement, and quotes the parameters that reached it.
-struct FailingSql;
-
-#[async_trait]
-impl RunSql for FailingSql {
-    fn database(&self) -> &str {
-        "main"
-    }
-
-    async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
-        Err(StatementError::Failed { code: "1".into(), constraint: None, text: format!("{:?}", statement.parameters) })
     }
 }
