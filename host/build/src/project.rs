@@ -317,8 +317,9 @@ fn is_working_file(path: &Path) -> bool {
     let outputs = [rustix::fs::fstat(std::io::stdout()), rustix::fs::fstat(std::io::stderr())];
     let identity = |file: rustix::fs::Stat| (file.st_dev, file.st_ino);
     matches!(&*name, "sprag.toml" | "nohup.out")
-        || [".log", "~", "#"].iter().any(|suffix| name.ends_with(suffix))
-        || path.join("engine.db").exists()
+        || name.ends_with(['~', '#'])
+        || (name.ends_with(".log") && path.with_file_name("sprag.toml").exists())
+        || ["engine.db", "engine.lock"].iter().all(|file| path.join(file).exists())
         || rustix::fs::stat(path).is_ok_and(|file| outputs.iter().flatten().any(|it| identity(*it) == identity(file)))
 }
 

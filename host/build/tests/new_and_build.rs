@@ -251,6 +251,7 @@ fn an_error_in_the_source_is_shown_with_its_place_and_the_old_component_stays() 
     for (language, source, broken, place) in [
         (Language::Rust, "src/lib.rs", "fn broken( {", "src/lib.rs:"),
         (Language::JavaScript, "handler.js", "const broken = ;", "handler.js:"),
+        (Language::JavaScript, "handler.js", "throw new Error('at load');", "handler.js:"),
         (Language::Python, "handler.py", "import no_such_module", "no_such_module"),
         (Language::C, "handler.c", "char *broken(int a) { if (a) return 0; }", "handler.c:"),
     ] {
@@ -264,6 +265,7 @@ fn an_error_in_the_source_is_shown_with_its_place_and_the_old_component_stays() 
         assert!(error.to_string().contains(place), "{error}");
         assert!(!error.to_string().contains("\"reason\""), "Cargo's JSON is left out: {error}");
         assert_eq!(fs::read_to_string(&old).unwrap(), "old");
+        fs::remove_dir_all(folder).unwrap();
     }
 }
 

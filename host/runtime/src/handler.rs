@@ -127,7 +127,7 @@ impl Runtime {
         progress: impl Fn(Compile) + Send + Sync,
     ) -> Result<Arc<Handler>, LoadError> {
         let started = Instant::now();
-        let mut handler = self.prepare(bytes, config, component::check, &progress)?;
+        let mut handler = self.prepare(bytes, config, component::check, false, &progress)?;
         handler.info = handler.describe()?;
         handler.took = started.elapsed();
         Ok(Arc::new_cyclic(|this| Handler { this: this.clone(), ..handler }))
@@ -139,6 +139,7 @@ impl Runtime {
         bytes: &[u8],
         config: HandlerConfig,
         check: fn(&Outside, &HandlerName, &HandlerConfig) -> Result<(), LoadError>,
+        needs_snapshot: bool,
         progress: &dyn Fn(Compile),
     ) -> Result<Handler, LoadError> {
         let started = Instant::now();
@@ -150,7 +151,8 @@ impl Runtime {
         let shared = Arc::new(Shared { name, imports_wasi: outside.imports_wasi(), config, http });
         shared.config.folders.iter().try_for_each(check_folder)?;
 
-        let Compiled { component, image, cached } = self.compile(&whole, shared.config.limits.stack, progress)?;
+        let Compiled { component, image, cached } =
+            self.compile(&whole, shared.config.limits.stack, needs_snapshot, progress)?;
         progress(Compile::Ready { took: started.elapsed(), cached });
 
         Ok(Handler {

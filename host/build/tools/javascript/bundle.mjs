@@ -11,8 +11,8 @@ import { build, formatMessages } from "esbuild";
 const TOOLS = dirname(fileURLToPath(import.meta.url));
 
 /**
- * Writes the bundle and returns the files that it was made from.
- * @type {(entry: string, outfile: string, withPrelude: boolean) => Promise<string[]>}
+ * Writes the bundle. Returns its input files, and a function that replaces bundle positions in a text with the author's.
+ * @type {(entry: string, outfile: string, withPrelude: boolean) => Promise<[string[], (text: string) => string]>}
  */
 export async function bundle(entry, outfile, withPrelude) {
   const directory = dirname(entry);
@@ -33,9 +33,15 @@ export async function bundle(entry, outfile, withPrelude) {
   };
   const { outputFiles, metafile } = await (withPrelude ? buildWithPrelude(options) : build(options)).catch(explain);
   const [map, code] = outputFiles;
-  const table = JSON.stringify(sourceLines(code.text, map.text, dirname(outfile), directory));
-  await writeFile(outfile, `${code.text}\nfunction spragSourceLines() { return ${table}; }\n`);
-  return Object.keys(metafile.inputs).map((file) => resolve(directory, file));
+  const table = sourceLines(code.text, map.text, dirname(outfile), directory);
+  await writeFile(outfile, `${code.text}\nfunction spragSourceLines() { return ${JSON.stringify(table)}; }\n`);
+  /** @type {(position: string, line: string) => string} */
+  const locate = (position, line) => {
+    const source = table.lines[Number(line) - 1];
+    return source ? `${table.files[source[0]]}:${source[1]}` : position;
+  };
+  const inputs = Object.keys(metafile.inputs).map((file) => resolve(directory, file));
+  return [inputs, (text) => text.replace(/[./]*bundle\.js:(\d+)(?::\d+)?/g, locate)];
 }
 
 /** @type {(base: { entryPoints: string[] }) => Promise<any>} */
@@ -75,9 +81,11 @@ async function explain(failure) {
   throw new Error((await formatMessages(failure.errors, { kind: "error" })).join(""));
 }
 
+/** @typedef {{ files: string[], lines: (0 | number[])[] }} SourceLines */
+
 /**
  * For each line of the bundle, the author's file and line; 0 for generated code and the prelude.
- * @type {(code: string, mapText: string, mapDirectory: string, directory: string) => object}
+ * @type {(code: string, mapText: string, mapDirectory: string, directory: string) => SourceLines}
  */
 function sourceLines(code, mapText, mapDirectory, directory) {
   const payload = JSON.parse(mapText);

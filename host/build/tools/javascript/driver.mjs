@@ -10,9 +10,10 @@ const [entry, engine, ...flags] = process.argv.slice(2);
 const sourcePath = join(process.cwd(), 'bundle.js');
 
 try {
-  const inputs = await bundle(entry, sourcePath, flags.includes('prelude'));
+  const [inputs, withSourceLines] = await bundle(entry, sourcePath, flags.includes('prelude'));
   await writeFile('inputs.txt', inputs.join('\n'));
-  checkExports(await takeSnapshot(engine));
+  const snapshot = takeSnapshot(engine).catch((error) => Promise.reject(withSourceLines(error.message)));
+  checkExports(await snapshot);
 } catch (error) {
   console.error(error.message ?? error);
   process.exit(1);

@@ -24,6 +24,7 @@ impl Runtime {
         &self,
         bytes: &[u8],
         stack: usize,
+        needs_snapshot: bool,
         progress: &dyn Fn(Compile),
     ) -> Result<Compiled, LoadError> {
         let engine = self.engine(stack).map_err(|error| LoadError::Limits(error.to_string()))?;
@@ -31,6 +32,9 @@ impl Runtime {
             progress(Compile::Started { bytes: bytes.len() });
             Ok(())
         };
+        if needs_snapshot {
+            return self.compile_snapshot(bytes, stack, announce).map_err(|error| invalid(&error));
+        }
         // Snapshot memories need as much address space as pool slots do.
         if matches!(self.mode(), Mode::Pool { .. }) {
             match self.compile_snapshot(bytes, stack, announce) {

@@ -112,7 +112,7 @@ impl Runtime {
         is_cancelled: impl Fn() -> bool + Sync,
     ) -> Result<Vec<u8>, String> {
         let limit = config.limits.time;
-        let handler = self.prepare(component, config, |_, _, _| Ok(()), &|_| {});
+        let handler = self.prepare(component, config, |_, _, _| Ok(()), true, &|_| {});
         let handler = handler.map_err(|error| error.to_string())?;
         let cancelled = async || {
             while !is_cancelled() {
