@@ -341,14 +341,7 @@ pub(crate) fn handlers_of(config: &Config) -> Vec<EndpointHandlers> {
 /// Compiled code is shared by every host of this user, so that a component is compiled once per machine.
 /// Where the user has no place that can be written to, as in a container, it is kept with the data.
 fn cache_folder(config: &Config) -> PathBuf {
-    let named = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let can_be_written = |folder: &PathBuf| fs::create_dir_all(folder).is_ok() && tempfile::tempfile_in(folder).is_ok();
-    named("SPRAG_CACHE")
-        .or_else(|| {
-            let cache = named("XDG_CACHE_HOME").or_else(|| named("HOME").map(|home| home.join(".cache")));
-            cache.map(|cache| cache.join("sprag/compiled")).filter(can_be_written)
-        })
-        .unwrap_or_else(|| config.host.data.join("compiled"))
+    sprag_runtime::default_cache_dir().unwrap_or_else(|| config.host.data.join("compiled"))
 }
 
 pub(crate) async fn runtime(config: &Config) -> Result<Runtime, Failure> {
