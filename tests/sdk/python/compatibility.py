@@ -3,7 +3,7 @@
 import asyncio
 import os
 import uuid
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from azure.core.exceptions import HttpResponseError
@@ -69,7 +69,7 @@ def forward_sessions() -> None:
 def administer_topic() -> None:
     topic = admin.create_topic("topic")
     admin.create_subscription("topic", "s")
-    moment = datetime(2024, 2, 29, 1, 2, 3, tzinfo=timezone.utc)
+    moment = datetime(2024, 2, 29, 1, 2, 3, tzinfo=UTC)
     dates: dict[str, Any] = {"utc": moment, "naive": moment.replace(tzinfo=None)}
     for name in ("a", "b"):
         admin.create_rule("topic", "s", name, filter=CorrelationRuleFilter(properties=dates))
