@@ -32,7 +32,7 @@ from azure.servicebus.exceptions import (
     SessionLockLostError,
 )
 
-from scenario import CONNECTION, TLS, end, equal, raises, scenario
+from scenario import CONNECTION, TLS, after_each, end, equal, raises, scenario
 
 client = ServiceBusClient.from_connection_string(CONNECTION, **TLS)
 impatient = ServiceBusClient.from_connection_string(CONNECTION, retry_total=0, **TLS)
@@ -73,6 +73,16 @@ class raises_context:
 
 plain = client.get_queue_sender("plain")
 queue = client.get_queue_receiver("plain")
+
+
+def replace_receiver() -> None:
+    """Unused link credit would make the shared receiver lock a message of the next scenario."""
+    global queue
+    queue.close()
+    queue = client.get_queue_receiver("plain")
+
+
+after_each.append(replace_receiver)
 
 
 @scenario("send one message and complete it")

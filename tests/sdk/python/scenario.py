@@ -18,6 +18,7 @@ if os.environ.get("SPRAG_TLS"):
         "connection_verify": os.environ["SPRAG_CERTIFICATE"],
         "transport_type": TransportType.Amqp,
     }
+after_each = []
 _failed = []
 _passed = 0
 _only = sys.argv[1] if len(sys.argv) > 1 else ""
@@ -42,6 +43,8 @@ def scenario(name):
             traceback.print_exc()
             if isinstance(error, KeyboardInterrupt):
                 raise
+        for clean_up in after_each:
+            clean_up()
         return function
 
     return run

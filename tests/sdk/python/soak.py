@@ -100,7 +100,10 @@ def receive_sessions(queue):
     while not stop.is_set():
         try:
             with client() as own:
-                with own.get_queue_receiver(queue, session_id=NEXT_AVAILABLE_SESSION, max_wait_time=2) as session:
+                # The SDK reorders messages by itself if its keep-alive thread reads some, or if, without prefetch, it
+                # releases those that arrive between two receive calls.
+                options = {"max_wait_time": 2, "prefetch_count": 20, "keep_alive": 0}
+                with own.get_queue_receiver(queue, session_id=NEXT_AVAILABLE_SESSION, **options) as session:
                     check_state(session)
                     while not stop.is_set() and take(session):
                         pass
