@@ -19,6 +19,8 @@ import threading
 import time
 
 ENTITIES = ["queue:soak,lock=5,deliveries=1000", "queue:soak-sessions,sessions,lock=5,deliveries=1000"]
+# Faults start after this much traffic. An SDK that is cut off during its first handshake can hang for the whole run.
+WARM_UP_BYTES = 300_000
 KEY = "SharedAccessKeyName=RootManageSharedAccessKey;SharedAccessKey=SAS_KEY_VALUE;UseDevelopmentEmulator=true;"
 
 
@@ -45,6 +47,7 @@ class Way:
 
     def __init__(self, broker):
         self.broker, self.pairs, self.lock = broker, set(), threading.Lock()
+        self.forwarded_bytes = 0
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.port = self.listener.getsockname()[1]
         threading.Thread(target=self.accept, daemon=True).start()
@@ -77,6 +80,7 @@ class Way:
                         if not data:
                             return
                         key.data.sendall(data)
+                        self.forwarded_bytes += len(data)
             except (OSError, ValueError):
                 pass
             finally:
@@ -113,6 +117,8 @@ def main():
         way = Way(broker)
         connection = f"Endpoint=sb://127.0.0.1:{way.port};{KEY}"
         client = subprocess.Popen(command, env={**os.environ, "SPRAG_SERVICEBUS": connection, "SPRAG_SECONDS": str(seconds)})
+        while way.forwarded_bytes < WARM_UP_BYTES and client.poll() is None:
+            time.sleep(0.05)
         until, kills, cuts = time.monotonic() + seconds, 0, 0
         chance = random.Random(20261130)
         while time.monotonic() < until and client.poll() is None:
@@ -131,6 +137,9 @@ def main():
             print("FAIL the client did not end", flush=True)
         broker.kill()
     print(f"     {kills} kills, {cuts} connections cut", flush=True)
+    if not kills + cuts:
+        print("FAIL the client ended before the first fault", flush=True)
+        return 1
     return code
 
 

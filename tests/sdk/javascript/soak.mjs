@@ -61,11 +61,14 @@ async function withClient(goes, action) {
 
 async function send(queue, sessions) {
   let number = 0;
+  let sent = 0;
+  // A call that hangs can use up the time, so each sender also has a minimum.
+  const isSending = () => Date.now() < until || sent < 100;
   await withClient(
-    () => Date.now() < until,
+    isSending,
     async (own) => {
       const sender = own.createSender(queue);
-      while (Date.now() < until) {
+      while (isSending()) {
         const ids = Array.from({ length: 1 + (number % 5) }, (_, n) => `${queue}-${number + n}`);
         number += ids.length;
         const messages = ids.map((messageId) => ({
@@ -75,6 +78,7 @@ async function send(queue, sessions) {
         }));
         await bounded(sender.sendMessages(messages));
         for (const id of ids) accepted.add(id);
+        sent += ids.length;
       }
     },
   );
@@ -126,16 +130,17 @@ void receiveSessions("soak-sessions");
 void receiveSessions("soak-sessions");
 
 const lost = () => [...accepted].filter((id) => !handed.has(id));
+const hasEnough = () => order.size > 3 && accepted.size > 100;
 while (Date.now() < until + 120_000) {
   await sleep(500);
-  if (Date.now() > until + 6_000 && lost().length === 0) break;
+  if (Date.now() > until + 6_000 && lost().length === 0 && hasEnough()) break;
 }
 stop = true;
 // A send that failed may have arrived at any time.
 const numbers = (ids) => ids.filter((id) => accepted.has(id)).map((id) => Number(id.split("-").at(-1)));
 const isMixed = (ids) => numbers(ids).some((number, at, all) => at > 0 && number < all[at - 1]);
 const mixed = [...order.keys()].filter((session) => isMixed(order.get(session)));
-const good = lost().length === 0 && again.length === 0 && mixed.length === 0 && order.size > 3 && accepted.size > 100;
+const good = lost().length === 0 && again.length === 0 && mixed.length === 0 && hasEnough();
 console.log(
   `${good ? "ok  " : "FAIL"} JavaScript under faults: ${accepted.size} accepted, ${completed.size} completed, ${faults} errors (${hung} calls hung),`,
   `lost ${lost().slice(0, 5)} (${lost().length}), again ${again.slice(0, 5)}, out of order: sessions ${mixed} of ${order.size}`,
