@@ -188,7 +188,7 @@ fn monitoring_and_listings_cost_the_same_with_any_backlog() {
 
 /// By default a minute has eight accepts and one poll for dead letters, which leaves seven calls for the poll.
 fn assert_idle_budget(key: &str) {
-    let (dead_letters, interval, polls) = if is_soak() { (1_000, 60, 2) } else { (300, 1, 3) };
+    let (dead_letters, interval, polls) = if is_soak() { (1_000, 60, 2) } else { (300, 2, 2) };
     let fixture = Fixture::new(BROKER, &format!(r#"dead_letter_interval = "{interval}s""#), TOPIC);
     fixture.edit("connection.txt", "admin", key);
     fixture.fill(

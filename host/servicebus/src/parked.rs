@@ -52,6 +52,7 @@ struct Held {
     /// Copies that arrived before one with a lower parking number.
     early: BTreeMap<Position, Arrival>,
     peek_from: SequenceNumber,
+    previous: Option<Position>,
 }
 
 /// The parking number, then the sequence number. A copy without a parking number comes last.
@@ -85,7 +86,10 @@ impl Held {
         self.look_ahead().await?;
         loop {
             if let Some(arrival) = self.upcoming.first().and_then(|first| self.early.remove(first)) {
-                self.upcoming.pop_first();
+                let position = self.upcoming.pop_first();
+                if position < std::mem::replace(&mut self.previous, position) {
+                    tracing::warn!(session = ?self.link.session(), "a replayed parked message runs after newer ones");
+                }
                 return Ok(Found::Copy(Box::new(arrival), Arc::clone(&self.link)));
             }
             // The credit stays open after an empty result, so a caller that expects more can wait and ask again.
@@ -159,6 +163,7 @@ impl ParkedSide {
                     upcoming: BTreeSet::new(),
                     early: BTreeMap::new(),
                     peek_from: SequenceNumber(0),
+                    previous: None,
                 })
             }
         };

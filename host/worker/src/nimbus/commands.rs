@@ -63,6 +63,10 @@ pub(super) async fn apply(
         _ if endpoint.rules.sessions && event.session != arrival.session => {
             command.refuse("the event belongs to another session").await
         }
+        // An event can be final and still block its session, for example when the broker dead-letters its retry.
+        ActionKind::Skip | ActionKind::Resubmit if block.is_some() && event.outcome.is_final() => {
+            command.create_action(&event, newest_seen).await
+        }
         ActionKind::Skip if event.outcome == Outcome::DeadLettered => Ok(Some(command.acknowledge())),
         ActionKind::Resubmit if !can_resubmit => {
             command.refuse(&format!("the event is {}", event.outcome.name())).await
