@@ -178,6 +178,20 @@ fn a_message_that_the_broker_dead_letters_is_reported() {
     assert_eq!(system.response(&id, "ErrorResponse").get("DeadLetterReason"), "MaxDeliveryCountExceeded");
 }
 
+#[test]
+fn a_skip_frees_a_session_whose_blocker_the_broker_dead_lettered() {
+    let system = System::new("nimbus_commands = true");
+    system.send("shop", event("a", &done()));
+    let id = system.receive("Resolver/Resolver").get("EventId");
+    system.exhaust_deliveries();
+    system.set_session_state(&json!({ "BlockedByEventId": id, "BlockedByMessageId": "a" }));
+    let host = system.place.run();
+    system.response(&id, "ErrorResponse");
+    system.send("billing", command("SkipRequest", &id, &done()));
+    system.send("billing", command("EventRequest", UNKNOWN, &done()));
+    host.outcome(UNKNOWN, "completed");
+}
+
 fn publish(entity: &str, member: &str, value: Json) -> Json {
     json!({ "op": "publish", "entity": entity, "event_type": "Note", member: value })
 }
