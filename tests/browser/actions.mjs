@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 
-import { Host, go, tab, until } from "./host.mjs";
+import { Host, go, loaded, tab, until } from "./host.mjs";
 
 const message = (id, session, body) => ({ id, session, type: "Work", body });
 
@@ -123,7 +123,7 @@ export function actions(world) {
     await go(page, host, `events/${copy.event_id}?endpoint=other`);
     await page.getByText("Caused by").waitFor();
     await page.locator("main").getByRole("link", { name: "d1", exact: true }).first().click();
-    await page.waitForURL(/events\?id=d1/);
+    await loaded(page, /events\?id=d1/);
     await close(page);
   });
 
@@ -139,10 +139,10 @@ export function actions(world) {
     const left = page.getByRole("list", { name: "Messages that left" });
     await left.getByText("to other").waitFor();
     await left.getByRole("link", { name: "other" }).click();
-    await page.waitForURL(/endpoint=other/);
+    await loaded(page, /endpoint=other/);
     await page.getByText("Also at").waitFor();
     await page.locator("main .facts").getByRole("link", { name: "work", exact: true }).first().click();
-    await page.waitForURL(/events\/x1\?endpoint=work/);
+    await loaded(page, /events\/x1\?endpoint=work/);
     await close(page);
   });
 
@@ -297,9 +297,9 @@ export function actions(world) {
     await go(page, host, "sessions");
     await page.getByRole("textbox", { name: "Session" }).fill("sven");
     await page.keyboard.press("Enter");
-    await page.waitForURL(/session=sven/);
+    await loaded(page, /session=sven/);
     await page.getByRole("link", { name: "Only blocked" }).click();
-    await page.waitForURL(/blocked=true/);
+    await loaded(page, /blocked=true/);
     await page.getByRole("button", { name: "Skip session sven" }).click();
     await page.getByRole("dialog").getByText("2 parked messages").waitFor();
     await page.getByRole("dialog").getByText("s1", { exact: true }).waitFor();

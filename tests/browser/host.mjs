@@ -135,7 +135,14 @@ export async function tab(browser, host, options = {}) {
   return page;
 }
 
+// Waits until the page of the current URL has its data. The URL changes before the console replaces the previous page,
+// so waiting for a heading or a row is not enough.
+export async function loaded(page, url) {
+  if (url) await page.waitForURL(url);
+  await page.waitForFunction(() => document.querySelector("main:not([aria-busy])")?.dataset.route === location.hash);
+}
+
 export const go = async (page, host, path) => {
   await page.goto(`${host.address}/#/${path}`);
-  await page.locator("main h1").first().waitFor();
+  await loaded(page);
 };

@@ -5,13 +5,13 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 
-import { go, tab, until } from "./host.mjs";
+import { go, loaded, tab, until } from "./host.mjs";
 
 const PAGES = [
   ["overview", "Overview"], ["live", "Live"], ["events", "Events"], ["groups", "Failed groups"], ["sessions", "Sessions"], ["waiting", "Waiting"], ["parked", "Parked"],
   ["scheduled", "Scheduled"], ["dead-letters", "Dead letters"], ["inbox", "Inbox"], ["outbox", "Outbox"], ["handlers", "Handlers"], ["endpoints", "Endpoints"], ["audit", "Audit"],
 ];
-const COUNT = Number(process.env.SPRAG_TEST_EVENTS ?? 50_000);
+const COUNT = Number(process.env.SPRAG_TEST_EVENTS ?? (process.env.SPRAG_SOAK ? 50_000 : 1_300));
 
 const message = (id, session, body) => ({ id, session, type: "Work", body });
 
@@ -113,7 +113,7 @@ export function pages(world) {
     const page = await tab(browser, host);
     await go(page, host, "events");
     await page.locator("main").getByLabel("Outcome").selectOption("failed");
-    await page.waitForURL(/outcome=failed/);
+    await loaded(page, /outcome=failed/);
     await page.locator("tbody tr").first().waitFor();
     assert.deepEqual(await page.locator("tbody td.id").allTextContents(), ["p2"]);
     await page.reload();
@@ -133,6 +133,8 @@ export function pages(world) {
   test("keys go everywhere", async () => {
     const { host, browser } = world;
     const page = await tab(browser, host);
+    // A two-key shortcut expires, and a busy machine can stall between the keys.
+    await page.clock.setFixedTime(Date.now());
     await go(page, host, "overview");
     for (const [key, title] of [["e", "Events"], ["f", "Failed groups"], ["s", "Sessions"], ["w", "Waiting"], ["p", "Parked"], ["d", "Dead letters"], ["h", "Handlers"], ["a", "Audit"], ["l", "Live"], ["o", "Overview"]]) {
       await page.keyboard.press("g");
@@ -143,7 +145,7 @@ export function pages(world) {
     assert.equal(await page.evaluate(() => document.activeElement.id), "search");
     await page.keyboard.type("p2");
     await page.keyboard.press("Enter");
-    await page.waitForURL(/events\?id=p2/);
+    await loaded(page, /events\?id=p2/);
     await page.locator("tbody tr").first().waitFor();
     await page.keyboard.press("Escape");
     assert.notEqual(await page.evaluate(() => document.activeElement.id), "search");
@@ -156,6 +158,29 @@ export function pages(world) {
     assert.equal(outline, "solid", "the focus is seen");
     await page.keyboard.press("Enter");
     await page.getByRole("heading", { level: 1, name: "p2" }).waitFor();
+    await close(page);
+  });
+
+  test("a row key pressed during loading takes effect, and a refresh keeps the focus", async () => {
+    const { host, browser } = world;
+    await host.send("work", message("focus-1", "focus", "ok"));
+    await host.outcome("focus-1", "completed");
+    const page = await tab(browser, host);
+    await go(page, host, "overview");
+    let respond;
+    const held = new Promise((resolve) => { respond = resolve; });
+    await page.route("**/api/events?*", (route) => held.then(() => route.continue()));
+    await page.goto(`${host.address}/#/events?session=focus`);
+    await page.keyboard.press("j");
+    respond();
+    await loaded(page);
+    const focused = () => page.evaluate(() => document.querySelector(":focus-visible")?.textContent);
+    assert.equal(await focused(), "focus-1");
+    await host.send("work", message("focus-2", "focus", "ok"));
+    await host.outcome("focus-2", "completed");
+    await page.keyboard.press("r");
+    await page.getByText("focus-2", { exact: true }).waitFor();
+    assert.equal(await focused(), "focus-1");
     await close(page);
   });
 
@@ -183,7 +208,7 @@ export function pages(world) {
     const page = await tab(browser, host);
     await go(page, host, "endpoints");
     await page.locator("tbody tr", { hasText: "other" }).getByRole("link", { name: "2", exact: true }).click();
-    await page.waitForURL(/waiting\?entity=other/);
+    await loaded(page, /waiting\?entity=other/);
     await page.getByRole("button", { name: "Look at w2" }).waitFor();
     assert.deepEqual(await page.locator("tbody td.id").allTextContents(), ["w1", "w2"]);
     await page.getByRole("button", { name: "Look at w1" }).click();
@@ -291,12 +316,12 @@ export function pages(world) {
     await go(page, host, `events?digest=${encodeURIComponent(digest)}&session=paula`);
     await page.locator("main").getByLabel("Outcome").focus();
     await page.locator("main").getByLabel("Outcome").selectOption("failed");
-    await page.waitForURL(/outcome=failed/);
+    await loaded(page, /outcome=failed/);
     assert.match(page.url(), /digest=/);
     // Who filters goes on in the same field.
     await page.waitForFunction(() => document.activeElement.id === "f-outcome" && document.activeElement.value === "failed");
     await page.getByRole("button", { name: /Take the filter away: version/ }).click();
-    await page.waitForURL((url) => !url.href.includes("digest="));
+    await loaded(page, (url) => !url.href.includes("digest="));
     await page.locator("main").getByLabel("Until").fill("1h");
     await page.keyboard.press("Enter");
     await page.getByText("No event is like that").waitFor();
@@ -311,9 +336,10 @@ export function pages(world) {
     const page = await tab(browser, host);
     await go(page, host, "overview");
     await page.locator(".chart a:has(rect.failed)").last().click();
-    await page.waitForURL(/since=.*until=/);
+    await loaded(page, /since=.*until=/);
     await page.locator("tbody tr").first().waitFor();
     await page.getByRole("link", { name: "Overview" }).click();
+    await loaded(page, /overview/);
     await page.locator("tbody tr", { hasText: "from" }).or(page.locator("tbody tr", { hasText: "work" })).first().getByRole("img", { name: /In the last hour: \d+ completed/ }).waitFor();
     await close(page);
   });

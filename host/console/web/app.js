@@ -106,11 +106,13 @@ async function render() {
   const place = h("div", { class: "stack" });
   const field = document.activeElement?.closest("main .filters") && document.activeElement.id;
   main.replaceChildren(h("div", { id: "stale" }), place);
-  if (!page) {
-    place.append(problem({ title: "There is no such page", message: "Choose one at the side." }));
-    return;
-  }
+  main.dataset.route = location.hash;
+  main.setAttribute("aria-busy", "true");
   try {
+    if (!page) {
+      place.append(problem({ title: "There is no such page", message: "Choose one at the side." }));
+      return;
+    }
     page.render(place, rest, mine);
     scrollTo(0, 0);
     // Who filters goes on in the same field. Else what is read aloud, and where Tab goes on, is the new page.
@@ -122,6 +124,11 @@ async function render() {
     if (mine.refresh) mine.follow();
   } catch (error) {
     if (!mine.over) place.append(problem(error, render));
+  } finally {
+    if (!mine.over) {
+      main.removeAttribute("aria-busy");
+      main.dispatchEvent(new Event("loaded"));
+    }
   }
 }
 

@@ -19,6 +19,12 @@ function help(pages) {
 
 function step(by) {
   const links = [...document.querySelectorAll("main tbody tr")].map((row) => row.querySelector("a, button")).filter(Boolean);
+  const main = document.querySelector("main");
+  // A key pressed while a page loads applies to that page's rows when they arrive.
+  if (main && (main.dataset.route !== location.hash || (main.hasAttribute("aria-busy") && links.length === 0))) {
+    main.addEventListener("loaded", () => typing(document.activeElement) || step(by), { once: true });
+    return;
+  }
   const at = links.findIndex((link) => link.closest("tr").contains(document.activeElement));
   links[Math.min(Math.max(at + by, 0), links.length - 1)]?.focus();
 }
