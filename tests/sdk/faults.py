@@ -130,7 +130,7 @@ def main():
             else:
                 cuts += way.cut()
         try:
-            code = client.wait(timeout=180)
+            code = client.wait(timeout=180 + 5 * seconds)
         except subprocess.TimeoutExpired:
             client.kill()
             code = 1

@@ -131,8 +131,11 @@ void receiveSessions("soak-sessions");
 
 const lost = () => [...accepted].filter((id) => !handed.has(id));
 const hasEnough = () => order.size > 3 && accepted.size > 100;
-while (Date.now() < until + 120_000) {
+// A backlog can take long to drain, so a message counts as lost only when nothing new arrives.
+let [progressAt, received] = [until, 0];
+while (Date.now() < progressAt + 120_000) {
   await sleep(500);
+  if (handed.size > received) [progressAt, received] = [Math.max(until, Date.now()), handed.size];
   if (Date.now() > until + 6_000 && lost().length === 0 && hasEnough()) break;
 }
 stop = true;

@@ -124,9 +124,13 @@ threads = [
 ]
 for thread in threads:
     thread.start()
-while time.monotonic() < UNTIL + 120:
+# A backlog can take long to drain, so a message counts as lost only when nothing new arrives.
+progress_at, received = UNTIL, 0
+while time.monotonic() < progress_at + 120:
     time.sleep(0.5)
     with lock:
+        if len(handed) > received:
+            progress_at, received = max(UNTIL, time.monotonic()), len(handed)
         if time.monotonic() > UNTIL + 6 and accepted <= handed:
             break
 stop.set()

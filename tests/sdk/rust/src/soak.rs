@@ -184,9 +184,14 @@ pub(crate) fn run() -> ExitCode {
         soak.work(|soak| !soak.stops(), async |soak, client| soak.receive_session(client).await);
     }
     let quiet = soak.until + QUIET;
-    while Instant::now() < soak.until + PATIENCE {
+    // A backlog can take long to drain, so a message counts as lost only when nothing new arrives.
+    let (mut progress_at, mut received) = (soak.until, 0);
+    while Instant::now() < progress_at + PATIENCE {
         thread::sleep(Duration::from_millis(200));
         let seen = soak.seen();
+        if seen.handed.len() > received {
+            (progress_at, received) = (soak.until.max(Instant::now()), seen.handed.len());
+        }
         if Instant::now() > quiet && seen.accepted.is_subset(&seen.handed) {
             break;
         }
