@@ -32,6 +32,9 @@ use crate::{
     upkeep,
 };
 
+/// How long a stop waits for outbox sends in progress. Short, because the broker may be unreachable.
+const RELAY_GRACE: Duration = Duration::from_secs(1);
+
 /// What all endpoints share.
 pub struct WorkerConfig {
     pub endpoints: Vec<EndpointConfig>,
@@ -208,14 +211,22 @@ impl Worker {
                 upkeep.spawn(upkeep::purge_tracking(store, self.keep, self.stop.clone()));
             }
         }
+        let mut relays = JoinSet::new();
         for relay in self.relays().into_iter().map(Arc::new) {
             for which in [Try::First, Try::Again] {
-                upkeep.spawn(Arc::clone(&relay).run(which, self.stop.clone()));
+                relays.spawn(Arc::clone(&relay).run(which, self.stop.clone()));
             }
         }
         self.stop.wait().await;
         let over = async { while loops.join_next().await.is_some() {} };
-        if tokio::time::timeout(grace, over).await.is_ok() {
+        // Rows that an aborted relay has claimed wait for its lease to expire, also for other hosts.
+        let relayed =
+            tokio::time::timeout(RELAY_GRACE.min(grace), async { while relays.join_next().await.is_some() {} });
+        let (finished, relayed) = tokio::join!(tokio::time::timeout(grace, over), relayed);
+        if relayed.is_err() {
+            tracing::debug!("stopping during an outbox send; its messages are sent when their claim expires");
+        }
+        if finished.is_ok() {
             return vec![];
         }
         self.running().list()
