@@ -2,7 +2,7 @@
 
     python faults.py BROKER SECONDS COMMAND...
 
-BROKER is the program of host/gateway/examples/broker.rs. COMMAND is given SPRAG_SERVICEBUS (a way to the broker that is cut now and then) and
+BROKER is the program of host/azure/gateway/examples/broker.rs. COMMAND is given SPRAG_SERVICEBUS (a way to the broker that is cut now and then) and
 SPRAG_SECONDS (how long the faults go on; afterwards all is quiet, so that the client can look whether everything is there). Needs nothing but
 Python. The exit code is the client's.
 """

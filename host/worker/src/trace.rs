@@ -1,4 +1,4 @@
-//! Where spans begin and end: the worker says what becomes of a delivery, step by step. Who makes spans of that is elsewhere (`host/telemetry`), and
+//! Where spans begin and end: the worker says what becomes of a delivery, step by step. Who makes spans of that is elsewhere (`host/operator/telemetry`), and
 //! usually there is nobody.
 //!
 //! Everything here is called within the loop of the message: it must be quick and wait for nothing.

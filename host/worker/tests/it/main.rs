@@ -42,6 +42,6 @@ mod tracking;
 mod unreadable;
 mod upkeep;
 #[allow(dead_code, unreachable_pub, reason = "only how long it is matters here")]
-#[path = "../../../servicebus/tests/support/way.rs"]
+#[path = "../../../azure/servicebus/tests/support/way.rs"]
 mod way;
 mod world;

@@ -1,7 +1,7 @@
 //! Where messages come from and go to, and how a decision is carried out.
 //!
 //! Start reading at [`Transport`], then [`Session`], then [`Committer`]. The test kit's `MemoryTransport` is the small implementation; the embedded
-//! broker in `host/broker` is the durable one; both pass `sprag_testkit::transport`.
+//! broker in `host/storage/broker` is the durable one; both pass `sprag_testkit::transport`.
 //!
 //! *Invariant:* this crate knows no runtime and no loop, and decides nothing: it only carries out.
 
