@@ -6,6 +6,7 @@
 //! *Invariant:* this crate knows no store, no transport, no runtime and no clock; every time is an argument.
 
 pub mod action;
+pub mod backoff;
 pub mod circuit;
 pub mod effect;
 pub mod format;

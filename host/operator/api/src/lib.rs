@@ -1,0 +1,1 @@
+//! Operator requests and responses.

@@ -1,0 +1,1 @@
+//! Runs a component and collects its effects without committing them.

@@ -1,0 +1,106 @@
+//! The interface between the worker and storage: claim, fetch, renew, commit, release.
+//!
+//! `sprag_testkit::engine` checks every implementation against the rules stated here.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use sprag_core::{
+    effect::Commit,
+    ids::{MessageId, SequenceNumber, SessionId},
+    message::Delivery,
+};
+pub use sprag_store::Written;
+pub use sprag_transport::{CommitError, EntitySettings, Error, Parked};
+
+/// The source of one endpoint, together with the store that its commits go to.
+#[async_trait]
+pub trait Engine: Send + Sync + 'static {
+    /// The source's settings, or the configured ones while a remote source is unreachable.
+    async fn settings(&self) -> Result<EntitySettings, Error>;
+
+    /// Locks up to `max` sessions, or messages of a source without sessions. Returns as soon as it has one, and with
+    /// none after `wait`.
+    ///
+    /// The worker makes one call at a time, and `max` is its free capacity. Up to `max` requests may therefore stay in
+    /// flight between calls. Cancelling the call loses nothing.
+    async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error>;
+
+    /// The worker stops claiming for now. Cancels requests in flight and releases whatever they have locked.
+    async fn suspend(&self) {}
+}
+
+/// The exclusive right to one session, or to one message of a source without sessions. One lock covers all fetched
+/// messages. A claim that is dropped without [`Claim::release`] lasts until that lock expires at the latest.
+#[async_trait]
+pub trait Claim: Send + Sync {
+    fn session(&self) -> Option<&SessionId>;
+
+    /// The session's stored state. The worker reads it once per session claim, before the first fetch.
+    async fn state(&self) -> Result<Option<Bytes>, Error>;
+
+    /// Writes the session's state outside a commit.
+    async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error>;
+
+    /// Up to `limit` waiting messages, in order. Never waits for more to arrive: empty means that there is none. The
+    /// worker calls it only when it has committed all messages of the previous fetch.
+    ///
+    /// A message must not use up its deliveries behind a predecessor that fails or crashes the host repeatedly.
+    async fn fetch(&self, limit: usize) -> Result<Vec<Delivery>, Error>;
+
+    /// The session's oldest parked message. Fetched messages may be unsettled meanwhile.
+    async fn fetch_parked(&self) -> Result<Parked, Error>;
+
+    /// The evidence about crashes during earlier deliveries of a fetched message.
+    fn provenance(&self, delivery: &Delivery) -> Provenance {
+        Provenance { key: delivery.sequence, counted_deliveries: None }
+    }
+
+    /// Extends the lock and returns its remaining time. Runs concurrently with the other calls.
+    async fn renew(&self) -> Result<Duration, Error>;
+
+    /// Commits the decisions on the oldest unsettled messages, or on one parked message. It runs to its end even if
+    /// the caller stops waiting. A claim that another host has taken over fails with [`CommitError::LockLost`].
+    ///
+    /// In a batch of several, each commit is one store write followed by `Complete`, without SQL, lease or action. Ids
+    /// are distinct, and all state reads and writes are in the first. The store writes all or none: if one would be
+    /// refused or was decided before, the result is [`CommitError::StateConflict`], all messages stay fetched, and
+    /// the worker repeats them singly.
+    ///
+    /// The call may return once the store's write is durable, with completions still in flight. If one of them fails,
+    /// a later call on the claim fails, and the redelivered message is recognised.
+    async fn commit(&self, batch: Vec<Decided>) -> Result<Committed, CommitError>;
+
+    /// Returns the oldest unsettled message, or the parked one, to its place. Except after a parked message, the next
+    /// call is [`Claim::release`].
+    async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error>;
+
+    /// Waits for completions in flight, returns unsettled messages in order without counting a delivery, and ends the
+    /// claim. A session is not offered again before `delay` has passed.
+    async fn release(&self, delay: Duration) -> Result<(), Error>;
+}
+
+/// The decision on one delivery.
+#[derive(Debug, Clone)]
+pub struct Decided {
+    pub delivery: Delivery,
+    /// The id under which the store keeps decisions on this message. It can differ from the transport's message id.
+    pub message_id: Option<MessageId>,
+    pub commit: Commit,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Committed {
+    pub written: Written,
+    /// Published messages that the commit itself delivered. The others are in the outbox.
+    pub sent: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Provenance {
+    /// Identifies the message among all of the endpoint's, parked ones included, across restarts.
+    pub key: SequenceNumber,
+    /// Earlier deliveries, if they may have gone to other hosts. `None`: this host's flight recorder knows them all.
+    pub counted_deliveries: Option<u32>,
+}

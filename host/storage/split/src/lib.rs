@@ -1,0 +1,1 @@
+//! The engine for a broker and a store that share no transaction.
