@@ -29,25 +29,13 @@ impl Timestamp {
 impl fmt::Display for Timestamp {
     /// RFC 3339 in UTC with milliseconds.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (days, millis) = (self.0.div_euclid(86_400_000), self.0.rem_euclid(86_400_000));
-        // Civil date from days since 1970-01-01, after Howard Hinnant's `civil_from_days`.
-        let shifted = days + 719_468;
-        let era = shifted.div_euclid(146_097);
-        let day_of_era = shifted.rem_euclid(146_097);
-        let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let month_shifted = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * month_shifted + 2) / 5 + 1;
-        let month = if month_shifted < 10 { month_shifted + 3 } else { month_shifted - 9 };
-        let year = year_of_era + era * 400 + i64::from(month <= 2);
-        let (seconds, millis) = (millis / 1_000, millis % 1_000);
-        write!(
-            f,
-            "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{millis:03}Z",
-            seconds / 3_600,
-            seconds / 60 % 60,
-            seconds % 60
-        )
+        // jiff's range ends before .NET's `DateTime.MaxValue`, which Service Bus uses for "never". The calendar repeats
+        // every 400 years, so whole cycles are removed here and added back to the year.
+        const CYCLE: i64 = 146_097 * 86_400_000;
+        let instant = jiff::Timestamp::from_millisecond(self.0.rem_euclid(CYCLE)).map_err(|_| fmt::Error)?;
+        let time = jiff::tz::Offset::UTC.to_datetime(instant);
+        let year = i64::from(time.year()) + self.0.div_euclid(CYCLE) * 400;
+        write!(f, "{year:04}-{:02}-{:02}T{:.3}Z", time.month(), time.day(), time.time())
     }
 }
 
@@ -62,6 +50,10 @@ mod tests {
             (951_782_400_123, "2000-02-29T00:00:00.123Z"),
             (1_796_000_461_007, "2026-11-30T01:01:01.007Z"),
             (-1, "1969-12-31T23:59:59.999Z"),
+            (-62_135_596_800_000, "0001-01-01T00:00:00.000Z"),
+            (253_402_300_799_999, "9999-12-31T23:59:59.999Z"),
+            (i64::MAX, "292278994-08-17T07:12:55.807Z"),
+            (i64::MIN, "-292275055-05-16T16:47:04.192Z"),
         ] {
             assert_eq!(Timestamp(millis).to_string(), text);
         }
