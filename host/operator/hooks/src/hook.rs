@@ -10,9 +10,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use sprag_api::view;
 use sprag_core::{
     ids::{EndpointName, EntityName},
-    operations::view,
     time::Timestamp,
 };
 use sprag_transport::Transport;

@@ -21,9 +21,9 @@ use std::{
     time::Duration,
 };
 
+use sprag_api::view;
 use sprag_core::{
     ids::{EndpointName, EntityName},
-    operations::view,
     time::Timestamp,
 };
 use sprag_transport::Transport;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
-use sprag_core::operations::view::{base64, base64_decode};
+use sprag_api::view::{base64, base64_decode};
 
 /// What the specification writes before a secret.
 const PREFIX: &str = "whsec_";

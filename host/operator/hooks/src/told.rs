@@ -1,15 +1,13 @@
 //! What leaves the host: a signal under an id of its own, the same for every try, so that who gets it twice can tell.
 
 use serde_json::json;
+use sprag_api::view::LiveEvent;
 use sprag_core::{
     message::{Body, Message, Value, property},
-    operations::view::LiveEvent,
     time::Timestamp,
 };
-use sprag_worker::{
-    operations::{live_event, missed_event},
-    signal::{Signal, SignalKind},
-};
+use sprag_operations::{live_event, missed_event};
+use sprag_worker::signal::{Signal, SignalKind};
 
 /// A signal as it is told.
 #[derive(Debug, Clone)]

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use sprag_api::{Result, view};
 use sprag_core::{
     effect::HistoryLine,
     ids::{ActionId, EndpointName, MessageId},
     message::{Message, property},
-    operations::{Result, view},
     outcome::Outcome,
     time::Timestamp,
 };

@@ -1,18 +1,18 @@
 //! What was to come later, taken back.
 
+use sprag_api::{Caller, Error, Result, view};
 use sprag_core::{
     effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, StoreWrite},
     ids::{EntityName, SequenceNumber},
     machine::Arrival,
     message::MessageType,
-    operations::{Caller, Error, Result, view},
     outcome::clip,
 };
 use sprag_store::query::EventRow;
 use sprag_transport::{Part, Peeked};
 
 use super::{Host, convert};
-use crate::{config::EndpointConfig, dead_letters};
+use sprag_worker::{config::EndpointConfig, dead_letters};
 
 pub(super) async fn cancel(
     host: &Host,

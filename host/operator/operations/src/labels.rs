@@ -9,7 +9,7 @@ use sprag_core::{
 use sprag_transport::{Part, Peeked};
 
 use super::Host;
-use crate::{config::EndpointConfig, dead_letters};
+use sprag_worker::{config::EndpointConfig, dead_letters};
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 

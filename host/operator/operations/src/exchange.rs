@@ -1,15 +1,15 @@
 //! An event's message into a file, and from a file to an endpoint.
 
+use sprag_api::{
+    Caller, Error, Result,
+    exchange::{ExportedEvent, ExportedFrom, ExportedMessage, Import, Imported, VERSION},
+    view,
+};
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, Published, StoreWrite},
     format,
     ids::{EndpointName, EntityName, EventId},
     message::{Message, Value, property},
-    operations::{
-        Caller, Error, Result,
-        exchange::{ExportedEvent, ExportedFrom, ExportedMessage, Import, Imported, VERSION},
-        view,
-    },
 };
 
 use super::{

@@ -1,17 +1,15 @@
 //! A deferred event whose message may be missing (seed 003): two observations, and the skip of its record.
 
+use sprag_api::{
+    Caller, Error, Result,
+    record::{LOOK_BUDGET, LookedAt, MOST_LOOKED_AT, Presence, RecordCheck, RecordSkipped, RecordedEnd, UNCHANGED_FOR},
+    view,
+};
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, OutcomeWrite},
     ids::{EndpointName, SequenceNumber},
     machine::Arrival,
     message::{Message, MessageType, property},
-    operations::{
-        Caller, Error, Result,
-        record::{
-            LOOK_BUDGET, LookedAt, MOST_LOOKED_AT, Presence, RecordCheck, RecordSkipped, RecordedEnd, UNCHANGED_FOR,
-        },
-        view,
-    },
     outcome::{Outcome, clip},
     seal::Seal,
     time::Timestamp,
@@ -21,7 +19,7 @@ use sprag_transport::{Part, Peeked, Place, SCAN_LIMIT, Scan, Transport};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Host, convert, listings, needs_reason};
-use crate::{config::EndpointConfig, dead_letters};
+use sprag_worker::{config::EndpointConfig, dead_letters};
 
 /// Messages that are looked at with one request: they are in memory with their bodies.
 const AT_ONCE: usize = 100;

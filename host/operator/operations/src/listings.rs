@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
+use sprag_api::{AuditFilter, Error, EventFilter, InboxFilter, OutboxFilter, Page, Part, PlaceFilter, Result, view};
 use sprag_core::{
     ids::{EndpointName, EntityName, SequenceNumber, SessionId},
-    operations::{AuditFilter, Error, EventFilter, InboxFilter, OutboxFilter, Page, Part, PlaceFilter, Result, view},
     time::Timestamp,
 };
 use sprag_store::query;
@@ -18,7 +18,7 @@ use super::{
     Host, convert,
     labels::{Label, Labeller},
 };
-use crate::config::{EndpointConfig, InboxConfig};
+use sprag_worker::config::{EndpointConfig, InboxConfig};
 
 /// A listing over several places: the cursor says which place and, after a colon, where in it.
 pub(super) struct Cursor {

@@ -10,7 +10,7 @@ use super::{
     time::{self, Time},
     view::{base64, base64_decode},
 };
-use crate::{
+use sprag_core::{
     ids::{EndpointName, EventId, EventType, MessageId, SessionId},
     message::{Body, Message, MessageType, Value, property, uuid_of, uuid_text},
     outcome::Outcome,

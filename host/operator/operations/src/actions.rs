@@ -6,13 +6,13 @@ use std::{
     time::Duration,
 };
 
+use sprag_api::{Caller, Error, EventAction, EventFilter, GroupAction, Result, view};
 use sprag_core::{
     action::ActionKind,
     format,
     ids::{ActionId, EndpointName, EntityName, EventId, MessageId},
     machine,
     message::{Message, MessageType, Trace, Value, property},
-    operations::{Caller, Error, EventAction, EventFilter, GroupAction, Result, view},
     outcome::{Outcome, kind},
     time::Timestamp,
 };
@@ -25,7 +25,7 @@ use super::{
     race::{self, RaceGuard, Snapshots},
     sessions,
 };
-use crate::{
+use sprag_worker::{
     config::EndpointConfig,
     trace::{self, Ending},
 };

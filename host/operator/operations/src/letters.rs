@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sprag_api::{Caller, Error, EventAction, Result, view};
 use sprag_core::{
     action::ActionKind,
     ids::{EntityName, SequenceNumber},
     message::MessageType,
-    operations::{Caller, Error, EventAction, Result, view},
     outcome::Outcome,
 };
 use sprag_store::{NewAction, Question};
@@ -20,7 +20,7 @@ use super::{
     Host, actions, convert, listings, needs_reason,
     race::{RaceGuard, Snapshots},
 };
-use crate::{config::EndpointConfig, dead_letters};
+use sprag_worker::{config::EndpointConfig, dead_letters};
 
 /// Letters that are taken together.
 const AT_ONCE: usize = 200;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use sprag_api::{Caller, Error, Page, Result, SessionFilter, SkipSession, view};
 use sprag_core::{
     action::ActionKind,
     ids::{ActionId, EndpointName, SessionId},
     message::{Message, Value, property},
-    operations::{Caller, Error, Page, Result, SessionFilter, SkipSession, view},
     session_state::{Block, SessionState},
 };
 use sprag_store::NewAction;
@@ -20,7 +20,7 @@ use super::{
     needs_reason,
     race::{self, RaceGuard, Snapshots},
 };
-use crate::{config::EndpointConfig, unreadable};
+use sprag_worker::{config::EndpointConfig, unreadable};
 
 /// How many sessions are asked for at once when most of them are left out.
 const AT_ONCE: usize = 1_000;

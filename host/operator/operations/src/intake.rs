@@ -2,15 +2,11 @@
 
 use std::time::Duration;
 
-use sprag_core::{
-    circuit::State,
-    ids::EndpointName,
-    operations::{Caller, Result, view},
-    outcome::clip,
-};
+use sprag_api::{Caller, Result, view};
+use sprag_core::{circuit::State, ids::EndpointName, outcome::clip};
 
 use super::{Host, convert, listings, needs_reason};
-use crate::{
+use sprag_worker::{
     config::EndpointConfig,
     intake::{Paused, Shown},
 };

@@ -9,13 +9,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_core::{
-    ids::EndpointName,
-    operations::view::{Counted, EndpointMinutes, Minute, Overview},
-    time::Timestamp,
-};
+use sprag_api::view::{Counted, EndpointMinutes, Minute, Overview};
+use sprag_core::{ids::EndpointName, time::Timestamp};
 
-use crate::signal::{Counters, CountersByEndpoint};
+use sprag_worker::signal::{Counters, CountersByEndpoint};
 
 const MINUTE: i64 = 60_000;
 const KEPT: usize = 60;

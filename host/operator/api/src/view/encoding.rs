@@ -1,6 +1,6 @@
 //! JSON and base64 forms of message properties and bodies.
 
-use crate::message::Value;
+use sprag_core::message::Value;
 
 /// A property's value in JSON. Bytes are base64; what JSON has no type for is its text.
 pub fn value_json(value: &Value) -> serde_json::Value {

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use sprag_api::{AuditFilter, Error, GroupAction, Result, view};
 use sprag_core::{
     action::{Action, ActionKind, ActionState},
     effect::HistoryLine,
     ids::{ActionId, EndpointName, EventId, SessionId},
-    operations::{AuditFilter, Error, GroupAction, Result, view},
     outcome::Outcome,
     time::Timestamp,
 };
@@ -19,7 +19,7 @@ use sprag_store::{
 };
 
 use super::{Host, convert};
-use crate::config::EndpointConfig;
+use sprag_worker::config::EndpointConfig;
 
 /// How long actions on a session and on its events exclude each other. Without a bound, one action whose control
 /// message was lost would leave no way to free the session.

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Part, time::Time, view::Event};
-use crate::{
+use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber},
     outcome::Outcome,
 };

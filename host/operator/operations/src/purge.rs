@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use sprag_core::{
-    operations::{Caller, PurgeEvents, Result, view},
-    outcome::Outcome,
-};
+use sprag_api::{Caller, PurgeEvents, Result, view};
+use sprag_core::outcome::Outcome;
 use sprag_store::{EventPurge, Store};
 
 use super::{Host, convert};

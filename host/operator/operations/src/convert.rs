@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use sprag_api::{Error, Part, view};
 use sprag_core::{
     action::{Action, ActionState},
     message::{Message, MessageType, property},
-    operations::{self, Error, Part, view},
     time::Timestamp,
 };
 use sprag_store::query;
@@ -56,11 +56,11 @@ pub(super) async fn entity_error(error: transport::Error, transports: &[Arc<dyn 
     })
 }
 
-pub(super) fn store_page(page: &operations::Page) -> query::Page {
-    query::Page { after: page.after.clone(), limit: page.limit.clamp(1, operations::Page::MAX) }
+pub(super) fn store_page(page: &sprag_api::Page) -> query::Page {
+    query::Page { after: page.after.clone(), limit: page.limit.clamp(1, sprag_api::Page::MAX) }
 }
 
-pub(super) fn store_filter(filter: operations::EventFilter) -> query::EventFilter {
+pub(super) fn store_filter(filter: sprag_api::EventFilter) -> query::EventFilter {
     query::EventFilter {
         endpoint: filter.endpoint,
         session: filter.session,

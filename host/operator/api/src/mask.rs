@@ -7,7 +7,7 @@ use std::{ops::Range, sync::Arc};
 use serde_json::value::RawValue;
 
 use super::view::{MessageView, base64_decode};
-use crate::{
+use sprag_core::{
     format::{self, FormatConfig},
     input::{json, text},
     message::Message,
@@ -165,7 +165,7 @@ impl Path {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::Body;
+    use sprag_core::message::Body;
 
     fn masked(paths: &[&str], body: Body) -> (Option<String>, Vec<String>) {
         let mut view = MessageView::from(&Message { body, ..Message::default() });

@@ -1,13 +1,11 @@
 //! What happens, for those who watch: signals of the loops in the shape that operators see.
 
 use async_trait::async_trait;
-use sprag_core::{
-    operations::{Live, view::LiveEvent},
-    time::Timestamp,
-};
+use sprag_api::{Live, view::LiveEvent};
+use sprag_core::time::Timestamp;
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 
-use crate::signal::{Attention, Signal, SignalKind, Signals};
+use sprag_worker::signal::{Attention, Signal, SignalKind, Signals};
 
 pub(super) struct Listener {
     signals: Receiver<Signal>,

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use super::{HIDDEN, Masks};
-use crate::{
+use crate::view::{MessageView, base64_decode};
+use sprag_core::{
     format::{self, FormatConfig},
     input::text,
     message::Message,
-    operations::view::{MessageView, base64_decode},
 };
 
 /// A word of this length is also hidden inside longer words. Shorter ones would match almost everywhere.
@@ -89,7 +89,7 @@ fn is_separator(character: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::Body;
+    use sprag_core::message::Body;
 
     fn masked(body: &'static str, log: &str) -> Option<String> {
         let message = Message { body: Body::Data(body.into()), ..Message::default() };

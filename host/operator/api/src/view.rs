@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::encoding::{base64, base64_decode, value_json};
 use super::{Part, time::Time};
-use crate::{
+use sprag_core::{
     action::{self, ActionKind},
     effect::{HistoryLine, PublishedMessage},
     ids::{ActionId, EndpointName, EntityName, EventId, EventType, HandlerName, MessageId, SequenceNumber, SessionId},
