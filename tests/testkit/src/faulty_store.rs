@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 use sprag_core::{
     action::Action,
     effect::{HistoryLine, OutcomeWrite, StoreWrite},
-    ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId},
+    ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId, SessionId},
     message::Message,
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Sql, Store, Try, Versioned,
-    Written,
+    ActionRefused, Answer, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question, Records,
+    Retention, Sql, Store, Try, Versioned, Written,
     lease::{Leased, Leases},
     memory::MemoryStore,
     query,
@@ -24,6 +24,7 @@ use crate::faults::Faults;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Call {
     Check,
+    Fence,
     Write,
     DecisionDone,
     State,
@@ -78,26 +79,40 @@ macro_rules! delegate {
 }
 
 delegate! {
-    Store to inner {
+    Records to inner {
         fn sql(&self) -> Option<&dyn Sql> { self.inner.sql() }
         fn leases(&self) -> Option<&dyn Leases> { self.inner.leases().and(Some(self as &dyn Leases)) }
     }
     Listing now() -> Timestamp;
     Check check(question: Question<'_>) -> Answer;
     Write write(endpoint: &EndpointName, write: StoreWrite) -> Written;
-    DecisionDone decision_done(endpoint: &EndpointName, message_id: &MessageId) -> ();
+    Write write_all(endpoint: &EndpointName, writes: Vec<StoreWrite>) -> ();
+    Fence fence(endpoint: &EndpointName, session: &SessionId) -> i64;
+    DecisionDone decisions_done(endpoint: &EndpointName, message_ids: &[MessageId]) -> ();
     State state_get(endpoint: &EndpointName, key: &str) -> Option<Versioned>;
     State state_scan(endpoint: &EndpointName, prefix: &str, after: Option<&str>, limit: u32) -> Vec<(String, Versioned)>;
+}
+
+delegate! {
+    Purge to inner {}
     Purge purge_inbox(endpoint: &EndpointName, before: Timestamp, limit: u32) -> u32;
     Listing inbox_size(endpoint: &EndpointName) -> u64;
     Purge purge_tracking(keep: &Retention, limit: u32) -> u32;
     Purge purge_events(request: &EventPurge, limit: u32) -> u32;
+}
+
+delegate! {
+    Outbox to inner {}
     Outbox outbox_claim(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration) -> Vec<OutboxRow>;
     Outbox outbox_sent(ids: &[i64]) -> ();
     Outbox outbox_release(ids: &[i64]) -> ();
     Outbox outbox_failed(ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> ();
     Outbox outbox_resolve(id: i64, drop: bool) -> bool;
     Listing outbox_size() -> Vec<(EndpointName, query::OutboxSize)>;
+}
+
+delegate! {
+    Queries to inner {}
     Actions create_actions(actions: Vec<NewAction>, audit: query::AuditEntry) -> Vec<Result<ActionId, ActionRefused>>;
     Actions action_snapshot() -> ActionSnapshot;
     Actions action(id: ActionId) -> Option<Action>;
@@ -108,6 +123,7 @@ delegate! {
     Listing history(endpoint: &EndpointName, event_id: &EventId) -> Vec<HistoryLine>;
     Listing kept_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
     Listing original_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
+    Listing recording(endpoint: &EndpointName, event_id: &EventId) -> Option<bytes::Bytes>;
     Listing failure_groups(filter: &query::EventFilter) -> Vec<query::FailureGroup>;
     Listing blocked_sessions() -> Vec<(EndpointName, u64)>;
     Listing inbox(filter: &query::InboxFilter, page: &query::Page) -> query::Listing<query::InboxRow>;

@@ -130,7 +130,7 @@ async fn connect(
     })
 }
 
-fn not_opened(name: &str, problem: &Problem) -> Failure {
+pub(super) fn not_opened(name: &str, problem: &Problem) -> Failure {
     let exit = match problem {
         Problem::Away(_) => Exit::TryAgain,
         Problem::Options(_) => Exit::Configuration,
@@ -243,7 +243,7 @@ fn tokens(database: &Database) -> Option<Arc<dyn Tokens>> {
     Some(Arc::new(entra::EntraTokens::new(database)?))
 }
 
-fn postgres_options(config: &Config, name: &str, database: &Database) -> postgres::Options {
+pub(super) fn postgres_options(config: &Config, name: &str, database: &Database) -> postgres::Options {
     let defaults = postgres::Options::new(database.url.clone());
     postgres::Options {
         statement_timeout: config.time_in_store(name, defaults.statement_timeout),
@@ -258,7 +258,7 @@ fn postgres_options(config: &Config, name: &str, database: &Database) -> postgre
     }
 }
 
-fn sqlserver_options(config: &Config, name: &str, database: &Database) -> sqlserver::Options {
+pub(super) fn sqlserver_options(config: &Config, name: &str, database: &Database) -> sqlserver::Options {
     let defaults = sqlserver::Options::new(database.url.clone());
     sqlserver::Options {
         statement_timeout: config.time_in_store(name, defaults.statement_timeout),

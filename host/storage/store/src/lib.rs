@@ -1,4 +1,4 @@
-//! Where a host remembers: inbox, tracking, handler state, outbox and operator actions behind one trait.
+//! Where a host remembers: inbox, tracking, handler state, outbox and operator actions behind four traits.
 //!
 //! Start reading at [`Store`]. [`memory::MemoryStore`] is the small implementation; the embedded engine in `host/storage/broker` is the
 //! durable one; both pass `sprag_testkit::store`. An inbox in another place than the rest is an [`inbox::Inbox`].
@@ -13,17 +13,19 @@ pub mod lease;
 pub mod memory;
 pub mod query;
 pub mod race;
+pub mod rules;
 pub mod sql;
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 pub use sprag_core::machine::{Answer, EventOwner, StoredOutcome};
 use sprag_core::{
     action::{Action, ActionKind},
     effect::{HistoryLine, OutcomeWrite, StoreWrite},
-    ids::{ActionId, EndpointName, EntityName, EventId, MessageId, SequenceNumber, SessionId},
+    ids::{ActionId, EndpointName, EntityName, EventId, MessageId, SessionId},
     message::Message,
     outcome::Outcome,
     run::Version,
@@ -44,6 +46,9 @@ pub enum Error {
     /// The lease under which the write was decided is no longer its owner's. Nothing was written.
     #[error("the lease on the message was lost")]
     LeaseLost,
+    /// The write's fencing token is no longer the session's. Nothing was written.
+    #[error("the session was claimed again after this host claimed it")]
+    Fenced,
     /// The write claims an event id that another message has taken since the check. Nothing was written.
     #[error("another message has taken the event id")]
     EventTaken,
@@ -74,11 +79,6 @@ pub struct Question<'a> {
     pub outcome: bool,
 }
 
-/// Whether an event's row belongs to another message than the one that claims it.
-pub fn is_event_taken(stored: &OutcomeWrite, claim: &OutcomeWrite) -> bool {
-    stored.source_id.is_some() && (stored.source_id != claim.source_id || stored.session != claim.session)
-}
-
 /// What became of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Written {
@@ -107,8 +107,6 @@ pub struct NewAction {
     pub control: Message,
     /// The endpoint's source: `control` is on its way there, with its `SpragActionId`, in the transaction that accepts the action.
     pub source: EntityName,
-    /// The store is also the source's engine, and puts it there itself. Else it leaves through the outbox.
-    pub store_enqueues: bool,
 }
 
 /// Why an action was not accepted.
@@ -131,7 +129,7 @@ pub struct OutboxRow {
     pub endpoint: EndpointName,
     pub entity: EntityName,
     pub message: Message,
-    /// Failed tries so far, as [`Store::outbox_failed`] was told.
+    /// Failed tries so far, as [`Outbox::outbox_failed`] was told.
     pub tries: u32,
 }
 
@@ -148,27 +146,30 @@ pub enum Try {
 pub struct Versioned {
     pub value: Bytes,
     pub version: Version,
+    /// On the store's clock. From then on the key reads as absent.
+    pub expires_at: Option<Timestamp>,
 }
 
 /// Everything durable that is not a message in a queue.
+pub trait Store: Records + Outbox + Queries + Purge {}
+
+impl<T: Records + Outbox + Queries + Purge> Store for T {}
+
+/// The reads and writes of message processing.
 ///
 /// Rules for every implementation, checked by `sprag_testkit::store`:
 ///
 /// - Ids compare by bytes; (endpoint, id) of one endpoint never meets another's (spec 4).
-/// - [`Store::write`] is one transaction. Recording an id again is no error; its first time stays.
-/// - A write whose decision or first record is there already drops its unit of work and keeps the first decision (P1, P35): see
-///   [`Written::AlreadyDecided`]. Its `unit.reads` are not looked at.
-/// - `unit.reads` are checked in the transaction; if one does not hold, nothing is written ([`Error::StateConflict`], P4).
-/// - `lease` with an owner that does not hold it any more: nothing is written ([`Error::LeaseLost`]). A lapsed one that nobody has taken over is held.
-///   The lease of a write that was decided before is over, however it was to end.
-/// - `claims_event` is checked in the transaction, whatever the guard ([`Error::EventTaken`]), unless the write was decided before.
-/// - An outcome obeys its guard; a history line is always added.
+/// - [`Records::write`] is one transaction. Recording an id again is no error; its first time stays.
+/// - Inside that transaction, the functions in [`rules`] decide whether the write is refused and which parts take effect.
+/// - An expired lease that nobody has taken over is still held. The lease of a write that was decided before is over,
+///   however it was to end.
 /// - An event with a history and no outcome is pending. It is listed and found as such; to every other question it has no outcome, and any outcome replaces it.
 /// - A call that has begun runs to its end even if the caller stops waiting.
 /// - A write whose `unit.transaction` is set commits that transaction with all else that it writes, or ends it without effect: where the unit is dropped,
 ///   and with every error.
 #[async_trait]
-pub trait Store: Send + Sync + 'static {
+pub trait Records: Send + Sync + 'static {
     /// For the `sql` import. None: this store has none.
     fn sql(&self) -> Option<&dyn Sql> {
         None
@@ -179,10 +180,28 @@ pub trait Store: Send + Sync + 'static {
 
     async fn check(&self, question: Question<'_>) -> Result<Answer, Error>;
 
+    /// One answer per question, in order.
+    async fn check_all(&self, questions: Vec<Question<'_>>) -> Result<Vec<Answer>, Error> {
+        try_join_all(questions.into_iter().map(|question| self.check(question))).await
+    }
+
+    /// Issues the session a token that is higher than all its earlier ones. Once this returns, a write with an earlier
+    /// token has either committed or will fail with [`Error::Fenced`]. See also [`rules::FENCE_RETENTION`].
+    async fn fence(&self, endpoint: &EndpointName, session: &SessionId) -> Result<i64, Error>;
+
     async fn write(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error>;
 
-    /// The effects that followed a decision are done: it is forgotten, and a later message under the same id is a new one. No error when there is none.
-    async fn decision_done(&self, endpoint: &EndpointName, message_id: &MessageId) -> Result<(), Error>;
+    /// Writes all or none, in one transaction: see [`rules::admit_to_batch`]. The writes have distinct ids and no SQL
+    /// transaction, lease or action. Only the first has state reads and writes. A fence on any of them guards all.
+    async fn write_all(&self, endpoint: &EndpointName, writes: Vec<StoreWrite>) -> Result<(), Error>;
+
+    /// Forgets decisions whose effects are done, so that a later message with the same id is a new one. Unknown ids are
+    /// ignored.
+    async fn decisions_done(&self, endpoint: &EndpointName, message_ids: &[MessageId]) -> Result<(), Error>;
+
+    async fn decision_done(&self, endpoint: &EndpointName, message_id: &MessageId) -> Result<(), Error> {
+        self.decisions_done(endpoint, std::slice::from_ref(message_id)).await
+    }
 
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error>;
 
@@ -199,7 +218,11 @@ pub trait Store: Send + Sync + 'static {
     fn leases(&self) -> Option<&dyn lease::Leases> {
         None
     }
+}
 
+/// Retention.
+#[async_trait]
+pub trait Purge: Send + Sync + 'static {
     /// Deletes at most `limit` inbox rows of the endpoint recorded before `before`, oldest first, and leases that lapsed before it. Answers how many.
     async fn purge_inbox(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error>;
 
@@ -207,13 +230,18 @@ pub trait Store: Send + Sync + 'static {
     /// looked for, a small inbox is counted and a large one estimated.
     async fn inbox_size(&self, endpoint: &EndpointName) -> Result<u64, Error>;
 
-    /// Deletes at most `limit` rows of tracking that are past their time (P38): bodies, outcomes with history, audit. Answers how many.
+    /// Deletes at most `limit` rows of tracking that are past their time (P38): bodies, outcomes with history, audit,
+    /// expired state keys and old fences. Answers how many.
     async fn purge_tracking(&self, keep: &Retention, limit: u32) -> Result<u32, Error>;
 
     /// Purges at most `limit` events ahead of their retention and returns how many. Inbox records, final ids and
     /// decisions stay, so duplicates are still recognised.
     async fn purge_events(&self, request: &EventPurge, limit: u32) -> Result<u32, Error>;
+}
 
+/// Messages that are committed and not yet sent.
+#[async_trait]
+pub trait Outbox: Send + Sync + 'static {
     /// Claims rows of these endpoints that are due for one relay; a claim lapses after `lease` (P33). Per (entity, session) they come in the order of
     /// writing, none behind one that is claimed, failing or poison, and one that has failed only as the oldest. Rows of other endpoints are another
     /// relay's: a store may be shared by hosts that serve different ones.
@@ -235,7 +263,11 @@ pub trait Store: Send + Sync + 'static {
     /// What is in the outbox, by endpoints; one without any row is left out. The price stays small with millions of rows: [`query::OUTBOX_COUNTED`] of
     /// them are counted at least, and of more perhaps no others.
     async fn outbox_size(&self) -> Result<Vec<(EndpointName, query::OutboxSize)>, Error>;
+}
 
+/// Operators' queries and actions.
+#[async_trait]
+pub trait Queries: Send + Sync + 'static {
     /// Accepts all of the actions in one transaction, each on its own merits: one open action per event, or per session for a whole
     /// session. Writes `audit` as one entry that names the accepted actions. A key seen before answers with its first action, and sends nothing.
     /// An action that has lost a [`race`] is refused. Answers in the order given.
@@ -267,6 +299,8 @@ pub trait Store: Send + Sync + 'static {
     async fn kept_message(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Message>, Error>;
     /// What was kept when an operator first changed the event's message ([`NewAction::is_edit`]); it goes when the kept one does.
     async fn original_message(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Message>, Error>;
+    /// The last recording that was stored with the kept message. It is deleted with that message.
+    async fn recording(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Bytes>, Error>;
     async fn failure_groups(&self, filter: &query::EventFilter) -> Result<Vec<query::FailureGroup>, Error>;
     /// How many sessions of each endpoint have an event that failed or was handed off and is not resolved: what blocks a session, where there are
     /// sessions. An endpoint without any is left out.
@@ -290,7 +324,7 @@ pub trait Store: Send + Sync + 'static {
 /// How long tracking is kept (P38).
 #[derive(Debug, Clone)]
 pub struct Retention {
-    /// As [`Store::now`] says.
+    /// As [`Records::now`] says.
     pub now: Timestamp,
     /// A resolved event's body. Default 7 d.
     pub bodies: Duration,
@@ -300,7 +334,7 @@ pub struct Retention {
     pub audit: Duration,
 }
 
-/// Selects the events for [`Store::purge_events`].
+/// Selects the events for [`Purge::purge_events`].
 #[derive(Debug, Clone)]
 pub struct EventPurge {
     pub endpoint: EndpointName,
@@ -309,11 +343,4 @@ pub struct EventPurge {
     pub before: Timestamp,
     /// Delete each event with its history, not only its stored message.
     pub history: bool,
-}
-
-/// A message number together with the entity that gave it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Place {
-    pub entity: EntityName,
-    pub sequence: SequenceNumber,
 }

@@ -1,6 +1,6 @@
 //! A store in memory: for tests, and where `store = "memory"` is asked for.
 //!
-//! It is a second opinion on what a store does, so it shares no code with the durable ones: plain maps, each call whole under one lock. What a
+//! It applies [`crate::rules`] to plain maps, each call whole under one lock. What a
 //! write does is in [`tables`]; what operators see is in [`listing`].
 
 mod leases;
@@ -10,18 +10,19 @@ mod tables;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{
     action::Action,
     effect::{HistoryLine, OutcomeWrite, StoreWrite},
-    ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId},
+    ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId, SessionId},
     message::Message,
     time::Timestamp,
 };
 
 use crate::{
-    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Store, Try, Versioned,
-    Written, clock,
+    ActionRefused, Answer, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question, Records,
+    Retention, Try, Versioned, Written, clock,
     lease::{Leased, Leases},
     query,
     race::ActionSnapshot,
@@ -63,7 +64,7 @@ impl MemoryStore {
 }
 
 #[async_trait]
-impl Store for MemoryStore {
+impl Records for MemoryStore {
     async fn now(&self) -> Result<Timestamp, Error> {
         self.call(|_, now| now)
     }
@@ -76,12 +77,20 @@ impl Store for MemoryStore {
         self.call(|tables, now| tables.write(endpoint, write, now))?
     }
 
-    async fn decision_done(&self, endpoint: &EndpointName, message_id: &MessageId) -> Result<(), Error> {
-        self.call(|tables, _| tables.decision_done(endpoint, message_id))
+    async fn write_all(&self, endpoint: &EndpointName, writes: Vec<StoreWrite>) -> Result<(), Error> {
+        self.call(|tables, now| tables.write_all(endpoint, writes, now))?
+    }
+
+    async fn fence(&self, endpoint: &EndpointName, session: &SessionId) -> Result<i64, Error> {
+        self.call(|tables, now| tables.fence(endpoint, session, now))
+    }
+
+    async fn decisions_done(&self, endpoint: &EndpointName, message_ids: &[MessageId]) -> Result<(), Error> {
+        self.call(|tables, _| message_ids.iter().for_each(|id| tables.decision_done(endpoint, id)))
     }
 
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
-        self.call(|tables, _| tables.state_get(endpoint, key))
+        self.call(|tables, now| tables.state_get(endpoint, key, now))
     }
 
     async fn state_scan(
@@ -91,13 +100,16 @@ impl Store for MemoryStore {
         after: Option<&str>,
         limit: u32,
     ) -> Result<Vec<(String, Versioned)>, Error> {
-        self.call(|tables, _| tables.state_scan(endpoint, prefix, after, limit))
+        self.call(|tables, now| tables.state_scan(endpoint, prefix, after, limit, now))
     }
 
     fn leases(&self) -> Option<&dyn Leases> {
         Some(self)
     }
+}
 
+#[async_trait]
+impl Purge for MemoryStore {
     async fn purge_inbox(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error> {
         self.call(|tables, _| tables.purge_inbox(endpoint, before, limit))
     }
@@ -113,7 +125,10 @@ impl Store for MemoryStore {
     async fn purge_events(&self, request: &EventPurge, limit: u32) -> Result<u32, Error> {
         self.call(|tables, _| tables.purge_events(request, limit))
     }
+}
 
+#[async_trait]
+impl Outbox for MemoryStore {
     async fn outbox_claim(
         &self,
         endpoints: &[EndpointName],
@@ -143,7 +158,10 @@ impl Store for MemoryStore {
     async fn outbox_size(&self) -> Result<Vec<(EndpointName, query::OutboxSize)>, Error> {
         self.call(|tables, _| tables.outbox_size())
     }
+}
 
+#[async_trait]
+impl Queries for MemoryStore {
     async fn create_actions(
         &self,
         actions: Vec<NewAction>,
@@ -195,6 +213,10 @@ impl Store for MemoryStore {
 
     async fn original_message(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Message>, Error> {
         self.call(|tables, _| tables.kept(endpoint, event_id, |event| &event.original))
+    }
+
+    async fn recording(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Bytes>, Error> {
+        self.call(|tables, _| tables.event(endpoint, event_id)?.recording.clone())
     }
 
     async fn failure_groups(&self, filter: &query::EventFilter) -> Result<Vec<query::FailureGroup>, Error> {

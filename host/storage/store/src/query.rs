@@ -10,7 +10,21 @@ use sprag_core::{
     time::Timestamp,
 };
 
-pub use sprag_core::operations::AuditFilter;
+/// Which lines of the audit.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AuditFilter {
+    pub endpoint: Option<EndpointName>,
+    /// Who did it, by name.
+    pub by: Option<String>,
+    /// What was done: `resubmit`, `skip-session`.
+    pub verb: Option<String>,
+    /// Start of what it was done to: an event id, a session, the key of a group, an entity, the name of a token.
+    pub target: Option<String>,
+    /// At this time or later.
+    pub since: Option<Timestamp>,
+    /// Before this time.
+    pub until: Option<Timestamp>,
+}
 
 /// A part of a listing. `after` is the `next` of the part before.
 #[derive(Debug, Clone)]
@@ -34,7 +48,7 @@ pub struct Listing<T> {
 }
 
 /// Which events; an empty filter means all. Newest change first.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct EventFilter {
     pub endpoint: Option<EndpointName>,
     pub session: Option<SessionId>,
@@ -228,7 +242,7 @@ fn word_at_start(text: &str) -> &str {
     &text[..end]
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct InboxFilter {
     pub endpoint: Option<EndpointName>,
     pub message_id: Option<MessageId>,

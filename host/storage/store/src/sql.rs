@@ -1,7 +1,7 @@
 //! SQL of a run in its endpoint's store: statements in one transaction, which the run's write ends (spec 4, mode `transaction`; P35 to P37).
 //!
 //! The transaction is open between calls, so it has a name ([`TransactionId`]) that travels in the unit of work. Whoever opens one sees to it that it
-//! ends: by [`Store::write`](crate::Store::write), or by [`Sql::roll_back`].
+//! ends: by [`Records::write`](crate::Records::write), or by [`Sql::roll_back`].
 //!
 //! Checked by `sql_conformance!`, on every store that has SQL.
 

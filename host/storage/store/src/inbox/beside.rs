@@ -39,11 +39,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use bytes::Bytes;
 use sprag_core::{
     action::Action,
     effect::{Decision, Effect, HistoryLine, OutcomeWrite, StoreWrite},
-    ids::{ActionId, EndpointName, EventId, MessageId},
+    ids::{ActionId, EndpointName, EventId, MessageId, SessionId},
     message::Message,
     time::Timestamp,
 };
@@ -70,11 +70,8 @@ impl InboxBeside {
 
     /// Writes the store's part and then records. See the module's documentation for the order.
     async fn write_both(&self, endpoint: &EndpointName, mut write: StoreWrite) -> Result<Written, Error> {
-        let mut record = std::mem::take(&mut write.record);
+        let mut record = defer_records(&mut write);
         let decided = write.decision.as_ref().map(|decision| decision.message_id.clone());
-        if let Some(decision) = &mut write.decision {
-            decision.rest.insert(0, records_only(&record));
-        }
         let written = match write == StoreWrite::default() {
             true => Written::Done,
             false => self.store.write(endpoint, write).await?,
@@ -126,8 +123,14 @@ impl InboxBeside {
     }
 }
 
-fn records_only(ids: &[MessageId]) -> Effect {
-    Effect::Store(Box::new(StoreWrite { record: ids.to_vec(), ..StoreWrite::default() }))
+/// Takes the records out of a write and notes them in its decision.
+fn defer_records(write: &mut StoreWrite) -> Vec<MessageId> {
+    let record = std::mem::take(&mut write.record);
+    if let Some(decision) = write.decision.as_mut().filter(|_| !record.is_empty()) {
+        let note = StoreWrite { record: record.clone(), ..StoreWrite::default() };
+        decision.rest.insert(0, Effect::Store(Box::new(note)));
+    }
+    record
 }
 
 /// Takes out what [`InboxBeside`] put into a decision: the decision is then as it was made.
@@ -142,8 +145,21 @@ fn take_records(decision: &mut Decision) -> Vec<MessageId> {
     }
 }
 
-#[async_trait]
-impl Store for InboxBeside {
+/// Implements each listed async method as a call of the method with the same name on the store. Other methods go
+/// between the braces.
+macro_rules! forward {
+    ($trait:ident { $($own:tt)* } $($name:ident($($arg:ident: $of:ty),*) -> $ok:ty;)*) => {
+        #[async_trait::async_trait]
+        impl $crate::$trait for InboxBeside {
+            $($own)*
+            $(async fn $name(&self, $($arg: $of),*) -> Result<$ok, Error> {
+                self.store.$name($($arg),*).await
+            })*
+        }
+    };
+}
+
+forward! { Records {
     /// Of two clocks the one that is behind: nothing in either place is taken for older than it is.
     async fn now(&self) -> Result<Timestamp, Error> {
         let (of_store, of_inbox) = tokio::try_join!(self.store.now(), self.inbox.now())?;
@@ -183,25 +199,24 @@ impl Store for InboxBeside {
         to_its_end(async move { beside.write_both(&endpoint, write).await }).await
     }
 
-    async fn decision_done(&self, endpoint: &EndpointName, message_id: &MessageId) -> Result<(), Error> {
-        // Whoever carried it out has come by `check` or by `write`, and neither answers before the records are there.
-        self.store.decision_done(endpoint, message_id).await
+    async fn write_all(&self, endpoint: &EndpointName, mut writes: Vec<StoreWrite>) -> Result<(), Error> {
+        let records: Vec<_> = writes.iter_mut().flat_map(defer_records).collect();
+        let (beside, endpoint) = (self.clone(), endpoint.clone());
+        to_its_end(async move {
+            beside.store.write_all(&endpoint, writes).await?;
+            beside.record(&endpoint, &records).await
+        })
+        .await
     }
+}
+    fence(endpoint: &EndpointName, session: &SessionId) -> i64;
+    // The caller learned of the decision from a check or a write, and neither returns before the records are stored.
+    decisions_done(endpoint: &EndpointName, message_ids: &[MessageId]) -> ();
+    state_get(endpoint: &EndpointName, key: &str) -> Option<Versioned>;
+    state_scan(endpoint: &EndpointName, prefix: &str, after: Option<&str>, limit: u32) -> Vec<(String, Versioned)>;
+}
 
-    async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
-        self.store.state_get(endpoint, key).await
-    }
-
-    async fn state_scan(
-        &self,
-        endpoint: &EndpointName,
-        prefix: &str,
-        after: Option<&str>,
-        limit: u32,
-    ) -> Result<Vec<(String, Versioned)>, Error> {
-        self.store.state_scan(endpoint, prefix, after, limit).await
-    }
-
+forward! { Purge {
     async fn purge_inbox(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error> {
         self.inbox.purge(endpoint, before, limit).await
     }
@@ -209,117 +224,41 @@ impl Store for InboxBeside {
     async fn inbox_size(&self, endpoint: &EndpointName) -> Result<u64, Error> {
         self.inbox.size(endpoint).await
     }
+}
+    purge_tracking(keep: &Retention, limit: u32) -> u32;
+    purge_events(request: &EventPurge, limit: u32) -> u32;
+}
 
-    async fn purge_tracking(&self, keep: &Retention, limit: u32) -> Result<u32, Error> {
-        self.store.purge_tracking(keep, limit).await
-    }
+forward! { Outbox {}
+    outbox_claim(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration) -> Vec<OutboxRow>;
+    outbox_sent(ids: &[i64]) -> ();
+    outbox_release(ids: &[i64]) -> ();
+    outbox_failed(ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> ();
+    outbox_resolve(id: i64, drop: bool) -> bool;
+    outbox_size() -> Vec<(EndpointName, query::OutboxSize)>;
+}
 
-    async fn purge_events(&self, request: &EventPurge, limit: u32) -> Result<u32, Error> {
-        self.store.purge_events(request, limit).await
-    }
-
-    async fn outbox_claim(
-        &self,
-        endpoints: &[EndpointName],
-        which: Try,
-        max: u32,
-        lease: Duration,
-    ) -> Result<Vec<OutboxRow>, Error> {
-        self.store.outbox_claim(endpoints, which, max, lease).await
-    }
-
-    async fn outbox_sent(&self, ids: &[i64]) -> Result<(), Error> {
-        self.store.outbox_sent(ids).await
-    }
-
-    async fn outbox_release(&self, ids: &[i64]) -> Result<(), Error> {
-        self.store.outbox_release(ids).await
-    }
-
-    async fn outbox_failed(&self, ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> Result<(), Error> {
-        self.store.outbox_failed(ids, error, tries, again).await
-    }
-
-    async fn outbox_resolve(&self, id: i64, drop: bool) -> Result<bool, Error> {
-        self.store.outbox_resolve(id, drop).await
-    }
-
-    async fn outbox_size(&self) -> Result<Vec<(EndpointName, query::OutboxSize)>, Error> {
-        self.store.outbox_size().await
-    }
-
-    async fn create_actions(
-        &self,
-        actions: Vec<NewAction>,
-        audit: query::AuditEntry,
-    ) -> Result<Vec<Result<ActionId, ActionRefused>>, Error> {
-        self.store.create_actions(actions, audit).await
-    }
-
-    async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {
-        self.store.action_snapshot().await
-    }
-
-    async fn action(&self, id: ActionId) -> Result<Option<Action>, Error> {
-        self.store.action(id).await
-    }
-
-    async fn action_of_key(&self, key: &str) -> Result<Option<ActionId>, Error> {
-        self.store.action_of_key(key).await
-    }
-
-    async fn skip_record(
-        &self,
-        endpoint: &EndpointName,
-        seen: &OutcomeWrite,
-        line: HistoryLine,
-    ) -> Result<bool, Error> {
-        self.store.skip_record(endpoint, seen, line).await
-    }
-
-    async fn events(&self, filter: &query::EventFilter, page: &Page) -> Result<Listing<query::EventRow>, Error> {
-        self.store.events(filter, page).await
-    }
-
-    async fn find_events(&self, id: &str) -> Result<Vec<query::EventRow>, Error> {
-        self.store.find_events(id).await
-    }
-
-    async fn history(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Vec<HistoryLine>, Error> {
-        self.store.history(endpoint, event_id).await
-    }
-
-    async fn kept_message(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Message>, Error> {
-        self.store.kept_message(endpoint, event_id).await
-    }
-
-    async fn original_message(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Message>, Error> {
-        self.store.original_message(endpoint, event_id).await
-    }
-
-    async fn failure_groups(&self, filter: &query::EventFilter) -> Result<Vec<query::FailureGroup>, Error> {
-        self.store.failure_groups(filter).await
-    }
-
-    async fn blocked_sessions(&self) -> Result<Vec<(EndpointName, u64)>, Error> {
-        self.store.blocked_sessions().await
-    }
-
+forward! { Queries {
     async fn inbox(&self, filter: &query::InboxFilter, page: &Page) -> Result<Listing<query::InboxRow>, Error> {
         self.inbox.list(filter, page).await
     }
-
-    async fn audit(&self, filter: &query::AuditFilter, page: &Page) -> Result<Listing<query::AuditRow>, Error> {
-        self.store.audit(filter, page).await
-    }
-
-    async fn add_audit(&self, entry: query::AuditEntry) -> Result<(), Error> {
-        self.store.add_audit(entry).await
-    }
-
-    async fn outbox(&self, page: &Page) -> Result<Listing<query::OutboxListRow>, Error> {
-        self.store.outbox(page).await
-    }
+}
+    create_actions(actions: Vec<NewAction>, audit: query::AuditEntry) -> Vec<Result<ActionId, ActionRefused>>;
+    action_snapshot() -> ActionSnapshot;
+    action(id: ActionId) -> Option<Action>;
+    action_of_key(key: &str) -> Option<ActionId>;
+    skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool;
+    events(filter: &query::EventFilter, page: &Page) -> Listing<query::EventRow>;
+    find_events(id: &str) -> Vec<query::EventRow>;
+    history(endpoint: &EndpointName, event_id: &EventId) -> Vec<HistoryLine>;
+    kept_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
+    original_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
+    recording(endpoint: &EndpointName, event_id: &EventId) -> Option<Bytes>;
+    failure_groups(filter: &query::EventFilter) -> Vec<query::FailureGroup>;
+    blocked_sessions() -> Vec<(EndpointName, u64)>;
+    audit(filter: &query::AuditFilter, page: &Page) -> Listing<query::AuditRow>;
+    add_audit(entry: query::AuditEntry) -> ();
+    outbox(page: &Page) -> Listing<query::OutboxListRow>;
 }
 
 /// In a task of its own: two writes that belong together are not cut in two by a caller that stops waiting.

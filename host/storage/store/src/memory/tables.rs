@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use sprag_core::{
     action::{Action, ActionState},
     effect::{ActionResult, ActionWrite, Decision, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
@@ -18,9 +19,10 @@ use sprag_core::{
 
 use crate::{
     ActionRefused, Answer, Error, EventOwner, EventPurge, NewAction, OutboxRow, Question, Retention, StoredOutcome,
-    Try, Versioned, Written, is_event_taken,
+    Try, Versioned, Written,
     query::AuditEntry,
     race::{self, ActionSnapshot, Rivals},
+    rules::{self, Facts},
 };
 
 #[derive(Debug, Clone, Default)]
@@ -41,6 +43,7 @@ pub(super) struct Endpoint {
     finals: BTreeMap<MessageId, Timestamp>,
     decisions: BTreeMap<MessageId, (Decision, Timestamp)>,
     state: BTreeMap<String, Versioned>,
+    fences: BTreeMap<SessionId, (i64, Timestamp)>,
     pub(super) events: BTreeMap<EventId, Event>,
     pub(super) history: BTreeMap<EventId, Vec<HistoryLine>>,
 }
@@ -68,6 +71,7 @@ pub(super) struct Event {
     pub(super) message: Option<Message>,
     /// What `message` was when an operator first changed it.
     pub(super) original: Option<Message>,
+    pub(super) recording: Option<Bytes>,
     pub(super) ordinal: i64,
 }
 
@@ -129,47 +133,64 @@ impl Tables {
         }
     }
 
+    pub(super) fn fence(&mut self, name: &EndpointName, session: &SessionId, now: Timestamp) -> i64 {
+        let token = self.next();
+        self.endpoints.entry(name.clone()).or_default().fences.insert(session.clone(), (token, now));
+        token
+    }
+
     pub(super) fn write(&mut self, name: &EndpointName, write: StoreWrite, now: Timestamp) -> Result<Written, Error> {
-        if write.lease.as_ref().is_some_and(|end| !self.may_end(name, end)) {
-            return Err(Error::LeaseLost);
-        }
-        let found = self.endpoints.get(name);
-        let decided = write
-            .decision
-            .as_ref()
-            .is_some_and(|new| found.is_some_and(|it| it.decisions.contains_key(&new.message_id)));
-        if let Some(claim) = write.outcome.as_ref().filter(|_| write.claims_event && !decided)
-            && self.event(name, &claim.event_id).is_some_and(|stored| is_event_taken(&stored.outcome, claim))
-        {
-            return Err(Error::EventTaken);
-        }
-        let recorded = write.record.first().is_some_and(|id| found.is_some_and(|it| it.inbox.contains_key(id)));
-        let event_id = write
-            .outcome
-            .as_ref()
-            .map(|outcome| outcome.event_id.clone())
-            .or_else(|| write.history.as_ref().map(|line| line.event_id.clone()));
-        let written = if decided || recorded {
-            Written::AlreadyDecided
-        } else {
-            if !write.unit.reads.iter().all(|read| self.still_holds(name, read)) {
-                return Err(Error::StateConflict);
-            }
-            self.apply(name, write.unit, event_id, now);
-            Written::Done
+        let standing = self.admit(name, &write, now)?;
+        self.put(name, write, standing, now);
+        Ok(standing.written())
+    }
+
+    pub(super) fn write_all(&mut self, name: &EndpointName, all: Vec<StoreWrite>, now: Timestamp) -> Result<(), Error> {
+        all.iter().try_for_each(|write| rules::admit_to_batch(self.admit(name, write, now)))?;
+        all.into_iter().for_each(|write| self.put(name, write, rules::Standing::New, now));
+        Ok(())
+    }
+
+    fn admit(&mut self, name: &EndpointName, write: &StoreWrite, now: Timestamp) -> Result<rules::Standing, Error> {
+        let lease_lost = write.lease.as_ref().is_some_and(|end| !self.may_end(name, end));
+        let Endpoint { fences, decisions, events, inbox, .. } = &*self.endpoints.entry(name.clone()).or_default();
+        let is_taken = |claim: &OutcomeWrite| {
+            events.get(&claim.event_id).is_some_and(|Event { outcome: stored, .. }| {
+                let source_id = stored.source_id.as_ref().map(MessageId::as_str);
+                rules::is_event_taken(source_id, stored.session.as_ref().map(SessionId::as_str), claim)
+            })
         };
+        let token = |session| fences.get(session).map(|(token, _)| *token);
+        let standing = rules::admit(Facts {
+            fenced: write.fence.as_ref().is_some_and(|fence| token(&fence.session) != Some(fence.token)),
+            lease_lost,
+            decided: write.decision.as_ref().is_some_and(|new| decisions.contains_key(&new.message_id)),
+            event_taken: write.claims_event && write.outcome.as_ref().is_some_and(is_taken),
+            recorded: write.record.first().is_some_and(|id| inbox.contains_key(id)),
+        })?;
+        if standing == rules::Standing::New && !write.unit.reads.iter().all(|read| self.still_holds(name, read, now)) {
+            return Err(Error::StateConflict);
+        }
+        Ok(standing)
+    }
+
+    fn put(&mut self, name: &EndpointName, write: StoreWrite, standing: rules::Standing, now: Timestamp) {
+        let (event_id, recording) = (rules::event_of(&write).cloned(), rules::recording_of(&write).cloned());
+        if standing == rules::Standing::New {
+            self.apply(name, write.unit, event_id, now);
+        }
         if let Some(end) = write.action {
             self.end_action(end);
         }
         let mut number = self.next();
         let endpoint = self.endpoints.entry(name.clone()).or_default();
         if let Some(end) = &write.lease {
-            endpoint.end_lease(end, written == Written::Done);
+            endpoint.end_lease(end, standing == rules::Standing::New);
         }
         if let Some(line) = write.history {
             endpoint.add_line(line, number);
         }
-        if !decided {
+        if standing != rules::Standing::Decided {
             for id in write.record {
                 number += 1;
                 endpoint.inbox.entry(id).or_insert(Record { at: now, number });
@@ -181,20 +202,19 @@ impl Tables {
                 endpoint.decisions.insert(decision.message_id.clone(), (decision, now));
             }
             if let Some(outcome) = write.outcome {
-                endpoint.put_outcome(outcome, number);
+                endpoint.put_outcome(outcome, recording, number);
             }
         }
         self.counter = number;
-        Ok(written)
     }
 
     /// The unit of work of a run that succeeded.
     fn apply(&mut self, name: &EndpointName, unit: UnitOfWork, event_id: Option<EventId>, now: Timestamp) {
         for write in unit.writes {
-            let version = Version(self.next());
+            let (version, expires_at) = (Version(self.next()), write.ttl.map(|ttl| now.after(ttl)));
             let state = &mut self.endpoints.entry(name.clone()).or_default().state;
             match write.value {
-                Some(value) => state.insert(write.key, Versioned { value, version }),
+                Some(value) => state.insert(write.key, Versioned { value, version, expires_at }),
                 None => state.remove(&write.key),
             };
         }
@@ -218,19 +238,14 @@ impl Tables {
         self.outbox.insert(id, row);
     }
 
-    fn still_holds(&self, name: &EndpointName, read: &StateRead) -> bool {
-        match read {
-            StateRead::Key { key, version } => {
-                self.state_get(name, key).map(|found| found.version).unwrap_or_default() == *version
+    fn still_holds(&self, name: &EndpointName, read: &StateRead, now: Timestamp) -> bool {
+        let current = match read {
+            StateRead::Key { key, .. } => Vec::from_iter(self.state_get(name, key, now).map(|it| (key.clone(), it))),
+            StateRead::Scan { prefix, after, limit, .. } => {
+                self.state_scan(name, prefix, after.as_deref(), *limit, now)
             }
-            StateRead::Scan { prefix, after, limit, found } => {
-                let again = self.state_scan(name, prefix, after.as_deref(), *limit);
-                again
-                    .iter()
-                    .map(|(key, found)| (key, found.version))
-                    .eq(found.iter().map(|(key, version)| (key, *version)))
-            }
-        }
+        };
+        rules::read_holds(read, current.iter().map(|(key, found)| (key.as_str(), found.version)))
     }
 
     pub(super) fn decision_done(&mut self, name: &EndpointName, message_id: &MessageId) {
@@ -239,8 +254,8 @@ impl Tables {
         }
     }
 
-    pub(super) fn state_get(&self, name: &EndpointName, key: &str) -> Option<Versioned> {
-        self.endpoints.get(name)?.state.get(key).cloned()
+    pub(super) fn state_get(&self, name: &EndpointName, key: &str, now: Timestamp) -> Option<Versioned> {
+        self.endpoints.get(name)?.state.get(key).filter(|found| rules::is_live(found.expires_at, now)).cloned()
     }
 
     pub(super) fn state_scan(
@@ -249,6 +264,7 @@ impl Tables {
         prefix: &str,
         after: Option<&str>,
         limit: u32,
+        now: Timestamp,
     ) -> Vec<(String, Versioned)> {
         let Some(endpoint) = self.endpoints.get(name) else { return Vec::new() };
         let start = match after {
@@ -259,6 +275,7 @@ impl Tables {
             .state
             .range::<str, _>((start, Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix))
+            .filter(|(_, found)| rules::is_live(found.expires_at, now))
             .take(limit as usize)
             .map(|(key, found)| (key.clone(), found.clone()))
             .collect()
@@ -291,6 +308,8 @@ impl Tables {
         let mut room = limit;
         for endpoint in self.endpoints.values_mut() {
             room -= endpoint.purge(bodies, outcomes, room);
+            room -= drop_some(&mut endpoint.state, room, |_, found| !rules::is_live(found.expires_at, keep.now));
+            room -= drop_some(&mut endpoint.fences, room, |_, (_, at)| *at < keep.now.before(rules::FENCE_RETENTION));
         }
         let old = self.audit.iter().filter(|(_, (entry, _))| entry.at < audit);
         let old: Vec<i64> = old.map(|(id, _)| *id).take(room as usize).collect();
@@ -318,7 +337,7 @@ impl Tables {
                 return true;
             }
             count += 1;
-            (event.message, event.original) = (None, None);
+            (event.message, event.original, event.recording) = (None, None, None);
             if request.history {
                 history.remove(id);
             }
@@ -540,61 +559,31 @@ impl Tables {
     }
 }
 
-/// What the new outcome leaves unsaid is taken from the stored one.
-fn filled_in(new: OutcomeWrite, stored: &OutcomeWrite) -> OutcomeWrite {
-    OutcomeWrite {
-        message_id: new.message_id.or_else(|| stored.message_id.clone()),
-        source_id: new.source_id.or_else(|| stored.source_id.clone()),
-        session: new.session.or_else(|| stored.session.clone()),
-        event_type: if new.event_type.as_str().is_empty() { stored.event_type.clone() } else { new.event_type },
-        handler: new.handler.or_else(|| stored.handler.clone()),
-        digest: new.digest.or(stored.digest),
-        enqueued_at: if new.enqueued_at == Timestamp::default() { stored.enqueued_at } else { new.enqueued_at },
-        ..new
-    }
-}
-
 impl Endpoint {
     /// An event of which nothing else is known is pending.
+    fn event_or_pending(&mut self, id: &EventId, at: Timestamp, ordinal: i64) -> &mut Event {
+        self.events.entry(id.clone()).or_insert_with(|| {
+            let outcome = OutcomeWrite { guard: OutcomeGuard::default(), ..OutcomeWrite::pending(id.clone(), at) };
+            Event { outcome, message: None, original: None, recording: None, ordinal }
+        })
+    }
+
     fn add_line(&mut self, line: HistoryLine, ordinal: i64) {
         let (id, at) = (line.event_id.clone(), line.at);
-        let event = self.events.entry(id.clone()).or_insert_with(|| Event {
-            outcome: OutcomeWrite { guard: OutcomeGuard::default(), ..OutcomeWrite::pending(id.clone(), at) },
-            message: None,
-            original: None,
-            ordinal,
-        });
+        let event = self.event_or_pending(&id, at, ordinal);
         if event.is_pending() {
             event.outcome.at = event.outcome.at.max(at);
         }
         self.history.entry(id).or_default().push(line);
     }
 
-    fn put_outcome(&mut self, new: OutcomeWrite, ordinal: i64) {
-        let stored = self.events.get(&new.event_id).filter(|event| !event.is_pending());
-        let allowed = match (stored, new.guard) {
-            (None, _) | (Some(_), OutcomeGuard::Resubmitted) => true,
-            (Some(_), OutcomeGuard::IfAbsent) => false,
-            (Some(stored), OutcomeGuard::Newer) => {
-                !stored.outcome.outcome.is_final() && stored.outcome.attempts <= new.attempts
-            }
-        };
-        if !allowed {
-            return;
-        }
-        let OutcomeWrite { keep, .. } = new;
-        let outcome = OutcomeWrite { keep: None, guard: OutcomeGuard::default(), ..new };
-        match self.events.entry(outcome.event_id.clone()) {
-            std::collections::btree_map::Entry::Vacant(place) => {
-                place.insert(Event { outcome, message: keep.map(|message| *message), original: None, ordinal });
-            }
-            std::collections::btree_map::Entry::Occupied(mut place) => {
-                let event = place.get_mut();
-                event.outcome = filled_in(outcome, &event.outcome);
-                if let Some(message) = keep {
-                    event.message = Some(*message);
-                }
-            }
+    fn put_outcome(&mut self, mut new: OutcomeWrite, recording: Option<Bytes>, ordinal: i64) {
+        let event = self.event_or_pending(&new.event_id, new.at, ordinal);
+        if rules::may_replace(Some((event.outcome.outcome, event.outcome.attempts)), &new) {
+            event.message = new.keep.take().map(|message| *message).or(event.message.take());
+            event.recording = recording.or(event.recording.take());
+            event.outcome =
+                rules::merge_outcome(OutcomeWrite { guard: OutcomeGuard::default(), ..new }, &event.outcome);
         }
     }
 
@@ -616,7 +605,7 @@ impl Endpoint {
                 whole.push(id.clone());
                 gone += 1;
             } else if event.outcome.at < bodies && event.message.take().is_some() {
-                event.original = None;
+                (event.original, event.recording) = (None, None);
                 gone += 1;
             }
         }

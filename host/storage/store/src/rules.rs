@@ -1,0 +1,125 @@
+//! The rules of a write, as pure functions. Stores look up the facts and call these. Where a store states a rule in
+//! SQL, the conformance suite compares it with the function here.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprag_core::{
+    effect::{OutcomeGuard, OutcomeWrite, StoreWrite},
+    ids::EventId,
+    outcome::Outcome,
+    run::{StateRead, Version},
+    time::Timestamp,
+};
+
+use crate::{Error, Written};
+
+/// A fence is purged this long after it was issued. Its token is then refused, and the holder claims the session again.
+pub const FENCE_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// What a store has found out about a write, inside its transaction.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Facts {
+    /// The write has a fence, and the session has another token or none.
+    pub fenced: bool,
+    /// The write ends a lease that its owner no longer holds.
+    pub lease_lost: bool,
+    /// A decision with the same message id is stored.
+    pub decided: bool,
+    /// The write claims its event, and [`is_event_taken`].
+    pub event_taken: bool,
+    /// The write's first record is in the inbox.
+    pub recorded: bool,
+}
+
+/// How much of an admitted write takes effect. The history line and the ends of action and lease always do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// Everything, provided that each state read passes [`read_holds`].
+    New,
+    /// Everything but the unit of work.
+    Recorded,
+    /// Nothing else, so that a late success cannot record what the first decision left failed.
+    Decided,
+}
+
+impl Standing {
+    pub fn written(self) -> Written {
+        if self == Self::New { Written::Done } else { Written::AlreadyDecided }
+    }
+}
+
+/// Refuses a write, or returns its standing.
+pub fn admit(facts: Facts) -> Result<Standing, Error> {
+    match facts {
+        Facts { fenced: true, .. } => Err(Error::Fenced),
+        Facts { lease_lost: true, .. } => Err(Error::LeaseLost),
+        Facts { decided: true, .. } => Ok(Standing::Decided),
+        Facts { event_taken: true, .. } => Err(Error::EventTaken),
+        Facts { recorded: true, .. } => Ok(Standing::Recorded),
+        Facts { .. } => Ok(Standing::New),
+    }
+}
+
+/// Converts the result that a write would have alone into that of its batch, which takes only new writes.
+pub fn admit_to_batch(alone: Result<Standing, Error>) -> Result<(), Error> {
+    match alone {
+        Ok(Standing::New) => Ok(()),
+        Ok(_) | Err(Error::EventTaken | Error::LeaseLost) => Err(Error::StateConflict),
+        Err(error) => Err(error),
+    }
+}
+
+/// Whether an event's row, which has this source id and session, belongs to another message than `claim`.
+pub fn is_event_taken(source_id: Option<&str>, session: Option<&str>, claim: &OutcomeWrite) -> bool {
+    source_id.is_some()
+        && (source_id != claim.source_id.as_ref().map(|id| id.as_str())
+            || session != claim.session.as_ref().map(|id| id.as_str()))
+}
+
+/// Whether `new` overwrites the stored outcome and attempt count. A pending event has no outcome.
+pub fn may_replace(stored: Option<(Outcome, u32)>, new: &OutcomeWrite) -> bool {
+    match (stored, new.guard) {
+        (None | Some((Outcome::Pending, _)), _) | (_, OutcomeGuard::Resubmitted) => true,
+        (_, OutcomeGuard::IfAbsent) => false,
+        (Some((outcome, attempts)), OutcomeGuard::Newer) => !outcome.is_final() && attempts <= new.attempts,
+    }
+}
+
+/// The row after `new` has replaced `stored`: descriptive fields that `new` leaves empty keep their values.
+pub fn merge_outcome(new: OutcomeWrite, stored: &OutcomeWrite) -> OutcomeWrite {
+    OutcomeWrite {
+        message_id: new.message_id.or_else(|| stored.message_id.clone()),
+        source_id: new.source_id.or_else(|| stored.source_id.clone()),
+        session: new.session.or_else(|| stored.session.clone()),
+        event_type: if new.event_type.as_str().is_empty() { stored.event_type.clone() } else { new.event_type },
+        handler: new.handler.or_else(|| stored.handler.clone()),
+        digest: new.digest.or(stored.digest),
+        enqueued_at: if new.enqueued_at == Timestamp::default() { stored.enqueued_at } else { new.enqueued_at },
+        ..new
+    }
+}
+
+/// Whether a read is still valid. `current` is what the same read finds now, in key order, without expired keys.
+pub fn read_holds<'a>(read: &'a StateRead, current: impl IntoIterator<Item = (&'a str, Version)>) -> bool {
+    let mut current = current.into_iter();
+    match read {
+        StateRead::Key { version, .. } => current.next().map(|(_, version)| version).unwrap_or_default() == *version,
+        StateRead::Scan { found, .. } => current.eq(found.iter().map(|(key, version)| (key.as_str(), *version))),
+    }
+}
+
+/// Whether a state key has not expired.
+pub fn is_live(expires_at: Option<Timestamp>, now: Timestamp) -> bool {
+    expires_at.is_none_or(|at| at > now)
+}
+
+/// The event that a write's outgoing messages are attributed to.
+pub fn event_of(write: &StoreWrite) -> Option<&EventId> {
+    write.outcome.as_ref().map(|outcome| &outcome.event_id).or(write.history.as_ref().map(|line| &line.event_id))
+}
+
+/// The recording to store if the write's outcome is stored. With `None`, an earlier recording stays.
+pub fn recording_of(write: &StoreWrite) -> Option<&Bytes> {
+    write.outcome.as_ref()?.keep.as_ref().and(write.recording.as_ref())
+}
