@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use sprag_core::{operations, outcome::Outcome, time::Timestamp};
+use sprag_core::{outcome::Outcome, time::Timestamp};
 
 use crate::{client::HostArgs, config};
 
@@ -276,6 +276,9 @@ pub(crate) struct CheckArgs {
     /// Print the documented sample configuration instead
     #[arg(long)]
     pub print_sample: bool,
+    /// Print the JSON Schema of the configuration instead
+    #[arg(long, conflicts_with_all = ["print_sample", "live"])]
+    pub print_schema: bool,
     /// Also run test messages through temporary entities and tables, then remove them
     #[arg(long, conflicts_with = "print_sample")]
     pub live: bool,
@@ -519,7 +522,7 @@ pub(crate) enum PartArg {
     DeadLetters,
 }
 
-impl From<PartArg> for operations::Part {
+impl From<PartArg> for sprag_api::Part {
     fn from(part: PartArg) -> Self {
         match part {
             PartArg::Active => Self::Active,
@@ -628,7 +631,7 @@ fn from_now(text: &str) -> Result<Timestamp, String> {
 
 fn moment(text: &str, apply: impl Fn(Timestamp, Duration) -> Timestamp) -> Result<Timestamp, String> {
     if text.trim_start().trim_start_matches('-').contains(['-', '/']) {
-        return text.parse::<operations::time::Time>().map(|time| time.0);
+        return text.parse::<sprag_api::time::Time>().map(|time| time.0);
     }
     let duration = config::parse_duration(text)
         .map_err(|error| format!("{error}. A time such as 2026-11-29T12:00:00Z is also accepted"))?;

@@ -4,10 +4,8 @@ use std::io::{self, Write as _};
 
 use anstyle::{AnsiColor, Style};
 use serde::Serialize;
-use sprag_core::{
-    operations::{time::Time, view::Listing},
-    outcome::Outcome,
-};
+use sprag_api::{time::Time, view::Listing};
+use sprag_core::outcome::Outcome;
 
 pub(crate) use crate::cli::id::quote as id;
 use crate::failure::Failure;

@@ -1,10 +1,7 @@
-//! What an operator can see and do: the one door through which the HTTP API, the command and the web console act.
+//! The operator interface, shared by the HTTP API, the command line and the web console.
 //!
-//! Start reading at [`Operations`]. What it answers with is in [`view`]; those values are also the JSON of `--json` and of the API,
-//! so their fields are a promise (spec 9). Actions on events are not carried out here: they are accepted, audited, and go through
-//! the loop of the session that holds the event (P15), so what comes back first is the number of an action that is open.
-//!
-//! *Invariant:* nothing here knows HTTP, a terminal, a store or a transport.
+//! Start at [`Operations`]. Its results are also the JSON of the API and of `--json`, so their fields stay compatible.
+//! An action on an event is only accepted here; the worker applies it under the session's lock.
 
 pub mod exchange;
 pub mod mask;
@@ -20,11 +17,11 @@ use exchange::{ExportedEvent, Import, Imported};
 use record::{RecordCheck, RecordSkipped};
 use sprag_core::{
     action::ActionKind,
-    ids::{ActionId, EndpointName, EntityName, EventType, HandlerName, MessageId, SequenceNumber, SessionId},
+    ids::{ActionId, EndpointName, EntityName, EventType, HandlerName, SequenceNumber, SessionId},
     message::{Body, Message, Trace, Value},
-    outcome::Outcome,
     time::Timestamp,
 };
+pub use sprag_store::query::{AuditFilter, EventFilter, InboxFilter};
 use view::{
     Action, AllSent, AuditLine, BackupDone, Copied, DeadLetter, Done, Endpoint, EndpointTurned, Event, EventDetail,
     Group, GroupResult, Handler, Health, InboxLine, Listing, LiveEvent, OutboxLine, Overview, ParkedMessage,
@@ -62,6 +59,29 @@ impl Error {
             Self::Invalid(_) => "SPR0204",
             Self::Unavailable(_) => "SPR0205",
             Self::Full(_) => "SPR0206",
+        }
+    }
+}
+
+impl From<sprag_store::Error> for Error {
+    fn from(error: sprag_store::Error) -> Self {
+        use sprag_store::Error::{Closed, Invalid, Refused};
+        match error {
+            Invalid(text) | Refused(text) => Self::Invalid(text),
+            Closed(_) => Self::Full(error.to_string()),
+            _ => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<sprag_transport::Error> for Error {
+    fn from(error: sprag_transport::Error) -> Self {
+        use sprag_transport::Error::{Full, NoSuchEntity, NoSuchScheduled, Refused, TooLarge};
+        match error {
+            NoSuchEntity(_) | NoSuchScheduled(..) => Self::NotFound(error.to_string()),
+            Refused(text) | TooLarge(text) => Self::Invalid(text),
+            Full(text) => Self::Full(text),
+            _ => Self::Unavailable(error.to_string()),
         }
     }
 }
@@ -105,24 +125,6 @@ impl Default for Page {
     }
 }
 
-/// Which events; an empty filter means all.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct EventFilter {
-    pub endpoint: Option<EndpointName>,
-    pub session: Option<SessionId>,
-    pub event_type: Option<EventType>,
-    pub outcomes: Vec<Outcome>,
-    pub since: Option<Timestamp>,
-    pub until: Option<Timestamp>,
-    pub id_prefix: Option<String>,
-    /// Part of the error's text.
-    pub error_text: Option<String>,
-    /// The key of a group of failures.
-    pub group: Option<String>,
-    /// Start of the digest of the component that handled it last.
-    pub digest: Option<String>,
-}
-
 /// Which parked, scheduled or dead messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PlaceFilter {
@@ -159,33 +161,6 @@ pub struct OutboxFilter {
     pub poison: bool,
 }
 
-/// Which lines of the audit.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct AuditFilter {
-    pub endpoint: Option<EndpointName>,
-    /// Who did it, by name.
-    pub by: Option<String>,
-    /// What was done: `resubmit`, `skip-session`.
-    pub verb: Option<String>,
-    /// Start of what it was done to: an event id, a session, the key of a group, an entity, the name of a token.
-    pub target: Option<String>,
-    /// At this time or later.
-    pub since: Option<Timestamp>,
-    /// Before this time.
-    pub until: Option<Timestamp>,
-}
-
-/// Which inbox rows.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct InboxFilter {
-    pub endpoint: Option<EndpointName>,
-    pub message_id: Option<MessageId>,
-    /// Recorded at this time or later.
-    pub since: Option<Timestamp>,
-    /// Recorded before this time.
-    pub until: Option<Timestamp>,
-}
-
 /// A wish about one event.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EventAction {
@@ -205,6 +180,24 @@ pub struct EventAction {
     pub again: bool,
     /// The event's attempts when the caller read it. The request is refused if another action has run the event since.
     pub seen_attempts: Option<u32>,
+}
+
+impl EventAction {
+    /// An action that leaves the message unchanged.
+    pub fn new(kind: ActionKind, event: &str, endpoint: &EndpointName) -> Self {
+        let (event, endpoint, headers) = (event.to_owned(), Some(endpoint.clone()), BTreeMap::new());
+        Self {
+            kind,
+            event,
+            endpoint,
+            reason: None,
+            body: None,
+            headers,
+            original: false,
+            again: false,
+            seen_attempts: None,
+        }
+    }
 }
 
 /// A wish about every event of a group of failures.

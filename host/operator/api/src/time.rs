@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use jiff::{civil, fmt::temporal::Pieces};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use sprag_core::time::Timestamp;
@@ -66,67 +67,14 @@ impl std::str::FromStr for Time {
 
 /// Reads RFC 3339 with any offset; more than milliseconds is cut. None when it is not one.
 pub fn parse(text: &str) -> Option<Timestamp> {
-    let bytes = text.as_bytes();
-    let number = |from: usize, to: usize| -> Option<i64> {
-        let digits = text.get(from..to)?;
-        digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
-    };
-    let mark = |at: usize, allowed: &[u8]| bytes.get(at).is_some_and(|byte| allowed.contains(byte)).then_some(());
-    let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
-    let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
-    mark(4, b"-")?;
-    mark(7, b"-")?;
-    mark(10, b"Tt ")?;
-    mark(13, b":")?;
-    mark(16, b":")?;
-    let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let days_in_month = match month {
-        2 => 28 + i64::from(leap),
-        4 | 6 | 9 | 11 => 30,
-        1..=12 => 31,
-        _ => return None,
-    };
-    // A leap second is read as the last second before it.
-    if !(1..=days_in_month).contains(&day) || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    let mut at = 19;
-    let mut millis = 0;
-    if bytes.get(at) == Some(&b'.') {
-        let digits = bytes[at + 1..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-        if digits == 0 {
-            return None;
-        }
-        millis = format!("{:0<3.3}", &text[at + 1..at + 1 + digits]).parse::<i64>().ok()?;
-        at += 1 + digits;
-    }
-    let offset_minutes = match bytes.get(at)? {
-        b'Z' | b'z' if bytes.len() == at + 1 => 0,
-        sign @ (b'+' | b'-') => {
-            let hours = number(at + 1, at + 3)?;
-            // ISO 8601 also allows `+01`, which PostgreSQL prints, and `+0100`, which strftime prints.
-            let minutes = match bytes[at + 3..] {
-                [] => 0,
-                [_, _] | [b':', _, _] => number(bytes.len() - 2, bytes.len())?,
-                _ => return None,
-            };
-            if hours > 23 || minutes > 59 {
-                return None;
-            }
-            let offset = hours * 60 + minutes;
-            if *sign == b'+' { offset } else { -offset }
-        }
-        _ => return None,
-    };
-    // Days since 1970-01-01, after Howard Hinnant's `days_from_civil`.
-    let shifted_year = if month <= 2 { year - 1 } else { year };
-    let era = shifted_year.div_euclid(400);
-    let year_of_era = shifted_year.rem_euclid(400);
-    let day_of_year = (153 * (month + if month > 2 { -3 } else { 9 }) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    let days = era * 146_097 + day_of_era - 719_468;
-    let seconds = ((days * 24 + hour) * 60 + minute - offset_minutes) * 60 + second.min(59);
-    Some(Timestamp(seconds * 1_000 + millis))
+    // jiff also reads times without seconds, and rejects more than nine fractional digits.
+    let (whole, rest) = text.split_at_checked(19).filter(|(whole, _)| whole.as_bytes()[16] == b':')?;
+    let (fraction, offset) = rest.split_at(rest.find(|c: char| c != '.' && !c.is_ascii_digit())?);
+    let text = format!("{whole}{fraction:.4}{offset}");
+    let pieces = Pieces::parse(&text).ok()?;
+    // Civil arithmetic, because jiff's timestamps end before .NET's maximum date.
+    let local = pieces.date().to_datetime(pieces.time()?).duration_since(civil::date(1970, 1, 1).into());
+    Some(Timestamp(i64::try_from(local.as_millis()).ok()? - i64::from(pieces.to_numeric_offset()?.seconds()) * 1_000))
 }
 
 #[cfg(test)]
@@ -147,6 +95,7 @@ mod tests {
         for text in [
             "2026-11-29T14:00:00+02:00",
             "2026-11-29 14:00:00+02",
+            "2026-11-29T12:00:00.000000000001Z",
             "2026-11-29T17:30:00+0530",
             "2026-11-29t06:30:00.0-05:30",
             "2026-11-29 12:00:00.000999z",

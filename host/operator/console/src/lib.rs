@@ -24,7 +24,8 @@ use std::{future::Future, net::SocketAddr, os::fd::AsFd as _, path::PathBuf, syn
 
 use access::Tokens;
 pub use access::{Access, NewToken, Revoked, Role, TokenLine};
-use sprag_core::{operations::Operations, time::Timestamp};
+use sprag_api::Operations;
+use sprag_core::time::Timestamp;
 use tokio::{net::TcpListener, sync::watch};
 
 pub use metrics::Metrics;

@@ -16,10 +16,8 @@ use axum::{
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
-use sprag_core::{
-    ids::EndpointName,
-    operations::{Live, view::LiveEvent},
-};
+use sprag_api::{Live, view::LiveEvent};
+use sprag_core::ids::EndpointName;
 use tokio::{
     sync::watch,
     time::{Instant, interval_at},

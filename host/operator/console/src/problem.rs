@@ -6,7 +6,6 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::{Deserialize, Serialize};
-use sprag_core::operations;
 
 /// An error response (RFC 9457).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -49,9 +48,9 @@ impl Problem {
     }
 }
 
-impl From<operations::Error> for Problem {
-    fn from(error: operations::Error) -> Self {
-        use operations::Error::{Ambiguous, Conflict, Full, Invalid, NotFound, Unavailable};
+impl From<sprag_api::Error> for Problem {
+    fn from(error: sprag_api::Error) -> Self {
+        use sprag_api::Error::{Ambiguous, Conflict, Full, Invalid, NotFound, Unavailable};
         let status = match &error {
             NotFound(_) => StatusCode::NOT_FOUND,
             Ambiguous { .. } => StatusCode::MULTIPLE_CHOICES,

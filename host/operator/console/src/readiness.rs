@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sprag_core::operations::view::Health;
+use sprag_api::view::Health;
 use tokio::{sync::Mutex, time::Instant};
 
 /// How long an answer is everybody's: that the host is ready, ...
@@ -32,7 +32,7 @@ impl Readiness {
 
 #[cfg(test)]
 mod tests {
-    use sprag_core::operations::view::HealthCheck;
+    use sprag_api::view::HealthCheck;
 
     use super::*;
 

@@ -25,10 +25,10 @@ use axum::{
     routing::{get, post},
 };
 use serde::de::DeserializeOwned;
+use sprag_api::{Caller, Operations, view::LiveEvent};
 use sprag_core::{
     ids::EntityName,
     input::{json, text},
-    operations::{Caller, Operations, view::LiveEvent},
     time::Timestamp,
 };
 use tokio::sync::watch;

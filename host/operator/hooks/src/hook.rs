@@ -12,6 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use sprag_api::view;
 use sprag_core::{
+    backoff::Backoff,
     ids::{EndpointName, EntityName},
     time::Timestamp,
 };
@@ -269,7 +270,7 @@ async fn tell_of_dropped(hook: &Hook, way: &Way, closing: &mut watch::Receiver<b
 
 /// Tries until it is taken or given up; once only after the host has begun to end.
 async fn tell(hook: &Hook, way: &Way, told: Arc<[Told]>, closing: &mut watch::Receiver<bool>) -> bool {
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
     for attempt in 1..=hook.attempts {
         let is_last = attempt == hook.attempts || *closing.borrow();
         let Err(fault) = way.send(&told, hook).await else {
@@ -280,25 +281,13 @@ async fn tell(hook: &Hook, way: &Way, told: Arc<[Told]>, closing: &mut watch::Re
         if is_last {
             return false;
         }
-        // Half of it at least, so that many hosts do not come back together.
-        let wait = pause.mul_f64(0.5 + random() / 2.0).max(fault.retry_after.unwrap_or_default().min(LONGEST_WISH));
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        let wait = backoff.next_delay().max(fault.retry_after.unwrap_or_default().min(LONGEST_WISH));
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
             _ = closing.wait_for(|closing| *closing) => {}
         }
     }
     false
-}
-
-/// Uniform in 0..1.
-fn random() -> f64 {
-    let mut bytes = [0; 4];
-    // Without randomness every pause gets the middle of its jitter.
-    if getrandom::fill(&mut bytes).is_err() {
-        return 0.5;
-    }
-    f64::from(u32::from_le_bytes(bytes)) / (f64::from(u32::MAX) + 1.0)
 }
 
 #[cfg(test)]

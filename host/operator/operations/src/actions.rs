@@ -9,6 +9,8 @@ use std::{
 use sprag_api::{Caller, Error, EventAction, EventFilter, GroupAction, Result, view};
 use sprag_core::{
     action::ActionKind,
+    backoff::Backoff,
+    effect::Published,
     format,
     ids::{ActionId, EndpointName, EntityName, EventId, MessageId},
     machine,
@@ -45,7 +47,7 @@ pub(super) async fn send(
     let began = Instant::now();
     let sent = transport.send(entity, messages).await;
     trace::tell(traced, began.elapsed(), sent.as_ref().err());
-    let sequences = sent.map_err(convert::transport_error)?;
+    let sequences = sent?;
     // A message that duplicate detection dropped may have no number.
     let mut sequences = sequences.into_iter();
     Ok(ids.into_iter().map(|message_id| view::Sent { message_id, sequence_number: sequences.next() }).collect())
@@ -83,7 +85,7 @@ fn refuse_other_event(headers: &BTreeMap<String, Value>) -> Result<()> {
     let fixed = [property::MESSAGE_TYPE, property::EVENT_ID, property::EVENT_TYPE_ID, property::PARENT_MESSAGE_ID];
     let reserved = |name: &&str| headers.contains_key(*name);
     match property::RESERVED.into_iter().chain(fixed).find(reserved) {
-        Some(name) => Err(Error::Invalid(format!("header {name:?} is the host's and cannot be changed"))),
+        Some(name) => Err(Error::Invalid(format!("header {name:?} is reserved and cannot be changed"))),
         None => Ok(()),
     }
 }
@@ -114,7 +116,7 @@ pub(super) async fn act(host: &Host, wish: EventAction, caller: &Caller) -> Resu
     let endpoint = host.endpoint(&row.endpoint)?;
     // A repeated request is answered like the first, whatever has become of the event since.
     if let Some(key) = idempotency_key(wish.kind, endpoint, &row.outcome.event_id, caller)
-        && let Some(first) = endpoint.store.action_of_key(&key).await.map_err(convert::store_error)?
+        && let Some(first) = endpoint.store.action_of_key(&key).await?
     {
         return action(host, ActionId(host.public_id(index, first.0)), Duration::ZERO).await;
     }
@@ -130,13 +132,8 @@ pub(super) async fn act(host: &Host, wish: EventAction, caller: &Caller) -> Resu
     }
     let new = new_action(host, index, &guard, &row, &wish, caller).await?;
     let target = row.outcome.event_id.to_string();
-    let entry = audit_entry(host, wish.kind.name(), endpoint, target, reason_of(&wish), 1, caller);
-    let mut answers = create(host, endpoint, vec![new], entry).await?;
-    match answers.pop() {
-        Some(Ok(id)) => action(host, id, Duration::ZERO).await,
-        Some(Err(refused)) => Err(refusal(host, index, refused)),
-        None => Err(Error::Unavailable("the store did not answer for the action".to_owned())),
-    }
+    let entry = host.audit_entry(Some(&endpoint.name), caller, wish.kind.name(), target, reason_of(&wish), 1);
+    action(host, create_one(host, endpoint, new, entry).await?, Duration::ZERO).await
 }
 
 /// What P13 allows, said with the state that stands against it (A38).
@@ -189,7 +186,7 @@ async fn ends_a_stuck_block(endpoint: &EndpointConfig, kind: ActionKind, row: &q
     ) else {
         return Ok(false);
     };
-    let found = endpoint.transport.session(&endpoint.source, id).await.map_err(convert::transport_error)?;
+    let found = endpoint.transport.session(&endpoint.source, id).await?;
     let Some(found) = found.filter(|found| found.is_state_known) else { return Ok(false) };
     Ok(sessions::state_of(endpoint, &found)?.is_blocked_by(&row.outcome.event_id))
 }
@@ -219,20 +216,18 @@ async fn new_action(
             true => store.original_message(&row.endpoint, event_id).await,
             false => store.kept_message(&row.endpoint, event_id).await,
         };
-        let message = message.map_err(convert::store_error)?;
+        let message = message?;
         if wish.original && message.is_none() {
             let event = event_id.as_str();
             return Err(Error::Conflict(format!(
-                "no other message of event {event:?} is kept than the one that ran last; resubmit it without --original"
+                "event {event:?} has no stored original message; resubmit it without --original"
             )));
         }
         return resubmit_as(host, guard, row, wish, message, caller);
     }
     // The retry of a failed handoff is made from this message, so it has to carry the event's body.
     let kept = match wish.kind {
-        ActionKind::HandoffFail => {
-            host.stores[store].kept_message(&row.endpoint, &row.outcome.event_id).await.map_err(convert::store_error)?
-        }
+        ActionKind::HandoffFail => host.stores[store].kept_message(&row.endpoint, &row.outcome.event_id).await?,
         _ => None,
     };
     let control = if kept.is_some() { resubmission(kept, row, wish)? } else { empty_message(row) };
@@ -280,7 +275,6 @@ fn carried_by(
         newest_seen: guard.newest_seen(),
         control,
         source: endpoint.source.clone(),
-        store_enqueues: endpoint.store_enqueues,
     })
 }
 
@@ -329,35 +323,9 @@ fn resubmission(kept: Option<Message>, row: &query::EventRow, wish: &EventAction
 }
 
 pub(super) fn fresh_id() -> Result<MessageId> {
-    use std::fmt::Write as _;
     let mut bytes = [0_u8; 16];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| Error::Unavailable(format!("the system gives no random numbers: {error}")))?;
-    let text = bytes.iter().fold(String::with_capacity(32), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    });
-    Ok(text.into())
-}
-
-pub(super) fn audit_entry(
-    host: &Host,
-    verb: &str,
-    endpoint: &EndpointConfig,
-    target: String,
-    reason: Option<String>,
-    count: u64,
-    caller: &Caller,
-) -> query::AuditEntry {
-    query::AuditEntry {
-        at: host.now(),
-        by: caller.name.clone(),
-        verb: verb.to_owned(),
-        endpoint: Some(endpoint.name.clone()),
-        target,
-        reason: reason.or_else(|| caller.reason.clone()),
-        count,
-    }
+    getrandom::fill(&mut bytes).map_err(|error| Error::Unavailable(format!("cannot generate a random id: {error}")))?;
+    Ok(format!("{:032x}", u128::from_be_bytes(bytes)).into())
 }
 
 /// Accepts actions at one endpoint; what is accepted is on its way to the endpoint's source. The ids in the answers are public ones.
@@ -367,12 +335,21 @@ pub(super) async fn create(
     actions: Vec<NewAction>,
     entry: query::AuditEntry,
 ) -> Result<Vec<std::result::Result<ActionId, ActionRefused>>> {
-    let answers = endpoint.store.create_actions(actions, entry).await.map_err(convert::store_error)?;
-    if !endpoint.store_enqueues {
-        endpoint.outbox.send_replace(());
-    }
+    let answers = endpoint.store.create_actions(actions, entry).await?;
+    endpoint.outbox.send_replace(());
     let index = host.store_index(endpoint);
     Ok(answers.into_iter().map(|answer| answer.map(|id| ActionId(host.public_id(index, id.0)))).collect())
+}
+
+pub(super) async fn create_one(
+    host: &Host,
+    endpoint: &EndpointConfig,
+    action: NewAction,
+    entry: query::AuditEntry,
+) -> Result<ActionId> {
+    let result = create(host, endpoint, vec![action], entry).await?.pop();
+    let result = result.ok_or_else(|| Error::Unavailable("the store returned no result for the action".to_owned()))?;
+    result.map_err(|refused| refusal(host, host.store_index(endpoint), refused))
 }
 
 pub(super) fn refusal(host: &Host, store: usize, refused: ActionRefused) -> Error {
@@ -406,12 +383,11 @@ async fn group_events(
         until: Some(until.after(Duration::from_millis(1))),
         ..EventFilter::default()
     };
-    let filter = convert::store_filter(filter);
     let mut found = Vec::new();
     for (index, store) in host.stores.iter().enumerate() {
         let mut page = query::Page { after: None, limit: 1_000 };
         loop {
-            let listing = store.events(&filter, &page).await.map_err(convert::store_error)?;
+            let listing = store.events(&filter, &page).await?;
             found.extend(listing.items.into_iter().map(|row| (index, row)));
             page.after = listing.next;
             if page.after.is_none() {
@@ -475,17 +451,8 @@ pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller
     let mut actions = Vec::new();
     let mut events: Vec<EventId> = Vec::new();
     for (_, row) in &found {
-        let event = EventAction {
-            kind: wish.kind,
-            event: row.outcome.event_id.to_string(),
-            endpoint: Some(row.endpoint.clone()),
-            reason: wish.reason.clone(),
-            body: None,
-            headers: BTreeMap::new(),
-            original: false,
-            again: false,
-            seen_attempts: None,
-        };
+        let event = EventAction::new(wish.kind, row.outcome.event_id.as_str(), &row.endpoint);
+        let event = EventAction { reason: wish.reason.clone(), ..event };
         let made = match guard.check_event(row).await.and_then(|()| check_state(wish.kind, row, false)) {
             Ok(()) if !wish.dry_run => new_action(host, store, &guard, row, &event, caller).await.map(Some),
             Ok(()) if wish.kind == ActionKind::Resubmit && !row.has_message => Err(not_kept(row)),
@@ -512,8 +479,14 @@ pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller
     }
     // One transaction: after a crash either all are open or none is (A39).
     let verb = format!("{}-group", wish.kind.name());
-    let entry =
-        audit_entry(host, &verb, endpoint, group_target(&wish), wish.reason.clone(), actions.len() as u64, caller);
+    let entry = host.audit_entry(
+        Some(&endpoint.name),
+        caller,
+        &verb,
+        group_target(&wish),
+        wish.reason.clone(),
+        actions.len() as u64,
+    );
     for (event_id, answer) in events.into_iter().zip(create(host, endpoint, actions, entry).await?) {
         match answer {
             Ok(id) => result.actions.push(id),
@@ -537,24 +510,12 @@ pub(super) async fn copy_to(
     let target = host.endpoint(to)?;
     if row.endpoint == *to {
         return Err(Error::Invalid(format!(
-            "event {event:?} is of endpoint {:?} itself; resubmit it without another endpoint",
+            "event {event:?} already belongs to endpoint {:?}; resubmit it without --to",
             to.as_str()
         )));
     }
-    let kept =
-        host.stores[index].kept_message(&row.endpoint, &row.outcome.event_id).await.map_err(convert::store_error)?;
-    let wish = EventAction {
-        kind: ActionKind::Resubmit,
-        event: event.to_owned(),
-        endpoint: None,
-        reason: None,
-        body: None,
-        headers: BTreeMap::new(),
-        original: false,
-        again: true,
-        seen_attempts: None,
-    };
-    let mut message = resubmission(kept, &row, &wish)?;
+    let kept = host.stores[index].kept_message(&row.endpoint, &row.outcome.event_id).await?;
+    let mut message = resubmission(kept, &row, &EventAction::new(ActionKind::Resubmit, event, to))?;
     let id = fresh_id()?;
     message.message_id = Some(id.clone());
     message.set_property(property::EVENT_ID, Value::string(row.outcome.event_id.as_str()));
@@ -562,33 +523,28 @@ pub(super) async fn copy_to(
     if format::decode(&message, &target.formats).deduplication_id.is_some() {
         host.config.seal.sign(&mut message);
     }
-    target.transport.enqueue(&target.source, message.clone()).await.map_err(convert::transport_error)?;
-    let (original, copy) = ((&row.endpoint, &row.outcome.event_id), (&target.source, &message));
-    exchange::link_copy(host, original, copy, format!("a copy was sent to {to}"), caller).await;
+    target.transport.enqueue(&target.source, message.clone()).await?;
+    let copy = Published::of([(&target.source, &message)].into_iter());
+    exchange::link(host, &row.endpoint, &row.outcome.event_id, format!("a copy was sent to {to}"), copy, caller).await;
     let target = format!("{} to {to}", row.outcome.event_id);
     let view::Done { audit_error, .. } =
         host.audited(Some(&row.endpoint), caller, "resubmit-to", target, None, 1).await;
     Ok(view::Copied { sent: view::Sent { message_id: Some(id), sequence_number: None }, audit_error })
 }
 
-/// How often an action that is waited for is looked at.
-const LOOK: Duration = Duration::from_millis(20);
-const LOOK_AT_MOST: Duration = Duration::from_millis(500);
-
 pub(super) async fn action(host: &Host, id: ActionId, wait: Duration) -> Result<view::Action> {
     let missing = || Error::NotFound(format!("there is no action {id}"));
     let (store, inner) = host.private_id(id.0).ok_or_else(missing)?;
     let until = Instant::now() + wait;
-    let mut pause = LOOK;
+    let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
     loop {
-        let action = store.action(ActionId(inner)).await.map_err(convert::store_error)?.ok_or_else(missing)?;
+        let action = store.action(ActionId(inner)).await?.ok_or_else(missing)?;
         let action = convert::action(action, id.0);
         let left = until.saturating_duration_since(Instant::now());
         if !action.is_open() || left.is_zero() {
             return Ok(action);
         }
-        tokio::time::sleep(pause.min(left)).await;
-        pause = (pause * 2).min(LOOK_AT_MOST);
+        tokio::time::sleep(backoff.next_delay().min(left)).await;
     }
 }
 
@@ -604,7 +560,7 @@ pub(super) async fn purge_inbox(
     let store = &host.endpoint(endpoint)?.store;
     let mut count = 0;
     loop {
-        let deleted = store.purge_inbox(endpoint, before, PURGE).await.map_err(convert::store_error)?;
+        let deleted = store.purge_inbox(endpoint, before, PURGE).await?;
         count += u64::from(deleted);
         if deleted < PURGE {
             break;

@@ -11,35 +11,11 @@ use sprag_core::{
 use sprag_store::query;
 use sprag_transport as transport;
 
-pub(super) fn store_error(error: sprag_store::Error) -> Error {
-    match error {
-        sprag_store::Error::Invalid(text) | sprag_store::Error::Refused(text) => Error::Invalid(text),
-        error @ sprag_store::Error::Closed(_) => Error::Full(error.to_string()),
-        error @ (sprag_store::Error::Unavailable(_)
-        | sprag_store::Error::StateConflict
-        | sprag_store::Error::EventTaken
-        | sprag_store::Error::LeaseLost) => Error::Unavailable(error.to_string()),
-    }
-}
-
-pub(super) fn transport_error(error: transport::Error) -> Error {
-    match error {
-        error @ (transport::Error::NoSuchEntity(_) | transport::Error::NoSuchScheduled(..)) => {
-            Error::NotFound(error.to_string())
-        }
-        transport::Error::Refused(text) | transport::Error::TooLarge(text) => Error::Invalid(text),
-        transport::Error::Full(text) => Error::Full(text),
-        error @ (transport::Error::LockLost | transport::Error::SessionHeld(_) | transport::Error::Unavailable(_)) => {
-            Error::Unavailable(error.to_string())
-        }
-    }
-}
-
-/// Like [`transport_error`], but the error for an unknown entity lists the existing ones.
+/// The error for an unknown entity lists the existing ones.
 pub(super) async fn entity_error(error: transport::Error, transports: &[Arc<dyn transport::Transport>]) -> Error {
     const MAX_LISTED: usize = 20;
     if !matches!(error, transport::Error::NoSuchEntity(_)) {
-        return transport_error(error);
+        return error.into();
     }
     let mut names = BTreeSet::new();
     for transport in transports {
@@ -58,21 +34,6 @@ pub(super) async fn entity_error(error: transport::Error, transports: &[Arc<dyn 
 
 pub(super) fn store_page(page: &sprag_api::Page) -> query::Page {
     query::Page { after: page.after.clone(), limit: page.limit.clamp(1, sprag_api::Page::MAX) }
-}
-
-pub(super) fn store_filter(filter: sprag_api::EventFilter) -> query::EventFilter {
-    query::EventFilter {
-        endpoint: filter.endpoint,
-        session: filter.session,
-        event_type: filter.event_type,
-        outcomes: filter.outcomes,
-        since: filter.since,
-        until: filter.until,
-        id_prefix: filter.id_prefix,
-        error_text: filter.error_text,
-        group: filter.group,
-        digest: filter.digest,
-    }
 }
 
 pub(super) fn event(row: query::EventRow) -> view::Event {

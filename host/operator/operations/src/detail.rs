@@ -23,9 +23,9 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
     let (index, row) = listings::find(host, id, endpoint).await?;
     let store = &host.stores[index];
     let event_id = row.outcome.event_id.clone();
-    let history = store.history(&row.endpoint, &event_id).await.map_err(convert::store_error)?;
-    let kept = store.kept_message(&row.endpoint, &event_id).await.map_err(convert::store_error)?;
-    let original = store.original_message(&row.endpoint, &event_id).await.map_err(convert::store_error)?;
+    let history = store.history(&row.endpoint, &event_id).await?;
+    let kept = store.kept_message(&row.endpoint, &event_id).await?;
+    let original = store.original_message(&row.endpoint, &event_id).await?;
     let was_edited = original.is_some();
     let original = original.filter(|original| !kept.as_ref().is_some_and(|kept| is_same(kept, original)));
     let (message, why_no_message) = match kept {
@@ -142,7 +142,7 @@ impl Relations<'_> {
         self.left -= 1;
         let mut found = Vec::new();
         for store in &self.host.stores {
-            let rows = store.find_events(id).await.map_err(convert::store_error)?;
+            let rows = store.find_events(id).await?;
             let other = |row: &EventRow| {
                 (&row.endpoint, &row.outcome.event_id) != (&self.row.endpoint, &self.row.outcome.event_id)
             };

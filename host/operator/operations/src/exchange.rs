@@ -8,14 +8,14 @@ use sprag_api::{
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, Published, StoreWrite},
     format,
-    ids::{EndpointName, EntityName, EventId},
-    message::{Message, Value, property},
+    ids::{EndpointName, EventId},
+    message::{Value, property},
 };
 
 use super::{
     Host,
     actions::{fresh_id, refuse_reserved},
-    convert, listings, record,
+    listings, record,
 };
 
 pub(super) async fn export(
@@ -27,7 +27,7 @@ pub(super) async fn export(
 ) -> Result<ExportedEvent> {
     let (index, row) = listings::find(host, id, endpoint).await?;
     let kept = host.stores[index].kept_message(&row.endpoint, &row.outcome.event_id).await;
-    let kept = match kept.map_err(convert::store_error)? {
+    let kept = match kept? {
         None if !row.outcome.outcome.is_final() => record::find_message(host, &row).await?,
         kept => kept,
     };
@@ -102,7 +102,7 @@ pub(super) async fn import(host: &Host, wish: Import, caller: &Caller) -> Result
         host.config.seal.sign(&mut message);
     }
     let left = Published::of([(&endpoint.source, &message)].into_iter());
-    endpoint.transport.enqueue(&endpoint.source, message).await.map_err(convert::transport_error)?;
+    endpoint.transport.enqueue(&endpoint.source, message).await?;
     if !keep_id && only.is_none_or(|only| only == file.event.endpoint) {
         let to = &endpoint.name;
         link(host, &file.event.endpoint, &file.event.event_id, format!("imported to {to}"), left, caller).await;
@@ -113,17 +113,7 @@ pub(super) async fn import(host: &Host, wish: Import, caller: &Caller) -> Result
 }
 
 /// Notes in an event's history that a copy of its message has left, so that it leads there. Best effort: the copy itself names what it came from.
-pub(super) async fn link_copy(
-    host: &Host,
-    (endpoint, event_id): (&EndpointName, &EventId),
-    (source, copy): (&EntityName, &Message),
-    reason: String,
-    caller: &Caller,
-) {
-    link(host, endpoint, event_id, reason, Published::of([(source, copy)].into_iter()), caller).await;
-}
-
-async fn link(
+pub(super) async fn link(
     host: &Host,
     endpoint: &EndpointName,
     event_id: &EventId,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sprag_api::{Caller, Result, view};
 use sprag_core::{circuit::State, ids::EndpointName, outcome::clip};
 
-use super::{Host, convert, listings, needs_reason};
+use super::{Host, listings, needs_reason};
 use sprag_worker::{
     config::EndpointConfig,
     intake::{Paused, Shown},
@@ -20,8 +20,7 @@ pub(super) async fn pause(
     let reason = needs_reason("pausing an endpoint", Some(reason))?;
     let endpoint = host.endpoint(name)?;
     let paused = Paused { by: caller.name.clone(), reason: clip(reason), at: host.now() };
-    let done = endpoint.intake.pause(&*endpoint.store, name, paused).await;
-    done.map_err(convert::store_error)?;
+    endpoint.intake.pause(&*endpoint.store, name, paused).await?;
     turned(host, endpoint, caller, "endpoint-pause", Some(clip(reason))).await
 }
 
@@ -33,7 +32,7 @@ pub(super) async fn resume(
 ) -> Result<view::EndpointTurned> {
     let endpoint = host.endpoint(name)?;
     let why = format!("resumed by {}", caller.name);
-    endpoint.intake.resume(&*endpoint.store, name, &why).await.map_err(convert::store_error)?;
+    endpoint.intake.resume(&*endpoint.store, name, &why).await?;
     turned(host, endpoint, caller, "endpoint-resume", reason.map(clip)).await
 }
 

@@ -4,7 +4,7 @@
 //! There a replay is a resubmission, with the message of the letter, and the letter goes once that is accepted: after a crash between the two it
 //! is still there, and the event is done or open. Anything else goes back as it is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use sprag_api::{Caller, Error, EventAction, Result, view};
 use sprag_core::{
@@ -17,7 +17,7 @@ use sprag_store::{NewAction, Question};
 use sprag_transport::{Part, Peeked, Transport};
 
 use super::{
-    Host, actions, convert, listings, needs_reason,
+    Host, actions, listings, needs_reason,
     race::{RaceGuard, Snapshots},
 };
 use sprag_worker::{config::EndpointConfig, dead_letters};
@@ -74,10 +74,10 @@ pub(super) async fn replay(
             let accepted = resubmit(host, endpoint, entity, actions, &mut stay, caller).await?;
             resubmitted += accepted.len() as u64;
             // Should this fail, a second replay finds them done.
-            transport.remove_dead_letters(entity, &accepted).await.map_err(convert::transport_error)?;
+            transport.remove_dead_letters(entity, &accepted).await?;
         }
         if !numbers.is_empty() {
-            back += transport.replay_dead_letters(entity, &numbers).await.map_err(convert::transport_error)?;
+            back += transport.replay_dead_letters(entity, &numbers).await?;
         }
     }
     let count = back + resubmitted;
@@ -116,7 +116,7 @@ async fn there_now(transport: &dyn Transport, entity: &EntityName) -> Result<BTr
 }
 
 async fn peek(transport: &dyn Transport, entity: &EntityName, from: SequenceNumber) -> Result<Vec<Peeked>> {
-    transport.peek(entity, Part::DeadLetters, None, from, AT_ONCE).await.map_err(convert::transport_error)
+    transport.peek(entity, Part::DeadLetters, None, from, AT_ONCE).await.map_err(Error::from)
 }
 
 /// The next of the wanted letters. None: there are no more.
@@ -139,14 +139,12 @@ async fn next(
 
 async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller) -> Result<Way> {
     let endpoint = guard.endpoint;
-    let arrival = dead_letters::identify(endpoint, &host.config.seal, &letter).await.map_err(convert::store_error)?;
+    let arrival = dead_letters::identify(endpoint, &host.config.seal, &letter).await?;
     if !dead_letters::is_of_event(&arrival) {
         return Ok(Way::Back);
     }
     // What the watcher would note in a moment, it would note of a message that is back at work.
-    dead_letters::note(endpoint, &host.config.seal, &host.config.signals, host.now(), letter.clone(), false)
-        .await
-        .map_err(convert::store_error)?;
+    dead_letters::note(endpoint, &host.config.seal, &host.config.signals, host.now(), letter.clone(), false).await?;
     let question = Question {
         endpoint: &endpoint.name,
         message_id: arrival.message_id.as_ref(),
@@ -155,12 +153,12 @@ async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller
         inbox: false,
         outcome: false,
     };
-    if !endpoint.store.check(question).await.map_err(convert::store_error)?.is_final {
+    if !endpoint.store.check(question).await?.is_final {
         return Ok(Way::Back);
     }
     let event = arrival.event_id.as_str();
     let (_, row) = match listings::find(host, event, Some(&endpoint.name)).await {
-        Err(Error::NotFound(_)) => return Ok(Way::Stays(format!("event {event:?} has ended and is being forgotten"))),
+        Err(Error::NotFound(_)) => return Ok(Way::Stays(format!("event {event:?} is resolved and is being purged"))),
         found => found?,
     };
     let carries_it = arrival.kind == MessageType::Resubmission && arrival.action.is_some();
@@ -171,17 +169,7 @@ async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller
         // It was done in another way since, and is recognised.
         return Ok(Way::Back);
     }
-    let wish = EventAction {
-        kind: ActionKind::Resubmit,
-        event: event.to_owned(),
-        endpoint: Some(endpoint.name.clone()),
-        reason: None,
-        body: None,
-        headers: BTreeMap::new(),
-        original: false,
-        again: false,
-        seen_attempts: None,
-    };
+    let wish = EventAction::new(ActionKind::Resubmit, event, &endpoint.name);
     match guard.check_event(&row).await.and_then(|()| actions::check_state(wish.kind, &row, false)) {
         Ok(()) => {
             let action = actions::resubmit_as(host, guard, &row, &wish, Some(letter.message), caller)?;
@@ -203,7 +191,7 @@ async fn resubmit(
 ) -> Result<Vec<SequenceNumber>> {
     let (numbers, wishes): (Vec<_>, Vec<_>) = wishes.into_iter().unzip();
     let count = wishes.len() as u64;
-    let entry = actions::audit_entry(host, VERB, endpoint, entity.to_string(), None, count, caller);
+    let entry = host.audit_entry(Some(&endpoint.name), caller, VERB, entity.to_string(), None, count);
     let answers = actions::create(host, endpoint, wishes, entry).await?;
     let mut accepted = Vec::with_capacity(numbers.len());
     for (number, answer) in numbers.into_iter().zip(answers) {
@@ -231,14 +219,13 @@ pub(super) async fn drop(
         let mut from = SequenceNumber(0);
         loop {
             let peeked = transport.peek(entity, Part::DeadLetters, None, from, AT_ONCE).await;
-            let numbers: Vec<_> =
-                peeked.map_err(convert::transport_error)?.into_iter().map(|letter| letter.sequence).collect();
+            let numbers: Vec<_> = peeked?.into_iter().map(|letter| letter.sequence).collect();
             let Some(last) = numbers.iter().max() else { break };
-            count += transport.remove_dead_letters(entity, &numbers).await.map_err(convert::transport_error)?;
+            count += transport.remove_dead_letters(entity, &numbers).await?;
             from = SequenceNumber(last.0.saturating_add(1));
         }
     } else {
-        count = transport.remove_dead_letters(entity, sequences).await.map_err(convert::transport_error)?;
+        count = transport.remove_dead_letters(entity, sequences).await?;
         if count == 0 {
             return Err(Error::NotFound(format!("none of these is a dead letter of {:?}", entity.as_str())));
         }

@@ -1,7 +1,6 @@
-//! What operators can see and do, over the stores and the transport that the endpoints use.
+//! Operator queries and actions, over the endpoints' stores and transports. Start at [`Host`].
 //!
-//! Start reading at [`Host`]. `listings` only read; `actions` accept what an operator wants: an action is written together with the message that
-//! carries it through the session's own loop, which alone applies it (P15). Nothing here settles, runs or unblocks anything.
+//! An action on an event is stored together with a control message, which the worker applies under the session's lock.
 
 mod actions;
 mod convert;
@@ -97,7 +96,7 @@ pub trait Backup: Send + Sync + 'static {
 fn needs_reason<'r>(what: &str, reason: Option<&'r str>) -> Result<&'r str> {
     match reason.map(str::trim) {
         Some(reason) if !reason.is_empty() => Ok(reason),
-        _ => Err(Error::Invalid(format!("{what} needs a `reason`: the audit keeps it for whoever asks later"))),
+        _ => Err(Error::Invalid(format!("{what} needs a `reason` for the audit log"))),
     }
 }
 
@@ -189,16 +188,28 @@ impl Host {
                 None => return Ok(()),
             },
         };
-        let entry = query::AuditEntry {
+        Ok(store.add_audit(self.audit_entry(endpoint, caller, verb, target, reason, count)).await?)
+    }
+
+    fn audit_entry(
+        &self,
+        endpoint: Option<&EndpointName>,
+        caller: &Caller,
+        verb: &str,
+        target: String,
+        reason: Option<String>,
+        count: u64,
+    ) -> query::AuditEntry {
+        let (by, reason) = (caller.name.clone(), reason.or_else(|| caller.reason.clone()));
+        query::AuditEntry {
             at: self.now(),
-            by: caller.name.clone(),
+            by,
             verb: verb.to_owned(),
             endpoint: endpoint.cloned(),
             target,
-            reason: reason.or_else(|| caller.reason.clone()),
+            reason,
             count,
-        };
-        store.add_audit(entry).await.map_err(convert::store_error)
+        }
     }
 
     /// The audit line of something that has been done already: one that cannot be written is told beside the success, not instead of it.
@@ -214,7 +225,7 @@ impl Host {
         let audit_error = match self.audit(endpoint, caller, verb, target.clone(), reason, count).await {
             Ok(()) => None,
             Err(error) => {
-                tracing::error!(verb, by = %caller.name, %target, %error, "this was done, and its audit line could not be written");
+                tracing::error!(verb, by = %caller.name, %target, %error, "the action succeeded but is not in the audit log");
                 Some(error.to_string())
             }
         };
@@ -226,18 +237,10 @@ impl Host {
     async fn audit_send(&self, entity: &EntityName, count: u64, caller: &Caller) -> Option<String> {
         let reader = self.reader_of(entity);
         let store = reader.map(|endpoint| &endpoint.records).or(self.stores.first())?.clone();
-        let entry = query::AuditEntry {
-            at: self.now(),
-            by: caller.name.clone(),
-            verb: "send".to_owned(),
-            endpoint: reader.map(|endpoint| endpoint.name.clone()),
-            target: entity.to_string(),
-            reason: caller.reason.clone(),
-            count,
-        };
+        let entry = self.audit_entry(reader.map(|it| &it.name), caller, "send", entity.to_string(), None, count);
         let written = tokio::spawn(async move {
             let (by, target) = (entry.by.clone(), entry.target.clone());
-            let error = convert::store_error(store.add_audit(entry).await.err()?);
+            let error = Error::from(store.add_audit(entry).await.err()?);
             tracing::error!(%by, %target, %error, "messages were sent, and the audit line could not be written");
             Some(error.to_string())
         });
@@ -440,9 +443,9 @@ impl Operations for Host {
         let missing = || Error::NotFound(format!("the outbox has no row {id}"));
         let (store, row) = self.private_id(id).ok_or_else(missing)?;
         let from = query::Page { after: Some(row.saturating_sub(1).to_string()), limit: 1 };
-        let found = store.outbox(&from).await.map_err(convert::store_error)?.items.pop();
+        let found = store.outbox(&from).await?.items.pop();
         let found = found.filter(|found| found.id == row).ok_or_else(missing)?;
-        if !store.outbox_resolve(row, drop).await.map_err(convert::store_error)? {
+        if !store.outbox_resolve(row, drop).await? {
             return Err(missing());
         }
         let verb = if drop { "outbox-drop" } else { "outbox-retry" };
@@ -475,7 +478,7 @@ impl Operations for Host {
 
     async fn take_backup(&self, caller: &Caller) -> Result<TakenBackup> {
         let file = self.config.backup.take().await?;
-        let target = "to who asked for it".to_owned();
+        let target = "download".to_owned();
         let view::Done { audit_error, .. } = self.audited(None, caller, "backup", target, None, 1).await;
         Ok(TakenBackup { file, audit_error })
     }

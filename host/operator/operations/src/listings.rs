@@ -28,7 +28,7 @@ pub(super) struct Cursor {
 
 pub(super) fn cursor(page: &Page) -> Result<Cursor> {
     let Some(text) = &page.after else { return Ok(Cursor { place: 0, within: None }) };
-    let wrong = || Error::Invalid(format!("{text:?} is no cursor of this listing"));
+    let wrong = || Error::Invalid(format!("{text:?} is not a cursor of this listing"));
     let (place, within) = text.split_once(':').ok_or_else(wrong)?;
     Ok(Cursor { place: place.parse().map_err(|_| wrong())?, within: (!within.is_empty()).then(|| within.to_owned()) })
 }
@@ -36,7 +36,7 @@ pub(super) fn cursor(page: &Page) -> Result<Cursor> {
 fn number(within: Option<&str>) -> Result<i64> {
     match within {
         None => Ok(0),
-        Some(text) => text.parse().map_err(|_| Error::Invalid(format!("{text:?} is no cursor of this listing"))),
+        Some(text) => text.parse().map_err(|_| Error::Invalid(format!("{text:?} is not a cursor of this listing"))),
     }
 }
 
@@ -54,7 +54,7 @@ macro_rules! across {
                 break;
             }
             let page = convert::store_page(&Page { after: within.take(), limit: left });
-            let listing = store.$method($($filter,)* &page).await.map_err(convert::store_error)?;
+            let listing = store.$method($($filter,)* &page).await?;
             items.extend(listing.items.into_iter().map(|$row| $convert));
             if let Some(inner) = listing.next {
                 next = Some(format!("{}:{inner}", $index));
@@ -72,7 +72,6 @@ pub(super) async fn events(host: &Host, filter: EventFilter, page: Page) -> Resu
     if let Some(name) = &filter.endpoint {
         host.endpoint(name)?;
     }
-    let filter = convert::store_filter(filter);
     let Some(id) = filter.id_prefix.as_deref().filter(|id| !id.is_empty()) else {
         return listed(host, &filter, page).await;
     };
@@ -106,7 +105,7 @@ async fn listed(host: &Host, filter: &query::EventFilter, page: Page) -> Result<
 async fn named(host: &Host, filter: &query::EventFilter, id: &str) -> Result<Vec<view::Event>> {
     let mut found = Vec::new();
     for store in &host.stores {
-        let rows = store.find_events(id).await.map_err(convert::store_error)?;
+        let rows = store.find_events(id).await?;
         found.extend(rows.into_iter().filter(|row| row.outcome.event_id.as_str() == id && filter.takes(row)));
     }
     found.sort_by_key(|row| std::cmp::Reverse(row.outcome.at));
@@ -119,8 +118,6 @@ pub(super) async fn inbox(host: &Host, filter: InboxFilter, page: Page) -> Resul
         Some(name) => vec![host.endpoint(name)?.inbox_at.clone()],
         None => host.inboxes.clone(),
     };
-    let InboxFilter { endpoint, message_id, since, until } = filter;
-    let filter = query::InboxFilter { endpoint, message_id, since, until };
     across!(inboxes, page, list(&filter), |_index, row| convert::inbox(row))
 }
 
@@ -149,7 +146,7 @@ pub(super) async fn outbox(host: &Host, filter: OutboxFilter, page: Page) -> Res
         let mut after = within.take();
         loop {
             let part = query::Page { after: after.clone(), limit: Page::MAX };
-            let listing = store.outbox(&part).await.map_err(convert::store_error)?;
+            let listing = store.outbox(&part).await?;
             for row in listing.items {
                 if items.len() == page.limit as usize {
                     return Ok(view::Listing { items, next: Some(format!("{index}:{}", after.unwrap_or_default())) });
@@ -170,17 +167,15 @@ pub(super) async fn outbox(host: &Host, filter: OutboxFilter, page: Page) -> Res
 
 /// The cursor is the count and the key of the last group.
 pub(super) async fn groups(host: &Host, filter: EventFilter, page: Page) -> Result<view::Listing<view::Group>> {
-    let wrong = |text: &String| Error::Invalid(format!("{text:?} is no cursor of this listing"));
+    let wrong = |text: &String| Error::Invalid(format!("{text:?} is not a cursor of this listing"));
     let place = |text: &String| {
         text.split_once(':').and_then(|(count, key)| Some((count.parse::<u64>().ok()?, key.to_owned())))
     };
     let after: Option<(u64, String)> =
         page.after.as_ref().map(|text| place(text).ok_or_else(|| wrong(text))).transpose()?;
-    let filter = convert::store_filter(filter);
     let mut groups = Vec::new();
     for store in &host.stores {
-        groups
-            .extend(store.failure_groups(&filter).await.map_err(convert::store_error)?.into_iter().map(convert::group));
+        groups.extend(store.failure_groups(&filter).await?.into_iter().map(convert::group));
     }
     groups.sort_by(|left, right| right.count.cmp(&left.count).then_with(|| left.key.cmp(&right.key)));
     groups.retain(|group| {
@@ -199,7 +194,7 @@ pub(super) async fn find(host: &Host, id: &str, endpoint: Option<&EndpointName>)
     }
     let mut found = Vec::new();
     for (index, store) in host.stores.iter().enumerate() {
-        let rows = store.find_events(id).await.map_err(convert::store_error)?;
+        let rows = store.find_events(id).await?;
         found.extend(
             rows.into_iter().filter(|row| endpoint.is_none_or(|name| row.endpoint == *name)).map(|row| (index, row)),
         );
@@ -267,7 +262,7 @@ pub(super) async fn places<'h>(
     let mut places: Vec<Place<'h>> = host.config.endpoints.iter().map(Place::of).collect();
     if all {
         for transport in &host.config.transports {
-            for entity in transport.names().await.map_err(convert::transport_error)? {
+            for entity in transport.names().await? {
                 let is_there = |place: &Place<'_>| place.entity == entity && Arc::ptr_eq(place.transport, transport);
                 if !places.iter().any(is_there) {
                     places.push(Place { transport, entity, endpoint: None });
@@ -331,8 +326,7 @@ async fn peek_places<T>(
             let many = if is_narrow { left.max(AT_ONCE) } else { left };
             let Scan { messages: mut peeked, resume_at } = transport
                 .peek_bounded(entity, convert::part(part), filter.session.as_ref(), SequenceNumber(start), many)
-                .await
-                .map_err(convert::transport_error)?;
+                .await?;
             let whole = peeked.len() < many;
             examined += peeked.len();
             peeked.sort_by_key(|message| message.sequence);
@@ -394,8 +388,7 @@ pub(super) async fn parked(
         let mut labeller = at.labeller(host)?;
         let peeked = transport
             .peek(entity, sprag_transport::Part::Parked, filter.session.as_ref(), SequenceNumber(0), MOST_IN_SESSION)
-            .await
-            .map_err(convert::transport_error)?;
+            .await?;
         for message in peeked {
             if !takes(filter, &labeller, &message) {
                 continue;
@@ -500,13 +493,16 @@ pub(super) async fn endpoint(host: &Host, endpoint: &EndpointConfig) -> view::En
     let depth = depth.as_ref();
     reasons.extend(depth.and_then(|depth| depth.caveat.clone()));
     let info = depth.map(|depth| &depth.info);
-    let expected = endpoint.expected.map(|expected| expected.requires_session);
+    let requires_session = match info {
+        Some(info) => Some(info.requires_session),
+        None => endpoint.engine.settings().await.ok().map(|settings| settings.requires_session),
+    };
     view::Endpoint {
         endpoint: endpoint.name.clone(),
         source: endpoint.source.clone(),
         state: state.to_owned(),
         reasons,
-        requires_session: info.map(|info| info.requires_session).or(expected),
+        requires_session,
         concurrency: u32::try_from(endpoint.concurrency).unwrap_or(u32::MAX),
         handlers: host.config.listing.of_endpoint(&endpoint.name),
         inbox: endpoint.inbox.as_ref().map(|inbox| mode(endpoint, inbox).to_owned()),
@@ -587,7 +583,7 @@ fn purge(host: &Host, endpoint: &EndpointConfig) -> Option<view::HealthCheck> {
     let is_late = (host.config.clock)() > done_at.after(2 * interval + Duration::from_secs(60));
     let reason = is_late.then(|| {
         let failed = counters.purge_errors.load(Relaxed);
-        format!("records past their time have stayed since {done_at}; {failed} purges failed, the log says why")
+        format!("expired records were last purged at {done_at}; {failed} purges failed, see the log")
     });
     Some(view::HealthCheck { name: format!("purge {}", endpoint.name), ok: reason.is_none(), needed: false, reason })
 }

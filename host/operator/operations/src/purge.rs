@@ -6,7 +6,7 @@ use sprag_api::{Caller, PurgeEvents, Result, view};
 use sprag_core::outcome::Outcome;
 use sprag_store::{EventPurge, Store};
 
-use super::{Host, convert};
+use super::Host;
 
 /// Events per transaction, so that message processing continues during a purge.
 const BATCH: u32 = 1_000;
@@ -44,7 +44,7 @@ pub(super) async fn purge_events(host: &Host, request: PurgeEvents, caller: &Cal
 
 async fn purge_in_batches(store: &dyn Store, purge: &EventPurge, count: &mut u64) -> Result<()> {
     loop {
-        match store.purge_events(purge, BATCH).await.map_err(convert::store_error)? {
+        match store.purge_events(purge, BATCH).await? {
             0 => return Ok(()),
             purged => *count += u64::from(purged),
         }

@@ -18,7 +18,7 @@ use sprag_store::{
     race::ActionSnapshot,
 };
 
-use super::{Host, convert};
+use super::Host;
 use sprag_worker::config::EndpointConfig;
 
 /// How long actions on a session and on its events exclude each other. Without a bound, one action whose control
@@ -42,7 +42,7 @@ impl Snapshots {
         for (index, store) in host.stores.iter().enumerate() {
             if only.is_none_or(|only| only == index) {
                 // An unavailable store fails only the requests that turn out to need it.
-                snapshots[index] = Some(store.action_snapshot().await.map_err(convert::store_error));
+                snapshots[index] = Some(store.action_snapshot().await.map_err(Error::from));
             }
         }
         Ok(Self { started, snapshots })
@@ -167,7 +167,7 @@ impl RaceGuard<'_> {
         let is_on_event =
             |it: &&Action| it.event_id.as_ref() == Some(&row.outcome.event_id) && it.endpoint == row.endpoint;
         let Some(id) = row.open_action else { return Ok(self.snapshot.open.iter().find(is_on_event).cloned()) };
-        self.endpoint.store.action(id).await.map_err(convert::store_error)
+        self.endpoint.store.action(id).await.map_err(Error::from)
     }
 
     fn open_skip(&self, session: &SessionId) -> Option<&Action> {
@@ -236,7 +236,7 @@ async fn affected_events(endpoint: &EndpointConfig, action: &Action) -> Result<V
         until: Some(at.after(Duration::from_millis(1))),
         ..EventFilter::default()
     };
-    Ok(endpoint.store.events(&filter, &Page::default()).await.map_err(convert::store_error)?.items)
+    Ok(endpoint.store.events(&filter, &Page::default()).await?.items)
 }
 
 /// A resolved event has lost its error, so its former groups are derived from its history.
@@ -249,12 +249,12 @@ async fn was_in_group(endpoint: &EndpointConfig, row: EventRow, group: &str) -> 
 }
 
 async fn find_row(endpoint: &EndpointConfig, event: &EventId) -> Result<Option<EventRow>> {
-    let rows = endpoint.store.find_events(event.as_str()).await.map_err(convert::store_error)?;
+    let rows = endpoint.store.find_events(event.as_str()).await?;
     Ok(rows.into_iter().find(|row| row.endpoint == endpoint.name && row.outcome.event_id == *event))
 }
 
 async fn history(endpoint: &EndpointConfig, event: &EventId) -> Result<Vec<HistoryLine>> {
-    endpoint.store.history(&endpoint.name, event).await.map_err(convert::store_error)
+    endpoint.store.history(&endpoint.name, event).await.map_err(Error::from)
 }
 
 /// Newest first.
@@ -262,7 +262,7 @@ async fn recent_audit(host: &Host, endpoint: &EndpointConfig) -> Result<Vec<Audi
     let since = Some(host.now().before(AUDIT_AGE));
     let filter = AuditFilter { endpoint: Some(endpoint.name.clone()), since, ..AuditFilter::default() };
     let page = Page { after: None, limit: AUDIT_ENTRIES };
-    Ok(endpoint.store.audit(&filter, &page).await.map_err(convert::store_error)?.items)
+    Ok(endpoint.store.audit(&filter, &page).await?.items)
 }
 
 fn effective(entries: Vec<AuditRow>) -> impl Iterator<Item = Action> {

@@ -32,8 +32,7 @@ pub(super) async fn check(host: &Host, id: &str, endpoint: Option<&EndpointName>
 async fn inspect(host: &Host, index: usize, row: EventRow) -> Result<RecordCheck> {
     let endpoint = host.endpoint(&row.endpoint)?;
     let now = host.now();
-    let history = host.stores[index].history(&row.endpoint, &row.outcome.event_id).await;
-    let history = history.map_err(convert::store_error)?;
+    let history = host.stores[index].history(&row.endpoint, &row.outcome.event_id).await?;
     let places =
         look(&*endpoint.transport, endpoint.transport.places(&endpoint.source), Wanted::of(host, endpoint, &row)).await;
     let message = if places.iter().any(|place| place.found.is_some()) {
@@ -103,7 +102,7 @@ pub(super) async fn find_message(host: &Host, row: &EventRow) -> Result<Option<M
             }
             Ok(Ok(None)) => {}
             Ok(Err(sprag_transport::Error::NoSuchEntity(_))) if place.is_optional => {}
-            Ok(Err(error)) => return Err(convert::transport_error(error)),
+            Ok(Err(error)) => return Err(Error::from(error)),
             Err(_) => return Ok(None),
         }
     }
@@ -218,9 +217,9 @@ pub(super) async fn skip(
         ..HistoryLine::new(seen.event_id.clone(), HistoryKind::Action, host.now())
     };
     let (at, said) = (line.at, line.reason.clone());
-    if !host.stores[index].skip_record(&name, &seen, line).await.map_err(convert::store_error)? {
+    if !host.stores[index].skip_record(&name, &seen, line).await? {
         return Err(Error::Conflict(format!(
-            "the record of event {:?} was changed while its message was looked for; look again",
+            "the record of event {:?} changed during the search for its message; check it again",
             seen.event_id.as_str()
         )));
     }

@@ -11,7 +11,7 @@ use sprag_core::{
 use sprag_store::query::EventRow;
 use sprag_transport::{Part, Peeked};
 
-use super::{Host, convert};
+use super::Host;
 use sprag_worker::{config::EndpointConfig, dead_letters};
 
 pub(super) async fn cancel(
@@ -26,7 +26,7 @@ pub(super) async fn cancel(
     let found = match endpoint {
         Some(_) => {
             let scan = transport.peek_bounded(entity, Part::Scheduled, None, sequence, 1).await;
-            scan.map_err(convert::transport_error)?.messages
+            scan?.messages
         }
         None => Vec::new(),
     };
@@ -43,10 +43,10 @@ pub(super) async fn cancel(
             let result = ActionResult::Conflict { text: format!("cancelled by {}", caller.name) };
             let write =
                 StoreWrite { action: Some(ActionWrite { id, result, at: host.now() }), ..StoreWrite::default() };
-            endpoint.store.write(&endpoint.name, write).await.map_err(convert::store_error)?;
+            endpoint.store.write(&endpoint.name, write).await?;
         }
     }
-    transport.cancel_scheduled(entity, sequence).await.map_err(convert::transport_error)?;
+    transport.cancel_scheduled(entity, sequence).await?;
     if let Some(endpoint) = endpoint
         && let Some(cancelled) = found.into_iter().find(|peeked| peeked.sequence == sequence)
     {

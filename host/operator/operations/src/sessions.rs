@@ -14,8 +14,7 @@ use sprag_transport::SessionInfo;
 
 use super::{
     Host,
-    actions::{self, audit_entry, create, fresh_id, own_key, refusal},
-    convert,
+    actions::{self, create_one, fresh_id, own_key},
     listings::{self, Cursor},
     needs_reason,
     race::{self, RaceGuard, Snapshots},
@@ -46,8 +45,7 @@ pub(super) async fn list(host: &Host, filter: &SessionFilter, page: Page) -> Res
             }
             let cursor = after.take();
             let cursor = cursor.as_ref().map(SessionId::as_str).filter(|cursor| !cursor.is_empty());
-            let page = metered.session_page(&endpoint.source, cursor, filter.blocked, limit - items.len()).await;
-            let page = page.map_err(convert::transport_error)?;
+            let page = metered.session_page(&endpoint.source, cursor, filter.blocked, limit - items.len()).await?;
             for info in page.sessions {
                 let line = line(endpoint, info).await?;
                 items.extend((!filter.blocked || line.blocked == Some(true)).then_some(line));
@@ -60,11 +58,7 @@ pub(super) async fn list(host: &Host, filter: &SessionFilter, page: Page) -> Res
         loop {
             let found = match &filter.session {
                 Some(session) => look(endpoint, session).await?.into_iter().collect(),
-                None => endpoint
-                    .transport
-                    .sessions(&endpoint.source, after.as_ref(), AT_ONCE)
-                    .await
-                    .map_err(convert::transport_error)?,
+                None => endpoint.transport.sessions(&endpoint.source, after.as_ref(), AT_ONCE).await?,
             };
             let whole = found.len() < AT_ONCE;
             for info in found {
@@ -88,17 +82,11 @@ pub(super) async fn list(host: &Host, filter: &SessionFilter, page: Page) -> Res
 }
 
 async fn has_sessions(endpoint: &EndpointConfig) -> Result<bool> {
-    match endpoint.expected {
-        Some(expected) => Ok(expected.requires_session),
-        None => {
-            let settings = endpoint.transport.settings(&endpoint.source).await;
-            Ok(settings.map_err(convert::transport_error)?.requires_session)
-        }
-    }
+    Ok(endpoint.engine.settings().await?.requires_session)
 }
 
 async fn look(endpoint: &EndpointConfig, session: &SessionId) -> Result<Option<SessionInfo>> {
-    endpoint.transport.session(&endpoint.source, session).await.map_err(convert::transport_error)
+    endpoint.transport.session(&endpoint.source, session).await.map_err(Error::from)
 }
 
 pub(super) fn state_of(endpoint: &EndpointConfig, info: &SessionInfo) -> Result<SessionState> {
@@ -124,7 +112,7 @@ async fn line(endpoint: &EndpointConfig, info: SessionInfo) -> Result<view::Sess
         Ok(_) if endpoint.unreadable.has(&info.session) => Some(unreadable()),
         Ok(_) => {
             let recorded = unreadable::blocker(&*endpoint.store, &endpoint.name, &info.session).await;
-            recorded.map_err(convert::store_error)?.map(waits_for)
+            recorded?.map(waits_for)
         }
     };
     Ok(view::SessionLine {
@@ -214,7 +202,7 @@ pub(super) async fn skip(host: &Host, wish: SkipSession, caller: &Caller) -> Res
     }
     // A repeated request does not compete with its own action.
     if let Some(key) = idempotency_key(ActionKind::SkipSession, endpoint, &wish.session, caller)
-        && let Some(first) = endpoint.store.action_of_key(&key).await.map_err(convert::store_error)?
+        && let Some(first) = endpoint.store.action_of_key(&key).await?
     {
         result.action = Some(ActionId(host.public_id(host.store_index(endpoint), first.0)));
         return Ok(result);
@@ -236,7 +224,7 @@ pub(super) async fn mend(
     reason: &str,
     caller: &Caller,
 ) -> Result<view::Action> {
-    needs_reason("mending a session", Some(reason))?;
+    needs_reason("repairing a session", Some(reason))?;
     let snapshots = Snapshots::take(host, endpoint).await?;
     let mut found = everywhere(host, session, endpoint).await?;
     let is_there = !found.is_empty();
@@ -248,7 +236,9 @@ pub(super) async fn mend(
     let Some((endpoint, ..)) = found.pop() else {
         let session = session.as_str();
         return Err(match is_there {
-            true => Error::Conflict(format!("the state of session {session:?} can be read: there is nothing to mend")),
+            true => {
+                Error::Conflict(format!("the state of session {session:?} can be read: there is nothing to repair"))
+            }
             false => Error::NotFound(format!("there is no session {session:?} with messages or a state")),
         });
     };
@@ -293,12 +283,14 @@ async fn accept(
         newest_seen: guard.newest_seen(),
         control,
         source: endpoint.source.clone(),
-        store_enqueues: endpoint.store_enqueues,
     };
-    let entry = audit_entry(host, kind.name(), endpoint, session.to_string(), Some(reason.to_owned()), count, caller);
-    match create(host, endpoint, vec![new], entry).await?.pop() {
-        Some(Ok(id)) => Ok(id),
-        Some(Err(refused)) => Err(refusal(host, host.store_index(endpoint), refused)),
-        None => Err(Error::Unavailable("the store did not answer for the action".to_owned())),
-    }
+    let entry = host.audit_entry(
+        Some(&endpoint.name),
+        caller,
+        kind.name(),
+        session.to_string(),
+        Some(reason.to_owned()),
+        count,
+    );
+    create_one(host, endpoint, new, entry).await
 }

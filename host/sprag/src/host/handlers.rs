@@ -7,17 +7,18 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use sprag_api::view;
 use sprag_core::{
     ids::{EndpointName, HandlerName},
-    operations::{self, view},
     time::Timestamp,
 };
+use sprag_operations::HandlerListing;
 use sprag_runtime::{
-    Folder, HandlerConfig, Registry, Runtime,
+    ControlError, Folder, HandlerConfig, Registry, Runtime,
     watch::{self, Control, HandlerEvent, Roster, WatchConfig, Watcher},
 };
 use sprag_telemetry::Changes;
-use sprag_worker::{operations::HandlerListing, signal::Signals};
+use sprag_worker::signal::Signals;
 use tokio::sync::watch as notice;
 
 use super::{Plan, say, telemetry};
@@ -289,8 +290,13 @@ impl HandlerListing for Listing {
             .collect()
     }
 
-    fn set_retired(&self, name: HandlerName, retired: bool) -> operations::Result<()> {
-        if retired { self.control.retire(name) } else { self.control.restore(name) }
+    fn set_retired(&self, name: HandlerName, retired: bool) -> sprag_api::Result<()> {
+        let result = if retired { self.control.retire(name) } else { self.control.restore(name) };
+        result.map_err(|error| match error {
+            ControlError::NotFound(text) => sprag_api::Error::NotFound(text),
+            ControlError::Conflict(text) => sprag_api::Error::Conflict(text),
+            ControlError::Unavailable(text) => sprag_api::Error::Unavailable(text),
+        })
     }
 
     fn of_endpoint(&self, endpoint: &EndpointName) -> Vec<HandlerName> {

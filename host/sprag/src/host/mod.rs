@@ -29,19 +29,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use sprag_api::{Operations, view::HealthCheck};
 use sprag_broker::Engine;
 use sprag_console::{Console, Handover, oidc::Provider};
-use sprag_core::{
-    ids::HandlerName,
-    operations::{Operations, view::HealthCheck},
-    seal::Seal,
-};
+use sprag_core::{ids::HandlerName, seal::Seal};
 use sprag_hooks::Hooks;
+use sprag_operations::{Host as Operating, HostConfig, Rates};
 use sprag_runtime::{Mode, Registry, Runtime, watch::Watcher};
 use sprag_worker::{
     Left, Running, Stop, Worker, WorkerConfig,
     handlers::Registered,
-    operations::{Host as Operating, HostConfig, Rates},
     signal::{CountersByEndpoint, Signals},
 };
 use tokio::{

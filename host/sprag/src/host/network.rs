@@ -2,8 +2,8 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use sprag_api::view::HealthCheck;
 use sprag_broker::{Clock, Engine};
-use sprag_core::operations::view::HealthCheck;
 use sprag_gateway::{
     Certificate, TlsError,
     access::{Access, Key},

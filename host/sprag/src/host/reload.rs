@@ -3,7 +3,8 @@
 use std::{path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
-use sprag_core::{ids::HandlerName, operations::view::HealthCheck};
+use sprag_api::view::HealthCheck;
+use sprag_core::ids::HandlerName;
 use sprag_runtime::watch::Control;
 use sprag_telemetry::otlp;
 use tokio::sync::Notify;

@@ -1,8 +1,8 @@
 //! The `storage` health check: warns before the embedded engine, one of its queues or its disk is full.
 
 use bytesize::ByteSize;
+use sprag_api::view::HealthCheck;
 use sprag_broker::{Engine, Usage};
-use sprag_core::operations::view::HealthCheck;
 
 const WARN_AT_PERCENT: u64 = 80;
 const MIN_FREE_DISK: u64 = 256 << 20;

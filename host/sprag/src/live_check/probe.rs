@@ -4,16 +4,14 @@ use std::{fs::File, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use sprag_api::{Error, Result, view};
 use sprag_core::{
     ids::{Digest, EndpointName, EventType, HandlerName},
-    operations::{Error, Result, view},
     run::{End, UnitOfWork},
 };
+use sprag_operations::{Backup, HandlerListing};
 use sprag_runtime::{RunInput, RunOutput};
-use sprag_worker::{
-    handlers::{Handler, Handlers, Resolved},
-    operations::{Backup, HandlerListing},
-};
+use sprag_worker::handlers::{Handler, Handlers, Resolved};
 use tokio::sync::watch;
 
 /// The event that fails until it is resubmitted.
@@ -60,7 +58,14 @@ impl Handler for Probe {
             self.successes.lock().push(input.event_id.to_string());
             End::Done
         };
-        RunOutput { end, unit: UnitOfWork::default(), took: Duration::ZERO, store_failed: false, log_dropped: 0 }
+        RunOutput {
+            end,
+            unit: UnitOfWork::default(),
+            took: Duration::ZERO,
+            store_failed: false,
+            log_dropped: 0,
+            external: false,
+        }
     }
 }
 

@@ -2,20 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use sprag_api::{Caller, EventAction, Operations as _};
 use sprag_core::{
     action::ActionKind,
     ids::EntityName,
     message::{Body, Message},
-    operations::{Caller, EventAction, Operations as _},
     outcome::Outcome,
     retry::{Jitter, RetryPolicy, Schedule, Strategy},
     seal::Seal,
 };
+use sprag_operations::{Host, HostConfig, Rates};
 use sprag_store::query::EventRow;
-use sprag_worker::{
-    EndpointConfig, Keep, Left, Stop, Worker, WorkerConfig,
-    operations::{Host, HostConfig, Rates},
-};
+use sprag_worker::{EndpointConfig, Keep, Left, Stop, Worker, WorkerConfig};
 use tokio::{
     sync::watch,
     task::JoinHandle,
@@ -192,17 +190,7 @@ impl Scenario {
     }
 
     async fn resubmit(&self) -> Result<(), StepError> {
-        let action = EventAction {
-            kind: ActionKind::Resubmit,
-            event: FAILING.to_owned(),
-            endpoint: Some(self.endpoint.name.clone()),
-            reason: None,
-            body: None,
-            headers: Default::default(),
-            original: false,
-            again: false,
-            seen_attempts: None,
-        };
+        let action = EventAction::new(ActionKind::Resubmit, FAILING, &self.endpoint.name);
         let caller = Caller { name: "check".to_owned(), reason: None, idempotency_key: None };
         self.operations.act(action, &caller).await?;
         Ok(())

@@ -3,13 +3,11 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use sprag_core::{
-    ids::ActionId,
-    operations::{
-        time::Time,
-        view::{Action, Copied, Done, EndpointTurned, GroupResult, SessionSkip, base64},
-    },
+use sprag_api::{
+    time::Time,
+    view::{Action, Copied, Done, EndpointTurned, GroupResult, SessionSkip, base64},
 };
+use sprag_core::ids::ActionId;
 
 use crate::{
     cli::{

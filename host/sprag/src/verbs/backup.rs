@@ -7,8 +7,8 @@ use std::{
 };
 
 use clap::Args;
+use sprag_api::view::BackupDone;
 use sprag_broker::{Present, RestoreError};
-use sprag_core::operations::view::BackupDone;
 
 use crate::{
     client::{Client, HostArgs},

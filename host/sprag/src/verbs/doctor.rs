@@ -9,8 +9,8 @@ use std::{
 };
 
 use serde::Serialize;
+use sprag_api::view::{Health, Listing};
 use sprag_build::{Language, Toolbox, default_tools_folder};
-use sprag_core::operations::view::{Health, Listing};
 use sprag_runtime::{Mode, Runtime, RuntimeConfig};
 
 use crate::{

@@ -9,11 +9,11 @@ use std::{
 
 use clap::{Args, Subcommand};
 use serde_json::{json, value::RawValue};
-use sprag_core::input;
-use sprag_core::operations::{
+use sprag_api::{
     exchange::{ExportedEvent, Imported},
     record::{Presence, RecordCheck, RecordSkipped},
 };
+use sprag_core::input;
 
 use crate::{
     cli::{PlaceArgs, PlainArgs, id},

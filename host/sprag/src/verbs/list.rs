@@ -7,19 +7,16 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
-use sprag_core::{
-    input::text,
-    operations::{
-        Part,
-        time::Time,
-        view::{
-            AuditLine, DeadLetter, Done, Endpoint, Event, EventDetail, EventRef, Group, Handler, History, InboxLine,
-            Listing, MessageView, OutboxLine, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage, SessionLine,
-            base64_decode,
-        },
+use sprag_api::{
+    Part,
+    time::Time,
+    view::{
+        AuditLine, DeadLetter, Done, Endpoint, Event, EventDetail, EventRef, Group, Handler, History, InboxLine,
+        Listing, MessageView, OutboxLine, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage, SessionLine,
+        base64_decode,
     },
-    outcome::Outcome as EventOutcome,
 };
+use sprag_core::{input::text, outcome::Outcome as EventOutcome};
 
 use crate::{
     cli::{

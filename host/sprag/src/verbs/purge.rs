@@ -2,13 +2,11 @@
 
 use clap::Args;
 use serde_json::json;
-use sprag_core::{
-    operations::{
-        time::Time,
-        view::{Done, Health},
-    },
-    time::Timestamp,
+use sprag_api::{
+    time::Time,
+    view::{Done, Health},
 };
+use sprag_core::time::Timestamp;
 
 use crate::{
     cli::{PlainArgs, ago},

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use sprag_core::operations::view::Done;
+use sprag_api::view::Done;
 
 use crate::{
     cli::PlainArgs,

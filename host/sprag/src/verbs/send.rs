@@ -13,17 +13,15 @@ use std::{
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::{Serialize, de::IgnoredAny};
 use serde_json::Value;
+use sprag_api::{
+    time::Time,
+    view::{AllSent, Sent},
+};
 use sprag_console::wire::{
     self, NewMessage,
     reader::{MessageReader, Position, Record},
 };
-use sprag_core::{
-    input::text,
-    operations::{
-        time::Time,
-        view::{AllSent, Sent},
-    },
-};
+use sprag_core::input::text;
 
 use self::wait::{Tracked, Waiter};
 use crate::{

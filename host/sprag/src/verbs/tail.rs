@@ -1,6 +1,6 @@
 //! Signals as they happen, from the host's live events.
 
-use sprag_core::operations::view::LiveEvent;
+use sprag_api::view::LiveEvent;
 
 use crate::{
     cli::TailArgs,

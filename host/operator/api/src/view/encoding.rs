@@ -1,5 +1,9 @@
 //! JSON and base64 forms of message properties and bodies.
 
+use base64::{
+    Engine as _, alphabet,
+    engine::general_purpose::{GeneralPurpose, NO_PAD, STANDARD},
+};
 use sprag_core::message::Value;
 
 /// A property's value in JSON. Bytes are base64; what JSON has no type for is its text.
@@ -47,43 +51,14 @@ fn uuid(bytes: &[u8; 16]) -> String {
     text
 }
 
-const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
 /// RFC 4648, with padding.
 pub fn base64(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let word = u32::from(chunk[0]) << 16
-            | u32::from(*chunk.get(1).unwrap_or(&0)) << 8
-            | u32::from(*chunk.get(2).unwrap_or(&0));
-        for place in 0..4 {
-            if place <= chunk.len() {
-                text.push(char::from(BASE64[(word >> (18 - 6 * place)) as usize & 63]));
-            } else {
-                text.push('=');
-            }
-        }
-    }
-    text
+    STANDARD.encode(bytes)
 }
 
-/// None when it is not base64.
+/// None when it is not base64. Padding is optional.
 pub fn base64_decode(text: &str) -> Option<Vec<u8>> {
-    let text = text.trim_end_matches('=').as_bytes();
-    if text.len() % 4 == 1 {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(text.len() / 4 * 3 + 2);
-    for chunk in text.chunks(4) {
-        let mut word = 0_u32;
-        for place in 0..4 {
-            let digit = match chunk.get(place) {
-                Some(byte) => BASE64.iter().position(|candidate| candidate == byte)?,
-                None => 0,
-            };
-            word = word << 6 | u32::try_from(digit).expect("below 64");
-        }
-        bytes.extend_from_slice(&word.to_be_bytes()[1..chunk.len()]);
-    }
-    Some(bytes)
+    const LENIENT: GeneralPurpose =
+        GeneralPurpose::new(&alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
+    LENIENT.decode(text.trim_end_matches('=')).ok()
 }

@@ -11,15 +11,15 @@ use axum::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, value::RawValue};
+use sprag_api::{
+    EventAction, EventFilter, GroupAction, OutboxResolution, Page, SkipSession,
+    time::Time,
+    view::{Action, AllSent, Copied, Done, EndpointTurned, GroupResult, Replayed, SessionSkip},
+};
 use sprag_core::{
     action::ActionKind,
     ids::{ActionId, EndpointName, EntityName, SequenceNumber, SessionId},
     message::{Message, Trace, property},
-    operations::{
-        EventAction, EventFilter, GroupAction, OutboxResolution, Page, SkipSession,
-        time::Time,
-        view::{Action, AllSent, Copied, Done, EndpointTurned, GroupResult, Replayed, SessionSkip},
-    },
 };
 
 use super::{Answer, Asked, By, Input, MOST_MESSAGES, Named, Ops, Shared, TextBody, invalid_body};

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderValue, header},
     response::{IntoResponse as _, Response},
 };
-use sprag_core::operations::{self, TakenBackup};
+use sprag_api::TakenBackup;
 use tokio::{io::AsyncReadExt as _, sync::mpsc, time::timeout};
 
 use super::{By, Ops};
@@ -31,7 +31,7 @@ pub(super) fn add(api: Api) -> Api {
 async fn take(State(shared): Ops, by: By) -> Result<Response, Problem> {
     by.access.unlimited("backups")?;
     let TakenBackup { file, audit_error } = shared.operations.take_backup(&by.caller).await?;
-    let length = file.metadata().map_err(|error| operations::Error::Unavailable(error.to_string()))?.len();
+    let length = file.metadata().map_err(|error| sprag_api::Error::Unavailable(error.to_string()))?.len();
     // The length is what tells a whole backup from one that was cut off.
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),

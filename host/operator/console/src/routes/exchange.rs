@@ -3,13 +3,11 @@
 use axum::{Extension, Json, extract::State};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use sprag_core::{
-    ids::EndpointName,
-    operations::{
-        exchange::{ExportedEvent, Import, Imported},
-        record::{RecordCheck, RecordSkipped},
-    },
+use sprag_api::{
+    exchange::{ExportedEvent, Import, Imported},
+    record::{RecordCheck, RecordSkipped},
 };
+use sprag_core::ids::EndpointName;
 
 use super::{Answer, Asked, By, Input, Named, Ops};
 use crate::{

@@ -3,7 +3,8 @@
 use axum::{Json, extract::State};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use sprag_core::{ids::HandlerName, operations::view::Done};
+use sprag_api::view::Done;
+use sprag_core::ids::HandlerName;
 
 use super::{Answer, By, Input, Named, Ops};
 use crate::{

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use axum::{Extension, Json, extract::State};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use sprag_api::{
+    AuditFilter, EventFilter, InboxFilter, OutboxFilter, Page, Part, PlaceFilter, SessionFilter,
+    time::Time,
+    view::{
+        AuditLine, BlockedSessions, DeadLetter, Endpoint, Event, EventDetail, Group, Handler, Health, InboxLine,
+        Listing, OutboxLine, Overview, ParkedMessage, PeekedMessage, ScheduledMessage, SessionLine,
+    },
+};
 use sprag_core::{
     ids::{EndpointName, EntityName, HandlerName, MessageId, SessionId},
-    operations::{
-        AuditFilter, EventFilter, InboxFilter, OutboxFilter, Page, Part, PlaceFilter, SessionFilter,
-        time::Time,
-        view::{
-            AuditLine, BlockedSessions, DeadLetter, Endpoint, Event, EventDetail, Group, Handler, Health, InboxLine,
-            Listing, OutboxLine, Overview, ParkedMessage, PeekedMessage, ScheduledMessage, SessionLine,
-        },
-    },
     outcome::Outcome,
 };
 

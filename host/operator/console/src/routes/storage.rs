@@ -3,10 +3,8 @@
 use axum::{Json, extract::State};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use sprag_core::{
-    ids::EndpointName,
-    operations::{PurgeEvents, time::Time, view::Done},
-};
+use sprag_api::{PurgeEvents, time::Time, view::Done};
+use sprag_core::ids::EndpointName;
 
 use super::{Answer, By, Input, Ops};
 use crate::{

@@ -9,10 +9,8 @@ use axum::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sprag_core::{
-    ids::EndpointName,
-    operations::view::{BackupDone, Listing},
-};
+use sprag_api::view::{BackupDone, Listing};
+use sprag_core::ids::EndpointName;
 
 use super::{Answer, By, Input, Named, Ops, Shared};
 use crate::{
@@ -116,7 +114,7 @@ async fn revoke(State(shared): Ops, by: By, Named(name): Named<String>) -> Answe
 
 fn unwritten(error: &access::Error) -> Problem {
     tracing::error!(%error, "cannot save tokens; the change was not applied");
-    sprag_core::operations::Error::Unavailable(error.to_string()).into()
+    sprag_api::Error::Unavailable(error.to_string()).into()
 }
 
 /// Why it is not in the audit trail, when it is not.
@@ -183,12 +181,12 @@ pub(super) async fn exchange(State(shared): State<Arc<Shared>>, Input(input): In
 /// Who the token's holder is, for callers that act.
 impl By {
     pub(super) fn new(access: Access, key: Option<String>) -> Self {
-        let caller = sprag_core::operations::Caller { name: access.name.clone(), reason: None, idempotency_key: key };
+        let caller = sprag_api::Caller { name: access.name.clone(), reason: None, idempotency_key: key };
         Self { access, caller }
     }
 
     /// The caller with a reason, for what has none of its own.
-    pub(super) fn because(&self, reason: Option<String>) -> sprag_core::operations::Caller {
-        sprag_core::operations::Caller { reason, ..self.caller.clone() }
+    pub(super) fn because(&self, reason: Option<String>) -> sprag_api::Caller {
+        sprag_api::Caller { reason, ..self.caller.clone() }
     }
 }

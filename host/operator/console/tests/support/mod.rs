@@ -10,18 +10,18 @@ use std::{
 
 use async_trait::async_trait;
 use serde_json::Value as Json;
+use sprag_api::{
+    AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, InboxFilter, Live, Operations, OutboxFilter,
+    OutboxResolution, Page, Part, PlaceFilter, PurgeEvents, Result, SessionFilter, SkipSession, TakenBackup,
+    exchange::{ExportedEvent, ExportedFrom, Import, Imported, VERSION},
+    record::{LookedAt, Presence, RecordCheck, RecordSkipped, RecordedEnd},
+    view::{self, Listing},
+};
 use sprag_console::{Config, Console, Metrics};
 use sprag_core::{
     action::ActionKind,
     ids::{ActionId, Digest, EndpointName, EntityName, SequenceNumber, SessionId},
     message::{Body, Message, Trace, Value},
-    operations::{
-        AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, InboxFilter, Live, Operations, OutboxFilter,
-        OutboxResolution, Page, Part, PlaceFilter, PurgeEvents, Result, SessionFilter, SkipSession, TakenBackup,
-        exchange::{ExportedEvent, ExportedFrom, Import, Imported, VERSION},
-        record::{LookedAt, Presence, RecordCheck, RecordSkipped, RecordedEnd},
-        view::{self, Listing},
-    },
     outcome::{Failure, Outcome},
     time::Timestamp,
 };

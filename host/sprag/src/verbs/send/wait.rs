@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use serde::{Serialize, de::DeserializeOwned};
+use sprag_api::view::{Endpoint, Event, EventDetail, Listing, PeekedMessage, Sent};
 use sprag_core::{
     format::{self, FormatConfig},
     ids::{EventId, MessageId, SessionId},
     message::property,
-    operations::view::{Endpoint, Event, EventDetail, Listing, PeekedMessage, Sent},
     outcome::Outcome,
     time::Timestamp,
 };
