@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -23,6 +24,13 @@ use crate::{
 pub struct Commit {
     pub endpoint: EndpointName,
     pub effects: Vec<Effect>,
+}
+
+impl Commit {
+    /// The store's transaction, if there is one.
+    pub fn write(&self) -> Option<&StoreWrite> {
+        self.effects.iter().find_map(|effect| if let Effect::Store(write) = effect { Some(&**write) } else { None })
+    }
 }
 
 /// One step of a commit.
@@ -69,6 +77,17 @@ pub struct StoreWrite {
     pub action: Option<ActionWrite>,
     /// What becomes of the lease under which the delivery was decided, or of the one that a handoff left (mode `lease`, spec 4).
     pub lease: Option<LeaseEnd>,
+    /// Nothing is written unless this is still the session's newest token.
+    pub fence: Option<Fence>,
+    /// The inputs of the run, for replay. Stored and deleted with the outcome's kept message.
+    pub recording: Option<Bytes>,
+}
+
+/// A fencing token, issued by the store each time a host claims the session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fence {
+    pub session: SessionId,
+    pub token: i64,
 }
 
 /// The end of a lease, in the transaction of the decision that ends it.

@@ -57,6 +57,8 @@ pub struct UnitOfWork {
     pub transaction: Option<TransactionId>,
     /// The last log lines of a run that failed, for its history entry.
     pub log_tail: Option<String>,
+    /// The inputs of the run, encoded for replay.
+    pub recording: Option<Bytes>,
 }
 
 impl UnitOfWork {
@@ -79,6 +81,8 @@ pub struct StateWrite {
     pub key: String,
     /// None deletes the key.
     pub value: Option<Bytes>,
+    /// The key expires this long after the commit, on the store's clock. `None` removes an earlier expiry.
+    pub ttl: Option<Duration>,
 }
 
 /// The version of a key-value pair: rises with every write in the store, never used twice. Zero: not there.

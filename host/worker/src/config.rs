@@ -7,9 +7,10 @@ use sprag_core::{
     ids::{EndpointName, EntityName},
     retry::RetryPolicy,
 };
+use sprag_engine::Engine;
 use sprag_runtime::Destinations;
 use sprag_store::{Store, inbox::Inbox};
-use sprag_transport::{Committer, EntitySettings, Transport};
+use sprag_transport::Transport;
 use tokio::sync::watch;
 
 use crate::{intake::Intake, unreadable::Unreadable};
@@ -47,7 +48,7 @@ impl<T: ?Sized> fmt::Debug for Named<T> {
 }
 
 /// Each of them once, in the order of their first.
-pub(crate) fn once<'a, T: ?Sized + 'a>(all: impl IntoIterator<Item = &'a Named<T>>) -> Vec<Named<T>> {
+pub fn once<'a, T: ?Sized + 'a>(all: impl IntoIterator<Item = &'a Named<T>>) -> Vec<Named<T>> {
     let mut found: Vec<Named<T>> = Vec::new();
     for named in all {
         if !found.iter().any(|other| other.name == named.name) {
@@ -62,8 +63,9 @@ pub(crate) fn once<'a, T: ?Sized + 'a>(all: impl IntoIterator<Item = &'a Named<T
 pub struct EndpointConfig {
     pub name: EndpointName,
     pub source: EntityName,
-    /// What its entity is meant to be, for a transport that may be out of reach at the start. None: the transport has to answer then.
-    pub expected: Option<EntitySettings>,
+    /// Claims, fetches and commits its messages.
+    pub engine: Arc<dyn Engine>,
+    /// For the outbox relay, dead letters and operators.
     pub transport: Arc<dyn Transport>,
     /// What its loops ask and write: its records, and its inbox where that is in another place.
     pub store: Arc<dyn Store>,
@@ -71,13 +73,10 @@ pub struct EndpointConfig {
     pub records: Named<dyn Store>,
     /// Where its inbox is.
     pub inbox_at: Named<dyn Inbox>,
-    pub committer: Arc<dyn Committer>,
-    /// Other hosts may serve it too: what ended with their process is not in our flight recorder, but in the broker's count of deliveries (P23).
-    pub is_shared: bool,
-    /// Store and transport are one engine: the store puts an action's message onto the source itself. Else it leaves through the outbox.
-    pub store_enqueues: bool,
     /// Sessions, or messages of an entity without sessions, side by side.
     pub concurrency: usize,
+    /// The most messages of one session that are fetched and committed together.
+    pub max_batch: usize,
     /// None: the inbox is off.
     pub inbox: Option<InboxConfig>,
     /// The name under which handlers are granted SQL in the endpoint's store. None: it has none (its inbox is not of mode `transaction`).

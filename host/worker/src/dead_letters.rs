@@ -20,7 +20,7 @@ use crate::{
     endpoint::Endpoint,
     identify::{self, Identified},
     signal::{Signal, SignalKind, Signals},
-    worker::{Stop, Wait},
+    stop::{Stop, Wait},
 };
 
 /// How often the dead letters of the embedded broker are polled.
@@ -147,7 +147,7 @@ impl Watched {
 }
 
 /// A message that was looked at, a dead letter or a scheduled one, read as the delivery that it was or would be.
-pub(crate) fn read(config: &EndpointConfig, seal: &Seal, dead: &Peeked) -> Arrival {
+pub fn read(config: &EndpointConfig, seal: &Seal, dead: &Peeked) -> Arrival {
     let is_copy = dead.message.property(property::DEFERRAL_SEQUENCE).is_some();
     let delivery = Delivery {
         sequence: dead.sequence,
@@ -164,11 +164,7 @@ pub(crate) fn read(config: &EndpointConfig, seal: &Seal, dead: &Peeked) -> Arriv
 }
 
 /// The same under the event id that the store tracks it by.
-pub(crate) async fn identify(
-    config: &EndpointConfig,
-    seal: &Seal,
-    peeked: &Peeked,
-) -> Result<Arrival, sprag_store::Error> {
+pub async fn identify(config: &EndpointConfig, seal: &Seal, peeked: &Peeked) -> Result<Arrival, sprag_store::Error> {
     Ok(look_up(config, read(config, seal, peeked)).await?.arrival)
 }
 
@@ -177,7 +173,7 @@ async fn look_up(config: &EndpointConfig, arrival: Arrival) -> Result<Identified
 }
 
 /// Whether the message would have led to a run of its event. Without a deadline or a settlement the event is not at its end.
-pub(crate) fn is_of_event(arrival: &Arrival) -> bool {
+pub fn is_of_event(arrival: &Arrival) -> bool {
     matches!(arrival.kind, MessageType::Event | MessageType::Retry | MessageType::Resubmission)
 }
 
@@ -192,7 +188,7 @@ const REASONS: [&str; 5] = [
 
 /// Sets the event of a message to dead-lettered that the transport has given up, unless that is known, or what is known is later. `is_transports`: it is
 /// where only a transport puts anything, whatever the reason.
-pub(crate) async fn note(
+pub async fn note(
     config: &EndpointConfig,
     seal: &Seal,
     signals: &Signals,

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use sprag_core::{
     format::FormatConfig,
     ids::{Digest, EndpointName, EventType, HandlerName},
-    machine::Arrival,
+    machine::{Arrival, Claim},
 };
 use sprag_runtime::{RunInput, RunOutput};
 use tokio::sync::watch;
@@ -18,6 +18,10 @@ pub trait Handler: Send + Sync + 'static {
     fn digest(&self) -> Digest;
     /// False for a component built against WIT 0.1.0, which reads raw bodies.
     fn reads_envelopes(&self) -> bool;
+    /// Whether it honours [`RunInput::speculative`].
+    fn can_run_ahead(&self) -> bool {
+        false
+    }
     async fn run(&self, input: RunInput) -> RunOutput;
 }
 
@@ -29,6 +33,16 @@ pub enum Resolved {
     Nobody,
     /// A handler that the endpoint names is not loaded (P27).
     NotReady,
+}
+
+impl Resolved {
+    pub(crate) fn claim(&self) -> Claim {
+        match self {
+            Self::Handler(_) => Claim::Handler,
+            Self::Nobody => Claim::Nobody,
+            Self::NotReady => Claim::NotReady,
+        }
+    }
 }
 
 pub trait Handlers: Send + Sync + 'static {
@@ -44,12 +58,7 @@ pub trait Handlers: Send + Sync + 'static {
 
 /// Finds a delivery's handler. Unless the endpoint says where the type is, a handler that claims the `EventTypeId` or
 /// the subject comes first, so that detecting a format never takes a message away from it.
-pub(crate) fn route(
-    handlers: &dyn Handlers,
-    endpoint: &EndpointName,
-    formats: &FormatConfig,
-    arrival: &Arrival,
-) -> Resolved {
+pub fn route(handlers: &dyn Handlers, endpoint: &EndpointName, formats: &FormatConfig, arrival: &Arrival) -> Resolved {
     let undecoded = [arrival.message.event_type()];
     let is_configured = formats.format.is_some() || formats.type_from.is_some();
     if arrival.decoded.malformed.is_some() {
@@ -96,6 +105,10 @@ impl Handler for sprag_runtime::Handler {
 
     fn reads_envelopes(&self) -> bool {
         sprag_runtime::Handler::reads_envelopes(self)
+    }
+
+    fn can_run_ahead(&self) -> bool {
+        sprag_runtime::Handler::can_run_ahead(self)
     }
 
     async fn run(&self, input: RunInput) -> RunOutput {

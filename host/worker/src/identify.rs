@@ -1,6 +1,10 @@
 //! Finds the event id under which a delivery is tracked, and what the store knows about it.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use sprag_core::{
@@ -117,6 +121,34 @@ pub(crate) async fn identify(
     }
 }
 
+/// The leading messages that are new to the store and share no id with each other or with a message in flight.
+pub(crate) async fn identify_new(
+    config: &EndpointConfig,
+    reservations: &Arc<Reservations>,
+    arrivals: &[&Arrival],
+) -> Result<Vec<Identified>, Error> {
+    let undecoded = |arrival: &&Arrival| (arrival.wire_id != arrival.message_id).then(|| arrival.undecoded()).flatten();
+    let undecoded: Vec<_> = arrivals.iter().map(undecoded).collect();
+    let (mut taken, mut questions, mut candidates) = (HashSet::with_capacity(arrivals.len()), vec![], vec![]);
+    for (&arrival, undecoded) in arrivals.iter().zip(&undecoded) {
+        let ids = [arrival.message_id.as_ref(), arrival.stands_for.as_ref(), arrival.wire_id.as_ref()];
+        let ids = ids.into_iter().flatten().map(MessageId::as_str).chain([arrival.event_id.as_str()]);
+        if ids.clone().any(|id| taken.contains(id)) {
+            break;
+        }
+        let Some(reservation) = reservations.try_reserve(arrival) else { break };
+        taken.extend(ids);
+        questions.extend([arrival].into_iter().chain(undecoded).map(|arrival| question(config, arrival)));
+        candidates.push((arrival, reservation, questions.len()));
+    }
+    let answers = config.store.check_all(questions).await?;
+    let unknown = answers.iter().take_while(|answer| **answer == Answer::default()).count();
+    let new = candidates.into_iter().take_while(|(.., asked)| *asked <= unknown).map(|(arrival, reservation, _)| {
+        Identified { arrival: arrival.clone(), answer: Answer::default(), _reservation: Some(reservation) }
+    });
+    Ok(new.collect())
+}
+
 /// A message keeps its suffix when the first owner of its id has been purged since.
 async fn was_renamed(config: &EndpointConfig, arrival: &Arrival) -> Result<bool, Error> {
     if !arrival.was_seen() {
@@ -156,13 +188,16 @@ async fn known_undecoded(
 }
 
 async fn check(config: &EndpointConfig, arrival: &Arrival) -> Result<Answer, Error> {
-    let question = Question {
+    config.store.check(question(config, arrival)).await
+}
+
+fn question<'a>(config: &'a EndpointConfig, arrival: &'a Arrival) -> Question<'a> {
+    Question {
         endpoint: &config.name,
         message_id: arrival.message_id.as_ref(),
         source_id: arrival.stands_for.as_ref(),
         event_id: &arrival.event_id,
         inbox: config.inbox.is_some(),
         outcome: true,
-    };
-    config.store.check(question).await
+    }
 }

@@ -1,12 +1,12 @@
 //! Whether an endpoint takes messages: what operators have said, and its circuit.
 //!
 //! Start reading at [`Intake::until_admitted`]. A loop asks for a [`Pass`] before it takes anything and looks at it again before each further message of
-//! a session ([`Intake::admits`]), so what is taken is always one that may run: nothing is buffered, given back counted, or left to its lock
-//! (case A14). What runs when an endpoint is paused or its circuit opens ends and settles; its session is given back; the order of a session is its queue's.
+//! a session ([`Intake::admits`]), and releases prefetched messages that may not run.
+//! What runs when an endpoint is paused or its circuit opens ends and settles; its session is given back; the order of a session is its queue's.
 //! Operators' actions and what is parked wait in the queue like everything else, and go on where they were.
 //!
 //! A pause is kept in the endpoint's store, beside the state of its handlers under a name that no endpoint can have, so it outlives the host; nothing is
-//! taken before the store has said whether there is one. Hosts that share an endpoint look at it every [`LOOK`]. A circuit is each host's own
+//! taken before the store has said whether there is one. Every host polls it. A circuit is each host's own
 //! and as old as its process: a new one finds out soon enough.
 
 use std::{
@@ -28,27 +28,19 @@ use sprag_core::{
 };
 use sprag_store::{Error, Store};
 use tokio::{sync::watch, time::Instant};
-use tracing::{debug, error, info, warn};
+use tracing::{error, info, warn};
 
-use crate::{
-    endpoint::Endpoint,
-    signal::{Counters, Signal, SignalKind, Signals},
-    worker::{Stop, Wait},
-};
+use crate::signal::{Counters, Signal, SignalKind, Signals};
 
 /// Under this name pauses are kept. Configuration refuses control characters in the name of an endpoint.
 const SHELF: &str = "\u{1}sprag";
-/// Between two looks at a pause that other hosts may change.
-const LOOK: Duration = Duration::from_secs(5);
-/// Between two tries at a store that has not yet said whether there is a pause.
-const AGAIN: Duration = Duration::from_secs(1);
 
 /// Who paused an endpoint, when and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Paused {
-    pub(crate) by: String,
-    pub(crate) reason: String,
-    pub(crate) at: Timestamp,
+pub struct Paused {
+    pub by: String,
+    pub reason: String,
+    pub at: Timestamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +53,7 @@ enum Pause {
 
 /// How an endpoint's intake is, to be shown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Shown {
+pub enum Shown {
     Open,
     Unknown,
     Paused(Paused),
@@ -287,9 +279,9 @@ impl Intake {
         }
         match (&inner.pause, &pause) {
             (_, Pause::Yes(paused)) => {
-                warn!(%endpoint, by = paused.by, reason = paused.reason, "it is paused: it takes no messages")
+                warn!(%endpoint, by = paused.by, reason = paused.reason, "endpoint paused")
             }
-            (Pause::Yes(_), _) => info!(%endpoint, "it is not paused any more: it takes messages again"),
+            (Pause::Yes(_), _) => info!(%endpoint, "endpoint resumed"),
             _ => {}
         }
         inner.pause = pause;
@@ -298,7 +290,7 @@ impl Intake {
     }
 
     /// Pauses the endpoint, or changes who paused it and why. It holds from when the store has it.
-    pub(crate) async fn pause(&self, store: &dyn Store, endpoint: &EndpointName, paused: Paused) -> Result<(), Error> {
+    pub async fn pause(&self, store: &dyn Store, endpoint: &EndpointName, paused: Paused) -> Result<(), Error> {
         let _one_at_a_time = self.changing.lock().await;
         write(store, endpoint, Some(&paused)).await?;
         self.set_pause(endpoint, Pause::Yes(paused));
@@ -306,7 +298,7 @@ impl Intake {
     }
 
     /// Ends a pause and closes the circuit.
-    pub(crate) async fn resume(&self, store: &dyn Store, endpoint: &EndpointName, why: &str) -> Result<(), Error> {
+    pub async fn resume(&self, store: &dyn Store, endpoint: &EndpointName, why: &str) -> Result<(), Error> {
         let _one_at_a_time = self.changing.lock().await;
         write(store, endpoint, None).await?;
         let mut inner = self.inner.lock();
@@ -317,14 +309,14 @@ impl Intake {
         Ok(())
     }
 
-    async fn look(&self, store: &dyn Store, endpoint: &EndpointName) -> Result<(), Error> {
+    pub(crate) async fn look(&self, store: &dyn Store, endpoint: &EndpointName) -> Result<(), Error> {
         let _one_at_a_time = self.changing.lock().await;
         let paused = read(store, endpoint).await?;
         self.set_pause(endpoint, paused.map_or(Pause::No, Pause::Yes));
         Ok(())
     }
 
-    pub(crate) fn shown(&self) -> Shown {
+    pub fn shown(&self) -> Shown {
         let inner = self.inner.lock();
         match (&inner.pause, &inner.circuit) {
             (Pause::Yes(paused), _) => Shown::Paused(paused.clone()),
@@ -338,31 +330,6 @@ impl Intake {
     }
 }
 
-/// Finds out whether there is a pause, and keeps looking where another host may make or end one.
-pub(crate) async fn follow(endpoint: Arc<Endpoint>, stop: Stop) {
-    let config = &endpoint.config;
-    let mut is_known = false;
-    loop {
-        match config.intake.look(&*config.store, &config.name).await {
-            Ok(()) => is_known = true,
-            Err(error) => {
-                Counters::add(&endpoint.counters.store_errors);
-                if is_known {
-                    debug!(endpoint = %config.name, %error, "whether it is paused could not be read");
-                } else {
-                    endpoint.gate.log(&config.name, &error);
-                }
-            }
-        }
-        if is_known && !config.is_shared {
-            return;
-        }
-        if stop.pause(if is_known { LOOK } else { AGAIN }).await == Wait::Stopped {
-            return;
-        }
-    }
-}
-
 fn key(endpoint: &EndpointName) -> String {
     format!("paused/{endpoint}")
 }
@@ -370,7 +337,8 @@ fn key(endpoint: &EndpointName) -> String {
 async fn write(store: &dyn Store, endpoint: &EndpointName, paused: Option<&Paused>) -> Result<(), Error> {
     let json = |paused| serde_json::to_vec(paused).map_err(|error| Error::Invalid(error.to_string()));
     let value = paused.map(json).transpose()?.map(Into::into);
-    let unit = UnitOfWork { writes: vec![StateWrite { key: key(endpoint), value }], ..UnitOfWork::default() };
+    let unit =
+        UnitOfWork { writes: vec![StateWrite { key: key(endpoint), value, ttl: None }], ..UnitOfWork::default() };
     store.write(&SHELF.into(), StoreWrite { unit, ..StoreWrite::default() }).await?;
     Ok(())
 }

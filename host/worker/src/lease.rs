@@ -19,7 +19,7 @@ use sprag_store::{Store, lease::Leased};
 use tokio::task::JoinHandle;
 use tracing::debug;
 
-use crate::{endpoint::Endpoint, signal::Counters};
+use crate::endpoint::Endpoint;
 
 /// How a delivery stands to the lease on its event.
 pub(crate) enum Lease {
@@ -67,8 +67,7 @@ impl Lease {
                     };
                 }
                 Err(error) => {
-                    Counters::add(&endpoint.counters.store_errors);
-                    if !endpoint.gate.failed(&endpoint.config.name, &error, endpoint.stop.clone()).await {
+                    if !endpoint.wait_for_store(&error).await {
                         // A try whose answer was lost may have taken it.
                         key.release().await;
                         return Taken::Stopping;

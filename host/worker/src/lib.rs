@@ -1,37 +1,44 @@
 //! The loop: one message after another through a session, many sessions side by side.
 //!
-//! Start reading at [`Worker::run`], then `session` (the loop that holds a session) and `delivery` (the way of one message: ask, decide, run, decide,
-//! commit). Nothing else settles a message, writes a record or touches session state.
-//!
-//! *Invariant:* this crate decides nothing itself; decisions are `sprag_core::machine`'s.
+//! Start reading at `delivery::process`, the path of one message. `dispatch` claims work from the engine, and `session`
+//! loops over the messages of one claim. Decisions are `sprag_core::machine`'s.
 
+mod batch;
 pub mod config;
-mod dead_letters;
+mod context;
+pub mod dead_letters;
 mod delivery;
+mod dispatch;
 mod endpoint;
+mod facts;
 mod flight;
 pub mod handlers;
 mod identify;
-mod intake;
+pub mod intake;
 mod lease;
-mod messages;
 mod nimbus;
-pub mod operations;
+mod observer;
 mod outgoing;
 mod relay;
 mod renew;
+mod repair;
 mod resolver;
+mod run;
 mod session;
 pub mod signal;
 mod sql;
+mod state;
+mod stop;
 mod suspects;
+mod timers;
 pub mod trace;
-mod unreadable;
+pub mod unreadable;
 mod upkeep;
 mod worker;
 
 pub use config::{EndpointConfig, InboxConfig, Keep, Named, NimbusConfig};
 pub use flight::FlightRecorder;
 pub use intake::Intake;
+pub use stop::{Stop, Wait};
 pub use unreadable::Unreadable;
-pub use worker::{Left, Running, Stop, Worker, WorkerConfig};
+pub use worker::{Left, Running, Worker, WorkerConfig};

@@ -9,20 +9,19 @@ use sprag_core::{
     identity,
     ids::MessageId,
     machine::{self, Answer, Arrival, Claim, Known},
-    message::{MessageType, property},
+    message::{Delivery, MessageType, property},
     outcome::Outcome,
     session_state::SessionState,
     time::Timestamp,
 };
-use sprag_transport::{CommitError, Held, Settlement};
+use sprag_engine::CommitError;
 use tracing::{error, warn};
 
-pub(crate) use self::commands::{OPERATOR, log_refusal};
 use crate::{
     config::EndpointConfig,
-    delivery::{Live, Step},
+    context::{ClaimContext, Live, Step},
     endpoint::Endpoint,
-    resolver::Response,
+    resolver::{Response, log_refusal},
 };
 
 const HEARTBEAT: &str = "NimBus.Platform.Heartbeat";
@@ -101,14 +100,11 @@ impl Request {
 }
 
 /// Answers and completes a request, also in a blocked session.
-pub(crate) async fn handle(
-    endpoint: &Endpoint,
-    request: Request,
-    held: Held<'_>,
-    arrival: &Arrival,
-    live: &mut Live,
-) -> Step {
+pub(crate) async fn handle(context: ClaimContext<'_>, request: Request, delivery: &Delivery, live: &mut Live) -> Step {
+    let endpoint = context.endpoint;
     let Endpoint { config, rules, .. } = endpoint;
+    // Under its own id, not that of the message that it refers to.
+    let arrival = &Arrival::read(&config.source, delivery, &rules.seal, &config.formats);
     let known = Known {
         now: endpoint.now(),
         state: &live.state,
@@ -120,7 +116,7 @@ pub(crate) async fn handle(
         lease: machine::Lease::Off,
         too_large: None,
     };
-    let commit = |reply| config.committer.commit(held, machine::acknowledge(rules, arrival, &known, reply));
+    let commit = |reply| context.commit_one(delivery, arrival, machine::acknowledge(rules, arrival, &known, reply));
     let mut result = match request.answer(endpoint, arrival, known.state).await {
         Ok(response) => commit(response.and_then(|response| response.into_outgoing(config, arrival))).await,
         Err(error) => Err(CommitError::Unavailable(error.to_string())),
@@ -140,7 +136,7 @@ pub(crate) async fn handle(
         Err(CommitError::LockLost) => Step::LockLost,
         Err(error) => {
             endpoint.gate.log(&config.name, &error);
-            Step::GiveBack { settlement: Settlement::Release, pause: config.back_off }
+            Step::release(config.back_off)
         }
     }
 }

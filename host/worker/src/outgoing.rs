@@ -3,7 +3,7 @@
 use sprag_core::{
     format::{self, PublishContext, PublishFormat, nimbus},
     limits::Violation,
-    machine::Arrival,
+    machine::{self, Arrival},
     message::{Value, property},
     outcome::{Failure, kind},
     run::Outgoing,
@@ -11,24 +11,19 @@ use sprag_core::{
 
 use crate::{config::EndpointConfig, endpoint::Endpoint};
 
-/// A longer chain of handlers is treated as a loop.
-const MAX_HOPS: i64 = 32;
-
 /// Counts the hop, applies the endpoint's `publish_format`, and checks the result against the broker's limits.
 pub(crate) fn prepare(endpoint: &Endpoint, arrival: &Arrival, messages: &mut [Outgoing]) -> Result<(), Failure> {
     for outgoing in messages {
-        let hops = arrival.message.property(property::HOP_COUNT).and_then(Value::as_i64).unwrap_or(0);
-        if hops >= MAX_HOPS {
-            let text = format!("the message has passed through {MAX_HOPS} handlers, which indicates a loop");
-            return Err(Failure::new(kind::COMPONENT_ERROR, text));
-        }
-        outgoing.message.set_property(property::HOP_COUNT, Value::Long(hops + 1));
         // Messages caused by a notification are marked, so that they cause no further notifications.
         if let Some(hook) = arrival.message.property(property::SIGNAL) {
             outgoing.message.set_property(property::SIGNAL, hook.clone());
         }
         let payload_size = outgoing.message.body.len();
-        encode(endpoint, arrival, outgoing).map_err(|why| Failure::new(kind::COMPONENT_ERROR, why))?;
+        // A timer returns to this endpoint as it is, and the runtime has counted its hop.
+        if !outgoing.message.is_timer() {
+            outgoing.message.set_property(property::HOP_COUNT, Value::Long(machine::next_hop(arrival)?));
+            encode(endpoint, arrival, outgoing).map_err(|why| Failure::new(kind::COMPONENT_ERROR, why))?;
+        }
         check_limits(&endpoint.config, outgoing, payload_size)?;
     }
     Ok(())

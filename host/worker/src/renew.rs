@@ -10,15 +10,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_core::{
-    ids::EntityName,
-    message::{Delivery, LockToken},
-};
-use sprag_transport::{Error, Session, Transport};
+use sprag_engine::{Claim, Error};
 use tokio::{task::JoinSet, time::Instant};
 use tracing::{debug, warn};
 
-use crate::{endpoint::Endpoint, signal::Counters};
+use crate::signal::Counters;
 
 /// The locks that an endpoint holds. One task renews them all; a lock that is held briefly costs an entry in a map.
 #[derive(Default)]
@@ -29,16 +25,10 @@ pub(crate) struct Renewals {
 }
 
 struct Entry {
-    lock: Lock,
+    lock: Arc<dyn Claim>,
     renewed_at: Instant,
     /// It was asked for, and the answer is not there yet.
     asked: bool,
-}
-
-#[derive(Clone)]
-enum Lock {
-    Session(Arc<dyn Session>),
-    Delivery(Arc<dyn Transport>, EntityName, LockToken),
 }
 
 /// Renewal goes on until this is dropped.
@@ -60,17 +50,9 @@ impl Renewals {
         Self { counters, ..Self::default() }
     }
 
-    pub(crate) fn session(self: &Arc<Self>, session: &Arc<dyn Session>) -> Renewed {
-        self.add(Lock::Session(Arc::clone(session)))
-    }
-
-    pub(crate) fn delivery(self: &Arc<Self>, endpoint: &Endpoint, delivery: &Delivery) -> Renewed {
-        self.add(Lock::Delivery(Arc::clone(&endpoint.config.transport), endpoint.config.source.clone(), delivery.lock))
-    }
-
-    fn add(self: &Arc<Self>, lock: Lock) -> Renewed {
+    pub(crate) fn add(self: &Arc<Self>, claim: &Arc<dyn Claim>) -> Renewed {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.held.lock().insert(number, Entry { lock, renewed_at: Instant::now(), asked: false });
+        self.held.lock().insert(number, Entry { lock: Arc::clone(claim), renewed_at: Instant::now(), asked: false });
         Renewed { of: Arc::downgrade(self), number }
     }
 
@@ -92,12 +74,10 @@ impl Renewals {
         }
     }
 
-    async fn renew(self: Arc<Self>, number: u64, lock: Lock) {
+    async fn renew(self: Arc<Self>, number: u64, lock: Arc<dyn Claim>) {
         let began = Instant::now();
-        let renewed = match &lock {
-            Lock::Session(session) => session.renew().await,
-            Lock::Delivery(transport, source, token) => transport.renew(source, *token).await,
-        };
+        let renewed = lock.renew().await;
+        let session = lock.session().map(|id| id.as_str());
         if let Some(entry) = self.held.lock().get_mut(&number) {
             entry.asked = false;
             if renewed.is_ok() {
@@ -109,19 +89,10 @@ impl Renewals {
             // Its holder finds out at its commit, which then changes nothing; asking again and again would not bring it back (A07).
             Err(Error::LockLost) => {
                 if self.held.lock().remove(&number).is_some() {
-                    warn!(lock = %lock.name(), "a lock was lost while it was held: what is done under it will not be committed");
+                    warn!(session, "a lock was lost while it was held: what is done under it will not be committed");
                 }
             }
-            Err(error) => debug!(lock = %lock.name(), %error, "a lock could not be renewed; tried again"),
-        }
-    }
-}
-
-impl Lock {
-    fn name(&self) -> String {
-        match self {
-            Self::Session(session) => format!("session {}", session.id()),
-            Self::Delivery(_, source, _) => format!("message of {source}"),
+            Err(error) => debug!(session, %error, "a lock could not be renewed; tried again"),
         }
     }
 }
@@ -131,8 +102,8 @@ mod tests {
     use std::future::pending;
 
     use bytes::Bytes;
-    use sprag_core::{ids::SessionId, message::Message};
-    use sprag_transport::{Parked, Settlement};
+    use sprag_core::{ids::SessionId, message::Delivery};
+    use sprag_engine::{CommitError, Committed, Decided, Parked};
 
     use super::*;
 
@@ -144,17 +115,9 @@ mod tests {
     }
 
     #[async_trait::async_trait]
-    impl Session for Held {
-        fn id(&self) -> &SessionId {
-            &self.id
-        }
-
-        fn lock(&self) -> LockToken {
-            LockToken(1)
-        }
-
-        fn remaining(&self) -> Duration {
-            Duration::MAX
+    impl Claim for Held {
+        fn session(&self) -> Option<&SessionId> {
+            Some(&self.id)
         }
 
         async fn renew(&self) -> Result<Duration, Error> {
@@ -170,19 +133,19 @@ mod tests {
             unreachable!("only its lock is renewed")
         }
 
-        async fn receive(&self, _: Duration) -> Result<Option<Delivery>, Error> {
+        async fn fetch(&self, _: usize) -> Result<Vec<Delivery>, Error> {
             unreachable!("only its lock is renewed")
         }
 
-        async fn receive_parked(&self) -> Result<Parked, Error> {
+        async fn fetch_parked(&self) -> Result<Parked, Error> {
             unreachable!("only its lock is renewed")
         }
 
-        async fn park(&self, _: &Delivery, _: u32, _: &Message) -> Result<(), Error> {
+        async fn put_back(&self, _: &Delivery, _: bool) -> Result<(), Error> {
             unreachable!("only its lock is renewed")
         }
 
-        async fn settle(&self, _: LockToken, _: Settlement) -> Result<(), Error> {
+        async fn commit(&self, _: Vec<Decided>) -> Result<Committed, CommitError> {
             unreachable!("only its lock is renewed")
         }
 
@@ -199,7 +162,7 @@ mod tests {
             .into();
         let renewals = Arc::new(Renewals::default());
         let held: Vec<Renewed> =
-            sessions.iter().map(|session| renewals.session(&(Arc::clone(session) as Arc<dyn Session>))).collect();
+            sessions.iter().map(|session| renewals.add(&(Arc::clone(session) as Arc<dyn Claim>))).collect();
         let keeping = tokio::spawn(Arc::clone(&renewals).keep(Duration::from_secs(30)));
         tokio::time::sleep(Duration::from_secs(61)).await;
         for session in &sessions {

@@ -8,21 +8,30 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use sprag_core::{
-    effect::{ActionResult, HistoryKind, OutcomeGuard, OutcomeWrite, StoreWrite},
+    effect::{ActionResult, Commit, Effect, HistoryKind, OutcomeGuard, OutcomeWrite, StoreWrite},
     format::{self, Decoded, nimbus},
     identity,
     ids::{Digest, EndpointName, EventId},
     limits,
     machine::{self, Arrival, Known},
-    message::{Body, Message, MessageType, Value, property},
+    message::{Body, Message, MessageType, Trace, Value, property},
     outcome::{Outcome, clip},
     run::{End, Outgoing},
     time::Timestamp,
 };
-use sprag_store::{Error, query::EventRow};
-use tracing::warn;
+use sprag_runtime::RunOutput;
+use sprag_store::{Error, Written, query::EventRow};
+use tracing::{error, warn};
 
 use crate::config::EndpointConfig;
+
+/// The author of NimBus's commands in histories and the audit log.
+pub(crate) const OPERATOR: &str = "nimbus:Manager";
+
+pub(crate) fn log_refusal(config: &EndpointConfig, arrival: &Arrival, reason: &str) {
+    let command = arrival.unsigned_control.unwrap_or(arrival.kind).name();
+    warn!(endpoint = %config.name, event = %arrival.event_id, command, "NimBus command not applied: {reason}");
+}
 
 /// An outcome to report in response to a delivery.
 pub(crate) struct Response {
@@ -71,9 +80,9 @@ impl Response {
             return Ok(Some(Self::of_write(arrival, outcome)));
         }
         if let Some(ActionResult::Conflict { text }) = write.action.as_ref().map(|action| &action.result)
-            && known.action.is_some_and(|action| action.by == crate::nimbus::OPERATOR)
+            && known.action.is_some_and(|action| action.by == OPERATOR)
         {
-            crate::nimbus::log_refusal(config, arrival, text);
+            log_refusal(config, arrival, text);
             return Self::current(config, arrival).await;
         }
         let is_duplicate = write.history.as_ref().is_some_and(|line| line.kind == HistoryKind::Duplicate);
@@ -211,8 +220,44 @@ pub(crate) fn attach(config: &EndpointConfig, arrival: &Arrival, write: &mut Sto
     write.unit.outgoing.extend(response.and_then(|response| response.into_outgoing(config, arrival)));
 }
 
+/// A copy of the commit with the response that is due, if there is one.
+pub(crate) async fn respond(
+    config: &EndpointConfig,
+    arrival: &Arrival,
+    known: &Known<'_>,
+    commit: &Commit,
+    run: Option<&RunOutput>,
+    trace: Option<Trace>,
+) -> Result<Option<Commit>, Error> {
+    let Some(resolver) = &config.resolver else { return Ok(None) };
+    let mut commit = commit.clone();
+    let Some(Effect::Store(write)) = commit.effects.first_mut() else { return Ok(None) };
+    // A commit with SQL cannot be repeated without the response, so the destination is checked first.
+    if write.unit.transaction.is_some()
+        && let Err(error @ sprag_engine::Error::NoSuchEntity(_)) = config.transport.settings(resolver).await
+    {
+        error!(endpoint = %config.name, event = %arrival.event_id, "no response was sent to the resolver: {error}");
+        return Ok(None);
+    }
+    let run = run.map(|run| (run.end.clone(), run.took));
+    let response = Box::pin(Response::for_commit(config, arrival, known, write)).await?;
+    let outgoing = response.and_then(|response| Response { run, ..response }.into_outgoing(config, arrival));
+    let Some(mut outgoing) = outgoing else { return Ok(None) };
+    trace.iter().for_each(|trace| outgoing.message.set_trace(trace));
+    write.unit.outgoing.push(outgoing);
+    Ok(Some(commit))
+}
+
+pub(crate) async fn after_commit(config: &EndpointConfig, arrival: &Arrival, written: Written, now: Timestamp) {
+    if written == Written::AlreadyDecided
+        && let Err(error) = Box::pin(answer_lost_race(config, arrival, now)).await
+    {
+        error!(endpoint = %config.name, event = %arrival.event_id, "no response was sent to the resolver: {error}");
+    }
+}
+
 /// Answers a delivery whose commit lost to a concurrent copy. The store dropped its response with its unit of work.
-pub(crate) async fn answer_lost_race(config: &EndpointConfig, arrival: &Arrival, now: Timestamp) -> Result<(), Error> {
+async fn answer_lost_race(config: &EndpointConfig, arrival: &Arrival, now: Timestamp) -> Result<(), Error> {
     if config.resolver.is_none() || !is_request(arrival) {
         return Ok(());
     }

@@ -91,7 +91,7 @@ pub struct Signal {
 
 impl Signal {
     /// About no message.
-    pub(crate) fn aside(kind: SignalKind) -> Self {
+    pub fn aside(kind: SignalKind) -> Self {
         Self {
             kind,
             endpoint: "".into(),
@@ -106,7 +106,7 @@ impl Signal {
     }
 
     /// About what has come.
-    pub(crate) fn about(kind: SignalKind, endpoint: &EndpointName, arrival: &Arrival) -> Self {
+    pub fn about(kind: SignalKind, endpoint: &EndpointName, arrival: &Arrival) -> Self {
         Self {
             kind,
             endpoint: endpoint.clone(),
@@ -227,7 +227,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    pub(crate) fn add(counter: &AtomicU64) {
+    pub fn add(counter: &AtomicU64) {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -352,7 +352,7 @@ impl Signals {
         let _ = self.tracer.set(tracer);
     }
 
-    pub(crate) fn tracer(&self) -> Option<&dyn Tracer> {
+    pub fn tracer(&self) -> Option<&dyn Tracer> {
         self.tracer.get().map(Arc::as_ref)
     }
 
@@ -360,13 +360,7 @@ impl Signals {
         self.listeners.receiver_count() > 0 || self.observers.0.get().is_some()
     }
 
-    pub(crate) fn operated(
-        &self,
-        endpoint: &EndpointName,
-        name: &'static str,
-        took: Duration,
-        failure: Option<&'static str>,
-    ) {
+    pub fn operated(&self, endpoint: &EndpointName, name: &'static str, took: Duration, failure: Option<&'static str>) {
         self.observers.iter().for_each(|observer| observer.operation(endpoint, name, took, failure));
     }
 
@@ -376,7 +370,7 @@ impl Signals {
         }
     }
 
-    pub(crate) fn send(&self, make: impl FnOnce() -> Signal) {
+    pub fn send(&self, make: impl FnOnce() -> Signal) {
         if self.anyone() {
             self.tell(make(), None);
         }
@@ -421,10 +415,7 @@ impl Told {
         attempt: u32,
         run: Option<(&Arc<dyn Handler>, Duration)>,
     ) -> Self {
-        let write = commit.effects.iter().find_map(|effect| match effect {
-            Effect::Store(write) => Some(write),
-            _ => None,
-        });
+        let write = commit.write();
         let is_duplicate =
             write.and_then(|write| write.history.as_ref()).is_some_and(|line| line.kind == HistoryKind::Duplicate);
         let outcome = write.and_then(|write| write.outcome.as_ref());

@@ -15,15 +15,24 @@ use sprag_core::{
 pub use sprag_runtime::Trace;
 use sprag_transport::CommitError;
 
-use crate::{config::EndpointConfig, handlers::Handler};
+use crate::handlers::Handler;
+
+/// What spans say about an endpoint.
+pub struct TracedEndpoint {
+    pub name: EndpointName,
+    pub source: EntityName,
+    pub has_inbox: bool,
+    /// Where copies of parked messages are sent, if parking makes copies.
+    pub parks_in: Option<EntityName>,
+}
 
 /// Makes spans.
 pub trait Tracer: Send + Sync + 'static {
     /// Messages have come from the source, to a call that began then.
-    fn receives(&self, endpoint: &EndpointConfig, deliveries: &[Delivery], began: SystemTime);
+    fn receives(&self, endpoint: &TracedEndpoint, deliveries: &[Delivery], began: SystemTime);
 
     /// A delivery is in hand. None: it is no event's, and worth no span.
-    fn takes(&self, endpoint: &EndpointConfig, delivery: &Delivery, arrival: &Arrival) -> Option<Box<dyn Trail>>;
+    fn takes(&self, endpoint: &TracedEndpoint, delivery: &Delivery, arrival: &Arrival) -> Option<Box<dyn Trail>>;
 
     /// The relay is about to send what a commit has left in the outbox. The answer is called with how it went.
     fn relays(&self, endpoint: &EndpointName, entity: &EntityName, message: &Message) -> Option<Ending>;
@@ -42,7 +51,7 @@ pub trait Tracer: Send + Sync + 'static {
 /// Called once that is over which was about to be done: how long it took, and why it failed if it did.
 pub type Ending = Box<dyn FnOnce(Duration, Option<Stopped<'_>>) + Send>;
 
-pub(crate) fn tell(ending: Option<Ending>, took: Duration, failure: Option<&sprag_transport::Error>) {
+pub fn tell(ending: Option<Ending>, took: Duration, failure: Option<&sprag_transport::Error>) {
     let Some(ending) = ending else { return };
     let text = failure.map(ToString::to_string);
     let stopped = failure.zip(text.as_deref()).map(|(error, text)| Stopped { kind: refusal(error), text });
@@ -58,7 +67,7 @@ pub trait Trail: Send + Sync {
     fn has_run(&self, handler: &dyn Handler, attempt: u32, took: Duration);
 
     /// A decision is about to be committed; the messages that leave with it get a context of their own here.
-    fn commits(&self, endpoint: &EndpointConfig, state: &SessionState, commit: &mut Commit);
+    fn commits(&self, endpoint: &TracedEndpoint, state: &SessionState, commit: &mut Commit);
 
     /// How the commit went.
     fn has_committed(&self, failure: Option<Stopped<'_>>);
@@ -75,9 +84,9 @@ pub trait Trail: Send + Sync {
 }
 
 /// What a commit does with its delivery, as the messaging conventions call it. Where a copy is parked, the delivery itself is completed.
-pub fn settlement(endpoint: &EndpointConfig, commit: &Commit) -> &'static str {
+pub fn settlement(endpoint: &TracedEndpoint, commit: &Commit) -> &'static str {
     commit.effects.iter().fold("complete", |name, effect| match effect {
-        Effect::Park { .. } if endpoint.transport.parks_in(&endpoint.source).is_none() => "defer",
+        Effect::Park { .. } if endpoint.parks_in.is_none() => "defer",
         Effect::DeadLetter { .. } => "dead_letter",
         _ => name,
     })
@@ -92,7 +101,7 @@ pub struct Stopped<'a> {
 }
 
 /// The names of what a transport may say to a settlement.
-pub(crate) fn refusal(error: &sprag_transport::Error) -> &'static str {
+pub fn refusal(error: &sprag_transport::Error) -> &'static str {
     match error {
         sprag_transport::Error::LockLost => "lock-lost",
         sprag_transport::Error::Unavailable(_) => "unavailable",

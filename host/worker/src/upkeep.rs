@@ -5,16 +5,16 @@ use std::{
     time::Duration,
 };
 
+use sprag_core::backoff::random;
 use sprag_store::{Retention, Store};
 use tokio::time::Instant;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::{
     config::{InboxConfig, Keep, Named},
-    delivery::random,
     endpoint::Endpoint,
     signal::Counters,
-    worker::{Stop, Wait},
+    stop::{Stop, Wait},
 };
 
 /// Rows that one purge deletes at a time.
@@ -31,6 +31,32 @@ const LATEST_SIZE: Duration = Duration::from_secs(3_600);
 /// Between two looks at an outbox.
 const SOONEST_OUTBOX: Duration = Duration::from_secs(10);
 const LATEST_OUTBOX: Duration = Duration::from_secs(300);
+/// Between two looks at a pause that other hosts may change.
+const LOOK: Duration = Duration::from_secs(5);
+/// Between two tries at a store that has not yet said whether there is a pause.
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// Finds out whether there is a pause, and keeps looking because another host may make or end one.
+pub(crate) async fn follow_pause(endpoint: Arc<Endpoint>, stop: Stop) {
+    let config = &endpoint.config;
+    let mut is_known = false;
+    loop {
+        match config.intake.look(&*config.store, &config.name).await {
+            Ok(()) => is_known = true,
+            Err(error) => {
+                Counters::add(&endpoint.counters.store_errors);
+                if is_known {
+                    debug!(endpoint = %config.name, %error, "whether it is paused could not be read");
+                } else {
+                    endpoint.gate.log(&config.name, &error);
+                }
+            }
+        }
+        if stop.pause(if is_known { LOOK } else { AGAIN }).await == Wait::Stopped {
+            return;
+        }
+    }
+}
 
 /// Deletes an endpoint's expired inbox rows, for ever: at each interval in bounded batches until a short one.
 pub(crate) async fn purge_inbox(endpoint: Arc<Endpoint>, config: InboxConfig, stop: Stop) {

@@ -16,19 +16,21 @@ use sprag_core::{
 };
 use sprag_store::{Store, Try};
 use sprag_transport::EntitySettings;
-use tokio::{sync::watch, task::JoinSet};
+use tokio::task::JoinSet;
 use tracing::warn;
 
 use crate::{
     config::{EndpointConfig, Keep, once},
-    dead_letters,
-    endpoint::{Endpoint, InFlight, StoreState},
+    dead_letters, dispatch,
+    endpoint::{Endpoint, InFlight},
     flight::{EndedRun, FlightRecorder},
     handlers::Handlers,
-    intake,
     relay::{Relay, Told},
     renew::Renewals,
     signal::{CountersByEndpoint, Signals},
+    state::StoreState,
+    stop::Stop,
+    trace::TracedEndpoint,
     upkeep,
 };
 
@@ -59,42 +61,6 @@ pub enum Error {
     Source { endpoint: EndpointName, error: sprag_transport::Error },
     #[error("endpoint {endpoint}: its inbox cannot have the mode `lease`: {why}")]
     Lease { endpoint: EndpointName, why: &'static str },
-}
-
-/// Tells everything to stop, and whether it was told.
-#[derive(Clone, Debug)]
-pub struct Stop(watch::Receiver<bool>);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wait {
-    Passed,
-    Stopped,
-}
-
-impl Stop {
-    /// The sender sets it by sending true.
-    pub fn new() -> (watch::Sender<bool>, Self) {
-        let (sender, receiver) = watch::channel(false);
-        (sender, Self(receiver))
-    }
-
-    pub fn is_set(&self) -> bool {
-        *self.0.borrow()
-    }
-
-    pub async fn pause(&self, time: Duration) -> Wait {
-        let mut stop = self.0.clone();
-        tokio::select! {
-            () = tokio::time::sleep(time) => Wait::Passed,
-            _ = stop.wait_for(|stop| *stop) => Wait::Stopped,
-        }
-    }
-
-    pub async fn wait(&self) {
-        let mut stop = self.0.clone();
-        // A sender that is gone can no longer say when to stop: the same as having said it.
-        let _ = stop.wait_for(|stop| *stop).await;
-    }
 }
 
 /// A run that was not over when the grace period was.
@@ -150,7 +116,11 @@ impl Worker {
         let mut built = Vec::with_capacity(endpoints.len());
         for config in endpoints {
             config.intake.begin(config.name.clone(), signals.clone(), counters.of(&config.name));
-            let settings = settings(&config).await?;
+            let settings = config
+                .engine
+                .settings()
+                .await
+                .map_err(|error| Error::Source { endpoint: config.name.clone(), error })?;
             refuse_lease(&config, &settings)?;
             let counted = counters.of(&config.name);
             for look in [&counted.inbox_size, &counted.outbox_waiting, &counted.outbox_poison] {
@@ -180,7 +150,14 @@ impl Worker {
                 reservations: Arc::default(),
                 is_saturated: false.into(),
                 in_flight: Arc::clone(&in_flight),
-                stop: stop.0.clone(),
+                fetch_limit: 1.into(),
+                traced: TracedEndpoint {
+                    name: config.name.clone(),
+                    source: config.source.clone(),
+                    has_inbox: config.inbox.is_some(),
+                    parks_in: config.transport.parks_in(&config.source),
+                },
+                stop: stop.clone(),
                 clock,
                 config,
             }));
@@ -193,9 +170,9 @@ impl Worker {
         let mut loops = JoinSet::new();
         let mut upkeep = JoinSet::new();
         for endpoint in &self.endpoints {
-            loops.spawn(Arc::clone(endpoint).serve());
+            loops.spawn(dispatch::serve(Arc::clone(endpoint)));
             upkeep.spawn(Arc::clone(&endpoint.renewals).keep(endpoint.lock_duration));
-            upkeep.spawn(intake::follow(Arc::clone(endpoint), self.stop.clone()));
+            upkeep.spawn(upkeep::follow_pause(Arc::clone(endpoint), self.stop.clone()));
             upkeep.spawn(dead_letters::watch(Arc::clone(endpoint), self.stop.clone()));
             if let Some(inbox) = endpoint.config.inbox.clone() {
                 upkeep.spawn(upkeep::measure_inbox(Arc::clone(endpoint), self.stop.clone()));
@@ -241,7 +218,7 @@ impl Worker {
     fn relays(&self) -> Vec<Relay> {
         let mut relays: Vec<Relay> = vec![];
         for endpoint in &self.endpoints {
-            let EndpointConfig { name, records, transport, outbox, store_enqueues, .. } = &endpoint.config;
+            let EndpointConfig { name, records, transport, outbox, .. } = &endpoint.config;
             let is_theirs =
                 |relay: &&mut Relay| relay.store.name == records.name && Arc::ptr_eq(&relay.transport, transport);
             match relays.iter_mut().find(is_theirs) {
@@ -250,7 +227,6 @@ impl Worker {
                     store: records.clone(),
                     transport: Arc::clone(transport),
                     endpoints: vec![name.clone()],
-                    are_counted: *store_enqueues,
                     nudge: outbox.subscribe(),
                     counters: Arc::clone(&self.counters),
                     signals: endpoint.signals.clone(),
@@ -276,18 +252,6 @@ fn refuse_lease(config: &EndpointConfig, settings: &EntitySettings) -> Result<()
         return Ok(());
     };
     Err(Error::Lease { endpoint: config.name.clone(), why })
-}
-
-/// What the endpoint's entity is: what its transport says, or what it is meant to be while that is out of reach.
-async fn settings(config: &EndpointConfig) -> Result<EntitySettings, Error> {
-    match (config.transport.settings(&config.source).await, config.expected) {
-        (Ok(settings), _) => Ok(settings),
-        (Err(sprag_transport::Error::Unavailable(why)), Some(expected)) => {
-            warn!(endpoint = %config.name, "the source cannot be reached yet; it is tried again until it can: {why}");
-            Ok(expected)
-        }
-        (Err(error), _) => Err(Error::Source { endpoint: config.name.clone(), error }),
-    }
 }
 
 /// The attempt is shown to the operator; the count itself stays in the recorder until the message is decided.

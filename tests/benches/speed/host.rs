@@ -19,11 +19,12 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_runtime::{Anywhere, HandlerConfig, Registry, Runtime, RuntimeConfig, registry::EndpointHandlers};
+use sprag_split::{Parts, SplitEngine};
 use sprag_store::{
-    Store,
+    Records as _, Store,
     inbox::{InboxBeside, InboxOf},
 };
-use sprag_transport::{Committer, Transport, ordered::Ordered};
+use sprag_transport::Transport;
 use sprag_worker::{
     EndpointConfig, InboxConfig, Named, Stop, Worker, WorkerConfig,
     handlers::Registered,
@@ -93,17 +94,22 @@ impl Host {
         let registry = Registry::new(vec![EndpointHandlers { endpoint: endpoint(), handlers: None }]);
         registry.insert(handler).expect("the only handler");
         let shared = Arc::new(engine.clone());
-        let (is_one_engine, is_embedded) = (kept.beside.is_none() && kept.store.is_none(), kept.store.is_none());
+        let is_atomic = kept.beside.is_none() && kept.store.is_none();
         let store = kept.store.unwrap_or_else(|| Arc::clone(&shared) as _);
         let store: Arc<dyn Store> = match kept.beside {
             Some(other) => Arc::new(InboxBeside::new(store, Arc::new(InboxOf::new(other)))),
             None => store,
         };
-        let ordered = Ordered::new(Arc::clone(&store), Arc::clone(&shared) as _);
-        let committer: Arc<dyn Committer> = match (is_one_engine, is_embedded) {
-            (true, _) => Arc::clone(&shared) as _,
-            (false, true) => Arc::new(ordered.within(Arc::clone(&shared) as _)),
-            (false, false) => Arc::new(ordered),
+        let served = match is_atomic {
+            true => engine.endpoint(endpoint(), source()),
+            false => Arc::new(SplitEngine::new(Parts {
+                endpoint: endpoint(),
+                source: source(),
+                transport: Arc::clone(&shared) as _,
+                store: Arc::clone(&store),
+                expected: None,
+                is_shared: false,
+            })),
         };
         let (stop, stopped) = Stop::new();
         let (counters, signals) = (Arc::new(CountersByEndpoint::default()), Signals::default());
@@ -115,9 +121,6 @@ impl Host {
                     outbox: tokio::sync::watch::Sender::default(),
                     name: endpoint(),
                     source: source(),
-                    expected: None,
-                    is_shared: false,
-                    store_enqueues: is_one_engine,
                     sql: None,
                     resolver: None,
                     nimbus: Default::default(),
@@ -125,7 +128,8 @@ impl Host {
                     records: Named::new("main", Arc::clone(&store)),
                     inbox_at: Named::new("main", Arc::new(InboxOf::new(Arc::clone(&store)))),
                     store,
-                    committer,
+                    engine: served,
+                    max_batch: 64,
                     concurrency: SESSIONS,
                     inbox: kept.inbox.then(InboxConfig::default),
                     retry: None,

@@ -64,6 +64,10 @@ pub struct Decoded {
 
 /// Reads a wire message.
 pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
+    // A timer comes from the endpoint's own handler, so the producers' format and selectors do not apply.
+    if message.is_timer() {
+        return Decoded { event_types: vec![message.event_type()], ..Decoded::default() };
+    }
     let input = Input::new(message, config.format != Some(Format::Plain));
     let format = config.format.unwrap_or_else(|| detect(&input));
     let mut decoded = read(format, &input).unwrap_or_else(|reason| {

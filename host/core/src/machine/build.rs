@@ -303,7 +303,15 @@ pub(super) fn plain(arrival: &Arrival) -> Message {
         MessageType::Event => arrival.wire_id.clone(),
         _ => arrival.source_id().cloned(),
     };
-    Message { message_id, ..without_delivery_fields((*arrival.message).clone()) }
+    let mut message = Message { message_id, ..without_delivery_fields((*arrival.message).clone()) };
+    // A reply from a retry has to name the request by the id that its sender knows.
+    if arrival.kind == MessageType::Event
+        && message.reply_to.is_some()
+        && let Some(id) = arrival.wire_id.as_ref().filter(|id| Some(*id) != arrival.source_id())
+    {
+        message.set_property(property::REQUEST_ID, Value::string(id.as_str()));
+    }
+    message
 }
 
 /// Removes the schedule, expiry and host properties of one delivery, so that the message can be sent again.

@@ -15,7 +15,8 @@ pub(super) fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, ende
     match ended.end.clone() {
         End::Done => Concluded::Commit(done(rules, arrival, known, ended)),
         End::Discard { reason } => {
-            let write = StoreWrite { finals: build::finals(arrival, known), ..Default::default() };
+            let unit = crate::timer::cleanup(&ended.unit);
+            let write = StoreWrite { finals: build::finals(arrival, known), unit, ..Default::default() };
             let rest = vec![Effect::Complete];
             Concluded::Commit(resolved(
                 rules,
@@ -90,7 +91,12 @@ fn resolved(
 /// What did not complete can be looked at, and resubmitted, for some days more (P38). So can a resubmission whatever its end: the message of the failure
 /// before it is still kept, and may not be what has run now.
 fn is_kept(rules: &Rules, arrival: &Arrival, outcome: Outcome) -> bool {
-    outcome != Outcome::Completed || rules.keep_bodies || arrival.kind == MessageType::Resubmission
+    outcome != Outcome::Completed || keeps_completed(rules, arrival)
+}
+
+/// Whether the message and the recording of its run are kept after a success.
+pub fn keeps_completed(rules: &Rules, arrival: &Arrival) -> bool {
+    rules.keep_bodies || arrival.kind == MessageType::Resubmission
 }
 
 fn dead_letter(

@@ -7,9 +7,11 @@
 //! (what a decision does to the lease it was made under) and `build` (the effects, in their order).
 
 pub mod arrival;
+mod batch;
 mod build;
 mod end;
 mod event;
+mod guards;
 mod lease;
 mod operator;
 mod ownership;
@@ -33,7 +35,10 @@ use crate::{
     time::Timestamp,
 };
 pub use arrival::{Arrival, set_kind};
+pub use batch::{may_run_ahead, may_share_commit};
 pub use build::{DUPLICATE, without_delivery_fields};
+pub use end::keeps_completed;
+pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_hop, uncommitted_note};
 pub use ownership::{Ownership, without_suffix};
 pub use transient::{backoff_delay, pause_drain};
 
@@ -224,9 +229,15 @@ fn is_decided_elsewhere(arrival: &Arrival, known: &Known<'_>) -> bool {
 }
 
 /// Decides what a run's end means.
-pub fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, ended: Ended<'_>) -> Concluded {
+pub fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, mut ended: Ended<'_>) -> Concluded {
+    let recording = ended.unit.recording.take();
     match end::conclude(rules, arrival, known, ended) {
-        Concluded::Commit(commit) => Concluded::Commit(finish(commit, arrival, known)),
+        Concluded::Commit(mut commit) => {
+            if let Some(Effect::Store(write)) = commit.effects.first_mut() {
+                write.recording = recording.filter(|_| write.outcome.as_ref().is_some_and(|it| it.keep.is_some()));
+            }
+            Concluded::Commit(finish(commit, arrival, known))
+        }
         Concluded::PutBack { delay, mut note, postpone } => {
             note.claims_event = claims_event(arrival, known.answer);
             Concluded::PutBack { delay, note, postpone: postpone.map(|commit| finish(commit, arrival, known)) }

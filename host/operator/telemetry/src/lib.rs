@@ -24,7 +24,8 @@ use std::{
 };
 
 use prometheus_client::{encoding::prometheus_text, registry::Registry};
-use sprag_core::{operations::Operations, time::Timestamp};
+use sprag_api::Operations;
+use sprag_core::time::Timestamp;
 use sprag_worker::signal::{CountersByEndpoint, Signals};
 use tracing::warn;
 

@@ -15,7 +15,8 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
     registry::Unit,
 };
-use sprag_core::{ids::EndpointName, operations::view, time::Timestamp};
+use sprag_api::view;
+use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_worker::signal::Counters;
 
 use crate::{Sources, meters::Meters};

@@ -19,12 +19,13 @@ use sprag_core::{
 };
 use sprag_runtime::{Destinations, Runtime, RuntimeConfig, registry::EndpointHandlers};
 use sprag_servicebus::{administration, topology::Severity};
+use sprag_split::SplitEngine;
 use sprag_store::{
     Store,
     inbox::{Inbox, InboxBeside, InboxOf},
     memory::MemoryStore,
 };
-use sprag_transport::{Committer, EntitySettings, Transport, ordered::Ordered};
+use sprag_transport::{EntitySettings, Transport};
 use sprag_worker::{EndpointConfig, InboxConfig, Intake, Named, NimbusConfig};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -138,30 +139,30 @@ impl Parts {
             None => Arc::clone(&records.it),
             Some(_) => Arc::new(InboxBeside::new(Arc::clone(&records.it), Arc::clone(&inbox_at.it))),
         };
-        let is_embedded = endpoint.remote.is_none() && matches!(endpoint.store, StoreRef::Embedded(_));
-        let is_one_engine = is_embedded && beside.is_none();
-        let ordered = || Ordered::new(Arc::clone(&store), Arc::clone(transport));
-        let engine = || Arc::new(self.engine.clone());
-        let committer: Arc<dyn Committer> = match (is_one_engine, is_embedded) {
-            (true, _) => engine(),
-            (false, true) => Arc::new(ordered().within(engine())),
-            (false, false) => Arc::new(ordered()),
+        let engine = match is_atomic(endpoint) {
+            true => self.engine.endpoint(endpoint.name.clone(), endpoint.source.clone()),
+            false => Arc::new(SplitEngine::new(sprag_split::Parts {
+                endpoint: endpoint.name.clone(),
+                source: endpoint.source.clone(),
+                transport: Arc::clone(transport),
+                store: Arc::clone(&store),
+                expected: endpoint.remote.as_ref().map(|remote| EntitySettings {
+                    requires_session: remote.requires_session,
+                    lock_duration: remote.lock_duration,
+                    max_delivery_count: remote.max_delivery_count,
+                }),
+                is_shared: endpoint.remote.is_some() && !endpoint.single_host,
+            })),
         };
         EndpointConfig {
             name: endpoint.name.clone(),
             source: endpoint.source.clone(),
-            expected: endpoint.remote.as_ref().map(|remote| EntitySettings {
-                requires_session: remote.requires_session,
-                lock_duration: remote.lock_duration,
-                max_delivery_count: remote.max_delivery_count,
-            }),
+            engine,
             transport: Arc::clone(transport),
             store,
             records,
             inbox_at,
-            committer,
-            store_enqueues: is_one_engine,
-            is_shared: endpoint.remote.is_some() && !endpoint.single_host,
+            max_batch: endpoint.max_batch as usize,
             concurrency: endpoint.concurrency as usize,
             inbox: endpoint.inbox.as_ref().map(|inbox| InboxConfig {
                 retention: inbox.retention,
@@ -223,6 +224,11 @@ impl Parts {
             Some(_) => Arc::new(Allowed { here: None, publish, service_bus_limit }),
         }
     }
+}
+
+/// Whether the embedded engine holds the endpoint's messages, records and inbox, and so commits them together.
+pub(super) fn is_atomic(endpoint: &config::Endpoint) -> bool {
+    endpoint.remote.is_none() && matches!(endpoint.store, StoreRef::Embedded(_)) && endpoint.inbox_beside().is_none()
 }
 
 /// How long a start waits for a namespace to say what it has. It starts without that: the namespace may be out of reach for a while.

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, OnceLock, atomic::Ordering::Relaxed};
 
+use sprag_api::Operations;
 use sprag_broker::{Engine, OperationCount};
 use sprag_console::Metrics;
-use sprag_core::operations::Operations;
 use sprag_hooks::View;
 use sprag_runtime::watch::HandlerEvent;
 use sprag_telemetry::{
@@ -44,6 +44,12 @@ pub(super) fn start(
     let settings = Settings {
         on_servicebus: config.endpoints.iter().filter_map(server).collect(),
         sources: config.endpoints.iter().map(|endpoint| (endpoint.name.clone(), endpoint.source.clone())).collect(),
+        with_outbox: config
+            .endpoints
+            .iter()
+            .filter(|it| !super::parts::is_atomic(it))
+            .map(|it| it.name.clone())
+            .collect(),
         ..config.telemetry.0.clone()
     };
     let otlp = Otlp::start(settings, &exports, env!("CARGO_PKG_VERSION"))

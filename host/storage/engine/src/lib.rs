@@ -72,6 +72,11 @@ pub trait Claim: Send + Sync {
     /// a later call on the claim fails, and the redelivered message is recognised.
     async fn commit(&self, batch: Vec<Decided>) -> Result<Committed, CommitError>;
 
+    /// Waits on the engine's clock before a message without a session is put back. Cancelling the call loses nothing.
+    async fn hold(&self, delay: Duration) {
+        tokio::time::sleep(delay).await;
+    }
+
     /// Returns the oldest unsettled message, or the parked one, to its place. Except after a parked message, the next
     /// call is [`Claim::release`].
     async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error>;

@@ -18,17 +18,10 @@ use tracing::warn;
 use crate::{
     config::EndpointConfig,
     endpoint::Endpoint,
-    resolver::{self, Response},
+    resolver::{self, OPERATOR, Response, log_refusal},
 };
 
-/// The author of these actions in histories and the audit log.
-pub(crate) const OPERATOR: &str = "nimbus:Manager";
 pub(super) const DISABLED: &str = "nimbus_commands is off; enable it on the endpoint, or use Sprag's own commands";
-
-pub(crate) fn log_refusal(config: &EndpointConfig, arrival: &Arrival, reason: &str) {
-    let command = arrival.unsigned_control.unwrap_or(arrival.kind).name();
-    warn!(endpoint = %config.name, event = %arrival.event_id, command, "NimBus command not applied: {reason}");
-}
 
 /// Returns no response for an accepted command: the action's own outcome follows.
 pub(super) async fn apply(
@@ -159,7 +152,6 @@ impl Command<'_> {
             newest_seen,
             control: self.control_message(message, event),
             source: config.source.clone(),
-            store_enqueues: config.store_enqueues,
         };
         if let Some(Err(refused)) = config.store.create_actions(vec![action], audit).await?.pop() {
             return self.refuse(&refused.to_string()).await;

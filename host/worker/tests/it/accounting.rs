@@ -12,11 +12,11 @@ use proptest::{
     sample::{Index, select},
     test_runner::{Config, RngSeed, TestRunner},
 };
+use sprag_api::{Error, Operations, SkipSession};
 use sprag_core::{
     action::{ActionKind, ActionState},
     effect::{HistoryKind, HistoryLine},
     message::Message,
-    operations::{Error, Operations, SkipSession},
     outcome::Outcome,
     run::{End, StateWrite, UnitOfWork},
 };
@@ -122,7 +122,8 @@ impl Log {
         let result = results[earlier.min(results.len() - 1)].clone();
         self.runs.push((serial, result.clone()));
         let key = format!("{}/{}", self.event_type(serial), self.runs.len());
-        let writes = Vec::from_iter((result == End::Done).then(|| StateWrite { key, value: Some("done".into()) }));
+        let writes =
+            Vec::from_iter((result == End::Done).then(|| StateWrite { key, value: Some("done".into()), ttl: None }));
         (result, UnitOfWork { writes, ..UnitOfWork::default() })
     }
 

@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
+use sprag_api::{Caller, Error, EventAction, EventFilter, GroupAction, Operations as _, Page, view::GroupResult};
 use sprag_core::{
     action::{ActionKind, ActionState},
     message::{Message, Value, property},
-    operations::{Caller, Error, EventAction, EventFilter, GroupAction, Operations as _, Page, view::GroupResult},
     outcome::Outcome,
     run::{End, UnitOfWork},
     time::Timestamp,

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use sprag_api::{
+    AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, Operations as _, OutboxFilter, OutboxResolution,
+    Page, PlaceFilter,
+};
 use sprag_core::{
     action::ActionKind,
     effect::StoreWrite,
     ids::{EndpointName, EntityName, SequenceNumber},
     message::Message,
-    operations::{
-        AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, Operations as _, OutboxFilter,
-        OutboxResolution, Page, PlaceFilter,
-    },
     outcome::Outcome,
     run::{End, Outgoing, UnitOfWork},
 };

@@ -18,11 +18,8 @@ use sprag_store::{
 };
 use sprag_testkit::databases::{Client, Database, fresh_database, tds::Fake};
 use sprag_testkit::faulty_store::FaultyStore;
-use sprag_testkit::{
-    crash::CrashingCommitter,
-    memory_transport::{EntityConfig, MemoryTransport},
-};
-use sprag_transport::{Committer, Transport};
+use sprag_testkit::memory_transport::{EntityConfig, MemoryTransport};
+use sprag_transport::Transport;
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use crate::{
@@ -107,7 +104,6 @@ pub(crate) struct Memory {
     pub(crate) transport: Arc<MemoryTransport>,
     /// With a store on a database nobody uses it.
     pub(crate) store: Arc<FaultyStore>,
-    pub(crate) ordered: CrashingCommitter,
 }
 
 /// The database of a store, and the role that handlers' SQL is carried out as.
@@ -167,7 +163,6 @@ pub(crate) struct Served {
 pub(crate) struct Parts {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) store: Arc<dyn Store>,
-    pub(crate) committer: Arc<dyn Committer>,
     pub(crate) memory: Option<Memory>,
     pub(crate) engine: Option<Engine>,
     pub(crate) gateway: Option<Served>,
@@ -193,17 +188,8 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
                     (None, Arc::new(beside) as Arc<dyn Store>)
                 }
             };
-            let ordered = CrashingCommitter::new(Arc::clone(&store), Arc::clone(&transport) as Arc<dyn Transport>);
-            let memory = Memory { transport: Arc::clone(&transport), store: own, ordered: ordered.clone() };
-            Parts {
-                transport,
-                store,
-                committer: Arc::new(ordered),
-                memory: Some(memory),
-                engine: None,
-                gateway: None,
-                behind,
-            }
+            let memory = Memory { transport: Arc::clone(&transport), store: own };
+            Parts { transport, store, memory: Some(memory), engine: None, gateway: None, behind }
         }
         Bench::Embedded => {
             let engine = engine(None, setup, dir, vec![]).await;
@@ -211,7 +197,6 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             Parts {
                 transport: Arc::clone(&shared) as Arc<dyn Transport>,
                 store: Arc::clone(&shared) as Arc<dyn Store>,
-                committer: shared,
                 memory: None,
                 engine: Some(engine),
                 gateway: None,
@@ -272,7 +257,6 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             let transport: Arc<dyn Transport> = Arc::new(ServiceBus::new(config).expect("it needs nothing"));
             let store: Arc<dyn Store> = Arc::new(FaultyStore::in_memory());
             Parts {
-                committer: Arc::new(CrashingCommitter::new(Arc::clone(&store), Arc::clone(&transport))),
                 transport,
                 store,
                 memory: None,

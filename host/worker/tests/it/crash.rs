@@ -57,7 +57,7 @@ async fn work(input: &RunInput) -> UnitOfWork {
             message: Message { message_id: Some(id), ..Message::default() },
         }],
         reads: vec![StateRead::Key { key: key.clone(), version }],
-        writes: vec![StateWrite { key, value: Some(Bytes::from((count + 1).to_string())) }],
+        writes: vec![StateWrite { key, value: Some(Bytes::from((count + 1).to_string())), ttl: None }],
         ..UnitOfWork::default()
     }
 }
@@ -74,7 +74,7 @@ impl Flow {
         })
         .await;
         world.memory().transport.set_certain(self.certain);
-        world.memory().ordered.crash_after(Some(effects));
+        world.commits.crash_after(Some(effects));
         world.go().await;
         world.send_events("s", &EVENTS).await;
         let (mut crashed, mut acted) = (false, false);
@@ -83,10 +83,10 @@ impl Flow {
             if Instant::now() > until {
                 panic!("crash after {effects}: the flow does not end: {}", world.describe().await);
             }
-            if !crashed && world.commits.failures.load(Ordering::SeqCst) > 0 {
+            if !crashed && world.commits.failures() > 0 {
                 crashed = true;
                 world.kill().await;
-                world.memory().ordered.crash_after(None);
+                world.commits.crash_after(None);
                 world.go().await;
             }
             if let Some((outcome, act)) = self.act

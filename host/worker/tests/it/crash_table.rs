@@ -96,7 +96,7 @@ async fn cut(mode: Mode, bench: Bench, failing: bool, effects: usize) -> Seen {
         if mode == Mode::Transaction {
             count_up(&input).await;
         }
-        let write = StateWrite { key: input.event_id.to_string(), value: Some("done".into()) };
+        let write = StateWrite { key: input.event_id.to_string(), value: Some("done".into()), ttl: None };
         match failing {
             true => (fails("no"), UnitOfWork::default()),
             false => (End::Done, UnitOfWork { writes: vec![write], ..UnitOfWork::default() }),
@@ -106,7 +106,7 @@ async fn cut(mode: Mode, bench: Bench, failing: bool, effects: usize) -> Seen {
     if mode == Mode::Transaction {
         make_table(&world).await;
     }
-    world.memory().ordered.crash_after(Some(effects));
+    world.commits.crash_after(Some(effects));
     world.go().await;
     world.send(vec![event(if mode == Mode::Lease { "" } else { "s" }, "E")]).await;
     let outcome = match (failing, mode) {
@@ -125,12 +125,12 @@ async fn cut(mode: Mode, bench: Bench, failing: bool, effects: usize) -> Seen {
                 _ => world.is_idle().await,
             }
     };
-    while !is_over().await || (!crashed && world.commits.failures.load(Ordering::SeqCst) > 0) {
+    while !is_over().await || (!crashed && world.commits.failures() > 0) {
         assert!(Instant::now() < until, "crash after {effects}: {}", world.describe().await);
-        if !crashed && world.commits.failures.load(Ordering::SeqCst) > 0 {
+        if !crashed && world.commits.failures() > 0 {
             crashed = true;
             world.kill().await;
-            world.memory().ordered.crash_after(None);
+            world.commits.crash_after(None);
             world.go().await;
         }
         sleep(Duration::from_millis(5)).await;

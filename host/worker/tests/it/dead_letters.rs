@@ -1,8 +1,8 @@
 //! Dead letters: those that the transport made are seen (P24), and a replay runs what the endpoint had ended (P2, P13).
 
+use sprag_api::Operations as _;
 use sprag_core::{
     action::ActionKind,
-    operations::{self, Operations as _},
     outcome::Outcome,
     run::{End, UnitOfWork},
 };
@@ -109,7 +109,7 @@ async fn a_letter_whose_event_is_in_hand_stays(bench: Bench) {
     assert_eq!((some.count, some.left, some.audit_error), (1, 1, None));
     assert!(some.why_left.is_some_and(|why| why.contains("open action")));
     let refused = world.replay().await;
-    assert!(matches!(&refused, Err(operations::Error::Conflict(why)) if why.contains("open action")), "{refused:?}");
+    assert!(matches!(&refused, Err(sprag_api::Error::Conflict(why)) if why.contains("open action")), "{refused:?}");
     assert_eq!(letters(&world).await, 1);
     world.go().await;
     world.answered(action.id).await;
@@ -149,7 +149,7 @@ async fn a_replay_that_is_cut_short_runs_its_event_once() {
     world.stop().await;
     world.memory().transport.faults().fail(Call::Settle, 1, Error::Unavailable("the line is cut".into()));
     let cut = world.replay().await;
-    assert!(matches!(cut, Err(operations::Error::Unavailable(_))), "{cut:?}");
+    assert!(matches!(cut, Err(sprag_api::Error::Unavailable(_))), "{cut:?}");
     assert_eq!(letters(&world).await, 1);
     world.go().await;
     world.until_outcome("E1", Outcome::Completed).await;

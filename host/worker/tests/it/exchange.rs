@@ -1,15 +1,15 @@
 //! From an event to what came of it and back; messages into files and out of them.
 
 use bytes::Bytes;
+use sprag_api::{
+    Error, EventAction, Operations as _,
+    exchange::{ExportedEvent, Import},
+    mask::Masks,
+};
 use sprag_core::{
     action::ActionKind,
     identity,
     message::{Body, Message, Value, property},
-    operations::{
-        Error, EventAction, Operations as _,
-        exchange::{ExportedEvent, Import},
-        mask::Masks,
-    },
     outcome::Outcome,
     run::{End, Outgoing, UnitOfWork},
 };

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use sprag_api::{Operations, Page, view};
 use sprag_core::{
     action::{ActionKind, ActionState},
     circuit::Settings,
-    operations::{self, Operations, Page, view},
     outcome::Outcome,
     run::{End, UnitOfWork},
 };
@@ -25,7 +25,7 @@ on_every_bench! {
 }
 
 impl World {
-    async fn pause(&self, reason: &str) -> operations::Result<view::Endpoint> {
+    async fn pause(&self, reason: &str) -> sprag_api::Result<view::Endpoint> {
         let turned = self.operations.pause_endpoint(&ENDPOINT.into(), reason, &operator()).await?;
         assert_eq!(turned.audit_error, None);
         Ok(turned.endpoint)

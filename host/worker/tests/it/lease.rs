@@ -156,7 +156,7 @@ async fn who_lost_the_lease_cannot_commit(bench: Bench) {
         async move {
             let number = runs.fetch_add(1, Ordering::SeqCst) + 1;
             gate.pass().await;
-            let write = StateWrite { key: "run".into(), value: Some(Bytes::from(number.to_string())) };
+            let write = StateWrite { key: "run".into(), value: Some(Bytes::from(number.to_string())), ttl: None };
             (End::Done, UnitOfWork { writes: vec![write], ..UnitOfWork::default() })
         }
     })
@@ -355,21 +355,25 @@ async fn survives(effects: usize) -> bool {
             "handoff" => End::Handoff { reason: "job".into(), external_id: None, expected_by: None },
             _ => End::Done,
         };
-        let write = StateWrite { key: format!("{}-{number}", input.event_id), value: Some(Bytes::from_static(b"x")) };
+        let write = StateWrite {
+            key: format!("{}-{number}", input.event_id),
+            value: Some(Bytes::from_static(b"x")),
+            ttl: None,
+        };
         (end, UnitOfWork { writes: vec![write], ..UnitOfWork::default() })
     })
     .await;
-    world.memory().ordered.crash_after(Some(effects));
+    world.commits.crash_after(Some(effects));
     world.go().await;
     send(&world, &FLOW).await;
     let (mut crashed, mut acted) = (false, false);
     let until = Instant::now() + Duration::from_secs(600);
     loop {
         assert!(Instant::now() < until, "crash after {effects}: {}", world.describe().await);
-        if !crashed && world.commits.failures.load(Ordering::SeqCst) > 0 {
+        if !crashed && world.commits.failures() > 0 {
             crashed = true;
             world.kill().await;
-            world.memory().ordered.crash_after(None);
+            world.commits.crash_after(None);
             world.go().await;
         }
         if !acted && world.outcome("handoff").await == Some(Outcome::Handoff) {
@@ -385,7 +389,7 @@ async fn survives(effects: usize) -> bool {
         sleep(Duration::from_millis(5)).await;
     }
     without_leases(&world).await;
-    world.memory().ordered.crash_after(None);
+    world.commits.crash_after(None);
     let runs = world.script.began().len();
     for id in FLOW {
         let done = world.store.state_scan(&ENDPOINT.into(), &format!("{id}-"), None, 10).await.expect("it answers");

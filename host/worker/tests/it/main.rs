@@ -7,6 +7,7 @@
 mod accounting;
 mod actions;
 mod asking;
+mod batching;
 mod bench;
 mod blocking;
 mod collisions;
@@ -35,6 +36,7 @@ mod relay;
 mod resubmission;
 mod retries;
 mod scale;
+mod script;
 mod size;
 mod sql;
 mod stopping;

@@ -1,11 +1,9 @@
 //! What a world without a command around it does not have: handlers to list, and a data folder to copy.
 
 use async_trait::async_trait;
-use sprag_core::{
-    ids::{EndpointName, HandlerName},
-    operations::{Error, Result, view},
-};
-use sprag_worker::operations::{Backup, HandlerListing};
+use sprag_api::{Error, Result, view};
+use sprag_core::ids::{EndpointName, HandlerName};
+use sprag_operations::{Backup, HandlerListing};
 
 pub(crate) struct NoHost;
 

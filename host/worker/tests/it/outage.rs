@@ -121,7 +121,7 @@ async fn a_commit_that_the_store_refuses_is_run_again() {
     world.until_began("E1", 1).await;
     world.memory().store.faults().outage(down());
     gate.open();
-    until("the commit fails", async || world.commits.failures.load(Ordering::SeqCst) > 0).await;
+    until("the commit fails", async || world.commits.failures() > 0).await;
     sleep(Duration::from_secs(10)).await;
     assert_eq!(world.script.began(), ["E1"], "not run again without a check");
     world.memory().store.faults().outage(None);

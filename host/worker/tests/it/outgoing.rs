@@ -117,7 +117,7 @@ async fn a_message_to_nowhere_fails_its_run(bench: Bench) {
         if number == 1 {
             outgoing.entity = "nowhere".into();
         }
-        let write = StateWrite { key: "k".into(), value: Some(Bytes::from(number.to_string())) };
+        let write = StateWrite { key: "k".into(), value: Some(Bytes::from(number.to_string())), ttl: None };
         (End::Done, UnitOfWork { outgoing: vec![outgoing], writes: vec![write], ..UnitOfWork::default() })
     })
     .await;
@@ -150,7 +150,11 @@ async fn a_counter_that_all_sessions_share_counts_all(bench: Bench) {
         tokio::task::yield_now().await;
         let unit = UnitOfWork {
             reads: vec![StateRead::Key { key: "count".into(), version }],
-            writes: vec![StateWrite { key: "count".into(), value: Some(Bytes::from((count + 1).to_string())) }],
+            writes: vec![StateWrite {
+                key: "count".into(),
+                value: Some(Bytes::from((count + 1).to_string())),
+                ttl: None,
+            }],
             ..UnitOfWork::default()
         };
         (End::Done, unit)

@@ -8,9 +8,9 @@ use std::{
     time::Duration,
 };
 
+use sprag_api::Operations;
 use sprag_core::{
     action::ActionKind,
-    operations::Operations,
     outcome::{Outcome, kind},
     run::{End, UnitOfWork},
 };

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use sprag_api::{Operations as _, view};
 use sprag_core::{
     action::{ActionKind, ActionState},
     effect::{OutcomeWrite, StoreWrite},
-    operations::{Operations as _, view},
     outcome::Outcome,
     run::End,
     time::Timestamp,

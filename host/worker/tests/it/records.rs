@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use sprag_api::{
+    Error, Operations as _,
+    record::{MOST_LOOKED_AT, Presence, UNCHANGED_FOR},
+};
 use sprag_core::{
     action::ActionKind,
     effect::{HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
-    operations::{
-        Error, Operations as _,
-        record::{MOST_LOOKED_AT, Presence, UNCHANGED_FOR},
-    },
     outcome::Outcome,
     run::End,
     time::Timestamp,

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use sprag_core::{
     action::ActionKind,
-    operations,
     outcome::Outcome,
     run::End,
     session_state::{Block, BlockKind, SessionState},
@@ -91,7 +90,7 @@ async fn what_is_done_cannot_be_resubmitted(bench: Bench) {
     world.until_outcome("E1", Outcome::Completed).await;
     for kind in [ActionKind::Resubmit, ActionKind::Skip, ActionKind::HandoffComplete] {
         let refused = world.act(kind, "E1").await;
-        assert!(matches!(refused, Err(operations::Error::Conflict(_))), "{kind:?}: {refused:?}");
+        assert!(matches!(refused, Err(sprag_api::Error::Conflict(_))), "{kind:?}: {refused:?}");
     }
     assert_eq!(world.script.runs_of("E1"), 1);
     world.act_again("E1").await;
@@ -109,7 +108,7 @@ async fn of_two_actions_one_wins(bench: Bench) {
     world.stop().await;
     let skip = world.act(ActionKind::Skip, "E1").await.expect("the first is accepted");
     let refused = world.act(ActionKind::Resubmit, "E1").await;
-    assert!(matches!(refused, Err(operations::Error::Conflict(_))), "{refused:?}");
+    assert!(matches!(refused, Err(sprag_api::Error::Conflict(_))), "{refused:?}");
     world.go().await;
     world.answered(skip.id).await;
     assert_eq!(world.outcome("E1").await, Some(Outcome::Skipped));
@@ -127,7 +126,7 @@ async fn a_repeated_request_is_answered_like_the_first(bench: Bench) {
     let again = world.act_with_key(ActionKind::Skip, "E1", "k").await.expect("it is the same request");
     assert_eq!(again.id, first.id);
     let other = world.act_with_key(ActionKind::Skip, "E1", "k2").await;
-    assert!(matches!(other, Err(operations::Error::Conflict(_))), "{other:?}");
+    assert!(matches!(other, Err(sprag_api::Error::Conflict(_))), "{other:?}");
     world.end().await;
 }
 

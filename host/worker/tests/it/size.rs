@@ -1,9 +1,9 @@
 //! Messages that their source takes once, and no copy of: with what a host adds to it, each is too large (A42).
 
+use sprag_api::{EventAction, Operations as _};
 use sprag_core::{
     action::{ActionKind, ActionState},
     message::{Body, Message, property},
-    operations::{EventAction, Operations as _},
     outcome::{Outcome, kind},
     run::End,
 };

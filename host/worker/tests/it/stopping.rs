@@ -27,7 +27,8 @@ async fn gated(bench: Bench, setup: Setup, up_to: u32) -> (World, Gate) {
             if input.event_id.as_str() == "E1" && number <= up_to {
                 at.pass().await;
             }
-            let write = StateWrite { key: input.event_id.to_string(), value: Some(Bytes::from(number.to_string())) };
+            let write =
+                StateWrite { key: input.event_id.to_string(), value: Some(Bytes::from(number.to_string())), ttl: None };
             (End::Done, UnitOfWork { writes: vec![write], ..UnitOfWork::default() })
         }
     })
@@ -109,7 +110,7 @@ async fn a_run_whose_session_was_lost_changes_nothing() {
     world.memory().transport.lose_session(&SOURCE.into(), &"s".into());
     world.until_outcomes(&["E1", "E2"], Outcome::Completed).await;
     gate.open();
-    until("the first run's commit fails", async || world.commits.failures.load(Ordering::SeqCst) > 0).await;
+    until("the first run's commit fails", async || world.commits.failures() > 0).await;
     assert_eq!(value(&world, "E1").await, Some(Bytes::from("2")), "the second run's work stays");
     assert_eq!(world.outcome("E1").await, Some(Outcome::Completed));
     assert_eq!(world.script.began(), ["E1", "E1", "E2"]);
@@ -128,7 +129,7 @@ async fn a_run_whose_message_was_lost_changes_nothing() {
     world.memory().transport.lose_all();
     world.until_outcome("E1", Outcome::Completed).await;
     gate.open();
-    until("the first run finds its lock lost", async || world.count(|counters| &counters.lock_lost) > 0).await;
+    until("the first run's commit fails", async || world.commits.failures() > 0).await;
     assert_eq!(value(&world, "E1").await, Some(Bytes::from("2")));
     assert_eq!(completed_runs(&world, "E1").await, 1);
     world.until_idle().await;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use sprag_api::{
+    Caller, EventAction, EventFilter, Operations as _, Page, PlaceFilter,
+    view::{EventDetail, MessageView},
+};
 use sprag_core::{
     action::ActionKind,
     message::Body,
-    operations::{
-        Caller, EventAction, EventFilter, Operations as _, Page, PlaceFilter,
-        view::{EventDetail, MessageView},
-    },
     outcome::Outcome,
     run::{End, UnitOfWork},
 };

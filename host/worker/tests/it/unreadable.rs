@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use sprag_api::{Error, Operations as _, Page, SessionFilter, SkipSession, view};
 use sprag_core::{
     action::{ActionKind, ActionState},
     ids::SessionId,
-    operations::{Error, Operations as _, Page, SessionFilter, SkipSession, view},
     outcome::Outcome,
     run::End,
 };

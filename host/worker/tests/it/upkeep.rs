@@ -2,10 +2,10 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
+use sprag_api::{Operations as _, OutboxResolution, Page, view::HealthCheck};
 use sprag_core::{
     effect::StoreWrite,
     message::Message,
-    operations::{Operations as _, OutboxResolution, Page, view::HealthCheck},
     run::{End, Outgoing, UnitOfWork},
     time::Timestamp,
 };

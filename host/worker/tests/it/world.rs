@@ -1,10 +1,8 @@
 //! A host with scripted handlers on a bench.
 
 use std::{
-    collections::{HashMap, HashSet},
     future::Future,
     path::PathBuf,
-    pin::Pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -12,16 +10,15 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
+use sprag_api::{Caller, EventAction, Operations, SkipSession, mask::Masks, view};
 use sprag_broker::Engine;
 use sprag_core::{
     action::{ActionKind, ActionState},
     circuit,
-    effect::{Commit, HistoryKind, HistoryLine},
-    ids::{ActionId, Digest, EndpointName, EntityName, EventType, HandlerName, MessageId, SequenceNumber, SessionId},
+    effect::{HistoryKind, HistoryLine},
+    ids::{ActionId, EndpointName, EntityName, MessageId, SequenceNumber, SessionId},
     message::{Body, Message},
-    operations::{self, Caller, EventAction, Operations, SkipSession, mask::Masks, view},
     outcome::Outcome,
     retry::{Jitter, RetryPolicy, Schedule, Strategy},
     run::{End, UnitOfWork},
@@ -29,14 +26,14 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
 };
-use sprag_runtime::{Anywhere, RunInput, RunOutput};
+use sprag_operations::{Host, HostConfig, Rates};
+use sprag_runtime::{Anywhere, RunInput};
+use sprag_split::SplitEngine;
 use sprag_store::{Store, clock, inbox::InboxOf, query};
-use sprag_testkit::faulty_store::FaultyStore;
-use sprag_transport::{CommitError, Committer, Held, Part, Peeked, SessionInfo, Transport};
+use sprag_testkit::{crash::CrashingEngine, faulty_store::FaultyStore};
+use sprag_transport::{Part, Peeked, SessionInfo, Transport};
 use sprag_worker::{
     EndpointConfig, InboxConfig, Intake, Left, Named, Stop, Worker, WorkerConfig,
-    handlers::{Handler, Handlers, Resolved},
-    operations::{Host, HostConfig, Rates},
     signal::{Counters, CountersByEndpoint, Signals},
 };
 use tokio::{
@@ -47,6 +44,7 @@ use tokio::{
 
 pub(crate) use crate::bench::{Bench, on_every_bench, on_every_database, on_every_store};
 pub(crate) use crate::events::{event, event_of, fails};
+pub(crate) use crate::script::*;
 use crate::{
     bench::{Behind, Memory, Parts, Served, parts},
     no_host::NoHost,
@@ -88,6 +86,7 @@ pub(crate) struct Setup {
     pub(crate) remembers: InboxConfig,
     pub(crate) purges: bool,
     pub(crate) inbox: bool,
+    pub(crate) runs_ahead: bool,
 }
 
 impl Default for Setup {
@@ -110,6 +109,7 @@ impl Default for Setup {
             remembers: InboxConfig::default(),
             purges: true,
             inbox: true,
+            runs_ahead: false,
         }
     }
 }
@@ -160,143 +160,6 @@ pub(crate) async fn until_within(bound: Duration, what: &str, mut holds: impl As
     assert!(waited.await.is_ok(), "{what}: not within {bound:?}");
 }
 
-pub(crate) type Run = Pin<Box<dyn Future<Output = (End, UnitOfWork)> + Send>>;
-type Handle = Arc<dyn Fn(RunInput, u32) -> Run + Send + Sync>;
-
-/// A run that began or ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub(crate) event: String,
-    pub(crate) session: String,
-    pub(crate) attempt: u32,
-    pub(crate) ended: bool,
-}
-
-/// The handlers of the endpoint: one closure, and what came to it.
-pub(crate) struct Script {
-    name: HandlerName,
-    handle: Handle,
-    runs: Mutex<HashMap<String, u32>>,
-    pub(crate) log: Mutex<Vec<Entry>>,
-    unclaimed: Mutex<HashSet<String>>,
-    ready: AtomicBool,
-    /// How often it was asked whether it is ready while it was not.
-    pub(crate) refusals: AtomicU64,
-    changes: watch::Sender<u64>,
-}
-
-/// The handler of a script.
-struct Scripted(Arc<Script>);
-
-/// The text of a transient end that stands for a store that failed in the middle of the run.
-pub(crate) const STORE_FAILED: &str = "state could not be read";
-
-#[async_trait]
-impl Handler for Scripted {
-    fn name(&self) -> &HandlerName {
-        &self.0.name
-    }
-
-    fn digest(&self) -> Digest {
-        Digest([7; 32])
-    }
-
-    fn reads_envelopes(&self) -> bool {
-        true
-    }
-
-    async fn run(&self, input: RunInput) -> RunOutput {
-        let event = input.event_id.to_string();
-        let number = {
-            let mut runs = self.0.runs.lock();
-            let runs = runs.entry(event.clone()).or_default();
-            *runs += 1;
-            *runs
-        };
-        let session = input.session.as_ref().map(ToString::to_string).unwrap_or_default();
-        let entry = Entry { event, session, attempt: input.attempt, ended: false };
-        self.0.log.lock().push(entry.clone());
-        let (end, unit) = (self.0.handle)(input, number).await;
-        self.0.log.lock().push(Entry { ended: true, ..entry });
-        let store_failed = matches!(&end, End::Transient { text, .. } if text == STORE_FAILED);
-        RunOutput { end, unit, took: Duration::from_millis(1), store_failed, log_dropped: 0 }
-    }
-}
-
-/// The script as the worker sees it.
-struct Scripts(Arc<Script>);
-
-impl Handlers for Scripts {
-    fn resolve(&self, _: &EndpointName, names: &[EventType]) -> Resolved {
-        if !self.0.ready.load(Ordering::SeqCst) {
-            return Resolved::NotReady;
-        }
-        if names.iter().all(|name| name.as_str().is_empty() || self.0.unclaimed.lock().contains(name.as_str())) {
-            return Resolved::Nobody;
-        }
-        Resolved::Handler(Arc::new(Scripted(Arc::clone(&self.0))))
-    }
-
-    fn is_ready(&self, _: &EndpointName) -> bool {
-        let ready = self.0.ready.load(Ordering::SeqCst);
-        if !ready {
-            self.0.refusals.fetch_add(1, Ordering::SeqCst);
-        }
-        ready
-    }
-
-    fn changes(&self) -> watch::Receiver<u64> {
-        self.0.changes.subscribe()
-    }
-}
-
-impl Script {
-    pub(crate) fn set_ready(&self, ready: bool) {
-        self.ready.store(ready, Ordering::SeqCst);
-        self.changes.send_modify(|changes| *changes += 1);
-    }
-
-    pub(crate) fn claim(&self, event_type: &str, claimed: bool) {
-        let mut unclaimed = self.unclaimed.lock();
-        if claimed {
-            unclaimed.remove(event_type)
-        } else {
-            unclaimed.insert(event_type.to_owned())
-        };
-    }
-
-    /// Events in the order in which their runs began, once per run.
-    pub(crate) fn began(&self) -> Vec<String> {
-        self.log.lock().iter().filter(|entry| !entry.ended).map(|entry| entry.event.clone()).collect()
-    }
-
-    pub(crate) fn attempts(&self, event: &str) -> Vec<u32> {
-        let log = self.log.lock();
-        log.iter().filter(|entry| !entry.ended && entry.event == event).map(|entry| entry.attempt).collect()
-    }
-
-    pub(crate) fn runs_of(&self, event: &str) -> usize {
-        self.attempts(event).len()
-    }
-}
-
-/// Tells when a commit failed: for tests that crash in the middle of one.
-pub(crate) struct Watched {
-    inner: Arc<dyn Committer>,
-    pub(crate) failures: AtomicU64,
-}
-
-#[async_trait]
-impl Committer for Watched {
-    async fn commit(&self, held: Held<'_>, commit: Commit) -> Result<sprag_store::Written, CommitError> {
-        let result = self.inner.commit(held, commit).await;
-        if result.is_err() {
-            self.failures.fetch_add(1, Ordering::SeqCst);
-        }
-        result
-    }
-}
-
 struct Running {
     stop: watch::Sender<bool>,
     task: JoinHandle<Vec<Left>>,
@@ -308,7 +171,7 @@ struct Running {
 pub(crate) struct World {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) store: Arc<dyn Store>,
-    pub(crate) commits: Arc<Watched>,
+    pub(crate) commits: CrashingEngine,
     pub(crate) script: Arc<Script>,
     pub(crate) counters: Arc<CountersByEndpoint>,
     pub(crate) seal: Seal,
@@ -363,10 +226,10 @@ impl World {
         F: Future<Output = (End, UnitOfWork)> + Send + 'static,
     {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let Parts { transport, store, committer, memory, engine, gateway, behind } =
-            parts(bench, &setup, dir.path()).await;
+        let Parts { transport, store, memory, engine, gateway, behind } = parts(bench, &setup, dir.path()).await;
         let script = Arc::new(Script {
             name: "h".into(),
+            runs_ahead: setup.runs_ahead,
             handle: Arc::new(move |input, number| Box::pin(handle(input, number))),
             runs: Mutex::default(),
             log: Mutex::default(),
@@ -376,19 +239,27 @@ impl World {
             changes: watch::Sender::new(0),
         });
         let seal = Seal::new(b"the hosts' key");
-        let commits = Arc::new(Watched { inner: committer, failures: AtomicU64::new(0) });
+        let commits = CrashingEngine::new(match (bench, &engine) {
+            (Bench::Embedded, Some(engine)) => engine.endpoint(ENDPOINT.into(), SOURCE.into()),
+            _ => Arc::new(SplitEngine::new(sprag_split::Parts {
+                endpoint: ENDPOINT.into(),
+                source: SOURCE.into(),
+                transport: Arc::clone(&transport),
+                store: Arc::clone(&store),
+                expected: None,
+                is_shared: bench == Bench::ServiceBus,
+            })),
+        });
         let endpoint = EndpointConfig {
             name: ENDPOINT.into(),
             source: SOURCE.into(),
-            expected: None,
-            store_enqueues: bench == Bench::Embedded,
             sql: bench.sql().map(Into::into),
-            is_shared: bench == Bench::ServiceBus,
             transport: Arc::clone(&transport),
             store: Arc::clone(&store),
             records: Named::new("main", Arc::clone(&store)),
             inbox_at: Named::new("main", Arc::new(InboxOf::new(Arc::clone(&store)))),
-            committer: Arc::clone(&commits) as Arc<dyn Committer>,
+            engine: Arc::new(commits.clone()),
+            max_batch: 64,
             concurrency: setup.concurrency,
             inbox: setup.inbox.then(|| InboxConfig { lease: setup.lease, ..setup.remembers.clone() }),
             retry: setup.retry.clone(),
@@ -501,6 +372,7 @@ impl World {
         running.task.abort();
         assert!(running.task.await.is_err(), "it ran until now");
         until("every task of the host is gone", async || running.alive.strong_count() == 0).await;
+        self.endpoint.engine.suspend().await;
         // The engine cannot be opened a second time while this one is there, so on it the locks have to lapse.
         if let Some(memory) = &self.memory {
             memory.transport.lose_all();
@@ -508,7 +380,7 @@ impl World {
     }
 
     /// Puts all dead letters of the source back to work.
-    pub(crate) async fn replay(&self) -> operations::Result<u64> {
+    pub(crate) async fn replay(&self) -> sprag_api::Result<u64> {
         self.operations.replay_dead_letters(&SOURCE.into(), &[], &operator()).await.map(|done| done.count)
     }
 
@@ -651,7 +523,7 @@ impl World {
         rows.iter().any(|row| row.lease.is_none())
     }
 
-    pub(crate) async fn act(&self, kind: ActionKind, event: &str) -> operations::Result<view::Action> {
+    pub(crate) async fn act(&self, kind: ActionKind, event: &str) -> sprag_api::Result<view::Action> {
         self.wish(kind, event, None).await
     }
 
@@ -661,12 +533,12 @@ impl World {
         kind: ActionKind,
         event: &str,
         key: &str,
-    ) -> operations::Result<view::Action> {
+    ) -> sprag_api::Result<view::Action> {
         let caller = Caller { idempotency_key: Some(key.to_owned()), ..operator() };
         self.operations.act(wish_for(kind, event, None), &caller).await
     }
 
-    async fn wish(&self, kind: ActionKind, event: &str, body: Option<Body>) -> operations::Result<view::Action> {
+    async fn wish(&self, kind: ActionKind, event: &str, body: Option<Body>) -> sprag_api::Result<view::Action> {
         self.come_to_rest().await;
         self.operations.act(wish_for(kind, event, body), &operator()).await
     }

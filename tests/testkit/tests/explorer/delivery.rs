@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_core::{
-    effect::{Commit, Effect},
+    effect::{Commit, Effect, StoreWrite},
     ids::{Digest, SequenceNumber},
     machine::{self, Arrival, Claim, Concluded, Ended, Known, Lease, Next},
     message::{Delivery, LockToken, Message, Origin},
@@ -12,7 +12,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    Store as _,
+    Records as _,
     lease::{Leased, Leases as _},
 };
 
@@ -142,6 +142,16 @@ impl Search<'_> {
                 self.visit(crashed);
             }
         }
+        let is_pipelined = machine::may_run_ahead(arrival, known.state) && machine::may_share_commit(commit);
+        if let Some((write, lost)) = commit.write().filter(|_| is_pipelined).zip(world.with(Incident::LostCompletion)) {
+            // An engine may omit the decision where an inbox record stands for it.
+            for decision in [write.decision.clone(), write.decision.clone().filter(|_| write.record.is_empty())] {
+                let mut lost = lost.clone();
+                assert!(lost.write(&StoreWrite { decision, ..write.clone() }), "rejected{}", lost.schedule);
+                lost.broker.uncompleted.push(lost.broker.queue.remove(0));
+                self.visit(lost);
+            }
+        }
         assert!(world.apply(effects, origin), "the store rejected the lock holder's commit{}", world.schedule);
         let settles = effects.iter().any(|effect| matches!(effect, Effect::Complete | Effect::DeadLetter { .. }));
         if let Some(id) = arrival.message_id.as_ref().filter(|_| settles) {
@@ -180,7 +190,11 @@ fn unit_of_work(world: &World, arrival: &Arrival) -> UnitOfWork {
     let (ledger, version) = world.ledger();
     UnitOfWork {
         reads: vec![StateRead::Key { key: LEDGER.into(), version }],
-        writes: vec![StateWrite { key: LEDGER.into(), value: Some((ledger + arrival.event_id.as_str()).into()) }],
+        writes: vec![StateWrite {
+            key: LEDGER.into(),
+            value: Some((ledger + arrival.event_id.as_str()).into()),
+            ttl: None,
+        }],
         outgoing: vec![Outgoing { entity: "out".into(), message: Message::default() }],
         ..UnitOfWork::default()
     }

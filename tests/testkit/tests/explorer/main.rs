@@ -69,3 +69,13 @@ fn a_commit_that_comes_after_its_session_was_lost() {
 fn a_commit_that_comes_after_its_lease_was_lost() {
     Scope { leases: true, sessions: false, ..Scope::new("aa", &[Failure, Handoff, Skip, FrozenHost]) }.explore();
 }
+
+#[test]
+fn a_batch_whose_completions_are_lost() {
+    Scope::new("abca", &[LostCompletion, LostCompletion, Failure, Crash]).explore();
+}
+
+#[test]
+fn a_discard_whose_completion_is_lost() {
+    Scope::new("abc", &[Discard, LostCompletion, Failure]).explore();
+}

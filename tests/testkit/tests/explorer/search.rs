@@ -113,6 +113,12 @@ impl Search<'_> {
             next.broker.queue.push(next.broker.scheduled.remove(0));
             self.visit(next);
         }
+        if !world.broker.uncompleted.is_empty() {
+            let mut next = world.clone();
+            next.note("uncompleted messages are redelivered");
+            next.broker.queue.splice(..0, next.broker.uncompleted.drain(..));
+            self.visit(next);
+        }
         if let Some(commit) = &world.late {
             let mut next = world.clone();
             next.note("the frozen host commits");

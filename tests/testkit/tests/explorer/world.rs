@@ -18,7 +18,7 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
 };
-use sprag_store::{Answer, Error, Question, Store as _, lease::Leases as _, memory::MemoryStore};
+use sprag_store::{Answer, Error, Outbox as _, Question, Records as _, lease::Leases as _, memory::MemoryStore};
 
 pub(crate) const NOW: Timestamp = Timestamp(10);
 /// The state key to which each successful run appends its event's name.
@@ -37,6 +37,8 @@ pub(crate) enum Incident {
     Resubmit,
     SettleHandoff,
     Crash,
+    /// Later messages proceed while a completion is in flight, as in a batch, and that completion is lost.
+    LostCompletion,
     /// A host loses its locks after a run, and commits at any later time while a second host continues.
     FrozenHost,
 }
@@ -51,6 +53,8 @@ pub(crate) struct Queued {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Broker {
     pub(crate) queue: Vec<Queued>,
+    /// Committed messages that can return to the head of the queue at any time.
+    pub(crate) uncompleted: Vec<Queued>,
     pub(crate) scheduled: Vec<Queued>,
     pub(crate) parked: Vec<(u32, Queued)>,
     pub(crate) state: SessionState,

@@ -26,7 +26,8 @@ use std::{
 
 use opentelemetry_sdk::Resource;
 use parking_lot::Mutex;
-use sprag_core::{operations::Operations, time::Timestamp};
+use sprag_api::Operations;
+use sprag_core::time::Timestamp;
 use sprag_worker::trace::Tracer;
 use tokio::{
     sync::oneshot,

@@ -40,6 +40,8 @@ pub struct Settings {
     pub on_servicebus: BTreeMap<EndpointName, Arc<Server>>,
     /// The entity that each endpoint reads from.
     pub sources: BTreeMap<EndpointName, EntityName>,
+    /// Endpoints whose published messages wait in an outbox.
+    pub with_outbox: Vec<EndpointName>,
 }
 
 /// Where a broker listens.
@@ -64,6 +66,7 @@ impl Default for Settings {
             authorities: Vec::new(),
             on_servicebus: BTreeMap::new(),
             sources: BTreeMap::new(),
+            with_outbox: Vec::new(),
         }
     }
 }

@@ -24,9 +24,8 @@ use sprag_core::{
     session_state::SessionState,
 };
 use sprag_worker::{
-    EndpointConfig,
     handlers::Handler,
-    trace::{Ending, Stopped, Trace, Tracer, Trail, settlement},
+    trace::{Ending, Stopped, Trace, TracedEndpoint, Tracer, Trail, settlement},
 };
 
 use super::{
@@ -119,7 +118,7 @@ fn replay(arrival: &Arrival) -> Option<&'static str> {
 }
 
 impl Tracer for Spans {
-    fn receives(&self, endpoint: &EndpointConfig, deliveries: &[Delivery], began: SystemTime) {
+    fn receives(&self, endpoint: &TracedEndpoint, deliveries: &[Delivery], began: SystemTime) {
         let carried: Vec<Context> = deliveries.iter().map(|delivery| carried_by(&delivery.message)).collect();
         let (context, parent, links) = match &carried[..] {
             // Its trace begins with its `process`.
@@ -151,7 +150,7 @@ impl Tracer for Spans {
         self.0.end(begun);
     }
 
-    fn takes(&self, endpoint: &EndpointConfig, delivery: &Delivery, arrival: &Arrival) -> Option<Box<dyn Trail>> {
+    fn takes(&self, endpoint: &TracedEndpoint, delivery: &Delivery, arrival: &Arrival) -> Option<Box<dyn Trail>> {
         // The host's own reminder to look at a session.
         if arrival.kind == MessageType::DrainTrigger {
             return None;
@@ -164,7 +163,7 @@ impl Tracer for Spans {
             of: Arc::clone(&self.0),
             broker: self.0.settings.broker(endpoint.name.as_str()),
             source: endpoint.source.clone(),
-            has_outbox: !endpoint.store_enqueues,
+            has_outbox: self.0.settings.with_outbox.contains(&endpoint.name),
             context: self.0.follow(&carried, continues),
             facts: Mutex::default(),
         };
@@ -192,7 +191,7 @@ impl Tracer for Spans {
             }
             let mut facts = way.facts.lock();
             facts.span = Some(begun);
-            facts.inbox = endpoint.inbox.as_ref().map(|_| match arrival.unusable {
+            facts.inbox = endpoint.has_inbox.then_some(match arrival.unusable {
                 Some(_) => "bypassed",
                 None => "new",
             });
@@ -339,7 +338,7 @@ impl Trail for Way {
         }
     }
 
-    fn commits(&self, endpoint: &EndpointConfig, state: &SessionState, commit: &mut Commit) {
+    fn commits(&self, endpoint: &TracedEndpoint, state: &SessionState, commit: &mut Commit) {
         let mut facts = self.facts.lock();
         if facts.span.is_none() {
             // Whoever gets them is told that the trace is not kept.
@@ -378,8 +377,8 @@ impl Trail for Way {
                 }
                 Effect::Park { sequence, copy } => {
                     facts.parked_as = Some(*sequence);
-                    if let Some(beside) = endpoint.transport.parks_in(&endpoint.source) {
-                        facts.leaving.push(self.leaves(("send", "send"), &beside, copy));
+                    if let Some(beside) = &endpoint.parks_in {
+                        facts.leaving.push(self.leaves(("send", "send"), beside, copy));
                     }
                 }
                 Effect::Enqueue(_)

@@ -1,0 +1,100 @@
+//! Limits on messages that loop, keep conflicting or crash the host.
+
+use std::time::Duration;
+
+use super::{Arrival, Rules};
+use crate::{
+    backoff::Backoff,
+    effect::{HistoryKind, HistoryLine, StoreWrite},
+    message::{MessageType, Value, property},
+    outcome::{Failure, kind},
+    run::End,
+    time::Timestamp,
+};
+
+/// A longer chain of handlers is treated as a loop.
+const MAX_HOPS: i64 = 32;
+const MAX_CONFLICTS: u32 = 10;
+/// The history entry before a try in isolation. It is stored, and other hosts compare it: do not reword it.
+const ISOLATED: &str = "retried alone after a host crash";
+
+/// The hop count of the messages that a run publishes.
+pub fn next_hop(arrival: &Arrival) -> Result<i64, Failure> {
+    let hops = arrival.message.property(property::HOP_COUNT).and_then(Value::as_i64).unwrap_or(0);
+    if hops >= MAX_HOPS {
+        let text = format!("the message has passed through {MAX_HOPS} handlers, which indicates a loop");
+        return Err(Failure::new(kind::COMPONENT_ERROR, text));
+    }
+    Ok(hops + 1)
+}
+
+/// The longest random delay before a run is repeated after its `conflicts`-th conflict, or the result that ends the
+/// repetitions.
+pub fn after_conflict(conflicts: u32) -> Result<Duration, End> {
+    if conflicts >= MAX_CONFLICTS {
+        return Err(End::transient(format!("what the run read was changed by others {MAX_CONFLICTS} times")));
+    }
+    Ok(Backoff::new(Duration::from_millis(1), Duration::from_millis(64)).delay(conflicts))
+}
+
+/// What is known about crashes during earlier deliveries of a message.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct CrashEvidence {
+    /// Interrupted runs in this host's flight recorder.
+    pub recorded: u32,
+    /// No other run was in progress at this host's last crash.
+    pub recorded_alone: bool,
+    /// Earlier deliveries, if they may have gone to other hosts.
+    pub deliveries: Option<u32>,
+}
+
+/// The host crashes that count against a delivery.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Crashes {
+    /// Stays below the endpoint's limit until the delivery is shown to be the cause.
+    pub count: u32,
+    pub is_last_try: bool,
+}
+
+impl CrashEvidence {
+    pub fn is_empty(&self) -> bool {
+        self.recorded == 0 && self.deliveries.unwrap_or(0) == 0
+    }
+
+    /// Other hosts' crashes are the deliveries that the broker has counted and the event's history does not explain.
+    pub fn weigh(&self, rules: &Rules, arrival: &Arrival, mut history: Vec<HistoryLine>) -> Crashes {
+        history.retain(|line| {
+            line.message_id == arrival.message_id
+                && line.error.as_ref().is_none_or(|error| error.kind != kind::HOST_ENDED)
+        });
+        let is_isolation =
+            |line: &HistoryLine| line.kind == HistoryKind::Transient && line.reason.as_deref() == Some(ISOLATED);
+        let explained = u32::try_from(history.iter().filter(|line| !is_isolation(line)).count()).unwrap_or(u32::MAX);
+        let count = self.recorded.max(self.deliveries.unwrap_or(0).saturating_sub(explained));
+        let crashed_alone = history.last().is_some_and(is_isolation) || self.recorded_alone;
+        // After its last delivery the broker would dead-letter the message, and its session would lose its order.
+        let is_last_delivery = self.deliveries.is_some() && arrival.last_delivery;
+        let last_try = rules.host_ended_limit.saturating_sub(1);
+        Crashes {
+            count: if crashed_alone || is_last_delivery { count } else { count.min(last_try) },
+            is_last_try: count > 0 && count >= last_try,
+        }
+    }
+}
+
+/// The evidence that the next host needs, should the try in isolation crash too.
+pub fn isolation_note(arrival: &Arrival, now: Timestamp) -> StoreWrite {
+    note(arrival, now, Some(ISOLATED.to_owned()), None)
+}
+
+/// Explains a counted delivery whose commit failed, so that no host takes it for a crash.
+pub fn uncommitted_note(arrival: &Arrival, now: Timestamp, error: String) -> StoreWrite {
+    let note = note(arrival, now, None, Some(Failure::new("not-committed", error)));
+    StoreWrite { claims_event: arrival.kind == MessageType::Event, ..note }
+}
+
+fn note(arrival: &Arrival, now: Timestamp, reason: Option<String>, error: Option<Failure>) -> StoreWrite {
+    let line = HistoryLine::new(arrival.event_id.clone(), HistoryKind::Transient, now);
+    let line = HistoryLine { message_id: arrival.message_id.clone(), reason, error, ..line };
+    StoreWrite { outcome: Some(arrival.undecided(now)), history: Some(line), ..Default::default() }
+}

@@ -1,0 +1,118 @@
+//! Successful runs of one session that wait for a shared commit.
+
+use std::{sync::Arc, time::Duration};
+
+use sprag_core::{
+    circuit::Verdict,
+    effect::{Commit, Effect},
+    machine,
+    run::UnitOfWork,
+};
+use sprag_engine::{CommitError, Decided, Written};
+use tokio::time::Instant;
+
+use crate::{
+    context::{ClaimContext, Step},
+    facts::Facts,
+    observer::{self, DeliveryObserver},
+    resolver,
+    state::Overlay,
+};
+
+/// No further run joins a batch that is older or larger.
+const MAX_AGE: Duration = Duration::from_millis(250);
+const MAX_BYTES: usize = 256 << 10;
+/// A run that keeps a batch waiting for this long is cancelled, and repeated after the commit.
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(1);
+
+/// What has to be reported, or stay reserved, until a staged message has committed.
+pub(crate) struct Staged<'a> {
+    pub(crate) facts: Facts,
+    pub(crate) observer: DeliveryObserver<'a>,
+    pub(crate) verdict: Verdict,
+}
+
+pub(crate) struct Batch<'a> {
+    context: ClaimContext<'a>,
+    pub(crate) state: Arc<Overlay>,
+    decisions: Vec<Decided>,
+    staged: Vec<Staged<'a>>,
+    began: Instant,
+    bytes: usize,
+    /// Why the commit failed, and how many messages it had. [`Step::Repeat`]: they have to be processed singly.
+    pub(crate) failure: Option<(Step, usize)>,
+}
+
+impl<'a> Batch<'a> {
+    pub(crate) fn new(context: ClaimContext<'a>) -> Self {
+        let state = Arc::new(Overlay::new(Arc::clone(&context.endpoint.state)));
+        Self { context, state, decisions: vec![], staged: vec![], began: Instant::now(), bytes: 0, failure: None }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.staged.is_empty()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes >= MAX_BYTES || self.began.elapsed() >= MAX_AGE
+    }
+
+    /// A large commit goes alone, so that the flight recorder names its message if it crashes the host.
+    pub(crate) fn accepts(commit: &Commit) -> bool {
+        machine::may_share_commit(commit) && commit.write().is_some_and(|write| size(&write.unit) < MAX_BYTES)
+    }
+
+    pub(crate) fn push(&mut self, mut decided: Decided, staged: Staged<'a>) {
+        if let Some(Effect::Store(write)) = decided.commit.effects.first_mut() {
+            self.bytes += size(&write.unit);
+            write.unit.reads.clear();
+            self.state.write(std::mem::take(&mut write.unit.writes));
+        }
+        self.decisions.push(decided);
+        self.staged.push(staged);
+    }
+
+    /// Returns whether all staged runs took effect.
+    pub(crate) async fn commit(&mut self) -> bool {
+        let ClaimContext { endpoint, claim, pass } = self.context;
+        let (mut decisions, staged) = (std::mem::take(&mut self.decisions), std::mem::take(&mut self.staged));
+        let Some(Effect::Store(first)) = decisions.first_mut().and_then(|it| it.commit.effects.first_mut()) else {
+            return true;
+        };
+        (first.unit.reads, first.unit.writes) = self.state.take();
+        let (count, began) = (decisions.len(), Instant::now());
+        let result = claim.commit(decisions).await;
+        let took = began.elapsed();
+        self.failure = match &result {
+            Ok(_) => None,
+            Err(CommitError::StateConflict | CommitError::Refused(_) | CommitError::TooLarge(_)) => {
+                self.failure = Some((Step::Repeat, count));
+                return false;
+            }
+            Err(error) => {
+                let Staged { facts, observer, .. } = &staged[0];
+                Some((observer.not_committed(facts.arrival(), facts.provenance, error).await, count))
+            }
+        };
+        let mut published = 0;
+        for Staged { facts, mut observer, verdict } in staged {
+            published += observer.committed(facts.arrival(), &result, took);
+            observer.end();
+            if let Ok(committed) = result {
+                endpoint.config.intake.record(pass, verdict);
+                resolver::after_commit(&endpoint.config, facts.arrival(), committed.written, endpoint.now()).await;
+            }
+        }
+        let Ok(committed) = result else { return false };
+        observer::published(endpoint, published, committed);
+        committed.written == Written::Done
+    }
+}
+
+fn size(unit: &UnitOfWork) -> usize {
+    /// About what a row or message takes apart from its value.
+    const OVERHEAD: usize = 256;
+    let written = unit.writes.iter().map(|write| write.value.as_ref().map_or(0, |value| value.len()));
+    let published = unit.outgoing.iter().map(|outgoing| outgoing.message.body.len());
+    written.chain(published).map(|bytes| bytes + OVERHEAD).sum::<usize>() + unit.reads.len() * OVERHEAD
+}

@@ -1,0 +1,113 @@
+//! Claims work for an endpoint while it may, and starts a task for each claim.
+
+use std::{
+    future::ready,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use sprag_core::backoff::Backoff;
+use tokio::{
+    sync::{Semaphore, watch},
+    task::{JoinError, JoinSet},
+};
+use tracing::{error, info, warn};
+
+use crate::{endpoint::Endpoint, intake::Pass, session};
+
+const CLAIM_WAIT: Duration = Duration::from_secs(30);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// Claims until the host stops, then waits for the claims in progress.
+pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
+    let Endpoint { config, stop, .. } = &*endpoint;
+    let slots = Arc::new(Semaphore::new(config.concurrency));
+    let slot = async || Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
+    let mut tasks = JoinSet::new();
+    let mut changes = endpoint.handlers.changes();
+    let mut backoff = Backoff::new(config.back_off, MAX_BACKOFF);
+    let mut has_served = false;
+    loop {
+        std::iter::from_fn(|| tasks.try_join_next()).for_each(report);
+        endpoint.is_saturated.store(slots.available_permits() == 0, Ordering::Relaxed);
+        tokio::select! {
+            _free = slot() => endpoint.is_saturated.store(false, Ordering::Relaxed),
+            () = stop.wait() => break,
+        }
+        let pass = {
+            let mut admitted = pin!(admit(&endpoint, &mut changes, has_served));
+            tokio::select! {
+                biased;
+                pass = &mut admitted => pass,
+                () = ready(()) => {
+                    config.engine.suspend().await;
+                    admitted.await
+                }
+            }
+        };
+        let Some(pass) = pass.map(Arc::new) else { break };
+        has_served = true;
+        let max = if pass.is_probe() { 1 } else { slots.available_permits() };
+        let claimed = tokio::select! {
+            biased;
+            claimed = config.engine.claim(max, CLAIM_WAIT) => claimed,
+            // The engine can ask for more as soon as another slot is free.
+            _ = slots.acquire_many(u32::try_from(max + 1).unwrap_or(u32::MAX)), if !pass.is_probe() => continue,
+            () = config.intake.left(&pass) => continue,
+            () = stop.wait() => break,
+            _ = changes.changed() => continue,
+        };
+        match claimed {
+            Ok(claims) => {
+                backoff.reset();
+                for claim in claims {
+                    tasks.spawn(session::hold(Arc::clone(&endpoint), claim, Arc::clone(&pass), slot().await));
+                }
+            }
+            Err(error) => {
+                let delay = backoff.next_delay();
+                warn!(endpoint = %config.name, source = %config.source, %error, again_in = ?delay, "cannot receive from the source; retrying");
+                drop(pass);
+                config.engine.suspend().await;
+                endpoint.pause(delay).await;
+            }
+        }
+    }
+    config.engine.suspend().await;
+    while let Some(ended) = tasks.join_next().await {
+        report(ended);
+    }
+}
+
+/// Waits for the handlers, the store and the intake. `None` when the host stops.
+async fn admit(endpoint: &Endpoint, changes: &mut watch::Receiver<u64>, has_served: bool) -> Option<Pass> {
+    let Endpoint { config, stop, handlers, gate, .. } = endpoint;
+    changes.mark_unchanged();
+    if !handlers.is_ready(&config.name) {
+        if has_served {
+            warn!(endpoint = %config.name, "message processing is paused until all handlers are loaded");
+        }
+        while !handlers.is_ready(&config.name) {
+            tokio::select! {
+                changed = changes.changed() => changed.ok()?,
+                () = stop.wait() => return None,
+            }
+        }
+        if has_served {
+            info!(endpoint = %config.name, "all handlers are loaded; message processing resumes");
+        }
+    }
+    if !gate.until_open(endpoint).await {
+        return None;
+    }
+    config.intake.until_admitted(stop.0.clone()).await
+}
+
+fn report(ended: Result<(), JoinError>) {
+    if let Err(error) = ended
+        && error.is_panic()
+    {
+        error!(%error, "a worker task panicked; its messages are redelivered when their locks expire");
+    }
+}

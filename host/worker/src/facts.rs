@@ -1,0 +1,135 @@
+//! Gathers what the store and the flight recorder know about messages, before the machine decides on them.
+
+use std::borrow::Cow;
+
+use sprag_core::{
+    action::Action,
+    machine::{self, Arrival, CrashEvidence, Crashes},
+    session_state::SessionState,
+    time::Timestamp,
+};
+use sprag_engine::Provenance;
+
+use crate::{
+    context::{ClaimContext, Incoming, Step},
+    endpoint::Endpoint,
+    handlers::{self, Resolved},
+    identify::{self, Identified},
+    lease::{Lease, Taken},
+    nimbus, observer,
+    signal::Counters,
+};
+
+pub(crate) struct Facts {
+    pub(crate) identified: Identified,
+    pub(crate) action: Option<Action>,
+    pub(crate) crashes: Crashes,
+    pub(crate) provenance: Provenance,
+    pub(crate) lease: Lease,
+    pub(crate) queried_at: Timestamp,
+}
+
+impl Facts {
+    pub(crate) fn arrival(&self) -> &Arrival {
+        &self.identified.arrival
+    }
+}
+
+/// Takes the message's lease, if it needs one, and queries the store. Waits while the store is unreachable.
+pub(crate) async fn gather(
+    context: ClaimContext<'_>,
+    incoming: &Incoming,
+    state: &SessionState,
+) -> Result<Facts, Step> {
+    let endpoint = context.endpoint;
+    let provenance = context.claim.provenance(&incoming.delivery);
+    let stopping = Step::release(std::time::Duration::ZERO);
+    let mut arrival = Cow::Borrowed(&incoming.arrival);
+    loop {
+        let lease = match Lease::take(endpoint, &arrival).await {
+            Taken::Lease(lease) => lease,
+            // The other holder may fail, so this copy is neither completed nor counted.
+            Taken::InProgress { left } => return Err(observer::in_progress(endpoint, &arrival, left)),
+            Taken::Stopping => return Err(stopping),
+        };
+        let facts = loop {
+            match query(endpoint, &arrival, provenance, state).await {
+                Ok(facts) => break facts,
+                Err(error) if endpoint.wait_for_store(&error).await => {}
+                Err(_) => {
+                    lease.let_go().await;
+                    return Err(stopping);
+                }
+            }
+        };
+        endpoint.gate.works();
+        if facts.arrival().leased_as() == arrival.leased_as() {
+            return Ok(Facts { lease, ..facts });
+        }
+        // The store knows the message by its transport id, so the lease has to be on that.
+        lease.let_go().await;
+        arrival = Cow::Owned(facts.identified.arrival);
+    }
+}
+
+async fn query(
+    endpoint: &Endpoint,
+    arrival: &Arrival,
+    provenance: Provenance,
+    state: &SessionState,
+) -> Result<Facts, sprag_store::Error> {
+    let (config, queried_at) = (&endpoint.config, endpoint.now());
+    let identified = identify::identify(config, &endpoint.reservations, arrival.clone(), state.block.as_ref()).await?;
+    let Identified { arrival, answer, .. } = &identified;
+    let action = match arrival.action {
+        Some(id) => config.store.action(id).await?,
+        None => None,
+    };
+    let evidence = evidence(endpoint, provenance);
+    let crashes = match evidence.is_empty() || answer.decision.is_some() {
+        true => Crashes::default(),
+        false => evidence.weigh(&endpoint.rules, arrival, config.store.history(&config.name, &arrival.event_id).await?),
+    };
+    Ok(Facts { identified, action, crashes, provenance, lease: Lease::Off, queried_at })
+}
+
+fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance) -> CrashEvidence {
+    let recorded = recorder.ended(&config.name, provenance.key);
+    let recorded_alone = recorded > 0 && recorder.ended_alone(&config.name, provenance.key);
+    CrashEvidence { recorded, recorded_alone, deliveries: provenance.counted_deliveries }
+}
+
+/// The facts of the leading messages that can form a batch, from one query. Empty if there are none.
+pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming], state: &SessionState) -> Vec<Facts> {
+    let ClaimContext { endpoint, claim, .. } = context;
+    let config = &endpoint.config;
+    let is_eligible = |Incoming { delivery, arrival }: &&Incoming| {
+        machine::may_run_ahead(arrival, state)
+            && evidence(endpoint, claim.provenance(delivery)).is_empty()
+            && nimbus::Request::recognize(config, arrival, state).is_none()
+            && matches!(
+                handlers::route(&*endpoint.handlers, &config.name, &config.formats, arrival),
+                Resolved::Handler(handler) if handler.can_run_ahead()
+            )
+    };
+    let arrivals: Vec<_> = waiting.iter().take_while(is_eligible).map(|incoming| &incoming.arrival).collect();
+    if arrivals.len() < 2 {
+        return vec![];
+    }
+    let queried_at = endpoint.now();
+    let identified = identify::identify_new(config, &endpoint.reservations, &arrivals).await.unwrap_or_else(|error| {
+        // The first message is then processed alone, and waits for the store.
+        Counters::add(&endpoint.counters.store_errors);
+        endpoint.gate.log(&config.name, &error);
+        vec![]
+    });
+    let facts = |(identified, incoming): (Identified, &Incoming)| Facts {
+        identified,
+        action: None,
+        crashes: Crashes::default(),
+        provenance: claim.provenance(&incoming.delivery),
+        lease: Lease::Off,
+        queried_at,
+    };
+    identified.into_iter().zip(waiting).map(facts).collect()
+}

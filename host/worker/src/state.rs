@@ -1,0 +1,100 @@
+//! Handler state as a run reads it: from the store, or through the uncommitted writes of its batch.
+
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use sprag_core::{
+    ids::EndpointName,
+    run::{StateRead, StateWrite, Version},
+};
+use sprag_runtime::{StateReader, Unavailable};
+use sprag_store::Store;
+
+pub(crate) struct StoreState(pub(crate) Arc<dyn Store>);
+
+#[async_trait]
+impl StateReader for StoreState {
+    async fn get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<(Bytes, Version)>, Unavailable> {
+        let found = self.0.state_get(endpoint, key).await.map_err(|error| Unavailable(error.to_string()))?;
+        Ok(found.map(|found| (found.value, found.version)))
+    }
+
+    async fn scan(
+        &self,
+        endpoint: &EndpointName,
+        prefix: &str,
+        after: Option<&str>,
+        limit: u32,
+    ) -> Result<Vec<(String, Bytes, Version)>, Unavailable> {
+        let found = self.0.state_scan(endpoint, prefix, after, limit).await;
+        let found = found.map_err(|error| Unavailable(error.to_string()))?;
+        Ok(found.into_iter().map(|(key, found)| (key, found.value, found.version)).collect())
+    }
+}
+
+/// No store has this version, so a read of an uncommitted value can never pass for a valid one.
+const UNCOMMITTED: Version = Version(-1);
+
+/// Makes the runs of a batch one transaction: each sees its predecessors' writes, and the commit validates every read
+/// that reached the store.
+pub(crate) struct Overlay {
+    store: Arc<dyn StateReader>,
+    reads: Mutex<Vec<StateRead>>,
+    writes: Mutex<BTreeMap<String, StateWrite>>,
+}
+
+impl Overlay {
+    pub(crate) fn new(store: Arc<dyn StateReader>) -> Self {
+        Self { store, reads: Mutex::default(), writes: Mutex::default() }
+    }
+
+    pub(crate) fn write(&self, writes: Vec<StateWrite>) {
+        self.writes.lock().extend(writes.into_iter().map(|write| (write.key.clone(), write)));
+    }
+
+    pub(crate) fn take(&self) -> (Vec<StateRead>, Vec<StateWrite>) {
+        (std::mem::take(&mut self.reads.lock()), std::mem::take(&mut *self.writes.lock()).into_values().collect())
+    }
+}
+
+#[async_trait]
+impl StateReader for Overlay {
+    async fn get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<(Bytes, Version)>, Unavailable> {
+        if let Some(write) = self.writes.lock().get(key) {
+            return Ok(write.value.clone().map(|value| (value, UNCOMMITTED)));
+        }
+        let found = self.store.get(endpoint, key).await?;
+        let version = found.as_ref().map_or(Version::default(), |(_, version)| *version);
+        self.reads.lock().push(StateRead::Key { key: key.to_owned(), version });
+        Ok(found)
+    }
+
+    async fn scan(
+        &self,
+        endpoint: &EndpointName,
+        prefix: &str,
+        after: Option<&str>,
+        limit: u32,
+    ) -> Result<Vec<(String, Bytes, Version)>, Unavailable> {
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let own: Vec<StateWrite> = {
+            let writes = self.writes.lock();
+            writes.range::<str, _>(range).filter(|(key, _)| key.starts_with(prefix)).map(|(_, it)| it.clone()).collect()
+        };
+        // Each deletion can hide one stored entry.
+        let deleted = own.iter().filter(|write| write.value.is_none()).count();
+        let wanted = limit.saturating_add(u32::try_from(deleted).unwrap_or(u32::MAX));
+        let stored = self.store.scan(endpoint, prefix, after, wanted).await?;
+        self.reads.lock().push(StateRead::Scan {
+            prefix: prefix.to_owned(),
+            after: after.map(str::to_owned),
+            limit: wanted,
+            found: stored.iter().map(|(key, _, version)| (key.clone(), *version)).collect(),
+        });
+        let mut merged: BTreeMap<_, _> = stored.into_iter().map(|(key, value, at)| (key, (Some(value), at))).collect();
+        merged.extend(own.into_iter().map(|write| (write.key, (write.value, UNCOMMITTED))));
+        Ok(merged.into_iter().filter_map(|(key, (value, at))| Some((key, value?, at))).take(limit as usize).collect())
+    }
+}

@@ -1,0 +1,198 @@
+//! Several messages of a session in one commit have the effects that they would have one by one.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+    },
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use sprag_core::{
+    action::ActionKind,
+    effect::StoreWrite,
+    outcome::Outcome,
+    run::{End, StateRead, StateWrite, UnitOfWork},
+};
+use sprag_runtime::RunInput;
+
+use crate::world::*;
+
+on_every_store! {
+    batches_read_and_write_like_serial_runs
+    a_conflict_repeats_the_batch_without_losing_an_update
+}
+
+mod transports {
+    use super::*;
+
+    on_every_bench! {
+        a_failure_commits_its_predecessors_and_parks_its_successors
+        an_external_call_waits_for_the_commit_of_its_predecessor
+        a_stuck_run_does_not_hold_back_its_predecessors
+    }
+}
+
+fn setup() -> Setup {
+    Setup { runs_ahead: true, ..Setup::default() }
+}
+
+fn names(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("E{number}")).collect()
+}
+
+async fn start(world: &World, events: &[String]) {
+    world.send(events.iter().map(|id| event("s", id)).collect()).await;
+    world.go().await;
+}
+
+fn write(key: &str, value: Option<String>) -> StateWrite {
+    StateWrite { key: key.to_owned(), value: value.map(Bytes::from), ttl: None }
+}
+
+/// Appends the event to the key `log`.
+async fn append(input: &RunInput) -> UnitOfWork {
+    let (log, version) = input.state.get(&input.endpoint, "log").await.expect("the store answers").unwrap_or_default();
+    UnitOfWork {
+        reads: vec![StateRead::Key { key: "log".into(), version }],
+        writes: vec![write("log", Some(format!("{}{}", String::from_utf8_lossy(&log), input.event_id)))],
+        ..UnitOfWork::default()
+    }
+}
+
+async fn log(world: &World) -> String {
+    let stored = world.store.state_get(&ENDPOINT.into(), "log").await.expect("the store answers");
+    String::from_utf8_lossy(&stored.map(|stored| stored.value).unwrap_or_default()).into_owned()
+}
+
+async fn batches_read_and_write_like_serial_runs(bench: Bench) {
+    // Each event scans a page, stores what it saw, and sets or deletes a key.
+    let after = |n: usize| n.is_multiple_of(2).then(|| format!("k{}", n % 5));
+    let writes = |n: usize, page: Vec<(String, Bytes)>| {
+        let value = (n % 3 != 1).then(|| n.to_string());
+        vec![write(&format!("k{}", n * n % 13 % 7), value), write(&format!("saw{n}"), Some(format!("{page:?}")))]
+    };
+    let speculative = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&speculative);
+    let world = World::build(bench, setup(), move |input, _| {
+        counted.fetch_add(input.speculative.into(), SeqCst);
+        async move {
+            let n = input.event_id.as_str()[1..].parse().expect("a number");
+            let page = input.state.scan(&input.endpoint, "k", after(n).as_deref(), 2).await.expect("the store answers");
+            let page = page.into_iter().map(|(key, value, _)| (key, value)).collect();
+            (End::Done, UnitOfWork { writes: writes(n, page), ..UnitOfWork::default() })
+        }
+    })
+    .await;
+    let mut events = names(60);
+    // Duplicates of a committed message and of one in the same fetch.
+    events.insert(30, "E2".into());
+    events.insert(12, "E10".into());
+    start(&world, &events).await;
+    world.until_outcome("E59", Outcome::Completed).await;
+    world.until_idle().await;
+
+    let mut serial = BTreeMap::<String, Bytes>::new();
+    for n in 0..60 {
+        let in_page = |(key, _): &(String, Bytes)| key.starts_with('k') && Some(key) > after(n).as_ref();
+        for StateWrite { key, value, .. } in writes(n, serial.clone().into_iter().filter(in_page).take(2).collect()) {
+            serial.remove(&key);
+            serial.extend(value.map(|value| (key, value)));
+        }
+    }
+    let stored = world.store.state_scan(&ENDPOINT.into(), "", None, 100).await.expect("the store answers");
+    assert_eq!(stored.into_iter().map(|(key, it)| (key, it.value)).collect::<BTreeMap<_, _>>(), serial);
+    assert_eq!((world.count(|it| &it.completed), world.count(|it| &it.duplicates)), (60, 2));
+    assert!(speculative.load(SeqCst) > 0, "no batch was formed");
+    assert_eq!(world.commits.failures(), 0);
+    world.end().await;
+}
+
+async fn a_conflict_repeats_the_batch_without_losing_an_update(bench: Bench) {
+    let store = Arc::new(Mutex::new(None::<Arc<dyn sprag_store::Store>>));
+    let once = Arc::clone(&store);
+    let world = World::build(bench, setup(), move |input, _| {
+        let store = once.lock().take_if(|_| input.speculative);
+        async move {
+            if let Some(store) = store {
+                let old = store.state_get(&input.endpoint, "log").await.expect("answers").expect("E0 ran alone");
+                let writes = vec![write("log", Some(format!("!{}", String::from_utf8_lossy(&old.value))))];
+                let unit = UnitOfWork { writes, ..UnitOfWork::default() };
+                store.write(&input.endpoint, StoreWrite { unit, ..StoreWrite::default() }).await.expect("written");
+            }
+            (End::Done, append(&input).await)
+        }
+    })
+    .await;
+    *store.lock() = Some(Arc::clone(&world.store));
+    start(&world, &names(30)).await;
+    world.until_outcome("E29", Outcome::Completed).await;
+    world.until_idle().await;
+    assert_eq!(log(&world).await, format!("!{}", names(30).concat()));
+    assert_eq!((world.count(|it| &it.received), world.count(|it| &it.completed)), (30, 30));
+    world.end().await;
+}
+
+async fn a_failure_commits_its_predecessors_and_parks_its_successors(bench: Bench) {
+    let world = World::build(bench, setup(), |input, number| async move {
+        match (input.event_id.as_str(), number) {
+            ("E9", 1) => (fails("no"), UnitOfWork::default()),
+            _ => (End::Done, append(&input).await),
+        }
+    })
+    .await;
+    start(&world, &names(14)).await;
+    world.until_outcome("E13", Outcome::Deferred).await;
+    assert_eq!((log(&world).await, world.script.began()), (names(9).concat(), names(10)));
+    world.act_and_wait(ActionKind::Resubmit, "E9").await;
+    world.until_outcome("E13", Outcome::Completed).await;
+    assert_eq!(log(&world).await, names(14).concat());
+    world.end().await;
+}
+
+async fn an_external_call_waits_for_the_commit_of_its_predecessor(bench: Bench) {
+    let gate = Gate::new();
+    let call = gate.clone();
+    let world = World::build(bench, setup(), move |input, _| {
+        let call = call.clone();
+        async move {
+            if input.event_id.as_str() == EXTERNAL {
+                call.pass().await;
+            }
+            // A crash must not repeat the call for the sake of a later message.
+            let follows_uncommitted_call = input.event_id.as_str() == "E9" && input.speculative;
+            (if follows_uncommitted_call { fails("ran ahead") } else { End::Done }, append(&input).await)
+        }
+    })
+    .await;
+    let mut events = names(14);
+    events.insert(9, EXTERNAL.into());
+    start(&world, &events).await;
+    world.until_began(EXTERNAL, 1).await;
+    assert_eq!(log(&world).await, names(9).concat());
+    gate.open();
+    world.until_outcome("E13", Outcome::Completed).await;
+    assert_eq!((log(&world).await, world.script.runs_of(EXTERNAL)), (events.concat(), 1));
+    world.end().await;
+}
+
+async fn a_stuck_run_does_not_hold_back_its_predecessors(bench: Bench) {
+    let was_stuck = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&was_stuck);
+    let world = World::build(bench, setup(), move |input, _| {
+        let is_stuck = input.speculative && !flag.swap(true, SeqCst);
+        async move {
+            if is_stuck {
+                std::future::pending::<()>().await;
+            }
+            (End::Done, append(&input).await)
+        }
+    })
+    .await;
+    start(&world, &names(30)).await;
+    world.until_outcome("E29", Outcome::Completed).await;
+    assert_eq!((log(&world).await, was_stuck.load(SeqCst)), (names(30).concat(), true));
+    world.end().await;
+}
