@@ -227,6 +227,7 @@ build_guests() {
   build_handlers guests/out guests/conformance
   build_handlers "$shop/handlers" "$shop/src"
   build_handlers samples/bank/handlers samples/bank/src
+  build_handlers samples/payment/handlers samples/payment/src
   build_handlers samples/interop/handlers samples/interop/src
 }
 
@@ -357,13 +358,15 @@ run_bench() {
   build_all --release
   # The first benchmark creates the JSON file and the others add to it.
   local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate'
+  local shapes='servicebus|backlog|recording'
   local bench=(cargo bench --workspace --bench)
-  [[ ! $part =~ ^(|inbox-cost|$inbox)$ ]] || step 'Install PostgreSQL' install_postgresql
+  [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || step 'Install PostgreSQL' install_postgresql
   [[ ! $part =~ ^(|restate)$ ]] || have wrk || apt wrk || die "wrk is missing: install wrk"
-  [[ $part =~ ^($amqp|$inbox|$languages)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
+  [[ $part =~ ^($amqp|$inbox|$languages|$shapes)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
   [[ ! $part =~ ^(|$amqp)$ ]] || step 'Benchmark: AMQP broker' "${bench[@]}" amqp -- "${options[@]}"
   [[ ! $part =~ ^(|$inbox)$ ]] || step 'Benchmark: PostgreSQL inbox' "${bench[@]}" inbox -- "${options[@]}"
   [[ ! $part =~ ^(|$languages)$ ]] || step 'Benchmark: languages' tests/benches/languages/run "$sprag" "${options[@]}"
+  [[ ! $part =~ ^(|$shapes)$ ]] || step 'Benchmark: workload shapes' tests/benches/shapes/run "$sprag" "${options[@]}"
   [ -n "$part" ] || step 'Benchmark: handler call against plain Wasmtime' "${bench[@]}" run
 }
 

@@ -56,57 +56,49 @@ fn ours(manifest: &str, section: &str) -> BTreeSet<String> {
 /// `ARCHITECTURE.md`: knowledge goes one way. An edge that is not here does not come in without being written down there.
 #[test]
 fn crates_know_only_what_the_architecture_says() {
-    let may: BTreeMap<&str, &[&str]> = BTreeMap::from([
-        ("amqp", &[][..]),
-        ("core", &[][..]),
-        ("store", &["core"]),
-        ("http", &[]),
-        ("databases", &["core", "http", "store"]),
-        ("transport", &["core", "store"]),
-        ("broker", &["core", "store", "transport"]),
-        ("messages", &["amqp", "core"]),
-        ("gateway", &["core", "broker", "amqp", "messages"]),
-        ("servicebus", &["amqp", "core", "http", "messages", "transport"]),
-        ("runtime", &["core", "http"]),
-        ("worker", &["core", "store", "transport", "runtime"]),
-        ("console", &["core", "http"]),
-        ("telemetry", &["core", "http", "worker"]),
-        ("hooks", &["core", "http", "transport", "worker"]),
-        ("build", &["runtime"]),
-        (
-            "sprag",
-            &[
-                "core",
-                "store",
-                "transport",
-                "broker",
-                "gateway",
-                "hooks",
-                "http",
-                "runtime",
-                "worker",
-                "console",
-                "build",
-                "servicebus",
-                "databases",
-                "telemetry",
-            ],
-        ),
+    let may: BTreeMap<&str, &str> = BTreeMap::from([
+        ("amqp", ""),
+        ("core", ""),
+        ("http", ""),
+        ("store", "core"),
+        ("transport", "core"),
+        ("engine", "core store transport"),
+        ("split", "core engine store transport"),
+        ("databases", "core http store"),
+        ("broker", "core engine store transport"),
+        ("messages", "amqp core"),
+        ("gateway", "amqp broker core http messages"),
+        ("servicebus", "amqp core http messages transport"),
+        ("runtime", "core http"),
+        ("worker", "core engine runtime store transport"),
+        ("replay", "core runtime"),
+        ("scenarios", "broker core engine replay runtime store transport worker"),
+        ("api", "core store transport"),
+        ("operations", "api core engine replay runtime store transport worker"),
+        ("console", "api core http"),
+        ("telemetry", "api core http worker"),
+        ("hooks", "api core http operations transport worker"),
+        ("build", "runtime"),
+        ("sprag", "*"),
     ]);
     let architecture = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("readable");
     let mut seen = BTreeSet::new();
-    for entry in fs::read_dir(root().join("host")).expect("readable") {
-        let path = entry.expect("readable").path();
-        let name = path.file_name().and_then(|name| name.to_str()).expect("UTF-8").to_owned();
-        let Ok(manifest) = fs::read_to_string(path.join("Cargo.toml")) else { continue };
-        let allowed = may
-            .get(name.as_str())
-            .unwrap_or_else(|| panic!("host/{name} is new: say here and in ARCHITECTURE.md what it may know"));
-        assert!(architecture.contains(&format!("`host/{name}`")), "ARCHITECTURE.md does not name host/{name}");
-        for other in ours(&manifest, "[dependencies]") {
-            assert!(allowed.contains(&other.as_str()), "host/{name} must not know host/{other}");
+    for path in files("host").into_iter().filter(|path| path.ends_with("Cargo.toml")) {
+        let manifest = fs::read_to_string(&path).expect("readable");
+        if manifest.contains("[workspace]") {
+            continue;
         }
-        seen.insert(name);
+        let folder = named(path.parent().expect("a folder"));
+        let name = folder.rsplit('/').next().expect("split gives one");
+        let allowed = may.get(name).unwrap_or_else(|| panic!("{folder} is new: list it here and in ARCHITECTURE.md"));
+        assert!(architecture.contains(&format!("`{folder}`")), "ARCHITECTURE.md does not name {folder}");
+        for other in ours(&manifest, "[dependencies]") {
+            assert!(
+                allowed.split(' ').any(|it| it == other || it == "*" && other != "testkit"),
+                "{folder} must not depend on sprag-{other}"
+            );
+        }
+        seen.insert(name.to_owned());
     }
     assert_eq!(seen.len(), may.len(), "a crate of the table is not there: {seen:?}");
 }
