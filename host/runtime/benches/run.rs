@@ -155,8 +155,8 @@ fn input(event_type: &sprag_core::ids::EventType) -> RunInput {
         state: Arc::new(NoState),
         sql: None,
         max_body: 1 << 20,
-        trace: None,
         message: Arc::new(message),
+        ..RunInput::default()
     }
 }
 
@@ -175,9 +175,9 @@ mod bare {
         inline: "
             package sprag:bench;
             world everything {
-                include sprag:handler/handler@0.1.1;
-                import sprag:handler/state@0.1.1;
-                import sprag:handler/config@0.1.1;
+                include sprag:handler/handler@0.1.2;
+                import sprag:handler/state@0.1.2;
+                import sprag:handler/config@0.1.2;
             }
         ",
         path: "../../wit",

@@ -1,6 +1,10 @@
 //! What a host can choose about the engine and about each handler. Defaults live here and nowhere else.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use sprag_core::ids::HandlerName;
 
@@ -101,6 +105,8 @@ pub struct Limits {
     pub http_bytes: usize,
     /// Bytes of one outgoing message's body (`output-limit`). The target entity may allow less.
     pub body: usize,
+    /// Bytes of a run's recording. Zero turns recording off.
+    pub recording: usize,
 }
 
 impl Default for Limits {
@@ -119,6 +125,7 @@ impl Default for Limits {
             http_requests: 32,
             http_bytes: 4 << 20,
             body: 1 << 20,
+            recording: 256 << 10,
         }
     }
 }
@@ -133,6 +140,8 @@ pub struct HandlerConfig {
     pub authorities: Vec<PathBuf>,
     /// The table `config`; granted by being there. Texts as they are, everything else as JSON.
     pub config: Option<BTreeMap<String, String>>,
+    /// The keys of `config` whose values came from `env:` or `file:`.
+    pub secret_keys: BTreeSet<String>,
     pub limits: Limits,
     pub isolation: Isolation,
     pub folders: Vec<Folder>,

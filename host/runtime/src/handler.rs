@@ -23,7 +23,10 @@ use wasmtime::{
     Engine, Store, UpdateDeadline,
     component::{Component, HasSelf, Linker, ResourceTable},
 };
-use wasmtime_wasi::{FsPerms, WasiCtx};
+use wasmtime_wasi::{
+    FsPerms, WasiCtx,
+    p2::bindings::{clocks, random},
+};
 
 use self::compile::Compiled;
 pub(crate) use self::restore::SnapshotInstance;
@@ -38,6 +41,7 @@ use crate::{
     input::{Destinations, NoState, RunInput, RunOutput},
     instances::{Kept, Key, Live},
     log::{Pipe, Sink, Stdio},
+    recording::Redactor,
     run_state::{MAX_HANDLES, RunState, Wasi},
     snapshot::{
         memory::Image,
@@ -49,8 +53,6 @@ use crate::{
 const DESCRIBE_TIME: Duration = Duration::from_secs(10);
 /// What a guest may hand over in one call beside a body: properties, ids, a state value (1 MiB).
 const CALL_EXTRA: usize = 2 << 20;
-/// Random bytes that a guest gets in one call; the host makes them before it knows whether the guest has room for them (A67).
-const MAX_RANDOM: u64 = 1 << 20;
 
 /// How loading goes on, for progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,6 +112,7 @@ pub(crate) struct Shared {
     imports_wasi: bool,
     /// Only where the component imports `wasi:http`.
     pub(crate) http: Option<Outbound>,
+    pub(crate) redactor: Redactor,
 }
 
 impl Shared {
@@ -148,7 +151,8 @@ impl Runtime {
         let outside = component::outside(&whole)?;
         check(&outside, &name, &config)?;
         let http = outside.imports_http().then(|| Outbound::of(&config)).transpose()?;
-        let shared = Arc::new(Shared { name, imports_wasi: outside.imports_wasi(), config, http });
+        let redactor = Redactor::new(config.config.iter().flatten());
+        let shared = Arc::new(Shared { name, imports_wasi: outside.imports_wasi(), config, http, redactor });
         shared.config.folders.iter().try_for_each(check_folder)?;
 
         let Compiled { component, image, cached } =
@@ -231,9 +235,15 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
         if outside.imports_wasi() {
             wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
             file_access::refuse_special_files(&mut linker)?;
+            linker.allow_shadowing(true);
+            clocks::wall_clock::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+            clocks::monotonic_clock::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+            random::random::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+            random::insecure::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+            random::insecure_seed::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         }
         if outside.imports_http() {
-            wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
+            crate::http::add_to_linker(&mut linker)?;
         }
         EverythingPre::new(linker.instantiate_pre(component)?)
     };
@@ -280,8 +290,21 @@ impl Handler {
         self.running.load(Ordering::Relaxed)
     }
 
+    pub fn runtime(&self) -> &Runtime {
+        &self.runtime
+    }
+
+    /// Whether a speculative run can be discarded without a trace. File access is not intercepted, and a shared
+    /// instance would remember the run.
+    pub fn can_run_ahead(&self) -> bool {
+        self.config().folders.is_empty() && self.isolation() == Isolation::Message
+    }
+
     /// Runs the handler on one message. Waits for its turn first; the time limit counts from then.
     pub async fn run(&self, input: RunInput) -> RunOutput {
+        if input.speculative && !self.can_run_ahead() {
+            return RunOutput::aborted(Duration::ZERO);
+        }
         let input = Arc::new(input);
         let _running = Running::begin(&self.running);
         let _turn = self.runtime.inner.turns.acquire().await;
@@ -321,8 +344,7 @@ impl Handler {
             Ok(store) => store,
             Err(stop) => {
                 let end = End::failed(sprag_core::outcome::kind::HOST_CAPABILITY, stop.to_string());
-                let (unit, took) = (UnitOfWork::default(), started.elapsed());
-                return RunOutput { end, unit, took, store_failed: false, log_dropped: 0 };
+                return RunOutput::empty(end, started.elapsed(), false);
             }
         };
         store.data_mut().begin_http();
@@ -366,19 +388,30 @@ impl Handler {
     fn output(&self, came: Came, store: &mut Store<RunState>, started: Instant) -> RunOutput {
         let state = store.data_mut();
         state.end_http();
+        if state.external && state.input.speculative {
+            return RunOutput::aborted(started.elapsed());
+        }
         let log_dropped = state.sink.end();
         if matches!(came, Came::TimedOut) {
             state.faults.time_is_over();
         }
         let end = ends::name(came, state, self.shared.config.limits.time);
         let store_failed = state.faults.store_failed();
+        let needs_recording = state.needs_recording(&end);
+        if needs_recording {
+            state.recorder.reads(&mut state.work);
+        }
         let work = std::mem::take(&mut state.work);
-        let unit = match &end {
+        let mut unit = match &end {
             End::Done | End::Handoff { .. } => work.into_unit(),
             End::Discard { .. } => UnitOfWork::default(),
             _ => UnitOfWork { log_tail: state.sink.take_tail(&self.shared.config), ..UnitOfWork::default() },
         };
-        RunOutput { end, unit, took: started.elapsed(), store_failed, log_dropped }
+        if needs_recording {
+            unit.recording = state.finish_recording(self.digest, &end, &unit);
+        }
+        let external = state.external || !self.config().folders.is_empty();
+        RunOutput { end, unit, took: started.elapsed(), store_failed, log_dropped, external }
     }
 
     fn store(&self, input: Arc<RunInput>, deadline: Instant) -> Result<Store<RunState>, Stop> {
@@ -405,7 +438,6 @@ impl Handler {
         builder.stdout(Stdio { sink: sink.clone(), pipe: Pipe::Stdout });
         builder.stderr(Stdio { sink: sink.clone(), pipe: Pipe::Stderr });
         // Some toolchains import sockets whether they use them or not: linked, and closed.
-        builder.max_random_size(MAX_RANDOM);
         builder.allow_tcp(false).allow_udp(false).allow_ip_name_lookup(false);
         // A handler with folders runs on its own thread, which keeps its file I/O out of the shared blocking pool.
         builder.allow_blocking_current_thread(true);
@@ -489,5 +521,9 @@ pub(crate) fn nothing() -> RunInput {
         sql: None,
         max_body: 0,
         trace: None,
+        source_entity: "".into(),
+        speculative: false,
+        record_success: false,
+        environment: None,
     }
 }

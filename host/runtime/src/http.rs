@@ -5,7 +5,9 @@
 //!
 //! Start reading at [`Calls::send_request`]. [`grant`] says what is allowed.
 
+mod capture;
 mod grant;
+mod stub;
 
 use std::{
     fmt,
@@ -29,19 +31,27 @@ use tokio::{
     sync::watch,
     time::{Sleep, timeout_at},
 };
+use wasmtime::component::{Linker, Resource};
 use wasmtime_wasi::runtime::spawn;
 use wasmtime_wasi_http::{
-    Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpHooks, WasiHttpView, io::TokioIo,
+    Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpHooks, WasiHttpView,
+    io::TokioIo,
+    p2::bindings::http::{outgoing_handler::Host as _, types},
 };
 
 pub use self::grant::HttpGrant;
-use self::grant::{Allowed, Wanted};
+use self::{
+    capture::Traffic,
+    grant::{Allowed, Wanted},
+};
 use crate::{
     component::LoadError,
     config::HandlerConfig,
+    environment::Environment,
     handler::Shared,
     input::{RunInput, Trace},
     log::{Level, Sink},
+    recording::{HttpCall, recorder::Budget},
     run_state::{RunState, size},
 };
 
@@ -51,6 +61,21 @@ const MAX_FIELDS: usize = 32 << 10;
 const PIECE: usize = 16 << 10;
 /// Read ahead on one connection; an answer's header has to fit.
 const READ_AHEAD: usize = 64 << 10;
+
+/// Links `wasi:http`. Its hooks cannot trap, so `handle` is wrapped to abort speculative runs.
+pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<()> {
+    type Arguments = (Resource<types::OutgoingRequest>, Option<Resource<types::RequestOptions>>);
+    wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
+    // Must be the version that `wasmtime-wasi-http` links.
+    let mut instance = linker.allow_shadowing(true).instance("wasi:http/outgoing-handler@0.2.12")?;
+    instance.func_wrap("handle", |mut store, (request, options): Arguments| {
+        store.data_mut().begin_external_call()?;
+        match store.data_mut().http().handle(request, options) {
+            Ok(response) => Ok((Ok(response),)),
+            Err(error) => Ok((Err(error.downcast()?),)),
+        }
+    })
+}
 
 /// What a handler's requests need: made once, when it is loaded.
 pub(crate) struct Outbound {
@@ -78,6 +103,8 @@ pub(crate) struct Calls {
     sink: Arc<Sink>,
     /// None: there is no run (the handler is described), so nothing leaves.
     run: Option<Run>,
+    /// `None` if recording is off.
+    traffic: Option<Traffic>,
 }
 
 /// What the requests of one run share. Dropping it ends them.
@@ -88,13 +115,14 @@ struct Run {
     /// Requests that it may still make. They bound its connections, too.
     left: u32,
     over: watch::Sender<()>,
+    stub: Option<Arc<dyn Environment>>,
 }
 
 impl Http {
     pub(crate) fn new(shared: Arc<Shared>, sink: Arc<Sink>) -> Self {
         let mut ctx = WasiHttpCtx::new();
         ctx.set_field_size_limit(MAX_FIELDS);
-        Self { ctx, calls: Calls { shared, sink, run: None } }
+        Self { ctx, calls: Calls { shared, sink, run: None, traffic: None } }
     }
 
     pub(crate) fn begin(&mut self, input: &RunInput, deadline: Instant) {
@@ -104,7 +132,15 @@ impl Http {
             until: deadline - limits.time / 10,
             left: limits.http_requests,
             over: watch::Sender::new(()),
+            stub: input.environment.clone().filter(|environment| !environment.uses_network()),
         });
+        let is_recorded = limits.recording > 0 || input.environment.is_some();
+        self.calls.traffic = is_recorded.then(|| Traffic::new(Budget::new(limits, input)));
+    }
+
+    /// The calls of the run that has ended, and whether a body was too large to record.
+    pub(crate) fn take_calls(&mut self) -> (Vec<HttpCall>, bool) {
+        self.calls.traffic.take().map(Traffic::finish).unwrap_or_default()
     }
 
     /// Ends what is still under way: an instance that is kept takes no connection into its next run.
@@ -133,7 +169,16 @@ impl WasiHttpHooks for Calls {
         _: Worker,
     ) -> Box<dyn Future<Output = Answered> + Send> {
         let call = self.admit(&request);
-        Box::new(async move { call?.carry_out(request, options.unwrap_or_default()).await })
+        let options = options.unwrap_or_default();
+        let Some(traffic) = self.traffic.as_mut().filter(|_| call.is_ok()) else {
+            return Box::new(async move { call?.carry_out(request, options).await });
+        };
+        let (request, capture) = traffic.request(request);
+        Box::new(async move {
+            let (response, worker) =
+                call?.carry_out(request, options).await.inspect_err(|error| capture.error(error))?;
+            Ok((capture.response(response), worker))
+        })
     }
 
     fn p2_outgoing_body_chunk_size(&mut self) -> usize {
@@ -175,6 +220,7 @@ impl Calls {
             trace: run.trace.clone(),
             until: run.until,
             over: run.over.subscribe(),
+            stub: run.stub.clone(),
         })
     }
 }
@@ -216,6 +262,7 @@ struct Call {
     trace: Option<Trace>,
     until: Instant,
     over: watch::Receiver<()>,
+    stub: Option<Arc<dyn Environment>>,
 }
 
 impl Call {
@@ -229,6 +276,9 @@ impl Call {
     }
 
     async fn exchange(self, mut request: Request<WasiBody>, options: RequestOptions) -> Answered {
+        if let Some(environment) = self.stub.clone() {
+            return self.stub(&*environment, request).await;
+        }
         let wire = timeout_at(self.by(options.connect_timeout).into(), self.connect()).await;
         let wire = wire.unwrap_or_else(|_| Err(self.failed("no connection in time", Error::ConnectionTimeout)))?;
 

@@ -16,6 +16,8 @@ use sprag_core::{
 
 pub use sprag_core::message::Trace;
 
+use crate::environment::Environment;
+
 /// One run of one event.
 #[derive(Clone)]
 pub struct RunInput {
@@ -43,6 +45,21 @@ pub struct RunInput {
     pub max_body: usize,
     /// None: what the message itself carries.
     pub trace: Option<Trace>,
+    /// The queue or subscription that the endpoint reads.
+    pub source_entity: EntityName,
+    /// Earlier messages of the session are uncommitted, so the run is aborted before its first external call.
+    pub speculative: bool,
+    /// Also record a run that succeeds.
+    pub record_success: bool,
+    /// Replaces the clock, randomness, network and log. `None` in production.
+    pub environment: Option<Arc<dyn Environment>>,
+}
+
+impl Default for RunInput {
+    /// An empty message, without state or destinations.
+    fn default() -> Self {
+        crate::handler::nothing()
+    }
 }
 
 /// What a run leaves behind. Nothing of it has taken effect.
@@ -56,6 +73,19 @@ pub struct RunOutput {
     pub store_failed: bool,
     /// Log lines that were over the limit.
     pub log_dropped: u64,
+    /// The run used HTTP or SQL, or had access to files. If it was speculative, it was aborted first and must be repeated.
+    pub external: bool,
+}
+
+impl RunOutput {
+    /// The output of a run that the host cut short.
+    pub(crate) fn empty(end: End, took: Duration, external: bool) -> Self {
+        Self { end, unit: UnitOfWork::default(), took, store_failed: false, log_dropped: 0, external }
+    }
+
+    pub(crate) fn aborted(took: Duration) -> Self {
+        Self::empty(End::transient("the run must wait until earlier messages are committed"), took, true)
+    }
 }
 
 /// Which entities an endpoint may send to.

@@ -12,11 +12,13 @@
 
 mod bindings;
 mod cache;
+mod clock;
 mod component;
 mod config;
 mod convert;
 mod ends;
 mod engine;
+mod environment;
 mod handler;
 mod host;
 mod http;
@@ -24,7 +26,10 @@ mod input;
 mod instances;
 mod keyvalue;
 mod log;
+mod random;
+pub mod recording;
 pub mod registry;
+mod reply;
 mod run_state;
 mod snapshot;
 mod sql;
@@ -35,9 +40,11 @@ pub use self::{
     component::LoadError,
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig},
     engine::{Error, Mode, Runtime},
+    environment::Environment,
     handler::{Compile, Handler, Info},
     http::HttpGrant,
     input::{Anywhere, Destinations, NoState, RunInput, RunOutput, RunSql, StateReader, Trace, Unavailable},
     registry::{Registry, Resolution},
     snapshot::replace_snapshot,
+    watch::ControlError,
 };

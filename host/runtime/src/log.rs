@@ -48,6 +48,8 @@ struct Lines {
     dropped: u64,
     last_words: String,
     tail: LogTail,
+    /// The lines of a speculative run, which are logged only if it is not aborted.
+    pending: Vec<(Level, String)>,
     stdout: Vec<u8>,
     stderr: Vec<u8>,
 }
@@ -60,6 +62,7 @@ impl Sink {
             dropped: 0,
             last_words: String::new(),
             tail: LogTail::default(),
+            pending: Vec::new(),
             stdout: Vec::new(),
             stderr: Vec::new(),
         };
@@ -118,7 +121,10 @@ impl Sink {
                 lines.write(&self.handler, level, &String::from_utf8_lossy(&rest));
             }
         }
-        if lines.dropped > 0 {
+        for (level, text) in std::mem::take(&mut lines.pending) {
+            lines.emit(&self.handler, level, &text);
+        }
+        if lines.dropped > 0 && lines.input.environment.is_none() {
             let input = &lines.input;
             tracing::warn!(
                 target: "sprag::handler",
@@ -134,7 +140,11 @@ impl Sink {
 
     /// Adds the stack trace of a trap to the tail.
     pub(crate) fn record_backtrace(&self, backtrace: &str) {
-        self.lines.lock().tail.push("ERROR ", backtrace);
+        let mut lines = self.lines.lock();
+        lines.tail.push("ERROR ", backtrace);
+        if let Some(environment) = &lines.input.environment {
+            environment.log("error", backtrace);
+        }
     }
 
     /// The last lines of the run that has just ended. None if it logged nothing, or its log is turned off.
@@ -174,7 +184,18 @@ impl Lines {
             return;
         }
         self.room -= size;
+        if self.input.speculative {
+            self.pending.push((level, text.to_owned()));
+        } else {
+            self.emit(handler, level, text);
+        }
+    }
+
+    fn emit(&self, handler: &HandlerName, level: Level, text: &str) {
         let input = &self.input;
+        if let Some(environment) = &input.environment {
+            return environment.log(["debug", "info", "warn", "error"][level as usize], text);
+        }
         macro_rules! event {
             ($level:ident) => {
                 tracing::event!(

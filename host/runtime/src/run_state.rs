@@ -20,6 +20,8 @@ use crate::{
     http::Http,
     input::RunInput,
     log::Sink,
+    random::Generator,
+    recording::recorder::Recorder,
 };
 
 /// Resources (streams, descriptors, pollables) one instance may hold at a time. Host memory that linear memory does not see (A67).
@@ -33,6 +35,13 @@ pub(crate) struct RunState {
     pub(crate) deadline: Instant,
     pub(crate) faults: Faults,
     pub(crate) work: Work,
+    /// The run has attempted an HTTP request or an SQL statement.
+    pub(crate) external: bool,
+    pub(crate) recorder: Recorder,
+    /// Seeded when the run first draws a random number.
+    pub(crate) generator: Option<Generator>,
+    /// Nanoseconds by which the environment has moved the monotonic clock.
+    pub(crate) monotonic_offset: i64,
     /// Only where the component imports WASI: it costs.
     pub(crate) wasi: Option<Box<Wasi>>,
     pub(crate) snapshot: Option<SnapshotInstance>,
@@ -104,6 +113,8 @@ pub(crate) struct Work {
     pub(crate) bytes: usize,
     /// The run's own writes, which it sees.
     pub(crate) writes: BTreeMap<String, Option<Bytes>>,
+    /// The time to live of the writes that have one.
+    pub(crate) ttls: HashMap<String, Duration>,
     pub(crate) reads: Vec<StateRead>,
     /// Keys read once are the same for the whole run.
     pub(crate) seen: HashMap<String, (Option<Bytes>, Version)>,
@@ -115,10 +126,15 @@ impl Work {
     pub(crate) fn into_unit(self) -> UnitOfWork {
         UnitOfWork {
             outgoing: self.outgoing,
-            writes: self.writes.into_iter().map(|(key, value)| StateWrite { key, value }).collect(),
+            writes: self
+                .writes
+                .into_iter()
+                .map(|(key, value)| StateWrite { ttl: self.ttls.get(&key).copied(), key, value })
+                .collect(),
             reads: self.reads,
             transaction: None,
             log_tail: None,
+            recording: None,
         }
     }
 }
@@ -133,6 +149,10 @@ impl RunState {
     ) -> Self {
         let limiter = Limiter::new(&shared.config.limits);
         Self {
+            external: false,
+            recorder: Recorder::new(&shared.config.limits, &input),
+            generator: None,
+            monotonic_offset: 0,
             shared,
             limiter,
             input,
@@ -149,11 +169,22 @@ impl RunState {
     pub(crate) fn begin(&mut self, input: Arc<RunInput>, deadline: Instant) {
         self.sink.begin(input.clone(), self.shared.config.limits.log);
         self.limiter.denied = None;
+        self.external = false;
+        self.recorder = Recorder::new(&self.shared.config.limits, &input);
+        self.generator = None;
+        self.monotonic_offset = 0;
         self.input = input;
         self.deadline = deadline;
         self.faults = Faults::default();
         self.work = Work::default();
         self.begin_http();
+    }
+
+    /// Precedes each external call. Traps a speculative run, so that the handler cannot catch the abort.
+    pub(crate) fn begin_external_call(&mut self) -> wasmtime::Result<()> {
+        self.external = true;
+        wasmtime::ensure!(!self.input.speculative, "a speculative run cannot make external calls");
+        Ok(())
     }
 
     /// Requests can leave from now on, until [`Self::end_http`].

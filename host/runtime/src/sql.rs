@@ -33,6 +33,7 @@ impl Host for RunState {
 
 impl RunState {
     async fn carry_out(&mut self, database: String, text: String, parameters: Vec<sql::Value>) -> Answer<Rows> {
+        self.begin_external_call()?;
         let refuse = |text: String| Ok(Err(SqlError::Refused(text)));
         let grant = format!("sql:{database}");
         let Some(sql) = self.input.sql.clone().filter(|sql| sql.database() == database) else {
@@ -57,6 +58,7 @@ impl RunState {
             time: limits.sql_time.min(left),
             run_time: left,
         };
+        let recorded = self.recorder.statement(&statement);
         // The database ends a statement that takes longer than its time; what has not come a while after that is silence, and no slow statement.
         self.faults.asks(statement.time, limits.time);
         let answer = match sql.statement(statement).await {
@@ -67,6 +69,7 @@ impl RunState {
             answer => answer,
         };
         self.faults.answered();
+        self.recorder.sql(recorded, &answer);
         match answer {
             Ok(rows) => {
                 let bytes = rows.rows.iter().flatten().map(Value::bytes).sum::<usize>();

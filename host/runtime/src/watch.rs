@@ -23,7 +23,10 @@ use std::{
 use notify::Watcher as _;
 use sprag_core::ids::{Digest, EventType, HandlerName};
 
-pub use self::{control::Control, roster::Roster};
+pub use self::{
+    control::{Control, ControlError},
+    roster::Roster,
+};
 use crate::{
     component::LoadError,
     config::HandlerConfig,

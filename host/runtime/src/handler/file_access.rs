@@ -10,10 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sprag_core::{
-    outcome::kind,
-    run::{End, UnitOfWork},
-};
+use sprag_core::{outcome::kind, run::End};
 use tokio::{runtime::Handle, sync::oneshot};
 use wasmtime::component::{Linker, Resource};
 use wasmtime_wasi::{
@@ -78,13 +75,7 @@ impl Drop for RunThread<'_> {
 impl Handler {
     pub(super) async fn execute_on_thread(&self, input: Arc<RunInput>) -> RunOutput {
         let started = Instant::now();
-        self.try_on_thread(input).await.unwrap_or_else(|end| RunOutput {
-            end,
-            unit: UnitOfWork::default(),
-            took: started.elapsed(),
-            store_failed: false,
-            log_dropped: 0,
-        })
+        self.try_on_thread(input).await.unwrap_or_else(|end| RunOutput::empty(end, started.elapsed(), true))
     }
 
     async fn try_on_thread(&self, input: Arc<RunInput>) -> Result<RunOutput, End> {

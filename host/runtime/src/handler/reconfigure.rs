@@ -1,4 +1,4 @@
-//! Gives a loaded handler new secrets without reading or compiling its file again.
+//! Gives a loaded handler new settings without reading or compiling its file again.
 
 use std::{
     collections::BTreeMap,
@@ -6,32 +6,41 @@ use std::{
 };
 
 use super::{Handler, Shared};
-use crate::{component::LoadError, config::HandlerConfig, http::Outbound, instances::Kept};
+use crate::{component::LoadError, config::HandlerConfig, http::Outbound, instances::Kept, recording::Redactor};
 
 impl Handler {
     /// Returns the same code with these `config` values and freshly read CA files. Reusable instances are not carried
     /// over, because a guest may have cached the old values.
-    pub(crate) fn reconfigure(
-        self: &Arc<Self>,
-        values: Option<BTreeMap<String, String>>,
-    ) -> Result<Arc<Self>, LoadError> {
+    pub fn reconfigure(self: &Arc<Self>, values: Option<BTreeMap<String, String>>) -> Result<Arc<Self>, LoadError> {
         if values == self.config().config && self.config().authorities.is_empty() {
             return Ok(Arc::clone(self));
         }
-        let config = HandlerConfig { config: values, ..self.config().clone() };
+        self.with_config(HandlerConfig { config: values, ..self.config().clone() })
+    }
+
+    /// Returns the same code with read-only folders. It shares no instance with `self`.
+    pub fn sandboxed(&self) -> Result<Arc<Self>, LoadError> {
+        let mut config = self.config().clone();
+        config.folders.iter_mut().for_each(|folder| folder.write = false);
+        config.limits.recording = 0;
+        self.with_config(config)
+    }
+
+    fn with_config(&self, config: HandlerConfig) -> Result<Arc<Self>, LoadError> {
+        let redactor = Redactor::new(config.config.iter().flatten());
         let http = self.shared.http.as_ref().map(|_| Outbound::of(&config)).transpose()?;
         Ok(Arc::new_cyclic(|this| Self {
             this: this.clone(),
             runtime: self.runtime.clone(),
             engine: self.engine.clone(),
-            shared: Arc::new(Shared { name: self.name().clone(), config, http, ..*self.shared }),
+            shared: Arc::new(Shared { name: self.name().clone(), config, http, redactor, ..*self.shared }),
             info: self.info.clone(),
             pre: self.pre.clone(),
             kept: Kept::new(self.runtime.inner.kept.clone()),
             image: self.image.clone(),
             restored: Kept::for_restored(),
             running: AtomicUsize::new(0),
-            ..**self
+            ..*self
         }))
     }
 }

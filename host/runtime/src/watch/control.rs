@@ -2,12 +2,20 @@
 
 use std::{fs, io, sync::mpsc};
 
-use sprag_core::{
-    ids::{Digest, HandlerName},
-    operations::Error,
-};
+use sprag_core::ids::{Digest, HandlerName};
 
 use super::{Configs, Folder, HandlerEvent, Signal, roster::Entry};
+
+/// Why a command was not applied.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ControlError {
+    #[error("{0}")]
+    NotFound(String),
+    #[error("{0}")]
+    Conflict(String),
+    #[error("{0}")]
+    Unavailable(String),
+}
 
 /// A handle to a watcher. Every method blocks until the command has taken effect.
 #[derive(Clone)]
@@ -15,12 +23,12 @@ pub struct Control(pub(super) mpsc::Sender<Signal>);
 
 impl Control {
     /// Stops serving a handler and waiting for it. Runs in progress finish.
-    pub fn retire(&self, name: HandlerName) -> Result<(), Error> {
+    pub fn retire(&self, name: HandlerName) -> Result<(), ControlError> {
         self.execute(move |folder| folder.retire(name))?
     }
 
     /// Loads a retired handler again. Its endpoints wait until it is loaded.
-    pub fn restore(&self, name: HandlerName) -> Result<(), Error> {
+    pub fn restore(&self, name: HandlerName) -> Result<(), ControlError> {
         self.execute(move |folder| folder.restore(&name))?
     }
 
@@ -29,24 +37,30 @@ impl Control {
         self.execute(move |folder| folder.reconfigure(configs)).unwrap_or_else(|error| vec![error.to_string()])
     }
 
-    fn execute<T: Send + 'static>(&self, command: impl FnOnce(&mut Folder) -> T + Send + 'static) -> Result<T, Error> {
+    fn execute<T: Send + 'static>(
+        &self,
+        command: impl FnOnce(&mut Folder) -> T + Send + 'static,
+    ) -> Result<T, ControlError> {
         let (reply, result) = mpsc::channel();
         // A stopped watcher drops the command, and `reply` with it.
         _ = self.0.send(Signal::Command(Box::new(move |folder| _ = reply.send(command(folder)))));
-        result.recv().map_err(|_| Error::Unavailable("the host is stopping".to_owned()))
+        result.recv().map_err(|_| ControlError::Unavailable("the host is stopping".to_owned()))
     }
 }
 
 impl Folder {
-    fn retire(&mut self, name: HandlerName) -> Result<(), Error> {
+    fn retire(&mut self, name: HandlerName) -> Result<(), ControlError> {
         if let Some(endpoint) = self.registry.listed_by(&name) {
-            return Err(Error::Conflict(format!(
+            return Err(ControlError::Conflict(format!(
                 "endpoint {endpoint} lists {name} in `handlers`; remove it from that list and restart the host"
             )));
         }
         // This check also keeps a caller's text out of the path below.
         if !self.files.contains_key(&name) && !self.config.roster.entries.contains_key(&name) {
-            return Err(Error::NotFound(format!("there is no handler {:?}; see `sprag handlers`", name.as_str())));
+            return Err(ControlError::NotFound(format!(
+                "there is no handler {:?}; see `sprag handlers`",
+                name.as_str()
+            )));
         }
         let path = self.config.folder.join(format!("{name}.wasm"));
         let digest = match fs::read(&path) {
@@ -54,7 +68,9 @@ impl Folder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 let path = path.display();
-                return Err(Error::Conflict(format!("cannot read {path}: {error}; make it readable or delete it")));
+                return Err(ControlError::Conflict(format!(
+                    "cannot read {path}: {error}; make it readable or delete it"
+                )));
             }
         };
         self.commit_entry(&name, digest.clone().map(|digest| Entry::Retired { digest }))?;
@@ -71,9 +87,9 @@ impl Folder {
         Ok(())
     }
 
-    fn restore(&mut self, name: &HandlerName) -> Result<(), Error> {
+    fn restore(&mut self, name: &HandlerName) -> Result<(), ControlError> {
         if self.config.roster.retired_digest(name).is_none() || !self.files.contains_key(name) {
-            return Err(Error::Conflict(format!(
+            return Err(ControlError::Conflict(format!(
                 "there is no retired file of handler {:?}; to add a handler, copy its file into {}",
                 name.as_str(),
                 self.config.folder.display()
@@ -88,13 +104,13 @@ impl Folder {
     }
 
     /// Changes the roster only if the change can be saved.
-    fn commit_entry(&mut self, name: &HandlerName, entry: Option<Entry>) -> Result<(), Error> {
+    fn commit_entry(&mut self, name: &HandlerName, entry: Option<Entry>) -> Result<(), ControlError> {
         let mut roster = self.config.roster.clone();
         match entry {
             Some(entry) => roster.entries.insert(name.clone(), entry),
             None => roster.entries.remove(name),
         };
-        roster.save().map_err(Error::Unavailable)?;
+        roster.save().map_err(ControlError::Unavailable)?;
         self.config.roster = roster;
         Ok(())
     }

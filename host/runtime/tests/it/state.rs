@@ -32,6 +32,7 @@ async fn writes_are_the_last_of_each_key_and_reads_carry_versions() {
     let output = probe.run(RunInput { state: state.clone(), ..input("state +a=5 +a=6 -b +c=7") }).await;
     assert_eq!(output.end, End::Done);
     let write = |key: &str, value: Option<&'static str>| StateWrite {
+        ttl: None,
         key: key.into(),
         value: value.map(|value| Bytes::from_static(value.as_bytes())),
     };

@@ -76,7 +76,7 @@ pub(crate) fn input(body: &str) -> RunInput {
         state: Arc::new(NoState),
         sql: None,
         max_body: 1 << 20,
-        trace: None,
+        ..RunInput::default()
     }
 }
 

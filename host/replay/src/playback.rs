@@ -1,0 +1,169 @@
+//! Serves a run's reads from a recording, and lists those that the recording lacks.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use sprag_core::{
+    ids::{Digest, EndpointName},
+    run::Version,
+    sql::{Rows, Statement, StatementError},
+    time::Timestamp,
+};
+use sprag_runtime::{Environment, RunSql, StateReader, Unavailable};
+
+use crate::{FixedState, HttpCall, HttpError, HttpRequest, HttpResponse, Recording, Scan, SqlCall, SqlStatement};
+
+/// Bounds the report of a component that reads in a loop.
+const MAX_UNRECORDED: usize = 100;
+
+pub(crate) struct Playback {
+    recording: Recording,
+    state: FixedState,
+    wall_readings: AtomicUsize,
+    monotonic_readings: AtomicUsize,
+    unused_sql: Mutex<Vec<SqlCall>>,
+    unused_http: Mutex<Vec<HttpCall>>,
+    unrecorded: Mutex<BTreeSet<String>>,
+}
+
+impl Playback {
+    pub(crate) fn new(mut recording: Recording) -> Arc<Self> {
+        let scanned = recording.scans.iter().flat_map(|scan| scan.entries.iter().cloned());
+        let read = recording.reads.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
+        Arc::new(Self {
+            state: FixedState(scanned.chain(read).map(|(key, value)| (key, value.0)).collect()),
+            wall_readings: AtomicUsize::new(0),
+            monotonic_readings: AtomicUsize::new(0),
+            unused_sql: Mutex::new(std::mem::take(&mut recording.sql)),
+            unused_http: Mutex::new(std::mem::take(&mut recording.http)),
+            unrecorded: Mutex::default(),
+            recording,
+        })
+    }
+
+    pub(crate) fn take_unrecorded(&self) -> Vec<String> {
+        std::mem::take(&mut *self.unrecorded.lock()).into_iter().collect()
+    }
+
+    /// Recorded data must appear unescaped in `read`, so that redaction recognises it.
+    fn report(&self, read: String) {
+        let mut unrecorded = self.unrecorded.lock();
+        let is_full = unrecorded.len() >= MAX_UNRECORDED;
+        unrecorded.insert(if is_full { format!("… and more than these {MAX_UNRECORDED} reads") } else { read });
+    }
+
+    /// Whether recorded scans saw every key with the prefix from `start` to `end`, or to the last such key.
+    fn was_scanned(&self, prefix: &str, start: &str, end: Option<&str>) -> bool {
+        let mut start = start.to_owned();
+        // The pages of a scan were recorded in key order.
+        for Scan { after, entries, is_last, .. } in
+            self.recording.scans.iter().filter(|scan| prefix.starts_with(&scan.prefix))
+        {
+            if after.as_ref().is_some_and(|after| *after >= start) {
+                continue;
+            }
+            if let Some((last, _)) = entries.last() {
+                start = start.max(successor(last));
+            }
+            if *is_last || !start.starts_with(prefix) || end.is_some_and(|end| end < start.as_str()) {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// The first possible key after this one.
+fn successor(key: &str) -> String {
+    format!("{key}\0")
+}
+
+#[async_trait]
+impl StateReader for Playback {
+    async fn get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<(Bytes, Version)>, Unavailable> {
+        if !self.recording.reads.iter().any(|(read, _)| read == key) && !self.was_scanned(key, key, Some(key)) {
+            self.report(format!("state key {key} (assumed absent)"));
+        }
+        self.state.get(endpoint, key).await
+    }
+
+    async fn scan(
+        &self,
+        endpoint: &EndpointName,
+        prefix: &str,
+        after: Option<&str>,
+        limit: u32,
+    ) -> Result<Vec<(String, Bytes, Version)>, Unavailable> {
+        let found = self.state.scan(endpoint, prefix, after, limit).await?;
+        let start = after.map(successor).unwrap_or_default().max(prefix.to_owned());
+        let end = found.last().filter(|_| found.len() == limit as usize).map(|(key, ..)| key.as_str());
+        if !self.was_scanned(prefix, &start, end) {
+            self.report(format!("state scan {prefix}* (found only recorded keys)"));
+        }
+        Ok(found)
+    }
+}
+
+#[async_trait]
+impl RunSql for Playback {
+    fn database(&self) -> &str {
+        self.recording.context.database.as_deref().unwrap_or_default()
+    }
+
+    async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
+        let wanted = SqlStatement::from(&statement);
+        let call = self.unused_sql.lock().extract_if(.., |call| call.statement == wanted).next();
+        call.and_then(SqlCall::into_result).unwrap_or_else(|| {
+            // A fix usually gets further than the failed run did. Letting it continue shows the rest of its effects.
+            self.report(format!("SQL {} (assumed to affect one row and return none)", wanted.text));
+            Ok(Rows { affected: 1, ..Rows::default() })
+        })
+    }
+}
+
+impl Environment for Playback {
+    fn now(&self) -> Duration {
+        let (readings, index) = (&self.recording.wall_clock, self.wall_readings.fetch_add(1, Relaxed));
+        let reading = readings.get(index).or(readings.last()).copied().map(Duration::from_nanos);
+        // After the last reading the clock still advances, so that a loop that polls it ends.
+        let extra = Duration::from_micros(index.saturating_sub(readings.len()) as u64);
+        reading.unwrap_or_else(|| self.recording.context.finished_at.since(Timestamp(0))) + extra
+    }
+
+    fn monotonic(&self) -> Option<u64> {
+        self.recording.monotonic_clock.get(self.monotonic_readings.fetch_add(1, Relaxed)).copied()
+    }
+
+    /// If the recorded run drew no random numbers, any seed is consistent with it.
+    fn seed(&self) -> [u8; 32] {
+        self.recording.seed.unwrap_or_else(|| Digest::of(self.recording.context.source.as_bytes()).0)
+    }
+
+    fn http(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        let HttpRequest { method, url, body, .. } = request;
+        let mut unused = self.unused_http.lock();
+        let has_target = |call: &HttpCall| call.request.method == *method && call.request.url == *url;
+        let exact = unused.iter().position(|call| has_target(call) && call.request.body == *body);
+        match exact.or_else(|| unused.iter().position(has_target)).map(|index| unused.remove(index)) {
+            Some(HttpCall { response: Some(response), is_complete, .. }) => {
+                if !is_complete {
+                    self.report(format!("HTTP response body of {method} {url} (assumed empty)"));
+                }
+                response
+            }
+            _ => {
+                self.report(format!("HTTP {method} {url} (not sent)"));
+                Err(HttpError::Unavailable)
+            }
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Replays a recording and compares the two runs.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use sprag_core::{format::Decoded, message::Message};
+use sprag_runtime::{Destinations, RunInput, RunSql, StateReader, Trace};
+
+use crate::{
+    Data, Difference, Effects, LogLine, NotHandled, Recording, Redactor, Run, RunResult, Sandbox, diff,
+    playback::Playback,
+};
+
+pub struct Replay {
+    pub recording: Recording,
+    pub message: Arc<Message>,
+    pub decoded: Arc<Decoded>,
+    pub destinations: Arc<dyn Destinations>,
+    /// Serves all state reads in place of the recording.
+    pub current_state: Option<Arc<dyn StateReader>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Verdict {
+    Unchanged,
+    Changed,
+    Fixed,
+    StillFails,
+    Broken,
+}
+
+impl Verdict {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unchanged => "unchanged",
+            Self::Changed => "changed",
+            Self::Fixed => "fixed",
+            Self::StillFails => "still-fails",
+            Self::Broken => "broken",
+        }
+    }
+}
+
+/// The result of a replay. Secrets are redacted; masks are not applied.
+#[derive(Debug, Clone)]
+pub struct Report {
+    pub verdict: Verdict,
+    /// The recording is whole and had every input of the new run.
+    pub conclusive: bool,
+    pub before: RunResult,
+    pub after: RunResult,
+    pub differences: Vec<Difference>,
+    /// The reads that the recording lacks, each with what the run got instead.
+    pub unrecorded: Vec<String>,
+    pub truncated: bool,
+    pub logs: Vec<LogLine>,
+    /// Of the recorded run and of the new one.
+    pub effects: [Effects; 2],
+    /// All texts and values that either run read or wrote, for masking what a log quotes.
+    pub documents: Vec<Data>,
+}
+
+impl Sandbox {
+    pub async fn replay(&self, replay: Replay) -> Result<Report, NotHandled> {
+        let Replay { recording: mut before, message, decoded, destinations, current_state } = replay;
+        let redactor = Redactor::new(self.handler.config().config.iter().flatten());
+        redactor.restore(&mut before);
+        let playback = Playback::new(before.clone());
+        let context = before.context.clone();
+        let input = RunInput {
+            endpoint: context.endpoint,
+            source_entity: context.source_entity,
+            source: context.source,
+            message_id: context.message_id,
+            event_id: context.event_id,
+            event_type: context.event_type,
+            session: context.session,
+            attempt: context.attempt,
+            enqueued_at: context.enqueued_at,
+            max_body: context.max_body,
+            trace: context.trace.map(|(traceparent, tracestate)| Trace { traceparent, tracestate }),
+            state: current_state.unwrap_or_else(|| playback.clone()),
+            sql: context.database.map(|_| playback.clone() as Arc<dyn RunSql>),
+            message,
+            decoded,
+            destinations,
+            ..RunInput::default()
+        };
+        let Run { recording: mut after, mut logs } = self.run(input, playback.clone()).await?;
+
+        let mut unrecorded = playback.take_unrecorded();
+        let mut texts: Vec<_> = logs.iter_mut().map(|line| &mut line.text).chain(&mut unrecorded).collect();
+        redactor.redact(&mut after, &mut texts);
+        redactor.redact(&mut before, &mut []);
+        unrecorded.extend(changed_requests(&before, &mut after));
+        if self.uses_files {
+            unrecorded.push("files in the handler's folders".to_owned());
+        }
+        Ok(Report::new([before, after], unrecorded, logs))
+    }
+}
+
+/// Lists requests that got the response to a different request for the same URL. Comparing them after redaction keeps
+/// credentials from counting as a change.
+fn changed_requests(before: &Recording, after: &mut Recording) -> Vec<String> {
+    let mut changed = Vec::new();
+    for request in after.http.iter_mut().map(|call| &mut call.request) {
+        let recorded: Vec<_> = before
+            .http
+            .iter()
+            .filter(|call| call.request.method == request.method && call.request.url == request.url)
+            .collect();
+        if recorded.is_empty() || recorded.iter().any(|call| call.request == *request) {
+            continue;
+        }
+        // A request that got no connection never sent its body, so there is nothing to compare.
+        if recorded.iter().any(|call| call.request.body.0.is_empty() && matches!(call.response, Some(Err(_)))) {
+            request.body = Data::default();
+        } else {
+            changed.push(format!("HTTP {} {} has changed (got the old response)", request.method, request.url));
+        }
+    }
+    changed
+}
+
+impl Report {
+    fn new(mut runs: [Recording; 2], unrecorded: Vec<String>, logs: Vec<LogLine>) -> Self {
+        let effects = runs.each_ref().map(Recording::effects);
+        let differences = diff(&effects[0], &effects[1]);
+        let truncated = runs.iter().any(|run| run.truncated);
+        let mut documents = Vec::new();
+        runs.iter_mut().for_each(|run| run.for_each_data(&mut |data| documents.push(data.clone())));
+        let [before, after] = runs.map(|run| run.result);
+        let verdict = match (before.status.is_failure(), after.status.is_failure()) {
+            (true, true) => Verdict::StillFails,
+            (true, false) => Verdict::Fixed,
+            (false, true) => Verdict::Broken,
+            (false, false) if differences.is_empty() => Verdict::Unchanged,
+            (false, false) => Verdict::Changed,
+        };
+        let conclusive = unrecorded.is_empty() && !truncated;
+        Self { verdict, conclusive, before, after, differences, unrecorded, truncated, logs, effects, documents }
+    }
+}

@@ -1,0 +1,116 @@
+//! Runs a handler apart from production and collects what it does.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use serde::Serialize;
+use sprag_core::ids::{Digest, EventType};
+use sprag_runtime::{Environment, Handler, HandlerConfig, Isolation, LoadError, RunInput};
+
+use crate::{HttpError, HttpRequest, HttpResponse, Recording, RunResult, stand_in};
+
+/// A handler that writes no file and no log line, and starts every run in a fresh instance.
+pub struct Sandbox {
+    pub(crate) handler: Arc<Handler>,
+    /// The deployed handler has folders. Their contents are never recorded.
+    pub(crate) uses_files: bool,
+}
+
+/// A finished run. It may contain secrets.
+pub struct Run {
+    pub recording: Recording,
+    pub logs: Vec<LogLine>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct LogLine {
+    pub level: &'static str,
+    pub text: String,
+}
+
+/// Why the component did not run.
+#[derive(Debug, thiserror::Error)]
+pub enum NotHandled {
+    #[error("the component does not handle the event type {event_type:?}; it handles {claimed:?}")]
+    EventType { event_type: EventType, claimed: Vec<EventType> },
+    #[error("the component could not run: {0}")]
+    Host(String),
+}
+
+impl Sandbox {
+    pub fn new(handler: &Handler) -> Result<Self, LoadError> {
+        Ok(Self { handler: handler.sandboxed()?, uses_files: !handler.config().folders.is_empty() })
+    }
+
+    /// Loads an untrusted version of a deployed handler. It gets the grants and limits, but no secrets and no folders.
+    pub async fn load(deployed: &Handler, bytes: Vec<u8>) -> Result<Self, LoadError> {
+        let mut config = HandlerConfig { folders: Vec::new(), ..deployed.config().clone() };
+        for (key, value) in config.config.iter_mut().flatten().filter(|(key, _)| config.secret_keys.contains(*key)) {
+            *value = stand_in(key, value);
+        }
+        let handler = deployed.runtime().load_async(bytes, config, |_| {}).await?;
+        Ok(Self { uses_files: !deployed.config().folders.is_empty(), ..Self::new(&handler)? })
+    }
+
+    pub fn digest(&self) -> Digest {
+        self.handler.digest()
+    }
+
+    /// Runs one message with the clock, randomness and HTTP responses of `environment`.
+    pub async fn run(&self, input: RunInput, environment: Arc<dyn Environment>) -> Result<Run, NotHandled> {
+        let claimed = &self.handler.info().event_types;
+        let names = [input.event_type.clone(), input.message.event_type(), "*".into()];
+        if !names.iter().chain(&input.decoded.event_types).any(|name| claimed.contains(name)) {
+            return Err(NotHandled::EventType { event_type: input.event_type, claimed: claimed.clone() });
+        }
+        let handler = match self.handler.isolation() {
+            Isolation::Message => self.handler.clone(),
+            _ => self.handler.sandboxed().map_err(|error| NotHandled::Host(error.to_string()))?,
+        };
+        let collector = Arc::new(Collector { environment, logs: Mutex::default(), recording: Mutex::default() });
+        let output = handler.run(RunInput { environment: Some(collector.clone()), ..input }).await;
+        if output.log_dropped > 0 {
+            collector.log("warn", &format!("{} more log lines were dropped (limits.log)", output.log_dropped));
+        }
+        let logs = std::mem::take(&mut *collector.logs.lock());
+        let recording = collector.recording.lock().take();
+        Ok(Run { recording: recording.ok_or_else(|| NotHandled::Host(RunResult::from(&output.end).detail))?, logs })
+    }
+}
+
+/// Forwards a run's inputs and keeps its outputs.
+struct Collector {
+    environment: Arc<dyn Environment>,
+    logs: Mutex<Vec<LogLine>>,
+    recording: Mutex<Option<Recording>>,
+}
+
+impl Environment for Collector {
+    fn now(&self) -> Duration {
+        self.environment.now()
+    }
+
+    fn monotonic(&self) -> Option<u64> {
+        self.environment.monotonic()
+    }
+
+    fn seed(&self) -> [u8; 32] {
+        self.environment.seed()
+    }
+
+    fn http(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        self.environment.http(request)
+    }
+
+    fn uses_network(&self) -> bool {
+        self.environment.uses_network()
+    }
+
+    fn log(&self, level: &'static str, text: &str) {
+        self.logs.lock().push(LogLine { level, text: text.to_owned() });
+    }
+
+    fn finish(&self, recording: &Recording) {
+        *self.recording.lock() = Some(recording.clone());
+    }
+}

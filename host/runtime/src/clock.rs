@@ -1,0 +1,71 @@
+//! The WASI clocks. They belong to the run, so a reused instance records and replays like a new one.
+
+use std::time::{Duration, SystemTime};
+
+use sprag_core::time::Timestamp;
+use wasmtime::{Result, component::Resource};
+use wasmtime_wasi::{
+    clocks::WasiClocksView as _,
+    p2::{
+        DynPollable,
+        bindings::clocks::{
+            monotonic_clock,
+            wall_clock::{self, Datetime},
+        },
+    },
+};
+
+use crate::run_state::RunState;
+
+pub(crate) fn system_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+impl RunState {
+    /// The wall time as the handler sees it.
+    pub(crate) fn now(&mut self) -> Timestamp {
+        Timestamp(0).after(self.read_wall_clock())
+    }
+
+    fn read_wall_clock(&mut self) -> Duration {
+        let now = self.input.environment.as_ref().map_or_else(system_time, |environment| environment.now());
+        self.recorder.wall_clock(now);
+        now
+    }
+}
+
+impl wall_clock::Host for RunState {
+    fn now(&mut self) -> Result<Datetime> {
+        let now = self.read_wall_clock();
+        Ok(Datetime { seconds: now.as_secs(), nanoseconds: now.subsec_nanos() })
+    }
+
+    fn resolution(&mut self) -> Result<Datetime> {
+        wall_clock::Host::resolution(&mut self.clocks())
+    }
+}
+
+impl monotonic_clock::Host for RunState {
+    fn now(&mut self) -> Result<u64> {
+        let real = monotonic_clock::Host::now(&mut self.clocks())?;
+        if let Some(supplied) = self.input.environment.as_ref().and_then(|environment| environment.monotonic()) {
+            self.monotonic_offset = supplied.wrapping_sub(real).cast_signed();
+        }
+        let now = real.saturating_add_signed(self.monotonic_offset);
+        self.recorder.monotonic_clock(now);
+        Ok(now)
+    }
+
+    fn resolution(&mut self) -> Result<u64> {
+        monotonic_clock::Host::resolution(&mut self.clocks())
+    }
+
+    fn subscribe_instant(&mut self, when: u64) -> Result<Resource<DynPollable>> {
+        let real = when.saturating_sub_signed(self.monotonic_offset);
+        self.clocks().subscribe_instant(real)
+    }
+
+    fn subscribe_duration(&mut self, duration: u64) -> Result<Resource<DynPollable>> {
+        self.clocks().subscribe_duration(duration)
+    }
+}

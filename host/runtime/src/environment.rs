@@ -1,0 +1,33 @@
+//! Lets a caller replace the clock, randomness and network of a run.
+
+use std::time::Duration;
+
+use crate::recording::{HttpError, HttpRequest, HttpResponse, Recording};
+
+/// The outside world of a test or a replay. State and SQL have traits of their own.
+pub trait Environment: Send + Sync + 'static {
+    /// The time since 1970. Called for each reading of the wall clock.
+    fn now(&self) -> Duration;
+
+    /// The next reading of the monotonic clock in nanoseconds. `None` continues in real time.
+    fn monotonic(&self) -> Option<u64> {
+        None
+    }
+
+    /// Determines all random numbers of the run. Called at most once.
+    fn seed(&self) -> [u8; 32];
+
+    /// Responds to a request that the handler's grants and limits allow.
+    fn http(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError>;
+
+    /// Whether requests go to the network instead of [`Self::http`].
+    fn uses_network(&self) -> bool {
+        false
+    }
+
+    /// Receives a log line in place of the host's log.
+    fn log(&self, _level: &'static str, _text: &str) {}
+
+    /// Receives the inputs and effects of the finished run, with secrets and regardless of `limits.recording`.
+    fn finish(&self, _recording: &Recording) {}
+}

@@ -1,0 +1,154 @@
+//! Copies a run's HTTP traffic as it streams past.
+
+use std::{
+    mem::take,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::{
+    HeaderMap, Request, Response,
+    body::{Body, Frame, SizeHint},
+    header::CONTENT_ENCODING,
+};
+use parking_lot::Mutex;
+use wasmtime_wasi_http::{Error, WasiBody};
+
+use crate::recording::{Data, HttpCall, HttpError, HttpRequest, HttpResponse, recorder::Budget};
+
+/// The calls of one run. Headers are kept even when the budget is spent, because they identify credentials to redact.
+pub(super) struct Traffic {
+    budget: Arc<Mutex<Budget>>,
+    calls: Vec<Arc<Capture>>,
+}
+
+pub(super) struct Capture {
+    budget: Arc<Mutex<Budget>>,
+    request: HttpRequest,
+    response: Mutex<Option<Result<HttpResponse, HttpError>>>,
+    /// Indexed by [`Direction`]. Only whole bodies are kept: a secret that is cut in two cannot be recognised.
+    bodies: Mutex<[Option<Data>; 2]>,
+}
+
+#[derive(Clone, Copy)]
+enum Direction {
+    Request,
+    Response,
+}
+
+impl Traffic {
+    pub(super) fn new(budget: Budget) -> Self {
+        Self { budget: Arc::new(Mutex::new(budget)), calls: Vec::new() }
+    }
+
+    pub(super) fn request(&mut self, request: Request<WasiBody>) -> (Request<WasiBody>, Arc<Capture>) {
+        let capture = Arc::new(Capture {
+            budget: self.budget.clone(),
+            request: request_head(&request),
+            response: Mutex::default(),
+            bodies: Mutex::default(),
+        });
+        self.calls.push(capture.clone());
+        let (head, body) = request.into_parts();
+        let body = capture.tee(Direction::Request, &head.headers, body);
+        (Request::from_parts(head, body), capture)
+    }
+
+    /// The calls in the order of their requests, and whether a body was too large.
+    pub(super) fn finish(self) -> (Vec<HttpCall>, bool) {
+        let calls = self.calls.iter().map(|capture| {
+            let [sent, received] = take(&mut *capture.bodies.lock());
+            let head = capture.response.lock().take();
+            HttpCall {
+                request: HttpRequest { body: sent.unwrap_or_default(), ..capture.request.clone() },
+                is_complete: received.is_some() || matches!(head, Some(Err(_))),
+                response: head.map(|head| Ok(HttpResponse { body: received.unwrap_or_default(), ..head? })),
+            }
+        });
+        (calls.collect(), self.budget.lock().was_exceeded)
+    }
+}
+
+impl Capture {
+    pub(super) fn response(self: &Arc<Self>, response: Response<WasiBody>) -> Response<WasiBody> {
+        let (head, body) = response.into_parts();
+        let (status, headers) = (head.status.as_u16(), header_list(&head.headers));
+        *self.response.lock() = Some(Ok(HttpResponse { status, headers, body: Data::default() }));
+        let body = self.tee(Direction::Response, &head.headers, body);
+        Response::from_parts(head, body)
+    }
+
+    pub(super) fn error(&self, error: &Error) {
+        *self.response.lock() = Some(Err(error.into()));
+    }
+
+    fn tee(self: &Arc<Self>, direction: Direction, headers: &HeaderMap, body: WasiBody) -> WasiBody {
+        // Secrets cannot be found in compressed data.
+        if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
+            return body;
+        }
+        let length = headers.get("content-length").and_then(|value| value.to_str().ok()?.parse().ok());
+        let mut tee = Tee { body, copy: Some(Vec::new()), length, capture: self.clone(), direction };
+        tee.store_if_complete(false);
+        tee.boxed_unsync()
+    }
+}
+
+pub(super) fn request_head(request: &Request<WasiBody>) -> HttpRequest {
+    let mut headers = header_list(request.headers());
+    headers.retain(|(name, _)| name != "host" && name != "content-length");
+    HttpRequest { method: request.method().to_string(), url: request.uri().to_string(), headers, body: Data::default() }
+}
+
+fn header_list(headers: &HeaderMap) -> Vec<(String, String)> {
+    headers.iter().map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into())).collect()
+}
+
+struct Tee {
+    body: WasiBody,
+    /// `None` once it is stored or abandoned.
+    copy: Option<Vec<u8>>,
+    /// A reader may stop at the declared length without polling for the end.
+    length: Option<usize>,
+    capture: Arc<Capture>,
+    direction: Direction,
+}
+
+impl Tee {
+    fn store_if_complete(&mut self, has_ended: bool) {
+        let has_ended = has_ended || self.body.is_end_stream();
+        if let Some(copy) = self.copy.take_if(|copy| has_ended || self.length == Some(copy.len())) {
+            self.capture.bodies.lock()[self.direction as usize] = Some(Data(copy.into()));
+        }
+    }
+}
+
+impl Body for Tee {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        let this = self.get_mut();
+        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+        if let (Some(copy), Some(frame)) = (&mut this.copy, &frame) {
+            match frame.as_ref().map(Frame::data_ref) {
+                Ok(Some(data)) if this.capture.budget.lock().charge(data.len()) => copy.extend_from_slice(data),
+                Ok(None) => {}
+                _ => this.copy = None,
+            }
+        }
+        this.store_if_complete(frame.is_none());
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,83 @@
+//! Responds to a request from the run's [`Environment`], without a connection.
+
+use http_body_util::{BodyExt as _, Full};
+use hyper::{Method, Request, Response};
+use wasmtime_wasi_http::{Error, WasiBody};
+
+use super::{Answered, Call, capture::request_head};
+use crate::{
+    environment::Environment,
+    recording::{Data, HttpError, HttpRequest, HttpResponse},
+    run_state::size,
+};
+
+impl Call {
+    pub(super) async fn stub(self, environment: &dyn Environment, request: Request<WasiBody>) -> Answered {
+        let limits = &self.shared.config.limits;
+        let (head, has_body) = (request_head(&request), request.method() != Method::HEAD);
+        let sent = read_body(request.into_body(), limits.memory).await?;
+        let HttpResponse { status, headers, body } = environment.http(&HttpRequest { body: sent, ..head })?;
+        if body.0.len() > limits.http_bytes {
+            let why = format!("the response has more than {} (limits.http_bytes)", size(limits.http_bytes));
+            return Err(self.failed(&why, Error::InternalError(Some(why.clone()))));
+        }
+        let mut response = Response::builder().status(status);
+        for (name, value) in headers {
+            // Redaction changes the length of a body.
+            let is_length = has_body && name.eq_ignore_ascii_case("content-length");
+            response = response.header(name, if is_length { body.0.len().to_string() } else { value });
+        }
+        match response.body(Full::new(body.0).map_err(Error::from).boxed_unsync()) {
+            Ok(response) => Ok((response, Box::new(async { Ok(()) }))),
+            Err(error) => Err(self.failed(&format!("invalid stub response: {error}"), Error::HttpProtocolError)),
+        }
+    }
+}
+
+async fn read_body(mut body: WasiBody, limit: usize) -> Result<Data, Error> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        if bytes.len() > limit {
+            return Err(Error::HttpRequestBodySize(Some(bytes.len() as u64)));
+        }
+    }
+    Ok(Data(bytes.into()))
+}
+
+/// Converts in both directions from one table.
+macro_rules! convert_errors {
+    ($($recorded:ident = $wasi:ident,)*) => {
+        impl From<HttpError> for Error {
+            fn from(error: HttpError) -> Self {
+                match error {
+                    HttpError::Dns(rcode) => Self::DnsError { rcode, info_code: None },
+                    $(HttpError::$recorded => Self::$wasi,)*
+                }
+            }
+        }
+
+        impl From<&Error> for HttpError {
+            fn from(error: &Error) -> Self {
+                match error {
+                    Error::DnsError { rcode, .. } => Self::Dns(rcode.clone()),
+                    $(Error::$wasi => Self::$recorded,)*
+                    _ => Self::Terminated,
+                }
+            }
+        }
+    };
+}
+
+convert_errors! {
+    Denied = HttpRequestDenied,
+    AddressProhibited = DestinationIpProhibited,
+    Unavailable = DestinationUnavailable,
+    Refused = ConnectionRefused,
+    ConnectTimeout = ConnectionTimeout,
+    Certificate = TlsCertificateError,
+    Tls = TlsProtocolError,
+    Timeout = ConnectionReadTimeout,
+    Protocol = HttpProtocolError,
+    Terminated = ConnectionTerminated,
+}

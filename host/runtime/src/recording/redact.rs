@@ -1,0 +1,201 @@
+//! Removes secrets from recordings.
+//!
+//! A configuration value becomes `[config:KEY]`, which a replay resolves again. A credential that the run sent or
+//! received over HTTP becomes `REDACTED`. Both are replaced wherever they occur, because servers echo them and handlers
+//! cache them.
+
+use std::{borrow::Cow, cmp::Reverse};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde_json::Value as Json;
+
+use super::{Data, HttpCall, Recording, value::visit_text};
+
+const REDACTED: &str = "REDACTED";
+const MARKER: &str = "[config:";
+/// Shorter values, such as `1` or `true`, occur in unrelated data.
+const MIN_SECRET: usize = 6;
+/// Parts of the names of headers that carry credentials.
+const HEADERS: [&str; 8] =
+    ["authorization", "cookie", "token", "secret", "password", "signature", "credential", "x-auth"];
+/// JSON members, form fields and query parameters that carry credentials, in lower case without separators.
+const FIELDS: [&str; 9] =
+    ["accesstoken", "refreshtoken", "idtoken", "token", "clientsecret", "secret", "password", "apikey", "sig"];
+const URL_RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+/// Replaces one handler's configuration values, and restores them.
+pub struct Redactor {
+    /// Each encoding of each value, with its placeholder.
+    placeholders: Vec<(String, String)>,
+    replacer: Replacer,
+}
+
+impl Redactor {
+    pub fn new<'a>(config: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
+        // Data that imitates a placeholder is escaped, so that it never resolves to a secret.
+        let mut placeholders = vec![(MARKER.to_owned(), format!("{MARKER}]"))];
+        for (key, value) in config {
+            for (index, part) in parts(value).iter().enumerate().filter(|(_, part)| part.len() >= MIN_SECRET) {
+                let name = if index == 0 { key.clone() } else { format!("{key}#{index}") };
+                placeholders.extend(encodings(part).map(|(text, suffix)| (text, format!("{MARKER}{name}{suffix}]"))));
+            }
+        }
+        Self { replacer: Replacer::new(placeholders.clone()), placeholders }
+    }
+
+    /// Redacts a recording, and other `texts` from the same run.
+    pub fn redact(&self, recording: &mut Recording, texts: &mut [&mut String]) {
+        let mut credentials = Vec::new();
+        recording.http.iter_mut().for_each(|call| take_credentials(call, &mut credentials));
+        credentials.retain(|credential| credential.len() >= MIN_SECRET);
+        let mut replacer = Cow::Borrowed(&self.replacer);
+        if !credentials.is_empty() {
+            let hidden = credentials.iter().flat_map(|text| encodings(text)).map(|(text, _)| (text, REDACTED.into()));
+            replacer = Cow::Owned(Replacer::new(self.placeholders.iter().cloned().chain(hidden).collect()));
+        }
+        let mut replace = |data: &mut Data| replacer.apply(data);
+        recording.for_each_data(&mut replace);
+        texts.iter_mut().for_each(|text| visit_text(text, &mut replace));
+    }
+
+    /// Resolves the placeholders of a stored recording to this configuration's values.
+    pub fn restore(&self, recording: &mut Recording) {
+        let replacer = Replacer::new(self.placeholders.iter().cloned().map(|(text, name)| (name, text)).collect());
+        recording.for_each_data(&mut |data| replacer.apply(data));
+    }
+}
+
+/// The value that an untrusted component reads in place of a secret. A URL keeps its origin, which grants must match.
+pub fn stand_in(key: &str, value: &str) -> String {
+    let name = format!("redacted-{}", utf8_percent_encode(key, URL_RESERVED));
+    let url = value.parse::<hyper::Uri>().unwrap_or_default();
+    match (url.scheme_str(), url.host()) {
+        (Some(scheme @ ("http" | "https")), Some(host)) => {
+            let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+            let origin = format!("{scheme}://{host}{port}");
+            if value.trim_end_matches('/') == origin { value.to_owned() } else { format!("{origin}/{name}") }
+        }
+        _ if value.len() < MIN_SECRET => value.to_owned(),
+        _ => name,
+    }
+}
+
+/// A value, followed by the parts that a handler may use alone: the strings of a JSON document, or lines.
+fn parts(value: &str) -> Vec<String> {
+    let mut parts = vec![value.trim().to_owned()];
+    match serde_json::from_str(value) {
+        Ok(json) => collect_strings("", &json, |_| true, &mut parts),
+        Err(_) => parts.extend(value.lines().map(|line| line.trim().to_owned())),
+    }
+    parts.dedup();
+    parts
+}
+
+fn encodings(text: &str) -> [(String, &'static str); 6] {
+    let quoted = Json::from(text).to_string();
+    let json = &quoted[1..quoted.len() - 1];
+    let url = utf8_percent_encode(text, URL_RESERVED).to_string();
+    [
+        (text.to_owned(), ""),
+        (json.to_owned(), "|json"),
+        (json.replace('/', "\\/"), "|json-slash"),
+        (url.clone(), "|url"),
+        (url.replace("%20", "+"), "|form"),
+        (BASE64_STANDARD_NO_PAD.encode(text), "|base64"),
+    ]
+}
+
+fn collect_strings(name: &str, json: &Json, is_wanted: fn(&str) -> bool, found: &mut Vec<String>) {
+    match json {
+        Json::String(text) if is_wanted(name) => found.push(text.clone()),
+        Json::Array(items) => items.iter().for_each(|item| collect_strings(name, item, is_wanted, found)),
+        Json::Object(members) => {
+            members.iter().for_each(|(name, value)| collect_strings(name, value, is_wanted, found))
+        }
+        _ => {}
+    }
+}
+
+fn is_credential_field(name: &str) -> bool {
+    FIELDS.contains(&name.to_ascii_lowercase().replace(['_', '-'], "").as_str())
+}
+
+fn is_credential_header(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    !name.contains("idempoten") && (name.ends_with("key") || HEADERS.iter().any(|part| name.contains(part)))
+}
+
+/// Blanks the credential headers of a call, and collects its credentials.
+fn take_credentials(call: &mut HttpCall, found: &mut Vec<String>) {
+    let HttpCall { request, response, .. } = call;
+    collect_form(request.url.split_once('?').unwrap_or_default().1, found);
+    let response = response.iter_mut().flatten().map(|response| (&mut response.headers, &response.body));
+    for (headers, body) in response.chain([(&mut request.headers, &request.body)]) {
+        match serde_json::from_slice(&body.0) {
+            Ok(json) => collect_strings("", &json, is_credential_field, found),
+            Err(_) => collect_form(str::from_utf8(&body.0).unwrap_or_default(), found),
+        }
+        for (name, value) in headers.iter_mut().filter(|(name, _)| is_credential_header(name)) {
+            let value = std::mem::replace(value, REDACTED.to_owned());
+            let cookies = value.split(';').filter_map(|cookie| Some(cookie.split_once('=')?.1.to_owned()));
+            match name.as_str() {
+                "cookie" => found.extend(cookies),
+                // Attributes follow the cookie.
+                "set-cookie" => found.extend(cookies.take(1)),
+                // A scheme such as `Bearer` may precede the credential.
+                _ => found.push(value.split_once(' ').map_or(&*value, |(_, credential)| credential).to_owned()),
+            }
+        }
+    }
+}
+
+fn collect_form(form: &str, found: &mut Vec<String>) {
+    let fields = form.split('&').filter_map(|field| field.split_once('='));
+    for (_, value) in fields.filter(|(name, _)| is_credential_field(name)) {
+        found.extend([value.to_owned(), percent_decode_str(value).decode_utf8_lossy().into_owned()]);
+    }
+}
+
+/// Replaces many patterns in one pass, so a replacement is never matched again. The longest match wins, and of equal
+/// patterns the first.
+#[derive(Clone)]
+struct Replacer {
+    /// Sorted by their first `MIN_SECRET` bytes, which every pattern has.
+    pairs: Vec<(String, String)>,
+    first_bytes: [bool; 256],
+}
+
+impl Replacer {
+    fn new(mut pairs: Vec<(String, String)>) -> Self {
+        pairs.sort_by(|(a, _), (b, _)| (head(a), Reverse(a.len()), a).cmp(&(head(b), Reverse(b.len()), b)));
+        pairs.dedup_by(|a, b| a.0 == b.0);
+        let mut first_bytes = [false; 256];
+        pairs.iter().for_each(|(pattern, _)| first_bytes[usize::from(head(pattern)[0])] = true);
+        Self { pairs, first_bytes }
+    }
+
+    fn find(&self, rest: &[u8]) -> Option<&(String, String)> {
+        let start = rest.get(..MIN_SECRET).filter(|start| self.first_bytes[usize::from(start[0])])?;
+        let first = self.pairs.partition_point(|(pattern, _)| head(pattern) < start);
+        let mut candidates = self.pairs[first..].iter().take_while(|(pattern, _)| head(pattern) == start);
+        candidates.find(|(pattern, _)| rest.starts_with(pattern.as_bytes()))
+    }
+
+    fn apply(&self, data: &mut Data) {
+        let (mut output, mut rest) = (Vec::new(), &data.0[..]);
+        while let Some((at, (from, to))) = (0..rest.len()).find_map(|at| Some((at, self.find(&rest[at..])?))) {
+            output.extend_from_slice(&rest[..at]);
+            output.extend_from_slice(to.as_bytes());
+            rest = &rest[at + from.len()..];
+        }
+        if !output.is_empty() {
+            output.extend_from_slice(rest);
+            data.0 = output.into();
+        }
+    }
+}
+
+fn head(pattern: &str) -> &[u8] {
+    &pattern.as_bytes()[..MIN_SECRET]
+}
