@@ -7,6 +7,7 @@ import { Host, browse } from "./host.mjs";
 import { pages } from "./pages.mjs";
 import { repair } from "./repair.mjs";
 import { safety } from "./safety.mjs";
+import { state } from "./state.mjs";
 
 // `bulk` is for the long list.
 const CONFIG = `
@@ -72,3 +73,4 @@ pages(world);
 actions(world);
 repair(world);
 safety(world);
+state(world);

@@ -9,7 +9,7 @@ import { go, loaded, tab, until } from "./host.mjs";
 
 const PAGES = [
   ["overview", "Overview"], ["live", "Live"], ["events", "Events"], ["groups", "Failed groups"], ["sessions", "Sessions"], ["waiting", "Waiting"], ["parked", "Parked"],
-  ["scheduled", "Scheduled"], ["dead-letters", "Dead letters"], ["inbox", "Inbox"], ["outbox", "Outbox"], ["handlers", "Handlers"], ["endpoints", "Endpoints"], ["audit", "Audit"],
+  ["scheduled", "Scheduled"], ["dead-letters", "Dead letters"], ["inbox", "Inbox"], ["outbox", "Outbox"], ["state", "State"], ["handlers", "Handlers"], ["endpoints", "Endpoints"], ["audit", "Audit"],
 ];
 const COUNT = Number(process.env.SPRAG_TEST_EVENTS ?? (process.env.SPRAG_SOAK ? 50_000 : 1_300));
 
@@ -61,7 +61,7 @@ export function pages(world) {
   test("empty pages say what to do", async () => {
     const { host, browser } = world;
     const page = await tab(browser, host);
-    for (const path of ["events", "groups", "sessions", "parked", "scheduled", "dead-letters", "inbox", "outbox", "audit"]) {
+    for (const path of ["events", "groups", "sessions", "parked", "scheduled", "dead-letters", "inbox", "outbox", "state", "audit"]) {
       await go(page, host, path);
       const note = page.locator("main .empty");
       await note.waitFor();

@@ -46,6 +46,10 @@ pub(crate) enum Verb {
     New(NewArgs),
     /// Compile handlers to WebAssembly components
     Build(BuildArgs),
+    /// Run one message through a component without a host
+    Invoke(crate::verbs::invoke::InvokeArgs),
+    /// Run scenario files, also with duplicates and crashes
+    Test(crate::verbs::test::TestArgs),
     /// Run a development host with an embedded broker and hot reload
     Dev(DevArgs),
     /// Run a production host
@@ -58,6 +62,8 @@ pub(crate) enum Verb {
     Topology(TopologyVerb),
     /// Print the SQL that creates or migrates a store's tables
     Schema(SchemaArgs),
+    /// Apply SQL migrations to handlers' tables
+    Migrate(crate::verbs::migrate::MigrateArgs),
     /// Send messages to a queue or topic
     Send(SendArgs),
     /// List events, show one with its history, or group failures
@@ -87,6 +93,10 @@ pub(crate) enum Verb {
     /// List, retry or delete unsent outgoing messages
     #[command(after_help = "Examples:\n  sprag outbox --poison\n  sprag outbox retry 42")]
     Outbox(OutboxArgs),
+    /// List, read, set or delete handlers' key-value state
+    State(crate::verbs::state::StateArgs),
+    /// Show what another handler version would do with recorded events
+    Replay(crate::verbs::replay::ReplayArgs),
     /// Run a failed event or a group of failures again
     Resubmit(ResubmitArgs),
     /// Skip an event so that its session continues
@@ -336,6 +346,15 @@ pub(crate) struct SendArgs {
     /// Content type of the body
     #[arg(long, value_name = "TYPE")]
     pub content_type: Option<String>,
+    /// Correlation id, which replies and published messages inherit
+    #[arg(long, value_name = "ID", conflicts_with = "lines")]
+    pub correlation_id: Option<String>,
+    /// Queue or topic for the handler's reply
+    #[arg(long, value_name = "ENTITY", conflicts_with = "lines")]
+    pub reply_to: Option<String>,
+    /// Session id for the reply
+    #[arg(long, value_name = "ID", requires = "reply_to", conflicts_with = "lines")]
+    pub reply_to_session: Option<String>,
     /// Application property; can be repeated
     #[arg(long = "header", value_name = "K=V")]
     pub headers: Vec<String>,

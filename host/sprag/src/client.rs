@@ -165,6 +165,20 @@ impl Client {
         self.answer(request.send_json(body))
     }
 
+    /// Posts a body that may be large, and waits for the response however long it takes.
+    pub(crate) fn upload<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        media_type: &str,
+        body: &[u8],
+    ) -> Result<T, Failure> {
+        let request = self.agent.post(self.url(path, query)).header("authorization", format!("Bearer {}", self.token));
+        // Without `Expect`, a host that rejects the token closes the connection mid-upload and its error is lost.
+        let request = request.header("content-type", media_type).header("expect", "100-continue");
+        self.answer(request.config().timeout_global(None).build().send(body))
+    }
+
     pub(crate) fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         let request = self.agent.delete(self.url(path, &[])).header("authorization", format!("Bearer {}", self.token));
         self.answer(request.call())

@@ -6,6 +6,8 @@
 pub mod exchange;
 pub mod mask;
 pub mod record;
+pub mod replay;
+pub mod state;
 pub mod time;
 pub mod view;
 
@@ -15,6 +17,7 @@ use async_trait::async_trait;
 
 use exchange::{ExportedEvent, Import, Imported};
 use record::{RecordCheck, RecordSkipped};
+use replay::{EventReplay, ReplayRequest};
 use sprag_core::{
     action::ActionKind,
     ids::{ActionId, EndpointName, EntityName, EventType, HandlerName, SequenceNumber, SessionId},
@@ -22,6 +25,7 @@ use sprag_core::{
     time::Timestamp,
 };
 pub use sprag_store::query::{AuditFilter, EventFilter, InboxFilter};
+use state::{StateEntry, StateFilter, StateKey, StateUpdate, StateValue};
 use view::{
     Action, AllSent, AuditLine, BackupDone, Copied, DeadLetter, Done, Endpoint, EndpointTurned, Event, EventDetail,
     Group, GroupResult, Handler, Health, InboxLine, Listing, LiveEvent, OutboxLine, Overview, ParkedMessage,
@@ -396,6 +400,15 @@ pub trait Operations: Send + Sync + 'static {
 
     /// Retires a handler on this host, or restores a retired one.
     async fn set_handler_retired(&self, name: &HandlerName, retired: bool, caller: &Caller) -> Result<Done>;
+
+    /// By endpoint, then by key.
+    async fn list_state(&self, filter: StateFilter, page: Page) -> Result<Listing<StateEntry>>;
+    /// An unmasked read is audited.
+    async fn get_state(&self, key: StateKey, unmasked: bool, caller: &Caller) -> Result<StateValue>;
+    async fn update_state(&self, update: StateUpdate, caller: &Caller) -> Result<Done>;
+
+    /// Newest change first. An uploaded component is audited.
+    async fn replay(&self, request: ReplayRequest, caller: &Caller) -> Result<Listing<EventReplay>>;
 
     /// The results of the health checks.
     async fn health(&self) -> Health;

@@ -88,6 +88,19 @@ impl Api {
         self.add(place, routing::post(handler))
     }
 
+    /// A route whose request body is a file of this media type.
+    pub(crate) fn upload<Q: JsonSchema, A: JsonSchema, H, T>(self, route: Place, media_type: &str, handler: H) -> Self
+    where
+        H: Handler<T, Arc<Shared>>,
+        T: 'static,
+    {
+        let path = format!("/api{}", route.path);
+        let mut api = self.post::<Q, Nothing, A, H, T>(route, handler);
+        let content = json!({ media_type: { "schema": { "type": "string", "format": "binary" } } });
+        api.paths[&path]["post"]["requestBody"] = json!({ "required": true, "content": content });
+        api
+    }
+
     pub(crate) fn delete<A: JsonSchema, H, T>(mut self, place: Place, handler: H) -> Self
     where
         H: Handler<T, Arc<Shared>>,

@@ -7,6 +7,8 @@ mod backup;
 mod exchange;
 mod handlers;
 mod listings;
+mod replay;
+mod state;
 mod storage;
 mod tokens;
 
@@ -129,7 +131,7 @@ impl FromRequestParts<Arc<Shared>> for By {
 
 pub(crate) fn app(shared: Arc<Shared>) -> Router {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
-    let (routes, document) = handlers::add(api)
+    let (routes, document) = replay::add(state::add(handlers::add(api)))
         .stream::<live::LiveAsked, LiveEvent, _, _>(
             "/live",
             "live",

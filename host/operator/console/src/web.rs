@@ -53,6 +53,7 @@ const FILES: &[File] = files! {
     "json.js" SCRIPT,
     "keys.js" SCRIPT,
     "message.js" SCRIPT,
+    "preview.js" SCRIPT,
     "storage.js" SCRIPT,
     "table.js" SCRIPT,
     "timeline.js" SCRIPT,
@@ -63,6 +64,7 @@ const FILES: &[File] = files! {
     "pages/overview.js" SCRIPT,
     "pages/queues.js" SCRIPT,
     "pages/sessions.js" SCRIPT,
+    "pages/state.js" SCRIPT,
     "style.css" "text/css; charset=utf-8",
     "icon.svg" "image/svg+xml",
 };

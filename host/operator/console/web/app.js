@@ -10,6 +10,7 @@ import { live } from "./pages/live.js";
 import { overview } from "./pages/overview.js";
 import { audit, deadLetters, inbox, outbox, parked, scheduled, waiting } from "./pages/queues.js";
 import { groups, sessions } from "./pages/sessions.js";
+import { state } from "./pages/state.js";
 
 const PAGES = [
   { path: "overview", title: "Overview", key: "o", render: overview, group: "Now" },
@@ -23,6 +24,7 @@ const PAGES = [
   { path: "dead-letters", title: "Dead letters", key: "d", render: deadLetters },
   { path: "inbox", title: "Inbox", key: "i", render: inbox, group: "Stores" },
   { path: "outbox", title: "Outbox", key: "x", render: outbox },
+  { path: "state", title: "State", key: "v", render: state },
   { path: "handlers", title: "Handlers", key: "h", render: handlers, group: "Host" },
   { path: "endpoints", title: "Endpoints", key: "n", render: endpoints },
   { path: "audit", title: "Audit", key: "a", render: audit },

@@ -15,8 +15,10 @@ mod purge;
 mod race;
 mod rates;
 mod record;
+mod replay;
 mod scheduled;
 mod sessions;
+mod state;
 
 use std::{fs::File, path::Path, sync::Arc, time::Duration};
 
@@ -27,6 +29,8 @@ use sprag_api::{
     exchange::{ExportedEvent, Import, Imported},
     mask::Masks,
     record::{RecordCheck, RecordSkipped},
+    replay::{EventReplay, ReplayRequest},
+    state::{StateEntry, StateFilter, StateKey, StateUpdate, StateValue},
     view,
 };
 use sprag_core::{
@@ -77,6 +81,10 @@ pub trait HandlerListing: Send + Sync + 'static {
     fn handlers(&self) -> Vec<view::Handler>;
     /// Handlers that the endpoint names or, when it names none, that serve it.
     fn of_endpoint(&self, endpoint: &EndpointName) -> Vec<HandlerName>;
+    /// The component that is loaded under this name.
+    fn deployed(&self, _name: &HandlerName) -> Option<Arc<sprag_runtime::Handler>> {
+        None
+    }
     /// Retires or restores a handler. Blocks until the change is saved.
     fn set_retired(&self, name: HandlerName, retired: bool) -> Result<()>;
     /// Why the endpoint takes no messages now. Empty: it does.
@@ -125,6 +133,11 @@ impl Host {
             let known: Vec<&str> = self.config.endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
             Error::NotFound(format!("there is no endpoint {:?}; there are: {}", name.as_str(), known.join(", ")))
         })
+    }
+
+    /// The named endpoint, or all of them.
+    fn selected(&self, name: Option<&EndpointName>) -> Result<&[EndpointConfig]> {
+        name.map_or(Ok(&self.config.endpoints), |name| self.endpoint(name).map(std::slice::from_ref))
     }
 
     /// A message as operators see it.
@@ -515,6 +528,22 @@ impl Operations for Host {
         changed.map_err(|error| Error::Unavailable(error.to_string()))??;
         let action = if retired { "retire-handler" } else { "restore-handler" };
         Ok(self.audited(None, caller, action, name.to_string(), None, 1).await)
+    }
+
+    async fn list_state(&self, filter: StateFilter, page: Page) -> Result<view::Listing<StateEntry>> {
+        state::list(self, &filter, &page).await
+    }
+
+    async fn get_state(&self, key: StateKey, unmasked: bool, caller: &Caller) -> Result<StateValue> {
+        state::get(self, &key, unmasked, caller).await
+    }
+
+    async fn update_state(&self, update: StateUpdate, caller: &Caller) -> Result<view::Done> {
+        state::update(self, update, caller).await
+    }
+
+    async fn replay(&self, request: ReplayRequest, caller: &Caller) -> Result<view::Listing<EventReplay>> {
+        replay::replay(self, &request, caller).await
     }
 
     async fn health(&self) -> view::Health {

@@ -135,12 +135,8 @@ async fn everywhere<'h>(
     session: &SessionId,
     endpoint: Option<&EndpointName>,
 ) -> Result<Vec<(&'h EndpointConfig, view::SessionLine, u64)>> {
-    let candidates: Vec<&EndpointConfig> = match endpoint {
-        Some(name) => vec![host.endpoint(name)?],
-        None => host.config.endpoints.iter().collect(),
-    };
     let mut found = Vec::new();
-    for endpoint in candidates {
+    for endpoint in host.selected(endpoint)? {
         if has_sessions(endpoint).await?
             && let Some(info) = look(endpoint, session).await?
         {

@@ -7,11 +7,11 @@ use super::Verb;
 
 /// Each heading with its commands.
 const GROUPS: [(&str, &str); 7] = [
-    ("Develop", "demo new build dev"),
+    ("Develop", "demo new build dev invoke test"),
     ("Send", "send export import"),
-    ("Inspect", "console events tail sessions parked peek scheduled inbox audit"),
-    ("Resolve failures", "resubmit skip skip-session repair-session handoff dead-letters outbox"),
-    ("Deploy", "run check topology schema"),
+    ("Inspect", "console events tail sessions parked peek scheduled state inbox audit"),
+    ("Resolve failures", "replay resubmit skip skip-session repair-session handoff dead-letters outbox"),
+    ("Deploy", "run check topology schema migrate"),
     ("Administer", "endpoints handlers token backup restore purge-inbox purge-events"),
     ("Get help", "doctor explain completions man"),
 ];

@@ -1,6 +1,6 @@
 //! The configuration of `sprag dev`, and its changes while the host runs.
 
-mod rebuild;
+pub(crate) mod rebuild;
 
 use std::{
     fs,

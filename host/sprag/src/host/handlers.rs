@@ -198,7 +198,7 @@ pub(super) fn start(
 }
 
 /// The endpoints of a folder without a file, by what its handlers claim (P28).
-pub(super) fn endpoints_for(folder: &Path, config: Config, registry: &Registry) -> Config {
+pub(crate) fn endpoints_for(folder: &Path, config: Config, registry: &Registry) -> Config {
     let handlers = registry.handlers();
     let claims = |handler: &sprag_runtime::Handler, other: &sprag_runtime::Handler| {
         handler.name() != other.name()
@@ -288,6 +288,10 @@ impl HandlerListing for Listing {
                 }
             })
             .collect()
+    }
+
+    fn deployed(&self, name: &HandlerName) -> Option<Arc<sprag_runtime::Handler>> {
+        self.registry.get(name)
     }
 
     fn set_retired(&self, name: HandlerName, retired: bool) -> sprag_api::Result<()> {

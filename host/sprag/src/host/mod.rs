@@ -13,6 +13,7 @@ mod entities;
 mod handlers;
 mod hooks;
 pub(crate) mod log;
+pub(crate) mod migrations;
 mod network;
 pub(crate) mod parts;
 mod reload;
@@ -48,7 +49,7 @@ use tokio::{
 };
 
 use dev::{DevLoop, HostSettings};
-pub(crate) use handlers::{Board, roster, unused_settings};
+pub(crate) use handlers::{Board, endpoints_for, roster, unused_settings};
 use parts::Parts;
 
 use crate::{
@@ -289,6 +290,9 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let seal = Seal::new(&parts::control_key(&plan.config)?);
     let (stop, stopped) = Stop::new();
     let parts = Parts::build(&engine, &plan.config).await?.keep_memory(&mut persistent.memory);
+    if plan.show.is_some() {
+        migrations::apply_and_watch(&plan.config, &engine).await?;
+    }
     let endpoints = parts.endpoints(&plan.config);
     let served_by = Arc::new(Registered(Arc::clone(&registry)));
     let lifecycle = Signals::default();

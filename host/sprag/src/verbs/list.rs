@@ -31,11 +31,11 @@ use crate::{
 
 type Query = Vec<(&'static str, String)>;
 
-fn add(query: &mut Query, name: &'static str, value: Option<impl ToString>) {
+pub(super) fn add(query: &mut Query, name: &'static str, value: Option<impl ToString>) {
     query.extend(value.map(|value| (name, value.to_string())));
 }
 
-fn paged(page: &PagedArgs) -> Query {
+pub(super) fn paged(page: &PagedArgs) -> Query {
     let mut query = vec![("limit", page.limit.to_string())];
     add(&mut query, "after", page.after.as_ref());
     query

@@ -7,15 +7,20 @@ pub(crate) mod demo;
 mod doctor;
 pub(crate) mod exchange;
 mod explain;
+pub(crate) mod invoke;
 mod list;
 pub(crate) mod manual;
+pub(crate) mod migrate;
 mod project;
 pub(crate) mod purge;
+pub(crate) mod replay;
 pub(crate) mod retire;
 mod schema;
 mod send;
 mod serve;
+pub(crate) mod state;
 mod tail;
+pub(crate) mod test;
 pub(crate) mod token;
 mod topology;
 
@@ -30,6 +35,11 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::Demo(args) => demo::demo(&args),
         Verb::New(args) => project::new(&args),
         Verb::Build(args) => project::build(&args),
+        Verb::Invoke(args) => invoke::invoke(&args),
+        Verb::Test(args) => test::test(&args),
+        Verb::Migrate(args) => migrate::migrate(&args),
+        Verb::Replay(args) => replay::run(&args),
+        Verb::State(args) => state::run(args),
         Verb::Dev(args) => serve::dev(&args),
         Verb::Run(args) => serve::run(&args),
         Verb::Check(args) => check::check(&args),

@@ -55,6 +55,9 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
         id: Some(args.id.clone().unwrap_or_else(|| hostfile::random_hex(16))),
         session: args.session.clone(),
         content_type: args.content_type.clone(),
+        correlation_id: args.correlation_id.clone(),
+        reply_to: args.reply_to.clone(),
+        reply_to_session: args.reply_to_session.clone(),
         at: args.at.map(Time),
         headers: headers(&args.headers)?,
         ..NewMessage::default()

@@ -48,7 +48,7 @@ pub(super) fn load(file: &Path) -> Result<Config, Failure> {
 }
 
 /// To stderr; `SPRAG_LOG` says how much.
-fn start_log(format: LogFormat, otherwise: &str) -> Result<(), Failure> {
+pub(super) fn start_log(format: LogFormat, otherwise: &str) -> Result<(), Failure> {
     let filter = match std::env::var("SPRAG_LOG") {
         Ok(wanted) if !wanted.is_empty() => {
             EnvFilter::try_new(&wanted).map_err(|error| Failure::usage(format!("SPRAG_LOG: {error}")))?

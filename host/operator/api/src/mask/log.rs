@@ -44,6 +44,11 @@ impl Masks {
 }
 
 impl LogMask {
+    pub fn union(mut self, other: Self) -> Self {
+        self.0.extend(other.0);
+        self
+    }
+
     fn add(&mut self, text: &str) {
         self.0.extend(text.split(is_separator).filter(|word| !word.is_empty()).map(str::to_lowercase));
     }

@@ -92,7 +92,7 @@ pub(super) fn add(api: Api) -> Api {
     .get::<Nothing, Access, _, _>("/me", "getMe", "Get the caller's name and role", me)
 }
 
-fn page(after: Option<String>, limit: Option<u32>) -> Result<Page, Problem> {
+pub(super) fn page(after: Option<String>, limit: Option<u32>) -> Result<Page, Problem> {
     let limit = limit.unwrap_or(Page::default().limit);
     if !(1..=Page::MAX).contains(&limit) {
         return Err(Problem::new(BAD_REQUEST, format!("`limit` must be 1 to {}, not {limit}", Page::MAX)));

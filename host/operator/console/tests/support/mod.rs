@@ -15,6 +15,8 @@ use sprag_api::{
     OutboxResolution, Page, Part, PlaceFilter, PurgeEvents, Result, SessionFilter, SkipSession, TakenBackup,
     exchange::{ExportedEvent, ExportedFrom, Import, Imported, VERSION},
     record::{LookedAt, Presence, RecordCheck, RecordSkipped, RecordedEnd},
+    replay::{EventReplay, ReplayRequest},
+    state::{StateEntry, StateFilter, StateKey, StateUpdate, StateValue},
     view::{self, Listing},
 };
 use sprag_console::{Config, Console, Metrics};
@@ -655,6 +657,22 @@ impl Operations for Fake {
         let total = view::Counted { completed: 3 * endpoints.len() as u64, ..view::Counted::default() };
         let minutes = vec![view::Minute { at: AT.into(), counted: total }];
         Ok(view::Overview { since: AT.into(), minutes, total, endpoints })
+    }
+
+    async fn list_state(&self, _: StateFilter, _: Page) -> Result<Listing<StateEntry>> {
+        Ok(Listing::whole(Vec::new()))
+    }
+
+    async fn get_state(&self, key: StateKey, _: bool, _: &Caller) -> Result<StateValue> {
+        Err(Error::NotFound(key.key))
+    }
+
+    async fn update_state(&self, _: StateUpdate, _: &Caller) -> Result<view::Done> {
+        Ok(done(1))
+    }
+
+    async fn replay(&self, _: ReplayRequest, _: &Caller) -> Result<Listing<EventReplay>> {
+        Ok(Listing::whole(Vec::new()))
     }
 
     async fn health(&self) -> view::Health {

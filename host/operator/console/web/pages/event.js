@@ -6,6 +6,7 @@ import { REASON, ask, notify } from "../dialog.js";
 import { badge, button, code, digest, empty, eventLink, facts, h, heading, link, parts, plural, problem, redraw, segment, sessionLink, text, time } from "../dom.js";
 import { indentJson } from "../json.js";
 import { message } from "../message.js";
+import { preview } from "../preview.js";
 import { table } from "../table.js";
 import { became, timeline } from "../timeline.js";
 
@@ -236,6 +237,7 @@ export function event(main, { id, query }, life) {
       !may("operator") && keep("role", null, () => h("p", { class: "hint" }, "Your role is reader: actions require the operator role.")),
       keep("actions", [found, blocks, endpoints], () => actions(found, blocks, endpoints, life.again)),
       found.error && keep("error", found.error, () => h("pre", { class: "error", tabindex: "0", "aria-label": "Error" }, `${found.error.kind}: ${found.error.text}`)),
+      ["failed", "dead-lettered"].includes(found.outcome) && keep("preview", found.attempts, () => preview(found)),
       keep("known", found, () => known(found)),
       keep("timeline", found.history, () => h("section", {}, h("h2", {}, "Timeline"), timeline(found.history))),
       keep("message", [found.message, found.outcome], () => h("section", {}, h("h2", {}, "Message"), found.message ? message(found, found.message) : unkept(found))),

@@ -135,7 +135,7 @@ fn not_built(name: &str, error: &Error) -> String {
 }
 
 /// `sprag dev` also serves as a local broker inside other applications, whose install and build scripts it must not run.
-fn uses_sdk(project: &Path) -> bool {
+pub(crate) fn uses_sdk(project: &Path) -> bool {
     let mentions = |file: &str, text: &str| fs::read_to_string(project.join(file)).is_ok_and(|it| it.contains(text));
     mentions("wit/world.wit", "sprag:handler")
         || ["sprag/index.js", "sprag/__init__.py", "sprag/sprag.h"].iter().any(|file| project.join(file).is_file())

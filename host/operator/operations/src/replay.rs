@@ -1,0 +1,137 @@
+//! Selects recorded attempts and replays them, one at a time, on the deployed or an uploaded component.
+
+mod view;
+
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    sync::Arc,
+    time::Duration,
+};
+
+use sprag_api::{
+    Caller, Error, Page, Result,
+    replay::{EventReplay, ReplayReport, ReplayRequest},
+    view::{Event, Listing},
+};
+use sprag_core::{
+    format,
+    ids::{Digest, HandlerName},
+    outcome::Outcome,
+};
+use sprag_replay::{Recording, Replay, Sandbox};
+use sprag_runtime::LoadError;
+use sprag_worker::state::StoreState;
+use tokio::time::Instant;
+
+use crate::{Host, convert, listings};
+
+/// A page ends early once it has taken this long or grown this large. Both are checked every `STEP` events.
+const PAGE_TIME: Duration = Duration::from_secs(20);
+const PAGE_BYTES: usize = 16 << 20;
+const STEP: u32 = 20;
+
+pub(crate) async fn replay(host: &Host, request: &ReplayRequest, caller: &Caller) -> Result<Listing<EventReplay>> {
+    let mut selected = select(host, request, request.page.after.clone(), request.page.limit).await?;
+    if let Some(component) = &request.component {
+        // The component reads unmasked data, so it does not run without an audit entry.
+        let scope = request.event.as_deref().or(request.filter.group.as_deref()).unwrap_or("recent events");
+        let target = format!("{scope} on {}", Digest::of(component));
+        host.audit(request.filter.endpoint.as_ref(), caller, "replay-component", target, None, 1).await?;
+    }
+    let mut replayer = Replayer { host, request, sandboxes: HashMap::new() };
+    let (mut items, mut bytes, started) = (Vec::new(), 0, Instant::now());
+    loop {
+        for event in selected.items {
+            let (report, why_not) = match replayer.run(&event).await {
+                Ok(report) => (Some(report), None),
+                Err(Error::Conflict(why) | Error::NotFound(why)) => (None, Some(why)),
+                Err(error) => return Err(error),
+            };
+            bytes += serde_json::to_vec(&report).map_or(0, |json| json.len());
+            let Event { event_id, endpoint, event_type, .. } = event;
+            items.push(EventReplay { event_id, endpoint, event_type, report, why_not });
+        }
+        let left = request.page.limit.saturating_sub(items.len() as u32);
+        if selected.next.is_none() || left == 0 || bytes > PAGE_BYTES || started.elapsed() > PAGE_TIME {
+            break;
+        }
+        selected = select(host, request, selected.next, left).await?;
+    }
+    // A component may lack the grants of one handler and suit another. If it suits none, the request is wrong.
+    if request.page.after.is_none()
+        && replayer.sandboxes.values().all(|sandbox| sandbox.is_err())
+        && let Some((name, Err(error))) = replayer.sandboxes.iter().next()
+    {
+        return Err(Error::Invalid(cannot_load(name, error)));
+    }
+    Ok(Listing { items, next: selected.next })
+}
+
+async fn select(host: &Host, request: &ReplayRequest, after: Option<String>, limit: u32) -> Result<Listing<Event>> {
+    let mut filter = request.filter.clone();
+    if let Some(id) = &request.event {
+        let (_, row) = listings::find(host, id, filter.endpoint.as_ref()).await?;
+        return Ok(Listing::whole(vec![convert::event(row)]));
+    }
+    filter.outcomes = vec![Outcome::Failed, Outcome::DeadLettered];
+    if host.selected(filter.endpoint.as_ref())?.iter().any(|endpoint| endpoint.keep_bodies) {
+        filter.outcomes.extend([Outcome::Completed, Outcome::Skipped, Outcome::Handoff]);
+    }
+    listings::events(host, filter, Page { after, limit: limit.min(STEP) }).await
+}
+
+fn cannot_load(name: &HandlerName, error: &LoadError) -> String {
+    format!("cannot load the component as handler {name}: {error}")
+}
+
+struct Replayer<'a> {
+    host: &'a Host,
+    request: &'a ReplayRequest,
+    /// One per handler, because grants, limits and configuration differ.
+    sandboxes: HashMap<HandlerName, std::result::Result<Sandbox, LoadError>>,
+}
+
+impl Replayer<'_> {
+    /// `Conflict` and `NotFound` concern only this event.
+    async fn run(&mut self, event: &Event) -> Result<ReplayReport> {
+        let endpoint = self.host.endpoint(&event.endpoint)?;
+        let (store, name, id) = (&endpoint.records, &endpoint.name, &event.event_id);
+        let (Some(recording), Some(message)) = (store.recording(name, id).await?, store.kept_message(name, id).await?)
+        else {
+            let advice = match event.outcome {
+                Outcome::Failed | Outcome::DeadLettered => "a resubmit that fails again is recorded",
+                Outcome::Completed | Outcome::Skipped | Outcome::Handoff => "see `keep_bodies` and `retention.bodies`",
+                Outcome::Pending | Outcome::Deferred | Outcome::Unsupported => "no handler has finished it",
+            };
+            return Err(Error::NotFound(format!("the event has no recording; {advice}")));
+        };
+        let recording = Recording::decode(&recording).map_err(|error| Error::Conflict(error.to_string()))?;
+        if recording.context.attempt < event.attempts && store.original_message(name, id).await?.is_some() {
+            return Err(Error::Conflict("the message was edited, and its last attempt has no recording".to_owned()));
+        }
+        let (handler, recorded_digest) = (&recording.handler, recording.digest.clone());
+        let sandbox = match self.sandboxes.entry(handler.clone()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let missing = || Error::NotFound(format!("handler {handler} is not loaded; see `sprag handlers`"));
+                let deployed = self.host.config.listing.deployed(handler).ok_or_else(missing)?;
+                entry.insert(match &self.request.component {
+                    Some(bytes) => Sandbox::load(&deployed, bytes.to_vec()).await,
+                    None => Sandbox::new(&deployed),
+                })
+            }
+        };
+        let sandbox = sandbox.as_ref().map_err(|error| Error::Conflict(cannot_load(handler, error)))?;
+        let message = Arc::new(message);
+        let replay = Replay {
+            recording,
+            message: Arc::clone(&message),
+            decoded: Arc::new(format::decode(&message, &endpoint.formats)),
+            destinations: Arc::clone(&endpoint.destinations),
+            current_state: self.request.current_state.then(|| Arc::new(StoreState(Arc::clone(&store.it))) as _),
+        };
+        let report = sandbox.replay(replay).await.map_err(|error| Error::Conflict(error.to_string()))?;
+        let mask = view::ReportMask::new(&self.host.config.masks, &endpoint.formats, &message, &report);
+        Ok(mask.apply(&report, recorded_digest, sandbox.handler().digest()))
+    }
+}

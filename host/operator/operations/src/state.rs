@@ -1,0 +1,168 @@
+//! Operator access to handlers' key-value state.
+//!
+//! A write is a unit of work with one read and one write, so the store arbitrates between it and running handlers as
+//! it does between two handlers.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprag_api::{
+    Caller, Error, Page, Result,
+    mask::{HIDDEN, Masks},
+    state::{Expiry, StateEntry, StateFilter, StateKey, StateUpdate, StateValue},
+    view::{Done, Listing, MessageView},
+};
+use sprag_core::{
+    effect::StoreWrite,
+    message::{Body, Message},
+    run::{StateRead, StateWrite, UnitOfWork, Version},
+    timer,
+};
+use sprag_store::Versioned;
+use sprag_worker::EndpointConfig;
+
+use crate::{
+    Host,
+    listings::{self, Cursor},
+};
+
+/// The limits that the WIT interface gives handlers.
+const MAX_KEY: usize = 1_024;
+const MAX_VALUE: usize = 1 << 20;
+/// Keeps expiry times within what every store and RFC 3339 can represent.
+const MAX_TTL: Duration = Duration::from_secs(36_525 * 86_400);
+/// A scan returns whole values, so this bounds a listing's memory.
+const SCAN_STEP: u32 = 32;
+const PREVIEW_CHARS: usize = 200;
+
+pub(crate) async fn list(host: &Host, filter: &StateFilter, page: &Page) -> Result<Listing<StateEntry>> {
+    let Cursor { place, within: mut after } = listings::cursor(page)?;
+    let hides_timers = !filter.prefix.starts_with("$sprag");
+    let mut items = Vec::new();
+    for (index, endpoint) in host.selected(filter.endpoint.as_ref())?.iter().enumerate().skip(place) {
+        loop {
+            let rows = endpoint.records.state_scan(&endpoint.name, &filter.prefix, after.as_deref(), SCAN_STEP).await?;
+            let is_last = rows.len() < SCAN_STEP as usize;
+            for (key, stored) in rows {
+                if hides_timers && timer::is_key(&key) {
+                    // Jumps over the remaining timers, of which there can be millions.
+                    after = Some(key.max(format!("{}{}", timer::KEY_PREFIX, char::MAX)));
+                } else if items.len() == page.limit as usize {
+                    return Ok(Listing { items, next: Some(format!("{index}:{}", after.unwrap_or_default())) });
+                } else {
+                    items.push(view(endpoint, &key, stored, &host.config.masks).entry);
+                    after = Some(key);
+                }
+            }
+            if is_last {
+                break;
+            }
+        }
+        after = None;
+    }
+    Ok(Listing::whole(items))
+}
+
+pub(crate) async fn get(host: &Host, target: &StateKey, unmasked: bool, caller: &Caller) -> Result<StateValue> {
+    let (endpoint, stored) = find(host, target).await?.ok_or_else(|| missing(target))?;
+    if !unmasked {
+        return Ok(view(endpoint, &target.key, stored, &host.config.masks));
+    }
+    host.audit(Some(&endpoint.name), caller, "state-get-unmasked", target.key.clone(), None, 1).await?;
+    Ok(view(endpoint, &target.key, stored, &Masks::default()))
+}
+
+pub(crate) async fn update(host: &Host, update: StateUpdate, caller: &Caller) -> Result<Done> {
+    validate(&update, &host.config.masks).map_err(Error::Invalid)?;
+    let StateUpdate { key: target, version, value, expiry } = update;
+    let key = &target.key;
+    let conflict = |cause: &str| Err(Error::Conflict(format!("key {key:?} {cause}; nothing was changed")));
+    let (endpoint, expires_at) = match (find(host, &target).await?, host.selected(target.endpoint.as_ref())?) {
+        (Some((endpoint, stored)), _) if stored.version.0 == version => (endpoint, stored.expires_at),
+        (Some((_, stored)), _) if version == 0 => {
+            return conflict(&format!("exists with version {}", stored.version.0));
+        }
+        (Some((_, stored)), _) => return conflict(&format!("has version {}, not {version}", stored.version.0)),
+        (None, _) if value.is_none() => return Err(missing(&target)),
+        (None, _) if version != 0 => return conflict("was deleted or has expired"),
+        (None, []) => return Err(Error::NotFound("this host has no endpoints".to_owned())),
+        (None, [endpoint]) => (endpoint, None),
+        (None, several) => {
+            let names: Vec<&str> = several.iter().map(|endpoint| endpoint.name.as_str()).collect();
+            return Err(Error::Invalid(format!("a new key needs an endpoint; name one of: {}", names.join(", "))));
+        }
+    };
+    let ttl = match (expiry, expires_at) {
+        (Expiry::After(ttl), _) => Some(ttl),
+        (Expiry::Keep, Some(at)) => Some(at.since(endpoint.records.now().await?)),
+        _ => None,
+    };
+    let action = if value.is_some() { "state-set" } else { "state-delete" };
+    let unit = UnitOfWork {
+        reads: vec![StateRead::Key { key: key.clone(), version: Version(version) }],
+        writes: vec![StateWrite { key: key.clone(), value, ttl }],
+        ..UnitOfWork::default()
+    };
+    match endpoint.records.write(&endpoint.name, StoreWrite { unit, ..StoreWrite::default() }).await {
+        Ok(_) => Ok(host.audited(Some(&endpoint.name), caller, action, key.clone(), None, 1).await),
+        Err(sprag_store::Error::StateConflict) => conflict("was written concurrently"),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn validate(update: &StateUpdate, masks: &Masks) -> std::result::Result<(), String> {
+    let (key, Some(value)) = (&update.key.key, &update.value) else { return Ok(()) };
+    if timer::is_key(key) {
+        return Err(format!("keys that start with {} are timers, which can only be deleted", timer::KEY_PREFIX));
+    }
+    if !(1..=MAX_KEY).contains(&key.len()) {
+        return Err(format!("a key must have 1 to {MAX_KEY} bytes, not {}", key.len()));
+    }
+    if value.len() > MAX_VALUE {
+        return Err(format!("the value has {} bytes; the limit is {MAX_VALUE}", value.len()));
+    }
+    if matches!(update.expiry, Expiry::After(ttl) if !(Duration::from_millis(1)..=MAX_TTL).contains(&ttl)) {
+        return Err("the time to live must be between 1 ms and 100 years, or `none`".to_owned());
+    }
+    // Saving a value that was read through the mask would destroy its hidden fields.
+    let has_placeholder = String::from_utf8_lossy(value).contains(&format!("\"{HIDDEN}\""));
+    if has_placeholder && !masked(value.clone(), masks).masked.is_empty() {
+        return Err(format!("the value contains the mask placeholder \"{HIDDEN}\"; replace it with the real value"));
+    }
+    Ok(())
+}
+
+async fn find<'h>(host: &'h Host, target: &StateKey) -> Result<Option<(&'h EndpointConfig, Versioned)>> {
+    let mut found = Vec::new();
+    for endpoint in host.selected(target.endpoint.as_ref())? {
+        found.extend(endpoint.records.state_get(&endpoint.name, &target.key).await?.map(|stored| (endpoint, stored)));
+    }
+    if found.len() > 1 {
+        let choices = found.iter().map(|(endpoint, _)| endpoint.name.to_string()).collect();
+        return Err(Error::Ambiguous { id: target.key.clone(), choices });
+    }
+    Ok(found.pop())
+}
+
+fn missing(target: &StateKey) -> Error {
+    let at = target.endpoint.as_ref().map(|name| format!(" at endpoint {name}")).unwrap_or_default();
+    Error::NotFound(format!("there is no key {:?}{at}", target.key))
+}
+
+/// Masks apply to a value as they do to a message body.
+fn masked(value: Bytes, masks: &Masks) -> MessageView {
+    masks.view(&Message { body: Body::Data(value), ..Message::default() }, [&Default::default()])
+}
+
+fn view(endpoint: &EndpointConfig, key: &str, stored: Versioned, masks: &Masks) -> StateValue {
+    let shown = masked(stored.value, masks);
+    let entry = StateEntry {
+        endpoint: endpoint.name.clone(),
+        key: key.to_owned(),
+        version: stored.version.0,
+        bytes: shown.body_bytes,
+        expires_at: stored.expires_at.map(Into::into),
+        preview: shown.body.as_ref().map(|text| text.chars().take(PREVIEW_CHARS).collect()),
+    };
+    StateValue { entry, value: shown.body, value_base64: shown.body_base64, masked: shown.masked }
+}

@@ -1,0 +1,170 @@
+//! `sprag replay`: runs recorded attempts again on the host and prints what would change.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::Read as _,
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use serde_json::{Value, json};
+use sprag_api::{
+    Page,
+    replay::{EventReplay, ReplayReport},
+    view::Listing,
+};
+use sprag_console::MAX_COMPONENT;
+
+use crate::{
+    cli::{PlainArgs, id},
+    client::Client,
+    failure::{Exit, Failure, Outcome},
+    output::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
+};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+A replay commits nothing and sends no HTTP request. Failed attempts are recorded; completed ones need `keep_bodies`.
+Exits with 1 if a replayed event fails, or if none could be replayed.
+
+Examples:
+  sprag replay order-17 --component new/payment.wasm
+  sprag replay --group 3f2a9c01d4e5b677 --component new/payment.wasm
+  sprag replay --last 100 --type OrderPlaced --component new/payment.wasm
+  sprag replay order-17 --current-state    # preview a resubmit")]
+pub(crate) struct ReplayArgs {
+    /// Event id or message id
+    #[arg(required_unless_present_any = ["group", "last"], value_parser = id::parse)]
+    event: Option<String>,
+    /// Replay the failures in this group (see `sprag events groups`)
+    #[arg(long, value_name = "KEY", conflicts_with = "event")]
+    group: Option<String>,
+    /// Replay the N most recently changed events
+    #[arg(long, value_name = "N", conflicts_with = "event", value_parser = clap::value_parser!(u32).range(1..))]
+    last: Option<u32>,
+    /// Filter by endpoint
+    #[arg(long)]
+    endpoint: Option<String>,
+    /// Filter by event type
+    #[arg(long = "type", value_name = "TYPE", conflicts_with = "event", value_parser = id::parse)]
+    event_type: Option<String>,
+    /// Component to upload and run. Requires the owner role [default: the deployed version]
+    #[arg(long, value_name = "FILE")]
+    component: Option<PathBuf>,
+    /// Read the current state instead of the recorded values
+    #[arg(long)]
+    current_state: bool,
+    /// Print the log of each replay
+    #[arg(long)]
+    logs: bool,
+    #[command(flatten)]
+    plain: PlainArgs,
+}
+
+pub(crate) fn run(args: &ReplayArgs) -> Outcome {
+    let component = args.component.as_deref().map(read_component).transpose()?;
+    let client = Client::connect(&args.plain.host)?;
+    let (mut replays, mut after) = (Vec::new(), None);
+    let wanted = args.last.map_or(usize::MAX, |last| last as usize);
+    while replays.len() < wanted {
+        let selection = json!({
+            "event": args.event, "group": args.group, "endpoint": args.endpoint, "type": args.event_type,
+            "current_state": args.current_state, "after": after,
+            "limit": (wanted - replays.len()).min(Page::MAX as usize),
+        });
+        let page: Listing<EventReplay> = match &component {
+            Some(bytes) => client.upload("replay/component", &as_query(&selection), "application/wasm", bytes)?,
+            None => client.upload("replay", &[], "application/json", selection.to_string().as_bytes())?,
+        };
+        if !args.plain.json {
+            page.items.iter().try_for_each(|replay| print(replay, args.logs))?;
+        }
+        replays.extend(page.items);
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    let outcome = summarize(&replays);
+    if args.plain.json {
+        output::json(&Listing::whole(replays))?;
+    }
+    outcome
+}
+
+fn as_query(selection: &Value) -> Vec<(&str, String)> {
+    let given = selection.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+    given
+        .map(|(name, value)| (name.as_str(), value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
+        .collect()
+}
+
+fn read_component(path: &Path) -> Result<Vec<u8>, Failure> {
+    let (mut bytes, name) = (Vec::new(), path.display());
+    File::open(path)
+        .and_then(|file| file.take(MAX_COMPONENT as u64 + 1).read_to_end(&mut bytes))
+        .map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
+    if !bytes.starts_with(b"\0asm") {
+        return Err(Failure::usage(format!("{name} is not a WebAssembly component"))
+            .help("build one without deploying it: `sprag build --out new`"));
+    }
+    if bytes.len() > MAX_COMPONENT {
+        return Err(Failure::usage(format!("{name} exceeds the upload limit of {} MiB", MAX_COMPONENT >> 20)));
+    }
+    Ok(bytes)
+}
+
+fn verdict(report: Option<&ReplayReport>) -> String {
+    match report {
+        Some(report) if report.conclusive => report.verdict.clone(),
+        Some(report) => format!("{} (inconclusive)", report.verdict),
+        None => "not replayed".to_owned(),
+    }
+}
+
+fn print(replay: &EventReplay, with_log: bool) -> Result<(), Failure> {
+    let indented = |style: anstyle::Style, prefix: &str, text: &str| {
+        output::safe(text).split('\n').try_for_each(|line| output::line(&format!("  {style}{prefix}{line}{style:#}")))
+    };
+    let difference = |title: &str, before: Option<&String>, after: Option<&String>| {
+        indented(PLAIN, "", title)?;
+        before.map_or(Ok(()), |text| indented(BAD, "  - ", text))?;
+        after.map_or(Ok(()), |text| indented(GOOD, "  + ", text))
+    };
+    let report = replay.report.as_ref();
+    let style = report.map_or(WAITING, |report| if report.fails { BAD } else { GOOD });
+    let event = output::id(replay.event_id.as_str());
+    output::line(&format!("{event} at {}: {style}{}{style:#}", replay.endpoint, verdict(report)))?;
+    let Some(report) = report else { return indented(PLAIN, "", replay.why_not.as_deref().unwrap_or_default()) };
+    if report.before != report.after {
+        difference("result", Some(&report.before), Some(&report.after))?;
+    } else if report.fails {
+        indented(PLAIN, "", &report.after)?;
+    }
+    for effect in &report.differences {
+        difference(&format!("{} {}", effect.area, effect.subject), effect.before.as_ref(), effect.after.as_ref())?;
+    }
+    report.unrecorded.iter().try_for_each(|read| indented(WAITING, "not recorded: ", read))?;
+    if report.truncated {
+        indented(WAITING, "", "the recording reached its size limit")?;
+    }
+    if with_log && !report.log.is_empty() {
+        indented(FAINT, "log: ", &report.log)?;
+    }
+    Ok(())
+}
+
+fn summarize(replays: &[EventReplay]) -> Outcome {
+    let reports = || replays.iter().map(|replay| replay.report.as_ref());
+    if replays.is_empty() {
+        return Err(Failure::failed("no recorded events match")
+            .help("see `sprag events groups`; completed events are recorded only with `keep_bodies`"));
+    }
+    let mut counts = BTreeMap::<String, usize>::new();
+    reports().for_each(|report| *counts.entry(verdict(report)).or_default() += 1);
+    let counts: Vec<String> = counts.iter().map(|(verdict, count)| format!("{count} {verdict}")).collect();
+    anstream::eprintln!("{}; nothing was committed", counts.join(", "));
+    let passed = reports().flatten().next().is_some() && reports().flatten().all(|report| !report.fails);
+    Ok(if passed { Exit::Done } else { Exit::Failed })
+}
