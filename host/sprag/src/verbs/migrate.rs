@@ -1,0 +1,70 @@
+//! `sprag migrate`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::{
+    config::{Config, StoreRef},
+    failure::{Exit, Failure, Outcome},
+    host::{migrations, parts},
+    output,
+};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Applies the numbered SQL files in the directory that `migrations` under [host] names, each in one transaction.
+
+Examples:
+  sprag migrate
+  sprag migrate --dry-run --store main")]
+pub(crate) struct MigrateArgs {
+    /// List pending migrations without applying them
+    #[arg(long)]
+    dry_run: bool,
+    /// Migrate only this store [default: every store in which handlers run SQL]
+    #[arg(long, value_name = "NAME")]
+    store: Option<String>,
+    /// Configuration file
+    #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE", default_value = "sprag.toml")]
+    config: PathBuf,
+}
+
+pub(crate) fn migrate(args: &MigrateArgs) -> Outcome {
+    let config = Config::load(&args.config)?;
+    let misconfigured = |text: String, help| Failure::new(Exit::Configuration, text).code("SPR0711").help(help);
+    if config.host.migrations.is_none() {
+        let text = format!("{} names no migrations directory", args.config.display());
+        return Err(misconfigured(text, "add migrations = \"migrations\" under [host]"));
+    }
+    let mut targets = migrations::targets(&config)?;
+    targets.retain(|target| args.store.as_ref().is_none_or(|name| name == target.store.name()));
+    if targets.is_empty() {
+        let store = args.store.as_ref().map(|name| format!(" in store {name:?}")).unwrap_or_default();
+        let help = "an endpoint needs inbox = { mode = \"transaction\" } for that";
+        return Err(misconfigured(format!("no endpoint runs SQL{store}"), help));
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?.block_on(async {
+        let engine = match targets.iter().any(|target| matches!(target.store, StoreRef::Embedded(_))) {
+            true => Some(parts::open(&config).await.map_err(explain_lock)?),
+            false => None,
+        };
+        for target in &targets {
+            if target.apply(&config, engine.as_ref(), args.dry_run).await? == 0 {
+                let (store, count) = (target.store.name(), target.migrations.len());
+                output::line(&format!("{store} is up to date; migrations so far: {count}"))?;
+            }
+        }
+        Ok(Exit::Done)
+    })
+}
+
+fn explain_lock(failure: Failure) -> Failure {
+    match failure.exit {
+        Exit::DataHeld => failure.help(
+            "stop the host to migrate the embedded engine; `sprag dev` applies migrations itself when you save them",
+        ),
+        _ => failure,
+    }
+}
