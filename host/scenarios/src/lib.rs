@@ -1,1 +1,107 @@
 //! Runs scenario files for `sprag test`.
+//!
+//! A scenario runs once against its expectations, and then once per fault schedule. Every execution has a new embedded
+//! engine and the real worker, which gets one claim at a time so that the order of runs is reproducible.
+
+mod claims;
+mod clock;
+mod effects;
+mod execution;
+mod expect;
+mod file;
+mod handlers;
+mod http;
+mod journal;
+pub mod junit;
+mod schedule;
+mod simulator;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use async_trait::async_trait;
+use sprag_broker::{Engine, Tier};
+use sprag_runtime::Registry;
+use sprag_worker::EndpointConfig;
+
+use crate::{file::Scenario, schedule::Schedule};
+
+/// The application under test.
+#[async_trait]
+pub trait Project: Sync {
+    fn registry(&self) -> &Arc<Registry>;
+
+    fn tier(&self) -> Option<Tier>;
+
+    /// Creates the queues, topics and tables on an empty engine.
+    async fn prepare(&self, engine: &Engine) -> Result<(), String>;
+
+    /// The endpoints, all on `engine`. Called again after each simulated crash.
+    async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String>;
+}
+
+/// Why a scenario did not pass.
+#[derive(Debug)]
+pub struct Problem {
+    /// The scenario ran and its effects were wrong. Otherwise it could not be run.
+    pub is_failure: bool,
+    pub line: Option<usize>,
+    pub text: String,
+    /// The runs and handler logs of the execution that failed.
+    pub trace: Vec<String>,
+}
+
+impl Problem {
+    fn error(cause: impl ToString) -> Self {
+        Self { is_failure: false, line: None, text: cause.to_string(), trace: Vec::new() }
+    }
+
+    fn failure(cause: impl ToString) -> Self {
+        Self { is_failure: true, ..Self::error(cause) }
+    }
+
+    fn at(self, line: usize) -> Self {
+        Self { line: self.line.or(Some(line)), ..self }
+    }
+
+    pub fn describe(&self, file: &Path) -> String {
+        let line = self.line.map(|line| format!(":{line}")).unwrap_or_default();
+        format!("{}{line}: {}", file.display(), self.text)
+    }
+}
+
+pub struct Report {
+    pub file: PathBuf,
+    /// Executions that were started, including the one without faults.
+    pub schedules: usize,
+    pub took: Duration,
+    pub result: Result<(), Problem>,
+}
+
+/// Runs one scenario file, and stops at the first schedule that fails. Must not be called from async code.
+pub fn run(project: &dyn Project, file: &Path, with_faults: bool) -> Report {
+    let started = Instant::now();
+    let mut schedules = 0;
+    let result = Scenario::load(file).and_then(|scenario| {
+        let registry = handlers::configure(project.registry(), &scenario)?;
+        let mut execute = |schedule| {
+            schedules += 1;
+            execution::execute(project, &registry, &scenario, schedule)
+        };
+        let (expected, baseline) = execute(Schedule::Baseline)?;
+        for (schedule, description) in Schedule::all(if with_faults { &scenario.faults } else { &[] }, &baseline) {
+            let (actual, journal) = execute(schedule)
+                .map_err(|problem| Problem { text: format!("with {description}: {}", problem.text), ..problem })?;
+            let differences = expected.differences(&actual);
+            if !differences.is_empty() {
+                let text = format!("the effects differ with {description}\n{}", differences.join("\n"));
+                return Err(Problem { trace: journal.trace, ..Problem::failure(text) });
+            }
+        }
+        Ok(())
+    });
+    Report { file: file.to_owned(), schedules, took: started.elapsed(), result }
+}

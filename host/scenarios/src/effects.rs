@@ -1,0 +1,178 @@
+//! Reads what an execution has changed, as JSON that expectations match and as lines that schedules compare.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde_json::{Value, json};
+use sprag_broker::Engine;
+use sprag_core::{
+    format::{self, FormatConfig},
+    ids::{EndpointName, EventType},
+    message::{self, Body, Message, property},
+    run::Outgoing,
+    sql::{self, Statement},
+    timer,
+};
+use sprag_runtime::recording::HttpRequest;
+use sprag_store::{Records as _, Sql as _, query::EventRow};
+
+use crate::{Problem, clock, simulator::Simulator};
+
+/// Everything that an execution leaves behind.
+pub(crate) struct Effects {
+    lines: Vec<String>,
+    rows: Vec<String>,
+    statements: Vec<String>,
+}
+
+impl Effects {
+    pub(crate) async fn collect(simulator: &Simulator<'_>, host_tables: &[String]) -> Result<Self, Problem> {
+        let (mut lines, mut rows) = (Vec::new(), Vec::new());
+        for name in simulator.endpoints.iter().map(|endpoint| &endpoint.name) {
+            for (key, value) in state(&simulator.broker, name).await? {
+                lines.push(match key.strip_prefix(timer::KEY_PREFIX) {
+                    Some(timer) => format!("timer of {name}: {timer}"),
+                    None => format!("state of {name}: {key} = {value}"),
+                });
+            }
+        }
+        for table in tables(&simulator.broker).await?.iter().filter(|table| !host_tables.contains(table)) {
+            let found = query(&simulator.broker, &format!("SELECT * FROM \"{}\"", table.replace('"', "\"\""))).await?;
+            rows.extend(found.iter().map(|row| format!("row of {table}: {row}")));
+        }
+        let journal = simulator.probe.journal.lock();
+        lines.extend(journal.http.effects.iter().map(|effect| format!("HTTP {effect}")));
+        lines.extend(journal.published.iter().map(|message| format!("published {message}")));
+        for ((endpoint, id), event) in &journal.events {
+            lines.push(format!("event {id} of {endpoint}: {} is {}", event["type"], event["outcome"]));
+        }
+        Ok(Self { lines, rows, statements: journal.committed_sql.clone() })
+    }
+
+    pub(crate) fn differences(&self, actual: &Self) -> Vec<String> {
+        // After equal statements, rows differ only by SQLite's own clock and random numbers.
+        let compare_rows = self.statements != actual.statements;
+        let mut counts: BTreeMap<&str, [usize; 2]> = BTreeMap::new();
+        for (side, effects) in [self, actual].into_iter().enumerate() {
+            for line in effects.lines.iter().chain(effects.rows.iter().filter(|_| compare_rows)) {
+                counts.entry(line).or_default()[side] += 1;
+            }
+        }
+        let describe = |(line, counts): (&str, [usize; 2])| match counts {
+            [expected, actual] if expected == actual => None,
+            [_, 0] => Some(format!("missing: {line}")),
+            [0, _] => Some(format!("extra:   {line}")),
+            [expected, actual] => Some(format!("{actual} times instead of {expected}: {line}")),
+        };
+        counts.into_iter().filter_map(describe).collect()
+    }
+}
+
+/// JSON if the bytes are JSON, and otherwise a string.
+pub(crate) fn decode(bytes: &[u8]) -> Value {
+    serde_json::from_slice(bytes)
+        .unwrap_or_else(|_| str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string().into(), Value::from))
+}
+
+pub(crate) async fn state(broker: &Engine, endpoint: &EndpointName) -> Result<BTreeMap<String, Value>, Problem> {
+    let entries = broker.state_scan(endpoint, "", None, u32::MAX).await.map_err(Problem::error)?;
+    Ok(entries.into_iter().map(|(key, entry)| (key, decode(&entry.value))).collect())
+}
+
+pub(crate) fn statement(text: &str) -> Statement {
+    let (time, unlimited) = (Duration::from_secs(60), usize::MAX);
+    Statement {
+        text: text.to_owned(),
+        parameters: vec![],
+        max_rows: unlimited,
+        max_bytes: unlimited,
+        time,
+        run_time: time,
+    }
+}
+
+/// Each row as an array. Changes are rolled back.
+pub(crate) async fn query(broker: &Engine, text: &str) -> Result<Vec<Value>, Problem> {
+    let transaction = broker.begin(&"scenario".into()).await.map_err(Problem::error)?;
+    let result = broker.statement(transaction, statement(text)).await;
+    broker.roll_back(transaction);
+    let cell = |value| match value {
+        sql::Value::Null => Value::Null,
+        sql::Value::Boolean(flag) => flag.into(),
+        sql::Value::Integer(number) | sql::Value::Timestamp(number) => number.into(),
+        sql::Value::Float(number) => number.into(),
+        sql::Value::Bytes(bytes) => bytes.escape_ascii().to_string().into(),
+        sql::Value::Text(text) | sql::Value::Decimal(text) | sql::Value::Uuid(text) | sql::Value::Json(text) => {
+            text.into()
+        }
+    };
+    Ok(result.map_err(Problem::error)?.rows.into_iter().map(|row| row.into_iter().map(cell).collect()).collect())
+}
+
+pub(crate) async fn tables(broker: &Engine) -> Result<Vec<String>, Problem> {
+    let sql =
+        "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB 'sqlite_*' AND name NOT GLOB 'sprag_*'";
+    Ok(query(broker, sql).await?.iter().filter_map(|row| row[0].as_str().map(str::to_owned)).collect())
+}
+
+pub(crate) fn event_type(message: &Message) -> EventType {
+    let plain = Some(message.event_type()).filter(|name| !name.as_str().is_empty());
+    let enveloped = || format::decode(message, &FormatConfig::default()).event_types.into_iter().next();
+    plain.or_else(enveloped).unwrap_or_else(|| "(no type)".into())
+}
+
+pub(crate) fn label(outgoing: &Outgoing) -> String {
+    format!("{} to {}", event_type(&outgoing.message), outgoing.entity)
+}
+
+fn without_nulls(mut object: Value) -> Value {
+    if let Value::Object(fields) = &mut object {
+        fields.retain(|_, value| !value.is_null());
+    }
+    object
+}
+
+pub(crate) fn published(Outgoing { entity, message }: &Outgoing) -> Value {
+    let body = match (format::decode(message, &FormatConfig::default()).payload, &message.body) {
+        (Some(ref bytes), _) | (None, &Body::Data(ref bytes)) => decode(bytes),
+        (None, Body::None) => Value::Null,
+        (None, other) => format!("{other:?}").into(),
+    };
+    let header = |value: &message::Value| match value {
+        message::Value::Bool(flag) => json!(flag),
+        message::Value::Double(number) => json!(number),
+        message::Value::String(text) => json!(text),
+        other => other.as_i64().map_or_else(|| format!("{other:?}").into(), Value::from),
+    };
+    let added_by_host =
+        [property::EVENT_TYPE_ID, property::PARENT_MESSAGE_ID, property::ORIGINATING_MESSAGE_ID, property::HOP_COUNT];
+    let own = message.properties.iter().filter(|(name, _)| !added_by_host.contains(&name.as_ref()));
+    let headers: BTreeMap<_, _> = own.map(|(name, value)| (name, header(value))).collect();
+    without_nulls(json!({
+        "to": entity,
+        "type": event_type(message),
+        "id": message.message_id,
+        "session": message.session_id,
+        "correlation_id": message.correlation_id,
+        "delay": message.scheduled_for.map(|due| humantime::format_duration(due.since(clock::now())).to_string()),
+        "headers": (!headers.is_empty()).then_some(headers),
+        "body": body,
+    }))
+}
+
+pub(crate) fn request(request: &HttpRequest) -> Value {
+    let headers: Value = request.headers.iter().cloned().collect();
+    json!({ "method": request.method, "url": request.url, "headers": headers, "body": decode(&request.body.0) })
+}
+
+pub(crate) fn event(EventRow { endpoint, outcome, .. }: &EventRow) -> Value {
+    without_nulls(json!({
+        "endpoint": endpoint,
+        "id": outcome.event_id,
+        "type": outcome.event_type,
+        "session": outcome.session,
+        "outcome": outcome.outcome,
+        "error": outcome.error.as_ref().map(|error| &error.kind),
+        "reason": outcome.reason,
+        "attempts": outcome.attempts,
+    }))
+}

@@ -1,0 +1,148 @@
+//! One execution of a scenario's steps under one schedule.
+
+use std::{sync::Arc, time::Duration};
+
+use sprag_broker::{Engine, Options};
+use sprag_core::{
+    effect::StoreWrite,
+    run::{Outgoing, StateWrite, UnitOfWork},
+};
+use sprag_runtime::Registry;
+use sprag_store::{Records as _, Sql as _};
+use sprag_transport::Transport as _;
+
+use crate::{
+    Problem, Project, clock,
+    effects::{self, Effects},
+    expect::{self, Mark},
+    file::{Input, Scenario, Step},
+    http::FakeServer,
+    journal::{Journal, Probe},
+    schedule::Schedule,
+    simulator::Simulator,
+};
+
+pub(crate) fn execute(
+    project: &dyn Project,
+    registry: &Arc<Registry>,
+    scenario: &Scenario,
+    schedule: Schedule,
+) -> Result<(Effects, Journal), Problem> {
+    clock::set(scenario.start()?);
+    let directory = tempfile::Builder::new().prefix("sprag-test-").tempdir().map_err(Problem::error)?;
+    let options =
+        Options { simulated: true, emulate: project.tier(), clock: clock::handle(), ..Options::new(directory.path()) };
+    let broker = Engine::open(options).map_err(Problem::error)?;
+    let stubs = scenario.http.iter().map(|stub| stub.get_ref().clone()).collect();
+    let journal =
+        Journal { start: clock::now(), http: FakeServer { stubs, ..Default::default() }, ..Default::default() };
+    let probe = Arc::new(Probe { schedule, journal: journal.into(), crashed: Default::default() });
+    // With a runtime of its own, no task outlives the execution.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Problem::error)?;
+    let result = runtime.block_on(async {
+        let host_tables = effects::tables(&broker).await?;
+        project.prepare(&broker).await.map_err(Problem::error)?;
+        let mut simulator = Simulator::start(project, registry, broker.clone(), Arc::clone(&probe)).await?;
+        check_endpoints(&simulator, scenario)?;
+        seed(&broker, scenario).await?;
+        for (number, step) in (1..).zip(&scenario.steps) {
+            let result = run_step(&mut simulator, scenario, number, step.get_ref()).await;
+            result.map_err(|problem| problem.at(scenario.line(step)))?;
+        }
+        Effects::collect(&simulator, &host_tables).await
+    });
+    let journal = std::mem::take(&mut *probe.journal.lock());
+    match result {
+        Ok(effects) => Ok((effects, journal)),
+        Err(problem) if problem.is_failure => Err(Problem { trace: journal.trace, ..problem }),
+        Err(problem) => Err(problem),
+    }
+}
+
+fn check_endpoints(simulator: &Simulator<'_>, scenario: &Scenario) -> Result<(), Problem> {
+    let known: Vec<&str> = simulator.endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
+    let expectations = scenario.steps.iter().map(|step| &step.get_ref().expect);
+    let expected = expectations.flat_map(|expect| expect.state.keys().chain(expect.absent.keys()));
+    scenario.given.state.keys().chain(expected).try_for_each(|name| scenario.check_name("endpoint", name, &known))
+}
+
+/// Writes the given state and rows.
+async fn seed(broker: &Engine, scenario: &Scenario) -> Result<(), Problem> {
+    for (endpoint, state) in &scenario.given.state {
+        let writes = state.iter().map(|(key, value)| StateWrite {
+            key: key.clone(),
+            value: Some(value.text().into()),
+            ttl: None,
+        });
+        let unit = UnitOfWork { writes: writes.collect(), ..UnitOfWork::default() };
+        let written =
+            broker.write(&endpoint.get_ref().as_str().into(), StoreWrite { unit, ..Default::default() }).await;
+        written.map_err(|error| scenario.error(endpoint, error))?;
+    }
+    for sql in &scenario.given.sql {
+        let endpoint = "scenario".into();
+        let transaction = broker.begin(&endpoint).await.map_err(Problem::error)?;
+        let executed = broker.statement(transaction, effects::statement(sql.get_ref())).await;
+        executed.map_err(|error| scenario.error(sql, error))?;
+        let unit = UnitOfWork { transaction: Some(transaction), ..UnitOfWork::default() };
+        let written = broker.write(&endpoint, StoreWrite { unit, ..Default::default() }).await;
+        written.map_err(|error| scenario.error(sql, error))?;
+    }
+    Ok(())
+}
+
+async fn run_step(
+    simulator: &mut Simulator<'_>,
+    scenario: &Scenario,
+    number: usize,
+    step: &Step,
+) -> Result<(), Problem> {
+    let probe = Arc::clone(&simulator.probe);
+    probe.journal.lock().step = number;
+    let mark = Mark::of(&probe.journal.lock());
+    if let Some(input) = &step.send {
+        let entity = destination(simulator, scenario, input).await?.into();
+        send(simulator, "send", Outgoing { entity, message: input.message(number) }).await?;
+    }
+    simulator.advance(step.advance.map_or(Duration::ZERO, |delay| delay.0)).await?;
+    if let Schedule::Duplicate { step, messages } = &probe.schedule
+        && *step == number
+    {
+        for message in messages {
+            send(simulator, "duplicate", message.clone()).await?;
+            simulator.advance(Duration::ZERO).await?;
+        }
+    }
+    if let Some(request) = &probe.journal.lock().http.unmatched {
+        return Err(Problem::failure(format!("no [[http]] stub matches {request}")));
+    }
+    match probe.schedule {
+        Schedule::Baseline => expect::check(simulator, scenario, &step.expect, &mark).await,
+        _ => Ok(()),
+    }
+}
+
+/// The queue or topic of a message. It may be left out if all endpoints receive from the same one.
+async fn destination(simulator: &Simulator<'_>, scenario: &Scenario, input: &Input) -> Result<String, Problem> {
+    let entities = simulator.broker.entities().await.map_err(Problem::error)?;
+    let known: Vec<&str> =
+        entities.iter().map(|entity| entity.name.as_str()).filter(|name| !name.contains('/')).collect();
+    if let Some(to) = &input.to {
+        if simulator.broker.target(&to.get_ref().as_str().into()).is_err() {
+            scenario.check_name("queue or topic", to, &known)?;
+        }
+        return Ok(to.get_ref().clone());
+    }
+    let mut sources = simulator.endpoints.iter().filter_map(|endpoint| endpoint.source.as_str().split('/').next());
+    let only = sources.next().filter(|first| sources.all(|source| source == *first));
+    only.map(str::to_owned).ok_or_else(|| Problem::error(format!("`send` needs `to`, one of: {}", known.join(", "))))
+}
+
+async fn send(simulator: &Simulator<'_>, verb: &str, outgoing: Outgoing) -> Result<(), Problem> {
+    simulator.broker.send(&outgoing.entity, vec![outgoing.message.clone()]).await.map_err(Problem::error)?;
+    let mut journal = simulator.probe.journal.lock();
+    let step = journal.step;
+    journal.note(&format!("step {step}: {verb} {}", effects::label(&outgoing)));
+    journal.sent.push((step, outgoing));
+    Ok(())
+}

@@ -1,0 +1,186 @@
+//! Checks a step's expectations.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use sprag_core::timer;
+use toml::Spanned;
+
+use crate::{
+    Problem, effects,
+    file::{Delay, Expect, Json, Patterns, Query, Scenario},
+    journal::Journal,
+    simulator::Simulator,
+};
+
+/// The lengths of the journal's lists at the start of a step.
+pub(crate) struct Mark {
+    touched: usize,
+    published: usize,
+    requests: usize,
+}
+
+impl Mark {
+    pub(crate) fn of(journal: &Journal) -> Self {
+        Self {
+            touched: journal.touched.len(),
+            published: journal.published.len(),
+            requests: journal.http.requests.len(),
+        }
+    }
+}
+
+pub(crate) async fn check(
+    simulator: &Simulator<'_>,
+    scenario: &Scenario,
+    expect: &Expect,
+    mark: &Mark,
+) -> Result<(), Problem> {
+    {
+        let journal = simulator.probe.journal.lock();
+        check_events(scenario, &expect.events, &journal, mark)?;
+        let requests: Vec<Value> = journal.http.requests[mark.requests..].iter().map(effects::request).collect();
+        check_list(scenario, "wrong HTTP requests", expect.http.as_ref(), &requests)?;
+        check_list(
+            scenario,
+            "wrong published messages",
+            expect.published.as_ref(),
+            &journal.published[mark.published..],
+        )?;
+    }
+    check_state(simulator, scenario, expect).await?;
+    for Query { query, rows } in &expect.sql {
+        let line = scenario.line(query);
+        let actual = effects::query(&simulator.broker, query.get_ref()).await.map_err(|problem| problem.at(line))?;
+        let expected: Vec<Value> = rows.iter().map(|row| row.iter().map(|cell| cell.0.clone()).collect()).collect();
+        if !all_match(&expected, &actual) {
+            return Err(mismatch("wrong rows", &expected, &actual).at(line));
+        }
+    }
+    Ok(())
+}
+
+fn check_events(
+    scenario: &Scenario,
+    patterns: &[Spanned<Json>],
+    journal: &Journal,
+    mark: &Mark,
+) -> Result<(), Problem> {
+    let touched: BTreeSet<_> = journal.touched[mark.touched..].iter().collect();
+    let recent: Vec<Value> = touched.into_iter().filter_map(|key| journal.events.get(key)).cloned().collect();
+    let all: Vec<Value> = journal.events.values().cloned().collect();
+    for pattern in patterns {
+        let expected = &pattern.get_ref().0;
+        // Without an id, an event of an earlier step could hide this step's.
+        let (scope, events) = if expected.get("id").is_some() { ("", &all) } else { (" of this step", &recent) };
+        if !events.iter().any(|event| matches(expected, event)) {
+            let problem = mismatch(&format!("no event{scope} matches"), std::slice::from_ref(expected), events);
+            return Err(problem.at(scenario.line(pattern)));
+        }
+    }
+    let is_acknowledged = |event: &Value| {
+        let mut patterns = patterns.iter().map(|pattern| &pattern.get_ref().0);
+        patterns.any(|pattern| pattern.get("outcome").or(pattern.get("error")).is_some() && matches(pattern, event))
+    };
+    let is_bad = |event: &Value| {
+        matches!(event["outcome"].as_str(), Some("pending" | "failed" | "dead-lettered" | "unsupported"))
+    };
+    match recent.iter().find(|event| is_bad(event) && !is_acknowledged(event)) {
+        Some(event) => Err(Problem::failure(format!(
+            "an event did not complete; if that is intended, list its outcome in `expect.events`\n{event}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn check_list(scenario: &Scenario, title: &str, patterns: Option<&Patterns>, actual: &[Value]) -> Result<(), Problem> {
+    let Some(patterns) = patterns else { return Ok(()) };
+    let expected: Vec<Value> = patterns.get_ref().iter().map(|pattern| normalize(&pattern.get_ref().0, true)).collect();
+    let normalized: Vec<Value> = actual.iter().map(|item| normalize(item, false)).collect();
+    match all_match(&expected, &normalized) {
+        true => Ok(()),
+        false => Err(mismatch(title, &expected, actual).at(scenario.line(patterns))),
+    }
+}
+
+/// Gives header names, delays and bodies one spelling.
+fn normalize(item: &Value, is_pattern: bool) -> Value {
+    let mut item = item.clone();
+    if let Some(headers) = item["headers"].as_object() {
+        item["headers"] = headers.iter().map(|(name, value)| (name.to_lowercase(), value.clone())).collect();
+    }
+    if let Ok(Delay(delay)) = Delay::try_from(Json(item["delay"].clone())) {
+        item["delay"] = humantime::format_duration(delay).to_string().into();
+    }
+    if let Some(text) = item["body"].as_str().filter(|_| is_pattern) {
+        item["body"] = effects::decode(text.as_bytes());
+    }
+    item
+}
+
+async fn check_state(simulator: &Simulator<'_>, scenario: &Scenario, expect: &Expect) -> Result<(), Problem> {
+    let mut timers = Vec::new();
+    for name in simulator.endpoints.iter().map(|endpoint| &endpoint.name) {
+        let state = effects::state(&simulator.broker, name).await?;
+        timers.extend(state.keys().filter_map(|key| timer::name_in_key(key)).map(str::to_owned));
+        let present = expect.state.get(name.as_str()).into_iter().flatten();
+        let present = present.map(|(key, value)| (key, Some(effects::decode(value.text().as_bytes()))));
+        let absent = expect.absent.get(name.as_str()).into_iter().flatten().map(|key| (key, None));
+        for (key, expected) in present.chain(absent) {
+            let actual = state.get(key.get_ref()).cloned();
+            if !all_match(expected.as_slice(), actual.as_slice()) {
+                let title = format!("wrong value of {:?} in the state of {name}", key.get_ref());
+                return Err(mismatch(&title, expected.as_slice(), actual.as_slice()).at(scenario.line(key)));
+            }
+        }
+    }
+    let Some(names) = &expect.timers else { return Ok(()) };
+    let mut expected = names.get_ref().clone();
+    expected.sort();
+    timers.sort();
+    match expected == timers {
+        true => Ok(()),
+        false => Err(mismatch("wrong timers", &[json!(expected)], &[json!(timers)]).at(scenario.line(names))),
+    }
+}
+
+fn mismatch(title: &str, expected: &[Value], actual: &[Value]) -> Problem {
+    let list = |values: &[Value]| match values {
+        [] => "nothing".to_owned(),
+        _ => values.iter().map(Value::to_string).collect::<Vec<_>>().join("\n          "),
+    };
+    Problem::failure(format!("{title}\nexpected: {}\nactual:   {}", list(expected), list(actual)))
+}
+
+fn all_match(expected: &[Value], actual: &[Value]) -> bool {
+    expected.len() == actual.len() && expected.iter().zip(actual).all(|(expected, actual)| matches(expected, actual))
+}
+
+/// An object matches if the expected fields do. TOML has no null, so the string "null" matches it.
+fn matches(expected: &Value, actual: &Value) -> bool {
+    match (expected, actual) {
+        (Value::Object(expected), Value::Object(actual)) => {
+            expected.iter().all(|(key, value)| matches(value, actual.get(key).unwrap_or(&Value::Null)))
+        }
+        (Value::Array(expected), Value::Array(actual)) => all_match(expected, actual),
+        (Value::Number(expected), Value::Number(actual)) if expected.is_f64() || actual.is_f64() => {
+            expected.as_f64() == actual.as_f64()
+        }
+        (Value::String(text), Value::Null) => text == "null",
+        _ => expected == actual,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_match_partially_and_everything_else_exactly() {
+        let actual = json!({ "a": [1, { "b": 2, "c": null }], "d": "5", "e": 9_007_199_254_740_993_i64 });
+        assert!(matches(&json!({ "a": [1.0, { "c": "null" }] }), &actual));
+        for wrong in [json!({ "a": [1] }), json!({ "d": 5 }), json!({ "x": 1 }), json!({ "e": 1_i64 << 53 })] {
+            assert!(!matches(&wrong, &actual), "{wrong}");
+        }
+    }
+}

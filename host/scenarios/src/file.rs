@@ -1,0 +1,270 @@
+//! The scenario file format.
+
+use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+
+use serde::Deserialize;
+use serde_json::Value;
+use sprag_core::{
+    input::text,
+    message::{self, Body, Message, property},
+    outcome::Outcome,
+    time::Timestamp,
+};
+use toml::Spanned;
+
+use crate::{Problem, http::Stub};
+
+/// 2030-01-01T00:00:00Z.
+const DEFAULT_START: Timestamp = Timestamp(1_893_456_000_000);
+
+const EVENT_FIELDS: &[&str] = &["endpoint", "id", "type", "session", "outcome", "error", "reason", "attempts"];
+const MESSAGE_FIELDS: &[&str] = &["to", "type", "id", "session", "body", "headers", "correlation_id", "delay"];
+const REQUEST_FIELDS: &[&str] = &["method", "url", "headers", "body"];
+
+/// A table whose keys are names from `sprag.toml`.
+type ByName<T> = BTreeMap<Spanned<String>, T>;
+pub(crate) type Patterns = Spanned<Vec<Spanned<Json>>>;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Scenario {
+    #[serde(default = "all_faults")]
+    pub faults: Vec<Fault>,
+    #[serde(default)]
+    pub given: Given,
+    #[serde(default)]
+    pub http: Vec<Spanned<Stub>>,
+    #[serde(default, rename = "step")]
+    pub steps: Vec<Spanned<Step>>,
+    #[serde(skip)]
+    text: String,
+}
+
+#[derive(Deserialize, PartialEq)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Fault {
+    Duplicates,
+    Crashes,
+}
+
+fn all_faults() -> Vec<Fault> {
+    vec![Fault::Duplicates, Fault::Crashes]
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub(crate) struct Given {
+    time: Option<Spanned<Json>>,
+    pub state: ByName<BTreeMap<String, Json>>,
+    pub config: ByName<BTreeMap<String, Json>>,
+    pub sql: Vec<Spanned<String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a [[step]] table")]
+pub(crate) struct Step {
+    pub send: Option<Input>,
+    pub advance: Option<Delay>,
+    #[serde(default)]
+    pub expect: Expect,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "one message, as in { to = \"orders\", type = \"OrderPlaced\" }")]
+pub(crate) struct Input {
+    pub to: Option<Spanned<String>>,
+    #[serde(rename = "type")]
+    event_type: Option<String>,
+    id: Option<String>,
+    session: Option<String>,
+    body: Option<Json>,
+    #[serde(default)]
+    headers: BTreeMap<String, Spanned<Json>>,
+    content_type: Option<String>,
+    correlation_id: Option<String>,
+    reply_to: Option<String>,
+    reply_to_session: Option<String>,
+    ttl: Option<Delay>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub(crate) struct Expect {
+    pub events: Vec<Spanned<Json>>,
+    pub state: ByName<BTreeMap<Spanned<String>, Json>>,
+    pub absent: ByName<Vec<Spanned<String>>>,
+    pub published: Option<Patterns>,
+    pub http: Option<Patterns>,
+    pub timers: Option<Spanned<Vec<String>>>,
+    pub sql: Vec<Query>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table with `query` and `rows`")]
+pub(crate) struct Query {
+    pub query: Spanned<String>,
+    pub rows: Vec<Vec<Json>>,
+}
+
+#[derive(Deserialize, Clone, Copy)]
+#[serde(try_from = "Json")]
+pub(crate) struct Delay(pub Duration);
+
+impl TryFrom<Json> for Delay {
+    type Error = String;
+
+    fn try_from(value: Json) -> Result<Self, String> {
+        let parsed = humantime::parse_duration(&value.text());
+        parsed.map(Self).map_err(|_| format!("{} is not a duration such as \"500ms\", \"15m\" or \"2d\"", value.0))
+    }
+}
+
+/// A TOML value as JSON.
+#[derive(Deserialize, Clone)]
+#[serde(try_from = "toml::Value")]
+pub(crate) struct Json(pub Value);
+
+impl Json {
+    /// A string as it is, and anything else as JSON.
+    pub(crate) fn text(&self) -> String {
+        self.0.as_str().map_or_else(|| self.0.to_string(), str::to_owned)
+    }
+
+    pub(crate) fn is_json(&self) -> bool {
+        serde_json::from_str::<Value>(&self.text()).is_ok()
+    }
+}
+
+impl TryFrom<toml::Value> for Json {
+    type Error = String;
+
+    fn try_from(value: toml::Value) -> Result<Self, String> {
+        let convert = |value| Self::try_from(value).map(|json| json.0);
+        Ok(Self(match value {
+            toml::Value::String(text) => text.into(),
+            toml::Value::Integer(number) => number.into(),
+            toml::Value::Float(number) if !number.is_finite() => return Err(format!("JSON has no number {number}")),
+            toml::Value::Float(number) => number.into(),
+            toml::Value::Boolean(flag) => flag.into(),
+            toml::Value::Datetime(time) => time.to_string().into(),
+            toml::Value::Array(items) => items.into_iter().map(convert).collect::<Result<_, _>>()?,
+            toml::Value::Table(table) => {
+                table.into_iter().map(|(key, value)| Ok((key, convert(value)?))).collect::<Result<_, String>>()?
+            }
+        }))
+    }
+}
+
+fn line_at(text: &str, offset: usize) -> usize {
+    1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
+}
+
+impl Scenario {
+    pub(crate) fn load(file: &Path) -> Result<Self, Problem> {
+        let bytes = fs::read(file).map_err(Problem::error)?;
+        let text = text::decode(&bytes).map_err(Problem::error)?.replace("\r\n", "\n");
+        let parsed = toml::from_str(&text).map_err(|error| Problem {
+            line: error.span().map(|span| line_at(&text, span.start)),
+            ..Problem::error(
+                error.message().replace("map, expected a sequence", "table, expected an array or [[table]]"),
+            )
+        })?;
+        let scenario = Self { text, ..parsed };
+        scenario.validate()?;
+        Ok(scenario)
+    }
+
+    pub(crate) fn line<T>(&self, value: &Spanned<T>) -> usize {
+        line_at(&self.text, value.span().start)
+    }
+
+    pub(crate) fn error<T>(&self, value: &Spanned<T>, cause: impl ToString) -> Problem {
+        Problem::error(cause).at(self.line(value))
+    }
+
+    pub(crate) fn check_name(&self, kind: &str, name: &Spanned<String>, known: &[&str]) -> Result<(), Problem> {
+        if known.contains(&name.get_ref().as_str()) {
+            return Ok(());
+        }
+        Err(self.error(name, format!("unknown {kind} `{}`, expected one of: {}", name.get_ref(), known.join(", "))))
+    }
+
+    pub(crate) fn start(&self) -> Result<Timestamp, Problem> {
+        let Some(time) = &self.given.time else { return Ok(DEFAULT_START) };
+        match time.get_ref().text().parse::<jiff::Timestamp>() {
+            Ok(parsed) if parsed.as_millisecond() >= 0 => Ok(Timestamp(parsed.as_millisecond())),
+            _ => Err(self.error(time, "`time` must be after 1969 and have an offset, as in 2030-01-01T00:00:00Z")),
+        }
+    }
+
+    fn validate(&self) -> Result<(), Problem> {
+        if self.steps.iter().all(|step| step.get_ref().send.is_none()) {
+            return Err(Problem::error("the scenario sends nothing; add a [[step]] with `send`").at(1));
+        }
+        for stub in &self.http {
+            stub.get_ref().validate().map_err(|cause| self.error(stub, cause))?;
+        }
+        for Step { send, expect, .. } in self.steps.iter().map(Spanned::get_ref) {
+            for (name, value) in send.iter().flat_map(|input| &input.headers) {
+                if property::RESERVED.contains(&name.as_str()) {
+                    return Err(self.error(value, format!("the header {name} is reserved for the host")));
+                }
+            }
+            for (patterns, fields) in [
+                (Some(&expect.events), EVENT_FIELDS),
+                (expect.published.as_ref().map(Spanned::get_ref), MESSAGE_FIELDS),
+                (expect.http.as_ref().map(Spanned::get_ref), REQUEST_FIELDS),
+            ] {
+                patterns.into_iter().flatten().try_for_each(|pattern| self.validate_pattern(pattern, fields))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn validate_pattern(&self, pattern: &Spanned<Json>, fields: &[&str]) -> Result<(), Problem> {
+        let table = pattern.get_ref().0.as_object().ok_or_else(|| self.error(pattern, "expected a table"))?;
+        for (field, value) in table {
+            let (located, value) = (|text| Spanned::new(pattern.span(), text), Json(value.clone()));
+            self.check_name("field", &located(field.clone()), fields)?;
+            match field.as_str() {
+                "outcome" => self.check_name("outcome", &located(value.text()), &Outcome::ALL.map(Outcome::name))?,
+                "delay" => Delay::try_from(value).map(drop).map_err(|cause| self.error(pattern, cause))?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Input {
+    pub(crate) fn message(&self, step: usize) -> Message {
+        let header = |value: &Json| match (&value.0, value.0.as_i64(), value.0.as_f64()) {
+            (Value::Bool(flag), ..) => message::Value::Bool(*flag),
+            (_, Some(number), _) => message::Value::Long(number),
+            (_, _, Some(number)) => message::Value::Double(number),
+            _ => message::Value::string(value.text()),
+        };
+        let json = self.body.as_ref().filter(|body| body.is_json()).map(|_| "application/json");
+        let mut message = Message {
+            message_id: Some(self.id.clone().unwrap_or_else(|| format!("step-{step}")).into()),
+            session_id: self.session.as_deref().map(Into::into),
+            subject: self.event_type.as_deref().map(Into::into),
+            content_type: self.content_type.as_deref().or(json).map(Into::into),
+            correlation_id: self.correlation_id.as_deref().map(Into::into),
+            reply_to: self.reply_to.as_deref().map(Into::into),
+            reply_to_session_id: self.reply_to_session.as_deref().map(Into::into),
+            time_to_live: self.ttl.map(|ttl| ttl.0),
+            properties: self
+                .headers
+                .iter()
+                .map(|(name, value)| (name.as_str().into(), header(value.get_ref())))
+                .collect(),
+            body: Body::Data(self.body.as_ref().map(Json::text).unwrap_or_default().into()),
+            ..Message::default()
+        };
+        if let Some(event_type) = &self.event_type {
+            message.set_property(property::EVENT_TYPE_ID, message::Value::string(event_type.as_str()));
+        }
+        message
+    }
+}

@@ -1,0 +1,201 @@
+//! Wraps the project's handlers: virtual time, seeded randomness, stubbed HTTP, and crashes during a run.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use sprag_core::{
+    ids::{Digest, EndpointName, EventType, HandlerName},
+    run::End,
+    sql::{Rows, Statement, StatementError},
+    time::Timestamp,
+};
+use sprag_runtime::{
+    Environment, Isolation, Registry, RunInput, RunOutput, RunSql,
+    recording::{HttpError, HttpRequest, HttpResponse},
+};
+use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved};
+use tokio::sync::watch;
+
+use crate::{Problem, clock, file::Scenario, journal::Probe, schedule::Schedule};
+
+/// How far the clock of a run that crashes is from that of its repeat. This exposes keys derived from the time.
+const CRASH_SKEW: Duration = Duration::from_secs(1);
+
+/// The project's handlers with the scenario's configuration values and read-only folders.
+pub(crate) fn configure(project: &Registry, scenario: &Scenario) -> Result<Arc<Registry>, Problem> {
+    let handlers = project.handlers();
+    let names: Vec<&str> = handlers.iter().map(|handler| handler.name().as_str()).collect();
+    scenario.given.config.keys().try_for_each(|name| scenario.check_name("handler", name, &names))?;
+    let registry = Registry::new(project.endpoints());
+    for handler in &handlers {
+        let mut values = handler.config().config.clone();
+        if let Some(given) = scenario.given.config.get(handler.name().as_str()) {
+            values.get_or_insert_default().extend(given.iter().map(|(key, value)| (key.clone(), value.text())));
+        }
+        let configured = handler.reconfigure(values).and_then(|handler| handler.sandboxed());
+        configured.and_then(|handler| registry.insert(handler)).map_err(Problem::error)?;
+    }
+    Ok(registry)
+}
+
+pub(crate) struct ProbedHandlers {
+    inner: Registered,
+    probe: Arc<Probe>,
+}
+
+impl ProbedHandlers {
+    /// Drops reusable instances, as the start of a host does.
+    pub(crate) fn start(registry: &Arc<Registry>, probe: Arc<Probe>) -> Result<Self, Problem> {
+        for handler in registry.handlers().iter().filter(|handler| handler.config().isolation != Isolation::Message) {
+            handler.sandboxed().and_then(|fresh| registry.insert(fresh)).map_err(Problem::error)?;
+        }
+        Ok(Self { inner: Registered(Arc::clone(registry)), probe })
+    }
+}
+
+impl Handlers for ProbedHandlers {
+    fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved {
+        match self.inner.resolve(endpoint, names) {
+            Resolved::Handler(inner) => {
+                Resolved::Handler(Arc::new(ProbedHandler { inner, probe: Arc::clone(&self.probe) }))
+            }
+            other => other,
+        }
+    }
+
+    fn is_ready(&self, endpoint: &EndpointName) -> bool {
+        self.inner.is_ready(endpoint)
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.inner.changes()
+    }
+}
+
+struct ProbedHandler {
+    inner: Arc<dyn Handler>,
+    probe: Arc<Probe>,
+}
+
+#[async_trait]
+impl Handler for ProbedHandler {
+    fn name(&self) -> &HandlerName {
+        self.inner.name()
+    }
+
+    fn digest(&self) -> Digest {
+        self.inner.digest()
+    }
+
+    fn reads_envelopes(&self) -> bool {
+        self.inner.reads_envelopes()
+    }
+
+    async fn run(&self, mut input: RunInput) -> RunOutput {
+        let label = format!("{} on {} (attempt {})", self.name(), input.event_type, input.attempt);
+        let environment = Arc::new(RunEnvironment::begin(&self.probe, &input, &label));
+        input.environment = Some(Arc::clone(&environment) as _);
+        input.sql = input.sql.map(|inner| Arc::new(ProbedSql { inner, probe: Arc::clone(&self.probe) }) as _);
+        let stubs = self.probe.journal.lock().http.stubs.clone();
+        let output = self.inner.run(input).await;
+        if environment.crash_after.is_some() {
+            // The repeat gets the same responses, so that it continues the scenario as it was written.
+            self.probe.journal.lock().http.stubs = stubs;
+            self.probe.crash().await;
+        }
+        let mut journal = self.probe.journal.lock();
+        journal.trace.push(format!("  {}", describe(&output.end)));
+        let (run, requests) = (journal.runs, journal.http.requests.len() - environment.earlier_requests);
+        for requests in 1..requests {
+            let when = format!("after HTTP request {requests} of {label}");
+            journal.add_crash_point(Schedule::CrashInRun { run, requests }, &when);
+        }
+        journal.add_crash_point(Schedule::CrashInRun { run, requests }, &format!("before the commit of {label}"));
+        output
+    }
+}
+
+fn describe(end: &End) -> String {
+    match end {
+        End::Done => "done".to_owned(),
+        End::Discard { reason } => format!("discarded: {reason}"),
+        End::Handoff { reason, .. } => format!("handoff: {reason}"),
+        End::Transient { text, .. } => format!("transient: {text}"),
+        End::Failed { failure, .. } => format!("failed: {}: {}", failure.kind, failure.text),
+        End::DeadLetter { reason, text } => format!("dead-lettered: {reason}: {text}"),
+    }
+}
+
+/// A run that survives has the baseline's seed and time, so a random id that commits with the message is no
+/// difference. Only the run that crashes gets others, and only effects that outlive it can reveal them.
+struct RunEnvironment {
+    probe: Arc<Probe>,
+    now: Timestamp,
+    seed: Digest,
+    earlier_requests: usize,
+    /// The number of requests that this run sends before it crashes.
+    crash_after: Option<usize>,
+}
+
+impl RunEnvironment {
+    fn begin(probe: &Arc<Probe>, input: &RunInput, label: &str) -> Self {
+        let mut journal = probe.journal.lock();
+        journal.runs += 1;
+        journal.open_sql.clear();
+        journal.note(&format!("run {label}"));
+        let crash_after = match probe.schedule {
+            Schedule::CrashInRun { run, requests } if run == journal.runs => Some(requests),
+            _ => None,
+        };
+        let event = (input.endpoint.clone(), input.event_id.clone());
+        let attempts = journal.attempts.entry(event.clone()).or_default();
+        *attempts += u32::from(crash_after.is_none());
+        let seed = Digest::of(format!("{}\0{}\0{attempts}\0{}", event.0, event.1, crash_after.is_some()).as_bytes());
+        journal.touched.push(event);
+        let now = clock::now().after(crash_after.map_or(Duration::ZERO, |_| CRASH_SKEW));
+        Self { probe: Arc::clone(probe), now, seed, earlier_requests: journal.http.requests.len(), crash_after }
+    }
+}
+
+impl Environment for RunEnvironment {
+    fn now(&self) -> Duration {
+        self.now.since(Timestamp(0))
+    }
+
+    fn seed(&self) -> [u8; 32] {
+        self.seed.0
+    }
+
+    fn http(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        let mut journal = self.probe.journal.lock();
+        if self.crash_after == Some(journal.http.requests.len() - self.earlier_requests) {
+            return Err(HttpError::Refused);
+        }
+        let response = journal.http.respond(request);
+        let status =
+            response.as_ref().map_or_else(|error| format!("{error:?}"), |response| response.status.to_string());
+        journal.trace.push(format!("  {} {}: {status}", request.method, request.url));
+        response
+    }
+
+    fn log(&self, level: &'static str, text: &str) {
+        self.probe.journal.lock().trace.push(format!("  {level}: {text}"));
+    }
+}
+
+struct ProbedSql {
+    inner: Arc<dyn RunSql>,
+    probe: Arc<Probe>,
+}
+
+#[async_trait]
+impl RunSql for ProbedSql {
+    fn database(&self) -> &str {
+        self.inner.database()
+    }
+
+    async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
+        self.probe.journal.lock().open_sql.push(format!("{} {:?}", statement.text, statement.parameters));
+        self.inner.statement(statement).await
+    }
+}

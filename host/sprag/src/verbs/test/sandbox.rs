@@ -1,0 +1,197 @@
+//! A project with all its brokers and databases replaced by one embedded engine.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use sprag_broker::{Engine, FilterSpec, Tier};
+use sprag_build::{Progress, Toolbox, default_tools_folder};
+use sprag_core::{
+    ids::{EntityName, HandlerName},
+    retry::Jitter,
+};
+use sprag_runtime::{
+    Destinations, Registry,
+    watch::{self, WatchConfig},
+};
+use sprag_scenarios::Project;
+use sprag_worker::EndpointConfig;
+
+use crate::{
+    config::{self, Config, Mode, Queue, Remote, StoreRef},
+    failure::Failure,
+    host::{
+        self, Board,
+        dev::rebuild::uses_sdk,
+        migrations::{self, Target},
+        parts::{self, Parts},
+    },
+    output,
+};
+
+/// Locks expire in real time, so they get the longest duration that the engine allows.
+const LOCK_DURATION: Duration = Duration::from_secs(300);
+
+pub(super) struct Sandbox {
+    config: Config,
+    /// Per endpoint, whether its real source is on a remote broker.
+    is_remote: Vec<bool>,
+    migrations: Vec<Target>,
+    registry: Arc<Registry>,
+}
+
+impl Sandbox {
+    pub(super) fn load(file: &Path, should_build: bool) -> Result<Self, Failure> {
+        let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+        let mut config = if file.exists() { Config::load_offline(file) } else { Config::for_folder(directory) }?;
+        let has_default_endpoint = config.file.is_none() || config.endpoints.is_empty();
+        if config.endpoints.is_empty() {
+            config = config.with_folder(directory);
+        }
+        if should_build {
+            build(directory, &config.host.handlers).map_err(|error| Failure::failed(error.to_string()))?;
+        }
+        let registry = Registry::new(if has_default_endpoint { Vec::new() } else { parts::handlers_of(&config) });
+        load_handlers(&config, &registry)?;
+        if has_default_endpoint {
+            config = host::endpoints_for(directory, config, &registry);
+            registry.set_endpoints(parts::handlers_of(&config));
+        }
+        for endpoint in &config.endpoints {
+            registry.ready(&endpoint.name).map_err(|cause| {
+                Failure::failed(format!("endpoint {:?} cannot process messages: {cause}", endpoint.name))
+                    .code("SPR0405")
+                    .help(format!("build its handlers into {}", config.host.handlers.display()))
+            })?;
+        }
+        let is_remote = config.endpoints.iter().map(|endpoint| endpoint.remote.is_some()).collect();
+        let config = localize(config);
+        Ok(Self { migrations: migrations::targets(&config)?, config, is_remote, registry })
+    }
+}
+
+/// Builds the projects that `dev` would.
+fn build(directory: &Path, out: &Path) -> Result<(), sprag_build::Error> {
+    let found = match sprag_build::Project::find_each(directory) {
+        Err(sprag_build::Error::NoProject(_)) => return Ok(()),
+        found => found?,
+    };
+    let mut report = |progress: Progress<'_>| {
+        if let Progress::Step(step) = progress {
+            anstream::eprintln!("{}", output::safe(step));
+        }
+    };
+    for (_, project) in found.into_iter().filter(|(directory, _)| uses_sdk(directory)) {
+        sprag_build::build_project(&project?, Some(out), &Toolbox::new(default_tools_folder())?, &mut report)?;
+    }
+    Ok(())
+}
+
+fn load_handlers(config: &Config, registry: &Arc<Registry>) -> Result<(), Failure> {
+    let threads = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let threads = threads.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
+    let runtime = threads.block_on(parts::runtime(config))?;
+    let board = Board::new(config.host.handlers.clone(), false);
+    let (mut settings, events) = (config.clone(), Arc::clone(&board));
+    // HTTP is stubbed, and the CA files may exist only in production.
+    settings.handlers.values_mut().for_each(|handler| handler.authorities.clear());
+    let folder = WatchConfig::new(&config.host.handlers, Arc::new(move |name: &HandlerName| settings.handler(name)));
+    watch::load_folder(&runtime, registry, folder, Arc::new(move |event| events.note(&event)));
+    match board.refusals().first() {
+        Some((name, cause)) => Err(Failure::failed(format!("{name}.wasm: {cause}")).code("SPR0405")),
+        None => Ok(()),
+    }
+}
+
+/// Moves every endpoint to the embedded engine, and removes the settings that depend on real time or chance.
+pub(crate) fn localize(mut config: Config) -> Config {
+    config.servicebus.clear();
+    config.stores.clear();
+    for mut endpoint in std::mem::take(&mut config.endpoints) {
+        if let Some(remote) = endpoint.remote.take() {
+            declare_source(&mut config, &endpoint.source, remote);
+        }
+        endpoint.store = StoreRef::Embedded(endpoint.store.name().to_owned());
+        (endpoint.circuit, endpoint.resolver) = (None, None);
+        if let Some(inbox) = &mut endpoint.inbox {
+            inbox.store = endpoint.store.clone();
+            // A lease only separates concurrent copies, and scenarios run one message at a time.
+            if inbox.mode == Mode::Lease {
+                inbox.mode = Mode::Record;
+            }
+        }
+        if let Some(retry) = &mut endpoint.retry {
+            let schedules = retry.rules.iter_mut().filter_map(|rule| rule.schedule.as_mut());
+            schedules.chain([&mut retry.schedule]).for_each(|schedule| schedule.jitter = Jitter::None);
+        }
+        config.endpoints.push(endpoint);
+    }
+    let subscriptions = config.topics.iter_mut().flat_map(|topic| &mut topic.subscriptions);
+    config.queues.iter_mut().chain(subscriptions).for_each(|queue| queue.lock_duration = LOCK_DURATION);
+    config
+}
+
+fn declare_source(config: &mut Config, source: &EntityName, remote: Remote) {
+    let Remote { requires_session, max_delivery_count, duplicate_window, subscription, topology, .. } = remote;
+    let queue =
+        Queue { requires_session, max_delivery_count, duplicate_window, ..config::default_queue(source.as_str()) };
+    match source.as_str().split_once('/').filter(|_| topology == config::Topology::Nimbus) {
+        Some((topic, _)) => subscribe(config, topic, queue),
+        None => config.queues.push(queue),
+    }
+    if let Some(config::Subscription { topic, name, filter }) = subscription {
+        let defaults = config::default_queue(&format!("{topic}/{name}"));
+        let filter = filter.map(|sql| FilterSpec::Sql(sql.as_str().into()));
+        subscribe(config, topic.as_str(), Queue { filter, forward_to: Some(source.clone()), ..defaults });
+    }
+}
+
+fn subscribe(config: &mut Config, topic: &str, subscription: Queue) {
+    match config.topics.iter_mut().find(|known| known.name.as_str() == topic) {
+        Some(known) => known.subscriptions.push(subscription),
+        None => config.topics.push(config::Topic { subscriptions: vec![subscription], ..config::default_topic(topic) }),
+    }
+}
+
+/// A remote broker has entities that the configuration does not declare, so only `publish` restricts destinations.
+struct RemoteDestinations(Option<Vec<EntityName>>);
+
+impl Destinations for RemoteDestinations {
+    fn check(&self, entity: &EntityName) -> Result<(), String> {
+        match &self.0 {
+            Some(allowed) if !allowed.contains(entity) => Err(format!("{entity:?} is not in the endpoint's `publish`")),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[async_trait]
+impl Project for Sandbox {
+    fn registry(&self) -> &Arc<Registry> {
+        &self.registry
+    }
+
+    fn tier(&self) -> Option<Tier> {
+        self.config.embedded.emulate
+    }
+
+    async fn prepare(&self, engine: &Engine) -> Result<(), String> {
+        for target in &self.migrations {
+            target.apply_quietly(engine).await.map_err(|failure| {
+                format!("{}\nscenarios use SQLite; NAME.sqlite.sql replaces NAME.sql there", failure.text)
+            })?;
+        }
+        parts::declare(engine, &self.config).await.map_err(|failure| failure.text)
+    }
+
+    async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String> {
+        let parts = Parts::build(engine, &self.config).await.map_err(|failure| failure.text)?;
+        let endpoints = self.config.endpoints.iter().zip(&self.is_remote).map(|(endpoint, is_remote)| {
+            let mut assembled = parts.endpoint(endpoint, &self.config);
+            if *is_remote {
+                assembled.destinations = Arc::new(RemoteDestinations(endpoint.publish.clone()));
+            }
+            assembled
+        });
+        Ok(endpoints.collect())
+    }
+}
