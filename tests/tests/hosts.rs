@@ -15,7 +15,7 @@ use parking_lot::RwLock;
 use serde_json::{Value, json};
 use sprag_core::effect::HistoryKind;
 use sprag_databases::postgres::{Options, PostgresStore};
-use sprag_store::{Store, query};
+use sprag_store::{Queries as _, Records as _, query};
 use sprag_testkit::databases::{Server, Setup};
 use sprag_tests::{
     host::{Api, Host, PATIENCE, Place, pass, until, until_none_is_left},
@@ -41,7 +41,7 @@ console = "127.0.0.1:0"
 listen = "127.0.0.1:0"
 administration = "127.0.0.1:0"
 emulate = "standard"
-keys = [{ name = "hosts", key = "file:key.txt" }]
+keys = [{ name = "hosts", key = "file:key.txt" }, { name = "user", key = "file:key.txt", rights = ["send", "listen"] }]
 
 [[queue]]
 name = "work"
@@ -147,7 +147,7 @@ impl World {
 
     /// Starts a client, whose log tells of each run when its message was looked up.
     fn run(&self, client: usize) -> Host {
-        let log = [("SPRAG_LOG", "info,sprag_worker::delivery=debug")];
+        let log = [("SPRAG_LOG", "info,sprag_worker=debug")];
         let mut host = self.clients[client].spawn_with(&["run", "--log", "json"], log);
         host.ready();
         host
@@ -497,6 +497,37 @@ fn a_session_moves_to_the_other_host() {
         let outcomes: BTreeMap<_, _> = books.outcomes;
         assert_eq!(outcomes.keys().filter(|(endpoint, _)| endpoint == "work").count(), 2);
     }
+}
+
+/// Only the fencing token can stop this commit: the endpoint has no inbox, the failed run has no state to conflict, and
+/// the frozen host believes that it holds the lock, as after a VM pause that stopped its clock.
+#[test]
+fn the_database_refuses_the_late_commit_of_a_frozen_host() {
+    let world = World::new();
+    let edit = |client: usize, file: &str, from: &str, to: &str| {
+        let path = world.clients[client].path().join(file);
+        let text = fs::read_to_string(&path).expect("readable");
+        assert!(text.contains(from), "{file} lacks {from}");
+        fs::write(path, text.replace(from, to)).expect("written");
+    };
+    for client in 0..2 {
+        edit(client, "sprag.toml", "inbox = { mode = \"record\" }", "");
+    }
+    edit(0, "sprag.toml", "lock_duration = \"5s\"", "lock_duration = \"5m\"");
+    // Without the Manage permission the host cannot compare that setting with the queue's.
+    edit(0, "connection.txt", "=hosts", "=user");
+    // A pending accept would win the session back for the frozen host.
+    edit(0, "sprag.toml", "concurrency = 8", "concurrency = 1");
+    let frozen = world.run(0);
+    world.send(0, &[Sent { id: "late".into(), body: "never+1000".into() }]);
+    until("the run has begun", PATIENCE, || has_begun(world.clients[0].path(), "late").then_some(()));
+    frozen.signal(libc::SIGSTOP).expect("it is running");
+    let successor = world.run(1);
+    successor.outcome("late", "failed");
+    frozen.signal(libc::SIGCONT).expect("it is running");
+    until("the commit is refused", PATIENCE, || frozen.log().contains("outdated fencing token").then_some(()));
+    assert_eq!((frozen.stop(), successor.stop()), (Some(0), Some(0)));
+    assert_eq!(books(&world, BTreeSet::new()).runs, 1, "only the successor's run is stored");
 }
 
 /// `docs/operate.md`: a pause that one host is told of is one at the other within 5 s, and so is its end.

@@ -1,65 +1,131 @@
 //! Simulates a crash between two effects of a commit.
 
-use std::sync::Arc;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use parking_lot::Mutex;
-use sprag_core::effect::{Commit, Effect};
-use sprag_store::{Error, Store, Written};
-use sprag_transport::{CommitError, Committer, Held, Transport, ordered::Ordered};
-
-use crate::faulty_store::{Call, FaultyStore};
+use sprag_core::{effect::Effect, ids::SessionId, message::Delivery};
+use sprag_engine::{Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Parked, Provenance};
 
 const CRASHED: &str = "the process ended here";
 
-/// [`Ordered`] with a limit on the number of effects that it applies.
+/// Counts an engine's failed commits, and can limit the number of effects that it applies. Clones share both.
 #[derive(Clone)]
-pub struct CrashingCommitter {
-    store: Arc<dyn Store>,
-    transport: Arc<dyn Transport>,
+pub struct CrashingEngine {
+    inner: Arc<dyn Engine>,
     remaining: Arc<Mutex<Option<usize>>>,
+    failures: Arc<AtomicU64>,
 }
 
-impl CrashingCommitter {
-    pub fn new(store: Arc<dyn Store>, transport: Arc<dyn Transport>) -> Self {
-        Self { store, transport, remaining: Arc::default() }
+impl CrashingEngine {
+    pub fn new(inner: Arc<dyn Engine>) -> Self {
+        Self { inner, remaining: Arc::default(), failures: Arc::default() }
     }
 
-    /// Applies this many more effects over all commits, then fails every commit. Deleting the stored decision at the
-    /// end of a commit counts as an effect. `None` removes the limit.
+    /// Applies this many more effects over all commits, then fails every commit. Deleting the stored decision after a
+    /// settlement counts as an effect. `None` removes the limit. Only the split engine can stop between effects.
     pub fn crash_after(&self, effects: Option<usize>) {
         *self.remaining.lock() = effects;
     }
 
-    /// Takes up to `wanted` effects from the limit.
-    fn take(&self, wanted: usize) -> usize {
-        self.remaining.lock().as_mut().map_or(wanted, |remaining| {
-            let taken = wanted.min(*remaining);
-            *remaining -= taken;
-            taken
-        })
+    /// The number of commits that have failed, for any reason.
+    pub fn failures(&self) -> u64 {
+        self.failures.load(SeqCst)
+    }
+
+    async fn commit(&self, claim: &dyn Claim, mut batch: Vec<Decided>) -> Result<Committed, CommitError> {
+        let mut is_cut = false;
+        if let Some(remaining) = self.remaining.lock().as_mut() {
+            if *remaining == 0 {
+                return Err(CommitError::Unavailable(CRASHED.to_owned()));
+            }
+            for Decided { message_id, commit, .. } in &mut batch {
+                let effects = commit.effects.len();
+                let settles = matches!(commit.effects.last(), Some(Effect::Complete | Effect::DeadLetter { .. }));
+                if *remaining <= effects {
+                    is_cut |= *remaining < effects;
+                    // The store writes of a batch are one transaction, so each commit keeps its first effect.
+                    commit.effects.truncate((*remaining).max(1));
+                    // Without the id the engine cannot delete the decision.
+                    *message_id = None;
+                }
+                *remaining = remaining.saturating_sub(effects + usize::from(settles));
+            }
+        }
+        let committed = claim.commit(batch).await?;
+        if is_cut { Err(CommitError::Partial(CRASHED.to_owned())) } else { Ok(committed) }
     }
 }
 
 #[async_trait]
-impl Committer for CrashingCommitter {
-    async fn commit(&self, held: Held<'_>, mut commit: Commit) -> Result<Written, CommitError> {
-        let effects = commit.effects.len();
-        let deletes_decision = commit.effects.iter().any(|effect| match effect {
-            Effect::Store(write) => write.decision.is_some(),
-            other => matches!(other, Effect::Complete | Effect::DeadLetter { .. }),
-        });
-        let allowed = self.take(effects + usize::from(deletes_decision));
-        let store = FaultyStore::new(Arc::clone(&self.store));
-        if allowed <= effects {
-            commit.effects.truncate(allowed);
-            store.faults().fail(Call::DecisionDone, 1, Error::Unavailable(CRASHED.to_owned()));
-        }
-        let written = Ordered::new(Arc::new(store), Arc::clone(&self.transport)).commit(held, commit).await?;
-        match allowed {
-            _ if allowed >= effects => Ok(written),
-            0 => Err(CommitError::Unavailable(CRASHED.to_owned())),
-            _ => Err(CommitError::Partial(CRASHED.to_owned())),
-        }
+impl Engine for CrashingEngine {
+    async fn settings(&self) -> Result<EntitySettings, Error> {
+        self.inner.settings().await
+    }
+
+    async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        let claims = self.inner.claim(max, wait).await?;
+        Ok(claims.into_iter().map(|inner| Arc::new(CrashingClaim { inner, engine: self.clone() }) as _).collect())
+    }
+
+    async fn suspend(&self) {
+        self.inner.suspend().await;
+    }
+}
+
+struct CrashingClaim {
+    inner: Arc<dyn Claim>,
+    engine: CrashingEngine,
+}
+
+#[async_trait]
+impl Claim for CrashingClaim {
+    fn session(&self) -> Option<&SessionId> {
+        self.inner.session()
+    }
+
+    async fn state(&self) -> Result<Option<Bytes>, Error> {
+        self.inner.state().await
+    }
+
+    async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {
+        self.inner.set_state(state).await
+    }
+
+    async fn fetch(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.inner.fetch(limit).await
+    }
+
+    async fn fetch_parked(&self) -> Result<Parked, Error> {
+        self.inner.fetch_parked().await
+    }
+
+    fn provenance(&self, delivery: &Delivery) -> Provenance {
+        self.inner.provenance(delivery)
+    }
+
+    async fn renew(&self) -> Result<Duration, Error> {
+        self.inner.renew().await
+    }
+
+    async fn commit(&self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
+        let result = self.engine.commit(&*self.inner, batch).await;
+        self.engine.failures.fetch_add(result.is_err().into(), SeqCst);
+        result
+    }
+
+    async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error> {
+        self.inner.put_back(delivery, counts_as_delivery).await
+    }
+
+    async fn release(&self, delay: Duration) -> Result<(), Error> {
+        self.inner.release(delay).await
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod crash;
 pub mod databases;
+pub mod engine;
 pub mod faults;
 pub mod faulty_store;
 pub mod memory_transport;

@@ -1,13 +1,12 @@
-//! The suites that every transport and every committer pass.
+//! The suite that every transport passes.
 //!
 //! An implementation's test file calls [`transport_conformance!`](crate::transport_conformance) and
-//! [`committer_conformance!`](crate::committer_conformance) with an async function that makes a [`Bench`]: a fresh transport that has the
+//! [`engine_conformance!`](crate::engine_conformance) with an async function that makes a [`Bench`]: a fresh transport that has the
 //! [`entities`] and nothing in them. Each rule becomes a test of its own.
 //!
 //! Rules wait with tokio's time only, so they run where it is paused as well as in real time. Where a lock has to lapse they ask the
 //! entity for how long that takes ([`Transport::describe`]), so a transport may make [`SHORT_LOCK`] longer if it must.
 
-pub mod commits;
 pub mod dead_letters;
 pub mod locks;
 pub mod parking;
@@ -27,14 +26,17 @@ use sprag_core::{
 };
 use sprag_store::Store;
 
-use sprag_transport::{Committer, Parked, Part, Peeked, Session, Settlement, Transport};
+use sprag_transport::{Parked, Part, Peeked, Session, Settlement, Transport};
+
+/// Builds the engine of [`sample::endpoint`] for a source.
+pub type EngineFactory = Box<dyn Fn(&Bench, EntityName) -> Arc<dyn sprag_engine::Engine> + Send + Sync>;
 
 /// What an implementation's test makes for each rule.
 pub struct Bench {
     pub transport: Arc<dyn Transport>,
-    /// What the committer writes to.
+    /// What the engine writes to.
     pub store: Arc<dyn Store>,
-    pub committer: Arc<dyn Committer>,
+    pub engine: EngineFactory,
     /// Wall time as the transport sees it: [`sprag_store::clock::now`] will do.
     pub now: fn() -> Timestamp,
     /// The broker is not near: it does not tell the numbers of what is sent, since when a message is dead, or of a held session that has
@@ -100,7 +102,7 @@ macro_rules! transport_conformance {
         $crate::transport_conformance!(@all [] $make, ($($option = $value),*));
     };
     (@all $each:tt $make:path, $options:tt) => {
-        $crate::transport_conformance!(@rules $each $make, $options,
+        $crate::transport_conformance!(@rules transport $each $make, $options,
             sending::what_is_sent_is_received_whole
             sending::every_kind_of_body_arrives_as_what_it_is
             sending::numbers_rise
@@ -160,54 +162,22 @@ macro_rules! transport_conformance {
             peeking::counts_tell_the_parts_apart
         );
     };
-    (@rules [$each:ident] $make:path, $options:tt, $($module:ident :: $rule:ident)*) => {
+    (@rules $suite:ident [$each:ident] $make:path, $options:tt, $($module:ident :: $rule:ident)*) => {
         $(
             $each! { $rule (#[tokio::test $options]) {
                 let bench: $crate::transport::Bench = $make($crate::transport::entities()).await;
-                $crate::transport::$module::$rule(&bench).await;
+                $crate::$suite::$module::$rule(&bench).await;
             } }
         )*
     };
-    (@rules [] $make:path, $options:tt, $($module:ident :: $rule:ident)*) => {
+    (@rules $suite:ident [] $make:path, $options:tt, $($module:ident :: $rule:ident)*) => {
         $(
             #[tokio::test $options]
             async fn $rule() {
                 let bench: $crate::transport::Bench = $make($crate::transport::entities()).await;
-                $crate::transport::$module::$rule(&bench).await;
+                $crate::$suite::$module::$rule(&bench).await;
             }
         )*
-    };
-}
-
-/// Makes a test of every rule for committers: see [`transport_conformance!`](crate::transport_conformance).
-#[macro_export]
-macro_rules! committer_conformance {
-    ($make:path, each = $each:ident ! $(, $option:ident = $value:expr)*) => {
-        $crate::committer_conformance!(@all [$each] $make, ($($option = $value),*));
-    };
-    ($make:path $(, $option:ident = $value:expr)*) => {
-        $crate::committer_conformance!(@all [] $make, ($($option = $value),*));
-    };
-    (@all $each:tt $make:path, $options:tt) => {
-        $crate::transport_conformance!(@rules $each $make, $options,
-            commits::success_is_visible_together
-            commits::a_failure_schedules_blocks_and_completes
-            commits::an_idle_state_is_written_as_none
-            commits::parking_moves_the_message
-            commits::a_parked_copy_is_completed
-            commits::a_dead_letter_carries_its_reason
-            commits::a_scheduled_retry_is_cancelled
-            commits::cancelling_what_is_gone_is_no_error
-            commits::a_plain_delivery_is_completed
-            commits::enqueued_and_outgoing_messages_arrive_once
-            commits::a_lost_session_drops_all
-            commits::a_lost_delivery_drops_all
-            commits::a_state_conflict_drops_all_and_the_lock_stays
-            commits::an_outgoing_message_to_nowhere_is_refused
-            commits::a_recorded_delivery_is_settled_and_changes_nothing_more
-            commits::what_an_earlier_decision_left_is_carried_out
-            commits::a_dropped_caller_does_not_stop_a_commit
-        );
     };
 }
 
@@ -286,6 +256,18 @@ impl Bench {
         let mut got = self.transport.receive(&entity(source), 1, EVENTUALLY).await.expect("receiving works");
         assert_eq!(got.len(), 1, "a message comes");
         got.remove(0)
+    }
+
+    /// Receives `count` messages, asking for up to `max`. A remote broker may deliver them over several calls.
+    pub(crate) async fn take_many(&self, source: &str, max: usize, count: usize) -> Vec<Delivery> {
+        let mut all = Vec::new();
+        while all.is_empty() || self.far && all.len() < count {
+            let got =
+                self.transport.receive(&entity(source), max - all.len(), EVENTUALLY).await.expect("receiving works");
+            assert!(!got.is_empty(), "only {} of {count} arrived", all.len());
+            all.extend(got);
+        }
+        all
     }
 
     pub(crate) async fn nothing_to_take(&self, source: &str) {

@@ -1,18 +1,15 @@
-//! Where messages come from and go to, and how a decision is carried out.
+//! Where messages come from and go to.
 //!
-//! Start reading at [`Transport`], then [`Session`], then [`Committer`]. The test kit's `MemoryTransport` is the small implementation; the embedded
+//! Start reading at [`Transport`], then [`Session`]. The test kit's `MemoryTransport` is the small implementation; the embedded
 //! broker in `host/storage/broker` is the durable one; both pass `sprag_testkit::transport`.
 //!
 //! *Invariant:* this crate knows no runtime and no loop, and decides nothing: it only carries out.
-
-pub mod ordered;
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use sprag_core::{
-    effect::Commit,
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message},
     time::Timestamp,
@@ -206,8 +203,8 @@ pub trait Metered: Send + Sync {
 ///
 /// Rules for every implementation, checked by `sprag_testkit::transport`:
 ///
-/// - A message is handed to one receiver at a time; a session is held by one receiver at a time and its messages come in sequence order, the next
-///   one only after the one before was settled or released.
+/// - A message is handed to one receiver at a time; a session is held by one receiver at a time and its messages come in sequence order.
+///   [`Session::receive`] returns the next one only after the one before was settled or released.
 /// - A message given back comes again in its place: nothing overtakes it within its session.
 /// - `send` answers after the message is as durable as the transport makes things. Refused means: not there.
 /// - Locks run on monotonic time. A lapsed lock refuses every settlement with [`Error::LockLost`] and changes nothing.
@@ -354,7 +351,7 @@ pub trait Transport: Send + Sync + 'static {
 pub trait Session: Send + Sync {
     fn id(&self) -> &SessionId;
 
-    /// The right to everything in the session; also names it to the [`Committer`].
+    /// The right to everything in the session.
     fn lock(&self) -> LockToken;
 
     /// For how long the lock holds from now, without asking the broker: counted on monotonic time from the last renewal.
@@ -369,6 +366,17 @@ pub trait Session: Send + Sync {
     /// The next message of the session. None after `wait`.
     async fn receive(&self, wait: Duration) -> Result<Option<Delivery>, Error>;
 
+    /// Up to `limit` waiting messages, in order, without waiting for more. They may be settled concurrently.
+    async fn receive_many(&self, _limit: usize) -> Result<Vec<Delivery>, Error> {
+        Ok(self.receive(Duration::ZERO).await?.into_iter().collect())
+    }
+
+    /// Requests the next `count` messages for a later [`Session::receive_many`]. Returns whether that call may be made
+    /// while earlier messages are still unsettled.
+    fn prefetch(&self, _count: usize) -> bool {
+        false
+    }
+
     /// The oldest parked message of the session.
     async fn receive_parked(&self) -> Result<Parked, Error>;
 
@@ -380,17 +388,8 @@ pub trait Session: Send + Sync {
     async fn settle(&self, lock: LockToken, settlement: Settlement) -> Result<(), Error>;
 
     /// Gives the session back. Nobody is offered it before `pause` has passed, so that a delivery given back comes again after a back-off;
-    /// where the transport cannot do that, it is held for as long.
+    /// where the transport cannot do that, it is held for as long. Unsettled messages return without counting a delivery.
     async fn release(&self, pause: Duration) -> Result<(), Error>;
-}
-
-/// What a commit is about.
-#[derive(Clone, Copy)]
-pub struct Held<'a> {
-    pub source: &'a EntityName,
-    /// None on an entity without sessions. Shared, because a commit outlives the caller that waits for it.
-    pub session: Option<&'a Arc<dyn Session>>,
-    pub delivery: &'a Delivery,
 }
 
 /// Why a commit did not happen, or not whole.
@@ -418,10 +417,4 @@ pub enum CommitError {
     /// A message of the run cannot be sent: no such entity. The run counts as failed (`component-error`); nothing was changed.
     #[error("{0}")]
     Refused(String),
-}
-
-/// Carries out decisions. A commit that has begun runs to its end even if the caller stops waiting.
-#[async_trait]
-pub trait Committer: Send + Sync + 'static {
-    async fn commit(&self, held: Held<'_>, commit: Commit) -> Result<sprag_store::Written, CommitError>;
 }

@@ -264,6 +264,9 @@ impl Entity {
 
     pub(super) fn release(&mut self, id: &SessionId, token: LockToken, pause: Duration) -> Result<(), Error> {
         self.held(id, token)?;
+        for stored in self.active.values_mut().filter(|stored| stored.session() == Some(id)) {
+            stored.delivery_count -= u32::from(stored.lock.take().is_some());
+        }
         self.lapse(Some(id));
         let slot = self.sessions.get_mut(id).expect("it was just held");
         slot.paused_until = (!pause.is_zero()).then(|| Instant::now() + pause);
@@ -317,6 +320,19 @@ impl Entity {
         let first = self.active.iter().find(|(_, stored)| stored.session() == Some(id));
         let free = first.filter(|(_, stored)| stored.lock.is_none()).map(|(sequence, _)| *sequence);
         Ok(free.map(|sequence| self.hand_over(sequence, Lock { token: lock(), until: None })))
+    }
+
+    pub(super) fn receive_many(
+        &mut self,
+        id: &SessionId,
+        token: LockToken,
+        limit: usize,
+        lock: impl Fn() -> LockToken,
+    ) -> Result<Vec<Delivery>, Error> {
+        self.held(id, token)?;
+        let free = self.active.iter().filter(|(_, stored)| stored.session() == Some(id) && stored.lock.is_none());
+        let free: Vec<_> = free.map(|(sequence, _)| *sequence).take(limit).collect();
+        Ok(free.into_iter().map(|sequence| self.hand_over(sequence, Lock { token: lock(), until: None })).collect())
     }
 
     pub(super) fn receive_parked(

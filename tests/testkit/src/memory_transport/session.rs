@@ -70,6 +70,16 @@ impl Session for MemorySession {
         self.shared.wait_for(&self.source, wait, take).await
     }
 
+    async fn receive_many(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.shared.enter(Call::Receive).await?;
+        self.shared
+            .look(&self.source, |entity| entity.receive_many(&self.id, self.lock, limit, || self.shared.new_lock()))?
+    }
+
+    fn prefetch(&self, _count: usize) -> bool {
+        true
+    }
+
     async fn receive_parked(&self) -> Result<Parked, Error> {
         self.shared.enter(Call::ReceiveParked).await?;
         let certain = *self.shared.certain.lock();

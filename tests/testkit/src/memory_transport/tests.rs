@@ -6,7 +6,7 @@ use sprag_store::memory::MemoryStore;
 
 use super::*;
 use crate::transport::{Bench, EntitySpec, entity, id_of, message, next, parked};
-use sprag_transport::{Parked, ordered::Ordered};
+use sprag_transport::Parked;
 
 async fn bench(entities: &[EntitySpec]) -> Bench {
     let configs = entities.iter().map(|spec| EntityConfig {
@@ -17,7 +17,7 @@ async fn bench(entities: &[EntitySpec]) -> Bench {
     });
     let (store, transport) = (Arc::new(MemoryStore::new()), Arc::new(MemoryTransport::new(configs)));
     Bench {
-        committer: Arc::new(Ordered::new(store.clone(), transport.clone())),
+        engine: Box::new(crate::engine::split),
         transport,
         store,
         now: sprag_store::clock::now,
@@ -27,7 +27,7 @@ async fn bench(entities: &[EntitySpec]) -> Bench {
 }
 
 crate::transport_conformance!(bench, start_paused = true);
-crate::committer_conformance!(bench, start_paused = true);
+crate::engine_conformance!(bench, start_paused = true);
 
 fn transport() -> MemoryTransport {
     MemoryTransport::new([EntityConfig::sessions("sessions"), EntityConfig::plain("plain")])

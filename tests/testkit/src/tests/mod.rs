@@ -1,5 +1,5 @@
-//! Tests of `sprag-store` and `sprag-transport` that need the kit, which depends on those crates.
+//! Tests of `sprag-store` and `sprag-split` that need the kit, which depends on those crates.
 
 mod inbox_beside;
 mod memory_store;
-mod ordered;
+mod split;

@@ -71,8 +71,7 @@ pub async fn reason_and_description_are_kept(bench: &Bench) {
 pub async fn what_is_replayed_is_as_it_was(bench: &Bench) {
     let sent = sprag_core::message::Message { session_id: None, ..bench.full_message("m") };
     bench.transport.send(&entity("plain-two"), vec![sent.clone(), message(None, "stays")]).await.expect("it is taken");
-    for delivery in bench.transport.receive(&entity("plain-two"), 2, super::EVENTUALLY).await.expect("receiving works")
-    {
+    for delivery in bench.take_many("plain-two", 2, 2).await {
         let give_up = Settlement::DeadLetter { reason: "Why".into(), description: "because".into() };
         bench.transport.settle(&entity("plain-two"), delivery.lock, give_up).await.expect("it is given up");
     }

@@ -9,9 +9,9 @@ use sprag_transport::{Error, Settlement};
 
 pub async fn a_receiver_takes_what_it_asked_for(bench: &Bench) {
     bench.send("plain", None, &["1", "2", "3", "4", "5"]).await;
-    let some = bench.transport.receive(&entity("plain"), 3, EVENTUALLY).await.expect("receiving works");
+    let some = bench.take_many("plain", 3, 3).await;
     assert_eq!(some.iter().map(id_of).collect::<Vec<_>>(), ["1", "2", "3"]);
-    let rest = bench.transport.receive(&entity("plain"), 100, EVENTUALLY).await.expect("receiving works");
+    let rest = bench.take_many("plain", 100, 2).await;
     assert_eq!(rest.iter().map(id_of).collect::<Vec<_>>(), ["4", "5"], "what is there comes without waiting for more");
     bench.nothing_to_take("plain").await;
 }

@@ -50,7 +50,7 @@ pub async fn numbers_rise(bench: &Bench) {
     numbers.extend(bench.numbered("plain", &["4"]).await);
     assert_eq!(numbers.len(), 4);
     assert!(numbers.windows(2).all(|pair| pair[0] < pair[1]), "{numbers:?}");
-    let got = bench.transport.receive(&entity("plain"), 10, EVENTUALLY).await.expect("receiving works");
+    let got = bench.take_many("plain", 10, 4).await;
     assert_eq!(got.iter().map(|it| it.sequence).collect::<Vec<_>>(), numbers, "and name the deliveries");
     assert_eq!(got.iter().map(id_of).collect::<Vec<_>>(), ["1", "2", "3", "4"]);
     assert_eq!(bench.transport.send(&entity("plain"), vec![]).await.expect("nothing is no error"), []);
@@ -104,7 +104,7 @@ pub async fn a_session_entity_refuses_a_message_without_session(bench: &Bench) {
 pub async fn a_message_without_an_id_is_delivered(bench: &Bench) {
     let sent = Message { message_id: None, ..message(None, "") };
     bench.transport.send(&entity("plain"), vec![sent.clone(), sent.clone()]).await.expect("it is taken");
-    let got = bench.transport.receive(&entity("plain"), 10, EVENTUALLY).await.expect("receiving works");
+    let got = bench.take_many("plain", 10, 2).await;
     assert_eq!(got.len(), 2);
     for delivery in got {
         assert_eq!(delivery.message.body, sent.body);

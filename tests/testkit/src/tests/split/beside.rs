@@ -6,18 +6,18 @@ use super::*;
 
 struct Beside {
     world: World,
-    /// What the world's committer asks and writes.
+    /// What the world's engine asks and writes.
     whole: Arc<dyn Store>,
     other: Arc<FaultyStore>,
 }
 
 impl Beside {
-    async fn with_delivery() -> (Self, Arc<dyn Session>, Delivery) {
+    async fn with_delivery() -> (Self, Arc<dyn Claim>, Delivery) {
         let (mut world, session, delivery) = World::with_delivery().await;
         let other = Arc::new(FaultyStore::in_memory());
         let whole: Arc<dyn Store> =
             Arc::new(InboxBeside::new(world.store.clone(), Arc::new(InboxOf::new(other.clone()))));
-        world.ordered = CrashingCommitter::new(whole.clone(), world.transport.clone());
+        world.engine = engine(whole.clone(), world.transport.clone(), "orders", false);
         (Self { world, whole, other }, session, delivery)
     }
 
@@ -31,7 +31,7 @@ impl Beside {
             None if answer.own_recorded => Commit { endpoint: sample::endpoint(), effects: vec![Effect::Complete] },
             None => success(),
         };
-        self.world.commit(&session, &delivery, commit).await
+        commit_one(&session, &delivery, commit).await
     }
 
     async fn check_the_end(&self, point: &str) {
@@ -67,11 +67,11 @@ async fn a_crash_after_any_effect_ends_recorded_and_applied_once() {
     let effects = success().effects.len();
     for cut in 0..=effects {
         let (beside, session, delivery) = Beside::with_delivery().await;
-        beside.world.ordered.crash_after(Some(cut));
-        let result = beside.world.commit(&session, &delivery, success()).await;
+        beside.world.engine.crash_after(Some(cut));
+        let result = commit_one(&session, &delivery, success()).await;
         assert_eq!(result.is_ok(), cut == effects, "{cut}: {result:?}");
         beside.world.transport.lose_all();
-        beside.world.ordered.crash_after(None);
+        beside.world.engine.crash_after(None);
         if cut < effects {
             beside.redeliver().await.unwrap();
         } else {
@@ -93,7 +93,7 @@ async fn a_failed_record_brings_the_delivery_back() {
     ] {
         let (beside, session, delivery) = Beside::with_delivery().await;
         beside.other.faults().fail(crate::faulty_store::Call::Write, 1, failure.clone());
-        let result = beside.world.commit(&session, &delivery, success()).await;
+        let result = commit_one(&session, &delivery, success()).await;
         assert!(matches!(result, Err(CommitError::Unavailable(_))), "{failure:?}: {result:?}");
         assert_eq!(beside.world.ids(Part::Active).await.iter().filter(|id| *id == "m").count(), 1, "not settled");
         beside.world.transport.lose_all();
@@ -114,4 +114,13 @@ async fn a_failed_record_brings_the_delivery_back() {
         beside.redeliver().await.unwrap();
         beside.check_the_end(&format!("{failure:?}")).await;
     }
+}
+
+/// The record is not in the store's transaction, so it cannot replace the decision.
+#[tokio::test(start_paused = true)]
+async fn a_plain_success_keeps_its_decision() {
+    let (beside, session, delivery) = Beside::with_delivery().await;
+    beside.world.engine.crash_after(Some(1));
+    session.commit(vec![crate::engine::batches::recorded(&delivery)]).await.unwrap_err();
+    assert!(beside.world.decision().await.is_some());
 }

@@ -1,6 +1,7 @@
-//! Cut after every effect, and what each failure is called. What every committer must do is in [`crate::transport::commits`].
+//! Cut after every effect, and what each failure is called. The rules for every engine are in [`crate::engine`].
 
 mod beside;
+mod pipelining;
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,19 +13,22 @@ use sprag_core::{
     outcome::Outcome,
     session_state::{Block, BlockKind, SessionState},
 };
-use sprag_store::{Question, Store, Written};
+use sprag_store::{Queries as _, Question, Records as _, Store, Written};
 
 use crate::{
-    crash::CrashingCommitter,
+    crash::CrashingEngine,
+    engine::{claim, commit_one, next},
     memory_transport::{Call, EntityConfig, MemoryTransport},
-    transport::{entity, id_of, message, next, peeked_ids},
+    transport::{entity, id_of, message, peeked_ids},
 };
-use sprag_transport::{CommitError, Committer, Error, Held, Part, Session, Transport};
+use sprag_engine::Claim;
+use sprag_split::{Parts, SplitEngine};
+use sprag_transport::{CommitError, Error, Part, Transport};
 
 struct World {
     store: Arc<FaultyStore>,
     transport: Arc<MemoryTransport>,
-    ordered: CrashingCommitter,
+    engine: CrashingEngine,
 }
 
 impl World {
@@ -32,32 +36,22 @@ impl World {
         let store = Arc::new(FaultyStore::in_memory());
         let transport =
             Arc::new(MemoryTransport::new([EntityConfig::sessions("orders"), EntityConfig::plain("plain")]));
-        let ordered = CrashingCommitter::new(store.clone(), transport.clone());
-        Self { store, transport, ordered }
+        let engine = engine(store.clone(), transport.clone(), "orders", false);
+        Self { store, transport, engine }
     }
 
     /// A world with one message in hand.
-    async fn with_delivery() -> (Self, Arc<dyn Session>, Delivery) {
+    async fn with_delivery() -> (Self, Arc<dyn Claim>, Delivery) {
         let world = Self::new();
         world.transport.send(&entity("orders"), vec![message(Some("s"), "m")]).await.unwrap();
         let (session, delivery) = world.redeliver().await;
         (world, session, delivery)
     }
 
-    async fn redeliver(&self) -> (Arc<dyn Session>, Delivery) {
-        let session =
-            self.transport.accept_next(&entity("orders"), Duration::ZERO).await.unwrap().expect("it comes again");
+    async fn redeliver(&self) -> (Arc<dyn Claim>, Delivery) {
+        let session = claim(&self.engine).await;
         let delivery = next(&*session).await;
         (session, delivery)
-    }
-
-    async fn commit(
-        &self,
-        session: &Arc<dyn Session>,
-        delivery: &Delivery,
-        commit: Commit,
-    ) -> Result<Written, CommitError> {
-        self.ordered.commit(Held { source: &entity("orders"), session: Some(session), delivery }, commit).await
     }
 
     async fn decision(&self) -> Option<Decision> {
@@ -70,6 +64,12 @@ impl World {
             self.transport.peek(&entity("orders"), part, None, sprag_core::ids::SequenceNumber(0), 100).await.unwrap();
         peeked_ids(&seen).into_iter().map(str::to_owned).collect()
     }
+}
+
+fn engine(store: Arc<dyn Store>, transport: Arc<dyn Transport>, source: &str, is_shared: bool) -> CrashingEngine {
+    let parts =
+        Parts { endpoint: sample::endpoint(), source: source.into(), transport, store, expected: None, is_shared };
+    CrashingEngine::new(Arc::new(SplitEngine::new(parts)))
 }
 
 fn blocked() -> SessionState {
@@ -105,8 +105,8 @@ async fn a_crash_after_any_effect_is_mended_by_the_redelivery() {
     let effects = failure().effects.len();
     for cut in 0..=effects {
         let (world, session, delivery) = World::with_delivery().await;
-        world.ordered.crash_after(Some(cut));
-        let result = world.commit(&session, &delivery, failure()).await;
+        world.engine.crash_after(Some(cut));
+        let result = commit_one(&session, &delivery, failure()).await;
         match (cut, &result) {
             (0, Err(CommitError::Unavailable(_))) => assert_eq!(world.decision().await, None),
             (cut, Ok(Written::Done)) if cut == effects => {}
@@ -114,14 +114,14 @@ async fn a_crash_after_any_effect_is_mended_by_the_redelivery() {
             other => panic!("{other:?}"),
         }
         world.transport.lose_all();
-        world.ordered.crash_after(None);
+        world.engine.crash_after(None);
         if cut < effects {
             let (session, delivery) = world.redeliver().await;
             let again = match world.decision().await {
                 Some(decision) => Commit { endpoint: sample::endpoint(), effects: decision.rest },
                 None => failure(),
             };
-            assert_eq!(world.commit(&session, &delivery, again).await.unwrap(), Written::Done);
+            assert_eq!(commit_one(&session, &delivery, again).await.unwrap(), Written::Done);
             assert_eq!(world.decision().await, None, "cut {cut}");
         }
         assert_eq!(world.ids(Part::Active).await, [""; 0], "cut {cut}");
@@ -142,7 +142,7 @@ async fn each_failure_has_its_name() {
     for call in [Call::Enqueue, Call::SetState, Call::Settle] {
         let (world, session, delivery) = World::with_delivery().await;
         world.transport.faults().fail(call, 1, lost.clone());
-        let result = world.commit(&session, &delivery, failure()).await;
+        let result = commit_one(&session, &delivery, failure()).await;
         assert!(matches!(result, Err(CommitError::Partial(_))), "{call:?}: {result:?}");
         assert!(world.decision().await.is_some(), "{call:?}");
         assert_eq!(
@@ -153,13 +153,13 @@ async fn each_failure_has_its_name() {
     }
     let (world, session, delivery) = World::with_delivery().await;
     world.store.faults().outage(Some(sprag_store::Error::Unavailable("down".into())));
-    let result = world.commit(&session, &delivery, failure()).await;
+    let result = commit_one(&session, &delivery, failure()).await;
     assert!(matches!(&result, Err(CommitError::Unavailable(text)) if text.contains("down")), "{result:?}");
     assert_eq!(world.ids(Part::Scheduled).await, [""; 0]);
     world.store.faults().outage(None);
     world.transport.lose_session(&entity("orders"), &"s".into());
     let complete = Commit { endpoint: sample::endpoint(), effects: vec![Effect::Complete] };
-    let result = world.commit(&session, &delivery, complete).await;
+    let result = commit_one(&session, &delivery, complete).await;
     assert!(matches!(result, Err(CommitError::LockLost)), "{result:?}");
 }
 
@@ -175,20 +175,20 @@ async fn the_rest_of_a_late_decision_is_not_carried_out() {
         let write = StoreWrite {
             decision: Some(Decision { rest: rest.clone(), ..sample::decision("m", Outcome::Completed) }),
             outcome: Some(sample::outcome("m", Outcome::Completed)),
-            ..sample::record(&["m"])
+            ..StoreWrite::default()
         };
         Commit { endpoint: sample::endpoint(), effects: vec![Effect::Store(Box::new(write)), Effect::Complete] }
     };
-    let result = world.commit(&session, &again, success.clone()).await;
+    let result = commit_one(&session, &again, success.clone()).await;
     assert!(matches!(result, Err(CommitError::Partial(_))), "{result:?}");
 
-    let result = world.commit(&late, &delivery, failure()).await;
+    let result = commit_one(&late, &delivery, failure()).await;
     assert!(matches!(result, Err(CommitError::Partial(_))), "{result:?}");
     assert_eq!(world.ids(Part::Scheduled).await, [""; 0], "no retry of what is completed");
     assert_eq!(session.state().await.unwrap(), None, "no block by what is completed");
 
     // The same decision once more, after a commit whose answer was lost, goes on where it stopped.
-    assert_eq!(world.commit(&session, &again, success).await.unwrap(), Written::AlreadyDecided);
+    assert_eq!(commit_one(&session, &again, success).await.unwrap(), Written::AlreadyDecided);
     assert_eq!(world.ids(Part::Active).await, [""; 0]);
     assert_eq!(world.decision().await, None);
 }
@@ -200,7 +200,7 @@ async fn a_destination_that_cannot_be_checked_does_not_repeat_the_run() {
     let write = StoreWrite { unit: sample::unit("key", "value", "published"), ..StoreWrite::default() };
     let commit =
         Commit { endpoint: sample::endpoint(), effects: vec![Effect::Store(Box::new(write)), Effect::Complete] };
-    world.commit(&session, &delivery, commit).await.unwrap();
+    commit_one(&session, &delivery, commit).await.unwrap();
     assert_eq!(world.ids(Part::Active).await, [""; 0]);
     let outbox = world.store.outbox(&sprag_store::query::Page { after: None, limit: 10 }).await.unwrap();
     assert_eq!(outbox.items.len(), 1);
@@ -213,7 +213,7 @@ async fn a_retry_that_cannot_be_taken_back_stops_nothing() {
     world.transport.faults().fail(Call::Cancel, 1, Error::Unavailable("planned".into()));
     let effects = vec![Effect::CancelScheduled("retry-1".into()), Effect::Complete];
     let commit = Commit { endpoint: sample::endpoint(), effects };
-    world.commit(&session, &delivery, commit).await.unwrap();
+    commit_one(&session, &delivery, commit).await.unwrap();
     assert_eq!(world.ids(Part::Active).await, [""; 0]);
 }
 
@@ -222,7 +222,7 @@ async fn a_retry_that_cannot_be_taken_back_stops_nothing() {
 async fn a_caller_that_gives_up_does_not_cut_the_commit() {
     let (world, session, delivery) = World::with_delivery().await;
     world.transport.freeze();
-    let waiting = tokio::time::timeout(Duration::from_secs(1), world.commit(&session, &delivery, failure())).await;
+    let waiting = tokio::time::timeout(Duration::from_secs(1), commit_one(&session, &delivery, failure())).await;
     assert!(waiting.is_err(), "it hangs");
     assert!(world.decision().await.is_some(), "it has begun");
     world.transport.thaw();
@@ -240,9 +240,9 @@ async fn a_parked_copy_is_not_parked_again() {
     let copy = Box::new(crate::transport::parked_copy(&delivery, 3));
     let park = |sequence| Effect::Park { sequence, copy: copy.clone() };
     let commit = |effects| Commit { endpoint: sample::endpoint(), effects };
-    world.commit(&session, &delivery, commit(vec![park(3), Effect::Complete])).await.unwrap();
-    let parked = crate::transport::parked(&*session).await;
+    commit_one(&session, &delivery, commit(vec![park(3), Effect::Complete])).await.unwrap();
+    let parked = crate::engine::parked(&*session).await;
     assert_eq!(id_of(&parked), "m");
-    world.commit(&session, &parked, commit(vec![park(4)])).await.unwrap();
+    commit_one(&session, &parked, commit(vec![park(4)])).await.unwrap();
     assert_eq!(world.ids(Part::Parked).await, ["m"]);
 }

@@ -1,0 +1,18 @@
+//! What a split engine is built from.
+
+use std::sync::Arc;
+
+use sprag_core::ids::{EndpointName, EntityName};
+use sprag_store::Store;
+use sprag_transport::{EntitySettings, Transport};
+
+pub struct Parts {
+    pub endpoint: EndpointName,
+    pub source: EntityName,
+    pub transport: Arc<dyn Transport>,
+    pub store: Arc<dyn Store>,
+    /// The configured settings of a remote source.
+    pub expected: Option<EntitySettings>,
+    /// Other hosts may receive from the source.
+    pub is_shared: bool,
+}

@@ -1,0 +1,129 @@
+//! The rules for every [`Engine`]. [`engine_conformance!`](crate::engine_conformance) runs them on a [`Bench`].
+
+pub mod batches;
+pub mod commits;
+
+use std::{sync::Arc, time::Duration};
+
+use sprag_core::{effect::Commit, ids::EntityName, message::Delivery};
+use sprag_engine::{Claim, CommitError, Decided, Engine, Parked, Written};
+use sprag_split::{Parts, SplitEngine};
+use sprag_transport::Part;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    store::sample,
+    transport::{Bench, EVENTUALLY, peeked_ids},
+};
+
+/// Makes a test of every rule for engines: see [`transport_conformance!`](crate::transport_conformance).
+#[macro_export]
+macro_rules! engine_conformance {
+    ($make:path, each = $each:ident ! $(, $option:ident = $value:expr)*) => {
+        $crate::engine_conformance!(@all [$each] $make, ($($option = $value),*));
+    };
+    ($make:path $(, $option:ident = $value:expr)*) => {
+        $crate::engine_conformance!(@all [] $make, ($($option = $value),*));
+    };
+    (@all $each:tt $make:path, $options:tt) => {
+        $crate::transport_conformance!(@rules engine $each $make, $options,
+            commits::success_is_visible_together
+            commits::a_failure_schedules_blocks_and_completes
+            commits::an_idle_state_is_written_as_none
+            commits::parking_moves_the_message
+            commits::a_parked_copy_is_completed
+            commits::a_dead_letter_carries_its_reason
+            commits::a_scheduled_retry_is_cancelled
+            commits::cancelling_what_is_gone_is_no_error
+            commits::a_plain_delivery_is_completed
+            commits::enqueued_and_outgoing_messages_arrive_once
+            commits::a_lost_session_drops_all
+            commits::a_lost_delivery_drops_all
+            commits::a_state_conflict_drops_all_and_the_lock_stays
+            commits::an_outgoing_message_to_nowhere_is_refused
+            commits::a_recorded_delivery_is_settled_and_changes_nothing_more
+            commits::what_an_earlier_decision_left_is_carried_out
+            commits::a_dropped_caller_does_not_stop_a_commit
+            batches::a_backlog_is_committed_in_order_and_in_batches
+            batches::a_batch_is_written_whole_or_not_at_all
+            batches::a_failing_message_uses_no_deliveries_of_its_successors
+            batches::expired_locks_cost_a_prefetched_message_one_delivery_at_most
+            batches::a_superseded_claim_cannot_commit
+            batches::an_id_can_be_reused_at_once_without_an_inbox
+            batches::claims_respect_the_capacity_and_a_suspension
+        );
+    };
+}
+
+/// A [`Bench::engine`]: the split engine, with fencing, over the bench's transport and store.
+pub fn split(bench: &Bench, source: EntityName) -> Arc<dyn Engine> {
+    let (transport, store) = (Arc::clone(&bench.transport), Arc::clone(&bench.store));
+    Arc::new(SplitEngine::new(Parts {
+        endpoint: sample::endpoint(),
+        source,
+        transport,
+        store,
+        expected: None,
+        is_shared: true,
+    }))
+}
+
+impl Bench {
+    /// Claims through a new engine, as another host would.
+    pub(crate) async fn claim(&self, source: &str) -> Arc<dyn Claim> {
+        claim(&*(self.engine)(self, source.into())).await
+    }
+
+    /// Completions may still be in flight when a commit returns.
+    pub(crate) async fn until_active(&self, source: &str, ids: &[&str]) {
+        let deadline = Instant::now() + EVENTUALLY;
+        loop {
+            let active = self.peek(source, Part::Active).await;
+            if peeked_ids(&active) == ids {
+                return;
+            }
+            assert!(Instant::now() < deadline, "expected {ids:?}, found {:?}", peeked_ids(&active));
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+pub(crate) async fn claim(engine: &dyn Engine) -> Arc<dyn Claim> {
+    let claim = engine.claim(1, EVENTUALLY).await.expect("claiming works").pop().expect("there is work");
+    if claim.session().is_some() {
+        claim.state().await.expect("the state is read");
+    }
+    claim
+}
+
+pub(crate) fn decide(delivery: &Delivery, commit: Commit) -> Decided {
+    Decided { delivery: delivery.clone(), message_id: delivery.message.message_id.clone(), commit }
+}
+
+pub(crate) async fn commit_one(
+    claim: &Arc<dyn Claim>,
+    delivery: &Delivery,
+    commit: Commit,
+) -> Result<Written, CommitError> {
+    Ok(claim.commit(vec![decide(delivery, commit)]).await?.written)
+}
+
+pub(crate) async fn next(claim: &dyn Claim) -> Delivery {
+    claim.fetch(1).await.expect("fetching works").pop().expect("a message is waiting")
+}
+
+pub(crate) async fn nothing_next(claim: &dyn Claim) {
+    let fetched = claim.fetch(1).await.expect("fetching works");
+    assert!(fetched.is_empty(), "{fetched:?}");
+}
+
+pub(crate) async fn parked(claim: &dyn Claim) -> Delivery {
+    match claim.fetch_parked().await.expect("fetching works") {
+        Parked::Copy(delivery) => delivery,
+        other => panic!("expected a parked message, found {other:?}"),
+    }
+}
+
+pub(crate) async fn release(claim: &dyn Claim) {
+    claim.release(Duration::ZERO).await.expect("the claim is released");
+}

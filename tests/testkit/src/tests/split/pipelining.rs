@@ -1,0 +1,143 @@
+//! The split engine's call counts, and fencing with a host frozen at each point.
+
+use sprag_engine::Engine as _;
+
+use super::*;
+use crate::{
+    engine::{
+        batches::{completed, recorded},
+        release,
+    },
+    faulty_store::Call as StoreCall,
+};
+
+const WAIT: Duration = Duration::from_secs(30);
+
+impl World {
+    fn host(&self, source: &str) -> CrashingEngine {
+        engine(self.store.clone(), self.transport.clone(), source, true)
+    }
+
+    async fn filled(source: &str, count: usize, session: impl Fn(&str) -> Option<&str>) -> Self {
+        let world = Self::new();
+        let messages = (0..count).map(|n| n.to_string()).map(|id| message(session(&id), &id)).collect();
+        world.transport.send(&entity(source), messages).await.unwrap();
+        world
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_costs_one_store_commit_or_two_without_an_inbox() {
+    for has_inbox in [true, false] {
+        let world = World::filled("orders", 149, |_| Some("s")).await;
+        let session = claim(&world.host("orders")).await;
+        for size in [1, 4, 16, 64, 64] {
+            let batch = session.fetch(64).await.unwrap();
+            assert_eq!(batch.len(), size);
+            let decide = |it| if has_inbox { recorded(it) } else { completed(it, StoreWrite::default()) };
+            session.commit(batch.iter().map(decide).collect()).await.unwrap();
+        }
+        release(&*session).await;
+        let calls =
+            [StoreCall::Fence, StoreCall::Write, StoreCall::DecisionDone].map(|it| world.store.faults().calls(it));
+        assert_eq!(calls, [1, 5, if has_inbox { 0 } else { 5 }]);
+        assert_eq!(world.transport.faults().calls(Call::Renew), 0);
+        assert_eq!(world.ids(Part::Active).await, [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_returns_before_its_completion_whose_failure_ends_the_claim() {
+    let (world, session, delivery) = World::with_delivery().await;
+    world.transport.freeze();
+    world.transport.faults().fail(Call::Settle, 1, Error::Unavailable("planned".into()));
+    tokio::time::timeout(WAIT, session.commit(vec![recorded(&delivery)])).await.unwrap().unwrap();
+    world.transport.thaw();
+    assert!(matches!(session.release(Duration::ZERO).await, Err(Error::Unavailable(_))));
+    let (session, delivery) = world.redeliver().await;
+    assert_eq!(session.commit(vec![recorded(&delivery)]).await.unwrap().written, Written::AlreadyDecided);
+    assert_eq!(world.ids(Part::Active).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_completion_in_a_batch_keeps_only_its_own_decision() {
+    let world = World::filled("orders", 4, |_| Some("s")).await;
+    let session = claim(&world.engine).await;
+    world.transport.faults().fail(Call::Settle, 3, Error::Unavailable("planned".into()));
+    for succeeds in [true, false] {
+        let batch = session.fetch(64).await.unwrap().iter().map(|it| completed(it, StoreWrite::default())).collect();
+        assert_eq!(session.commit(batch).await.is_ok(), succeeds);
+    }
+    assert_eq!(world.ids(Part::Active).await, ["2"]);
+    let store: Arc<dyn Store> = world.store;
+    for id in ["1", "2", "3"] {
+        assert_eq!(sample::ask(&store, &sample::endpoint(), id, None).await.decision.is_some(), id == "2");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_old_message_lock_is_renewed_before_the_commit() {
+    for (has_inbox, age, renewals) in [(true, 14, 0), (true, 16, 1), (false, 0, 0), (false, 2, 1)] {
+        let world = World::filled("plain", 1, |_| None).await;
+        let claim = claim(&world.host("plain")).await;
+        let delivery = next(&*claim).await;
+        tokio::time::advance(Duration::from_secs(age)).await;
+        let decided = if has_inbox { recorded(&delivery) } else { completed(&delivery, StoreWrite::default()) };
+        claim.commit(vec![decided]).await.unwrap();
+        release(&*claim).await;
+        assert_eq!([Call::Renew, Call::Settle].map(|it| world.transport.faults().calls(it)), [renewals, 1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn accepts_double_under_a_backlog_and_drop_to_one_when_idle() {
+    let world = World::filled("orders", 31, |id| Some(id)).await;
+    for expected in [1, 2, 4, 8, 16, 0] {
+        let claims = tokio::task::unconstrained(world.engine.claim(64, WAIT)).await.unwrap();
+        assert_eq!(claims.len(), expected);
+        for claim in claims {
+            claim.commit(vec![recorded(&next(&*claim).await)]).await.unwrap();
+            release(&*claim).await;
+        }
+    }
+    let before = world.transport.faults().calls(Call::Accept);
+    for _ in 0..10 {
+        assert!(world.engine.claim(64, WAIT).await.unwrap().is_empty());
+    }
+    assert_eq!(world.transport.faults().calls(Call::Accept) - before, 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_host_frozen_during_its_run_cannot_commit() {
+    for had_token in [true, false] {
+        let world = World::filled("orders", 1, |_| Some("s")).await;
+        if !had_token {
+            world.store.faults().fail(StoreCall::Fence, 1, sprag_store::Error::Unavailable("planned".into()));
+        }
+        let frozen = claim(&world.host("orders")).await;
+        let delivery = next(&*frozen).await;
+        world.transport.lose_all();
+        let _successor = claim(&world.host("orders")).await;
+        let result = frozen.commit(vec![recorded(&delivery)]).await;
+        assert!(matches!(result, Err(CommitError::LockLost)), "{result:?}");
+        assert_eq!(world.store.history(&sample::endpoint(), &"0".into()).await.unwrap(), []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_host_frozen_before_it_has_a_token_costs_its_successor_one_claim() {
+    let world = World::filled("orders", 1, |_| Some("s")).await;
+    let frozen = world.host("orders").claim(1, WAIT).await.unwrap().remove(0);
+    world.transport.lose_all();
+    let successor = claim(&world.host("orders")).await;
+    let delivery = next(&*successor).await;
+    assert!(matches!(frozen.state().await, Err(Error::LockLost)));
+    for claim in [&frozen, &successor] {
+        assert!(matches!(claim.commit(vec![recorded(&delivery)]).await, Err(CommitError::LockLost)));
+    }
+    release(&*successor).await;
+    let successor = claim(&world.host("orders")).await;
+    let delivery = next(&*successor).await;
+    assert_eq!(delivery.delivery_count, 1);
+    assert_eq!(successor.commit(vec![recorded(&delivery)]).await.unwrap().written, Written::Done);
+}
