@@ -23,7 +23,7 @@ use fe2o3_amqp::{
     session::SessionHandle,
 };
 use parking_lot::Mutex;
-use sprag_core::time::Timestamp;
+use sprag_core::{backoff::Backoff, time::Timestamp};
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -60,18 +60,21 @@ pub(crate) struct Client {
     names: AtomicU64,
     /// Sent to entities, since the beginning.
     pub(crate) requests: AtomicU64,
+    pub(crate) begins: AtomicU64,
 }
 
 struct Dialling {
     /// In the order in which they were made.
     open: Vec<Arc<Connection>>,
-    failures: u32,
+    backoff: Backoff,
     not_before: Instant,
 }
 
 pub(crate) struct Connection {
     client: Arc<Client>,
     handle: tokio::sync::Mutex<ConnectionHandle<()>>,
+    /// AMQP sessions whose links have closed, and since when.
+    spare: Mutex<Vec<(SessionHandle<()>, Instant)>>,
     dead: AtomicBool,
     heard: Arc<Heard>,
     cbs: tokio::sync::Mutex<Option<Arc<Requests>>>,
@@ -93,9 +96,10 @@ pub(crate) type Room = OwnedSemaphorePermit;
 /// Links for receiving on one connection. The embedded broker takes 256 AMQP sessions on a connection and the service takes more; the rest is for
 /// what sends and asks, up to three on an entity.
 const LINKS: usize = 128;
-/// Transfers that may come on an AMQP session before its window is told anew, which the library does at half of it. A link that receives has one under
-/// way at a time, one for answers a hundred.
+/// Transfers that may come on an AMQP session before its window is told anew, which the library does at half of it.
 const WINDOW: u32 = 1_024;
+/// How long an AMQP session without a link is kept for reuse.
+const SPARE_FOR: Duration = Duration::from_secs(5);
 /// AMQP sessions that we would have on a connection. What counts is the lower number, ours or the broker's.
 const CHANNELS: u16 = 4_999;
 
@@ -121,7 +125,11 @@ impl Client {
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(crate::BuildError::Random)?;
         let process = random.iter().map(|byte| format!("{byte:02x}")).collect();
-        let state = Dialling { open: Vec::new(), failures: 0, not_before: Instant::now() };
+        let state = Dialling {
+            open: Vec::new(),
+            backoff: Backoff::new(config.backoff.0, config.backoff.1),
+            not_before: Instant::now(),
+        };
         Ok(Self {
             dialer: Dialer::new(&config)?,
             throttle: Throttle::new(&config),
@@ -134,6 +142,7 @@ impl Client {
             process,
             names: AtomicU64::new(1),
             requests: AtomicU64::new(0),
+            begins: AtomicU64::new(0),
         })
     }
 
@@ -173,25 +182,19 @@ impl Client {
         tokio::time::sleep_until(state.not_before).await;
         match self.dial().await {
             Ok(connection) => {
-                state.failures = 0;
+                state.backoff.reset();
                 // One that breaks at once is not made again at once.
                 state.not_before = Instant::now() + self.config.backoff.0;
                 state.open.push(Arc::clone(&connection));
                 take(&connection).ok_or_else(|| Fault::Gone("a new connection has no room".to_owned()))
             }
             Err(fault) => {
-                let pause = self.pause(state.failures);
-                state.failures = state.failures.saturating_add(1);
+                let pause = state.backoff.next_delay();
                 state.not_before = Instant::now() + pause;
                 warn!(host = %self.config.connection.host, %fault, ?pause, "no connection to Service Bus");
                 Err(fault)
             }
         }
-    }
-
-    fn pause(&self, failures: u32) -> Duration {
-        let (first, most) = self.config.backoff;
-        first.saturating_mul(2_u32.saturating_pow(failures.min(16))).min(most)
     }
 
     async fn dial(self: &Arc<Self>) -> Result<Arc<Connection>, Fault> {
@@ -201,6 +204,7 @@ impl Client {
         let connection = Arc::new(Connection {
             client: Arc::clone(self),
             handle: tokio::sync::Mutex::new(opened),
+            spare: Mutex::default(),
             dead: AtomicBool::new(false),
             heard,
             cbs: tokio::sync::Mutex::default(),
@@ -274,9 +278,25 @@ impl Connection {
         *self.round_trip.lock()
     }
 
-    /// A new AMQP session.
+    /// Keeps an AMQP session for the next link. The library begins only one per round trip on a connection.
+    pub(crate) fn recycle(&self, session: SessionHandle<()>) {
+        self.spare.lock().push((session, Instant::now()));
+    }
+
+    fn take_spare(&self) -> Option<SessionHandle<()>> {
+        self.spare.lock().pop().map(|(session, _)| session).filter(|session| !session.is_ended())
+    }
+
+    /// An AMQP session without links.
     pub(crate) async fn begin(&self) -> Result<SessionHandle<()>, Fault> {
+        if let Some(session) = self.take_spare() {
+            return Ok(session);
+        }
         let mut handle = self.handle.lock().await;
+        if let Some(session) = self.take_spare() {
+            return Ok(session);
+        }
+        self.client.begins.fetch_add(1, Relaxed);
         let asked = Instant::now();
         match tokio::time::timeout(self.limit(), Session::builder().incoming_window(WINDOW).begin(&mut handle)).await {
             Ok(begun) => {
@@ -440,6 +460,7 @@ async fn refresh(connection: Weak<Connection>) {
         if connection.is_dead() {
             return;
         }
+        connection.spare.lock().retain(|(_, since)| since.elapsed() < SPARE_FOR);
         if let Some(rotation) = &connection.client.rotation {
             let previous = credential.take().unwrap_or_else(|| rotation.accepted());
             if *credential.insert(rotation.latest().await) != previous {

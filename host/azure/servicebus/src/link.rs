@@ -29,7 +29,6 @@ use tracing::{debug, warn};
 
 use crate::{
     connection::{Client, Connection, Room},
-    ear::Heard,
     fault::{Fault, condition},
     message::{RawValue, Received},
 };
@@ -78,17 +77,15 @@ struct Shared {
 #[derive(Default)]
 struct State {
     ready: VecDeque<Arrival>,
+    /// Messages that were requested and have not arrived.
+    credit: u32,
     end: Option<Fault>,
 }
 
 enum Command {
-    /// So many, with those that are here already.
-    Want(u32),
-    Settle {
-        info: Box<DeliveryInfo>,
-        settlement: Settlement,
-        done: oneshot::Sender<Result<(), Fault>>,
-    },
+    /// Sends the current credit.
+    Flow,
+    Settle(Box<DeliveryInfo>, Settlement),
     Close(oneshot::Sender<()>),
 }
 
@@ -139,15 +136,19 @@ impl Link {
         }
     }
 
-    /// Lets so many messages come, as soon as they are there.
-    pub(crate) fn want(&self, many: u32) {
-        // When the task has ended, the state says why.
-        let _ = self.commands.send(Command::Want(many));
+    /// Raises the credit so that `count` messages are buffered or requested.
+    pub(crate) fn want(&self, count: usize) {
+        let mut state = self.shared.state.lock();
+        let missing = u32::try_from(count.saturating_sub(state.ready.len())).unwrap_or(u32::MAX);
+        if missing > state.credit {
+            state.credit = missing;
+            // When the task has ended, the state says why.
+            let _ = self.commands.send(Command::Flow);
+        }
     }
 
     /// The next message, once there is one; none after `until`.
     pub(crate) async fn receive(&self, until: Instant) -> Result<Option<Arrival>, Fault> {
-        let mut asked = false;
         loop {
             let changed = self.shared.changed.notified();
             tokio::pin!(changed);
@@ -161,20 +162,18 @@ impl Link {
                     return Ok(Some(arrival));
                 }
             }
-            if !asked {
-                asked = true;
-                self.want(1);
-            }
+            self.want(1);
             tokio::select! {
                 () = changed => {}
-                () = tokio::time::sleep_until(until) => return Ok(self.taken()),
+                () = tokio::time::sleep_until(until) => return Ok(self.take(1).pop()),
             }
         }
     }
 
-    /// What has come, without asking for anything.
-    pub(crate) fn taken(&self) -> Option<Arrival> {
-        self.shared.state.lock().ready.pop_front()
+    /// Up to `max` buffered messages.
+    pub(crate) fn take(&self, max: usize) -> Vec<Arrival> {
+        let ready = &mut self.shared.state.lock().ready;
+        ready.drain(..max.min(ready.len())).collect()
     }
 
     /// Waits, without asking for anything, until a message has come or the link has ended: true. Or until a moment: false.
@@ -196,21 +195,20 @@ impl Link {
         }
     }
 
-    pub(crate) fn has_some(&self) -> bool {
-        !self.shared.state.lock().ready.is_empty()
-    }
-
-    /// What came and nobody took.
-    pub(crate) fn left_over(&self) -> Vec<Arrival> {
-        self.shared.state.lock().ready.drain(..).collect()
+    /// The messages that have been buffered for at least `age`.
+    pub(crate) fn take_older_than(&self, age: Duration) -> Vec<Arrival> {
+        let ready = &mut self.shared.state.lock().ready;
+        ready.drain(..ready.partition_point(|arrival| arrival.at.elapsed() >= age)).collect()
     }
 
     /// Settles by a disposition, and answers what the broker says of it.
     pub(crate) async fn settle(&self, info: DeliveryInfo, settlement: Settlement) -> Result<(), Fault> {
-        let (done, result) = oneshot::channel();
-        let gone = || self.end().unwrap_or_else(|| Fault::Gone("the link is closed".to_owned()));
-        self.commands.send(Command::Settle { info: Box::new(info), settlement, done }).map_err(|_| gone())?;
-        result.await.map_err(|_| gone())?
+        let gone = || self.end().unwrap_or_else(closed);
+        let answer = self.connection.heard().answer(&self.name, info.delivery_id()).ok_or_else(gone)?;
+        self.commands.send(Command::Settle(Box::new(info), settlement)).map_err(|_| gone())?;
+        let limit = self.connection.limit();
+        let unknown = |_| Fault::Gone("the link ended before the broker confirmed the settlement".to_owned());
+        tokio::time::timeout(limit, answer).await.map_err(|_| Fault::Timeout(limit))?.map_err(unknown)?
     }
 
     /// Closes, and waits until the broker has heard of it. No error: a link that has ended is closed.
@@ -259,8 +257,7 @@ async fn attach(
     }
     let shared = Arc::new(Shared::default());
     let (commands, queue) = mpsc::unbounded_channel();
-    let answers = Answers { heard: Arc::clone(connection.heard()), link: name.clone(), limit: connection.limit() };
-    let task = run(receiver, session, Arc::clone(&shared), queue, answers);
+    let task = run(receiver, session, Arc::clone(&shared), queue, Arc::clone(&connection));
     tokio::spawn(async move {
         task.await;
         drop(room);
@@ -315,92 +312,94 @@ async fn run(
     session: SessionHandle<()>,
     shared: Arc<Shared>,
     mut queue: mpsc::UnboundedReceiver<Command>,
-    answers: Answers,
+    connection: Arc<Connection>,
 ) {
-    // Messages that may still come.
-    let mut credit = 0;
-    let (fault, closed) = loop {
-        tokio::select! {
-            command = queue.recv() => match command {
-                None => break (closed(), None),
-                Some(Command::Close(done)) => break (closed(), Some(done)),
-                Some(Command::Want(many)) => {
-                    let here = u32::try_from(shared.state.lock().ready.len()).unwrap_or(u32::MAX);
-                    let missing = many.saturating_sub(here);
-                    if missing <= credit {
-                        continue;
+    let (mut commands, mut closing) = (Vec::new(), Vec::new());
+    let mut unsettled = 0_usize;
+    let ended: Result<(), Fault> = async {
+        while closing.is_empty() {
+            tokio::select! {
+                count = queue.recv_many(&mut commands, usize::MAX) => {
+                    if count == 0 {
+                        break;
                     }
-                    if let Err(error) = receiver.set_credit(missing).await {
-                        break (Fault::Gone(error.to_string()), None);
-                    }
-                    credit = missing;
+                    unsettled = unsettled.saturating_sub(commands.iter().filter(|it| matches!(it, Command::Settle(..))).count());
+                    closing = execute(&mut receiver, &shared, std::mem::take(&mut commands)).await?;
                 }
-                Some(Command::Settle { info, settlement, done }) => {
-                    let answer = answers.to(&info);
-                    let sent = dispose(&receiver, *info, settlement).await;
-                    tokio::spawn(async move {
-                        let result = match sent {
-                            Ok(()) => answer.await,
-                            Err(fault) => Err(fault),
-                        };
-                        // Who does not wait any more does not hear of it.
-                        let _ = done.send(result);
-                    });
-                }
-            },
-            delivery = receiver.recv::<Body<RawValue>>() => match delivery {
-                Ok(delivery) => {
-                    let (tag, (info, message)) = (delivery.delivery_tag().to_vec(), delivery.into_parts());
-                    match arrival(&tag, info.clone(), message) {
+                delivery = receiver.recv::<Body<RawValue>>() => {
+                    let decoded = match delivery {
+                        Ok(delivery) => {
+                            let (info, message) = delivery.into_parts();
+                            arrival(info.delivery_tag(), info.clone(), message).map_err(|problem| (info, problem))
+                        }
+                        Err(RecvError::MessageDecode(error)) => Err((error.info, error.source.to_string())),
+                        Err(error) => return Err(error.into()),
+                    };
+                    match decoded {
                         Ok(arrival) => {
-                            credit = credit.saturating_sub(1);
-                            shared.state.lock().ready.push_back(arrival);
-                            shared.changed.notify_waiters();
+                            unsettled += 1;
+                            shared.push(arrival);
                         }
-                        Err(problem) => {
-                            if let Err(fault) = set_aside(&mut receiver, info, &problem, credit).await {
-                                break (fault, None);
-                            }
-                        }
+                        Err((info, problem)) => set_aside(&mut receiver, info, &problem, shared.credit()).await?,
                     }
                 }
-                Err(RecvError::MessageDecode(error)) => {
-                    let problem = error.source.to_string();
-                    if let Err(fault) = set_aside(&mut receiver, error.info, &problem, credit).await {
-                        break (fault, None);
-                    }
-                }
-                Err(error) => break (error.into(), None),
-            },
+            }
         }
-    };
-    answers.heard.forget(&answers.link);
-    shared.state.lock().end = Some(fault);
+        Ok(())
+    }
+    .await;
+    // The library remembers an unsettled delivery for as long as its AMQP session lives.
+    let is_clean = ended.is_ok() && unsettled == 0;
+    connection.heard().forget(receiver.name());
+    shared.state.lock().end = Some(ended.err().unwrap_or_else(closed));
     shared.changed.notify_waiters();
-    say_goodbye(Some(receiver), session).await;
-    if let Some(done) = closed {
+    if !is_clean {
+        say_goodbye(Some(receiver), session).await;
+    } else if let Ok(Ok(())) = tokio::time::timeout(GOODBYE, receiver.close()).await {
+        connection.recycle(session);
+    } else {
+        say_goodbye(None, session).await;
+    }
+    for done in closing {
         // Who does not wait any more does not hear of it.
         let _ = done.send(());
     }
 }
 
-/// What the broker says of settlements on a link, overheard.
-struct Answers {
-    heard: Arc<Heard>,
-    link: String,
-    limit: Duration,
+impl Shared {
+    fn credit(&self) -> u32 {
+        self.state.lock().credit
+    }
+
+    fn push(&self, arrival: Arrival) {
+        let mut state = self.state.lock();
+        state.credit = state.credit.saturating_sub(1);
+        state.ready.push_back(arrival);
+        drop(state);
+        self.changed.notify_waiters();
+    }
 }
 
-impl Answers {
-    fn to(&self, info: &DeliveryInfo) -> impl Future<Output = Result<(), Fault>> + Send + use<> {
-        let (answer, limit) = (self.heard.answer(&self.link, info.delivery_id()), self.limit);
-        async move {
-            let gone =
-                || Fault::Gone("the link has ended, and it is not known whether the message is settled".to_owned());
-            let answer = answer.ok_or_else(gone)?;
-            tokio::time::timeout(limit, answer).await.map_err(|_| Fault::Timeout(limit))?.map_err(|_| gone())?
+/// Consecutive completions share one frame, as in the JavaScript SDK. Returns the callers that wait for a close.
+async fn execute(
+    receiver: &mut Receiver,
+    shared: &Shared,
+    commands: Vec<Command>,
+) -> Result<Vec<oneshot::Sender<()>>, Fault> {
+    let (mut completed, mut closing, mut needs_flow) = (Vec::new(), Vec::new(), false);
+    for command in commands {
+        match command {
+            Command::Flow => needs_flow = true,
+            Command::Settle(info, Settlement::Complete) => completed.push(*info),
+            Command::Settle(info, settlement) => dispose(receiver, *info, settlement).await?,
+            Command::Close(done) => closing.push(done),
         }
     }
+    receiver.accept_all(completed).await.map_err(|error| Fault::Gone(error.to_string()))?;
+    if needs_flow {
+        receiver.set_credit(shared.credit()).await.map_err(|error| Fault::Gone(error.to_string()))?;
+    }
+    Ok(closing)
 }
 
 fn closed() -> Fault {

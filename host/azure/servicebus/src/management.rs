@@ -92,8 +92,8 @@ impl Management {
     }
 
     /// Whether a session has a message that can be received. The first one is asked for alone: a page brings the bodies of all that are on it.
-    pub(crate) async fn has_active(&self, session: &SessionId) -> Result<bool, Fault> {
-        let Some(first) = self.peek(Some(session), SequenceNumber(0), 1).await?.pop() else { return Ok(false) };
+    pub(crate) async fn has_active(&self, session: &SessionId, from: SequenceNumber) -> Result<bool, Fault> {
+        let Some(first) = self.peek(Some(session), from, 1).await?.pop() else { return Ok(false) };
         let is_active = |received: &Received| received.state == State::Active;
         Ok(is_active(&first) || self.peek(Some(session), first.next_sequence(), PAGE).await?.iter().any(is_active))
     }

@@ -130,10 +130,9 @@ impl ParkedSide {
         match self.find(&mut held).await {
             Ok(Found::Copy(mut arrival, link)) => {
                 self.way.read(&mut arrival.received.message);
-                let lock = self.shared.locks.next();
-                hands.put(lock, Hand { arrival: (*arrival).clone(), link, origin: Origin::Parked });
+                let hand = Hand { arrival: *arrival, link, origin: Origin::Parked };
                 let settings = self.shared.settings(&self.entity, true);
-                Ok(Parked::Copy(settle::delivery(*arrival, lock, Origin::Parked, &settings)))
+                Ok(Parked::Copy(hands.deliver(self.shared.locks.next(), hand, &settings)))
             }
             Ok(Found::Nothing) => Ok(Parked::Empty { certain: false }),
             Ok(Found::Elsewhere) => {

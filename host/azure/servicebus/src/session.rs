@@ -37,6 +37,8 @@ pub(crate) struct HeldSession {
     hands: Hands,
     /// Until when the lock holds, counted from before it was asked for. In the past once it is lost or given back.
     until: Mutex<Instant>,
+    /// When the messages for the next receive were requested.
+    prefetched_at: Mutex<Option<Instant>>,
     /// A delivery was settled, or the session has ended.
     changed: Notify,
 }
@@ -66,6 +68,7 @@ impl HeldSession {
             link,
             management,
             hands: Hands::default(),
+            prefetched_at: Mutex::default(),
             changed: Notify::new(),
         }
     }
@@ -171,15 +174,22 @@ impl Session for HeldSession {
                 }
             }
         }
-        let Some(mut arrival) = self.next(wanted).await? else {
-            self.check()?;
-            return Ok(None);
-        };
-        self.way.read(&mut arrival.received.message);
-        let lock = self.shared.locks.next();
-        let hand = Hand { arrival: arrival.clone(), link: Arc::clone(&self.link), origin: Origin::Main };
-        self.hands.put(lock, hand);
-        Ok(Some(settle::delivery(arrival, lock, Origin::Main, &self.settings)))
+        Ok(self.deliver(1, wanted).await?.pop())
+    }
+
+    async fn receive_many(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.check()?;
+        if limit == 0 {
+            return Ok(Vec::new());
+        }
+        self.deliver(limit, Instant::now()).await
+    }
+
+    /// The session's lock covers the buffered messages, so none expires on its own.
+    fn prefetch(&self, count: usize) -> bool {
+        self.prefetched_at.lock().get_or_insert_with(Instant::now);
+        self.link.want(count);
+        true
     }
 
     async fn receive_parked(&self) -> Result<Parked, Error> {
@@ -217,14 +227,7 @@ impl Session for HeldSession {
     async fn release(&self, pause: Duration) -> Result<(), Error> {
         self.parked.close().await;
         self.hands.forget(Origin::Parked);
-        // What came for nobody goes back uncounted.
-        for arrival in self.link.left_over() {
-            let hand = Hand { arrival, link: Arc::clone(&self.link), origin: Origin::Main };
-            let back = settle::settle(&self.source, &hand, Settlement::Release).await;
-            if let Err(fault) = back {
-                debug!(session = %self.id, %fault, "a message that nobody took goes back with its session");
-            }
-        }
+        // Closing the link returns unsettled and buffered messages without counting a delivery.
         let held_until = Instant::now() + pause;
         let mut lock_until = *self.until.lock();
         self.lost();
@@ -256,17 +259,29 @@ impl Session for HeldSession {
 }
 
 impl HeldSession {
+    async fn deliver(&self, limit: usize, until: Instant) -> Result<Vec<Delivery>, Error> {
+        self.link.want(limit);
+        let Some(first) = self.next(until).await? else { return self.check().map(|()| Vec::new()) };
+        let deliveries = std::iter::once(first).chain(self.link.take(limit - 1)).map(|mut arrival| {
+            self.way.read(&mut arrival.received.message);
+            let hand = Hand { arrival, link: Arc::clone(&self.link), origin: Origin::Main };
+            self.hands.deliver(self.shared.locks.next(), hand, &self.settings)
+        });
+        Ok(deliveries.collect())
+    }
+
     /// The next message, or none that the broker knows of either. A wait that is over says nothing by itself: the credit may still be on its way to
     /// a broker that is not near, and a session that is given back for that is offered again at once. The protocol's own word for the question,
     /// a drain, is not used, because fe2o3-amqp counts a message twice that comes just before the answer to it, and then gives credit for two.
     async fn next(&self, wanted: Instant) -> Result<Option<Arrival>, Error> {
-        let soon = Instant::now() + self.link.connection.round_trip() * ROUND_TRIPS;
+        let requested_at = self.prefetched_at.lock().take().unwrap_or_else(Instant::now);
+        let soon = requested_at + self.link.connection.round_trip() * ROUND_TRIPS;
         if let Some(arrival) = self.arrival(wanted.max(soon)).await? {
             return Ok(Some(arrival));
         }
-        match self.management.has_active(&self.id).await {
+        match self.management.has_active(&self.id, self.hands.next_sequence()).await {
             Ok(true) => self.arrival(Instant::now() + SEEN).await,
-            Ok(false) => Ok(self.link.taken()),
+            Ok(false) => Ok(self.link.take(1).pop()),
             Err(fault) => {
                 self.check()?;
                 Err(self.failed(fault))

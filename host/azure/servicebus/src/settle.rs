@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 use sprag_core::{
-    ids::EntityName,
+    ids::{EntityName, SequenceNumber},
     message::{Delivery, LockToken, Origin},
 };
 use sprag_transport::Settlement;
@@ -46,8 +46,31 @@ pub(crate) struct Hand {
 pub(crate) struct Hands(Mutex<HashMap<LockToken, Hand>>);
 
 impl Hands {
-    pub(crate) fn put(&self, lock: LockToken, hand: Hand) {
+    /// Keeps what is needed to settle the message, and moves its content into the delivery.
+    pub(crate) fn deliver(&self, lock: LockToken, mut hand: Hand, settings: &EntitySettings) -> Delivery {
+        let received = &mut hand.arrival.received;
+        let delivery = Delivery {
+            sequence: received.sequence,
+            origin: hand.origin,
+            lock,
+            // The header counts earlier ones.
+            delivery_count: received.delivery_count.saturating_add(1),
+            max_delivery_count: settings.max_delivery_count,
+            enqueued_at: received.enqueued_at,
+            // A parked copy carries its own number, which counts only with a valid signature.
+            parked_as: None,
+            id_assigned: received.id_assigned,
+            message: Arc::new(std::mem::take(&mut received.message)),
+        };
         self.0.lock().insert(lock, hand);
+        delivery
+    }
+
+    /// The sequence number after the source's newest unsettled message, or zero.
+    pub(crate) fn next_sequence(&self) -> SequenceNumber {
+        let all = self.0.lock();
+        let main = all.values().filter(|hand| hand.origin == Origin::Main);
+        main.map(|hand| hand.arrival.received.next_sequence()).max().unwrap_or(SequenceNumber(0))
     }
 
     pub(crate) fn get(&self, lock: LockToken) -> Option<Hand> {
@@ -76,23 +99,6 @@ impl Hands {
         if let Some(hand) = self.0.lock().get_mut(&lock) {
             hand.arrival.at = at;
         }
-    }
-}
-
-pub(crate) fn delivery(arrival: Arrival, lock: LockToken, origin: Origin, settings: &EntitySettings) -> Delivery {
-    let received = arrival.received;
-    Delivery {
-        sequence: received.sequence,
-        origin,
-        lock,
-        // The header counts earlier ones.
-        delivery_count: received.delivery_count.saturating_add(1),
-        max_delivery_count: settings.max_delivery_count,
-        enqueued_at: received.enqueued_at,
-        // A copy says its number itself, and whoever reads it asks for the seal (P31).
-        parked_as: None,
-        id_assigned: received.id_assigned,
-        message: Arc::new(received.message),
     }
 }
 

@@ -1,13 +1,13 @@
 //! Staying within the namespace's throttling budget.
 
 use std::{
-    hash::{BuildHasher as _, RandomState},
     num::NonZeroU32,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
 use parking_lot::Mutex;
+use sprag_core::backoff::{Backoff, random};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
@@ -17,8 +17,8 @@ use crate::{
 };
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The delay doubles this often, so that several retries fit into a lock's duration.
-const MAX_DOUBLINGS: u32 = 2;
+/// The delay grows by at most this factor, so that several retries fit into a lock's duration.
+const MAX_GROWTH: u32 = 4;
 
 /// Retries operations that the broker rejected with `server-busy`. Those were not processed, so a retry is safe.
 pub(crate) struct Throttle {
@@ -74,8 +74,8 @@ impl Throttle {
             *next_log = now + LOG_INTERVAL;
             warn!(total, "Service Bus is throttling requests; retrying them and slowing intake");
         }
-        let jitter = (RandomState::new().hash_one(total) % 500) as f64 / 1_000.0;
-        (self.delay * 2_u32.pow(retries.min(MAX_DOUBLINGS))).mul_f64(1.0 + jitter)
+        // Azure names a minimum delay, so the jitter only adds to it.
+        Backoff::new(self.delay, self.delay * MAX_GROWTH).delay(retries).mul_f64(1.0 + random() / 2.0)
     }
 
     /// Delays new work after a throttled operation, which leaves the credits to messages in flight.

@@ -9,6 +9,7 @@ use std::{
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use sprag_core::{
+    backoff::Backoff,
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Body, Delivery, LockToken, Message, MessageType},
     time::Timestamp,
@@ -39,7 +40,7 @@ use crate::{
 };
 
 /// A named session that somebody holds is asked for again after this long, at first and at most.
-const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+const ASK_AGAIN: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// The next session is asked for during this part of a lock at a time. One that is held has half of its lock left, at the least.
 const ASKED_FOR: u32 = 4;
 /// The beginning of a lock is known well enough if it is known to this part of its duration.
@@ -62,6 +63,8 @@ pub struct Counts {
     pub connections: usize,
     /// To entities, since the beginning.
     pub requests: u64,
+    /// AMQP sessions begun. Each costs a round trip.
+    pub begins: u64,
 }
 
 pub(crate) struct Shared {
@@ -115,6 +118,7 @@ impl ServiceBus {
         Counts {
             connections: self.shared.client.connections().await,
             requests: self.shared.client.requests.load(Relaxed),
+            begins: self.shared.client.begins.load(Relaxed),
         }
     }
 
@@ -187,9 +191,9 @@ impl Shared {
         wait: Duration,
     ) -> Result<(Link, Instant), Fault> {
         let until = Instant::now() + wait;
-        let mut pause = ASK_AGAIN.0;
+        let mut backoff = ASK_AGAIN;
         loop {
-            let since = Instant::now();
+            let (since, pause) = (Instant::now(), backoff.next_delay());
             let result = Link::open(&self.client, &address::path(entity), From::Session(session.clone())).await;
             match result {
                 Err(fault) if fault.is(condition::SESSION_HELD) => {
@@ -200,7 +204,6 @@ impl Shared {
                 other => return other.map(|link| (link, since)),
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(ASK_AGAIN.1);
         }
     }
 
@@ -319,7 +322,7 @@ impl Transport for ServiceBus {
         if !carries_event && message.body == Body::None {
             message.body = Body::Data(bytes::Bytes::new());
         }
-        let id = message.message_id.clone();
+        let id = message.message_id.clone().filter(|_| !message.is_timer());
         let numbers = self.send(source, vec![self.shared.aliased(source, message)]).await?;
         if let (Some(id), [number]) = (id, &*numbers) {
             self.shared.scheduled.lock().put(source, &id, *number);

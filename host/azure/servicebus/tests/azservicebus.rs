@@ -7,7 +7,6 @@ use std::sync::Arc;
 use sprag_servicebus::azservicebus::AzServiceBus;
 use sprag_store::memory::MemoryStore;
 use sprag_testkit::{transport as conformance, transport::Bench};
-use sprag_transport::ordered::Ordered;
 
 use support::{Broker, config, specs};
 
@@ -19,7 +18,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     let transport = AzServiceBus::new(config(broker.address(), &specs)).expect("it has a key");
     let (store, transport) = (Arc::new(MemoryStore::new()), Arc::new(transport));
     Bench {
-        committer: Arc::new(Ordered::new(store.clone(), transport.clone())),
+        engine: Box::new(sprag_testkit::engine::split),
         transport,
         store,
         now: sprag_store::clock::now,
@@ -67,6 +66,12 @@ macro_rules! rule {
     (cancelling_what_is_gone_is_no_error $($test:tt)*) => {
         rule! { @ignored "a settlement is not answered: a look right after it may still see the message" cancelling_what_is_gone_is_no_error $($test)* }
     };
+    (a_backlog_is_committed_in_order_and_in_batches $($test:tt)*) => {
+        rule! { @ignored "it receives one message of a session at a time" a_backlog_is_committed_in_order_and_in_batches $($test)* }
+    };
+    (a_batch_is_written_whole_or_not_at_all $($test:tt)*) => {
+        rule! { @ignored "it receives one message of a session at a time" a_batch_is_written_whole_or_not_at_all $($test)* }
+    };
     (@ignored $reason:literal $rule:ident $attributes:tt $body:block) => {
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         #[ignore = $reason]
@@ -80,8 +85,8 @@ macro_rules! rule {
 
 sprag_testkit::transport_conformance!(bench, each = rule!);
 
-mod committer {
+mod engine {
     use super::bench;
 
-    sprag_testkit::committer_conformance!(bench, each = rule!);
+    sprag_testkit::engine_conformance!(bench, each = rule!);
 }

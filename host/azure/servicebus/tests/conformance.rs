@@ -1,4 +1,4 @@
-//! The suites that every transport and every committer pass, over TCP against the embedded broker's AMQP face, or against the namespace that
+//! The suites that every transport and every engine pass, over TCP against the embedded broker's AMQP face, or against the namespace that
 //! `SPRAG_TEST_SERVICEBUS` names (`docs/internals/testing.md`).
 
 use std::sync::Arc;
@@ -7,7 +7,6 @@ use sprag_core::ids::EntityName;
 use sprag_servicebus::administration::{Administration, Path};
 use sprag_store::memory::MemoryStore;
 use sprag_testkit::{transport as conformance, transport::Bench};
-use sprag_transport::ordered::Ordered;
 use tokio::sync::oneshot;
 
 use crate::{namespace, place, support};
@@ -24,7 +23,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     let broker = Broker::start(dir.path(), specs.clone(), any_port()).await;
     let (store, transport) = (Arc::new(MemoryStore::new()), Arc::new(transport(broker.address(), &specs)));
     Bench {
-        committer: Arc::new(Ordered::new(store.clone(), transport.clone())),
+        engine: Box::new(sprag_testkit::engine::split),
         transport,
         store,
         now: sprag_store::clock::now,
@@ -35,10 +34,10 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
 
 sprag_testkit::transport_conformance!(bench);
 
-mod committer {
+mod engine {
     use super::bench;
 
-    sprag_testkit::committer_conformance!(bench);
+    sprag_testkit::engine_conformance!(bench);
 }
 
 /// Cleans up the namespace that the environment names.
@@ -109,7 +108,7 @@ async fn rules_run_on_a_namespace_beside_each_other() {
     conformance::sessions::messages_come_in_order(&first).await;
     conformance::scheduled::cancelling_a_wrong_number_names_it(&first).await;
     conformance::parking::a_parked_message_is_found_again(&second).await;
-    conformance::commits::a_plain_delivery_is_completed(&second).await;
+    sprag_testkit::engine::commits::a_plain_delivery_is_completed(&second).await;
     drop(first);
     assert_eq!(aside.queues().await.len(), specs(entities).len(), "the other one's are still there");
     drop(second);

@@ -255,3 +255,34 @@ async fn what_comes_too_late_is_not_stuck() {
     }
     sending.await.expect("no panic");
 }
+
+#[tokio::test]
+async fn consecutive_sessions_share_an_amqp_session_and_prefetch_only_on_request() {
+    let (broker, _dir, transport) = bench().await;
+    let delivered = || broker.engine.meter().messages(sprag_broker::Operation::Receive);
+    let mut begins = BTreeSet::new();
+    for round in 0..5 {
+        send(&transport, "orders", vec![message(Some(&format!("s{round}")), "m"); 10]).await;
+        let session = next_session(&transport).await;
+        assert!(session.prefetch(1));
+        session.state().await.expect("state is read");
+        let mut all = session.receive_many(1).await.expect("receiving works");
+        session.renew().await.expect("the lock is renewed");
+        assert_eq!(delivered(), round * 10 + 1);
+        session.prefetch(20);
+        until("the rest is prefetched", || delivered() == round * 10 + 10).await;
+        while all.len() < 10 {
+            all.extend(session.receive_many(20).await.expect("receiving works"));
+        }
+        let peeked = || broker.engine.meter().messages(sprag_broker::Operation::Peek);
+        let before = peeked();
+        assert!(session.receive_many(20).await.expect("receiving works").is_empty());
+        assert_eq!(peeked(), before, "unsettled messages are not taken for waiting ones");
+        for delivery in all {
+            session.settle(delivery.lock, Settlement::Complete).await.expect("it is completed");
+        }
+        session.release(Duration::ZERO).await.expect("it is released");
+        begins.insert(transport.counts().await.begins);
+    }
+    assert_eq!(begins.len(), 1, "{begins:?}");
+}

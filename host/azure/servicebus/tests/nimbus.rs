@@ -15,7 +15,7 @@ use sprag_servicebus::{
 };
 use sprag_store::memory::MemoryStore;
 use sprag_testkit::{transport as conformance, transport::Bench};
-use sprag_transport::{Parked, Part, Session, Settlement, Transport, ordered::Ordered};
+use sprag_transport::{Parked, Part, Session, Settlement, Transport};
 
 use crate::{namespace, nimbus_place as nimbus, prefixed, support};
 use namespace::Namespace;
@@ -38,7 +38,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     let names: Vec<EntityName> = endpoints.iter().map(|it| it.name.as_str().into()).collect();
     let (store, transport) = (Arc::new(MemoryStore::new()), Arc::new(Prefixed::nimbus(transport, &names)));
     Bench {
-        committer: Arc::new(Ordered::new(store.clone(), transport.clone())),
+        engine: Box::new(sprag_testkit::engine::split),
         transport,
         store,
         now: sprag_store::clock::now,
@@ -56,10 +56,10 @@ fn transport(broker: &Broker, endpoints: &[NimbusEndpoint], queues: &[EntitySpec
 
 sprag_testkit::transport_conformance!(bench);
 
-mod committer {
+mod engine {
     use super::bench;
 
-    sprag_testkit::committer_conformance!(bench);
+    sprag_testkit::engine_conformance!(bench);
 }
 
 /// One endpoint, `billing`.

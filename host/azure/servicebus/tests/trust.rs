@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sprag_core::{
-    effect::Effect,
+    effect::{Commit, Effect},
     ids::{Digest, EntityName, HandlerName},
     machine::{self, Answer, Arrival, Claim, Concluded, Ended, Known, Next, Rules},
     message::{Delivery, Message, MessageType, Value, property},
@@ -12,9 +12,11 @@ use sprag_core::{
     session_state::{Block, BlockKind, SessionState},
     time::Timestamp,
 };
+use sprag_engine::{Decided, Engine as _};
 use sprag_servicebus::ServiceBus;
+use sprag_split::{Parts, SplitEngine};
 use sprag_store::memory::MemoryStore;
-use sprag_transport::{Committer, Held, Parked, Session, Settlement, Transport, ordered::Ordered};
+use sprag_transport::{Parked, Transport};
 
 use crate::support;
 use support::{Broker, EVENTUALLY, any_port, message, transport, with_sessions};
@@ -24,9 +26,8 @@ const QUEUE: &str = "orders";
 /// A host with a key, and a session that it holds.
 struct Host {
     rules: Rules,
-    committer: Ordered,
     transport: Arc<ServiceBus>,
-    session: Arc<dyn Session>,
+    session: Arc<dyn sprag_engine::Claim>,
     _keep: (Broker, tempfile::TempDir),
 }
 
@@ -37,7 +38,15 @@ impl Host {
         let broker = Broker::start(dir.path(), specs.clone(), any_port()).await;
         let transport = Arc::new(transport(broker.address(), &specs));
         transport.send(&QUEUE.into(), sent).await.expect("they are taken");
-        let session = transport.accept_next(&QUEUE.into(), EVENTUALLY).await.expect("accepting works");
+        let engine = SplitEngine::new(Parts {
+            endpoint: QUEUE.into(),
+            source: QUEUE.into(),
+            transport: transport.clone(),
+            store: Arc::new(MemoryStore::new()),
+            expected: None,
+            is_shared: true,
+        });
+        let session = engine.claim(1, EVENTUALLY).await.expect("accepting works").pop();
         Self {
             rules: Rules {
                 endpoint: QUEUE.into(),
@@ -50,7 +59,6 @@ impl Host {
                 keep_bodies: false,
                 seal: Seal::new(b"the hosts' key"),
             },
-            committer: Ordered::new(Arc::new(MemoryStore::new()), transport.clone()),
             transport,
             session: session.expect("a session is offered"),
             _keep: (broker, dir),
@@ -62,11 +70,11 @@ impl Host {
     }
 
     async fn next(&self) -> Delivery {
-        self.session.receive(EVENTUALLY).await.expect("receiving works").expect("a message comes")
+        self.session.fetch(1).await.expect("receiving works").pop().expect("a message comes")
     }
 
     async fn parked(&self) -> Delivery {
-        match self.session.receive_parked().await.expect("the look works") {
+        match self.session.fetch_parked().await.expect("the look works") {
             Parked::Copy(copy) => copy,
             other => panic!("{other:?}"),
         }
@@ -80,10 +88,14 @@ impl Host {
         let Next::Commit(commit) = machine::decide(&self.rules, &arrival, &known) else { panic!("it is parked") };
         assert!(commit.effects.iter().any(|effect| matches!(effect, Effect::Park { .. })), "{commit:?}");
         let (after, _) = machine::after_commit(&known, &arrival, &commit);
-        let source = EntityName::from(QUEUE);
-        let held = Held { source: &source, session: Some(&self.session), delivery: &delivery };
-        self.committer.commit(held, commit).await.expect("it is carried out");
+        self.commit(&delivery, commit.effects).await;
         after
+    }
+
+    async fn commit(&self, delivery: &Delivery, effects: Vec<Effect>) {
+        let commit = Commit { endpoint: QUEUE.into(), effects };
+        let decided = Decided { delivery: delivery.clone(), message_id: None, commit };
+        self.session.commit(vec![decided]).await.expect("it is committed");
     }
 }
 
@@ -142,7 +154,7 @@ async fn a_forged_inbox_message_id_is_not_laundered_by_parking() {
         let arrival = host.read(&copy);
         is_plain(&arrival, id);
         assert_eq!(arrival.parked_as, Some(number), "the host's own word on its place holds");
-        host.session.settle(copy.lock, Settlement::Complete).await.expect("it is completed");
+        host.commit(&copy, vec![Effect::Complete]).await;
     }
 }
 
@@ -198,7 +210,7 @@ async fn a_forged_copy_is_a_message_like_any_other() {
             other => panic!("{id}: {other:?}"),
         }
         seen.push(id.to_string());
-        host.session.settle(copy.lock, Settlement::Complete).await.expect("it is completed");
+        host.commit(&copy, vec![Effect::Complete]).await;
     }
     seen.sort();
     assert_eq!(seen, ["first", "last", "own-1", "own-2", "signed"]);

@@ -561,7 +561,11 @@ impl Session for HeldSession {
         let mut came = self.ask(|answer| Command::Receive { until, answer }).await?;
         if came.is_none() && self.main.lock().is_empty() {
             let look = Management::of(&self.shared.client, &self.source);
-            if look.has_active(&self.id).await.map_err(|fault| fault.about(&self.source))? {
+            if look
+                .has_active(&self.id, sprag_core::ids::SequenceNumber(0))
+                .await
+                .map_err(|fault| fault.about(&self.source))?
+            {
                 let until = Instant::now() + SEEN;
                 came = self.ask(|answer| Command::Receive { until, answer }).await?;
             }

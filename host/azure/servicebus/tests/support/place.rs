@@ -15,7 +15,6 @@ use sprag_servicebus::{
 };
 use sprag_store::memory::MemoryStore;
 use sprag_testkit::transport::{Bench, EntitySpec};
-use sprag_transport::ordered::Ordered;
 use tokio_rustls::rustls::crypto::ring;
 use ureq::{
     Agent,
@@ -90,7 +89,7 @@ impl Place {
         let inner = ServiceBus::new(config).expect("the machine has certificates");
         let (store, transport) = (Arc::new(MemoryStore::new()), Arc::new(Prefixed::new(inner, &prefix)));
         Bench {
-            committer: Arc::new(Ordered::new(store.clone(), transport.clone())),
+            engine: Box::new(sprag_testkit::engine::split),
             transport,
             store,
             now: sprag_store::clock::now,

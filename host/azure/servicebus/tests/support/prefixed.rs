@@ -210,6 +210,14 @@ impl Session for PrefixedSession {
         self.names.said(self.inner.receive(wait).await)
     }
 
+    async fn receive_many(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.names.said(self.inner.receive_many(limit).await)
+    }
+
+    fn prefetch(&self, count: usize) -> bool {
+        self.inner.prefetch(count)
+    }
+
     async fn receive_parked(&self) -> Result<Parked, Error> {
         self.names.said(self.inner.receive_parked().await)
     }
