@@ -8,6 +8,8 @@
 //! for it: they are given back, and so is what there was no time for, before its claim lapses and another relay sends it as well. Without a session
 //! none waits for one that cannot be sent, but those of one run still leave one after another.
 //!
+//! Consecutive rows of a lane leave in one send. If the broker refuses it, they are sent singly to find the poison row.
+//!
 //! What was sent is marked while others are sent, whatever has come together at a time. A crash in between sends it again, in its order and under the
 //! same ids.
 //!
@@ -17,8 +19,10 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use sprag_core::{
+    backoff::Backoff,
     effect::{ActionResult, ActionWrite, StoreWrite},
     ids::{ActionId, EndpointName, EntityName},
+    limits,
     message::property,
 };
 use sprag_store::{OutboxRow, Store, Try};
@@ -33,8 +37,8 @@ use tracing::{error, warn};
 use crate::{
     config::Named,
     signal::{Counters, CountersByEndpoint, Signals},
+    stop::{Stop, Wait},
     trace,
-    worker::{Stop, Wait},
 };
 
 const BATCH: u32 = 100;
@@ -45,8 +49,9 @@ const POLL: Duration = Duration::from_secs(1);
 const LEASE: Duration = Duration::from_secs(30);
 /// Failed tries after which a row that the broker refuses waits for an operator.
 const MAX_TRIES: u32 = 10;
-/// Pause after the n-th failed try, in seconds.
-const PAUSES: [u64; 6] = [1, 2, 4, 8, 16, 30];
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+/// The most bytes in one send: half of Service Bus Standard's limit, because sizes are estimates.
+const SEND_BYTES: usize = 128 << 10;
 /// An outage counts as this many failed tries at most: enough for the longest pause, and a refusal that comes after it is tried some more times.
 const TRIES_OF_AN_OUTAGE: u32 = 5;
 /// How often the log is told of the same trouble.
@@ -57,8 +62,6 @@ pub(crate) struct Relay {
     pub(crate) transport: Arc<dyn Transport>,
     /// Those whose messages leave through this transport.
     pub(crate) endpoints: Vec<EndpointName>,
-    /// Their messages were counted as sent when their commits took place: most of them had reached their queues by that.
-    pub(crate) are_counted: bool,
     /// A commit has left something. Else it is looked for now and then, for what another host left.
     pub(crate) nudge: watch::Receiver<()>,
     pub(crate) counters: Arc<CountersByEndpoint>,
@@ -124,7 +127,37 @@ fn lanes(rows: Vec<OutboxRow>) -> Vec<Vec<OutboxRow>> {
             None => lanes.push(vec![row]),
         }
     }
+    // Runs without a session share a lane while it remains a single send.
+    lanes.sort_by_key(|lane| lane[0].message.session_id.is_none().then(|| lane[0].entity.clone()));
+    lanes.dedup_by(|next, lane| {
+        let fits = batch_len(lane.iter().chain(&*next)) == lane.len() + next.len();
+        if fits {
+            lane.append(next);
+        }
+        fits
+    });
     lanes
+}
+
+/// How many leading rows can leave in one send. Service Bus requires one session and partition key per batch.
+fn batch_len<'a>(rows: impl Iterator<Item = &'a OutboxRow>) -> usize {
+    let (mut first, mut bytes) = (None, 0);
+    let fits = |row: &&'a OutboxRow| {
+        let key = (&row.entity, &row.message.session_id, &row.message.partition_key);
+        bytes += row.message.body.len() + limits::header_size(&row.message);
+        let is_plain = row.tries == 0 && row.message.scheduled_for.is_none() && !is_for_source(row);
+        is_plain && bytes <= SEND_BYTES && *first.get_or_insert(key) == key
+    };
+    rows.take_while(fits).count().max(1)
+}
+
+fn action_of(row: &OutboxRow) -> Option<ActionId> {
+    row.message.property(property::ACTION_ID).and_then(|id| id.as_i64()).map(ActionId)
+}
+
+/// Actions and timers go to the endpoint's source itself, which may be a subscription.
+fn is_for_source(row: &OutboxRow) -> bool {
+    action_of(row).is_some() || row.message.is_timer()
 }
 
 impl Relay {
@@ -141,7 +174,7 @@ impl Relay {
                 }
                 Err(error) => {
                     if self.told.is_news(None) {
-                        warn!(%error, "the outbox cannot be read; tried again until it can");
+                        warn!(%error, "cannot read the outbox; retrying");
                     }
                     false
                 }
@@ -171,49 +204,69 @@ impl Relay {
 
     /// In a session the rows behind one that is not sent are given back.
     async fn send_lane(self: Arc<Self>, lane: Vec<OutboxRow>, claimed_at: Instant, notes: mpsc::Sender<(i64, Became)>) {
-        let mut goes_on = true;
-        for row in lane {
-            let (id, has_session) = (row.id, row.message.session_id.is_some());
-            let became = if goes_on && !is_late(claimed_at) { self.send_one(row).await } else { Became::GivenBack };
-            goes_on = matches!(became, Became::Sent) || !has_session;
-            // Who takes notes ends after the last lane.
-            let _ = notes.send((id, became)).await;
+        let (mut rest, mut may_batch, mut is_blocked) = (&lane[..], true, false);
+        while !rest.is_empty() {
+            let (rows, later) = rest.split_at(if may_batch { batch_len(rest.iter()) } else { 1 });
+            let sent = if is_blocked || is_late(claimed_at) { None } else { Some(self.send_rows(rows).await) };
+            if rows.len() > 1 && matches!(&sent, Some(Err(error)) if is_for_good(error)) {
+                may_batch = false;
+                continue;
+            }
+            for row in rows {
+                let became = match &sent {
+                    Some(sent) if !is_blocked => self.conclude(row, sent.clone()).await,
+                    _ => Became::GivenBack,
+                };
+                is_blocked = !matches!(became, Became::Sent) && row.message.session_id.is_some();
+                // Who takes notes ends after the last lane.
+                let _ = notes.send((row.id, became)).await;
+            }
+            rest = later;
         }
     }
 
-    async fn send_one(&self, row: OutboxRow) -> Became {
-        let OutboxRow { endpoint, entity, message, tries, .. } = row;
-        let traced = self.signals.tracer().and_then(|tracer| tracer.relays(&endpoint, &entity, &message));
-        let action = message.property(property::ACTION_ID).and_then(|id| id.as_i64()).map(ActionId);
+    /// Sends all or none.
+    async fn send_rows(&self, rows: &[OutboxRow]) -> Result<(), Error> {
+        let span = |row: &OutboxRow| self.signals.tracer()?.relays(&row.endpoint, &row.entity, &row.message);
+        let spans: Vec<_> = rows.iter().map(span).collect();
         let began = Instant::now();
-        let sent = match action {
-            // The host's own, onto the endpoint's source itself, which may be a subscription (P21).
-            Some(_) => self.transport.enqueue(&entity, message).await,
-            None => self.transport.send(&entity, vec![message]).await.map(drop),
+        let sent = match rows {
+            [row] if is_for_source(row) => self.transport.enqueue(&row.entity, row.message.clone()).await,
+            _ => {
+                let messages = rows.iter().map(|row| row.message.clone()).collect();
+                self.transport.send(&rows[0].entity, messages).await.map(drop)
+            }
         };
         let (took, failure) = (began.elapsed(), sent.as_ref().err());
-        self.signals.operated(&endpoint, "send", took, failure.map(trace::refusal));
-        trace::tell(traced, took, failure);
+        for (row, span) in rows.iter().zip(spans) {
+            self.signals.operated(&row.endpoint, "send", took, failure.map(trace::refusal));
+            trace::tell(span, took, failure);
+        }
+        sent
+    }
+
+    async fn conclude(&self, row: &OutboxRow, sent: Result<(), Error>) -> Became {
+        let (OutboxRow { endpoint, entity, .. }, action) = (row, action_of(row));
         let Err(error) = sent else {
-            let counters = self.counters.of(&endpoint);
+            let counters = self.counters.of(endpoint);
             Counters::add(&counters.outbox_sent);
-            if !self.are_counted && action.is_none() {
+            if action.is_none() {
                 Counters::add(&counters.sent);
             }
             return Became::Sent;
         };
         if let (Some(action), Error::Refused(why) | Error::TooLarge(why)) = (action, &error)
-            && self.refuse(&endpoint, action, why).await
+            && self.refuse(endpoint, action, why).await
         {
             // Nothing is left to send.
             return Became::Sent;
         }
-        Counters::add(&self.counters.of(&endpoint).outbox_failed);
+        Counters::add(&self.counters.of(endpoint).outbox_failed);
         // An action's is never given up: until it has come, nobody could act on its event.
-        let failure = failure_after(tries, &error, is_for_good(&error) && action.is_none());
+        let failure = failure_after(row.tries, &error, is_for_good(&error) && action.is_none());
         if failure.again.is_none() {
             error!(%endpoint, %entity, %error, tried = failure.tries, "a message could not be sent; it holds back its session's later ones until an operator retries or drops it");
-        } else if self.told.is_news(Some(&entity)) {
+        } else if self.told.is_news(Some(entity)) {
             warn!(%endpoint, %entity, %error, "a message could not be sent; it and others like it wait in the outbox and are tried again");
         }
         Became::Failed(failure)
@@ -236,7 +289,7 @@ impl Relay {
             for (failure, ids) in failed {
                 let Failure { error, tries, again } = failure;
                 if let Err(error) = self.store.outbox_failed(&ids, &error, tries, again).await {
-                    warn!(%error, rows = ids.len(), "failed sends could not be noted; tried again after their claims' time");
+                    warn!(%error, rows = ids.len(), "cannot record failed sends; they are retried when their claims expire");
                 }
             }
             // Claims that have lapsed may be another relay's by now.
@@ -244,7 +297,7 @@ impl Relay {
                 && claimed_at.elapsed() < LEASE
                 && let Err(error) = self.store.outbox_release(&back).await
             {
-                warn!(%error, "messages that were not sent could not be given back; they are sent after their claims' time");
+                warn!(%error, "cannot release unsent outbox rows; they are sent when their claims expire");
             }
         }
     }
@@ -270,7 +323,7 @@ impl Relay {
         let end = ActionWrite { id, result, at: (self.clock)() };
         let written = self.store.write(endpoint, StoreWrite { action: Some(end), ..StoreWrite::default() }).await;
         if let Err(error) = &written {
-            warn!(%endpoint, action = %id, %error, "that an action was refused could not be written; tried again");
+            warn!(%endpoint, action = %id, %error, "cannot record that an action was refused; retrying");
         }
         written.is_ok()
     }
@@ -287,7 +340,7 @@ async fn pause(which: Try, nudge: &mut watch::Receiver<()>, stop: &Stop) -> Wait
 /// What is noted of a row that had failed `tries` times before this error.
 fn failure_after(tries: u32, error: &Error, is_for_good: bool) -> Failure {
     let tried = tries + 1;
-    let pause = Duration::from_secs(PAUSES[(tries as usize).min(PAUSES.len() - 1)]);
+    let pause = BACKOFF.delay(tries);
     Failure {
         error: error.to_string(),
         tries: if is_for_good { tried } else { tried.min(TRIES_OF_AN_OUTAGE).max(tries) },

@@ -5,11 +5,11 @@ use std::{
     time::Duration,
 };
 
+use sprag_api::{Operations as _, Page, SessionFilter};
 use sprag_core::{
     action::ActionKind,
     ids::EntityName,
     message::{Message, MessageType, Value, property},
-    operations::{Operations as _, Page, SessionFilter},
     outcome::{Outcome, kind},
     run::{End, UnitOfWork},
     session_state::SessionState,

@@ -39,7 +39,11 @@ async fn world() -> World {
 async fn leave(world: &World, messages: &[(&str, &str)]) {
     let outgoing = |(session, id): &(&str, &str)| Outgoing {
         entity: OUT.into(),
-        message: Message { message_id: Some((*id).into()), session_id: Some((*session).into()), ..Message::default() },
+        message: Message {
+            message_id: Some((*id).into()),
+            session_id: (!session.is_empty()).then(|| (*session).into()),
+            ..Message::default()
+        },
     };
     let unit = UnitOfWork { outgoing: messages.iter().map(outgoing).collect(), ..UnitOfWork::default() };
     world.store.write(&ENDPOINT.into(), StoreWrite { unit, ..StoreWrite::default() }).await.expect("it is written");
@@ -92,11 +96,11 @@ async fn a_claim_that_lapsed_is_not_used() {
     let others = world.store.outbox_claim(&[ENDPOINT.into()], Try::First, 100, hour).await.expect("it answers");
     assert_eq!(others.len(), 80, "the relay's claims have lapsed");
     world.memory().transport.thaw();
-    until("what was under way has arrived", async || sent(&world).await.len() >= 32).await;
+    until("what was under way has arrived", async || sent(&world).await.len() >= 64).await;
     sleep(Duration::from_secs(10)).await;
-    let first: BTreeSet<String> = (0..32).map(|s| format!("s{s}-1")).collect();
+    let first: BTreeSet<String> = (0..32).flat_map(|s| [1, 2].map(|n| format!("s{s}-{n}"))).collect();
     assert_eq!(sent(&world).await.into_iter().collect::<BTreeSet<_>>(), first);
-    let left: Vec<i64> = others[32..].iter().map(|row| row.id).collect();
+    let left: Vec<i64> = others[32..40].iter().chain(&others[72..]).map(|row| row.id).collect();
     world.store.outbox_release(&left).await.expect("it is noted");
     until("the others have arrived", async || sent(&world).await.len() == 80).await;
     are_in_order(&sent(&world).await, 40);
@@ -170,4 +174,35 @@ async fn a_host_that_is_ahead_tries_again_in_time() {
     leave(&world, &[("s", "1"), ("s", "2")]).await;
     until("both have arrived", async || sent(&world).await == ["1", "2"]).await;
     world.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_session_costs_one_send_and_so_do_all_messages_without_one() {
+    let world = world().await;
+    let ids: Vec<_> = (0..90).map(|n| n.to_string()).collect();
+    let messages: Vec<_> = ["s", "t", ""].into_iter().cycle().zip(ids.iter().map(String::as_str)).collect();
+    leave(&world, &messages).await;
+    until("all are sent", async || waiting(&world).await.is_empty()).await;
+    assert_eq!(world.memory().transport.faults().calls(Call::Send), 3);
+    let expected: Vec<_> = (0..3).flat_map(|lane| ids.iter().skip(lane).step_by(3).cloned()).collect();
+    assert_eq!(sent(&world).await, expected);
+    world.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_batch_blames_only_its_poison_row() {
+    for (session, arrived, tries) in [("s", &["1"][..], &[1, 0][..]), ("", &["1", "3"], &[1])] {
+        let world = world().await;
+        // The batch, and then its second message alone.
+        for nth in [1, 3] {
+            world.memory().transport.faults().fail(Call::Send, nth, Error::TooLarge("planned".to_owned()));
+        }
+        leave(&world, &["1", "2", "3"].map(|id| (session, id))).await;
+        until("the refusal is recorded", async || {
+            waiting(&world).await.iter().map(|row| row.tries).eq(tries.iter().copied())
+        })
+        .await;
+        assert_eq!(sent(&world).await, arrived);
+        world.end().await;
+    }
 }
