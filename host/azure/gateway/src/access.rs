@@ -17,7 +17,8 @@ use subtle::ConstantTimeEq;
 use token::Token;
 
 /// What a key allows. `Manage` implies the other two.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Right {
     Send,
     Listen,

@@ -4,15 +4,17 @@
 //! far broker. Sections are taken apart because hosts and engines ask for them; what they do not use is kept as it came, with its types, in
 //! [`sprag_core::message::Rare`]. What a side says beside the message (a header's counts, a broker's annotations) is its own to write.
 //!
-//! [`WebSocketIo`] is the WebSocket framing that both sides share.
+//! Both sides also share the WebSocket framing ([`WebSocketIo`]) and the administration API's [`xml`] and [`duration`].
 //!
 //! *Invariant:* it opens no sockets and has no queues, and nothing that a sender wrote is lost on the way.
 
 pub mod annotations;
+pub mod duration;
 mod read;
 mod values;
 mod websocket;
 mod write;
+pub mod xml;
 
 pub use read::{read, read_sent};
 pub use values::from_wire;

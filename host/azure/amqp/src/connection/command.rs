@@ -150,11 +150,6 @@ impl Connection {
         }
     }
 
-    /// Our deliveries of a session that nobody has settled. A receiver that gives credit and never settles makes it grow: look at it.
-    pub fn unsettled_outgoing(&self, key: SessionKey) -> usize {
-        self.session(key).map_or(0, |session| session.outgoing.len())
-    }
-
     /// The credit of a link, whichever side gave it.
     pub fn credit(&self, key: LinkKey) -> u32 {
         self.link(key).map_or(0, |link| link.credit)

@@ -173,11 +173,6 @@ impl Sections {
         self.part(self.footer.as_ref())
     }
 
-    /// The encoded application properties, sharing memory.
-    pub fn raw_application_properties(&self) -> Bytes {
-        self.part(self.application_properties.as_ref())
-    }
-
     fn part(&self, range: Option<&Range<usize>>) -> Bytes {
         range.map_or_else(Bytes::new, |range| self.message.slice(range.clone()))
     }

@@ -10,11 +10,8 @@ use axum::{
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use sprag_core::time::Timestamp;
 
-use super::xml::Element;
+use super::xml::{ATOM, Element};
 
-pub(super) const INSTANCE: &str = "http://www.w3.org/2001/XMLSchema-instance";
-const ATOM: &str = "http://www.w3.org/2005/Atom";
-const SERVICE_BUS: &str = "http://schemas.microsoft.com/netservices/2010/10/servicebus/connect";
 /// What a path cannot have as it is.
 const UNSAFE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'`');
 
@@ -48,15 +45,13 @@ impl Frame<'_> {
 
     fn element(&self, entry: Entry) -> Element {
         let address = self.address(&entry.path, "");
-        let description = entry.description.with("xmlns", SERVICE_BUS).with("xmlns:i", INSTANCE);
-        Element::new("entry").with("xmlns", ATOM).containing([
-            Element::text("id", &address),
-            Element::text("title", &entry.title).with("type", "text"),
-            Element::text("published", entry.created_at),
-            Element::text("updated", entry.updated_at),
-            Element::new("author").containing([Element::text("name", "sprag")]),
+        entry.description.with_service_bus_namespaces().into_entry([
+            Element::with_text("id", &address),
+            Element::with_text("title", &entry.title).with("type", "text"),
+            Element::with_text("published", entry.created_at),
+            Element::with_text("updated", entry.updated_at),
+            Element::new("author").containing([Element::with_text("name", "sprag")]),
             Element::new("link").with("rel", "self").with("href", address),
-            Element::new("content").with("type", "application/xml").containing([description]),
         ])
     }
 
@@ -74,9 +69,9 @@ impl Frame<'_> {
     ) -> Response {
         let address = self.address(path, "");
         let mut feed = Element::new("feed").with("xmlns", ATOM).containing([
-            Element::text("title", path.rsplit('/').next().unwrap_or_default()).with("type", "text"),
-            Element::text("id", &address),
-            Element::text("updated", now),
+            Element::with_text("title", path.rsplit('/').next().unwrap_or_default()).with("type", "text"),
+            Element::with_text("id", &address),
+            Element::with_text("updated", now),
             Element::new("link").with("rel", "self").with("href", address),
         ]);
         if let Some((skip, top)) = next {

@@ -34,26 +34,26 @@ pub(super) fn entity(view: &EntityView, frame: &Frame<'_>, tier: Option<Tier>) -
 }
 
 fn some(name: &'static str, text: impl ToString) -> Option<Element> {
-    Some(Element::text(name, text))
+    Some(Element::with_text(name, text))
 }
 
 /// Where messages go on, as a whole address, as Azure answers it.
 fn address(name: &'static str, target: Option<&sprag_core::ids::EntityName>, host: &str) -> Option<Element> {
-    target.map(|target| Element::text(name, format!("sb://{host}/{target}")))
+    target.map(|target| Element::with_text(name, format!("sb://{host}/{target}")))
 }
 
 fn metadata(view: &EntityView) -> Option<Element> {
-    view.spec.user_metadata.as_ref().map(|text| Element::text("UserMetadata", text))
+    view.spec.user_metadata.as_ref().map(|text| Element::with_text("UserMetadata", text))
 }
 
 fn counts(view: &EntityView) -> Option<Element> {
     let EntityCounts { active, dead_letters, scheduled, transfer_dead_letters, .. } = view.counts;
     Some(Element::new("CountDetails").with("xmlns:d2p1", COUNTS).containing([
-        Element::text("d2p1:ActiveMessageCount", active),
-        Element::text("d2p1:DeadLetterMessageCount", dead_letters),
-        Element::text("d2p1:ScheduledMessageCount", scheduled),
-        Element::text("d2p1:TransferMessageCount", 0),
-        Element::text("d2p1:TransferDeadLetterMessageCount", transfer_dead_letters),
+        Element::with_text("d2p1:ActiveMessageCount", active),
+        Element::with_text("d2p1:DeadLetterMessageCount", dead_letters),
+        Element::with_text("d2p1:ScheduledMessageCount", scheduled),
+        Element::with_text("d2p1:TransferMessageCount", 0),
+        Element::with_text("d2p1:TransferDeadLetterMessageCount", transfer_dead_letters),
     ]))
 }
 

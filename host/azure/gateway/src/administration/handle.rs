@@ -111,7 +111,7 @@ fn authorized(
 
 /// The description inside an entry.
 fn described(entry: &Element) -> Result<&Element, Refusal> {
-    let content = (entry.name == "entry").then(|| entry.child("content")).flatten();
+    let content = (entry.local() == "entry").then(|| entry.child("content")).flatten();
     let description = content.and_then(|content| content.children.first());
     description.ok_or_else(|| Refusal::bad("The body is no entry with a description as its content"))
 }
@@ -160,7 +160,7 @@ impl Call<'_> {
             }
         };
         let engine = &self.administration.engine;
-        let kind = match description.name.as_ref() {
+        let kind = match description.local() {
             "QueueDescription" => Some(Kind::Queue),
             "TopicDescription" => Some(Kind::Topic),
             "SubscriptionDescription" => Some(Kind::Subscription),
@@ -193,7 +193,7 @@ impl Call<'_> {
                 let spec = settings::read(format!("{topic}/{name}").into(), kind, description, None, self.tier())?;
                 self.create(spec, given.into_iter().collect()).await
             }
-            (Resource::Rule { topic, subscription, name }, None) if description.name == "RuleDescription" => {
+            (Resource::Rule { topic, subscription, name }, None) if description.local() == "RuleDescription" => {
                 let to = self.subscription(topic, subscription)?.1.spec.name;
                 let rule = rules::read(description, Some(name))?;
                 let (status, rule) = match changes {
@@ -203,7 +203,7 @@ impl Call<'_> {
                 Ok(self.frame.entry(status, rules::entry(topic, subscription, &rule)))
             }
             (_, _) => {
-                let name = &description.name;
+                let name = description.local();
                 Err(Refusal::bad(format!("{:?} cannot be described by {name}", self.path)))
             }
         }
@@ -323,12 +323,15 @@ impl Call<'_> {
         let updated_at = all.iter().map(|view| view.updated_at).max().unwrap_or(self.now);
         // Premium is what has neither partitions nor express entities of its own, and takes large messages.
         let description = Element::new("NamespaceInfo").containing([
-            Element::text("CreatedTime", created_at),
-            Element::text("MessagingSKU", if self.tier() == Some(Tier::Standard) { "Standard" } else { "Premium" }),
-            Element::text("MessagingUnits", 1),
-            Element::text("ModifiedTime", updated_at),
-            Element::text("Name", name),
-            Element::text("NamespaceType", "Messaging"),
+            Element::with_text("CreatedTime", created_at),
+            Element::with_text(
+                "MessagingSKU",
+                if self.tier() == Some(Tier::Standard) { "Standard" } else { "Premium" },
+            ),
+            Element::with_text("MessagingUnits", 1),
+            Element::with_text("ModifiedTime", updated_at),
+            Element::with_text("Name", name),
+            Element::with_text("NamespaceType", "Messaging"),
         ]);
         Entry { path: "$namespaceinfo".to_owned(), title: name.to_owned(), created_at, updated_at, description }
     }

@@ -21,19 +21,18 @@
 
 mod atom;
 mod describe;
-mod duration;
 mod handle;
 mod path;
 mod refusal;
 mod rules;
 mod server;
 mod settings;
-mod xml;
 
 pub use server::{BindError, Server, ServerConfig};
 
 use axum::Router;
 use sprag_broker::{Clock, Engine};
+use sprag_messages::{duration, xml};
 
 use crate::access::Access;
 

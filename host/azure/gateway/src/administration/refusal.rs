@@ -78,7 +78,7 @@ impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let status = self.status();
         let body = Element::new("Error")
-            .containing([Element::text("Code", status.as_u16()), Element::text("Detail", self.to_string())]);
+            .containing([Element::with_text("Code", status.as_u16()), Element::with_text("Detail", self.to_string())]);
         let retry_after = matches!(self, Self::Throttled(_)).then_some([(header::RETRY_AFTER, "2")]);
         (status, retry_after, [(header::CONTENT_TYPE, "application/xml; charset=utf-8")], body.write()).into_response()
     }

@@ -60,7 +60,7 @@ fn action(element: &Element) -> Result<Option<SqlText>, Refusal> {
 
 fn sql(element: &Element) -> Result<SqlText, Refusal> {
     let expression = element.child("SqlExpression").map(|it| it.text.clone());
-    let expression = expression.ok_or_else(|| Refusal::bad(format!("{} has no SqlExpression", element.name)))?;
+    let expression = expression.ok_or_else(|| Refusal::bad(format!("{} has no SqlExpression", element.local())))?;
     let parameters = element.child("Parameters").map_or(Ok(BTreeMap::new()), pairs)?;
     Ok(SqlText { expression, parameters })
 }
@@ -68,7 +68,7 @@ fn sql(element: &Element) -> Result<SqlText, Refusal> {
 fn correlation(element: &Element) -> Result<Correlation, Refusal> {
     let mut filter = Correlation::default();
     for field in &element.children {
-        let place = match field.name.as_ref() {
+        let place = match field.local() {
             "CorrelationId" => &mut filter.correlation_id,
             "MessageId" => &mut filter.message_id,
             "To" => &mut filter.to,
@@ -90,12 +90,12 @@ fn correlation(element: &Element) -> Result<Correlation, Refusal> {
 
 fn pairs(element: &Element) -> Result<BTreeMap<String, FilterValue>, Refusal> {
     let mut all = BTreeMap::new();
-    for pair in element.children.iter().filter(|pair| pair.name == PAIR) {
+    for pair in element.children.iter().filter(|pair| pair.local() == PAIR) {
         let (Some(key), Some(found)) = (pair.child("Key"), pair.child("Value")) else {
-            return Err(Refusal::bad(format!("a pair of {} has no Key or no Value", element.name)));
+            return Err(Refusal::bad(format!("a pair of {} has no Key or no Value", element.local())));
         };
         if all.insert(key.text.clone(), value(&key.text, found)?).is_some() {
-            return Err(Refusal::bad(format!("{:?} is there twice in {}", key.text, element.name)));
+            return Err(Refusal::bad(format!("{:?} is there twice in {}", key.text, element.local())));
         }
     }
     Ok(all)
@@ -151,8 +151,8 @@ pub(super) fn entry(topic: &str, subscription: &str, rule: &RuleView) -> Entry {
         description: Element::new("RuleDescription").containing([
             filter_element(&rule.spec.filter),
             action,
-            Element::text("CreatedAt", rule.created_at),
-            Element::text("Name", name),
+            Element::with_text("CreatedAt", rule.created_at),
+            Element::with_text("Name", name),
         ]),
     }
 }
@@ -174,7 +174,7 @@ fn filter_element(filter: &FilterSpec) -> Element {
                 ("ReplyToSessionId", &filter.reply_to_session_id),
                 ("ContentType", &filter.content_type),
             ];
-            let given = fields.into_iter().filter_map(|(name, text)| Some(Element::text(name, text.as_ref()?)));
+            let given = fields.into_iter().filter_map(|(name, text)| Some(Element::with_text(name, text.as_ref()?)));
             Element::new("Filter")
                 .with("i:type", "CorrelationFilter")
                 .containing(given)
@@ -187,8 +187,8 @@ fn written(name: &'static str, kind: &'static str, text: &SqlText) -> Element {
     Element::new(name)
         .with("i:type", kind)
         .containing([
-            Element::text("SqlExpression", &text.expression),
-            Element::text("CompatibilityLevel", COMPATIBILITY_LEVEL),
+            Element::with_text("SqlExpression", &text.expression),
+            Element::with_text("CompatibilityLevel", COMPATIBILITY_LEVEL),
         ])
         .containing(written_pairs("Parameters", &text.parameters))
 }
@@ -196,7 +196,7 @@ fn written(name: &'static str, kind: &'static str, text: &SqlText) -> Element {
 /// None when there are none: JavaScript takes an element that is there for one that has some.
 fn written_pairs(name: &'static str, pairs: &BTreeMap<String, FilterValue>) -> Option<Element> {
     let pair = |(key, value): (&String, &FilterValue)| {
-        Element::new(PAIR).containing([Element::text("Key", key), written_value(value)])
+        Element::new(PAIR).containing([Element::with_text("Key", key), written_value(value)])
     };
     (!pairs.is_empty()).then(|| Element::new(name).containing(pairs.iter().map(pair)))
 }
@@ -216,5 +216,5 @@ fn written_value(value: &FilterValue) -> Element {
         }
         FilterValue::Text(text) => ("string", text.clone()),
     };
-    Element::text("Value", text).with("xmlns:d6p1", SCHEMA).with("i:type", format!("d6p1:{kind}"))
+    Element::with_text("Value", text).with("xmlns:d6p1", SCHEMA).with("i:type", format!("d6p1:{kind}"))
 }

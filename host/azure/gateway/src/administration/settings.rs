@@ -107,7 +107,7 @@ pub(super) fn read(
     let (mut detects, mut window) = (false, None);
     let mut seen = BTreeSet::new();
     for field in &description.children {
-        let name = field.name.as_ref();
+        let name = field.local();
         let text = field.text.trim();
         if !seen.insert(name) {
             return Err(Refusal::bad(format!("{name} is there twice")));
@@ -256,7 +256,7 @@ fn duplicate_window(field: &Element, stored: Option<&EntitySpec>) -> Result<Dura
     if DUPLICATE_WINDOWS.contains(&value) || stored.is_some_and(|spec| window(spec) == duration::write(Some(value))) {
         return Ok(value);
     }
-    Err(Refusal::bad(format!("{} is {value:?}; it must be 20 s to 7 d", field.name)))
+    Err(Refusal::bad(format!("{} is {value:?}; it must be 20 s to 7 d", field.local())))
 }
 
 pub(super) fn status_text(status: EntityStatus) -> &'static str {
@@ -284,26 +284,26 @@ fn flag(field: &Element) -> Result<bool, Refusal> {
     match field.text.trim().to_ascii_lowercase().as_str() {
         "true" | "1" => Ok(true),
         "false" | "0" => Ok(false),
-        other => Err(Refusal::bad(format!("{} is {other:?}, neither true nor false", field.name))),
+        other => Err(Refusal::bad(format!("{} is {other:?}, neither true nor false", field.local()))),
     }
 }
 
 fn number<T: std::str::FromStr>(field: &Element) -> Result<T, Refusal> {
     let text = field.text.trim();
-    text.parse().map_err(|_| Refusal::bad(format!("{} is {text:?}, no number that it can have", field.name)))
+    text.parse().map_err(|_| Refusal::bad(format!("{} is {text:?}, no number that it can have", field.local())))
 }
 
 fn in_bytes(field: &Element, count: u64, unit: u64) -> Result<u64, Refusal> {
     let bytes = count.checked_mul(unit).filter(|bytes| *bytes > 0);
-    bytes.ok_or_else(|| Refusal::bad(format!("{} is {count}, no size that it can have", field.name)))
+    bytes.ok_or_else(|| Refusal::bad(format!("{} is {count}, no size that it can have", field.local())))
 }
 
 fn time(field: &Element) -> Result<Option<Duration>, Refusal> {
-    duration::read(&field.text).map_err(|problem| Refusal::bad(format!("{}: {problem}", field.name)))
+    duration::read(&field.text).map_err(|problem| Refusal::bad(format!("{}: {problem}", field.local())))
 }
 
 fn limited(field: &Element) -> Result<Duration, Refusal> {
-    time(field)?.ok_or_else(|| Refusal::bad(format!("{} cannot be for ever", field.name)))
+    time(field)?.ok_or_else(|| Refusal::bad(format!("{} cannot be for ever", field.local())))
 }
 
 /// Clients write the whole address. Its host is not compared: there is no other namespace to forward to, and this one has many names.

@@ -2,8 +2,6 @@
 
 use super::xml::{Element, XmlError};
 
-const ATOM: &str = "http://www.w3.org/2005/Atom";
-
 /// One description, with the name that its entry has.
 #[derive(Debug)]
 pub(crate) struct Entry {
@@ -46,11 +44,10 @@ fn entry(entry: &Element, around: &[&Element]) -> Result<Entry, String> {
         description.declare(outer);
     }
     // Atom's own namespace, when the description was written with prefixes only, changes nothing for it.
-    Ok(Entry { title: entry.said("title").unwrap_or_default().to_owned(), description })
+    Ok(Entry { title: entry.child_text("title").unwrap_or_default().to_owned(), description })
 }
 
 /// What a request sends.
 pub(crate) fn write(description: Element) -> String {
-    let content = Element::new("content").with("type", "application/xml").containing([description]);
-    Element::new("entry").with("xmlns", ATOM).containing([content]).write()
+    description.into_entry([]).write()
 }

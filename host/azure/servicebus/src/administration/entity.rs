@@ -9,9 +9,6 @@ use sprag_core::ids::EntityName;
 
 use super::{duration, path::Path, setting::Setting, xml::Element};
 
-pub(crate) const SERVICE_BUS: &str = "http://schemas.microsoft.com/netservices/2010/10/servicebus/connect";
-pub(crate) const INSTANCE: &str = "http://www.w3.org/2001/XMLSchema-instance";
-
 const QUEUE: &str = "QueueDescription";
 const TOPIC: &str = "TopicDescription";
 const SUBSCRIPTION: &str = "SubscriptionDescription";
@@ -172,7 +169,7 @@ impl Entity {
             batched_operations: it.flag("EnableBatchedOperations", true)?,
             support_ordering: it.flag("SupportOrdering", true)?,
             max_size_in_megabytes: it.number("MaxSizeInMegabytes", 1_024)?,
-            status: match description.said("Status") {
+            status: match description.child_text("Status") {
                 None | Some("Active") => Status::Active,
                 Some("Disabled") => Status::Disabled,
                 Some("SendDisabled") => Status::SendDisabled,
@@ -197,7 +194,7 @@ impl Entity {
     /// `None` if the broker reports no usable counts.
     pub fn counts(&self) -> Option<MessageCounts> {
         let details = self.description.child("CountDetails")?;
-        let count = |name: &str| details.said(name)?.parse().ok();
+        let count = |name: &str| details.child_text(name)?.parse().ok();
         Some(MessageCounts {
             active: count("ActiveMessageCount")?,
             scheduled: count("ScheduledMessageCount").unwrap_or(0),
@@ -244,7 +241,7 @@ pub(crate) fn new(path: &Path, settings: &[Setting], host: &str) -> Element {
         Path::Topic(_) => TOPIC,
         Path::Subscription { .. } => SUBSCRIPTION,
     };
-    let mut description = Element::new(name).with("xmlns", SERVICE_BUS).with("xmlns:i", INSTANCE);
+    let mut description = Element::new(name).with_service_bus_namespaces();
     settings.iter().for_each(|setting| put(&mut description, setting, host));
     description
 }
@@ -286,7 +283,7 @@ struct Reader<'a>(&'a Element);
 
 impl Reader<'_> {
     fn flag(&self, name: &str, default: bool) -> Result<bool, String> {
-        match self.0.said(name).map(str::to_ascii_lowercase).as_deref() {
+        match self.0.child_text(name).map(str::to_ascii_lowercase).as_deref() {
             None => Ok(default),
             Some("true" | "1") => Ok(true),
             Some("false" | "0") => Ok(false),
@@ -295,19 +292,19 @@ impl Reader<'_> {
     }
 
     fn number<T: std::str::FromStr>(&self, name: &str, default: T) -> Result<T, String> {
-        let Some(text) = self.0.said(name) else { return Ok(default) };
+        let Some(text) = self.0.child_text(name) else { return Ok(default) };
         text.parse().map_err(|_| format!("{name} is {text:?}, no number that it can have"))
     }
 
     /// None is for ever, or not said.
     fn time(&self, name: &str) -> Result<Option<Duration>, String> {
-        let Some(text) = self.0.said(name) else { return Ok(None) };
-        duration::read(text).ok_or_else(|| format!("{name} is {text:?}, no duration"))
+        let Some(text) = self.0.child_text(name) else { return Ok(None) };
+        duration::read(text).map_err(|problem| format!("{name}: {problem}"))
     }
 
     /// The service answers a whole address or a name. There is no other namespace to forward to.
     fn target(&self, name: &str) -> Option<EntityName> {
-        let text = self.0.said(name)?;
+        let text = self.0.child_text(name)?;
         let path = match text.split_once("://") {
             Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),
             None => text,

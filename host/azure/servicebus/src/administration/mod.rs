@@ -7,7 +7,6 @@
 //! number of tries has a bound; no key and no token is in an error, a `Debug` text or a log.
 
 mod atom;
-mod duration;
 mod entity;
 mod error;
 mod http;
@@ -16,11 +15,11 @@ mod rule;
 mod setting;
 #[cfg(test)]
 mod tests;
-mod xml;
 
 use std::{num::NonZeroU32, path::PathBuf, sync::Arc, time::Duration};
 
-use sprag_core::ids::EntityName;
+use sprag_core::{backoff::Backoff, ids::EntityName};
+use sprag_messages::{duration, xml};
 use tracing::debug;
 
 pub use entity::{Entity, MessageCounts, Status};
@@ -290,7 +289,7 @@ impl Administration {
 
     /// The answer of a request that was carried out.
     async fn carried_out(&self, call: &Call<'_>, right: &str) -> Result<Answer, Error> {
-        let (mut tries, mut pause) = (0, self.shared.config.backoff.0);
+        let (mut tries, mut backoff) = (0, Backoff::new(self.shared.config.backoff.0, self.shared.config.backoff.1));
         loop {
             let (answer, shown) = self.once(call).await?;
             tries += 1;
@@ -302,14 +301,13 @@ impl Administration {
                 404 => Err(Error::NotFound { what, detail: detail() }),
                 409 => Err(Error::Conflict { what, detail: detail() }),
                 429 | 500 | 502 | 503 | 504 => {
-                    let wait = answer.retry_after.unwrap_or(pause);
+                    let wait = answer.retry_after.unwrap_or(backoff.next_delay());
                     if tries >= self.shared.config.tries.get() || wait > self.shared.config.longest_wait {
                         let retry_after = answer.retry_after;
                         return Err(Error::Busy { what, status, tries, retry_after, detail: detail() });
                     }
-                    debug!(what, status, ?wait, "the namespace is busy; it is asked again");
+                    debug!(what, status, ?wait, "the namespace is busy; retrying");
                     tokio::time::sleep(wait).await;
-                    pause = (pause * 2).min(self.shared.config.backoff.1);
                     continue;
                 }
                 _ => Err(Error::Refused { what, status, detail: detail() }),

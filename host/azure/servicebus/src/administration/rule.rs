@@ -1,9 +1,6 @@
 //! Rules of subscriptions: which messages they let in, and what they change in those.
 
-use super::{
-    entity::{INSTANCE, SERVICE_BUS},
-    xml::Element,
-};
+use super::xml::{Element, INSTANCE};
 
 /// The rule that a subscription has when nobody names one.
 pub const DEFAULT: &str = "$Default";
@@ -71,8 +68,8 @@ impl Rule {
             Some(filter) => read_filter(filter, description)?,
         };
         let action = description.child("Action").filter(|action| action.type_name() == Some("SqlRuleAction"));
-        let action = action.and_then(|action| action.said("SqlExpression")).map(str::to_owned);
-        Ok(Self { name: description.said("Name").unwrap_or(title).to_owned(), filter, action })
+        let action = action.and_then(|action| action.child_text("SqlExpression")).map(str::to_owned);
+        Ok(Self { name: description.child_text("Name").unwrap_or(title).to_owned(), filter, action })
     }
 
     /// As a description of its own, or inside a new subscription's.
@@ -87,7 +84,7 @@ impl Rule {
             None => typed("Action", "EmptyRuleAction"),
             Some(sql) => statement("Action", "SqlRuleAction", sql),
         };
-        Element::new(name).with("xmlns", SERVICE_BUS).with("xmlns:i", INSTANCE).containing([
+        Element::new(name).with_service_bus_namespaces().containing([
             filter,
             action,
             Element::with_text("Name", &self.name),
@@ -114,7 +111,7 @@ impl Rule {
 }
 
 fn read_filter(filter: &Element, around: &Element) -> Result<Filter, String> {
-    let sql = filter.said("SqlExpression").unwrap_or_default().to_owned();
+    let sql = filter.child_text("SqlExpression").unwrap_or_default().to_owned();
     Ok(match filter.type_name() {
         Some("TrueFilter") => Filter::All,
         Some("FalseFilter") => Filter::Nothing,
@@ -141,7 +138,7 @@ fn read_filter(filter: &Element, around: &Element) -> Result<Filter, String> {
 }
 
 fn pair(pair: &Element) -> String {
-    format!("{}={}", pair.said("Key").unwrap_or_default(), pair.said("Value").unwrap_or_default())
+    format!("{}={}", pair.child_text("Key").unwrap_or_default(), pair.child_text("Value").unwrap_or_default())
 }
 
 /// The service may write a statement's end differently from how it was sent.

@@ -58,11 +58,9 @@ impl Setting {
             | Self::DeadLetterOnFilterErrors(on)
             | Self::BatchedOperations(on)
             | Self::SupportOrdering(on) => on.to_string(),
-            Self::LockDuration(time) | Self::DuplicateWindow(time) => duration::plain(*time),
+            Self::LockDuration(time) | Self::DuplicateWindow(time) => plain(*time),
             Self::MaxDeliveryCount(count) => count.to_string(),
-            Self::TimeToLive(time) | Self::AutoDeleteOnIdle(time) => {
-                time.map_or_else(|| "never".to_owned(), duration::plain)
-            }
+            Self::TimeToLive(time) | Self::AutoDeleteOnIdle(time) => time.map_or_else(|| "never".to_owned(), plain),
             Self::ForwardTo(target) => target.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string),
             Self::MaxSizeInMegabytes(size) => size.to_string(),
         }
@@ -105,8 +103,8 @@ impl Setting {
     /// What stands in the element. None: the element is left out, which means for ever or nowhere; some servers take no number for that.
     pub(crate) fn text(&self, host: &str) -> Option<String> {
         match self {
-            Self::LockDuration(time) | Self::DuplicateWindow(time) => Some(duration::write(*time)),
-            Self::TimeToLive(time) | Self::AutoDeleteOnIdle(time) => time.map(duration::write),
+            Self::LockDuration(time) | Self::DuplicateWindow(time) => Some(duration::write(Some(*time))),
+            Self::TimeToLive(time) | Self::AutoDeleteOnIdle(time) => time.map(|time| duration::write(Some(time))),
             Self::ForwardTo(target) => target.as_ref().map(|target| format!("sb://{host}/{target}")),
             other => Some(other.value()),
         }
@@ -116,5 +114,18 @@ impl Setting {
 impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.name(), self.value())
+    }
+}
+
+/// As configuration writes it: `30s`, `5m`, `14d`.
+fn plain(duration: Duration) -> String {
+    const DAY: u64 = 86_400;
+    let (seconds, millis) = (duration.as_secs(), duration.subsec_millis());
+    match () {
+        () if millis > 0 => format!("{}ms", duration.as_millis()),
+        () if seconds > 0 && seconds.is_multiple_of(DAY) => format!("{}d", seconds / DAY),
+        () if seconds > 0 && seconds.is_multiple_of(3_600) => format!("{}h", seconds / 3_600),
+        () if seconds > 0 && seconds.is_multiple_of(60) => format!("{}m", seconds / 60),
+        () => format!("{seconds}s"),
     }
 }

@@ -85,7 +85,7 @@ fn prefixes_and_where_they_are_declared_do_not_matter() {
         sent,
         "<?xml version=\"1.0\" encoding=\"utf-8\"?><sb:SubscriptionDescription xmlns:t=\"urn:t\" xmlns:a=\"http://www.w3.org/2005/Atom\" \
          xmlns:sb=\"http://schemas.microsoft.com/netservices/2010/10/servicebus/connect\"><sb:MaxDeliveryCount>3</sb:MaxDeliveryCount>\
-         <sb:ForwardTo>https://ns.servicebus.windows.net/billing</sb:ForwardTo><sb:AutoDeleteOnIdle>PT300S</sb:AutoDeleteOnIdle>\
+         <sb:ForwardTo>https://ns.servicebus.windows.net/billing</sb:ForwardTo><sb:AutoDeleteOnIdle>PT5M</sb:AutoDeleteOnIdle>\
          <t:New><t:Part>1</t:Part></t:New></sb:SubscriptionDescription>"
     );
 }
@@ -175,4 +175,13 @@ fn a_configuration_shows_no_secret() {
         ConnectionString::parse("Endpoint=sb://h;SharedAccessKeyName=R;SharedAccessKey=geheim").expect("it is one");
     let config = Config::new(connection);
     assert!(!format!("{config:?}").contains("geheim"));
+}
+
+#[test]
+fn durations_are_shown_in_the_largest_exact_unit() {
+    for (millis, shown) in
+        [(0, "0s"), (250, "250ms"), (90_000, "90s"), (300_000, "5m"), (86_400_000, "1d"), (608_400_000, "169h")]
+    {
+        assert_eq!(Setting::LockDuration(Duration::from_millis(millis)).value(), shown);
+    }
 }

@@ -1,7 +1,7 @@
-//! A small tree of elements that loses nothing of what a later write needs: prefixes, namespaces and elements that nobody here knows.
+//! An element tree for the Atom documents of the administration API.
 //!
-//! The service answers with prefixes of its own choice and may answer more than it did yesterday. So elements are *found* by their local name
-//! and *written* as they were read. Comments and the white space between elements are left out.
+//! Clients and Azure choose their own prefixes, so elements are found by local name. An update must send back unknown
+//! elements, so prefixes and namespaces are written as they were read. Comments and indentation are dropped.
 
 use quick_xml::{
     Reader, Writer,
@@ -9,27 +9,31 @@ use quick_xml::{
     events::{BytesDecl, BytesEnd, BytesRef, BytesStart, BytesText, Event},
 };
 
-/// Deeper than any answer of the service; against being made to recurse for ever.
+pub const ATOM: &str = "http://www.w3.org/2005/Atom";
+pub const INSTANCE: &str = "http://www.w3.org/2001/XMLSchema-instance";
+const SERVICE_BUS: &str = "http://schemas.microsoft.com/netservices/2010/10/servicebus/connect";
+
+/// Bounds recursion. Real documents are far shallower.
 const MAX_DEPTH: usize = 64;
 const NAMESPACE: &str = "xmlns";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Element {
+pub struct Element {
     /// With its prefix.
-    pub(crate) name: String,
+    pub name: String,
     /// With their prefixes; those that declare namespaces too.
-    pub(crate) attributes: Vec<(String, String)>,
-    pub(crate) text: String,
-    pub(crate) children: Vec<Element>,
+    pub attributes: Vec<(String, String)>,
+    pub text: String,
+    pub children: Vec<Element>,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum XmlError {
-    #[error("it is no XML: {0}")]
+pub enum XmlError {
+    #[error("invalid XML: {0}")]
     Syntax(quick_xml::Error),
     #[error("{0}")]
     Shape(&'static str),
-    #[error("the entity &{0}; is not known")]
+    #[error("unknown entity &{0};")]
     Entity(String),
 }
 
@@ -44,49 +48,60 @@ fn local(name: &str) -> &str {
 }
 
 impl Element {
-    pub(crate) fn new(name: impl Into<String>) -> Self {
+    pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }
     }
 
-    pub(crate) fn with_text(name: impl Into<String>, text: impl ToString) -> Self {
+    pub fn with_text(name: impl Into<String>, text: impl ToString) -> Self {
         Self { text: text.to_string(), ..Self::new(name) }
     }
 
-    pub(crate) fn with(mut self, name: &str, value: impl Into<String>) -> Self {
+    pub fn with(mut self, name: &str, value: impl Into<String>) -> Self {
         self.attributes.push((name.to_owned(), value.into()));
         self
     }
 
-    pub(crate) fn containing(mut self, children: impl IntoIterator<Item = Element>) -> Self {
+    pub fn containing(mut self, children: impl IntoIterator<Item = Element>) -> Self {
         self.children.extend(children);
         self
     }
 
-    pub(crate) fn local(&self) -> &str {
+    /// Declares the namespaces of an entity or rule description.
+    pub fn with_service_bus_namespaces(self) -> Self {
+        self.with("xmlns", SERVICE_BUS).with("xmlns:i", INSTANCE)
+    }
+
+    /// Wraps a description in an Atom entry, after the entry's `metadata`.
+    pub fn into_entry(self, metadata: impl IntoIterator<Item = Element>) -> Self {
+        let content = Self::new("content").with("type", "application/xml").containing([self]);
+        Self::new("entry").with("xmlns", ATOM).containing(metadata).containing([content])
+    }
+
+    pub fn local(&self) -> &str {
         local(&self.name)
     }
 
-    pub(crate) fn child(&self, name: &str) -> Option<&Element> {
+    pub fn child(&self, name: &str) -> Option<&Element> {
         self.children.iter().find(|child| child.local() == name)
     }
 
-    /// What a child says. One that says nothing counts as one that is not there.
-    pub(crate) fn said(&self, name: &str) -> Option<&str> {
+    /// A child's trimmed text. An empty child counts as absent.
+    pub fn child_text(&self, name: &str) -> Option<&str> {
         self.child(name).map(|child| child.text.trim()).filter(|text| !text.is_empty())
     }
 
-    pub(crate) fn attribute(&self, name: &str) -> Option<&str> {
+    pub fn attribute(&self, name: &str) -> Option<&str> {
         let given = |(it, _): &&(String, String)| !declares(it) && local(it) == name;
         self.attributes.iter().find(given).map(|(_, value)| value.as_str())
     }
 
     /// The type that `i:type` names, without its prefix.
-    pub(crate) fn type_name(&self) -> Option<&str> {
+    pub fn type_name(&self) -> Option<&str> {
         self.attribute("type").map(local)
     }
 
-    /// The same with this prefix all the way down, so that it belongs to the namespace of `parent`.
-    pub(crate) fn within(mut self, parent: &Element) -> Self {
+    /// Gives this element and its descendants the prefix of `parent`.
+    pub fn within(mut self, parent: &Element) -> Self {
         if let Some((prefix, _)) = parent.name.rsplit_once(':') {
             self.prefix(prefix);
         }
@@ -98,8 +113,8 @@ impl Element {
         self.children.iter_mut().for_each(|child| child.prefix(prefix));
     }
 
-    /// Namespaces that are declared around it, so that it can stand elsewhere.
-    pub(crate) fn declare(&mut self, around: &Element) {
+    /// Copies an ancestor's namespace declarations, so that the element can move to another document.
+    pub fn declare(&mut self, around: &Element) {
         for (name, value) in around.attributes.iter().filter(|(name, _)| declares(name)) {
             if !self.attributes.iter().any(|(own, _)| own == name) {
                 self.attributes.push((name.clone(), value.clone()));
@@ -107,13 +122,15 @@ impl Element {
         }
     }
 
-    pub(crate) fn read(document: &str) -> Result<Self, XmlError> {
+    pub fn read(document: &str) -> Result<Self, XmlError> {
         let mut reader = Reader::from_str(document.trim_start_matches('\u{feff}'));
         let mut open: Vec<Element> = Vec::new();
         let mut root = None;
         loop {
             let closed = match reader.read_event()? {
-                Event::Start(_) if open.len() == MAX_DEPTH => return Err(XmlError::Shape("it is too deep")),
+                Event::Start(_) if open.len() == MAX_DEPTH => {
+                    return Err(XmlError::Shape("elements are nested too deeply"));
+                }
                 Event::Start(start) => {
                     open.push(opened(&start)?);
                     None
@@ -132,7 +149,7 @@ impl Element {
                     append(&mut open, &resolved(&reference)?);
                     None
                 }
-                Event::DocType(_) => return Err(XmlError::Shape("document types are not taken")),
+                Event::DocType(_) => return Err(XmlError::Shape("DOCTYPE is not allowed")),
                 Event::Comment(_) | Event::Decl(_) | Event::PI(_) => None,
                 Event::Eof => break,
             };
@@ -142,17 +159,17 @@ impl Element {
             }
             match open.last_mut() {
                 Some(parent) => parent.children.push(closed),
-                None if root.is_some() => return Err(XmlError::Shape("it has two roots")),
+                None if root.is_some() => return Err(XmlError::Shape("the document has two root elements")),
                 None => root = Some(closed),
             }
         }
         match root {
             Some(root) if open.is_empty() => Ok(root),
-            _ => Err(XmlError::Shape("it ends too early")),
+            _ => Err(XmlError::Shape("the document ends too early")),
         }
     }
 
-    pub(crate) fn write(&self) -> String {
+    pub fn write(&self) -> String {
         let mut writer = Writer::new(Vec::new());
         let declaration = BytesDecl::new("1.0", Some("utf-8"), None);
         let written = writer.write_event(Event::Decl(declaration)).and_then(|()| self.write_to(&mut writer));
@@ -214,7 +231,7 @@ mod tests {
         let root = Element::read(document).expect("it is XML");
         assert_eq!(root.write(), document);
         assert_eq!(
-            (root.local(), root.said("b"), root.said("c"), root.said("e")),
+            (root.local(), root.child_text("b"), root.child_text("c"), root.child_text("e")),
             ("entry", Some("1 < 2"), Some("7"), None)
         );
         assert_eq!(root.child("b").and_then(Element::type_name), Some("T&"));
@@ -226,6 +243,13 @@ mod tests {
         let root =
             Element::read("\u{feff}<a>\n  <b>x&#x26;<![CDATA[<y>]]></b>\n  <!-- z -->\n</a>").expect("it is XML");
         assert_eq!(root.write(), "<?xml version=\"1.0\" encoding=\"utf-8\"?><a><b>x&amp;&lt;y&gt;</b></a>");
+    }
+
+    #[test]
+    fn what_is_written_is_read_again() {
+        let inner = Element::with_text("b", " a < b && \"c\" ü ").with("type", "x'\"<&>");
+        let root = Element::new("entry").containing([inner, Element::new("empty")]);
+        assert_eq!(Element::read(&root.write()).unwrap(), root);
     }
 
     #[test]
