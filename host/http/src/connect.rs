@@ -18,11 +18,11 @@ use tokio::{
 };
 use tokio_rustls::{
     TlsConnector,
-    rustls::{self, ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName},
+    rustls::{self, pki_types::ServerName},
 };
 use ureq::{Proxy, ProxyProtocol, http::Uri};
 
-use crate::{Error, trusted};
+use crate::{Error, tls};
 
 /// Names looked up at a time, in the whole process. Each holds a thread for as long as the resolver takes, and those threads are everybody's.
 static LOOKUPS: Semaphore = Semaphore::const_new(32);
@@ -88,8 +88,8 @@ pub struct Connector {
 impl Connector {
     /// It trusts the platform's authorities and those in these files (PEM). A machine without any can still speak in the clear.
     pub fn new(authorities: &[PathBuf]) -> Result<Self, Error> {
-        let tls = match trusted(authorities) {
-            Ok(trusted) => Some(trusting(trusted)),
+        let tls = match tls::connector(authorities) {
+            Ok(connector) => Some(connector),
             Err(Error::Nobody) => None,
             Err(error) => return Err(error),
         };
@@ -134,18 +134,6 @@ impl Connector {
             Err(error) => Err(fault(error.to_string())),
         }
     }
-}
-
-fn trusting(trusted: Vec<rustls::pki_types::CertificateDer<'static>>) -> TlsConnector {
-    let mut roots = RootCertStore::empty();
-    // Each of them was taken before.
-    let (_taken, _passed_over) = roots.add_parsable_certificates(trusted);
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring has what the versions need")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    TlsConnector::from(Arc::new(config))
 }
 
 /// As it stands in a request. A host of IPv6 has brackets there.

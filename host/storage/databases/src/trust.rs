@@ -1,55 +1,41 @@
-//! Whose certificates are trusted.
+//! Certificate checks for the TLS modes that ask for less than full verification.
 
-use std::{path::PathBuf, sync::Arc};
+use std::sync::Arc;
 
 use tokio_rustls::rustls::{
-    self, CertificateError, DigitallySignedStruct, PeerMisbehaved, RootCertStore, SignatureScheme,
+    self, CertificateError, ClientConfig, DigitallySignedStruct, PeerMisbehaved, RootCertStore, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::CryptoProvider,
+    crypto::WebPkiSupportedAlgorithms,
     pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime},
 };
 
-/// Why there are no authorities to trust.
+/// Stops `config` from checking the host name. With `roots` the chain is still verified; without, any certificate is
+/// accepted. Handshake signatures are always checked.
+pub(crate) fn relax(mut config: ClientConfig, roots: Option<RootCertStore>) -> ClientConfig {
+    let algorithms = config.crypto_provider().signature_verification_algorithms;
+    config.dangerous().set_certificate_verifier(Arc::new(RelaxedVerifier { roots, algorithms }));
+    config
+}
+
 #[derive(Debug)]
-pub(crate) enum NoTrust {
-    File { file: PathBuf, problem: String },
-    Nobody,
+struct RelaxedVerifier {
+    roots: Option<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// The platform's authorities and those that were named.
-pub(crate) fn roots(files: &[PathBuf]) -> Result<RootCertStore, NoTrust> {
-    let mut roots = RootCertStore::empty();
-    let found = rustls_native_certs::load_native_certs();
-    for error in &found.errors {
-        tracing::debug!(%error, "some of the platform's certificates cannot be read");
-    }
-    // Platforms have some that rustls does not take; the others do.
-    let (_taken, _passed_over) = roots.add_parsable_certificates(found.certs);
-    for file in files {
-        sprag_http::read_ca_file(file, &mut roots).map_err(|problem| NoTrust::File { file: file.clone(), problem })?;
-    }
-    if roots.is_empty() { Err(NoTrust::Nobody) } else { Ok(roots) }
-}
-
-/// Takes any certificate, for modes that only ask for encryption. Signatures of the handshake are checked all the same.
-#[derive(Debug)]
-pub(crate) struct Unchecked(Arc<CryptoProvider>);
-
-impl Unchecked {
-    pub(crate) fn new(provider: Arc<CryptoProvider>) -> Self {
-        Self(provider)
-    }
-}
-
-impl ServerCertVerifier for Unchecked {
+impl ServerCertVerifier for RelaxedVerifier {
     fn verify_server_cert(
         &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
+        certificate: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
-        _: UnixTime,
+        now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if let Some(roots) = &self.roots {
+            let parsed = rustls::server::ParsedCertificate::try_from(certificate)?;
+            rustls::client::verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all)?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 
@@ -61,7 +47,7 @@ impl ServerCertVerifier for Unchecked {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let key = public_key(certificate)?;
         let key = webpki::RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-        let mut schemes = self.0.signature_verification_algorithms.mapping.iter();
+        let mut schemes = self.algorithms.mapping.iter();
         let (_, algorithms) = schemes
             .find(|(scheme, _)| *scheme == signed.scheme)
             .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
@@ -81,12 +67,12 @@ impl ServerCertVerifier for Unchecked {
             message,
             &public_key(certificate)?,
             signed,
-            &self.0.signature_verification_algorithms,
+            &self.algorithms,
         )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 

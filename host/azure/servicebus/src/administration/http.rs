@@ -1,16 +1,14 @@
 //! One request and its answer, over HTTP. Blocking: it runs where that is allowed.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use tokio_rustls::rustls::crypto::ring;
 use ureq::{
     Agent,
     http::{self, header},
-    tls::{Certificate, RootCerts, TlsConfig, TlsProvider},
 };
 
 use super::{Config, error::Error};
-use crate::{BuildError, tls};
+use crate::BuildError;
 
 /// A page of a hundred descriptions is some hundred kilobytes; this is against being made to hold anything.
 const MOST_BYTES: u64 = 16 << 20;
@@ -54,16 +52,10 @@ impl Http {
             true => format!("{scheme}://[{}]:{port}", connection.host),
             false => format!("{scheme}://{}:{port}", connection.host),
         };
-        let mut builder = Agent::config_builder()
-            .http_status_as_error(false)
-            // Nothing is shown to whoever an answer names.
-            .max_redirects(0)
-            .user_agent("sprag")
-            .timeout_global(Some(config.request_timeout));
-        builder = match connection.plain {
+        let mut builder = match connection.plain {
             // A development broker is on this machine or beside it.
-            true => builder.proxy(None),
-            false => builder.https_only(true).tls_config(tls_config(config)?),
+            true => sprag_http::plain(config.request_timeout),
+            false => sprag_http::secure(config.request_timeout, &config.extra_roots)?,
         };
         if let Some(proxy) = &config.proxy {
             builder = builder.proxy(Some(proxy.0.clone()));
@@ -107,13 +99,3 @@ impl Http {
 /// The port of the real service, and the emulator's.
 const TLS_PORT: u16 = 443;
 const PLAIN_PORT: u16 = 5300;
-
-fn tls_config(config: &Config) -> Result<TlsConfig, BuildError> {
-    let authorities = tls::authorities(&config.extra_roots)?;
-    let certificates: Vec<_> = authorities.iter().map(|it| Certificate::from_der(it).to_owned()).collect();
-    Ok(TlsConfig::builder()
-        .provider(TlsProvider::Rustls)
-        .root_certs(RootCerts::new_with_certs(&certificates))
-        .unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()))
-        .build())
-}

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use sprag_http::tls;
 use tokio_rustls::rustls::{
     ClientConfig, DEFAULT_VERSIONS, RootCertStore,
     client::Resumption,
-    crypto::ring,
     pki_types::{InvalidDnsNameError, ServerName},
     version::TLS12,
 };
 
-use crate::trust::{self, NoTrust, Unchecked};
+use crate::trust::relax;
 
 use super::{
     address::{Address, Encrypt},
@@ -29,28 +29,22 @@ impl Tls {
     pub(crate) fn new(address: &Address) -> Result<Self, OpenError> {
         let mode = address.encrypt;
         let verifies = !address.trust_any && mode != Encrypt::Disable;
-        let roots = match verifies.then(|| trust::roots(&address.roots)) {
+        let roots = match verifies.then(|| tls::roots(&address.roots)) {
             Some(Ok(roots)) => roots,
-            Some(Err(NoTrust::File { file, problem })) => return Err(OpenError::Roots { file, problem }),
-            Some(Err(NoTrust::Nobody)) if mode.is_required() => return Err(OpenError::NoRoots),
+            Some(Err(sprag_http::Error::File { file, problem })) => return Err(OpenError::Roots { file, problem }),
+            Some(Err(sprag_http::Error::Nobody)) if mode.is_required() => return Err(OpenError::NoRoots),
             _ => RootCertStore::empty(),
         };
-        let provider = Arc::new(ring::default_provider());
         // TLS 1.3 sends messages after the handshake, which PRELOGIN framing cannot carry.
         let framed_versions = [&TLS12];
-        let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(if mode == Encrypt::Strict { DEFAULT_VERSIONS } else { &framed_versions })
-            .map_err(|error| OpenError::Options(error.to_string()))?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let mut config =
+            tls::client_config(roots, if mode == Encrypt::Strict { DEFAULT_VERSIONS } else { &framed_versions });
         // tiberius never resumes a session, so only the full handshake is known to work.
         config.resumption = Resumption::disabled();
         if mode == Encrypt::Strict {
             config.alpn_protocols = vec![b"tds/8.0".to_vec()];
         }
-        let mut unverified = config.clone();
-        unverified.dangerous().set_certificate_verifier(Arc::new(Unchecked::new(provider)));
-        let login_only = Arc::new(unverified);
+        let login_only = Arc::new(relax(config.clone(), None));
         let session = if verifies { Arc::new(config) } else { Arc::clone(&login_only) };
         let tls = Self { mode, session, login_only, certificate_name: address.certificate_name.clone() };
         if mode.is_required() && tls.server_name(&address.host).is_err() {
