@@ -1,57 +1,41 @@
-//! `circuit` of an endpoint: when it stops taking messages because too many runs fail (`sprag_core::circuit`).
+//! An endpoint's circuit breaker.
 
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
 pub(crate) use sprag_core::circuit::Settings;
 
-use super::{
-    keys::{Kind, Section, key, optional},
-    parse::{DECLARED, count},
-    read::{self, Table},
-};
+use super::schema::duration;
 
-pub(crate) static CIRCUIT: Section = Section {
-    doc: "A circuit breaker, which pauses the endpoint while a dependency is failing.",
-    keys: &[
-        key("minimum_runs", Kind::Count(1, 1_000_000), "10", "Minimum runs in the window before the circuit can open."),
-        key("failure_percentage", Kind::Count(1, 100), "50", "Failure percentage that opens the circuit."),
-        key("window", Kind::Duration("1s", "1h"), "\"2m\"", "Length of the sliding window."),
-        key(
-            "open",
-            Kind::Duration("100ms", "1d"),
-            "\"1m\"",
-            "How long the circuit stays open before a probe message is tried.",
-        ),
-        key(
-            "probes",
-            Kind::Count(1, 1_000),
-            "3",
-            "Consecutive successful probes that close the circuit. A failed probe reopens it.",
-        ),
-        key(
-            "count_permanent",
-            Kind::Bool,
-            "false",
-            "Also count permanent failures: dead-lettering by the handler, `bad-result` and `host-capability`.",
-        ),
-        optional("ignore", Kind::Texts, "[\"out-of-stock\"]", "Kinds of failure that do not count. Default: none."),
-    ],
-    later: &[],
-};
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct CircuitSection(#[serde(with = "CircuitKeys")] pub Settings);
 
-pub(super) fn read_circuit(table: &Table<'_, '_>) -> Settings {
-    let ignored = table.texts("ignore");
-    if ignored.as_ref().is_some_and(Vec::is_empty) {
-        let text = "`ignore` of a circuit is empty; leave it out to let every kind of failure count";
-        table.source.found(table.span_of("ignore"), read::BAD_VALUE, text);
-    }
-    Settings {
-        minimum_runs: count(table, "minimum_runs"),
-        failure_percentage: count(table, "failure_percentage"),
-        window: table.duration("window").expect(DECLARED),
-        open: table.duration("open").expect(DECLARED),
-        probes: count(table, "probes"),
-        count_permanent: table.boolean("count_permanent").expect(DECLARED),
-        ignore: ignored.unwrap_or_default().into_iter().map(|(kind, _)| kind).collect(),
-    }
+#[derive(Deserialize, JsonSchema)]
+#[serde(remote = "Settings")]
+struct CircuitKeys {
+    /// Minimum runs in the window before the circuit can open.
+    #[schemars(range(min = 1, max = 1_000_000), extend("default" = 10))]
+    minimum_runs: u32,
+    /// Failure percentage that opens the circuit.
+    #[schemars(range(min = 1, max = 100), extend("default" = 50))]
+    failure_percentage: u32,
+    /// Length of the sliding window.
+    #[schemars(transform = duration("1s", "1h"), extend("default" = "2m"))]
+    window: Duration,
+    /// How long the circuit stays open before a probe message is tried.
+    #[schemars(transform = duration("100ms", "1d"), extend("default" = "1m"))]
+    open: Duration,
+    /// Consecutive successful probes that close the circuit. A failed probe reopens it.
+    #[schemars(range(min = 1, max = 1_000), extend("default" = 3))]
+    probes: u32,
+    /// Also count permanent failures: dead-lettering by the handler, `bad-result` and `host-capability`.
+    #[schemars(extend("default" = false))]
+    count_permanent: bool,
+    /// Kinds of failure that do not count. Default: none.
+    #[serde(default)]
+    #[schemars(with = "Option<Vec<String>>", length(min = 1), example = ["out-of-stock"])]
+    ignore: Vec<String>,
 }
 
 #[cfg(test)]
@@ -95,7 +79,7 @@ mod tests {
             ("circuit = { failure_percentage = 101 }", "failure_percentage"),
             ("circuit = { open = \"30\" }", "open"),
             ("circuit = { windw = \"1m\" }", "window"),
-            ("circuit = { ignore = [] }", "`ignore` of a circuit is empty"),
+            ("circuit = { ignore = [] }", "`ignore` in `circuit` of [[endpoint]] \"e\" is empty"),
             ("circuit = true", "table"),
         ] {
             let findings = parse(&text(written), Path::new(".")).expect_err("it is wrong");

@@ -11,14 +11,13 @@ use std::ops::Range;
 
 use toml::{
     Spanned,
-    de::{DeArray, DeTable, DeValue},
+    de::{DeTable, DeValue},
 };
 
 use super::{
-    keys::{self, Key, Kind, Section},
-    nearest,
-    read::{self, Source},
-    sample::shown,
+    document::{BAD_VALUE, DUPLICATE, Document, SYNTAX, UNKNOWN_KEY, UNKNOWN_NAME, nearest},
+    schema::{Key, Kind, spellings},
+    units,
 };
 
 const PREFIX: &str = "SPRAG_";
@@ -54,20 +53,20 @@ struct Refused(&'static str, String);
 type Set = Result<(), Refused>;
 
 /// Puts what the variables say into the tree.
-pub(super) fn overlay<'i>(source: &Source<'i>, root: &mut DeTable<'i>, variables: &'i [Variable]) {
-    for (index, variable) in variables.iter().enumerate() {
-        let span = source.span_of_variable(index);
+pub(super) fn overlay<'i>(document: &Document<'i>, root: &mut DeTable<'i>) {
+    for (index, variable) in document.variables.iter().enumerate() {
+        let span = document.span_of_variable(index);
         let set = match &variable.value {
-            None => Err(Refused(read::BAD_VALUE, "it is not UTF-8".to_owned())),
+            None => Err(Refused(BAD_VALUE, "it is not UTF-8".to_owned())),
             Some(value) => {
                 // An environment file with Windows line endings leaves a carriage return on each value.
                 let value = value.trim_end_matches('\r');
                 let path: Vec<&str> = variable.name[PREFIX.len()..].split(BETWEEN).collect();
-                Given { name: &variable.name, value, span: span.clone() }.set(root, &keys::ROOT, PREFIX, &path)
+                Given { name: &variable.name, value, span: span.clone() }.set(root, Key::root(), PREFIX, &path)
             }
         };
         if let Err(Refused(code, text)) = set {
-            source.found(Some(span), code, text);
+            document.report(span.start, code, text);
         }
     }
 }
@@ -80,69 +79,52 @@ struct Given<'i> {
 
 impl<'i> Given<'i> {
     /// `before` is the part of the variable's name that led here.
-    fn set(&self, table: &mut DeTable<'i>, section: &'static Section, before: &str, path: &[&str]) -> Set {
+    fn set(&self, table: &mut DeTable<'i>, section: Key, before: &str, path: &[&str]) -> Set {
         let (first, rest) = path.split_first().expect("a split gives one part at least");
-        let Some(key) = section.keys.iter().find(|key| key.names().any(|name| written(name) == **first)) else {
+        let Some(key) = section.keys().find(|key| spellings(key.name).any(|name| written(name) == **first)) else {
             return Err(unknown_key(section, before, first, rest));
         };
         let here = format!("{before}{first}{BETWEEN}");
-        match (key.kind, rest) {
+        match (key.kind(), rest) {
             (_, []) => {
                 let value = self.value(key)?;
-                let name = key.names().find(|name| table.contains_key(*name)).unwrap_or(key.name);
+                let name = spellings(key.name).find(|name| table.contains_key(*name)).unwrap_or(key.name);
                 table.insert(self.spanned(name.into()), self.spanned(value));
                 Ok(())
             }
-            (Kind::Table(inner) | Kind::TextOrTable(inner), rest) => match self.table_of(table, key) {
-                Some(table) => self.set(table, inner, &here, rest),
+            (Kind::Table | Kind::TextOrTable, rest) => match self.table_of(table, key) {
+                Some(table) => self.set(table, key, &here, rest),
                 None => Ok(()),
             },
-            (Kind::Named(inner), [name, rest @ ..]) => {
-                let named = match table.get_mut(key.name).map(Spanned::get_mut) {
-                    Some(DeValue::Table(named)) => named,
-                    _ => &mut DeTable::new(),
+            (Kind::Map | Kind::List, [name, rest @ ..]) if key.element().kind() == Kind::Table => {
+                if key.kind() == Kind::List && !key.element().keys().any(|key| key.name == "name") {
+                    let fix = format!("give all of them at once: {}='{}'", here.trim_end_matches('_'), key.example());
+                    return Err(Refused(UNKNOWN_KEY, format!("the entries of `{}` have no names; {fix}", key.name)));
+                }
+                let (known, mut entries): (Vec<_>, Vec<_>) = match table.get_mut(key.name).map(Spanned::get_mut) {
+                    Some(DeValue::Table(map)) => map.iter_mut().map(|(name, it)| (name.to_string(), it)).unzip(),
+                    Some(DeValue::Array(list)) => list.iter_mut().map(|it| (name_of(it), it)).unzip(),
+                    _ => Default::default(),
                 };
-                let known: Vec<String> = named.keys().map(|name| name.get_ref().to_string()).collect();
-                let name = known[self.one_of(&known, key, &here, name, rest)?].as_str();
-                match named.get_mut(name).map(Spanned::get_mut) {
-                    Some(DeValue::Table(table)) => self.within(table, inner, &here, name, rest),
-                    // Whoever reads the file says what is wrong with it.
+                let index = self.one_of(&known, key, &here, name, rest)?;
+                match entries[index].get_mut() {
+                    DeValue::Table(table) => self.within(table, key.element(), &here, &known[index], rest),
+                    // Validation reports it.
                     _ => Ok(()),
                 }
             }
-            (Kind::Tables(inner), [name, rest @ ..]) => {
-                if !inner.keys.iter().any(|key| key.name == "name") {
-                    let text = format!(
-                        "the entries of `{}` have no names; give all of them at once: {}='{}'",
-                        key.name,
-                        here.trim_end_matches('_'),
-                        key.example
-                    );
-                    return Err(Refused(read::UNKNOWN_KEY, text));
-                }
-                let items = match table.get_mut(key.name).map(Spanned::get_mut) {
-                    Some(DeValue::Array(items)) => items,
-                    _ => &mut DeArray::new(),
-                };
-                let known: Vec<String> = items.iter().map(name_of).collect();
-                let at = self.one_of(&known, key, &here, name, rest)?;
-                match items.get_mut(at).map(Spanned::get_mut) {
-                    Some(DeValue::Table(table)) => self.within(table, inner, &here, &known[at], rest),
-                    _ => Ok(()),
-                }
-            }
-            (Kind::Free, [name]) => self.set_free(table, key, name),
+            (Kind::Map, [name]) => self.set_free(table, key, name),
             (_, _) => {
                 let text = format!("`{}` has no nested keys; did you mean {}?", key.name, here.trim_end_matches('_'));
-                Err(Refused(read::UNKNOWN_KEY, text))
+                Err(Refused(UNKNOWN_KEY, text))
             }
         }
     }
 
     /// The table that a key has, or a new one. None: the file has something else there, and whoever reads it says so.
-    fn table_of<'t>(&self, table: &'t mut DeTable<'i>, key: &Key) -> Option<&'t mut DeTable<'i>> {
+    fn table_of<'t>(&self, table: &'t mut DeTable<'i>, key: Key) -> Option<&'t mut DeTable<'i>> {
         let is_text = table.get(key.name).map(|value| value.get_ref().is_str());
-        if is_text.is_none() || (is_text == Some(true) && matches!(key.kind, Kind::TextOrTable(_))) {
+        if is_text.is_none() || (is_text == Some(true) && key.kind() == Kind::TextOrTable) {
             table.insert(self.spanned(key.name.into()), self.spanned(DeValue::Table(DeTable::new())));
         }
         match table.get_mut(key.name).map(Spanned::get_mut) {
@@ -151,29 +133,22 @@ impl<'i> Given<'i> {
         }
     }
 
-    fn within(
-        &self,
-        table: &mut DeTable<'i>,
-        section: &'static Section,
-        before: &str,
-        name: &str,
-        rest: &[&str],
-    ) -> Set {
+    fn within(&self, table: &mut DeTable<'i>, section: Key, before: &str, name: &str, rest: &[&str]) -> Set {
         let here = format!("{before}{}{BETWEEN}", written(name));
         if rest.is_empty() {
-            let example = section.keys.iter().find(|key| key.name != "name").map_or("KEY", |key| key.name);
+            let example = section.keys().find(|key| key.name != "name").map_or("KEY", |key| key.name);
             let text = format!("a key is missing after {name:?}, as in {here}{}", written(example));
-            return Err(Refused(read::UNKNOWN_KEY, text));
+            return Err(Refused(UNKNOWN_KEY, text));
         }
-        if rest == ["NAME"] && section.keys.iter().any(|key| key.name == "name") {
+        if rest == ["NAME"] && section.keys().any(|key| key.name == "name") {
             let text = format!("{name:?} cannot be renamed by a variable; change its name in the file");
-            return Err(Refused(read::BAD_VALUE, text));
+            return Err(Refused(BAD_VALUE, text));
         }
         self.set(table, section, &here, rest)
     }
 
     /// Which of the names in the file is meant. Names come from there alone, so that a mistyped one does not become a second endpoint.
-    fn one_of(&self, known: &[String], key: &Key, before: &str, name: &str, rest: &[&str]) -> Result<usize, Refused> {
+    fn one_of(&self, known: &[String], key: Key, before: &str, name: &str, rest: &[&str]) -> Result<usize, Refused> {
         let meant: Vec<usize> = (0..known.len()).filter(|at| written(&known[*at]) == name).collect();
         match meant[..] {
             [one] => Ok(one),
@@ -184,18 +159,18 @@ impl<'i> Given<'i> {
                     None if known.is_empty() => "declare it in the configuration file first".to_owned(),
                     None => format!("the file has {}", known.join(", ")),
                 };
-                Err(Refused(read::UNKNOWN_NAME, format!("no `{}` is called {name}; {advice}", key.name)))
+                Err(Refused(UNKNOWN_NAME, format!("no `{}` is called {name}; {advice}", key.name)))
             }
             _ => {
                 let names: Vec<&str> = meant.iter().map(|at| known[*at].as_str()).collect();
                 let text = format!("{name} matches both {}; set the value in the file", names.join(" and "));
-                Err(Refused(read::TWICE, text))
+                Err(Refused(DUPLICATE, text))
             }
         }
     }
 
     /// A key that nobody here knows: the file's own, if it has one that is written like this.
-    fn set_free(&self, table: &mut DeTable<'i>, key: &Key, name: &str) -> Set {
+    fn set_free(&self, table: &mut DeTable<'i>, key: Key, name: &str) -> Set {
         let Some(free) = self.table_of(table, key) else { return Ok(()) };
         let known: Vec<String> = free.keys().map(|name| name.get_ref().to_string()).collect();
         let meant = match known.iter().any(|known| written(known) == name) {
@@ -212,49 +187,44 @@ impl<'i> Given<'i> {
     }
 
     /// The value as the file would have it. What is not right is left as it is, for the reader of the file to say.
-    fn value(&self, key: &Key) -> Result<DeValue<'i>, Refused> {
+    fn value(&self, key: Key) -> Result<DeValue<'i>, Refused> {
         let text = self.value.trim();
         let is_list = text.starts_with('[');
-        Ok(match key.kind {
-            Kind::Secret if text.starts_with("env:") || text.starts_with("file:") => DeValue::String(text.into()),
+        Ok(match key.kind() {
+            Kind::Secret if units::is_reference(text) => DeValue::String(text.into()),
             // The secret itself never enters the tree: it is read where it is.
             Kind::Secret => DeValue::String(format!("env:{}", self.name).into()),
             Kind::Bool => DeValue::Boolean(text.to_ascii_lowercase().parse().map_err(|_| self.bad(key))?),
-            Kind::Duration(..) | Kind::Bytes(..) | Kind::Choice(_) | Kind::Address | Kind::AddressOrOff => {
+            Kind::Duration | Kind::Size | Kind::Choice | Kind::Address | Kind::AddressOrOff => {
                 // Docker's environment files keep the quotes around a value.
                 DeValue::String(text.trim_matches(['"', '\'']).into())
             }
-            Kind::Names | Kind::Texts if !is_list => {
+            Kind::List if key.element().kind() == Kind::Table => self.toml("a TOML array of inline tables")?,
+            Kind::List if !is_list => {
                 let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
                 DeValue::Array(items.map(|item| self.spanned(DeValue::String(item.into()))).collect())
             }
-            Kind::Names | Kind::Texts => self.toml("a list")?,
-            Kind::Table(_) | Kind::Free | Kind::Named(_) => self.toml("a TOML inline table")?,
-            Kind::Tables(_) => self.toml("a TOML array of inline tables")?,
-            Kind::TextOrTable(_) if text.starts_with('{') => self.toml("a TOML inline table")?,
-            // A number, or true or false, where the file would have one; else a text.
-            _ => match DeValue::parse(shown(key)).map(Spanned::into_inner) {
-                Ok(DeValue::Integer(_) | DeValue::Float(_) | DeValue::Boolean(_)) => match DeValue::parse(text) {
-                    Ok(value) if !matches!(value.get_ref(), DeValue::Array(_) | DeValue::Table(_)) => {
-                        value.into_inner()
-                    }
-                    _ => return Err(self.bad(key)),
-                },
-                _ => DeValue::String(self.value.into()),
+            Kind::List => self.toml("a list")?,
+            Kind::Table | Kind::Map => self.toml("a TOML inline table")?,
+            Kind::TextOrTable if text.starts_with('{') => self.toml("a TOML inline table")?,
+            Kind::Integer | Kind::Ratio => match DeValue::parse(text).map(Spanned::into_inner) {
+                Ok(DeValue::Array(_) | DeValue::Table(_)) | Err(_) => return Err(self.bad(key)),
+                Ok(value) => value,
             },
+            Kind::Text | Kind::Name | Kind::TextOrTable | Kind::Any => DeValue::String(self.value.into()),
         })
     }
 
-    fn bad(&self, key: &Key) -> Refused {
-        let text = format!("`{}`: expected a value such as {}, not {:?}", key.name, shown(key), self.value);
-        Refused(read::BAD_VALUE, text)
+    fn bad(&self, key: Key) -> Refused {
+        let text = format!("`{}`: expected a value such as {}, not {:?}", key.name, key.example(), self.value);
+        Refused(BAD_VALUE, text)
     }
 
     /// Values with something within them are written as in the file. What is wrong with one is not shown: it can have secrets in it.
     fn toml(&self, expected: &str) -> Result<DeValue<'i>, Refused> {
         match DeValue::parse(self.value.trim()) {
             Ok(value) => Ok(self.placed(value.into_inner())),
-            Err(error) => Err(Refused(read::SYNTAX, format!("expected {expected}: {}", error.message()))),
+            Err(error) => Err(Refused(SYNTAX, format!("expected {expected}: {}", error.message()))),
         }
     }
 
@@ -290,24 +260,21 @@ fn onwards(rest: &[&str]) -> String {
     rest.iter().map(|part| format!("{BETWEEN}{}", part.to_uppercase())).collect()
 }
 
-fn unknown_key(section: &'static Section, before: &str, name: &str, rest: &[&str]) -> Refused {
-    if let Some(later) = section.later.iter().find(|later| written(later) == name) {
-        return Refused(read::NOT_YET, format!("`{later}` is not supported; remove the variable"));
-    }
-    let known: Vec<String> = section.keys.iter().map(|key| written(key.name)).collect();
+fn unknown_key(section: Key, before: &str, name: &str, rest: &[&str]) -> Refused {
+    let known: Vec<String> = section.keys().map(|key| written(key.name)).collect();
     let advice = match nearest(name, known.iter().map(String::as_str)) {
         Some(near) => format!("did you mean {before}{near}{}?", onwards(rest)),
         None => format!("{before} must be followed by one of {}", known.join(", ")),
     };
-    Refused(read::UNKNOWN_KEY, format!("unknown key {name}; {advice}"))
+    Refused(UNKNOWN_KEY, format!("unknown key {name}; {advice}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, path::Path, time::Duration};
+    use std::{path::Path, time::Duration};
 
     use super::{
-        super::{Config, Wrong, parse::parse_with},
+        super::{Config, Wrong},
         *,
     };
 
@@ -347,7 +314,8 @@ config = { currency = "EUR", Rate = 3 }
             value: Some(format!("file:{}", file.display())),
         };
         let all: Vec<Variable> = [connection].into_iter().chain(variables).collect();
-        parse_with(SHOP, Path::new("/somewhere"), &all)
+        Document::new(SHOP, Path::new("/somewhere"), &all)
+            .parse()
             .map_err(|findings| Wrong { file: "sprag.toml".into(), findings }.to_string())
     }
 
@@ -392,6 +360,7 @@ config = { currency = "EUR", Rate = 3 }
         let handler = config.handler(&"payment".into());
         let entries = [("Rate", "4"), ("currency", "NOK"), ("new_one", "1")];
         assert_eq!(handler.config, Some(entries.map(|(name, value)| (name.to_owned(), value.to_owned())).into()));
+        assert_eq!(handler.secret_keys, entries.map(|(name, _)| name.to_owned()).into());
         assert_eq!(handler.limits.memory, 128 << 20);
         assert_eq!(config.servicebus["prod"].connection.host, "ns.servicebus.windows.net");
     }
@@ -407,7 +376,7 @@ config = { currency = "EUR", Rate = 3 }
             ("SPRAG_HOTS__CONSOLE", "x", "did you mean SPRAG_HOST__CONSOLE?"),
             ("SPRAG_host__console", "x", "did you mean SPRAG_HOST__CONSOLE?"),
             ("SPRAG_HOST__", "x", "SPRAG_HOST__ must be followed by one of DATA"),
-            ("SPRAG_HOST__TLS", "x", "`tls` is not supported; remove the variable [SPR0103]"),
+            ("SPRAG_HOST__TLS", "x", "unknown key TLS; SPRAG_HOST__ must be followed by"),
             (
                 "SPRAG_HOST__CONSOLE",
                 "8080",
@@ -452,7 +421,7 @@ config = { currency = "EUR", Rate = 3 }
             assert!(said.contains(expected), "{name}: {said}");
         }
         let text = Variable { name: "SPRAG_HOST__DATA".to_owned(), value: None };
-        let findings = parse_with("", Path::new("."), &[text]).expect_err("it is wrong");
+        let findings = Document::new("", Path::new("."), &[text]).parse().expect_err("it is wrong");
         assert_eq!((findings[0].text.as_str(), findings[0].at), ("it is not UTF-8", None));
     }
 
@@ -461,28 +430,19 @@ config = { currency = "EUR", Rate = 3 }
     fn a_name_that_can_be_two_is_refused() {
         let text = "[[queue]]\nname = \"a-b\"\n[[queue]]\nname = \"a.b\"\n";
         let variable = Variable { name: "SPRAG_QUEUE__A_B__TTL".to_owned(), value: Some("1d".to_owned()) };
-        let findings = parse_with(text, Path::new("."), &[variable]).expect_err("it is wrong");
+        let findings = Document::new(text, Path::new("."), &[variable]).parse().expect_err("it is wrong");
         assert_eq!(findings[0].text, "A_B matches both a-b and a.b; set the value in the file");
     }
 
     /// No key has two underscores in a row or two ways to be read, and every table that has names says so.
     #[test]
     fn the_form_is_unambiguous_for_every_key() {
-        fn walk(section: &'static Section, is_root: bool) {
-            let mut seen = BTreeSet::new();
-            for key in section.keys {
-                let name = written(key.name);
-                assert_eq!(name, key.name.to_uppercase(), "a key is written as it is, in capitals");
-                assert!(seen.insert(name), "{}", key.name);
-                match key.kind {
-                    Kind::Table(inner) | Kind::Tables(inner) | Kind::Named(inner) | Kind::TextOrTable(inner) => {
-                        walk(inner, false);
-                    }
-                    _ => assert!(!is_root, "[{0}] is a table: Kind::Table, or Kind::Named for [{0}.NAME]", key.name),
-                }
-            }
+        for key in crate::config::tests::all_keys() {
+            assert_eq!(written(key.name).to_lowercase(), key.name, "a key is written as it is, in capitals");
         }
-        walk(&keys::ROOT, true);
+        for key in Key::root().keys() {
+            assert!(key.element().kind() == Kind::Table, "[{}] must be a table", key.name);
+        }
         for (name, expected) in
             [("a--b", "A_B"), ("_a_", "A"), ("Größe 2", "GRÖSSE_2"), ("orders/billing", "ORDERS_BILLING")]
         {

@@ -1,94 +1,66 @@
-//! `[oidc]`: an identity provider whose tokens the HTTP API takes beside its own.
+//! `[oidc]`: an identity provider whose tokens the HTTP API accepts.
 
-use std::{net::IpAddr, path::Path};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
+use schemars::JsonSchema;
+use serde::Deserialize;
 use sprag_console::{Role, oidc::Settings};
 
 use super::{
-    keys::{Kind, Section, key, optional, required},
-    parse::{DECLARED, authorities},
-    read::{self, Table},
+    document::{MISSING, Node},
+    schema::duration,
 };
 
-pub(crate) static OIDC: Section = Section {
-    doc: "OpenID Connect authentication for the HTTP API, in addition to Sprag's own tokens.",
-    keys: &[
-        required(
-            "issuer",
-            Kind::Text,
-            "\"https://login.example.com/realms/ops\"",
-            "Issuer URL, exactly as in the `iss` claim. Signing keys are discovered from it.",
-        ),
-        required("audience", Kind::Texts, "[\"sprag\"]", "Accepted values of the `aud` claim."),
-        key("name_claim", Kind::Text, "\"sub\"", "Claim that names the user in the audit log, as `oidc:NAME`."),
-        key(
-            "role_claim",
-            Kind::Text,
-            "\"roles\"",
-            "Claim with the roles, as an array or space-separated string. Use dots for nested claims: \
-             realm_access.roles.",
-        ),
-        optional("reader", Kind::Texts, "[\"staff\"]", "Values of `role_claim` that grant the reader role."),
-        optional("operator", Kind::Texts, "[\"ops\"]", "Values that grant the operator role."),
-        optional(
-            "owner",
-            Kind::Texts,
-            "[\"sprag-admin\"]",
-            "Values that grant the owner role. Tokens without any role are rejected.",
-        ),
-        optional(
-            "endpoint_claim",
-            Kind::Text,
-            "\"sprag_endpoint\"",
-            "Claim that restricts a token to one endpoint, or `*` for all. If set, tokens must have it. Default: \
-             no restriction.",
-        ),
-        key(
-            "clock_skew",
-            Kind::Duration("0s", "5m"),
-            "\"1m\"",
-            "Tolerated clock difference between the provider and this host.",
-        ),
-        optional(
-            "ca_files",
-            Kind::Texts,
-            "[\"ca.pem\"]",
-            "PEM files with CA certificates to trust in addition to the system's.",
-        ),
-    ],
-    later: &["client_id"],
-};
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct OidcSection {
+    /// Issuer URL, exactly as in the `iss` claim. Signing keys are discovered from it.
+    #[schemars(example = &"https://login.example.com/realms/ops")]
+    issuer: String,
+    /// Accepted values of the `aud` claim.
+    #[schemars(length(min = 1), example = ["sprag"])]
+    audience: Vec<String>,
+    /// Claim that names the user in the audit log, as `oidc:NAME`.
+    #[schemars(extend("default" = "sub"))]
+    name_claim: String,
+    /// Claim with the roles, as an array or space-separated string. Use dots for nested claims: realm_access.roles.
+    #[schemars(extend("default" = "roles"))]
+    role_claim: String,
+    /// Values of `role_claim` that grant the reader role.
+    #[schemars(example = ["staff"])]
+    reader: Vec<String>,
+    /// Values that grant the operator role.
+    #[schemars(example = ["ops"])]
+    operator: Vec<String>,
+    /// Values that grant the owner role. Tokens without any role are rejected.
+    #[schemars(example = ["sprag-admin"])]
+    owner: Vec<String>,
+    /// Claim that restricts a token to one endpoint, or `*` for all. If set, tokens must have it. Default: no
+    /// restriction.
+    #[schemars(example = &"sprag_endpoint")]
+    endpoint_claim: Option<String>,
+    /// Tolerated clock difference between the provider and this host.
+    #[schemars(transform = duration("0s", "5m"), extend("default" = "1m"))]
+    clock_skew: Duration,
+    /// PEM files with CA certificates to trust in addition to the system's.
+    #[schemars(example = ["ca.pem"])]
+    ca_files: Vec<PathBuf>,
+}
 
-pub(super) fn read_oidc(table: &Table<'_, '_>, base: &Path) -> Option<Settings> {
-    let values = |name: &str| -> Vec<String> {
-        table.texts(name).unwrap_or_default().into_iter().map(|(value, _)| value).collect()
-    };
-    let roles = [(Role::Reader, "reader"), (Role::Operator, "operator"), (Role::Owner, "owner")];
-    let roles: Vec<(Role, Vec<String>)> = roles.into_iter().map(|(role, name)| (role, values(name))).collect();
-    let audience = values("audience");
-    let issuer = table.text("issuer");
-    if let Some(issuer) = issuer.as_ref().filter(|issuer| !is_safe(issuer)) {
-        let text = format!("`issuer` in [oidc]: {issuer:?} is not an HTTPS URL; HTTP is allowed only on loopback");
-        table.source.found(table.span_of("issuer"), read::BAD_VALUE, text);
+impl OidcSection {
+    pub(super) fn resolve(self, node: &Node<'_>) -> Settings {
+        let Self { issuer, audience, name_claim, role_claim, endpoint_claim, clock_skew, .. } = self;
+        if !is_safe(&issuer) {
+            let text = format!("`issuer` in [oidc]: {issuer:?} is not an HTTPS URL; HTTP is allowed only on loopback");
+            node.reject("issuer", text);
+        }
+        let roles = vec![(Role::Reader, self.reader), (Role::Operator, self.operator), (Role::Owner, self.owner)];
+        if roles.iter().all(|(_, values)| values.is_empty()) {
+            let text = "[oidc] grants no roles; list values of `role_claim` in `reader`, `operator` or `owner`";
+            node.report(MISSING, text);
+        }
+        let authorities = node.document.paths(&self.ca_files);
+        Settings { issuer, audience, name_claim, role_claim, roles, endpoint_claim, clock_skew, authorities }
     }
-    if table.has("audience") && audience.is_empty() {
-        let text = "`audience` in [oidc] is empty; list the `aud` values of tokens issued for Sprag";
-        table.source.found(table.span_of("audience"), read::BAD_VALUE, text);
-    }
-    if roles.iter().all(|(_, values)| values.is_empty()) {
-        let text = "[oidc] grants no roles; list values of `role_claim` in `reader`, `operator` or `owner`";
-        table.source.found(table.span(), read::MISSING, text);
-    }
-    Some(Settings {
-        issuer: issuer?,
-        audience,
-        name_claim: table.text("name_claim").expect(DECLARED),
-        role_claim: table.text("role_claim").expect(DECLARED),
-        roles,
-        endpoint_claim: table.text("endpoint_claim"),
-        clock_skew: table.duration("clock_skew").expect(DECLARED),
-        authorities: authorities(table, base),
-    })
 }
 
 /// Who can change the answers can sign tokens.
@@ -104,7 +76,7 @@ fn is_safe(issuer: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::path::Path;
 
     use super::{super::parse::parse, *};
 

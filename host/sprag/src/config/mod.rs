@@ -1,18 +1,21 @@
-//! `sprag.toml`: what it may say, and what it means.
+//! Reads `sprag.toml` into a [`Config`].
 //!
-//! Start reading at [`Config`]. [`keys`] declares every key once; [`read`] reads a tree by it; [`parse`] makes a [`Config`], [`names`] checks
-//! that its names meet; [`sample`] writes the documented sample. Everything wrong is found in one go, each with its line and column.
+//! Each section's module declares its keys as struct fields and checks how they combine. [`schema`] derives a JSON
+//! Schema from those structs. [`parse`] applies environment overrides, validates, deserializes and resolves.
 
 mod circuit;
+mod document;
+mod endpoint;
+mod entities;
 mod environment;
-mod formats;
+mod handler;
+mod host;
 mod identity;
 mod json;
-mod keys;
-mod names;
 mod parse;
-mod read;
+mod retry;
 mod sample;
+mod schema;
 mod secrets;
 mod servicebus;
 mod source;
@@ -20,29 +23,33 @@ mod store;
 mod telemetry;
 mod tracking;
 mod units;
+mod validate;
 mod webhook;
 
 use std::{
     collections::BTreeMap,
     fmt,
-    net::SocketAddr,
     path::{Path, PathBuf},
+    sync::LazyLock,
     time::Duration,
 };
 
-use sprag_broker::{EntityStatus, FilterSpec, RuleSpec};
 use sprag_core::{
-    ids::{EndpointName, EntityName, HandlerName},
-    operations::mask::Masks,
+    ids::{EntityName, HandlerName},
     retry::RetryPolicy,
 };
-use sprag_gateway::access::Right;
 use sprag_runtime::HandlerConfig;
 use sprag_worker::Keep;
 
-pub(crate) use read::{Finding, nearest};
+use document::{Document, SYNTAX};
+pub(crate) use document::{Finding, nearest};
+pub(crate) use endpoint::{Endpoint, Mode};
+pub(crate) use entities::{Queue, Topic};
+pub(crate) use host::{Embedded, Host, Listen, SharedKey};
 pub(crate) use sample::sample;
+pub(crate) use schema::json_schema;
 pub(crate) use servicebus::ServiceBus;
+pub(crate) use source::{Remote, Subscription, Topology};
 pub(crate) use store::{Database, StoreKind, StoreRef};
 pub(crate) use telemetry::Telemetry;
 pub(crate) use units::{duration as parse_duration, limits as show_limits, show_duration};
@@ -72,209 +79,27 @@ pub(crate) struct Config {
     pub telemetry: Telemetry,
 }
 
-#[derive(Debug, Clone)]
-pub(crate) struct Host {
-    pub data: PathBuf,
-    pub handlers: PathBuf,
-    pub console: SocketAddr,
-    pub console_names: Vec<String>,
-    pub shutdown_grace: Duration,
-    pub max_size: u64,
-    pub watch: bool,
-    /// Whether this host deletes what is past its time.
-    pub purge: bool,
-    pub control_key: Option<String>,
-    /// What operators do not see of payloads.
-    pub masks: Masks,
-}
-
-/// The embedded engine's face to the network.
-#[derive(Debug, Clone)]
-pub(crate) struct Embedded {
-    /// The file has the section: `run` serves it then.
-    pub is_written: bool,
-    pub listen: Listen,
-    pub administration: Listen,
-    pub administration_names: Vec<String>,
-    pub plain_beyond_loopback: bool,
-    pub max_receivers: u32,
-    pub emulate: Option<sprag_broker::Tier>,
-    pub session_wait: Duration,
-    pub link_idle: Duration,
-    pub connection_idle: Duration,
-    pub tls: Option<Tls>,
-    pub keys: Vec<SharedKey>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Listen {
-    /// None: not at all.
-    pub address: Option<SocketAddr>,
-    /// Somebody asked for exactly this.
-    pub is_asked_for: bool,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct Tls {
-    pub listen: SocketAddr,
-    pub certificate: PathBuf,
-    pub key: PathBuf,
-}
-
-/// No `Debug`: it holds secrets.
-#[derive(Clone)]
-pub(crate) struct SharedKey {
-    pub name: String,
-    pub key: String,
-    pub secondary: Option<String>,
-    pub rights: Vec<Right>,
-    pub entity: Option<String>,
-}
-
-impl fmt::Debug for SharedKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SharedKey").field("name", &self.name).field("rights", &self.rights).finish_non_exhaustive()
-    }
-}
-
-/// Settings that queues and subscriptions share.
-#[derive(Debug, Clone)]
-pub(crate) struct Queue {
-    /// `queue` or `topic/subscription`.
-    pub name: EntityName,
-    pub requires_session: bool,
-    pub lock_duration: Duration,
-    pub max_delivery_count: u32,
-    pub ttl: Option<Duration>,
-    pub dead_letter_on_expiry: bool,
-    /// Queues only.
-    pub duplicate_window: Option<Duration>,
-    /// Queues only; a subscription has its topic's.
-    pub max_message_size: u64,
-    pub max_size: Option<u64>,
-    pub status: EntityStatus,
-    pub forward_to: Option<EntityName>,
-    pub forward_dead_letters_to: Option<EntityName>,
-    pub user_metadata: Option<String>,
-    /// Subscriptions only. Not with `rules`.
-    pub filter: Option<FilterSpec>,
-    /// Subscriptions only.
-    pub rules: Vec<RuleSpec>,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct Topic {
-    pub name: EntityName,
-    pub duplicate_window: Option<Duration>,
-    pub ttl: Option<Duration>,
-    pub max_message_size: u64,
-    pub max_size: Option<u64>,
-    pub status: EntityStatus,
-    pub user_metadata: Option<String>,
-    pub subscriptions: Vec<Queue>,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct Endpoint {
-    pub name: EndpointName,
-    /// The queue or subscription that is received from. On Service Bus a subscription forwards into a queue of the endpoint's (P21).
-    pub source: EntityName,
-    /// On Service Bus.
-    pub remote: Option<Remote>,
-    pub concurrency: u32,
-    /// Empty: every handler that names the event type.
-    pub handlers: Vec<HandlerName>,
-    pub inbox: Option<Inbox>,
-    pub retry: Option<RetryPolicy>,
-    pub store: StoreRef,
-    pub single_host: bool,
-    /// What it keeps in memory may be forgotten at the end of a `run`, too.
-    pub allow_volatile: bool,
-    /// None: any entity.
-    pub publish: Option<Vec<EntityName>>,
-    pub resolver: Option<EntityName>,
-    /// The file sets `publish_format`.
-    pub has_publish_format: bool,
-    pub nimbus_commands: bool,
-    pub host_ended_limit: u32,
-    pub formats: sprag_core::format::FormatConfig,
-    pub keep_bodies: bool,
-    /// None: it has none.
-    pub circuit: Option<circuit::Settings>,
-}
-
-impl Endpoint {
-    /// The store of its inbox, if that is another one than its own.
-    pub(crate) fn inbox_beside(&self) -> Option<&StoreRef> {
-        self.inbox.as_ref().map(|inbox| &inbox.store).filter(|store| **store != self.store)
-    }
-
-    /// What of it ends with the process.
-    pub(crate) fn volatile(&self) -> Option<&'static str> {
-        let in_memory = |store: &StoreRef| matches!(store, StoreRef::Memory(_));
-        match (in_memory(&self.store), self.inbox.as_ref().is_some_and(|inbox| in_memory(&inbox.store))) {
-            (true, _) => Some("its records, its outbox and its handlers' state"),
-            (false, true) => Some("its inbox"),
-            (false, false) => None,
-        }
-    }
-
-    pub(crate) fn has_sql(&self) -> bool {
-        self.inbox.as_ref().is_some_and(|inbox| inbox.mode == Mode::Transaction)
-    }
-}
-
-/// What the configuration says of a source on Service Bus.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Remote {
-    /// The name of its [`ServiceBus`].
-    pub transport: String,
-    pub topology: Topology,
-    /// None: the source is a queue of its own, or NimBus's topology has it.
-    pub subscription: Option<Subscription>,
-    pub requires_session: bool,
-    pub lock_duration: Duration,
-    pub max_delivery_count: u32,
-    pub duplicate_window: Option<Duration>,
-}
-
-/// Which entities an endpoint has on Service Bus (P21).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Topology {
-    /// A queue of its own, and one beside it for what is parked.
-    Own,
-    /// NimBus's: a topic with subscriptions.
-    Nimbus,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Subscription {
-    pub topic: EntityName,
-    pub name: String,
-    pub filter: Option<String>,
-}
-
 /// Connections that a store has where nothing else is said, and those that runs with SQL leave to everything else (P36).
 const USUAL_POOL: u32 = 16;
 const BESIDE_SQL: u32 = 2;
 
-/// What an inbox promises (spec 4).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
-    Record,
-    Transaction,
-    Lease,
+/// A queue, a topic, an endpoint with an inbox and a handler, with every other key at its default.
+static DEFAULTS: LazyLock<Config> = LazyLock::new(|| {
+    let text = "queue = [{ name = 'q' }]\ntopic = [{ name = 't' }]\nhandler.h = {}\n\
+                endpoint = [{ name = 'e', source.queue = 'q', inbox = {} }]";
+    Document::new(text, Path::new("."), &[]).parse().expect("the defaults are valid")
+});
+
+pub(crate) fn default_queue(name: &str) -> Queue {
+    Queue { name: name.into(), ..DEFAULTS.queues[0].clone() }
 }
 
-#[derive(Debug, Clone)]
-pub(crate) struct Inbox {
-    pub mode: Mode,
-    /// The endpoint's own, or another one (P34).
-    pub store: StoreRef,
-    /// In mode `lease`: how long one lasts unless it is renewed.
-    pub lease: Duration,
-    pub retention: Duration,
-    pub cleanup_interval: Duration,
+pub(crate) fn default_topic(name: &str) -> Topic {
+    Topic { name: name.into(), ..DEFAULTS.topics[0].clone() }
+}
+
+fn default_endpoint(name: &str, source: EntityName) -> Endpoint {
+    Endpoint { name: name.into(), source, ..DEFAULTS.endpoints[0].clone() }
 }
 
 /// Why there is no configuration: everything that is wrong with it.
@@ -306,26 +131,29 @@ impl std::error::Error for Wrong {}
 impl Config {
     /// Reads a file. Relative paths in it are meant beside it.
     pub(crate) fn load(file: &Path) -> Result<Self, Wrong> {
-        let wrong = |code, text: String| Wrong {
-            file: file.to_owned(),
-            findings: vec![Finding { at: None, variable: None, code, text }],
-        };
-        let text = units::read_text(file).map_err(|error| wrong(read::SYNTAX, format!("cannot be read: {error}")))?;
-        let base = match file.parent() {
-            Some(parent) if parent != Path::new("") => parent.to_owned(),
-            _ => PathBuf::from("."),
-        };
-        let mut config = parse::parse_with(&text, &base, &environment::variables())
-            .map_err(|findings| Wrong { file: file.to_owned(), findings })?;
-        config.file = Some(file.to_owned());
-        config.text.push_str(&text);
-        Ok(config)
+        Self::read(file, &environment::variables(), false)
+    }
+
+    /// Reads a file without secrets or environment overrides. References stay as they are written, and Service Bus
+    /// namespaces and webhooks are left out.
+    pub(crate) fn load_offline(file: &Path) -> Result<Self, Wrong> {
+        Self::read(file, &[], true)
+    }
+
+    fn read(file: &Path, variables: &[environment::Variable], is_offline: bool) -> Result<Self, Wrong> {
+        let wrong = |findings| Wrong { file: file.to_owned(), findings };
+        let unreadable = |text| wrong(vec![Finding { at: None, variable: None, code: SYNTAX, text }]);
+        let text = units::read_text(file).map_err(|error| unreadable(format!("cannot be read: {error}")))?;
+        let base = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+        let config = Document { is_offline, ..Document::new(&text, base, variables) }.parse().map_err(wrong)?;
+        Ok(Self { file: Some(file.to_owned()), text, ..config })
     }
 
     /// What `sprag dev` runs without a file: one endpoint named after the folder on a session queue of the same name, with every
     /// handler and the embedded inbox on (spec 9).
     pub(crate) fn for_folder(folder: &Path) -> Result<Self, Wrong> {
-        parse::parse_with("", folder, &environment::variables())
+        Document::new("", folder, &environment::variables())
+            .parse()
             .map(|config| config.with_folder(folder))
             .map_err(|findings| Wrong { file: folder.join(FILE), findings })
     }
@@ -333,8 +161,8 @@ impl Config {
     pub(crate) fn with_folder(self, folder: &Path) -> Self {
         let name = folder_name(folder);
         let mut config = self;
-        config.queues.push(Queue { requires_session: true, ..parse::default_queue(&name) });
-        config.endpoints.push(parse::default_endpoint(&name, EntityName::from(name.as_str())));
+        config.queues.push(Queue { requires_session: true, ..default_queue(&name) });
+        config.endpoints.push(default_endpoint(&name, EntityName::from(name.as_str())));
         config
     }
 
@@ -348,8 +176,8 @@ impl Config {
         let mut subscriptions = Vec::new();
         let mut add = |endpoint: String, handlers: Vec<HandlerName>| {
             let entity = format!("{name}/{endpoint}");
-            subscriptions.push(Queue { requires_session: true, ..parse::default_queue(&entity) });
-            let defaults = parse::default_endpoint(&endpoint, EntityName::from(entity));
+            subscriptions.push(Queue { requires_session: true, ..default_queue(&entity) });
+            let defaults = default_endpoint(&endpoint, EntityName::from(entity));
             config.endpoints.push(Endpoint { handlers, ..defaults });
         };
         if !rest.is_empty() {
@@ -358,13 +186,13 @@ impl Config {
         for handler in conflicting {
             add(format!("{name}-{handler}"), vec![handler.clone()]);
         }
-        config.topics.push(Topic { subscriptions, ..parse::default_topic(&name) });
+        config.topics.push(Topic { subscriptions, ..default_topic(&name) });
         config
     }
 
     /// The settings of a handler; the defaults when it has no section.
     pub(crate) fn handler(&self, name: &HandlerName) -> HandlerConfig {
-        let config = self.handlers.get(name).cloned().unwrap_or_else(parse::default_handler);
+        let config = self.handlers.get(name).unwrap_or_else(|| &DEFAULTS.handlers["h"]).clone();
         HandlerConfig { name: Some(name.clone()), ..config }
     }
 
@@ -386,13 +214,12 @@ impl Config {
 
     /// The settings of an endpoint's source, when it is the embedded engine's.
     pub(crate) fn source_of(&self, endpoint: &Endpoint) -> Option<&Queue> {
-        if endpoint.remote.is_some() {
-            return None;
-        }
-        self.queues
-            .iter()
-            .chain(self.topics.iter().flat_map(|topic| &topic.subscriptions))
-            .find(|queue| queue.name == endpoint.source)
+        self.sources().find(|queue| endpoint.remote.is_none() && queue.name == endpoint.source)
+    }
+
+    /// Every embedded entity that can be received from.
+    fn sources(&self) -> impl Iterator<Item = &Queue> {
+        self.queues.iter().chain(self.topics.iter().flat_map(|topic| &topic.subscriptions))
     }
 
     /// Whether an endpoint has sessions.
@@ -515,7 +342,7 @@ pub(crate) fn folder_name(folder: &Path) -> String {
     let name =
         folder.canonicalize().ok().as_deref().and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
     match name {
-        Some(name) if read::check_name(&name).is_ok() => name,
+        Some(name) if validate::check_name(&name).is_ok() => name,
         _ => "main".to_owned(),
     }
 }

@@ -5,7 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Config, Wrong, environment, parse, read::Table, units};
+use super::{Config, Document, Wrong, document::Node, environment, units};
+
+/// The Microsoft Entra ID credentials that can replace a key or password.
+pub(super) const CREDENTIALS: &[&str] = &["environment", "workload-identity", "managed-identity"];
 
 /// A `file:PATH` reference and the directory that it is relative to.
 #[derive(Debug, Clone)]
@@ -16,9 +19,9 @@ pub(crate) struct SecretFile {
 
 impl SecretFile {
     /// Returns `None` unless the key is a `file:` reference.
-    pub(super) fn of(table: &Table<'_, '_>, key: &str) -> Option<Self> {
-        let reference = table.written(key)?.get_ref().as_str().filter(|text| text.starts_with("file:"))?;
-        Some(Self { reference: reference.to_owned(), base: table.source.base.to_owned() })
+    pub(super) fn of(node: &Node<'_>) -> Option<Self> {
+        let reference = node.text().filter(|text| text.starts_with("file:"))?;
+        Some(Self { reference: reference.to_owned(), base: node.document.base.to_owned() })
     }
 
     pub(crate) fn read(&self) -> Result<String, String> {
@@ -30,7 +33,8 @@ impl Config {
     /// Parses the text that the host started with again, so only values from referenced files can differ.
     pub(crate) fn reread_secrets(&self, base: &Path) -> Result<Self, String> {
         let file = self.file.clone().unwrap_or_else(|| base.join(super::FILE));
-        let parsed = parse::parse_with(&self.text, base, &environment::variables())
+        let parsed = Document::new(&self.text, base, &environment::variables())
+            .parse()
             .map_err(|findings| Wrong { file, findings }.to_string())?;
         // A file is empty for a moment while it is being rewritten in place.
         let previous = self.opaque_secrets();
@@ -68,7 +72,7 @@ mod tests {
     fn an_unset_variable_is_not_reported_as_a_missing_section() {
         let text = "[servicebus.prod]\nconnection = 'env:UNSET_CONNECTION'\n\
                     [[endpoint]]\nname = 'a'\nsource = { queue = 'a', transport = 'prod' }";
-        let findings = parse::parse(text, Path::new(".")).unwrap_err();
+        let findings = crate::config::parse::parse(text, Path::new(".")).unwrap_err();
         assert!(matches!(&findings[..], [only] if only.text.contains("UNSET_CONNECTION")), "{findings:?}");
     }
 }

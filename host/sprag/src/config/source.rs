@@ -1,104 +1,133 @@
-//! An endpoint's source: what is received from, and on which topology (P21).
+//! An endpoint's source.
 //!
-//! The topology stands at the source, not at its [servicebus.NAME]: a namespace that NimBus has made may get endpoints of ours one after another, each on
-//! its own entities or on those that NimBus had for it.
+//! The topology is set per source, not per namespace, so that a NimBus namespace can migrate one endpoint at a time.
 
-use sprag_core::ids::EntityName;
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use sprag_core::ids::{EndpointName, EntityName};
 
 use super::{
-    Remote, Subscription, Topology,
-    parse::{DECLARED, count},
-    read::{self, Table},
+    document::{BAD_VALUE, Node},
+    schema::{duration, name},
 };
 
-/// What NimBus calls something else than an endpoint: topics, subscriptions and addresses.
+/// Names that NimBus reserves for topics, subscriptions and addresses.
 const NIMBUS_NAMES: [&str; 6] = ["Resolver", "Deferred", "DeferredProcessor", "Retry", "Continuation", "Manager"];
 
-/// What is received from, and where it is.
-pub(super) fn read_source(table: &Table<'_, '_>, endpoint: &str) -> Option<(EntityName, Option<Remote>)> {
-    let (queue, topic, subscription) = (table.text("queue"), table.text("topic"), table.text("subscription"));
-    if table.text("topology").as_deref() == Some("nimbus") {
-        return read_nimbus_source(table, endpoint);
-    }
-    let (source, subscription) = match (queue, topic, subscription) {
-        (Some(queue), None, None) => (EntityName::from(queue), None),
-        (None, Some(topic), Some(name)) => (
-            EntityName::from(format!("{topic}/{name}")),
-            Some(Subscription { topic: topic.into(), name, filter: table.text("filter") }),
-        ),
-        _ => {
-            table.source.found(
-                table.span(),
-                read::BAD_VALUE,
-                "a source must be { queue = NAME } or { topic = NAME, subscription = NAME }",
-            );
-            return None;
+#[derive(Deserialize, JsonSchema)]
+#[schemars(extend("minProperties" = 1))]
+pub(super) struct SourceSection {
+    /// A queue.
+    #[schemars(transform = name, example = &"orders")]
+    queue: Option<EntityName>,
+    /// A topic, together with `subscription`.
+    #[schemars(transform = name, example = &"shop")]
+    topic: Option<EntityName>,
+    /// A subscription of `topic`.
+    #[schemars(transform = name, example = &"billing")]
+    subscription: Option<String>,
+    /// Service Bus only: the subscription's SQL filter. Default: all messages.
+    #[schemars(example = &"EventTypeId LIKE 'Order%'")]
+    filter: Option<String>,
+    #[serde(flatten)]
+    remote: Remote,
+}
+
+/// A source on Service Bus.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
+pub(crate) struct Remote {
+    /// The NAME of a [servicebus.NAME]. Default: the embedded broker.
+    #[serde(default)]
+    #[schemars(with = "Option<String>", transform = name, example = &"prod")]
+    pub transport: String,
+    /// Service Bus only. `nimbus` uses the entities of the NimBus endpoint with the same name; omit `queue` and
+    /// `topic`.
+    #[schemars(extend("default" = "sprag"))]
+    pub topology: Topology,
+    /// `None` for a queue, and with the NimBus topology.
+    #[serde(skip)]
+    pub subscription: Option<Subscription>,
+    /// Service Bus only: whether the queue requires sessions.
+    #[schemars(extend("default" = true))]
+    pub requires_session: bool,
+    /// Service Bus only: must match the queue's lock duration. Used to time lock renewals.
+    #[schemars(transform = duration("5s", "5m"), extend("default" = "30s"))]
+    pub lock_duration: Duration,
+    /// Service Bus only: must match the queue's maximum delivery count.
+    #[schemars(range(min = 1, max = 2_000), extend("default" = 10))]
+    pub max_delivery_count: u32,
+    /// Service Bus only. `sprag topology apply` creates the source with duplicate detection. Default: off.
+    #[schemars(transform = duration("20s", "7d"), example = &"1h")]
+    pub duplicate_window: Option<Duration>,
+}
+
+/// Sprag gives an endpoint a queue and a second one for parked messages. NimBus gives it a topic with subscriptions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Topology {
+    #[serde(rename = "sprag")]
+    Own,
+    Nimbus,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Subscription {
+    pub topic: EntityName,
+    pub name: String,
+    pub filter: Option<String>,
+}
+
+impl SourceSection {
+    /// Returns the entity that the endpoint receives from, with its settings if it is on Service Bus.
+    pub(super) fn resolve(self, node: &Node<'_>, endpoint: &EndpointName) -> Option<(EntityName, Option<Remote>)> {
+        let Self { mut remote, filter, .. } = self;
+        let is_remote = !remote.transport.is_empty();
+        if remote.topology == Topology::Nimbus {
+            check_nimbus(node, &remote, endpoint.as_str());
+            return is_remote.then(|| (sprag_servicebus::topology::nimbus_source_of(endpoint), Some(remote)));
         }
-    };
-    if subscription.is_none() && table.has("filter") {
-        table.source.found(table.span_of("filter"), read::BAD_VALUE, "`filter` of a source requires a subscription");
-    }
-    let Some(transport) = table.text("transport") else {
-        for name in
-            ["filter", "topology", "requires_session", "lock_duration", "max_delivery_count", "duplicate_window"]
-        {
-            if table.has(name) {
-                let text = format!(
-                    "`{name}` of a source is for Service Bus only; for the embedded broker, configure the queue or \
-             subscription"
-                );
-                table.source.found(table.span_of(name), read::BAD_VALUE, text);
+        let source = match (self.queue, self.topic, self.subscription) {
+            (Some(queue), None, None) => {
+                node.forbid(&["filter"], |key| format!("`{key}` of a source requires a subscription"));
+                queue
             }
-        }
-        return Some((source, None));
-    };
-    // P21: what the endpoint sends to itself must not reach another subscriber of the topic.
-    let source = if subscription.is_some() { EntityName::from(endpoint) } else { source };
-    Some((source, Some(read_remote(table, transport, Topology::Own, subscription))))
-}
-
-fn read_remote(
-    table: &Table<'_, '_>,
-    transport: String,
-    topology: Topology,
-    subscription: Option<Subscription>,
-) -> Remote {
-    Remote {
-        transport,
-        topology,
-        subscription,
-        requires_session: table.boolean("requires_session").expect(DECLARED),
-        duplicate_window: table.duration("duplicate_window"),
-        lock_duration: table.duration("lock_duration").expect(DECLARED),
-        max_delivery_count: count(table, "max_delivery_count"),
-    }
-}
-
-/// NimBus names topic and subscriptions after the endpoint (P21, reference 1.6), so the source names nothing.
-fn read_nimbus_source(table: &Table<'_, '_>, endpoint: &str) -> Option<(EntityName, Option<Remote>)> {
-    let refuse = |name: &str, text: String| table.source.found(table.span_of(name), read::BAD_VALUE, text);
-    for name in ["queue", "topic", "subscription", "filter"] {
-        if table.has(name) {
-            let text = format!(
-                "with `topology = \"nimbus\"` topic and subscription are named after the endpoint: leave `{name}` out"
+            // The subscription forwards to a queue, so the endpoint's messages to itself reach no other subscriber.
+            (None, Some(topic), Some(name)) if is_remote => {
+                remote.subscription = Some(Subscription { topic, name, filter });
+                endpoint.as_str().into()
+            }
+            (None, Some(topic), Some(name)) => format!("{topic}/{name}").into(),
+            _ => {
+                node.report(BAD_VALUE, "a source must be { queue = NAME } or { topic = NAME, subscription = NAME }");
+                return None;
+            }
+        };
+        if !is_remote {
+            let fix = "for the embedded broker, configure the queue or subscription";
+            node.forbid(
+                &["filter", "topology", "requires_session", "lock_duration", "max_delivery_count", "duplicate_window"],
+                |key| format!("`{key}` of a source is for Service Bus only; {fix}"),
             );
-            refuse(name, text);
         }
+        Some((source, is_remote.then_some(remote)))
     }
-    if table.boolean("requires_session") == Some(false) {
-        refuse("requires_session", "`topology = \"nimbus\"` requires sessions".to_owned());
+}
+
+fn check_nimbus(node: &Node<'_>, remote: &Remote, endpoint: &str) {
+    const NIMBUS: &str = "`topology = \"nimbus\"`";
+    node.forbid(&["queue", "topic", "subscription", "filter"], |key| {
+        format!("with {NIMBUS} topic and subscription are named after the endpoint: leave `{key}` out")
+    });
+    node.forbid(&["duplicate_window"], |_| format!("{NIMBUS} does not support duplicate detection"));
+    if !remote.requires_session {
+        node.reject("requires_session", format!("{NIMBUS} requires sessions"));
     }
-    if table.has("duplicate_window") {
-        refuse("duplicate_window", "`topology = \"nimbus\"` does not support duplicate detection".to_owned());
+    if NIMBUS_NAMES.iter().any(|name| name.eq_ignore_ascii_case(endpoint)) || endpoint.contains('/') {
+        node.reject("topology", format!("NimBus cannot have an endpoint named {endpoint:?}"));
     }
-    let is_taken = NIMBUS_NAMES.iter().any(|taken| taken.eq_ignore_ascii_case(endpoint));
-    if is_taken || endpoint.contains('/') {
-        refuse("topology", format!("NimBus cannot have an endpoint named {endpoint:?}"));
+    if remote.transport.is_empty() {
+        node.reject("topology", "`topology` of a source is for Service Bus: name its `transport`");
     }
-    let Some(transport) = table.text("transport") else {
-        refuse("topology", "`topology` of a source is for Service Bus: name its `transport`".to_owned());
-        return None;
-    };
-    let source = sprag_servicebus::topology::nimbus_source_of(&endpoint.into());
-    Some((source, Some(read_remote(table, transport, Topology::Nimbus, None))))
 }

@@ -1,68 +1,51 @@
-//! `[telemetry]`: where traces and metrics are pushed to. What it leaves out the standard variables of OpenTelemetry say (`sprag_telemetry::otlp`).
+//! `[telemetry]`: the export of traces and metrics. Omitted keys fall back to OpenTelemetry's standard variables.
 
-use std::{fmt, path::Path};
+use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
 use sprag_telemetry::otlp::{self, Collector, Settings};
-use toml::de::DeValue;
 
 use super::{
-    keys::{Kind, Section, key, optional},
-    parse::DECLARED,
-    read::{self, Table},
+    document::{BAD_VALUE, Node},
+    schema::{duration, secret},
 };
 
-pub(crate) static TELEMETRY: Section = Section {
-    doc: "OTLP export of traces and metrics. Off unless a collector is set here or in OTEL_* variables \
-             (docs/telemetry.md).",
-    keys: &[
-        optional(
-            "otlp",
-            Kind::Text,
-            "\"http://127.0.0.1:4318\"",
-            "OTLP/HTTP collector URL, or `off`. Default: OTEL_EXPORTER_OTLP_ENDPOINT, or off.",
-        ),
-        optional(
-            "headers",
-            Kind::Free,
-            "{ authorization = \"env:OTLP_AUTHORIZATION\" }",
-            "Headers for the collector, each value by `env:NAME` or `file:PATH`. Default: OTEL_EXPORTER_OTLP_HEADERS.",
-        ),
-        optional("service_name", Kind::Text, "\"billing\"", "`service.name`. Default: OTEL_SERVICE_NAME, else sprag."),
-        optional(
-            "resource",
-            Kind::Free,
-            "{ \"deployment.environment.name\" = \"production\" }",
-            "Resource attributes, added to OTEL_RESOURCE_ATTRIBUTES.",
-        ),
-        key("traces", Kind::Bool, "true", "Export traces."),
-        key("metrics", Kind::Bool, "true", "Export metrics."),
-        optional(
-            "sample",
-            Kind::Share,
-            "0.1",
-            "Sampling ratio, 0 to 1, for traces without a parent decision. Default: OTEL_TRACES_SAMPLER, or 1.",
-        ),
-        optional(
-            "interval",
-            Kind::Duration("1s", "1h"),
-            "\"60s\"",
-            "Metric export interval. Default: OTEL_METRIC_EXPORT_INTERVAL, or 60s.",
-        ),
-        optional(
-            "timeout",
-            Kind::Duration("100ms", "5m"),
-            "\"10s\"",
-            "Export timeout. Default: OTEL_EXPORTER_OTLP_TIMEOUT, or 10s.",
-        ),
-        optional(
-            "ca_files",
-            Kind::Texts,
-            "[\"ca.pem\"]",
-            "PEM files with CA certificates to trust in addition to the system's.",
-        ),
-    ],
-    later: &[],
-};
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct TelemetrySection {
+    /// OTLP/HTTP collector URL, or `off`. Default: OTEL_EXPORTER_OTLP_ENDPOINT, or off.
+    #[schemars(example = &"http://127.0.0.1:4318")]
+    otlp: Option<String>,
+    /// Headers for the collector, each value by `env:NAME` or `file:PATH`. Default: OTEL_EXPORTER_OTLP_HEADERS.
+    #[schemars(transform = secret, example = json!({ "authorization": "env:OTLP_AUTHORIZATION" }))]
+    headers: BTreeMap<String, String>,
+    /// `service.name`. Default: OTEL_SERVICE_NAME, else sprag.
+    #[schemars(example = &"billing")]
+    service_name: Option<String>,
+    /// Resource attributes, added to OTEL_RESOURCE_ATTRIBUTES.
+    #[schemars(extend("additionalProperties" = { "type": "string", "minLength": 0 }))]
+    #[schemars(example = json!({ "deployment.environment.name": "production" }))]
+    resource: BTreeMap<String, String>,
+    /// Export traces.
+    #[schemars(extend("default" = true))]
+    traces: bool,
+    /// Export metrics.
+    #[schemars(extend("default" = true))]
+    metrics: bool,
+    /// Sampling ratio for traces without a parent decision. Default: OTEL_TRACES_SAMPLER, or 1.
+    #[schemars(range(min = 0, max = 1), example = 0.1)]
+    sample: Option<f64>,
+    /// Metric export interval. Default: OTEL_METRIC_EXPORT_INTERVAL, or 60s.
+    #[schemars(transform = duration("1s", "1h"), example = &"60s")]
+    interval: Option<Duration>,
+    /// Export timeout. Default: OTEL_EXPORTER_OTLP_TIMEOUT, or 10s.
+    #[schemars(transform = duration("100ms", "5m"), example = &"10s")]
+    timeout: Option<Duration>,
+    /// PEM files with CA certificates to trust in addition to the system's.
+    #[schemars(example = ["ca.pem"])]
+    ca_files: Vec<PathBuf>,
+}
 
 /// What is pushed where. No derived `Debug`: headers are secrets.
 #[derive(Clone, Default)]
@@ -74,49 +57,33 @@ impl fmt::Debug for Telemetry {
     }
 }
 
-pub(super) fn read_telemetry(table: &Table<'_, '_>, base: &Path) -> Telemetry {
-    let collector = match table.text("otlp") {
-        None => Collector::Unsaid,
-        Some(text) if text == "off" => Collector::Off,
-        Some(url) => {
-            if let Err(why) = otlp::check_url(&url) {
-                table.source.found(table.span_of("otlp"), read::BAD_VALUE, format!("`otlp` in [telemetry]: {why}"));
+impl TelemetrySection {
+    pub(super) fn resolve(self, node: &Node<'_>) -> Telemetry {
+        let collector = match self.otlp {
+            None => Collector::Unsaid,
+            Some(text) if text == "off" => Collector::Off,
+            Some(url) => {
+                node.get("otlp").check(BAD_VALUE, otlp::check_url(&url));
+                Collector::At(url)
             }
-            Collector::At(url)
+        };
+        for (name, value) in &self.headers {
+            node.get("headers").entry(name).check(BAD_VALUE, otlp::check_header(name, value));
         }
-    };
-    let mut headers = Vec::new();
-    for (name, value) in table.free("headers").into_iter().flatten() {
-        let Some(secret) = table.secret_in("headers", value) else { continue };
-        if let Err(why) = otlp::check_header(name.get_ref(), &secret) {
-            table.source.found(Some(name.span()), read::BAD_VALUE, format!("`headers` in [telemetry]: {why}"));
-        }
-        headers.push((name.get_ref().to_string(), secret));
+        Telemetry(Settings {
+            collector,
+            headers: self.headers.into_iter().collect(),
+            service_name: self.service_name,
+            resource: self.resource.into_iter().collect(),
+            traces: self.traces,
+            metrics: self.metrics,
+            sample: self.sample,
+            interval: self.interval,
+            timeout: self.timeout,
+            authorities: node.document.paths(&self.ca_files),
+            ..Settings::default()
+        })
     }
-    let mut resource = Vec::new();
-    for (name, value) in table.free("resource").into_iter().flatten() {
-        match value.get_ref() {
-            DeValue::String(text) => resource.push((name.get_ref().to_string(), text.to_string())),
-            _ => {
-                let text = format!("`resource` in [telemetry]: {:?} must be a string", name.get_ref());
-                table.source.found(Some(value.span()), read::BAD_VALUE, text);
-            }
-        }
-    }
-    let authorities = table.texts("ca_files").unwrap_or_default();
-    Telemetry(Settings {
-        collector,
-        headers,
-        service_name: table.text("service_name"),
-        resource,
-        traces: table.boolean("traces").expect(DECLARED),
-        metrics: table.boolean("metrics").expect(DECLARED),
-        sample: table.share("sample"),
-        interval: table.duration("interval"),
-        timeout: table.duration("timeout"),
-        authorities: authorities.into_iter().map(|(file, _)| base.join(file)).collect(),
-        ..Settings::default()
-    })
 }
 
 #[cfg(test)]
@@ -151,7 +118,7 @@ mod tests {
             ("otlp = \"http://me:word@there\"", "headers"),
             ("headers = { authorization = \"Bearer abc\" }", "env:NAME"),
             ("headers = { \"no name\" = \"env:PATH\" }", "name of a header"),
-            ("resource = { tier = 1 }", "must be a string"),
+            ("resource = { tier = 1 }", "`tier` in `resource` of [telemetry]: expected a quoted string"),
             ("sample = 2", "between 0 and 1"),
             ("sample = \"all\"", "number from 0 to 1"),
             ("interval = \"10\"", "interval"),

@@ -1,4 +1,4 @@
-use super::{environment::Variable, *};
+use super::{environment::Variable, schema::Key, *};
 
 fn wrong(text: &str) -> String {
     let findings = parse::parse(text, Path::new(".")).expect_err("this is wrong");
@@ -38,7 +38,7 @@ fn the_example_of_the_contract_means_what_it_says() {
     let config = right(SHOP);
     let endpoint = &config.endpoints[0];
     assert_eq!(endpoint.source.as_str(), "shop/billing");
-    assert_eq!(endpoint.concurrency, 64);
+    assert_eq!((endpoint.concurrency, endpoint.max_batch), (64, 64));
     let retry = endpoint.retry.as_ref().expect("a retry");
     assert_eq!(retry.schedule.base, Duration::from_secs(1));
     assert_eq!(retry.schedule.attempts, 5);
@@ -81,7 +81,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
             "[host]\ncontrol_key = \"env:SPRAG_TEST_NOT_SET\"\n",
             "the environment variable SPRAG_TEST_NOT_SET is not set",
         ),
-        ("[tokens]\nurl = \"x\"\n", "sprag.toml:1:2: `tokens` in the file is not supported; remove it [SPR0103]"),
+        ("[tokens]\nurl = \"x\"\n", "sprag.toml:1:2: unknown key `tokens` in the file; valid keys: host, "),
         ("[embedded]\nlisten = \"on\"\n", "\"on\" is neither an address such as \"127.0.0.1:5672\" nor \"off\""),
         ("[embedded]\nlisten = \"0.0.0.0:5672\"\n", "without encryption"),
         (
@@ -96,7 +96,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         ("[embedded]\nkeys = [{ name = \"k\", key = \"hunter2\" }]\n", "inline secrets are not allowed"),
         (
             "[embedded]\nkeys = [{ name = \"k\", key = \"env:HOME\", rights = [\"read\"] }]\n",
-            "unknown permission \"read\"; use send, listen or manage",
+            "\"read\" is not one of send, listen, manage",
         ),
         ("[embedded]\nlink_idle = \"0s\"\n", "\"0s\" is not between 1s and 3650d"),
         ("[embedded]\ntls = { listen = \"127.0.0.1:5671\" }\n", "needs `certificate`"),
@@ -251,6 +251,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
             "set pool to at least 10",
         ),
         ("[handler.a]\nisolation = \"none\"\n", "\"none\" is not one of message, session, pooled"),
+        ("[[endpoint]]\nmax_batch = 0\n", "`max_batch` in [[endpoint]]: 0 is not between 1 and 1000"),
         ("[host\n", "sprag.toml:1:6:"),
     ] {
         let got = wrong(text);
@@ -317,18 +318,26 @@ fn the_sample_can_be_used() {
     // A webhook has an address or a queue, not both.
     let all = all.replace("queue = \"operations\"\n", "").replace("transport = \"prod\"\n", "");
     // The sample's queue has sessions.
-    let mut all = all.replace("requires_session = false\n", "").replace("forward_to = \"invoices\"\n", "");
+    let mut all = all.replace("forward_to = \"invoices\"\n", "");
     // What the sample's examples point to.
     all.push_str("\n[[queue]]\nname = \"invoices\"\n[[queue]]\nname = \"Resolver\"\n");
     right(&all);
 }
 
-/// `docs/sprag.toml` is what the key table says. To write it again: `sprag check --print-sample > docs/sprag.toml`.
 #[test]
 fn the_sample_in_docs_is_fresh() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/sprag.toml");
-    let text = std::fs::read_to_string(&file).expect("docs/sprag.toml");
-    assert_eq!(text, sample(), "docs/sprag.toml is stale: sprag check --print-sample > docs/sprag.toml");
+    let text = read_doc("sprag.toml");
+    assert!(text == sample(), "run: sprag check --print-sample > docs/sprag.toml");
+}
+
+#[test]
+fn the_schema_in_docs_is_current() {
+    let text = read_doc("sprag.schema.json");
+    assert!(text == json_schema(), "run: sprag check --print-schema > docs/sprag.schema.json");
+}
+
+fn read_doc(name: &str) -> String {
+    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name)).expect(name)
 }
 
 /// What the documentation shows of entities can be used as it is.
@@ -342,48 +351,50 @@ fn the_entities_in_docs_are_right() {
     assert_eq!(config.topics[0].subscriptions[1].forward_to, Some("letters".into()));
 }
 
-/// A section that the reader knows and the sample forgets would be found by nobody.
+pub(super) fn all_keys() -> Vec<Key> {
+    fn below(parent: Key) -> Vec<Key> {
+        parent.element().keys().flat_map(|key| [vec![key], below(key)].concat()).collect()
+    }
+    below(Key::root())
+}
+
 #[test]
 fn the_sample_shows_every_section() {
-    fn tables(section: &'static keys::Section) -> Vec<&'static str> {
-        let inner = |key: &'static keys::Key| match key.kind {
-            keys::Kind::Table(inner) | keys::Kind::Tables(inner) | keys::Kind::TextOrTable(inner) => {
-                [vec![key.name], tables(inner)].concat()
-            }
-            _ => Vec::new(),
-        };
-        section.keys.iter().flat_map(inner).collect()
-    }
     let text = sample();
-    for name in tables(&keys::ROOT).into_iter().chain(tables(&keys::HANDLER)) {
-        let shown = [format!("[{name}]"), format!("Keys of `{name}`"), format!(".{name}`: ")];
+    for Key { name, .. } in all_keys().into_iter().filter(|key| key.element().keys().next().is_some()) {
+        let shown = [format!("[{name}]"), format!("[{name}."), format!("Keys of `{name}`"), format!(".{name}`:")];
         assert!(shown.iter().any(|shown| text.contains(shown)), "the sample does not show {name}");
+    }
+    assert!(!text.contains("= null"), "every key needs a default or an example");
+}
+
+#[test]
+fn keys_are_documented_and_their_defaults_and_examples_are_valid() {
+    let document = Document { is_offline: true, ..Document::new("", Path::new("."), &[]) };
+    for key in all_keys() {
+        assert!(key.schema["description"].is_string() && key.kind() != schema::Kind::Any, "{}", key.name);
+        for value in [key.schema.get("default"), key.schema["examples"].get(0)].into_iter().flatten() {
+            let text = key.to_toml(value);
+            let value = toml::de::DeValue::parse(&text).unwrap().into_inner();
+            validate::validate(&document::Node::root(&document, &value), key);
+            assert_eq!(document.findings.take(), [], "{} = {text}", key.name);
+        }
     }
 }
 
 #[test]
-fn defaults_of_the_key_table_are_right() {
-    fn walk(section: &'static keys::Section) {
-        let source = read::Source::new("", Path::new("."));
-        let table = read::Table::new(&source, section, None, "");
-        for key in section.keys {
-            match key.kind {
-                keys::Kind::Count(..) => drop(table.count(key.name)),
-                keys::Kind::Duration(..) => drop(table.duration(key.name)),
-                keys::Kind::Bytes(..) => drop(table.bytes(key.name)),
-                keys::Kind::Bool => drop(table.boolean(key.name)),
-                keys::Kind::Share => _ = table.share(key.name),
-                keys::Kind::Address => drop(table.address(key.name)),
-                keys::Kind::AddressOrOff => drop(table.address_or_off(key.name)),
-                keys::Kind::Text | keys::Kind::Name | keys::Kind::Choice(_) => drop(table.text(key.name)),
-                keys::Kind::Table(inner) | keys::Kind::Tables(inner) => walk(inner),
-                keys::Kind::TextOrTable(inner) => walk(inner),
-                keys::Kind::Named(inner) => walk(inner),
-                keys::Kind::Secret | keys::Kind::Names | keys::Kind::Texts | keys::Kind::Free => {}
-            }
-        }
+fn offline_loading_reads_no_secrets() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join(FILE);
+    // `connection` and `url` may come from environment overrides.
+    for text in [FAR, &FAR.replace("connection =", "#").replace("url =", "#").replace("control_key =", "#")] {
+        std::fs::write(&file, format!("{text}[handler.h]\nconfig = {{ token = 'env:PATH', plain = 'x' }}")).unwrap();
+        assert!(Config::load(&file).is_err());
+        let config = Config::load_offline(&file).unwrap();
+        assert_eq!(config.handler(&"h".into()).config.unwrap()["token"], "env:PATH");
+        assert_eq!(config.handlers["h"].secret_keys, ["token".to_owned()].into());
+        assert_eq!(config.endpoints[0].store.name(), "main");
     }
-    walk(&keys::ROOT);
 }
 
 /// Case A62: retention against the longest bounded way back, and the unbounded ones by name, once.
@@ -420,7 +431,7 @@ fn without_a_file_conflicting_handlers_get_an_endpoint_each() {
     let variable = |name: &str, value: &str| Variable { name: name.to_owned(), value: Some(value.to_owned()) };
     let variables =
         [variable("SPRAG_TELEMETRY__OTLP", "http://collector:4318"), variable("SPRAG_RETENTION__AUDIT", "90d")];
-    let config = parse::parse_with("", &shop, &variables).expect("right").with_folder(&shop);
+    let config = Document::new("", &shop, &variables).parse().expect("right").with_folder(&shop);
     let config = config.with_conflicts(&shop, &["a".into(), "b".into()], &["c".into()]);
     let endpoints: Vec<_> = config
         .endpoints

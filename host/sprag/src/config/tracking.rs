@@ -1,61 +1,34 @@
-//! What is kept of events, for how long, and what operators do not see of their messages.
+//! `[retention]`: how long event data is kept.
 
-use sprag_core::operations::mask::Masks;
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
 use sprag_worker::Keep;
 
-use super::{
-    keys::{Key, Kind, Section, key, optional},
-    parse::DECLARED,
-    read::{self, Table},
-};
+use super::{document::Node, schema::duration};
 
-pub(crate) static RETENTION: Section = Section {
-    doc: "Retention of event data. Each inbox has its own `retention`.",
-    keys: &[
-        key("bodies", Kind::Duration("0s", "3650d"), "\"7d\"", "Stored messages of resolved events."),
-        key("history", Kind::Duration("1h", "3650d"), "\"30d\"", "Outcomes and history of resolved events."),
-        key("audit", Kind::Duration("1d", "3650d"), "\"365d\"", "Audit log entries."),
-    ],
-    later: &[],
-};
-
-pub(super) const KEEP_BODIES: Key = key(
-    "keep_bodies",
-    Kind::Bool,
-    "false",
-    "Also store completed events' messages for `retention.bodies`, so that they can be viewed, exported \
-             and run again.",
-);
-
-pub(super) const MASK: Key = optional(
-    "mask",
-    Kind::Texts,
-    "[\"$.card.number\", \"$.items[*].price\"]",
-    "JSON paths to hide from operators, case-insensitive. If set, non-JSON bodies are hidden entirely. \
-             Handlers are not affected. Default: none.",
-);
-
-pub(super) fn read_retention(table: &Table<'_, '_>) -> Keep {
-    let time = |name: &str| table.duration(name).expect(DECLARED);
-    let keep = Keep { bodies: time("bodies"), history: time("history"), audit: time("audit") };
-    if keep.bodies > keep.history && table.has("bodies") {
-        let text = "`bodies` in [retention] is longer than `history`, but messages are deleted with their events; \
-             increase `history`";
-        table.source.found(table.span_of("bodies"), read::BAD_VALUE, text);
-    }
-    keep
+#[derive(Deserialize, JsonSchema)]
+#[serde(remote = "Keep")]
+pub(super) struct Retention {
+    /// Stored messages of resolved events.
+    #[schemars(transform = duration("0s", "3650d"), extend("default" = "7d"))]
+    bodies: Duration,
+    /// Outcomes and history of resolved events.
+    #[schemars(transform = duration("1h", "3650d"), extend("default" = "30d"))]
+    history: Duration,
+    /// Audit log entries.
+    #[schemars(transform = duration("1d", "3650d"), extend("default" = "365d"))]
+    audit: Duration,
 }
 
-/// The paths of `mask` in [host].
-pub(super) fn read_masks(table: &Table<'_, '_>) -> Masks {
-    let paths = table.texts("mask").unwrap_or_default();
-    for (path, span) in &paths {
-        if let Err(error) = Masks::new([path.as_str()]) {
-            table.source.found(Some(span.clone()), read::BAD_VALUE, format!("`mask` in [host]: {error}"));
-        }
+pub(super) fn check_retention(keep: Keep, node: &Node<'_>) -> Keep {
+    if keep.bodies > keep.history && node.has("bodies") {
+        let text = "`bodies` in [retention] is longer than `history`, but messages are deleted with their events; \
+             increase `history`";
+        node.reject("bodies", text);
     }
-    // What is wrong has been found; the configuration is not used then.
-    Masks::new(paths.iter().map(|(path, _)| path.as_str())).unwrap_or_default()
+    keep
 }
 
 #[cfg(test)]

@@ -53,10 +53,15 @@ pub(crate) fn limits(limits: &Limits) -> BTreeMap<String, String> {
         ("sql_bytes", show_bytes(limits.sql_bytes)),
         ("http_requests", limits.http_requests.to_string()),
         ("http_bytes", show_bytes(limits.http_bytes)),
+        ("recording", show_bytes(limits.recording)),
     ]
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value))
     .collect()
+}
+
+pub(super) fn is_reference(text: &str) -> bool {
+    text.starts_with("env:") || text.starts_with("file:")
 }
 
 /// Reads what `env:NAME` or `file:PATH` points to. None when the text is neither.
@@ -109,10 +114,11 @@ mod tests {
     #[test]
     fn limits_are_shown_as_they_are_written() {
         let shown = limits(&Limits::default());
-        let keys = super::super::keys::LIMITS.keys;
+        let table = crate::config::tests::all_keys().into_iter().find(|key| key.name == "limits").unwrap();
+        let keys: Vec<_> = table.keys().collect();
         assert_eq!(shown.len(), keys.len());
         for key in keys {
-            assert_eq!(shown[key.name], key.default.trim_matches('"'), "{}", key.name);
+            assert_eq!(shown[key.name], key.example().trim_matches('"'), "{}", key.name);
         }
     }
 

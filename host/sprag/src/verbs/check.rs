@@ -3,7 +3,8 @@
 use std::{io::Write as _, sync::Arc};
 
 use serde::Serialize;
-use sprag_core::{ids::HandlerName, operations::view::Listing};
+use sprag_api::view::Listing;
+use sprag_core::ids::HandlerName;
 use sprag_runtime::{
     Registry,
     watch::{self, HandlerEvent, Roster, WatchConfig},
@@ -13,7 +14,7 @@ use sprag_servicebus::topology::Severity;
 
 use crate::{
     cli::CheckArgs,
-    config::{Config, StoreKind, sample},
+    config::{Config, StoreKind, json_schema, sample},
     failure::{Exit, Failure, Outcome},
     host::{
         self, Board,
@@ -26,7 +27,7 @@ use crate::{
 };
 
 /// Something that `check` found.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Found {
     /// `error` or `warning`; for a step of the live check also `ok` or `skipped`.
     level: &'static str,
@@ -41,8 +42,9 @@ struct Found {
 }
 
 pub(crate) fn check(args: &CheckArgs) -> Outcome {
-    if args.print_sample {
-        std::io::stdout().write_all(sample().as_bytes()).map_err(|error| Failure::failed(error.to_string()))?;
+    if args.print_sample || args.print_schema {
+        let text = if args.print_schema { json_schema() } else { sample() };
+        std::io::stdout().write_all(text.as_bytes()).map_err(|error| Failure::failed(error.to_string()))?;
         return Ok(Exit::Done);
     }
     let (exit, found) = match Config::load(&args.config) {
@@ -70,12 +72,8 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
             found.extend(elsewhere(&config)?);
             found.extend(config.warnings().into_iter().map(|text| Found {
                 level: "warning",
-                code: None,
-                line: None,
-                column: None,
-                variable: None,
-                step: None,
                 text,
+                ..Found::default()
             }));
             if !args.json {
                 for one in &found {
@@ -86,15 +84,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
             }
             if args.live {
                 for StepResult { level, step, text } in live_check::run(&config, !args.json)? {
-                    found.push(Found {
-                        level,
-                        code: None,
-                        line: None,
-                        column: None,
-                        variable: None,
-                        step: Some(step),
-                        text,
-                    });
+                    found.push(Found { level, step: Some(step), text, ..Found::default() });
                 }
             }
             let failed = found.iter().any(|found| found.level == "error");
@@ -132,15 +122,7 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
     };
     let folder = WatchConfig { roster, ..WatchConfig::new(&config.host.handlers, settings) };
     watch::load_folder(&runtime, &registry, folder, on_event);
-    let error = |text| Found {
-        level: "error",
-        code: Some("SPR0405"),
-        line: None,
-        column: None,
-        variable: None,
-        step: None,
-        text,
-    };
+    let error = |text| Found { level: "error", code: Some("SPR0405"), text, ..Found::default() };
     let mut found: Vec<Found> = board
         .refusals()
         .into_iter()
@@ -167,15 +149,7 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
 fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
     let started = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let started = started.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
-    let found = |level, code, text| Found {
-        level,
-        code: Some(code),
-        line: None,
-        column: None,
-        variable: None,
-        step: None,
-        text,
-    };
+    let found = |level, code, text| Found { level, code: Some(code), text, ..Found::default() };
     started.block_on(async {
         let mut all = Vec::new();
         if let Some(provider) = host::identities(config)?

@@ -1,0 +1,288 @@
+//! `[[endpoint]]`, and whether an endpoint's source and stores fit together.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+use sprag_core::{
+    format::{Format, FormatConfig, PublishFormat},
+    ids::{EndpointName, EntityName, HandlerName},
+    retry::RetryPolicy,
+};
+
+use super::{
+    Config, Remote, StoreKind, StoreRef, Topology, circuit,
+    document::{BAD_VALUE, DUPLICATE, MISSING, Node},
+    entities::check_entity,
+    retry::RetrySection,
+    schema::{duration, name, one_of},
+    source::SourceSection,
+};
+
+/// Skipped fields are resolved from [`EndpointSection`].
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+pub(crate) struct Endpoint {
+    /// Endpoint name. Do not change it: deduplication records are stored under it.
+    #[schemars(transform = name, example = &"billing")]
+    pub name: EndpointName,
+    /// Maximum concurrent sessions, or concurrent messages if the source has no sessions.
+    #[schemars(range(min = 1, max = 4_096), extend("default" = 64))]
+    pub concurrency: u32,
+    /// Maximum messages of one session that are fetched and committed together. 1 turns batching off.
+    #[schemars(range(min = 1, max = 1_000), extend("default" = 64))]
+    pub max_batch: u32,
+    /// Handlers to use. Default: any handler that declares the event type.
+    #[serde(default)]
+    #[schemars(with = "Option<Vec<String>>", length(min = 1), transform = name, example = ["payment"])]
+    pub handlers: Vec<HandlerName>,
+    /// Deduplication: record processed messages so that duplicates are skipped. Default: off.
+    #[schemars(example = json!({ "retention": "7d" }))]
+    pub inbox: Option<Inbox>,
+    /// Store for event history, actions, outbox and handler state: `embedded`, `memory` (see `allow_volatile`) or the
+    /// NAME of a [store.NAME].
+    #[schemars(with = "String", transform = name, extend("default" = "embedded"))]
+    pub store: StoreRef,
+    /// Confirm that no other host will serve this endpoint. Required for a Service Bus source with the embedded store.
+    #[schemars(extend("default" = false))]
+    pub single_host: bool,
+    /// Let `sprag run` use an in-memory store or inbox, whose data is lost when the host stops.
+    #[schemars(extend("default" = false))]
+    pub allow_volatile: bool,
+    /// Queues and topics that handlers may publish to. Default: all.
+    #[schemars(transform = name, example = ["invoices"])]
+    pub publish: Option<Vec<EntityName>>,
+    /// Queue or topic on the same broker that receives each outcome in the NimBus Resolver format. Default: `Resolver`
+    /// with the NimBus topology, otherwise none.
+    #[schemars(transform = name, example = &"Resolver")]
+    pub resolver: Option<EntityName>,
+    /// Obey the NimBus Manager's resubmit, skip and handoff commands. They are unsigned, so anyone who can send to the
+    /// source can issue them. When off, they are logged and ignored.
+    #[schemars(extend("default" = false))]
+    pub nimbus_commands: bool,
+    /// Number of runs interrupted by a host crash before the event fails as `host-ended`.
+    #[schemars(range(min = 1, max = 100), extend("default" = 3))]
+    pub host_ended_limit: u32,
+    /// Also store completed events' messages for `retention.bodies`, so that they can be viewed, exported and run
+    /// again.
+    #[schemars(extend("default" = false))]
+    pub keep_bodies: bool,
+    /// The queue or subscription to receive from.
+    #[serde(skip, default = "unresolved_source")]
+    pub source: EntityName,
+    #[serde(skip)]
+    pub remote: Option<Remote>,
+    #[serde(skip)]
+    pub retry: Option<RetryPolicy>,
+    #[serde(skip)]
+    pub has_publish_format: bool,
+    #[serde(skip)]
+    pub formats: FormatConfig,
+    #[serde(skip)]
+    pub circuit: Option<circuit::Settings>,
+}
+
+fn unresolved_source() -> EntityName {
+    "".into()
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct EndpointSection {
+    #[serde(flatten)]
+    endpoint: Endpoint,
+    /// { queue = NAME } or { topic = NAME, subscription = NAME }.
+    #[schemars(example = json!({ "topic": "shop", "subscription": "billing" }))]
+    source: SourceSection,
+    /// Automatic retries of failed events. Default: off.
+    #[schemars(example = json!({ "base": "10s", "max": "5m", "attempts": 5 }))]
+    retry: Option<RetrySection>,
+    /// Format of incoming messages; `auto` detects it for each message (docs/formats.md).
+    #[schemars(transform = one_of(&[&["auto"], Format::NAMES].concat()), extend("default" = "auto"))]
+    format: String,
+    /// Format of published messages. With the NimBus topology, the endpoint's own topic defaults to `nimbus`.
+    #[schemars(transform = one_of(PublishFormat::NAMES), extend("default" = "plain"))]
+    publish_format: String,
+    /// Property name or JSON path that holds the event type. Default: defined by the format.
+    #[schemars(example = &"$.meta.type")]
+    type_from: Option<String>,
+    /// Property name or JSON path that holds the deduplication id. Default: defined by the format.
+    #[schemars(example = &"x-event-id")]
+    id_from: Option<String>,
+    /// Circuit breaker: pause the endpoint while too many runs fail. Default: off.
+    #[schemars(example = json!({ "minimum_runs": 10, "open": "1m" }))]
+    circuit: Option<circuit::CircuitSection>,
+}
+
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+pub(crate) struct Inbox {
+    /// Default: the endpoint's `store`, so that records commit atomically with state. A separate store requires mode
+    /// `record`.
+    #[serde(default)]
+    #[schemars(with = "Option<String>", transform = name, example = &"embedded")]
+    pub store: StoreRef,
+    /// `record` checks before a run and records after success. `transaction` also commits the handler's SQL with the
+    /// record. `lease` also prevents concurrent runs of duplicates on sources without sessions.
+    #[schemars(extend("default" = "record"))]
+    pub mode: Mode,
+    /// Mode `lease` only: how long a crashed host's lease delays other hosts. Running handlers renew it.
+    #[schemars(transform = duration("1s", "1d"), extend("default" = "30s"))]
+    pub lease: Duration,
+    /// How long duplicates are detected.
+    #[schemars(transform = duration("1m", "3650d"), extend("default" = "7d"))]
+    pub retention: Duration,
+    /// How often old records are purged.
+    #[schemars(transform = duration("1s", "30d"), extend("default" = "1h"))]
+    pub cleanup_interval: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Mode {
+    Record,
+    Transaction,
+    Lease,
+}
+
+impl EndpointSection {
+    /// `config` holds the endpoints that precede this one.
+    pub(super) fn resolve(self, node: &Node<'_>, root: &Node<'_>, config: &Config) -> Endpoint {
+        fn parse<T: std::str::FromStr<Err = String>>(node: &Node<'_>, text: Option<String>) -> Option<T> {
+            node.check(BAD_VALUE, text?.parse())
+        }
+        let store = self.endpoint.store.resolve(root);
+        let mut endpoint = Endpoint {
+            inbox: self.endpoint.inbox.map(|inbox| inbox.resolve(&node.get("inbox"), root, &store)),
+            store,
+            retry: self.retry.map(|retry| retry.resolve(&node.get("retry"))),
+            has_publish_format: node.has("publish_format"),
+            formats: FormatConfig {
+                format: parse(&node.get("format"), Some(self.format).filter(|format| format != "auto")),
+                publish_format: parse(&node.get("publish_format"), Some(self.publish_format)).unwrap_or_default(),
+                type_from: parse(&node.get("type_from"), self.type_from),
+                id_from: parse(&node.get("id_from"), self.id_from),
+            },
+            circuit: self.circuit.map(|circuit| circuit.0),
+            ..self.endpoint
+        };
+        if config.endpoints.iter().any(|other| other.name == endpoint.name) {
+            node.get("name").report(DUPLICATE, format!("there are two endpoints named {:?}", endpoint.name));
+        }
+        if let Some(source) = self.source.resolve(&node.get("source"), &endpoint.name) {
+            (endpoint.source, endpoint.remote) = source;
+            endpoint.check_entities(node, root, config);
+            endpoint.check_requirements(&node.get("name"), root, config);
+        }
+        endpoint
+    }
+}
+
+impl Inbox {
+    fn resolve(self, node: &Node<'_>, root: &Node<'_>, endpoint_store: &StoreRef) -> Self {
+        if node.has("lease") && self.mode != Mode::Lease {
+            node.reject("lease", "`lease` of an inbox requires `mode = \"lease\"`");
+        }
+        let store = if node.has("store") { self.store.resolve(root) } else { endpoint_store.clone() };
+        if store != *endpoint_store && self.mode != Mode::Record {
+            let text = "an inbox of mode \"transaction\" or \"lease\" must use its endpoint's own store, because both \
+                        commit in one transaction; remove `store`";
+            node.reject("store", text);
+        }
+        Self { store, ..self }
+    }
+}
+
+impl Endpoint {
+    /// The inbox's store, if it differs from the endpoint's.
+    pub(crate) fn inbox_beside(&self) -> Option<&StoreRef> {
+        self.inbox.as_ref().map(|inbox| &inbox.store).filter(|store| **store != self.store)
+    }
+
+    /// Describes the data that is held only in memory.
+    pub(crate) fn volatile(&self) -> Option<&'static str> {
+        let in_memory = |store: &StoreRef| matches!(store, StoreRef::Memory(_));
+        match (in_memory(&self.store), self.inbox.as_ref().is_some_and(|inbox| in_memory(&inbox.store))) {
+            (true, _) => Some("its records, its outbox and its handlers' state"),
+            (false, true) => Some("its inbox"),
+            (false, false) => None,
+        }
+    }
+
+    pub(crate) fn has_sql(&self) -> bool {
+        self.inbox.as_ref().is_some_and(|inbox| inbox.mode == Mode::Transaction)
+    }
+
+    fn transport(&self) -> Option<&str> {
+        self.remote.as_ref().map(|remote| remote.transport.as_str())
+    }
+
+    fn check_entities(&self, node: &Node<'_>, root: &Node<'_>, config: &Config) {
+        let Self { name, source, .. } = self;
+        if config.endpoints.iter().any(|other| other.transport() == self.transport() && other.source == *source) {
+            let advice = "each would get only some of its messages; give each its own queue or subscription";
+            node.get("source").report(DUPLICATE, format!("two endpoints read {source:?}, so {advice}"));
+        }
+        // The file does not list a remote broker's entities.
+        if let Some(transport) = self.transport() {
+            return node.get("source").check_section(root, "servicebus", transport);
+        }
+        check_entity(&node.get("source"), source, config.sources().map(|queue| &queue.name));
+        if config.source_of(self).is_some_and(|queue| queue.forward_to.is_some()) {
+            node.reject("source", format!("endpoint {name:?} would get nothing: its source forwards its messages"));
+        }
+        for (item, entity) in node.get("publish").items().iter().zip(self.publish.iter().flatten()) {
+            check_entity(item, entity, config.entities());
+        }
+        if let Some(resolver) = &self.resolver {
+            check_entity(&node.get("resolver"), resolver, config.entities());
+        }
+    }
+
+    /// Checks what the endpoint needs from its stores, its broker and the host.
+    fn check_requirements(&self, node: &Node<'_>, root: &Node<'_>, config: &Config) {
+        let report = |code, text: &str| node.report(code, format!("endpoint {:?} {text}", self.name));
+        let inbox = self.inbox_beside().map(|store| (store, "inbox.store", "inbox"));
+        for (store, key, data) in std::iter::once((&self.store, "store", "records")).chain(inbox) {
+            if let StoreRef::Named(name) = store {
+                node.check_section(root, "store", name);
+            } else if self.remote.is_some() && !self.single_host {
+                let text = format!(
+                    "receives from Service Bus but keeps its {data} in this host only; use a shared database ({key} = \
+                     NAME, with [store.NAME] kind = \"postgres\"), or set `single_host = true` if no other host serves it"
+                );
+                report(BAD_VALUE, &text);
+            }
+        }
+        const SQL: &str = "has an inbox of mode \"transaction\"";
+        let store = self.store.name();
+        match config.stores.get(store) {
+            Some(database) if database.kind == StoreKind::Cosmos => {
+                let problem = format!("keeps its records in [store.{store}], and Cosmos DB holds inboxes only");
+                report(BAD_VALUE, &format!("{problem}: give it another `store`, and inbox = {{ store = {store:?} }}"));
+            }
+            Some(database) if self.has_sql() && database.sql_role.is_none() && !database.sql_as_store => {
+                let role = "a database role (on SQL Server, a user) for handler SQL, without access to Sprag's tables";
+                report(MISSING, &format!("{SQL}, so [store.{store}] needs `sql_role`: {role}"));
+            }
+            None if self.has_sql() && matches!(self.store, StoreRef::Memory(_)) => {
+                report(BAD_VALUE, &format!("{SQL}, and the store \"memory\" has no SQL"));
+            }
+            _ => {}
+        }
+        if self.inbox.as_ref().is_some_and(|inbox| inbox.mode == Mode::Lease) && config.has_sessions(self) {
+            let text = "has a source with sessions, which already prevent concurrent duplicates; replace \
+                        `mode = \"lease\"` with \"record\"";
+            report(BAD_VALUE, text);
+        }
+        let Some(Remote { topology, transport, .. }) = &self.remote else { return };
+        if *topology == Topology::Nimbus && config.servicebus.get(transport).is_some_and(|it| it.by_azservicebus) {
+            let text = "is on NimBus's topology, which `client = \"azservicebus\"` cannot serve: leave `client` out";
+            report(BAD_VALUE, text);
+        }
+        if !root.get("host").has("control_key") && !root.document.is_offline {
+            let text = "receives from Service Bus, so [host] needs `control_key`, for instance control_key = \
+                        \"env:SPRAG_CONTROL_KEY\": it signs the host's own messages, and is the same for all hosts that \
+                        share the endpoint";
+            report(MISSING, text);
+        }
+    }
+}
