@@ -27,7 +27,7 @@ mod run;
 mod session;
 pub mod signal;
 mod sql;
-mod state;
+pub mod state;
 mod stop;
 mod suspects;
 mod timers;

@@ -12,7 +12,7 @@ use sprag_core::{
 use sprag_runtime::{StateReader, Unavailable};
 use sprag_store::Store;
 
-pub(crate) struct StoreState(pub(crate) Arc<dyn Store>);
+pub struct StoreState(pub Arc<dyn Store>);
 
 #[async_trait]
 impl StateReader for StoreState {

@@ -120,7 +120,7 @@ async fn a_run_whose_session_was_lost_changes_nothing() {
 }
 
 /// The same where there is no session.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_run_whose_message_was_lost_changes_nothing() {
     let setup = Setup { sessions: false, ..Setup::default() };
     let (world, gate) = gated(Bench::Memory, setup, 1).await;
@@ -128,8 +128,10 @@ async fn a_run_whose_message_was_lost_changes_nothing() {
     world.until_began("E1", 1).await;
     world.memory().transport.lose_all();
     world.until_outcome("E1", Outcome::Completed).await;
+    // In virtual time, until a renewal has found the loss.
+    tokio::time::sleep(Setup::default().lock / 2).await;
     gate.open();
-    until("the first run's commit fails", async || world.commits.failures() > 0).await;
+    until("the first run finds its lock lost", async || world.count(|counters| &counters.lock_lost) > 0).await;
     assert_eq!(value(&world, "E1").await, Some(Bytes::from("2")));
     assert_eq!(completed_runs(&world, "E1").await, 1);
     world.until_idle().await;
