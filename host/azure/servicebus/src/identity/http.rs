@@ -1,19 +1,15 @@
 //! The HTTP client of the credentials.
 
-use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt, path::PathBuf, time::Duration};
 
 use async_trait::async_trait;
 use azure_core::{
     error::{Error, ErrorKind},
     http::{AsyncRawResponse, Body, HttpClient, Method, Request, StatusCode, headers::Headers},
 };
-use tokio_rustls::rustls::crypto::ring;
-use ureq::{
-    Agent, http,
-    tls::{Certificate, RootCerts, TlsConfig, TlsProvider},
-};
+use ureq::{Agent, http};
 
-use crate::{BuildError, tls};
+use crate::BuildError;
 
 /// How long one request for a token may take.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -32,23 +28,8 @@ impl fmt::Debug for Http {
 
 impl Http {
     pub(super) fn new(extra_roots: &[PathBuf]) -> Result<Self, BuildError> {
-        let authorities = tls::authorities(extra_roots)?;
-        let certificates: Vec<_> = authorities.iter().map(|it| Certificate::from_der(it).to_owned()).collect();
-        let tls = TlsConfig::builder()
-            .provider(TlsProvider::Rustls)
-            .root_certs(RootCerts::new_with_certs(&certificates))
-            .unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()))
-            .build();
-        let agent = Agent::config_builder()
-            .http_status_as_error(false)
-            // Nothing is shown to whoever an answer names.
-            .max_redirects(0)
-            .user_agent("sprag")
-            .timeout_global(Some(LIMIT))
-            .tls_config(tls)
-            .build()
-            .new_agent();
-        Ok(Self { agent })
+        // The managed identity endpoint uses plain HTTP.
+        Ok(Self { agent: sprag_http::secure(LIMIT, extra_roots)?.https_only(false).build().new_agent() })
     }
 }
 

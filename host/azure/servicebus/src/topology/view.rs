@@ -337,19 +337,6 @@ pub fn applied_text(applied: &Applied) -> String {
     aligned(&rows)
 }
 
-/// One line of progress.
-pub fn step_text(step: &Step) -> String {
-    aligned(&[step_row(step)])
-}
-
-pub fn findings_text(findings: &[Finding]) -> String {
-    let row = |it: &Finding| {
-        let text = format!("{}. {}", it.text, it.remedy);
-        vec![it.severity.to_owned(), it.kind.to_owned(), it.entity.clone(), text]
-    };
-    aligned(&findings.iter().map(row).collect::<Vec<_>>())
-}
-
 fn step_row(step: &Step) -> Vec<String> {
     let mut told: Vec<String> = Vec::new();
     for it in &step.settings {
