@@ -7,7 +7,6 @@ use std::{
     io,
     net::{IpAddr, SocketAddr, ToSocketAddrs as _},
     path::PathBuf,
-    sync::Arc,
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -63,11 +62,11 @@ pub enum Fault {
     Addresses(Vec<IpAddr>),
     #[error("it cannot be connected to: {0}")]
     Connect(io::Error),
-    #[error("the proxy {proxy} does not lead there: {problem}")]
+    #[error("the proxy {proxy} cannot reach it: {problem}")]
     Proxy { proxy: String, problem: String },
     #[error("its certificate is not taken: {0}")]
     Certificate(String),
-    #[error("it does not speak TLS as it should: {0}")]
+    #[error("the TLS handshake failed: {0}")]
     Tls(io::Error),
     #[error("{0}")]
     Trust(Error),
@@ -127,7 +126,7 @@ impl Connector {
         let mut stream: Box<dyn Wire> = match proxy.protocol() {
             ProxyProtocol::Http => Box::new(stream),
             ProxyProtocol::Https => self.shake_hands(host, stream).await.map_err(|error| fault(error.to_string()))?,
-            other => return Err(fault(format!("it speaks {other}, and only http and https are known"))),
+            other => return Err(fault(format!("it uses {other}; only http and https are supported"))),
         };
         match ask(&mut stream, proxy, to).await {
             Ok(()) => Ok(stream),
@@ -206,7 +205,7 @@ async fn ask(stream: &mut Box<dyn Wire>, proxy: &Proxy, to: &Place) -> io::Resul
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
+    use std::{path::Path, sync::Arc};
 
     use tokio::net::TcpListener;
     use tokio_rustls::{
@@ -244,7 +243,7 @@ mod tests {
     async fn be_a_proxy(listener: TcpListener, answer: &str) -> String {
         let chain = vec![CertificateDer::from_pem_file(certificate("server.pem")).expect("a fixture")];
         let key = PrivateKeyDer::from_pem_file(certificate("server-key.pem")).expect("a fixture");
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("the provider has them")
             .with_no_client_auth()
@@ -265,13 +264,12 @@ mod tests {
     async fn a_proxy_leads_to_others_and_not_to_this_machine() {
         for (answer, expected) in [
             ("HTTP/1.1 200 OK\r\n\r\n", "its certificate is not taken"),
-            ("HTTP/1.1 407 Who are you\r\n\r\n", "does not lead there: it answered \"HTTP/1.1 407 Who are you\""),
+            ("HTTP/1.1 407 Who are you\r\n\r\n", "cannot reach it: it answered \"HTTP/1.1 407 Who are you\""),
         ] {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let proxy = format!("http://me:secret@{}", listener.local_addr().expect("it is bound"));
-            let trusted = trusted(&[certificate("root.pem")]).expect("a fixture");
-            let connector =
-                Connector { tls: Some(trusting(trusted)), proxy: Some(Proxy::new(&proxy).expect("an address")) };
+            let trusted = tls::connector(&[certificate("root.pem")]).expect("a fixture");
+            let connector = Connector { tls: Some(trusted), proxy: Some(Proxy::new(&proxy).expect("an address")) };
             let to = place("api.example.com", 443, true);
             // The name is the proxy's to look up, so no address is asked about.
             let (request, came) =

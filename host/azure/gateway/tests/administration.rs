@@ -144,7 +144,7 @@ fn a_queue_is_made_changed_and_removed() {
         .update("orders", "QueueDescription", settings.replace("PT1M", "PT2M").as_str())
         .has(&[("LockDuration", "PT2M")]);
     server.update("orders", "QueueDescription", "").is(400, "requires_session cannot change");
-    server.update("orders", "TopicDescription", "").is(400, "is no topic");
+    server.update("orders", "TopicDescription", "").is(400, "is not a topic");
     let deleted = server.delete("orders");
     assert_eq!((deleted.status, deleted.body.as_str()), (200, ""));
     server.delete("orders").is(404, "orders");
@@ -370,8 +370,8 @@ fn requests_that_are_none_are_refused() {
     for (body, problem) in [
         ("", "ends too early"),
         ("{}", "ends too early"),
-        ("<entry/>", "no entry with a description"),
-        ("<QueueDescription/>", "no entry with a description"),
+        ("<entry/>", "not an entry with a description"),
+        ("<QueueDescription/>", "not an entry with a description"),
         ("<!DOCTYPE a [<!ENTITY x 'y'>]><entry/>", "document types"),
     ] {
         server.ask("PUT", "q", body, &[]).is(400, problem);

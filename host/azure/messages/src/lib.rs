@@ -26,9 +26,9 @@ pub use write::{sent_annotations, sent_delivery_annotations, write_bare};
 pub enum Unreadable {
     #[error("{0}")]
     Encoding(#[from] sprag_amqp::decode::DecodeError),
-    #[error("0x{0:x} is no character")]
+    #[error("0x{0:x} is not a valid character")]
     NoCharacter(u32),
-    #[error("an application property has a key that is no text")]
+    #[error("an application property has a key that is not a string")]
     NamelessProperty,
     #[error("{0} is not of its type")]
     WrongType(&'static str),

@@ -149,7 +149,7 @@ impl Element {
                     append(&mut open, &resolved(&reference)?);
                     None
                 }
-                Event::DocType(_) => return Err(XmlError::Shape("DOCTYPE is not allowed")),
+                Event::DocType(_) => return Err(XmlError::Shape("document types (DOCTYPE) are not allowed")),
                 Event::Comment(_) | Event::Decl(_) | Event::PI(_) => None,
                 Event::Eof => break,
             };

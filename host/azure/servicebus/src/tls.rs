@@ -64,7 +64,7 @@ fn advice(error: &io::Error) -> Option<&'static str> {
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. },
-        ) => Some("its time is not now, by this machine's clock"),
+        ) => Some("it is expired or not yet valid by this machine's clock"),
         // An authority of the same name is no better than none.
         rustls::Error::InvalidCertificate(_) => {
             Some("no authority of this machine's and none of the extra roots has signed it")

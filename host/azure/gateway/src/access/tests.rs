@@ -80,9 +80,9 @@ fn fields_come_in_any_order() {
 fn malformed_tokens_are_named() {
     let sr = "sr=sb%3A%2F%2Fh%2Fq";
     for (token, problem) in [
-        (String::new(), "no shared access signature"),
-        ("Bearer eyJhbGciOiJIUzI1NiJ9.e30.c2ln".into(), "no shared access signature"),
-        ("SharedAccessSignature ".into(), "no shared access signature"),
+        (String::new(), "not a shared access signature"),
+        ("Bearer eyJhbGciOiJIUzI1NiJ9.e30.c2ln".into(), "not a shared access signature"),
+        ("SharedAccessSignature ".into(), "not a shared access signature"),
         ("SharedAccessSignature sr".into(), "has no value"),
         (format!("SharedAccessSignature {sr}&sig=YQ==&se=1"), "missing"),
         (format!("SharedAccessSignature {sr}&sig=YQ==&skn=k"), "missing"),
@@ -90,11 +90,11 @@ fn malformed_tokens_are_named() {
         (format!("SharedAccessSignature {sr}&sig=YQ==&se=soon&skn=k"), "seconds"),
         (format!("SharedAccessSignature {sr}&sig=YQ==&se=-1&skn=k"), "seconds"),
         (format!("SharedAccessSignature {sr}&sig=%%&se=1&skn=k"), "base64"),
-        ("SharedAccessSignature sr=orders&sig=YQ==&se=1&skn=k".into(), "no address"),
-        ("SharedAccessSignature sr=%FF&sig=YQ==&se=1&skn=k".into(), "no address"),
+        ("SharedAccessSignature sr=orders&sig=YQ==&se=1&skn=k".into(), "not an address"),
+        ("SharedAccessSignature sr=%FF&sig=YQ==&se=1&skn=k".into(), "not an address"),
         (format!("SharedAccessSignature {sr}&sig=YQ==&se=1&skn=%FF"), "UTF-8"),
         (format!("SharedAccessSignature {sr}&sig=YQ==&se=1&skn={}", "k".repeat(5_000)), "too long"),
-        ("SharedAccessSignaturé sr=".into(), "no shared access signature"),
+        ("SharedAccessSignaturé sr=".into(), "not a shared access signature"),
     ] {
         for access in [Access::open(), Access::emulator()] {
             let denied = access.check(&token, at(0)).expect_err(&token);

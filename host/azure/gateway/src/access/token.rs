@@ -34,10 +34,10 @@ impl Token {
         }
         let text = text.trim();
         let Some((prefix, fields)) = text.split_at_checked(PREFIX.len()) else {
-            return malformed("it is no shared access signature");
+            return malformed("it is not a shared access signature");
         };
         if !prefix.eq_ignore_ascii_case(PREFIX) {
-            return malformed("it is no shared access signature");
+            return malformed("it is not a shared access signature");
         }
         let (mut resource, mut signature, mut expiry, mut key_name) = (None, None, None, None);
         for field in fields.trim().split('&') {
@@ -50,20 +50,20 @@ impl Token {
                 _ => continue,
             };
             if place.replace(value).is_some() {
-                return malformed("a field is there twice");
+                return malformed("a field appears twice");
             }
         }
         let (Some(resource), Some(signature), Some(expiry), Some(key_name)) = (resource, signature, expiry, key_name)
         else {
             return malformed("one of sr, sig, se and skn is missing");
         };
-        let Ok(seconds) = expiry.parse::<u64>() else { return malformed("se is no number of seconds") };
+        let Ok(seconds) = expiry.parse::<u64>() else { return malformed("se is not a number of seconds") };
         let expires_at = Timestamp(i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(1_000));
         // Base64 has no spaces, so a plus is a plus here, however it was encoded.
         let signature = percent_decode_str(signature).collect::<Vec<u8>>();
         let Ok(signature) = STANDARD.decode(signature) else { return malformed("sig is not base64") };
         let Some(path) = decoded(resource).as_deref().and_then(|it| path_of(it, host)) else {
-            return malformed("sr is no address");
+            return malformed("sr is not an address");
         };
         let Some(key_name) = decoded(key_name) else { return malformed("skn is not UTF-8") };
         Ok(Self { path, key_name, expires_at, signed: format!("{resource}\n{expiry}"), signature })

@@ -75,7 +75,7 @@ async fn answer(administration: &Administration, request: Request<Body>) -> Resu
         Method::PUT => {
             let read = axum::body::to_bytes(body, MAX_BODY).await;
             let body =
-                read.map_err(|error| Refusal::TooLarge(format!("{error}; at most {MAX_BODY} bytes are taken")))?;
+                read.map_err(|error| Refusal::TooLarge(format!("{error}; at most {MAX_BODY} bytes are allowed")))?;
             let text = std::str::from_utf8(&body).map_err(|_| Refusal::bad("The body is not UTF-8"))?;
             call.put(&resource, described(&Element::read(text)?)?).await
         }
@@ -113,7 +113,7 @@ fn authorized(
 fn described(entry: &Element) -> Result<&Element, Refusal> {
     let content = (entry.local() == "entry").then(|| entry.child("content")).flatten();
     let description = content.and_then(|content| content.children.first());
-    description.ok_or_else(|| Refusal::bad("The body is no entry with a description as its content"))
+    description.ok_or_else(|| Refusal::bad("The body is not an entry with a description as its content"))
 }
 
 impl Call<'_> {
@@ -156,7 +156,7 @@ impl Call<'_> {
             None => false,
             Some("*") => true,
             Some(other) => {
-                return Err(Refusal::PreconditionFailed(format!("If-Match is {other:?}; only * is taken")));
+                return Err(Refusal::PreconditionFailed(format!("If-Match is {other:?}; only * is supported")));
             }
         };
         let engine = &self.administration.engine;
@@ -217,7 +217,7 @@ impl Call<'_> {
 
     async fn change(&self, kind: Kind, description: &Element, now: &EntitySpec) -> Result<Response, Refusal> {
         if Kind::of(now) != kind {
-            return Err(Refusal::bad(format!("{} is no {kind}", now.name)));
+            return Err(Refusal::bad(format!("{} is not a {kind}", now.name)));
         }
         let spec = settings::read(now.name.clone(), kind, description, Some(now), self.tier())?;
         self.may_forward(&spec)?;
@@ -277,7 +277,7 @@ impl Call<'_> {
         let view = self.top_level(name)?;
         match view.spec.kind {
             EntityKind::Topic => Ok(view),
-            _ => Err(Refusal::NotFound(format!("{name} is no topic"))),
+            _ => Err(Refusal::NotFound(format!("{name} is not a topic"))),
         }
     }
 

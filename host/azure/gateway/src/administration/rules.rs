@@ -46,7 +46,7 @@ fn filter(element: &Element) -> Result<FilterSpec, Refusal> {
             }
         }
         Some("CorrelationFilter") => FilterSpec::Correlation(Box::new(correlation(element)?)),
-        other => return Err(Refusal::bad(format!("{:?} is no kind of filter", other.unwrap_or_default()))),
+        other => return Err(Refusal::bad(format!("{:?} is not a filter type", other.unwrap_or_default()))),
     })
 }
 
@@ -54,7 +54,7 @@ fn action(element: &Element) -> Result<Option<SqlText>, Refusal> {
     match element.type_name() {
         None | Some("EmptyRuleAction") => Ok(None),
         Some("SqlRuleAction") => sql(element).map(Some),
-        Some(other) => Err(Refusal::bad(format!("{other:?} is no kind of action"))),
+        Some(other) => Err(Refusal::bad(format!("{other:?} is not an action type"))),
     }
 }
 
@@ -95,7 +95,7 @@ fn pairs(element: &Element) -> Result<BTreeMap<String, FilterValue>, Refusal> {
             return Err(Refusal::bad(format!("a pair of {} has no Key or no Value", element.local())));
         };
         if all.insert(key.text.clone(), value(&key.text, found)?).is_some() {
-            return Err(Refusal::bad(format!("{:?} is there twice in {}", key.text, element.local())));
+            return Err(Refusal::bad(format!("{:?} appears twice in {}", key.text, element.local())));
         }
     }
     Ok(all)
@@ -117,9 +117,11 @@ fn value(key: &str, element: &Element) -> Result<FilterValue, Refusal> {
         "boolean" => text.to_ascii_lowercase().parse().ok().map(FilterValue::Bool),
         "dateTime" => date(text).map(|time| FilterValue::Time { time, naive: !text.contains(['Z', '+']) }),
         "duration" => span(text),
-        other => return Err(Refusal::bad(format!("the value of {key:?} has the type {other:?}, which is not taken"))),
+        other => {
+            return Err(Refusal::bad(format!("the value of {key:?} has the type {other:?}, which is not supported")));
+        }
     };
-    read.ok_or_else(|| Refusal::bad(format!("the value of {key:?} is {text:?}, no {kind}")))
+    read.ok_or_else(|| Refusal::bad(format!("the value of {key:?} is {text:?}, which is not a valid {kind}")))
 }
 
 /// In UTC, to the millisecond; another offset is refused.

@@ -123,9 +123,9 @@ async fn remove_idle(engine: Engine) -> Infallible {
         tokio::time::sleep(IDLE_CHECK).await;
         match engine.remove_idle().await {
             Ok(gone) => {
-                gone.iter().for_each(|entity| tracing::info!(%entity, "removed: nobody has used it (AutoDeleteOnIdle)"))
+                gone.iter().for_each(|entity| tracing::info!(%entity, "idle entity removed (AutoDeleteOnIdle)"))
             }
-            Err(error) => tracing::warn!(%error, "entities that nobody uses could not be removed; tried again"),
+            Err(error) => tracing::warn!(%error, "cannot remove idle entities; retrying"),
         }
     }
 }

@@ -110,13 +110,13 @@ pub(super) fn read(
         let name = field.local();
         let text = field.text.trim();
         if !seen.insert(name) {
-            return Err(Refusal::bad(format!("{name} is there twice")));
+            return Err(Refusal::bad(format!("{name} appears twice")));
         }
         if SKIPPED.contains(&name) || (text.is_empty() && field.children.is_empty()) {
             continue;
         }
         if !belongs(name, kind) {
-            return Err(Refusal::bad(format!("{name} is no setting of a {kind}")));
+            return Err(Refusal::bad(format!("{name} is not a setting of a {kind}")));
         }
         match name {
             "LockDuration" => spec.lock_duration = limited(field)?,
@@ -290,12 +290,13 @@ fn flag(field: &Element) -> Result<bool, Refusal> {
 
 fn number<T: std::str::FromStr>(field: &Element) -> Result<T, Refusal> {
     let text = field.text.trim();
-    text.parse().map_err(|_| Refusal::bad(format!("{} is {text:?}, no number that it can have", field.local())))
+    text.parse()
+        .map_err(|_| Refusal::bad(format!("{} is {text:?}, which is not a number in the allowed range", field.local())))
 }
 
 fn in_bytes(field: &Element, count: u64, unit: u64) -> Result<u64, Refusal> {
     let bytes = count.checked_mul(unit).filter(|bytes| *bytes > 0);
-    bytes.ok_or_else(|| Refusal::bad(format!("{} is {count}, no size that it can have", field.local())))
+    bytes.ok_or_else(|| Refusal::bad(format!("{} is {count}, which is not a valid size", field.local())))
 }
 
 fn time(field: &Element) -> Result<Option<Duration>, Refusal> {
@@ -303,7 +304,7 @@ fn time(field: &Element) -> Result<Option<Duration>, Refusal> {
 }
 
 fn limited(field: &Element) -> Result<Duration, Refusal> {
-    time(field)?.ok_or_else(|| Refusal::bad(format!("{} cannot be for ever", field.local())))
+    time(field)?.ok_or_else(|| Refusal::bad(format!("{} cannot be unlimited", field.local())))
 }
 
 /// Clients write the whole address. Its host is not compared: there is no other namespace to forward to, and this one has many names.

@@ -29,7 +29,7 @@ impl Receivers {
         let mut there = self.there.lock();
         let count = there.entry(entity.clone()).or_default();
         if *count >= self.most {
-            let text = format!("{entity} has {} receivers, the most that are taken: close some", self.most);
+            let text = format!("{entity} has {} receivers, which is the limit: close some", self.most);
             return Err(Failure::too_many(text));
         }
         *count += 1;

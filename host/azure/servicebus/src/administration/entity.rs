@@ -293,7 +293,7 @@ impl Reader<'_> {
 
     fn number<T: std::str::FromStr>(&self, name: &str, default: T) -> Result<T, String> {
         let Some(text) = self.0.child_text(name) else { return Ok(default) };
-        text.parse().map_err(|_| format!("{name} is {text:?}, no number that it can have"))
+        text.parse().map_err(|_| format!("{name} is {text:?}, which is not a number in the allowed range"))
     }
 
     /// None is for ever, or not said.

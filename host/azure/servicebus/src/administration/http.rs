@@ -79,7 +79,7 @@ impl Http {
         }
         let unbuilt = |_: http::Error| {
             let problem =
-                "the request cannot be written: a name or the credential has characters that HTTP does not take";
+                "the request cannot be written: a name or the credential has characters that HTTP does not allow";
             Error::Unreachable { address: self.base.clone(), problem: problem.to_owned() }
         };
         let mut response = match request.method {

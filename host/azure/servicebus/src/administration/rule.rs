@@ -133,7 +133,7 @@ fn read_filter(filter: &Element, around: &Element) -> Result<Filter, String> {
                 element,
             })
         }
-        None => return Err("a rule's filter does not say what kind it is".to_owned()),
+        None => return Err("a rule's filter has no type".to_owned()),
     })
 }
 

@@ -36,7 +36,7 @@ pub(super) fn count(body: &Map, field: &str, usual: usize) -> Result<usize, Fail
         None => Ok(usual),
         Some(value) => {
             let count = value.as_u64().and_then(|count| usize::try_from(count).ok());
-            count.ok_or_else(|| Failure::argument(format!("{field}: it is no count")))
+            count.ok_or_else(|| Failure::argument(format!("{field}: expected a count")))
         }
     }
 }

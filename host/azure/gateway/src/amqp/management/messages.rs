@@ -216,7 +216,7 @@ fn disposition(body: &Map) -> Result<Settle, Failure> {
         match body::optional(body, "properties-to-modify") {
             Some(Value::Map(map)) => modified(map, &[]),
             None => Ok(Modified::new()),
-            Some(_) => Err(Failure::argument("properties-to-modify: it is no map")),
+            Some(_) => Err(Failure::argument("properties-to-modify: expected a map")),
         }
     };
     Ok(match body::text(body, "disposition-status")? {
@@ -257,7 +257,7 @@ fn scheduled(entry: &Value) -> Result<Message, Failure> {
     match message.scheduled_for {
         Some(_) => Ok(message),
         None => Err(Failure::argument(format!(
-            "{}: a message that is to be scheduled says when",
+            "{}: a scheduled message needs an enqueue time",
             Symbol::from_static("x-opt-scheduled-enqueue-time")
         ))),
     }

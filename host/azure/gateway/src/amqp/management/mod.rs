@@ -98,6 +98,6 @@ async fn answer(context: &Context, request: Request, settled: &mut Vec<LockToken
         "add-rule" => rules::add(context, admit(Operation::Rules)?).await,
         "remove-rule" => rules::remove(context, admit(Operation::Rules)?).await,
         "enumerate-rules" => rules::list(context, admit(Operation::Rules)?),
-        _ => Err(Failure::not_implemented(format!("{} is no operation of this broker", request.operation))),
+        _ => Err(Failure::not_implemented(format!("{} is not an operation of this broker", request.operation))),
     }
 }

@@ -60,7 +60,7 @@ fn correlation(map: &Map) -> Result<Correlation, Failure> {
     let mut properties = BTreeMap::new();
     if let Some(Value::Map(given)) = body::optional(map, "properties") {
         for (key, value) in given.iter() {
-            let key = key.as_str().ok_or_else(|| Failure::argument("properties: a name is no text"))?;
+            let key = key.as_str().ok_or_else(|| Failure::argument("properties: names must be strings"))?;
             properties.insert(key.to_owned(), compared(key, value)?);
         }
     }
@@ -89,7 +89,7 @@ fn compared(key: &str, value: &Value) -> Result<FilterValue, Failure> {
             let ticks = described
                 .value
                 .as_i64()
-                .ok_or_else(|| Failure::argument(format!("properties: {key} is no time span")))?;
+                .ok_or_else(|| Failure::argument(format!("properties: {key} is not a time span")))?;
             FilterValue::Span { millis: ticks / TICKS }
         }
         other => match (other.as_i64(), other.as_str()) {

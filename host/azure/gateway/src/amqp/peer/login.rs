@@ -28,7 +28,7 @@ impl Peer {
         let (Some(Ok(_)), Some(Ok(name)), Some(Ok(key)), None) =
             (parts.next(), parts.next(), parts.next(), parts.next())
         else {
-            tracing::info!("a login was refused: its response is not what PLAIN has");
+            tracing::info!("a login was refused: malformed SASL PLAIN response");
             return false;
         };
         match self.permissions.log_in(name, key) {

@@ -245,7 +245,7 @@ impl Peer {
             Event::SaslInit { mechanism, response, .. } => self.log_in(mechanism.as_str(), response.as_deref()),
             Event::SaslResponse { response } => self.log_in("PLAIN", Some(&response)),
             Event::Opened { .. } if !self.is_welcome => {
-                let failure = Failure::too_many("the broker has as many connections as it takes: close some");
+                let failure = Failure::too_many("the broker has reached its connection limit: close some");
                 // Gone already is closed already.
                 let _ = self.amqp.close(Some(failure.to_error()));
             }

@@ -259,7 +259,7 @@ impl Peer {
         self.write(async move {
             for lock in messages.iter().filter_map(|message| message.lock) {
                 if let Err(error) = from.settle(lock.token, Settle::Release).await {
-                    tracing::debug!(%error, "a message that nobody wanted was not given back");
+                    tracing::debug!(%error, "cannot release an undelivered message");
                 }
             }
             Done::Released

@@ -139,7 +139,9 @@ impl Peer {
         let properties = sections.application_properties()?;
         match properties.get("operation").and_then(Value::as_str) {
             Some("put-token") => {}
-            other => return Err(Failure::not_implemented(format!("{other:?} is no operation of $cbs; put-token is"))),
+            other => {
+                return Err(Failure::not_implemented(format!("{other:?} is not an operation of $cbs; put-token is")));
+            }
         }
         let token = match sections.value()? {
             Some(Value::String(token)) => token,

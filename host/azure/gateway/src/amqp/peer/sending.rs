@@ -79,7 +79,7 @@ impl Peer {
         let state = match &result {
             Ok(()) => DeliveryState::Accepted,
             Err(failure) => {
-                tracing::debug!(condition = %failure.condition, text = %failure.text, "a message was not taken");
+                tracing::debug!(condition = %failure.condition, text = %failure.text, "a message was rejected");
                 DeliveryState::Rejected(Some(failure.to_error()))
             }
         };
