@@ -2,6 +2,8 @@
 
 #[path = "cli/behind_tls.rs"]
 mod behind_tls;
+#[path = "cli/invoke.rs"]
+mod invoke;
 mod support;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
