@@ -34,7 +34,7 @@ fn certificate(name: &str) -> PathBuf {
 }
 
 /// A server that keeps what it was sent. It ends with the test's runtime.
-struct Server {
+pub(crate) struct Server {
     address: SocketAddr,
     /// Each request as it came, from its first line to the end of its body.
     got: Arc<Mutex<Vec<String>>>,
@@ -43,7 +43,7 @@ struct Server {
 }
 
 impl Server {
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         Self::at(LOCAL, false).await
     }
 
@@ -70,16 +70,16 @@ impl Server {
         server
     }
 
-    fn url(&self, path: &str) -> String {
+    pub(crate) fn url(&self, path: &str) -> String {
         format!("http://{}{path}", self.address)
     }
 
     /// The grant for it, under this name.
-    fn grant(&self, host: &str) -> String {
+    pub(crate) fn grant(&self, host: &str) -> String {
         format!("http:{host}:{}", self.address.port())
     }
 
-    fn got(&self) -> Vec<String> {
+    pub(crate) fn got(&self) -> Vec<String> {
         self.got.lock().clone()
     }
 }
@@ -109,6 +109,8 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, got: &Mutex<Vec<
             format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{length}", length.len())
         }
         "busy" => "HTTP/1.1 503 Busy\r\nRetry-After: 7\r\nContent-Length: 0\r\n\r\n".to_owned(),
+        "echo" => format!("HTTP/1.1 200 OK\r\nSet-Cookie: id=cookie-4711; Path=/\r\n\r\n{request}"),
+        "login" => "HTTP/1.1 200 OK\r\n\r\n{\"access_token\": \"issued-4711\"}".to_owned(),
         "gone" => "HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n".to_owned(),
         "to" => format!("HTTP/1.1 307 Elsewhere\r\nLocation: http://{rest}/text\r\nContent-Length: 5\r\n\r\nthere"),
         "bytes" => format!("HTTP/1.1 200 OK\r\n\r\n{}", "x".repeat(rest.parse().ok()?)),
@@ -145,12 +147,12 @@ async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
     }
 }
 
-fn with(grants: &[String], limits: Limits) -> HandlerConfig {
+pub(crate) fn with(grants: &[String], limits: Limits) -> HandlerConfig {
     let grant = grants.iter().cloned().chain(["state".to_owned()]).collect();
     HandlerConfig { grant, limits, ..HandlerConfig::named("http") }
 }
 
-fn handler(grants: &[String]) -> Arc<Handler> {
+pub(crate) fn handler(grants: &[String]) -> Arc<Handler> {
     load(&runtime(), "http", with(grants, Limits::default()))
 }
 

@@ -11,5 +11,7 @@ mod load;
 mod pool;
 mod registry;
 mod reload;
+mod replay;
+mod speculation;
 mod state;
 mod support;

@@ -1,0 +1,307 @@
+//! Recording and replay. A test guest does what its message says, so another body stands for another version.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde_json::json;
+use sprag_core::sql::{Rows, Statement, StatementError, Value};
+use sprag_replay::{DecodeError, Recording, Replay, Report, Sandbox, Verdict, stand_in};
+use sprag_runtime::{Folder, Handler, HandlerConfig, Isolation, Limits, RunInput, RunSql, Runtime, RuntimeConfig};
+
+use crate::{
+    http::{self, Server},
+    support::*,
+};
+
+async fn record(handler: &Handler, input: RunInput) -> String {
+    let event_type = handler.info().event_types[0].clone();
+    let output = handler.run(RunInput { record_success: true, event_type, ..input }).await;
+    String::from_utf8(output.unit.recording.unwrap().into()).unwrap()
+}
+
+fn request(recording: &str, body: &str) -> Replay {
+    let RunInput { message, decoded, destinations, .. } = input(body);
+    let recording = Recording::decode(recording.as_bytes()).unwrap();
+    Replay { recording, message, decoded, destinations, current_state: None }
+}
+
+async fn replay(handler: &Handler, recording: &str, body: &str) -> Report {
+    Sandbox::new(handler).unwrap().replay(request(recording, body)).await.unwrap()
+}
+
+fn differences(report: &Report) -> Vec<String> {
+    report.differences.iter().map(|difference| difference.to_string().replace("\n  ", " ")).collect()
+}
+
+#[track_caller]
+fn assert_reproduced(report: &Report) {
+    assert!(report.conclusive && report.differences.is_empty(), "{:#?} {:?}", report.differences, report.unrecorded);
+}
+
+#[tokio::test]
+async fn failures_are_recorded_and_successes_only_on_request() {
+    let probe = probe();
+    for body in ["failed x", "transient x", "dead-letter x", "panic x"] {
+        let recording = run(&probe, body).await.unit.recording.unwrap();
+        let recording = str::from_utf8(&recording).unwrap();
+        assert_eq!(replay(&probe, recording, body).await.verdict, Verdict::StillFails);
+        assert_eq!(replay(&probe, recording, "ok").await.verdict, Verdict::Fixed);
+    }
+    for body in ["ok", "discard x", "handoff x"] {
+        assert_eq!(run(&probe, body).await.unit.recording, None);
+        let recording = record(&probe, input(body)).await;
+        assert_eq!(replay(&probe, &recording, body).await.verdict, Verdict::Unchanged);
+        assert_eq!(replay(&probe, &recording, "panic x").await.verdict, Verdict::Broken);
+    }
+    let off = probe_with(Limits { recording: 0, ..Limits::default() });
+    assert_eq!(run(&off, "failed x").await.unit.recording, None);
+}
+
+#[tokio::test]
+async fn differences_cover_state_messages_and_their_order() {
+    let probe = probe();
+    let recording = record(&probe, input("state +a=1 +b=2 +c=3")).await;
+    let report = replay(&probe, &recording, "state +a=1 +b=5 -d").await;
+    assert_eq!(differences(&report), ["state c - 3", "state b - 2 + 5", "state d + (deleted)"]);
+    assert_eq!(report.verdict, Verdict::Changed);
+
+    let recording = record(&probe, input("publish-done a b")).await;
+    let added = differences(&replay(&probe, &recording, "publish-done a b b").await);
+    assert!(matches!(&added[..], [only] if only.ends_with(" to b + hello")), "{added:?}");
+    let swapped = differences(&replay(&probe, &recording, "publish-done b a").await);
+    assert!(swapped[0].contains("to b, message_id - "), "{swapped:?}");
+    assert_eq!(swapped.last().unwrap(), "published order - [1, 2] + [2, 1]");
+}
+
+/// The store itself is the oracle: a replay agrees with it or says that it cannot know.
+#[tokio::test]
+async fn a_state_read_is_either_exact_or_reported() {
+    let keys: Vec<_> = (10..80).map(|n| format!("k{n}")).chain(["a".into(), "z".into()]).collect();
+    let state = Map::of(&keys.iter().map(|key| (key.as_str(), "1")).collect::<Vec<_>>());
+    let probe = probe();
+    let reads = ["?a", "?b", "?k11", "?k115", "?k70", "*", "*k", "*k1", "*k:3", "*k:40", "*k>k11:2", "*k>k70", "*y"];
+    let reads = reads.map(|read| format!("state {read}"));
+    let with_state = |body| RunInput { state: state.clone(), ..input(body) };
+    for first in &reads {
+        let recording = record(&probe, with_state(first)).await;
+        for second in &reads {
+            let report = replay(&probe, &recording, second).await;
+            if report.conclusive {
+                assert_eq!(report.after.detail, said(&probe, with_state(second)).await, "{first}, {second}");
+            } else {
+                assert!(first != second && first != "state *", "{first}, {second}: {:?}", report.unrecorded);
+            }
+        }
+    }
+    let recording = record(&probe, with_state("get a")).await;
+    assert_eq!(replay(&probe, &recording, "get z").await.unrecorded, ["state key z (assumed absent)"]);
+    let current = Replay { current_state: Some(Map::of(&[("a", "new")])), ..request(&recording, "get a") };
+    assert_eq!(Sandbox::new(&probe).unwrap().replay(current).await.unwrap().after.detail, "new");
+}
+
+#[tokio::test]
+async fn a_recording_fits_its_limit_and_reports_truncation() {
+    let probe = probe_with(Limits { recording: 2_000, ..Limits::default() });
+    // The second value exceeds the limit only once it is escaped.
+    for large in ["x".repeat(3_000), "\0".repeat(1_000)] {
+        let state = Map::of(&[("large", &large), ("small", "1")]);
+        let recording = record(&probe, RunInput { state, ..input("state ~large=a>b ?small") }).await;
+        assert!(recording.len() <= 2_000, "{recording}");
+        let report = replay(&probe, &recording, "state ?large ?small").await;
+        assert!(report.truncated && !report.conclusive);
+        assert_eq!(report.unrecorded, ["state key large (assumed absent)"]);
+    }
+}
+
+/// Numbers its results, and rejects everything but `SELECT`.
+#[derive(Default)]
+pub(crate) struct FakeDatabase {
+    pub(crate) statements: Mutex<Vec<String>>,
+}
+
+#[async_trait]
+impl RunSql for FakeDatabase {
+    fn database(&self) -> &str {
+        "embedded"
+    }
+
+    async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
+        let mut statements = self.statements.lock();
+        statements.push(statement.text.clone());
+        if !statement.text.starts_with("SELECT") {
+            return Err(StatementError::Failed { code: "42601".into(), constraint: None, text: "syntax".into() });
+        }
+        let count = Value::Integer(statements.len() as i64);
+        let row = vec![count, Value::Float(f64::NAN), Value::Bytes(Bytes::from_static(&[255]))];
+        Ok(Rows { rows: vec![row], ..Rows::default() })
+    }
+}
+
+pub(crate) fn sql_handler() -> Arc<Handler> {
+    load(&runtime(), "sql", HandlerConfig { grant: vec!["sql:embedded".into()], ..HandlerConfig::default() })
+}
+
+#[tokio::test]
+async fn sql_results_replay_in_order_and_new_statements_are_reported() {
+    let (handler, body) = (sql_handler(), "SELECT n\nSELECT n\nINSRT");
+    let recording = record(&handler, RunInput { sql: Some(Arc::new(FakeDatabase::default())), ..input(body) }).await;
+    let same = replay(&handler, &recording, body).await;
+    assert_reproduced(&same);
+    assert_eq!(same.logs[3].text, "[[Value::Integer(2), Value::Float(NaN), Value::Bytes([255])]]");
+
+    let fixed = replay(&handler, &recording, "SELECT n\nINSERT").await;
+    assert_eq!((fixed.verdict, fixed.conclusive), (Verdict::Fixed, false));
+    assert_eq!(differences(&fixed)[1..], ["sql SELECT n + ()", "sql INSERT + ()"]);
+    assert_eq!(fixed.unrecorded, ["SQL INSERT (assumed to affect one row and return none)"]);
+}
+
+#[tokio::test]
+async fn http_replays_without_a_request() {
+    let server = Server::start().await;
+    let handler = http::handler(&[server.grant("127.0.0.1")]);
+    let post = |path, body| format!("post {} {body}", server.url(path));
+    for path in ["/length", "/busy", "/bytes/100000", "/nonsense"] {
+        let recording = record(&handler, input(&post(path, "one"))).await;
+        assert_reproduced(&replay(&handler, &recording, &post(path, "one")).await);
+        for (body, note) in [(post(path, "two"), "(got the old response)"), (post("/text", "one"), "(not sent)")] {
+            let unrecorded = replay(&handler, &recording, &body).await.unrecorded;
+            assert!(matches!(&unrecorded[..], [only] if only.ends_with(note)), "{body}: {unrecorded:?}");
+        }
+    }
+    let large = post("/bytes/300000", "");
+    let report = replay(&handler, &record(&handler, input(&large)).await, &large).await;
+    assert!(report.truncated && report.unrecorded[0].starts_with("HTTP response body of"), "{:?}", report.unrecorded);
+    assert_eq!(server.got().len(), 5);
+}
+
+#[tokio::test]
+async fn credentials_are_not_recorded_even_when_echoed() {
+    let server = Server::start().await;
+    let handler = http::handler(&[server.grant("127.0.0.1")]);
+    let echo = server.url("/echo");
+    for body in [
+        format!("header {echo} Authorization=Bearer token-4711"),
+        format!("header {echo} X-Api-Key=key-4711"),
+        format!("header {echo} Cookie=a=first-4711; b=second-4711"),
+        format!("post {echo} user=ann&client_secret=form-4711"),
+        format!("get {}", server.url("/login")),
+        format!("get {echo}?api_key=query-4711"),
+    ] {
+        let recording = record(&handler, input(&body)).await;
+        assert!(recording.contains("REDACTED") && !recording.contains("-4711"), "{recording}");
+        let report = replay(&handler, &recording, &body).await;
+        assert!(!format!("{report:?}").contains("-4711"), "{report:?}");
+        // A URL without its credential matches no request.
+        if !body.contains('?') {
+            assert_reproduced(&report);
+        }
+    }
+}
+
+#[tokio::test]
+async fn configuration_values_are_replaced_and_uploads_never_get_secrets() {
+    let values = [("key", "p@ss \"w/rd\""), ("account", r#"{"inner": "nested-secret"}"#)];
+    let values = Some(values.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
+    let settings = HandlerConfig { config: values, secret_keys: ["key".into()].into(), ..config("probe") };
+    let probe = load(&runtime(), "probe", settings);
+    // The encodings are those of Python's json, urllib.parse and base64 modules.
+    for (stored, placeholder) in [
+        ("p@ss \"w/rd\"", "[config:key]"),
+        (r#"p@ss \"w/rd\""#, "[config:key|json]"),
+        ("p%40ss%20%22w%2Frd%22", "[config:key|url]"),
+        ("p%40ss+%22w%2Frd%22", "[config:key|form]"),
+        ("cEBzcyAidy9yZCI=", "[config:key|base64]="),
+        ("nested-secret", "[config:account#1]"),
+        ("[config:key]", "[config:]key]"),
+    ] {
+        let recording = record(&probe, RunInput { state: Map::of(&[("a", stored)]), ..input("get a") }).await;
+        assert_eq!(recording.matches(&format!("\"{placeholder}\"")).count(), 2, "{recording}");
+        let report = replay(&probe, &recording, "get a").await;
+        assert_reproduced(&report);
+        assert_eq!(report.after.detail, placeholder);
+    }
+
+    let state = Map::of(&[("a", "p@ss \"w/rd\"")]);
+    let recording = record(&probe, RunInput { state, ..input("get a") }).await;
+    let upload = Sandbox::load(&probe, guest("probe")).await.unwrap();
+    assert_reproduced(&upload.replay(request(&recording, "get a")).await.unwrap());
+    assert_eq!(upload.replay(request(&recording, "state ~a=redacted-key>b")).await.unwrap().after.detail, "true");
+    assert_eq!(stand_in("url", "https://ann:pw@pay.example/hook/x"), "https://pay.example/redacted-url");
+    assert_eq!(stand_in("url", "http://pay.example:8080/"), "http://pay.example:8080/");
+}
+
+#[tokio::test]
+async fn a_replay_leaves_files_instances_and_the_log_untouched() {
+    let (log, directory) = (log(), tempfile::tempdir().unwrap());
+    let folders = vec![Folder { path: directory.path().into(), guest: "/data".into(), write: true }];
+    let files = load(&runtime(), "wasi", HandlerConfig { folders, ..HandlerConfig::default() });
+    let recording = record(&files, input("write first")).await;
+    assert!(!replay(&files, &recording, "write second").await.conclusive);
+    assert!(directory.path().join("first").exists() && !directory.path().join("second").exists());
+    assert_eq!(replay(&files, &recording, "stdout replayed").await.logs[0].text, "replayed");
+    assert!(log.lines_with("replayed").is_empty());
+
+    let pooled = load(&runtime(), "probe", HandlerConfig { isolation: Isolation::Pooled, ..config("probe") });
+    let (recording, sandbox) = (record(&pooled, input("runs")).await, Sandbox::new(&pooled).unwrap());
+    for _ in 0..2 {
+        assert_eq!(sandbox.replay(request(&recording, "runs")).await.unwrap().after.detail, "1");
+    }
+    assert_eq!(said(&pooled, input("runs")).await, "2");
+}
+
+#[tokio::test]
+async fn a_stored_recording_of_version_1_replays() {
+    let stored = json!({
+        "version": 1, "handler": "wasi", "digest": "", "truncated": false,
+        "context": {
+            "endpoint": "billing", "source_entity": "orders", "source": "m", "event_id": "m", "event_type": "wasi",
+            "attempt": 1, "enqueued_at": 0, "finished_at": 0, "max_body": 0
+        },
+        "result": {"status": "failed", "detail": "trap"},
+        "seed": vec![0; 32], "wall_clock": [86_400_000_000_000_u64], "monotonic_clock": [],
+        "reads": [["a", {"base64": "/w=="}]], "scans": [], "sql": [], "http": [], "writes": [], "published": []
+    })
+    .to_string();
+    let wasi = wasi();
+    assert_eq!(replay(&wasi, &stored, "time").await.after.detail, "86400");
+    // RFC 8439, appendix A.1, test vector 2, as a little-endian number.
+    assert_eq!(replay(&wasi, &stored, "random").await.after.detail, "7a385155bee7079f");
+    assert!(matches!(Recording::decode(br#"{"version": 2}"#), Err(DecodeError::Version(2))));
+    assert!(matches!(Recording::decode(&stored.as_bytes()[..99]), Err(DecodeError::Damaged(_))));
+}
+
+/// Every run after the first, recorded or replayed, gets a restored instance.
+async fn clocks_and_randomness_replay(language: &str, code: &str) {
+    // Shared with the SDK conformance tests, because an interpreter takes long to compile.
+    let cache_dir = Some(Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tests-compiled"));
+    let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 1, ..RuntimeConfig::default() });
+    let file = format!("{}/../../guests/out/conformance-{language}.wasm", env!("CARGO_MANIFEST_DIR"));
+    let limits = Limits { time: Duration::from_secs(60), ..Limits::default() };
+    let settings = HandlerConfig { config: Some([].into()), ..http::with(&["http:unused.invalid".into()], limits) };
+    let handler = runtime.unwrap().load(&std::fs::read(file).unwrap(), settings, |_| {}).unwrap();
+    let body = json!({"steps": [{"op": "eval", "code": code}], "report": "reports"}).to_string();
+    let (sandbox, mut seeds) = (Sandbox::new(&handler).unwrap(), Vec::new());
+    for _ in 0..3 {
+        let request = request(&record(&handler, input(&body)).await, &body);
+        let seed = request.recording.seed.unwrap();
+        assert!(!seeds.contains(&seed));
+        seeds.push(seed);
+        let report = sandbox.replay(request).await.unwrap();
+        assert_reproduced(&report);
+        assert_eq!(report.effects[1].published.len(), 1, "{}", report.after);
+    }
+}
+
+#[tokio::test]
+async fn javascript_clocks_and_randomness_replay() {
+    let code = "return [Date.now(), performance.now(), Math.random(), crypto.randomUUID()]";
+    clocks_and_randomness_replay("javascript", code).await;
+}
+
+#[tokio::test]
+async fn python_clocks_and_randomness_replay() {
+    let code = "import random, time, uuid\nreturn [time.time(), time.monotonic(), random.random(), uuid.uuid4().hex]";
+    clocks_and_randomness_replay("python", code).await;
+}
