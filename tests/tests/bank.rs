@@ -15,6 +15,7 @@ use tokio::runtime::Runtime;
 
 const ACCOUNTS: usize = 6;
 const OPENING: i64 = 1_000_000;
+const MIGRATIONS: [&str; 2] = ["migrations/001_accounts.sql", "migrations/002_reports.sql"];
 
 fn sample(file: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../samples/bank").join(file);
@@ -29,22 +30,23 @@ fn place(toml: &str) -> Place {
         assert!(built.exists(), "{} is missing: ./x setup builds it", built.display());
         fs::copy(built, place.handler(handler)).expect("a component can be copied");
     }
+    fs::create_dir(place.path().join("migrations")).expect("the folder can be written");
+    for file in MIGRATIONS {
+        fs::write(place.path().join(file), sample(file)).expect("the folder can be written");
+    }
     place
 }
 
 /// The sample's own configuration, on a port that is free. An event may be in hand at more kills than an operator would want to see.
 fn embedded() -> String {
     let sample = sample("sprag.toml").replace("inbox = {", "host_ended_limit = 100\ninbox = {");
-    format!("[host]\nconsole = \"127.0.0.1:0\"\n\n{sample}")
+    sample.replace("[host]", "[host]\nconsole = \"127.0.0.1:0\"")
 }
 
 /// The same on a database of this kind, as the sample's README says.
 fn on_database(kind: &str, role: &str) -> String {
-    let toml = embedded()
-        .replace("sql:embedded", "sql:main")
-        .replace("database = \"embedded\"", "database = \"main\"")
-        .replace("inbox = {", "store = \"main\"\nconcurrency = 4\ninbox = {");
-    format!("{toml}\n[store.main]\nkind = \"{kind}\"\nurl = \"file:database.txt\"\nsql_role = \"{role}\"\n")
+    let store = format!("kind = \"{kind}\"\nurl = \"file:database.txt\"\nsql_role = \"{role}\"");
+    embedded().replace("kind = \"embedded\"", &store).replace("inbox = {", "concurrency = 4\ninbox = {")
 }
 
 fn event(id: &str, kind: &str, session: &str, body: &Value) -> Value {
@@ -85,14 +87,10 @@ fn booked(host: &Host) -> usize {
 }
 
 /// Sends everything twice while the host is killed and started again, and waits until all is done.
-fn run(place: &Place, founded: bool, seed: u64) -> Vec<Transfer> {
+fn run(place: &Place, seed: u64) -> Vec<Transfer> {
     let mut random = Random::new(seed);
     let rounds = if std::env::var_os("SPRAG_SOAK").is_some() { 60 } else { 6 };
     let mut host = place.run();
-    if !founded {
-        host.send("transfers", &[event("founded", "BankFounded", "bank", &json!({}))]);
-        host.outcome("founded", "completed");
-    }
     for n in 0..ACCOUNTS {
         let id = format!("open-{n}");
         let body = json!({ "account": account(n), "cents": OPENING });
@@ -142,7 +140,8 @@ fn run(place: &Place, founded: bool, seed: u64) -> Vec<Transfer> {
 fn on_the_embedded_engine_every_transfer_is_booked_once() {
     let seed = random::seed();
     let place = place(&embedded());
-    let (cents, reports) = expected(&run(&place, false, seed));
+    place.sprag(&["migrate"]).done();
+    let (cents, reports) = expected(&run(&place, seed));
     let books = rusqlite::Connection::open(place.database()).expect("the engine's file can be read");
     let number = |sql: String| -> i64 { books.query_row(&sql, [], |row| row.get(0)).unwrap_or(0) };
     for n in 0..ACCOUNTS {
@@ -159,23 +158,25 @@ fn runtime() -> Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
 }
 
-/// The bank's tables, and a role that may use them.
-async fn prepare(database: &Database) -> String {
-    let role = database.role().await;
-    let sql = format!(
-        "{} GRANT SELECT, INSERT, UPDATE, DELETE ON account, report, statement TO {role};",
-        sample("tables.sql")
-    );
-    database.client().await.batch_execute(&sql).await.expect("roles and tables can be made");
-    role
+/// The fake SQL Server does not translate the sample's DDL, so the tables are created in the database behind it.
+async fn create_tables(database: &Database, role: &str) {
+    let tables = MIGRATIONS.map(sample).concat();
+    let sql = format!("{tables} GRANT SELECT, INSERT, UPDATE, DELETE ON account, report, statement TO {role};");
+    database.client().await.batch_execute(&sql).await.expect("tables can be made");
 }
 
 /// Runs all of it with a store of this kind, whose tables are in `database`, and looks at the books.
 fn on_a_server(runtime: &Runtime, kind: &str, url: &str, database: &Database) {
     let seed = random::seed();
-    let place = place(&on_database(kind, &runtime.block_on(prepare(database))));
+    let role = runtime.block_on(database.role());
+    let place = place(&on_database(kind, &role));
     fs::write(place.path().join("database.txt"), url).expect("the folder can be written");
-    let (cents, reports) = expected(&run(&place, true, seed));
+    if kind == "postgres" {
+        place.sprag(&["migrate"]).done();
+    } else {
+        runtime.block_on(create_tables(database, &role));
+    }
+    let (cents, reports) = expected(&run(&place, seed));
     let books = runtime.block_on(database.client());
     let number = |sql: &str, name: &str| -> i64 {
         let row = runtime.block_on(books.query_opt(sql, &[&name])).expect("the books can be read");
@@ -211,13 +212,10 @@ fn a_database_that_stands_still_fails_no_transfer() {
     let runtime = runtime();
     let server = Server::start(Setup::default());
     let books = runtime.block_on(server.client("postgres"));
-    let sql = format!(
-        "CREATE ROLE handlers NOLOGIN; {} GRANT SELECT, INSERT, UPDATE, DELETE ON account, report, statement TO handlers;",
-        sample("tables.sql")
-    );
-    runtime.block_on(books.batch_execute(&sql)).expect("roles and tables can be made");
+    runtime.block_on(books.batch_execute("CREATE ROLE handlers NOLOGIN")).expect("roles can be made");
     let place = place(&on_database("postgres", "handlers"));
     fs::write(place.path().join("database.txt"), server.url("postgres")).expect("the folder can be written");
+    place.sprag(&["migrate"]).done();
     let host = place.run();
     for n in 0..ACCOUNTS {
         let body = json!({ "account": account(n), "cents": OPENING });
@@ -250,6 +248,7 @@ fn a_database_that_stands_still_fails_no_transfer() {
 #[test]
 fn half_a_transfer_is_none() {
     let place = place(&embedded());
+    place.sprag(&["migrate"]).done();
     let host = place.run();
     for line in sample("events.jsonl").lines() {
         let event: Value = serde_json::from_str(line).expect("the sample's events are JSON");

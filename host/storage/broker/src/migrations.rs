@@ -1,27 +1,48 @@
 //! Applies migrations of handlers' tables to the engine's file.
 
-use std::{
-    collections::BTreeMap,
-    fmt::Display,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 
+use parking_lot::Mutex;
 use rusqlite::{
-    Batch, Connection, Error, ErrorCode, OptionalExtension as _, TransactionBehavior,
+    Batch, Connection, Error, OptionalExtension as _, TransactionBehavior,
     fallible_iterator::FallibleIterator as _,
+    hooks::{AuthAction, AuthContext, Authorization},
 };
 use sprag_store::{
     Sql,
     migrations::{Migration, MigrationError, pending},
 };
 
-use crate::{
-    Engine,
-    shared::Shared,
-    sql::{Guard, refusal},
-};
+use crate::{Engine, shared::Shared, sql::why_not};
 
-const TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Applies the restrictions of handlers' SQL to the statement that is running.
+#[derive(Default)]
+struct Authorizer {
+    is_active: bool,
+    alters_table: bool,
+    refusal: Option<String>,
+}
+
+impl Authorizer {
+    fn check(&mut self, action: &AuthAction<'_>) -> Authorization {
+        self.alters_table |= matches!(action, AuthAction::AlterTable { .. } | AuthAction::DropTable { .. });
+        // SQLite implements those two statements with these.
+        let is_internal = matches!(
+            action,
+            AuthAction::Pragma { pragma_name: "quick_check", .. }
+                | AuthAction::Update { table_name: "sqlite_sequence", .. }
+                | AuthAction::Delete { table_name: "sqlite_sequence" }
+        );
+        if self.is_active
+            && !(self.alters_table && is_internal)
+            && let Some(refusal) = why_not(action)
+        {
+            self.refusal = Some(refusal);
+            return Authorization::Deny;
+        }
+        Authorization::Allow
+    }
+}
 
 impl Engine {
     /// Applies the first pending migration and returns those that were pending.
@@ -43,15 +64,18 @@ fn unavailable(error: impl Display) -> MigrationError {
 }
 
 fn apply(shared: &Shared, migrations: &[Migration], dry_run: bool) -> Result<Vec<usize>, MigrationError> {
-    let guard = Guard::default();
-    let mut connection = connect(shared, &guard).map_err(unavailable)?;
+    let authorizer = Arc::<Mutex<Authorizer>>::default();
+    let mut connection = connect(shared, Arc::clone(&authorizer)).map_err(unavailable)?;
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(unavailable)?;
     let pending = pending(migrations, &history(&transaction).map_err(unavailable)?)?;
     let Some(migration) = pending.first().filter(|_| !dry_run).map(|index| &migrations[*index]) else {
         return Ok(pending);
     };
 
-    let executed = guard.during(Instant::now() + TIMEOUT, || execute(&transaction, &migration.sql));
+    let executed = execute(&transaction, &migration.sql, &authorizer);
+    if let Some(refusal) = std::mem::take(&mut *authorizer.lock()).refusal {
+        return Err(migration.failed(None, format!("migrations have the same restrictions as handlers: {refusal}")));
+    }
     executed.map_err(|error| describe(migration, error))?;
     let orphan = transaction.query_row("PRAGMA foreign_key_check", [], |row| row.get::<_, String>(0)).optional();
     if let Some(table) = orphan.map_err(|error| migration.failed(None, error))? {
@@ -65,12 +89,12 @@ fn apply(shared: &Shared, migrations: &[Migration], dry_run: bool) -> Result<Vec
 
 /// SQLite changes a column by rebuilding its table, and dropping the old one must not cascade. Foreign keys are
 /// therefore checked at the end, which needs a connection other than the writer's.
-fn connect(shared: &Shared, guard: &Guard) -> rusqlite::Result<Connection> {
+fn connect(shared: &Shared, authorizer: Arc<Mutex<Authorizer>>) -> rusqlite::Result<Connection> {
     let mut connection = Connection::open(&shared.file)?;
     connection.busy_timeout(shared.options.busy_timeout)?;
     connection.pragma_update(None, "foreign_keys", false)?;
     connection.pragma_update(None, "synchronous", if shared.options.simulated { "OFF" } else { "FULL" })?;
-    guard.watch(&mut connection)?;
+    connection.authorizer(Some(move |context: AuthContext<'_>| authorizer.lock().check(&context.action)))?;
     Ok(connection)
 }
 
@@ -83,22 +107,18 @@ fn history(connection: &Connection) -> rusqlite::Result<BTreeMap<String, String>
     statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
 }
 
-fn execute(connection: &Connection, sql: &str) -> rusqlite::Result<()> {
+fn execute(connection: &Connection, sql: &str, authorizer: &Mutex<Authorizer>) -> rusqlite::Result<()> {
     let mut statements = Batch::new(connection, sql);
-    while let Some(mut statement) = statements.next()? {
+    loop {
+        *authorizer.lock() = Authorizer { is_active: true, ..Authorizer::default() };
+        let Some(mut statement) = statements.next()? else { return Ok(()) };
         let mut rows = statement.query([])?;
         while rows.next()?.is_some() {}
     }
-    Ok(())
 }
 
 fn describe(migration: &Migration, error: Error) -> MigrationError {
     match error {
-        Error::SqliteFailure(error, _) | Error::SqlInputError { error, .. }
-            if error.code == ErrorCode::AuthorizationForStatementDenied =>
-        {
-            migration.failed(None, format!("migrations have the same restrictions as handlers: {}", refusal()))
-        }
         // `sql` is the rest of the file from the failed statement on.
         Error::SqlInputError { msg, sql, offset, .. } => {
             let end = migration.sql.len().saturating_sub(sql.len()) + usize::try_from(offset).unwrap_or(0);

@@ -19,13 +19,12 @@ struct Transfer {
 struct Bank;
 
 impl Handler for Bank {
-    const EVENT_TYPES: &[&str] = &["BankFounded", "AccountOpened", "TransferRequested"];
+    const EVENT_TYPES: &[&str] = &["AccountOpened", "TransferRequested"];
 
     fn handle(message: Message) -> Result<Success, Failure> {
         let name = config::get("database").unwrap_or_else(|| "embedded".to_owned());
         let bank = sql::Database::new(&name);
         match message.event_type.as_str() {
-            "BankFounded" => found(&bank),
             "AccountOpened" => open(&bank, message.json()?),
             _ => transfer(&bank, message.json()?),
         }
@@ -33,14 +32,6 @@ impl Handler for Bank {
 }
 
 sprag_handler::export!(Bank);
-
-/// Creates the tables on the embedded engine. On a database server, an administrator runs `tables.sql`.
-fn found(bank: &sql::Database) -> Result<Success, Failure> {
-    for statement in include_str!("../../../tables.sql").split(';').map(str::trim).filter(|it| !it.is_empty()) {
-        bank.execute(statement, &[])?;
-    }
-    Ok(Success::Done)
-}
 
 fn open(bank: &sql::Database, Account { account, cents }: Account) -> Result<Success, Failure> {
     bank.execute("INSERT INTO account (name, cents) VALUES ($1, $2)", &[account.into(), cents.into()])?;
