@@ -20,7 +20,9 @@ use sprag_core::{
 };
 use sprag_runtime::{Environment, RunSql, StateReader, Unavailable};
 
-use crate::{FixedState, HttpCall, HttpError, HttpRequest, HttpResponse, Recording, Scan, SqlCall, SqlStatement};
+use crate::{
+    FixedState, HttpCall, HttpError, HttpRequest, HttpResponse, REDACTED, Recording, Scan, SqlCall, SqlStatement,
+};
 
 /// Bounds the report of a component that reads in a loop.
 const MAX_UNRECORDED: usize = 100;
@@ -151,7 +153,7 @@ impl Environment for Playback {
     fn http(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         let HttpRequest { method, url, body, .. } = request;
         let mut unused = self.unused_http.lock();
-        let has_target = |call: &HttpCall| call.request.method == *method && call.request.url == *url;
+        let has_target = |call: &HttpCall| call.request.method == *method && is_same_url(&call.request.url, url);
         let exact = unused.iter().position(|call| has_target(call) && call.request.body == *body);
         match exact.or_else(|| unused.iter().position(has_target)).map(|index| unused.remove(index)) {
             Some(HttpCall { response: Some(response), is_complete, .. }) => {
@@ -166,4 +168,14 @@ impl Environment for Playback {
             }
         }
     }
+}
+
+/// A redacted credential matches any value in its place.
+fn is_same_url(recorded: &str, url: &str) -> bool {
+    let mut parameters = url.split('&');
+    let matches = |(recorded, actual): (&str, Option<&str>)| match recorded.split_once(REDACTED) {
+        Some((start, end)) => actual.is_some_and(|actual| actual.starts_with(start) && actual.ends_with(end)),
+        None => actual == Some(recorded),
+    };
+    recorded.split('&').map(|parameter| (parameter, parameters.next())).all(matches) && parameters.next().is_none()
 }

@@ -17,7 +17,7 @@ use self::value::visit_text;
 pub use self::{
     effects::{Effects, HttpRequest, Published, RunResult, SqlStatement, StateChange, Status},
     inputs::{HttpCall, HttpError, HttpResponse, Scan, SqlCall},
-    redact::{Redactor, stand_in},
+    redact::{REDACTED, Redactor, stand_in},
     value::{Data, Scalar, ScalarType},
 };
 

@@ -12,7 +12,8 @@ use serde_json::Value as Json;
 
 use super::{Data, HttpCall, Recording, value::visit_text};
 
-const REDACTED: &str = "REDACTED";
+/// Replaces an HTTP credential.
+pub const REDACTED: &str = "REDACTED";
 const MARKER: &str = "[config:";
 /// Shorter values, such as `1` or `true`, occur in unrelated data.
 const MIN_SECRET: usize = 6;

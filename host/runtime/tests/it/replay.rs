@@ -193,10 +193,7 @@ async fn credentials_are_not_recorded_even_when_echoed() {
         assert!(recording.contains("REDACTED") && !recording.contains("-4711"), "{recording}");
         let report = replay(&handler, &recording, &body).await;
         assert!(!format!("{report:?}").contains("-4711"), "{report:?}");
-        // A URL without its credential matches no request.
-        if !body.contains('?') {
-            assert_reproduced(&report);
-        }
+        assert_reproduced(&report);
     }
 }
 

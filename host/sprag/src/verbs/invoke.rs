@@ -96,11 +96,7 @@ pub(crate) struct InvokeArgs {
 }
 
 pub(crate) fn invoke(args: &InvokeArgs) -> Outcome {
-    let config = match args.config.as_deref().or(Some(Path::new(config::FILE)).filter(|file| file.exists())) {
-        Some(file) => Config::load(file)?,
-        None => Config::for_folder(Path::new("."))?,
-    };
-    let config = if config.endpoints.is_empty() { config.with_folder(Path::new(".")) } else { config };
+    let config = load_config(args.config.as_deref())?;
     let (name, bytes) = read_component(&args.component, &config)?;
     let endpoint = select_endpoint(args.endpoint.as_deref(), &name, &config)?;
     let input = run_input(args, endpoint, &config)?;
@@ -132,6 +128,20 @@ pub(crate) fn invoke(args: &InvokeArgs) -> Outcome {
         anstream::eprintln!("{WAITING}warning:{WAITING:#} HTTP requests were not sent; add --allow-http to send them");
     }
     Ok(if recording.result.status.is_failure() { Exit::Failed } else { Exit::Done })
+}
+
+fn load_config(file: Option<&Path>) -> Result<Config, Failure> {
+    let Some(file) = file.or(Some(Path::new(config::FILE)).filter(|file| file.exists())) else {
+        return Ok(Config::for_folder(Path::new("."))?);
+    };
+    // A developer's machine rarely has the secrets of production stores and brokers, and they are not needed here.
+    let config = Config::load(file).or_else(|cause| {
+        Config::load_offline(file).inspect(|_| {
+            let cause = output::safe(&cause.to_string());
+            anstream::eprintln!("{WAITING}warning:{WAITING:#} `env:` and `file:` values stay unresolved: {cause}");
+        })
+    })?;
+    Ok(if config.endpoints.is_empty() { config.with_folder(Path::new(".")) } else { config })
 }
 
 fn read_component(argument: &Path, config: &Config) -> Result<(HandlerName, Vec<u8>), Failure> {

@@ -96,6 +96,9 @@ fn configuration_applies_and_output_has_no_secrets_or_escape_sequences() {
     assert!(config.out.contains(r#"("key", "[config:key]"), ("region", "europe")"#), "{config:?}");
     let log = project.invoke("log sk-live-4711\x1b[2J\nresult", &[]);
     assert_eq!(log.out, "warn      [config:key]\u{fffd}[2J\n          result\nresult    completed\n");
+    fs::remove_file(project.directory.path().join("key")).expect("the file exists");
+    let unresolved = project.invoke("ok", &[]);
+    assert!(unresolved.exit == 0 && unresolved.err.contains("stay unresolved"), "{unresolved:?}");
     project.write("sprag.toml", "[handler.probe]\ngrant = ['config']");
     refused(&project.invoke("ok", &[]), 78, &["grant = [\"state\"]"]);
 }
