@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import * as http from "./sprag/http.js";
-import { context, discard, handler, schedule } from "./sprag/index.js";
+import { context, discard, handler, schedule, setTimer } from "./sprag/index.js";
 import * as sql from "./sprag/sql.js";
 import * as state from "./sprag/state.js";
 import { TestHost } from "./sprag/testing/index.js";
@@ -64,4 +64,15 @@ test("mistakes in a test are reported", async () => {
   );
   await assert.rejects(new TestHost(handler({})).deliver("Typo"), /does not claim Typo/);
   assert.throws(() => state.get("key"), /outside a handler/);
+});
+
+test("advancing the clock fires recurring timers and expires keys", async () => {
+  const Tick = () => {
+    state.set(String(Date.now() - now), "", { ttl: 1500 });
+    setTimer("tick", 1000, { eventType: "Tick" });
+  };
+  const host = new TestHost(handler({ Tick }), { now });
+  await host.deliver("Tick");
+  assert.equal((await host.advance(2500)).length, 2);
+  assert.deepEqual([[...host.state.keys()], host.timers[0].message.at - now], [["2000"], 3000]);
 });

@@ -68,3 +68,16 @@ def test_mistakes_in_a_test_are_reported() -> None:
         TestHost(sprag).deliver("Typo")
     with pytest.raises(RuntimeError, match="outside a handler"):
         state.get("key")
+
+
+def test_advancing_the_clock_fires_recurring_timers_and_expires_keys() -> None:
+    @sprag.on("Tick")
+    def tick(_: sprag.Message) -> None:
+        state.set(str(datetime.now(UTC).second), "", ttl=timedelta(seconds=1.5))
+        sprag.set_timer("tick", timedelta(seconds=1), "Tick")
+
+    host = TestHost(sprag, now=NOW)
+    host.deliver("Tick")
+    assert len(host.advance(timedelta(seconds=2.5))) == 2
+    assert (list(host.state), host.timers[0].message.at) == (["2"], NOW + timedelta(seconds=3))
+    assert "delay must be a timedelta" in deliver(lambda _: sprag.set_timer("tick", 30, "Tick")).text

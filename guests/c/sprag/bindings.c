@@ -6,76 +6,88 @@
 // The memory of a run is freed all at once: `sprag.c`.
 #define free(memory) (void)(memory)
 
-// Imported Functions from `sprag:handler/state@0.1.1`
+// Imported Functions from `sprag:handler/state@0.1.2`
 
-__attribute__((__import_module__("sprag:handler/state@0.1.1"), __import_name__("get")))
+__attribute__((__import_module__("sprag:handler/state@0.1.2"), __import_name__("get")))
 extern void __wasm_import_sprag_handler_state_get(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.1"), __import_name__("set")))
+__attribute__((__import_module__("sprag:handler/state@0.1.2"), __import_name__("set")))
 extern void __wasm_import_sprag_handler_state_set(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.1"), __import_name__("delete")))
+__attribute__((__import_module__("sprag:handler/state@0.1.2"), __import_name__("set-with-ttl")))
+extern void __wasm_import_sprag_handler_state_set_with_ttl(uint8_t *, size_t, uint8_t *, size_t, int64_t, uint8_t *);
+
+__attribute__((__import_module__("sprag:handler/state@0.1.2"), __import_name__("delete")))
 extern void __wasm_import_sprag_handler_state_delete(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.1"), __import_name__("compare-and-set")))
+__attribute__((__import_module__("sprag:handler/state@0.1.2"), __import_name__("compare-and-set")))
 extern void __wasm_import_sprag_handler_state_compare_and_set(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.1"), __import_name__("scan")))
+__attribute__((__import_module__("sprag:handler/state@0.1.2"), __import_name__("scan")))
 extern void __wasm_import_sprag_handler_state_scan(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/sql@0.1.1`
+// Imported Functions from `sprag:handler/sql@0.1.2`
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.1"), __import_name__("query")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.2"), __import_name__("query")))
 extern void __wasm_import_sprag_handler_sql_query(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.1"), __import_name__("execute")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.2"), __import_name__("execute")))
 extern void __wasm_import_sprag_handler_sql_execute(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/config@0.1.1`
+// Imported Functions from `sprag:handler/config@0.1.2`
 
-__attribute__((__import_module__("sprag:handler/config@0.1.1"), __import_name__("get")))
+__attribute__((__import_module__("sprag:handler/config@0.1.2"), __import_name__("get")))
 extern void __wasm_import_sprag_handler_config_get(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/config@0.1.1"), __import_name__("all")))
+__attribute__((__import_module__("sprag:handler/config@0.1.2"), __import_name__("all")))
 extern void __wasm_import_sprag_handler_config_all(uint8_t *);
 
-// Imported Functions from `sprag:handler/context@0.1.1`
+// Imported Functions from `sprag:handler/context@0.1.2`
 
-__attribute__((__import_module__("sprag:handler/context@0.1.1"), __import_name__("endpoint")))
+__attribute__((__import_module__("sprag:handler/context@0.1.2"), __import_name__("endpoint")))
 extern void __wasm_import_sprag_handler_context_endpoint(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.1"), __import_name__("handler")))
+__attribute__((__import_module__("sprag:handler/context@0.1.2"), __import_name__("handler")))
 extern void __wasm_import_sprag_handler_context_handler(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.1"), __import_name__("attempt")))
+__attribute__((__import_module__("sprag:handler/context@0.1.2"), __import_name__("attempt")))
 extern int32_t __wasm_import_sprag_handler_context_attempt(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.1"), __import_name__("remaining")))
+__attribute__((__import_module__("sprag:handler/context@0.1.2"), __import_name__("remaining")))
 extern int64_t __wasm_import_sprag_handler_context_remaining(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.1"), __import_name__("trace")))
+__attribute__((__import_module__("sprag:handler/context@0.1.2"), __import_name__("trace")))
 extern void __wasm_import_sprag_handler_context_trace(uint8_t *);
 
-// Imported Functions from `sprag:handler/envelope@0.1.1`
+// Imported Functions from `sprag:handler/envelope@0.1.2`
 
-__attribute__((__import_module__("sprag:handler/envelope@0.1.1"), __import_name__("payload")))
+__attribute__((__import_module__("sprag:handler/envelope@0.1.2"), __import_name__("payload")))
 extern void __wasm_import_sprag_handler_envelope_payload(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/envelope@0.1.1"), __import_name__("get-metadata")))
+__attribute__((__import_module__("sprag:handler/envelope@0.1.2"), __import_name__("get-metadata")))
 extern void __wasm_import_sprag_handler_envelope_get_metadata(uint8_t *);
 
-// Imported Functions from `sprag:handler/log@0.1.1`
+// Imported Functions from `sprag:handler/log@0.1.2`
 
-__attribute__((__import_module__("sprag:handler/log@0.1.1"), __import_name__("write")))
+__attribute__((__import_module__("sprag:handler/log@0.1.2"), __import_name__("write")))
 extern void __wasm_import_sprag_handler_log_write(int32_t, uint8_t *, size_t);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.1`
+// Imported Functions from `sprag:handler/outgoing@0.1.2`
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.1"), __import_name__("publish")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.2"), __import_name__("publish")))
 extern void __wasm_import_sprag_handler_outgoing_publish(uint8_t *, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.1"), __import_name__("schedule")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.2"), __import_name__("schedule")))
 extern void __wasm_import_sprag_handler_outgoing_schedule(uint8_t *, uint8_t *);
+
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.2"), __import_name__("reply")))
+extern void __wasm_import_sprag_handler_outgoing_reply(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
+
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.2"), __import_name__("set-timer")))
+extern void __wasm_import_sprag_handler_outgoing_set_timer(uint8_t *, size_t, int64_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
+
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.2"), __import_name__("cancel-timer")))
+extern void __wasm_import_sprag_handler_outgoing_cancel_timer(uint8_t *, size_t, uint8_t *);
 
 // Exported Functions from `bindings`
 
@@ -234,6 +246,43 @@ bool sprag_handler_state_set(bindings_string_t *key, bindings_list_u8_t *value, 
   uint8_t ret_area[(4*sizeof(void*))];
   uint8_t *ptr = (uint8_t *) &ret_area;
   __wasm_import_sprag_handler_state_set((uint8_t *) (*key).ptr, (*key).len, (uint8_t *) (*value).ptr, (*value).len, ptr);
+  sprag_handler_state_result_void_state_error_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      sprag_handler_state_state_error_t variant;
+      variant.tag = (int32_t) *((uint8_t*) (ptr + sizeof(void*)));
+      switch ((int32_t) variant.tag) {
+        case 0: {
+          variant.val.invalid = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+        case 1: {
+          break;
+        }
+      }
+
+      result.val.err = variant;
+      break;
+    }
+  }
+  if (!result.is_err) {
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
+bool sprag_handler_state_set_with_ttl(bindings_string_t *key, bindings_list_u8_t *value, uint64_t ttl, sprag_handler_state_state_error_t *err) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(4*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_sprag_handler_state_set_with_ttl((uint8_t *) (*key).ptr, (*key).len, (uint8_t *) (*value).ptr, (*value).len, (int64_t) (ttl), ptr);
   sprag_handler_state_result_void_state_error_t result;
   switch ((int32_t) *((uint8_t*) (ptr + 0))) {
     case 0: {
@@ -892,6 +941,186 @@ bool sprag_handler_outgoing_schedule(sprag_handler_outgoing_outgoing_message_t *
   }
 }
 
+bool sprag_handler_outgoing_reply(sprag_handler_outgoing_content_t *content, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(4*sizeof(void*))];
+  int32_t option;
+  uint8_t * option1;
+  size_t option2;
+  if (((*content).correlation_id).is_some) {
+    const bindings_string_t *payload0 = &((*content).correlation_id).val;
+    option = 1;
+    option1 = (uint8_t *) (*payload0).ptr;
+    option2 = (*payload0).len;
+  } else {
+    option = 0;
+    option1 = 0;
+    option2 = 0;
+  }
+  int32_t option5;
+  uint8_t * option6;
+  size_t option7;
+  if (((*content).content_type).is_some) {
+    const bindings_string_t *payload4 = &((*content).content_type).val;
+    option5 = 1;
+    option6 = (uint8_t *) (*payload4).ptr;
+    option7 = (*payload4).len;
+  } else {
+    option5 = 0;
+    option6 = 0;
+    option7 = 0;
+  }
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_sprag_handler_outgoing_reply((uint8_t *) ((*content).event_type).ptr, ((*content).event_type).len, option, option1, option2, option5, option6, option7, (uint8_t *) ((*content).properties).ptr, ((*content).properties).len, (uint8_t *) ((*content).body).ptr, ((*content).body).len, ptr);
+  sprag_handler_outgoing_result_string_publish_error_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      result.val.ok = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      sprag_handler_outgoing_publish_error_t variant;
+      variant.tag = (int32_t) *((uint8_t*) (ptr + sizeof(void*)));
+      switch ((int32_t) variant.tag) {
+        case 0: {
+          variant.val.not_allowed = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+        case 1: {
+          variant.val.invalid = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+        case 2: {
+          variant.val.too_much = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+      }
+
+      result.val.err = variant;
+      break;
+    }
+  }
+  if (!result.is_err) {
+    *ret = result.val.ok;
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
+bool sprag_handler_outgoing_set_timer(bindings_string_t *name, uint64_t delay, sprag_handler_outgoing_content_t *content, sprag_handler_outgoing_publish_error_t *err) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(4*sizeof(void*))];
+  int32_t option;
+  uint8_t * option1;
+  size_t option2;
+  if (((*content).correlation_id).is_some) {
+    const bindings_string_t *payload0 = &((*content).correlation_id).val;
+    option = 1;
+    option1 = (uint8_t *) (*payload0).ptr;
+    option2 = (*payload0).len;
+  } else {
+    option = 0;
+    option1 = 0;
+    option2 = 0;
+  }
+  int32_t option5;
+  uint8_t * option6;
+  size_t option7;
+  if (((*content).content_type).is_some) {
+    const bindings_string_t *payload4 = &((*content).content_type).val;
+    option5 = 1;
+    option6 = (uint8_t *) (*payload4).ptr;
+    option7 = (*payload4).len;
+  } else {
+    option5 = 0;
+    option6 = 0;
+    option7 = 0;
+  }
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_sprag_handler_outgoing_set_timer((uint8_t *) (*name).ptr, (*name).len, (int64_t) (delay), (uint8_t *) ((*content).event_type).ptr, ((*content).event_type).len, option, option1, option2, option5, option6, option7, (uint8_t *) ((*content).properties).ptr, ((*content).properties).len, (uint8_t *) ((*content).body).ptr, ((*content).body).len, ptr);
+  sprag_handler_outgoing_result_void_publish_error_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      sprag_handler_outgoing_publish_error_t variant;
+      variant.tag = (int32_t) *((uint8_t*) (ptr + sizeof(void*)));
+      switch ((int32_t) variant.tag) {
+        case 0: {
+          variant.val.not_allowed = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+        case 1: {
+          variant.val.invalid = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+        case 2: {
+          variant.val.too_much = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+      }
+
+      result.val.err = variant;
+      break;
+    }
+  }
+  if (!result.is_err) {
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
+bool sprag_handler_outgoing_cancel_timer(bindings_string_t *name, sprag_handler_outgoing_publish_error_t *err) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(4*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_sprag_handler_outgoing_cancel_timer((uint8_t *) (*name).ptr, (*name).len, ptr);
+  sprag_handler_outgoing_result_void_publish_error_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      sprag_handler_outgoing_publish_error_t variant;
+      variant.tag = (int32_t) *((uint8_t*) (ptr + sizeof(void*)));
+      switch ((int32_t) variant.tag) {
+        case 0: {
+          variant.val.not_allowed = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+        case 1: {
+          variant.val.invalid = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+        case 2: {
+          variant.val.too_much = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+      }
+
+      result.val.err = variant;
+      break;
+    }
+  }
+  if (!result.is_err) {
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
 __attribute__((__export_name__("describe")))
 uint8_t * __wasm_export_exports_bindings_describe(void) {
   bindings_handler_info_t ret;
@@ -1111,90 +1340,97 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 0137d7603ecc1fbf4e84758a1e107b02852341187c62133d85cae06af803b565
+// The component's type, of the contract with the SHA-256 4dcb17f56f44c4fad1567b8b0a14afb301c77fc721cd80d50e13bff49ae5cd74
 
 void __component_type_object_force_link_bindings(void) {}
 
 __asm__(
   ".section \".custom_section.component-type:bindings\",\"\",@\n"
   ".byte 0,97,115,109,13,0,1,0,0,25,22,119,105,116,45,99,111,109,112,111,110,101,110,116,45,101,110,99,111,100,105,110\n"
-  ".byte 103,4,0,7,149,19,1,65,2,1,65,30,1,66,22,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
+  ".byte 103,4,0,7,234,20,1,65,2,1,65,30,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
   ".byte 0,4,0,5,101,110,116,114,121,3,0,1,1,113,2,7,105,110,118,97,108,105,100,1,115,0,11,117,110,97,118,97\n"
   ".byte 105,108,97,98,108,101,0,0,4,0,11,115,116,97,116,101,45,101,114,114,111,114,3,0,3,1,107,0,1,106,1,5\n"
   ".byte 1,4,1,64,1,3,107,101,121,115,0,6,4,0,3,103,101,116,1,7,1,106,0,1,4,1,64,2,3,107,101,121\n"
-  ".byte 115,5,118,97,108,117,101,0,0,8,4,0,3,115,101,116,1,9,1,64,1,3,107,101,121,115,0,8,4,0,6,100\n"
-  ".byte 101,108,101,116,101,1,10,1,106,1,127,1,4,1,64,3,3,107,101,121,115,8,101,120,112,101,99,116,101,100,5,5\n"
-  ".byte 118,97,108,117,101,5,0,11,4,0,15,99,111,109,112,97,114,101,45,97,110,100,45,115,101,116,1,12,1,107,115,1\n"
-  ".byte 112,2,1,106,1,14,1,4,1,64,3,6,112,114,101,102,105,120,115,5,97,102,116,101,114,13,5,108,105,109,105,116\n"
-  ".byte 121,0,15,4,0,4,115,99,97,110,1,16,3,0,25,115,112,114,97,103,58,104,97,110,100,108,101,114,47,115,116,97\n"
-  ".byte 116,101,64,48,46,49,46,49,5,0,1,66,19,1,112,125,1,113,10,4,110,117,108,108,0,0,7,98,111,111,108,101\n"
-  ".byte 97,110,1,127,0,7,105,110,116,101,103,101,114,1,120,0,5,102,108,111,97,116,1,117,0,4,116,101,120,116,1,115\n"
-  ".byte 0,5,98,121,116,101,115,1,0,0,7,100,101,99,105,109,97,108,1,115,0,9,116,105,109,101,115,116,97,109,112,1\n"
-  ".byte 120,0,4,117,117,105,100,1,115,0,4,106,115,111,110,1,115,0,4,0,5,118,97,108,117,101,3,0,1,1,112,115\n"
-  ".byte 1,112,2,1,112,4,1,114,2,7,99,111,108,117,109,110,115,3,4,114,111,119,115,5,4,0,4,114,111,119,115,3\n"
-  ".byte 0,6,1,107,115,1,114,3,4,99,111,100,101,115,10,99,111,110,115,116,114,97,105,110,116,8,4,116,101,120,116,115\n"
-  ".byte 4,0,7,102,97,105,108,117,114,101,3,0,9,1,113,4,7,114,101,102,117,115,101,100,1,115,0,6,102,97,105,108\n"
-  ".byte 101,100,1,10,0,8,116,111,111,45,109,117,99,104,1,115,0,4,111,118,101,114,1,115,0,4,0,9,115,113,108,45\n"
-  ".byte 101,114,114,111,114,3,0,11,1,106,1,7,1,12,1,64,3,8,100,97,116,97,98,97,115,101,115,9,115,116,97,116\n"
-  ".byte 101,109,101,110,116,115,10,112,97,114,97,109,101,116,101,114,115,4,0,13,4,0,5,113,117,101,114,121,1,14,1,106\n"
-  ".byte 1,119,1,12,1,64,3,8,100,97,116,97,98,97,115,101,115,9,115,116,97,116,101,109,101,110,116,115,10,112,97,114\n"
-  ".byte 97,109,101,116,101,114,115,4,0,15,4,0,7,101,120,101,99,117,116,101,1,16,3,0,23,115,112,114,97,103,58,104\n"
-  ".byte 97,110,100,108,101,114,47,115,113,108,64,48,46,49,46,49,5,1,1,66,7,1,107,115,1,64,1,3,107,101,121,115\n"
-  ".byte 0,0,4,0,3,103,101,116,1,1,1,111,2,115,115,1,112,2,1,64,0,0,3,4,0,3,97,108,108,1,4,3\n"
-  ".byte 0,26,115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,102,105,103,64,48,46,49,46,49,5,2,1,66\n"
-  ".byte 13,1,107,115,1,114,2,11,116,114,97,99,101,112,97,114,101,110,116,115,10,116,114,97,99,101,115,116,97,116,101,0\n"
-  ".byte 4,0,13,116,114,97,99,101,45,99,111,110,116,101,120,116,3,0,1,1,64,0,0,115,4,0,8,101,110,100,112,111\n"
-  ".byte 105,110,116,1,3,4,0,7,104,97,110,100,108,101,114,1,3,1,64,0,0,121,4,0,7,97,116,116,101,109,112,116\n"
-  ".byte 1,4,1,64,0,0,119,4,0,9,114,101,109,97,105,110,105,110,103,1,5,1,107,2,1,64,0,0,6,4,0,5\n"
-  ".byte 116,114,97,99,101,1,7,3,0,27,115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,116,101,120,116,64\n"
-  ".byte 48,46,49,46,49,5,3,1,66,28,1,112,125,1,113,9,4,110,117,108,108,0,0,7,98,111,111,108,101,97,110,1\n"
-  ".byte 127,0,7,105,110,116,101,103,101,114,1,120,0,8,117,110,115,105,103,110,101,100,1,119,0,5,102,108,111,97,116,1\n"
-  ".byte 117,0,4,116,101,120,116,1,115,0,5,98,121,116,101,115,1,0,0,9,116,105,109,101,115,116,97,109,112,1,120,0\n"
-  ".byte 4,117,117,105,100,1,115,0,4,0,14,112,114,111,112,101,114,116,121,45,118,97,108,117,101,3,0,1,1,114,2,4\n"
-  ".byte 110,97,109,101,115,5,118,97,108,117,101,2,4,0,8,112,114,111,112,101,114,116,121,3,0,3,1,112,119,1,113,4\n"
-  ".byte 4,110,111,110,101,0,0,4,100,97,116,97,0,0,8,115,101,99,116,105,111,110,115,1,5,0,5,118,97,108,117,101\n"
-  ".byte 0,0,4,0,9,98,111,100,121,45,107,105,110,100,3,0,6,1,107,115,1,112,4,1,114,12,10,109,101,115,115,97\n"
-  ".byte 103,101,45,105,100,8,8,101,118,101,110,116,45,105,100,115,10,101,118,101,110,116,45,116,121,112,101,115,10,115,101,115\n"
-  ".byte 115,105,111,110,45,105,100,8,14,99,111,114,114,101,108,97,116,105,111,110,45,105,100,8,12,99,111,110,116,101,110,116\n"
-  ".byte 45,116,121,112,101,8,7,115,117,98,106,101,99,116,8,8,114,101,112,108,121,45,116,111,8,11,101,110,113,117,101,117\n"
-  ".byte 101,100,45,97,116,119,10,112,114,111,112,101,114,116,105,101,115,9,4,98,111,100,121,0,9,98,111,100,121,45,107,105\n"
-  ".byte 110,100,7,4,0,7,109,101,115,115,97,103,101,3,0,10,1,112,115,1,114,1,11,101,118,101,110,116,45,116,121,112\n"
-  ".byte 101,115,12,4,0,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,13,1,107,119,1,114,3,6,114,101,97,115\n"
-  ".byte 111,110,115,11,101,120,116,101,114,110,97,108,45,105,100,8,11,101,120,112,101,99,116,101,100,45,98,121,15,4,0,7\n"
-  ".byte 104,97,110,100,111,102,102,3,0,16,1,113,3,4,100,111,110,101,0,0,7,100,105,115,99,97,114,100,1,115,0,7\n"
-  ".byte 104,97,110,100,111,102,102,1,17,0,4,0,7,115,117,99,99,101,115,115,3,0,18,1,114,2,4,116,101,120,116,115\n"
-  ".byte 11,114,101,116,114,121,45,97,102,116,101,114,15,4,0,9,116,114,97,110,115,105,101,110,116,3,0,20,1,114,3,4\n"
-  ".byte 107,105,110,100,115,4,116,101,120,116,115,11,114,101,116,114,121,45,97,102,116,101,114,15,4,0,6,102,97,105,108,101\n"
-  ".byte 100,3,0,22,1,114,2,6,114,101,97,115,111,110,115,4,116,101,120,116,115,4,0,11,100,101,97,100,45,108,101,116\n"
-  ".byte 116,101,114,3,0,24,1,113,3,9,116,114,97,110,115,105,101,110,116,1,21,0,6,102,97,105,108,101,100,1,23,0\n"
-  ".byte 11,100,101,97,100,45,108,101,116,116,101,114,1,25,0,4,0,7,102,97,105,108,117,114,101,3,0,26,3,0,25,115\n"
-  ".byte 112,114,97,103,58,104,97,110,100,108,101,114,47,116,121,112,101,115,64,48,46,49,46,49,5,4,2,3,0,4,8,112\n"
-  ".byte 114,111,112,101,114,116,121,1,66,13,2,3,2,1,5,4,0,8,112,114,111,112,101,114,116,121,3,0,0,1,112,115\n"
-  ".byte 1,107,115,1,112,1,1,114,8,6,102,111,114,109,97,116,115,11,101,118,101,110,116,45,116,121,112,101,115,2,16,100\n"
-  ".byte 101,100,117,112,108,105,99,97,116,105,111,110,45,105,100,3,20,112,97,121,108,111,97,100,45,99,111,110,116,101,110,116\n"
-  ".byte 45,116,121,112,101,3,10,97,116,116,114,105,98,117,116,101,115,4,17,115,121,115,116,101,109,45,112,114,111,112,101,114\n"
-  ".byte 116,105,101,115,4,11,97,110,110,111,116,97,116,105,111,110,115,4,6,102,111,111,116,101,114,4,4,0,8,109,101,116\n"
-  ".byte 97,100,97,116,97,3,0,5,1,112,125,1,107,7,1,64,0,0,8,4,0,7,112,97,121,108,111,97,100,1,9,1\n"
-  ".byte 64,0,0,6,4,0,12,103,101,116,45,109,101,116,97,100,97,116,97,1,10,3,0,28,115,112,114,97,103,58,104,97\n"
-  ".byte 110,100,108,101,114,47,101,110,118,101,108,111,112,101,64,48,46,49,46,49,5,6,1,66,4,1,109,4,5,100,101,98\n"
-  ".byte 117,103,4,105,110,102,111,4,119,97,114,110,5,101,114,114,111,114,4,0,5,108,101,118,101,108,3,0,0,1,64,2\n"
-  ".byte 5,108,101,118,101,108,1,4,116,101,120,116,115,1,0,4,0,5,119,114,105,116,101,1,2,3,0,23,115,112,114,97\n"
-  ".byte 103,58,104,97,110,100,108,101,114,47,108,111,103,64,48,46,49,46,49,5,7,1,66,14,2,3,2,1,5,4,0,8\n"
-  ".byte 112,114,111,112,101,114,116,121,3,0,0,1,107,115,1,112,1,1,112,125,1,114,8,6,101,110,116,105,116,121,115,10\n"
-  ".byte 101,118,101,110,116,45,116,121,112,101,115,10,109,101,115,115,97,103,101,45,105,100,2,10,115,101,115,115,105,111,110,45\n"
-  ".byte 105,100,2,14,99,111,114,114,101,108,97,116,105,111,110,45,105,100,2,12,99,111,110,116,101,110,116,45,116,121,112,101\n"
-  ".byte 2,10,112,114,111,112,101,114,116,105,101,115,3,4,98,111,100,121,4,4,0,16,111,117,116,103,111,105,110,103,45,109\n"
-  ".byte 101,115,115,97,103,101,3,0,5,1,113,3,11,110,111,116,45,97,108,108,111,119,101,100,1,115,0,7,105,110,118,97\n"
-  ".byte 108,105,100,1,115,0,8,116,111,111,45,109,117,99,104,1,115,0,4,0,13,112,117,98,108,105,115,104,45,101,114,114\n"
-  ".byte 111,114,3,0,7,1,106,1,115,1,8,1,64,1,7,109,101,115,115,97,103,101,6,0,9,4,0,7,112,117,98,108\n"
-  ".byte 105,115,104,1,10,1,64,2,7,109,101,115,115,97,103,101,6,2,97,116,119,0,9,4,0,8,115,99,104,101,100,117\n"
-  ".byte 108,101,1,11,3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47,111,117,116,103,111,105,110,103,64,48,46\n"
-  ".byte 49,46,49,5,8,2,3,0,4,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12,104,97,110,100,108,101,114\n"
-  ".byte 45,105,110,102,111,3,0,9,2,3,0,4,7,109,101,115,115,97,103,101,3,0,7,109,101,115,115,97,103,101,3,0\n"
-  ".byte 11,2,3,0,4,7,115,117,99,99,101,115,115,3,0,7,115,117,99,99,101,115,115,3,0,13,2,3,0,4,7,102\n"
-  ".byte 97,105,108,117,114,101,3,0,7,102,97,105,108,117,114,101,3,0,15,1,64,0,0,10,4,0,8,100,101,115,99,114\n"
-  ".byte 105,98,101,1,17,1,106,1,14,1,16,1,64,1,7,109,101,115,115,97,103,101,12,0,18,4,0,6,104,97,110,100\n"
-  ".byte 108,101,1,19,4,0,18,115,112,114,97,103,58,115,100,107,47,98,105,110,100,105,110,103,115,4,0,11,14,1,0,8\n"
-  ".byte 98,105,110,100,105,110,103,115,3,0,0,0,47,9,112,114,111,100,117,99,101,114,115,1,12,112,114,111,99,101,115,115\n"
-  ".byte 101,100,45,98,121,1,13,119,105,116,45,99,111,109,112,111,110,101,110,116,7,48,46,50,53,52,46,50\n"
+  ".byte 115,5,118,97,108,117,101,0,0,8,4,0,3,115,101,116,1,9,1,64,3,3,107,101,121,115,5,118,97,108,117,101\n"
+  ".byte 0,3,116,116,108,119,0,8,4,0,12,115,101,116,45,119,105,116,104,45,116,116,108,1,10,1,64,1,3,107,101,121\n"
+  ".byte 115,0,8,4,0,6,100,101,108,101,116,101,1,11,1,106,1,127,1,4,1,64,3,3,107,101,121,115,8,101,120,112\n"
+  ".byte 101,99,116,101,100,5,5,118,97,108,117,101,5,0,12,4,0,15,99,111,109,112,97,114,101,45,97,110,100,45,115,101\n"
+  ".byte 116,1,13,1,107,115,1,112,2,1,106,1,15,1,4,1,64,3,6,112,114,101,102,105,120,115,5,97,102,116,101,114\n"
+  ".byte 14,5,108,105,109,105,116,121,0,16,4,0,4,115,99,97,110,1,17,3,0,25,115,112,114,97,103,58,104,97,110,100\n"
+  ".byte 108,101,114,47,115,116,97,116,101,64,48,46,49,46,50,5,0,1,66,19,1,112,125,1,113,10,4,110,117,108,108,0\n"
+  ".byte 0,7,98,111,111,108,101,97,110,1,127,0,7,105,110,116,101,103,101,114,1,120,0,5,102,108,111,97,116,1,117,0\n"
+  ".byte 4,116,101,120,116,1,115,0,5,98,121,116,101,115,1,0,0,7,100,101,99,105,109,97,108,1,115,0,9,116,105,109\n"
+  ".byte 101,115,116,97,109,112,1,120,0,4,117,117,105,100,1,115,0,4,106,115,111,110,1,115,0,4,0,5,118,97,108,117\n"
+  ".byte 101,3,0,1,1,112,115,1,112,2,1,112,4,1,114,2,7,99,111,108,117,109,110,115,3,4,114,111,119,115,5,4\n"
+  ".byte 0,4,114,111,119,115,3,0,6,1,107,115,1,114,3,4,99,111,100,101,115,10,99,111,110,115,116,114,97,105,110,116\n"
+  ".byte 8,4,116,101,120,116,115,4,0,7,102,97,105,108,117,114,101,3,0,9,1,113,4,7,114,101,102,117,115,101,100,1\n"
+  ".byte 115,0,6,102,97,105,108,101,100,1,10,0,8,116,111,111,45,109,117,99,104,1,115,0,4,111,118,101,114,1,115,0\n"
+  ".byte 4,0,9,115,113,108,45,101,114,114,111,114,3,0,11,1,106,1,7,1,12,1,64,3,8,100,97,116,97,98,97,115\n"
+  ".byte 101,115,9,115,116,97,116,101,109,101,110,116,115,10,112,97,114,97,109,101,116,101,114,115,4,0,13,4,0,5,113,117\n"
+  ".byte 101,114,121,1,14,1,106,1,119,1,12,1,64,3,8,100,97,116,97,98,97,115,101,115,9,115,116,97,116,101,109,101\n"
+  ".byte 110,116,115,10,112,97,114,97,109,101,116,101,114,115,4,0,15,4,0,7,101,120,101,99,117,116,101,1,16,3,0,23\n"
+  ".byte 115,112,114,97,103,58,104,97,110,100,108,101,114,47,115,113,108,64,48,46,49,46,50,5,1,1,66,7,1,107,115,1\n"
+  ".byte 64,1,3,107,101,121,115,0,0,4,0,3,103,101,116,1,1,1,111,2,115,115,1,112,2,1,64,0,0,3,4,0\n"
+  ".byte 3,97,108,108,1,4,3,0,26,115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,102,105,103,64,48,46\n"
+  ".byte 49,46,50,5,2,1,66,13,1,107,115,1,114,2,11,116,114,97,99,101,112,97,114,101,110,116,115,10,116,114,97,99\n"
+  ".byte 101,115,116,97,116,101,0,4,0,13,116,114,97,99,101,45,99,111,110,116,101,120,116,3,0,1,1,64,0,0,115,4\n"
+  ".byte 0,8,101,110,100,112,111,105,110,116,1,3,4,0,7,104,97,110,100,108,101,114,1,3,1,64,0,0,121,4,0,7\n"
+  ".byte 97,116,116,101,109,112,116,1,4,1,64,0,0,119,4,0,9,114,101,109,97,105,110,105,110,103,1,5,1,107,2,1\n"
+  ".byte 64,0,0,6,4,0,5,116,114,97,99,101,1,7,3,0,27,115,112,114,97,103,58,104,97,110,100,108,101,114,47,99\n"
+  ".byte 111,110,116,101,120,116,64,48,46,49,46,50,5,3,1,66,28,1,112,125,1,113,9,4,110,117,108,108,0,0,7,98\n"
+  ".byte 111,111,108,101,97,110,1,127,0,7,105,110,116,101,103,101,114,1,120,0,8,117,110,115,105,103,110,101,100,1,119,0\n"
+  ".byte 5,102,108,111,97,116,1,117,0,4,116,101,120,116,1,115,0,5,98,121,116,101,115,1,0,0,9,116,105,109,101,115\n"
+  ".byte 116,97,109,112,1,120,0,4,117,117,105,100,1,115,0,4,0,14,112,114,111,112,101,114,116,121,45,118,97,108,117,101\n"
+  ".byte 3,0,1,1,114,2,4,110,97,109,101,115,5,118,97,108,117,101,2,4,0,8,112,114,111,112,101,114,116,121,3,0\n"
+  ".byte 3,1,112,119,1,113,4,4,110,111,110,101,0,0,4,100,97,116,97,0,0,8,115,101,99,116,105,111,110,115,1,5\n"
+  ".byte 0,5,118,97,108,117,101,0,0,4,0,9,98,111,100,121,45,107,105,110,100,3,0,6,1,107,115,1,112,4,1,114\n"
+  ".byte 12,10,109,101,115,115,97,103,101,45,105,100,8,8,101,118,101,110,116,45,105,100,115,10,101,118,101,110,116,45,116,121\n"
+  ".byte 112,101,115,10,115,101,115,115,105,111,110,45,105,100,8,14,99,111,114,114,101,108,97,116,105,111,110,45,105,100,8,12\n"
+  ".byte 99,111,110,116,101,110,116,45,116,121,112,101,8,7,115,117,98,106,101,99,116,8,8,114,101,112,108,121,45,116,111,8\n"
+  ".byte 11,101,110,113,117,101,117,101,100,45,97,116,119,10,112,114,111,112,101,114,116,105,101,115,9,4,98,111,100,121,0,9\n"
+  ".byte 98,111,100,121,45,107,105,110,100,7,4,0,7,109,101,115,115,97,103,101,3,0,10,1,112,115,1,114,1,11,101,118\n"
+  ".byte 101,110,116,45,116,121,112,101,115,12,4,0,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,13,1,107,119,1\n"
+  ".byte 114,3,6,114,101,97,115,111,110,115,11,101,120,116,101,114,110,97,108,45,105,100,8,11,101,120,112,101,99,116,101,100\n"
+  ".byte 45,98,121,15,4,0,7,104,97,110,100,111,102,102,3,0,16,1,113,3,4,100,111,110,101,0,0,7,100,105,115,99\n"
+  ".byte 97,114,100,1,115,0,7,104,97,110,100,111,102,102,1,17,0,4,0,7,115,117,99,99,101,115,115,3,0,18,1,114\n"
+  ".byte 2,4,116,101,120,116,115,11,114,101,116,114,121,45,97,102,116,101,114,15,4,0,9,116,114,97,110,115,105,101,110,116\n"
+  ".byte 3,0,20,1,114,3,4,107,105,110,100,115,4,116,101,120,116,115,11,114,101,116,114,121,45,97,102,116,101,114,15,4\n"
+  ".byte 0,6,102,97,105,108,101,100,3,0,22,1,114,2,6,114,101,97,115,111,110,115,4,116,101,120,116,115,4,0,11,100\n"
+  ".byte 101,97,100,45,108,101,116,116,101,114,3,0,24,1,113,3,9,116,114,97,110,115,105,101,110,116,1,21,0,6,102,97\n"
+  ".byte 105,108,101,100,1,23,0,11,100,101,97,100,45,108,101,116,116,101,114,1,25,0,4,0,7,102,97,105,108,117,114,101\n"
+  ".byte 3,0,26,3,0,25,115,112,114,97,103,58,104,97,110,100,108,101,114,47,116,121,112,101,115,64,48,46,49,46,50,5\n"
+  ".byte 4,2,3,0,4,8,112,114,111,112,101,114,116,121,1,66,13,2,3,2,1,5,4,0,8,112,114,111,112,101,114,116\n"
+  ".byte 121,3,0,0,1,112,115,1,107,115,1,112,1,1,114,8,6,102,111,114,109,97,116,115,11,101,118,101,110,116,45,116\n"
+  ".byte 121,112,101,115,2,16,100,101,100,117,112,108,105,99,97,116,105,111,110,45,105,100,3,20,112,97,121,108,111,97,100,45\n"
+  ".byte 99,111,110,116,101,110,116,45,116,121,112,101,3,10,97,116,116,114,105,98,117,116,101,115,4,17,115,121,115,116,101,109\n"
+  ".byte 45,112,114,111,112,101,114,116,105,101,115,4,11,97,110,110,111,116,97,116,105,111,110,115,4,6,102,111,111,116,101,114\n"
+  ".byte 4,4,0,8,109,101,116,97,100,97,116,97,3,0,5,1,112,125,1,107,7,1,64,0,0,8,4,0,7,112,97,121\n"
+  ".byte 108,111,97,100,1,9,1,64,0,0,6,4,0,12,103,101,116,45,109,101,116,97,100,97,116,97,1,10,3,0,28,115\n"
+  ".byte 112,114,97,103,58,104,97,110,100,108,101,114,47,101,110,118,101,108,111,112,101,64,48,46,49,46,50,5,6,1,66,4\n"
+  ".byte 1,109,4,5,100,101,98,117,103,4,105,110,102,111,4,119,97,114,110,5,101,114,114,111,114,4,0,5,108,101,118,101\n"
+  ".byte 108,3,0,0,1,64,2,5,108,101,118,101,108,1,4,116,101,120,116,115,1,0,4,0,5,119,114,105,116,101,1,2\n"
+  ".byte 3,0,23,115,112,114,97,103,58,104,97,110,100,108,101,114,47,108,111,103,64,48,46,49,46,50,5,7,1,66,23,2\n"
+  ".byte 3,2,1,5,4,0,8,112,114,111,112,101,114,116,121,3,0,0,1,107,115,1,112,1,1,112,125,1,114,8,6,101\n"
+  ".byte 110,116,105,116,121,115,10,101,118,101,110,116,45,116,121,112,101,115,10,109,101,115,115,97,103,101,45,105,100,2,10,115\n"
+  ".byte 101,115,115,105,111,110,45,105,100,2,14,99,111,114,114,101,108,97,116,105,111,110,45,105,100,2,12,99,111,110,116,101\n"
+  ".byte 110,116,45,116,121,112,101,2,10,112,114,111,112,101,114,116,105,101,115,3,4,98,111,100,121,4,4,0,16,111,117,116\n"
+  ".byte 103,111,105,110,103,45,109,101,115,115,97,103,101,3,0,5,1,114,5,10,101,118,101,110,116,45,116,121,112,101,115,14\n"
+  ".byte 99,111,114,114,101,108,97,116,105,111,110,45,105,100,2,12,99,111,110,116,101,110,116,45,116,121,112,101,2,10,112,114\n"
+  ".byte 111,112,101,114,116,105,101,115,3,4,98,111,100,121,4,4,0,7,99,111,110,116,101,110,116,3,0,7,1,113,3,11\n"
+  ".byte 110,111,116,45,97,108,108,111,119,101,100,1,115,0,7,105,110,118,97,108,105,100,1,115,0,8,116,111,111,45,109,117\n"
+  ".byte 99,104,1,115,0,4,0,13,112,117,98,108,105,115,104,45,101,114,114,111,114,3,0,9,1,106,1,115,1,10,1,64\n"
+  ".byte 1,7,109,101,115,115,97,103,101,6,0,11,4,0,7,112,117,98,108,105,115,104,1,12,1,64,2,7,109,101,115,115\n"
+  ".byte 97,103,101,6,2,97,116,119,0,11,4,0,8,115,99,104,101,100,117,108,101,1,13,1,64,1,7,99,111,110,116,101\n"
+  ".byte 110,116,8,0,11,4,0,5,114,101,112,108,121,1,14,1,106,0,1,10,1,64,3,4,110,97,109,101,115,5,100,101\n"
+  ".byte 108,97,121,119,7,99,111,110,116,101,110,116,8,0,15,4,0,9,115,101,116,45,116,105,109,101,114,1,16,1,64,1\n"
+  ".byte 4,110,97,109,101,115,0,15,4,0,12,99,97,110,99,101,108,45,116,105,109,101,114,1,17,3,0,28,115,112,114,97\n"
+  ".byte 103,58,104,97,110,100,108,101,114,47,111,117,116,103,111,105,110,103,64,48,46,49,46,50,5,8,2,3,0,4,12,104\n"
+  ".byte 97,110,100,108,101,114,45,105,110,102,111,3,0,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,9,2,3,0\n"
+  ".byte 4,7,109,101,115,115,97,103,101,3,0,7,109,101,115,115,97,103,101,3,0,11,2,3,0,4,7,115,117,99,99,101\n"
+  ".byte 115,115,3,0,7,115,117,99,99,101,115,115,3,0,13,2,3,0,4,7,102,97,105,108,117,114,101,3,0,7,102,97\n"
+  ".byte 105,108,117,114,101,3,0,15,1,64,0,0,10,4,0,8,100,101,115,99,114,105,98,101,1,17,1,106,1,14,1,16\n"
+  ".byte 1,64,1,7,109,101,115,115,97,103,101,12,0,18,4,0,6,104,97,110,100,108,101,1,19,4,0,18,115,112,114,97\n"
+  ".byte 103,58,115,100,107,47,98,105,110,100,105,110,103,115,4,0,11,14,1,0,8,98,105,110,100,105,110,103,115,3,0,0\n"
+  ".byte 0,47,9,112,114,111,100,117,99,101,114,115,1,12,112,114,111,99,101,115,115,101,100,45,98,121,1,13,119,105,116,45\n"
+  ".byte 99,111,109,112,111,110,101,110,116,7,48,46,50,53,52,46,50\n"
 );

@@ -406,11 +406,21 @@ typedef struct sprag_handler_outgoing_outgoing_message_t {
   bindings_option_string_t   message_id;
   // Defaults to the session of the message being handled.
   bindings_option_string_t   session_id;
+  // Defaults to the correlation id of the message being handled, if that has at most 128 bytes.
   bindings_option_string_t   correlation_id;
   bindings_option_string_t   content_type;
   sprag_handler_outgoing_list_property_t   properties;
   bindings_list_u8_t   body;
 } sprag_handler_outgoing_outgoing_message_t;
+
+// A reply or a timer's message. The host addresses it and derives its id.
+typedef struct sprag_handler_outgoing_content_t {
+  bindings_string_t   event_type;
+  bindings_option_string_t   correlation_id;
+  bindings_option_string_t   content_type;
+  sprag_handler_outgoing_list_property_t   properties;
+  bindings_list_u8_t   body;
+} sprag_handler_outgoing_content_t;
 
 typedef struct sprag_handler_outgoing_publish_error_t {
   uint8_t tag;
@@ -436,6 +446,13 @@ typedef struct {
   } val;
 } sprag_handler_outgoing_result_string_publish_error_t;
 
+typedef struct {
+  bool is_err;
+  union {
+    sprag_handler_outgoing_publish_error_t err;
+  } val;
+} sprag_handler_outgoing_result_void_publish_error_t;
+
 typedef sprag_handler_types_handler_info_t bindings_handler_info_t;
 
 typedef sprag_handler_types_message_t bindings_message_t;
@@ -452,9 +469,12 @@ typedef struct {
   } val;
 } bindings_result_success_failure_t;
 
-// Imported Functions from `sprag:handler/state@0.1.1`
+// Imported Functions from `sprag:handler/state@0.1.2`
 extern bool sprag_handler_state_get(bindings_string_t *key, bindings_option_list_u8_t *ret, sprag_handler_state_state_error_t *err);
+// Removes any time to live that the key had, as `compare-and-set` does.
 extern bool sprag_handler_state_set(bindings_string_t *key, bindings_list_u8_t *value, sprag_handler_state_state_error_t *err);
+// Sets a key that expires `ttl` milliseconds (1 ms to 3,650 days) after the commit, and then reads as absent.
+extern bool sprag_handler_state_set_with_ttl(bindings_string_t *key, bindings_list_u8_t *value, uint64_t ttl, sprag_handler_state_state_error_t *err);
 // Deleting what is not there is no error.
 extern bool sprag_handler_state_delete(bindings_string_t *key, sprag_handler_state_state_error_t *err);
 // Sets `value` (none: deletes) if the key now holds `expected` (none: is not there). Answers whether it did.
@@ -462,18 +482,18 @@ extern bool sprag_handler_state_compare_and_set(bindings_string_t *key, bindings
 // Entries whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000).
 extern bool sprag_handler_state_scan(bindings_string_t *prefix, bindings_string_t *maybe_after, uint32_t limit, sprag_handler_state_list_entry_t *ret, sprag_handler_state_state_error_t *err);
 
-// Imported Functions from `sprag:handler/sql@0.1.1`
+// Imported Functions from `sprag:handler/sql@0.1.2`
 // Rows of one statement. Parameters are written `$1`, `$2` on the embedded engine and PostgreSQL, `@P1`, `@P2` on SQL Server.
 extern bool sprag_handler_sql_query(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, sprag_handler_sql_rows_t *ret, sprag_handler_sql_sql_error_t *err);
 // Carries one statement out. Answers how many rows it inserted, changed or deleted.
 extern bool sprag_handler_sql_execute(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, uint64_t *ret, sprag_handler_sql_sql_error_t *err);
 
-// Imported Functions from `sprag:handler/config@0.1.1`
+// Imported Functions from `sprag:handler/config@0.1.2`
 // Texts as they are, everything else as JSON.
 extern bool sprag_handler_config_get(bindings_string_t *key, bindings_string_t *ret);
 extern void sprag_handler_config_all(bindings_list_tuple2_string_string_t *ret);
 
-// Imported Functions from `sprag:handler/context@0.1.1`
+// Imported Functions from `sprag:handler/context@0.1.2`
 // The endpoint's configured name.
 extern void sprag_handler_context_endpoint(bindings_string_t *ret);
 // The handler's configured name.
@@ -484,20 +504,29 @@ extern uint32_t sprag_handler_context_attempt(void);
 extern uint64_t sprag_handler_context_remaining(void);
 extern bool sprag_handler_context_trace(sprag_handler_context_trace_context_t *ret);
 
-// Imported Functions from `sprag:handler/envelope@0.1.1`
+// Imported Functions from `sprag:handler/envelope@0.1.2`
 // The business payload without its envelope. None: `message.body` is the payload.
 extern bool sprag_handler_envelope_payload(bindings_list_u8_t *ret);
 extern void sprag_handler_envelope_get_metadata(sprag_handler_envelope_metadata_t *ret);
 
-// Imported Functions from `sprag:handler/log@0.1.1`
+// Imported Functions from `sprag:handler/log@0.1.2`
 // Past the handler's log limit (`limits.log`), further lines of the run are counted and dropped, and the host says how many.
 extern void sprag_handler_log_write(sprag_handler_log_level_t level, bindings_string_t *text);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.1`
+// Imported Functions from `sprag:handler/outgoing@0.1.2`
 // Holds a message back until the run has succeeded. Answers its message id.
 extern bool sprag_handler_outgoing_publish(sprag_handler_outgoing_outgoing_message_t *message, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
 // The same, to become visible at a time given in milliseconds since 1970-01-01T00:00:00Z.
 extern bool sprag_handler_outgoing_schedule(sprag_handler_outgoing_outgoing_message_t *message, uint64_t at, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
+// Publishes to the handled message's reply-to address, in its reply-to-session-id or else its own session. The
+// correlation id defaults to the request's, or to the request's message id if it has none. Returns the message id.
+// A missing or forbidden address is `invalid`, which the handler can ignore.
+extern bool sprag_handler_outgoing_reply(sprag_handler_outgoing_content_t *content, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
+// Delivers a message to this endpoint and session after `delay` milliseconds (at most 3,650 days). Replaces the
+// session's timer of the same name, which has 1 to 128 characters. Messages without a session share their timers.
+extern bool sprag_handler_outgoing_set_timer(bindings_string_t *name, uint64_t delay, sprag_handler_outgoing_content_t *content, sprag_handler_outgoing_publish_error_t *err);
+// Cancels the session's timer of this name, if there is one. After the commit it cannot fire, even if it was due.
+extern bool sprag_handler_outgoing_cancel_timer(bindings_string_t *name, sprag_handler_outgoing_publish_error_t *err);
 
 // Exported Functions from `bindings`
 void exports_bindings_describe(bindings_handler_info_t *ret);

@@ -47,7 +47,10 @@ static void free_all(void) {
 }
 
 // The host asks for the memory of all that it gives. Stands for the one in `bindings.c`.
-__attribute__((__export_name__("cabi_realloc"))) void *cabi_realloc(void *old, size_t old_size, size_t alignment, size_t size) {
+#ifdef __wasm__
+__attribute__((__export_name__("cabi_realloc")))
+#endif
+void *cabi_realloc(void *old, size_t old_size, size_t alignment, size_t size) {
   (void)alignment;
   if (is_over) {
     free_all();
@@ -392,26 +395,43 @@ static void refuse_message(const sprag_handler_outgoing_publish_error_t *refused
   sprag_refuse((sprag_error){.name = name, .text = text, .end = sprag_failed(sprag_format("publish-%s", name), "%s", text)});
 }
 
+static bool require_valid(bool condition, const char *text) {
+  if (!condition) sprag_refuse((sprag_error){.name = "invalid", .text = text, .end = sprag_failed("publish-invalid", "%s", text)});
+  return condition;
+}
+
+static bool convert_content(const sprag_content *content, sprag_handler_outgoing_content_t *converted) {
+  int bodies = (content->json != NULL) + (content->text != NULL) + (content->bytes.data != NULL);
+  if (!require_valid(bodies <= 1, "set only one of .json, .text and .bytes")) return false;
+  sprag_bytes body = content->json != NULL ? sprag_bytes_of(sprag_json_write(content->json))
+                     : content->text != NULL ? sprag_bytes_of(content->text)
+                                             : content->bytes;
+  const char *content_type = content->content_type == NULL && content->json != NULL ? "application/json" : content->content_type;
+  *converted = (sprag_handler_outgoing_content_t){
+    .event_type = string(content->event_type),
+    .correlation_id = option(content->correlation_id),
+    .content_type = option(content_type),
+    .properties = property_list(content->properties),
+    .body = list(body),
+  };
+  return true;
+}
+
 const char *sprag_publish_message(const sprag_outgoing *message) {
-  int bodies = (message->json != NULL) + (message->text != NULL) + (message->bytes.data != NULL);
-  if (bodies > 1 || is_wrong_time(message->at)) {
-    const char *text = bodies > 1 ? "set only one of .json, .text and .bytes" : ".at must be milliseconds since 1970";
-    sprag_refuse((sprag_error){.name = "invalid", .text = text, .end = sprag_failed("publish-invalid", "%s", text)});
-    return NULL;
-  }
-  sprag_bytes body = message->json != NULL ? sprag_bytes_of(sprag_json_write(message->json))
-                     : message->text != NULL ? sprag_bytes_of(message->text)
-                                             : message->bytes;
-  const char *content_type = message->content_type == NULL && message->json != NULL ? "application/json" : message->content_type;
+  sprag_content given = {message->event_type, message->json, message->text, message->bytes,
+                         message->correlation_id, message->content_type, message->properties};
+  sprag_handler_outgoing_content_t content;
+  if (!convert_content(&given, &content)) return NULL;
+  if (!require_valid(!is_wrong_time(message->at), ".at must be milliseconds since 1970")) return NULL;
   sprag_handler_outgoing_outgoing_message_t outgoing = {
     .entity = string(message->entity),
-    .event_type = string(message->event_type),
+    .event_type = content.event_type,
     .message_id = option(message->message_id),
     .session_id = option(message->session_id),
-    .correlation_id = option(message->correlation_id),
-    .content_type = option(content_type),
-    .properties = property_list(message->properties),
-    .body = list(body),
+    .correlation_id = content.correlation_id,
+    .content_type = content.content_type,
+    .properties = content.properties,
+    .body = content.body,
   };
   bindings_string_t id;
   sprag_handler_outgoing_publish_error_t refused;
@@ -420,6 +440,34 @@ const char *sprag_publish_message(const sprag_outgoing *message) {
   if (is_taken) return text_of(id);
   refuse_message(&refused);
   return NULL;
+}
+
+const char *sprag_reply_with(const sprag_content *content) {
+  sprag_handler_outgoing_content_t converted;
+  if (!convert_content(content, &converted)) return NULL;
+  bindings_string_t id;
+  sprag_handler_outgoing_publish_error_t refused;
+  if (sprag_handler_outgoing_reply(&converted, &id, &refused)) return text_of(id);
+  refuse_message(&refused);
+  return NULL;
+}
+
+bool sprag_set_timer_with(const char *name, uint64_t delay, const sprag_content *content) {
+  sprag_handler_outgoing_content_t converted;
+  if (!convert_content(content, &converted)) return false;
+  bindings_string_t timer = string(name);
+  sprag_handler_outgoing_publish_error_t refused;
+  bool is_done = sprag_handler_outgoing_set_timer(&timer, delay, &converted, &refused);
+  if (!is_done) refuse_message(&refused);
+  return is_done;
+}
+
+bool sprag_cancel_timer(const char *name) {
+  bindings_string_t timer = string(name);
+  sprag_handler_outgoing_publish_error_t refused;
+  bool is_done = sprag_handler_outgoing_cancel_timer(&timer, &refused);
+  if (!is_done) refuse_message(&refused);
+  return is_done;
 }
 
 // --- State -------------------------------------------------------------------------------------------------------------------------------------
@@ -452,6 +500,15 @@ bool sprag_state_set_bytes(const char *key, sprag_bytes value) {
   bindings_list_u8_t bytes = list(value);
   sprag_handler_state_state_error_t refused;
   bool is_done = sprag_handler_state_set(&name, &bytes, &refused);
+  if (!is_done) refuse_state(&refused);
+  return is_done;
+}
+
+bool sprag_state_set_bytes_with_ttl(const char *key, sprag_bytes value, uint64_t ttl) {
+  bindings_string_t name = string(key);
+  bindings_list_u8_t bytes = list(value);
+  sprag_handler_state_state_error_t refused;
+  bool is_done = sprag_handler_state_set_with_ttl(&name, &bytes, ttl, &refused);
   if (!is_done) refuse_state(&refused);
   return is_done;
 }

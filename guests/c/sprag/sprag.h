@@ -219,11 +219,36 @@ const char *sprag_publish_message(const sprag_outgoing *message);
 // `.properties = SPRAG_PROPERTIES({"region", sprag_text("eu")}, {"copies", sprag_integer(2)})`
 #define SPRAG_PROPERTIES(...) (const sprag_property[]){__VA_ARGS__, {NULL, {SPRAG_NULL, {0}}}}
 
+// A reply or a timer's message. The host addresses it; the members are those of `sprag_outgoing`.
+typedef struct sprag_content {
+  const char *event_type;
+  const sprag_json *json;
+  const char *text;
+  sprag_bytes bytes;
+  const char *correlation_id;
+  const char *content_type;
+  const sprag_property *properties;
+} sprag_content;
+
+// Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id. The correlation
+// id defaults to the request's, or to the request's message id if it has none.
+#define sprag_reply(...) sprag_reply_with(&(sprag_content){__VA_ARGS__})
+const char *sprag_reply_with(const sprag_content *content);
+
+// Delivers a message to this endpoint and session after `delay` milliseconds. Replaces the session's timer of the same
+// name: `sprag_set_timer("payment", 900000, .event_type = "PaymentTimedOut")`.
+#define sprag_set_timer(name, delay, ...) sprag_set_timer_with(name, delay, &(sprag_content){__VA_ARGS__})
+bool sprag_set_timer_with(const char *name, uint64_t delay, const sprag_content *content);
+// Cancels the session's timer of this name, if there is one.
+bool sprag_cancel_timer(const char *name);
+
 // --- State: key-value pairs that belong to the endpoint and commit with the run. Needs `grant = ["state"]` in `sprag.toml` -------------------
 
 // A run sees its own writes. What it read is checked again when it commits: if another run changed it meanwhile, nothing commits and the run is repeated.
 sprag_bytes sprag_state_get_bytes(const char *key);
 bool sprag_state_set_bytes(const char *key, sprag_bytes value);
+// Sets a key that expires `ttl` milliseconds after the commit. A later write without one makes it permanent.
+bool sprag_state_set_bytes_with_ttl(const char *key, sprag_bytes value, uint64_t ttl);
 // Deleting what is not there is no error.
 bool sprag_state_delete(const char *key);
 // Sets `value` (nothing there: deletes) if the key now holds `expected` (nothing there: is not there). Answers whether it did.
@@ -232,6 +257,9 @@ bool sprag_state_compare_and_set(const char *key, sprag_bytes expected, sprag_by
 // The same for texts.
 static inline const char *sprag_state_get(const char *key) { return sprag_state_get_bytes(key).data; }
 static inline bool sprag_state_set(const char *key, const char *text) { return sprag_state_set_bytes(key, sprag_bytes_of(text)); }
+static inline bool sprag_state_set_with_ttl(const char *key, const char *text, uint64_t ttl) {
+  return sprag_state_set_bytes_with_ttl(key, sprag_bytes_of(text), ttl);
+}
 
 typedef struct sprag_entry {
   const char *key;

@@ -118,6 +118,19 @@ static sprag_json *publish(const sprag_json *step) {
   return answer(new_text(id));
 }
 
+static sprag_json *reply_or_timer(const char *op, const sprag_json *step) {
+  const char *name = sprag_json_text(step, "name");
+  sprag_content content = {
+    .event_type = sprag_json_text(step, "event_type"),
+    .correlation_id = sprag_json_text(step, "correlation_id"),
+    .text = sprag_json_text(step, "body"),
+  };
+  if (strcmp(op, "reply") == 0) sprag_reply_with(&content);
+  if (strcmp(op, "set-timer") == 0) sprag_set_timer_with(name, (uint64_t)sprag_json_number(step, "delay", 0), &content);
+  if (strcmp(op, "cancel-timer") == 0) sprag_cancel_timer(name);
+  return answer(sprag_json_null());
+}
+
 static sprag_json *pair(const char *key, const char *value) {
   sprag_json *pair = sprag_json_array();
   sprag_json_add(pair, new_text(key));
@@ -159,12 +172,15 @@ static sprag_json *run(const sprag_json *step, const sprag_message *message) {
   if (strcmp(op, "context") == 0) return context();
   if (strcmp(op, "log") == 0) return log_line(step);
   if (strcmp(op, "publish") == 0 || strcmp(op, "schedule") == 0) return publish(step);
+  if (strcmp(op, "reply") == 0 || strcmp(op, "set-timer") == 0 || strcmp(op, "cancel-timer") == 0) return reply_or_timer(op, step);
   if (strcmp(op, "state-get") == 0) return answer(new_text(sprag_state_get(key)));
   if (strcmp(op, "state-scan") == 0) return state_scan(step);
   if (strcmp(op, "config-get") == 0) return new_text(sprag_config(key));
   if (strcmp(op, "config-all") == 0) return config_all();
   if (strcmp(op, "state-set") == 0) {
-    sprag_state_set(key, value);
+    double ttl = sprag_json_number(step, "ttl", -1);
+    if (ttl < 0) sprag_state_set(key, value);
+    else sprag_state_set_with_ttl(key, value, (uint64_t)ttl);
     return answer(sprag_json_null());
   }
   if (strcmp(op, "state-delete") == 0) {

@@ -89,10 +89,16 @@ function run(step, message) {
       return answer(() => sprag.publish(outgoing(step)));
     case 'schedule':
       return answer(() => sprag.schedule(outgoing(step), step.at));
+    case 'reply':
+      return answer(() => sprag.reply(content(step)) && null);
+    case 'set-timer':
+      return answer(() => sprag.setTimer(step.name, step.delay, content(step)) ?? null);
+    case 'cancel-timer':
+      return answer(() => sprag.cancelTimer(step.name) ?? null);
     case 'state-get':
       return answer(() => state.getText(step.key) ?? null);
     case 'state-set':
-      return answer(() => state.set(step.key, step.value) ?? null);
+      return answer(() => state.set(step.key, step.value, { ttl: step.ttl }) ?? null);
     case 'state-delete':
       return answer(() => state.remove(step.key) ?? null);
     case 'state-cas':
@@ -161,6 +167,10 @@ function echo(message) {
 function showProperty({ name, value: { tag, val } }) {
   const shown = { null: () => null, bytes: hex, integer: String, unsigned: String, timestamp: String }[tag];
   return { name, type: tag, value: shown === undefined ? val : shown(val) };
+}
+
+function content(step) {
+  return { eventType: step.event_type, correlationId: step.correlation_id, body: step.body };
 }
 
 function outgoing(step) {

@@ -1,6 +1,7 @@
 """The guest conformance handler in Python. What it does is said in `../README.md`."""
 
 import json
+from datetime import timedelta
 from pathlib import Path
 
 import sprag
@@ -89,10 +90,17 @@ def run(step, message):
             return answer(lambda: publish(step))
         case "schedule":
             return answer(lambda: publish(step, at=step["at"]))
+        case "reply":
+            return answer(lambda: sprag.reply(**content(step)) and None)
+        case "set-timer":
+            return answer(lambda: sprag.set_timer(step["name"], timedelta(milliseconds=step["delay"]), **content(step)))
+        case "cancel-timer":
+            return answer(lambda: sprag.cancel_timer(step["name"]))
         case "state-get":
             return answer(lambda: text(state.get(step["key"])))
         case "state-set":
-            return answer(lambda: state.set(step["key"], step["value"]))
+            ttl = None if step.get("ttl") is None else timedelta(milliseconds=step["ttl"])
+            return answer(lambda: state.set(step["key"], step["value"], ttl=ttl))
         case "state-delete":
             return answer(lambda: state.delete(step["key"]))
         case "state-cas":
@@ -163,6 +171,10 @@ def show_property(property):
     if kind == "bytes":
         value = value.hex()
     return {"name": property.name, "type": kind, "value": value}
+
+
+def content(step: dict[str, object]) -> dict[str, object]:
+    return {name: step.get(name) for name in ("event_type", "correlation_id", "body")}
 
 
 def publish(step, at=None):

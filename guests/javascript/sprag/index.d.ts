@@ -59,6 +59,19 @@ export interface OutgoingMessage {
 export function publish(message: OutgoingMessage): string;
 export function schedule(message: OutgoingMessage, at: Date | number): string;
 
+/** A reply or a timer's message. The host addresses it. */
+export type Content = Omit<OutgoingMessage, 'entity' | 'messageId' | 'sessionId'>;
+
+/**
+ * Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id. The correlation
+ * id defaults to the request's, or to the request's message id if it has none.
+ */
+export function reply(content: Content): string;
+/** Delivers a message to this endpoint and session after `delay` milliseconds. Replaces the timer of the same name. */
+export function setTimer(name: string, delay: number, content: Content): void;
+/** Cancels the session's timer of this name, if there is one. */
+export function cancelTimer(name: string): void;
+
 export interface Metadata {
   format: string;
   eventTypes: string[];

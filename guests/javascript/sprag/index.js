@@ -13,10 +13,10 @@
 // Nothing that a run publishes or writes to its state takes effect before it has returned, and then everything does, in
 // one step with the record that the message is done. So a handler may be run again for the same message.
 
-import * as contextImport from 'sprag:handler/context@0.1.1';
-import * as envelope from 'sprag:handler/envelope@0.1.1';
-import { write } from 'sprag:handler/log@0.1.1';
-import * as outgoing from 'sprag:handler/outgoing@0.1.1';
+import * as contextImport from 'sprag:handler/context@0.1.2';
+import * as envelope from 'sprag:handler/envelope@0.1.2';
+import { write } from 'sprag:handler/log@0.1.2';
+import * as outgoing from 'sprag:handler/outgoing@0.1.2';
 
 import * as check from './arguments.js';
 import { parseJson } from './json.js';
@@ -194,6 +194,30 @@ export function publish(message) {
 export function schedule(message, at) {
   lastPublishedId = answered('publish', () => outgoing.schedule(outgoingMessage(message), check.toTime('at', at)));
   return lastPublishedId;
+}
+
+// Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id.
+export function reply(content) {
+  lastPublishedId = answered('publish', () => outgoing.reply(outgoingContent(content)));
+  return lastPublishedId;
+}
+
+// Delivers a message to this endpoint and session after `delay` milliseconds. Replaces the session's timer of that name.
+export function setTimer(name, delay, content) {
+  const checked = [check.toText('name', name), check.toDuration('delay', delay), outgoingContent(content)];
+  answered('publish', () => outgoing.setTimer(...checked));
+}
+
+// Cancels the session's timer of this name, if there is one.
+export function cancelTimer(name) {
+  answered('publish', () => outgoing.cancelTimer(check.toText('name', name)));
+}
+
+const CONTENT_KEYS = ['eventType', 'json', 'body', 'properties', 'correlationId', 'contentType'];
+
+// The bindings ignore the members that a `content` record lacks.
+function outgoingContent(content) {
+  return outgoingMessage({ ...check.toOptions('content', content, CONTENT_KEYS), entity: '' });
 }
 
 const OPTIONAL_TEXTS = ['messageId', 'sessionId', 'correlationId', 'contentType'];

@@ -7,7 +7,7 @@
 // Parameters are written `$1`, `$2`. Texts, booleans, bytes, null, whole numbers (numbers and BigInt) and other numbers go in as they are, dates as
 // times; `{ tag: 'decimal', val: '1.50' }` and the like say a type. Whole numbers come out as BigInt, decimals, UUIDs and JSON as texts, times as dates.
 
-import * as sql from 'sprag:handler/sql@0.1.1';
+import * as sql from 'sprag:handler/sql@0.1.2';
 
 import * as check from './arguments.js';
 import { answered } from './index.js';

@@ -4,7 +4,7 @@
 // A run sees its own writes. What it read is checked again when it commits: if another run changed it meanwhile, nothing
 // commits and the run is repeated. Values are bytes; `getJson` and `setJson` read and write them as JSON, and a text may be given for bytes.
 
-import * as state from 'sprag:handler/state@0.1.1';
+import * as state from 'sprag:handler/state@0.1.2';
 
 import * as check from './arguments.js';
 import { answered } from './index.js';
@@ -24,12 +24,16 @@ export function getJson(key) {
   return text === undefined ? undefined : JSON.parse(text);
 }
 
-export function set(key, value) {
-  answered('state', () => state.set(check.toText('key', key), check.toBytes('value', value, 'setJson')));
+// With `{ ttl }`, the key expires that many milliseconds after the commit. Without it, the key is permanent.
+export function set(key, value, options) {
+  const entry = [check.toText('key', key), check.toBytes('value', value, 'setJson')];
+  const ttl = options === undefined ? undefined : check.toOptions('options', options, ['ttl']).ttl;
+  const millis = check.optional(check.toDuration, 'ttl', ttl);
+  answered('state', () => (millis === undefined ? state.set(...entry) : state.setWithTtl(...entry, millis)));
 }
 
-export function setJson(key, value) {
-  set(key, check.toJson('value', value));
+export function setJson(key, value, options) {
+  set(key, check.toJson('value', value), options);
 }
 
 // Removing what is not there is no error.

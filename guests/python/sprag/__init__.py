@@ -32,7 +32,7 @@ from . import _arguments as _check
 from . import _asyncio, _logging, _text, log
 
 #: The contract that this SDK needs. `sprag build` looks for it here.
-CONTRACT = "sprag:handler@0.1.1"
+CONTRACT = "sprag:handler@0.1.2"
 
 PropertyValue = types.PropertyValue
 Property = types.Property
@@ -229,19 +229,70 @@ def publish(
 
     The body is `json`, any value, or `body`, a text or bytes. With `at`, a time, a delay or milliseconds since 1970, it becomes visible then.
     `properties` is a dict, or a list of `Property` where the AMQP type matters."""
-    content_type = content_type or (None if json is None else "application/json")
     message = outgoing.OutgoingMessage(
         entity=_check.to_text("entity", entity),
-        event_type=_check.to_text("event_type", event_type),
         message_id=_check.to_optional_text("message_id", message_id),
         session_id=_check.to_optional_text("session_id", session_id),
-        correlation_id=_check.to_optional_text("correlation_id", correlation_id),
-        content_type=_check.to_optional_text("content_type", content_type),
-        properties=_properties(properties or {}),
-        body=_check.to_body(json, body) or b"",
+        **_content(event_type, json, body, correlation_id, content_type, properties),
     )
+    if at is None:
+        return _call_outgoing(outgoing.publish, message)
+    return _call_outgoing(outgoing.schedule, message, _check.to_time("at", at))
+
+
+def reply(
+    event_type: str,
+    *,
+    json: Any = None,
+    body: str | bytes | None = None,
+    correlation_id: str | None = None,
+    content_type: str | None = None,
+    properties: dict[str, Any] | list[types.Property] | None = None,
+) -> str:
+    """Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id.
+
+    The correlation id defaults to the request's, or to the request's message id if it has none."""
+    content = outgoing.Content(**_content(event_type, json, body, correlation_id, content_type, properties))
+    return _call_outgoing(outgoing.reply, content)
+
+
+def set_timer(
+    name: str,
+    delay: timedelta,
+    event_type: str,
+    *,
+    json: Any = None,
+    body: str | bytes | None = None,
+    correlation_id: str | None = None,
+    content_type: str | None = None,
+    properties: dict[str, Any] | list[types.Property] | None = None,
+) -> None:
+    """Delivers a message to this endpoint and session after a delay. Replaces the session's timer of the same name."""
+    content = outgoing.Content(**_content(event_type, json, body, correlation_id, content_type, properties))
+    _call_outgoing(outgoing.set_timer, _check.to_text("name", name), _check.to_millis("delay", delay), content)
+
+
+def cancel_timer(name: str) -> None:
+    """Cancels the session's timer of this name, if there is one."""
+    _call_outgoing(outgoing.cancel_timer, _check.to_text("name", name))
+
+
+def _content(
+    event_type: str, json: Any, body: object, correlation_id: object, content_type: object, properties: object
+) -> dict[str, Any]:
+    content_type = content_type or (None if json is None else "application/json")
+    return {
+        "event_type": _check.to_text("event_type", event_type),
+        "correlation_id": _check.to_optional_text("correlation_id", correlation_id),
+        "content_type": _check.to_optional_text("content_type", content_type),
+        "properties": _properties(properties or {}),
+        "body": _check.to_body(json, body) or b"",
+    }
+
+
+def _call_outgoing(function: Callable[..., Any], *arguments: object) -> Any:
     try:
-        return outgoing.publish(message) if at is None else outgoing.schedule(message, _check.to_time("at", at))
+        return function(*arguments)
     except Err as error:
         raise PublishFailed(error.value) from error
 

@@ -98,6 +98,13 @@ def to_duration(name: str, value: object) -> int | None:
     return to_integer(name, max(value, 0))
 
 
+def to_millis(name: str, value: object) -> int:
+    """Rejects a number, which could mean seconds or milliseconds."""
+    if not isinstance(value, timedelta):
+        raise wrong_type(name, "a timedelta", value)
+    return max(value // _MILLISECOND, 0)
+
+
 def to_time(name: str, value: object) -> int | None:
     if value is None:
         return None

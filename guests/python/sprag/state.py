@@ -6,6 +6,7 @@ commits and the run is repeated. Values are bytes; a text may be given for bytes
 """
 
 import json
+from datetime import timedelta
 from typing import Any, Optional, Union
 
 from componentize_py_types import Err
@@ -49,13 +50,18 @@ def get_json(key: str, default: Any = None) -> Any:
     return default if value is None else json.loads(value)
 
 
-def set(key: str, value: Union[str, bytes]) -> None:
+def set(key: str, value: Union[str, bytes], *, ttl: timedelta | None = None) -> None:
+    """With `ttl`, the key expires that long after the commit. Without it, the key is permanent."""
+    key, value = _check.to_text("key", key), _check.to_bytes("value", value, "set_json")
     with _answered():
-        state.set(_check.to_text("key", key), _check.to_bytes("value", value, "set_json"))
+        if ttl is None:
+            state.set(key, value)
+        else:
+            state.set_with_ttl(key, value, _check.to_millis("ttl", ttl))
 
 
-def set_json(key: str, value: Any) -> None:
-    set(key, _check.to_json("value", value))
+def set_json(key: str, value: Any, *, ttl: timedelta | None = None) -> None:
+    set(key, _check.to_json("value", value), ttl=ttl)
 
 
 def delete(key: str) -> None:

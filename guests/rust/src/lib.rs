@@ -32,6 +32,7 @@
 //! The features `state`, `sql`, `config` and `http` add the modules of those names, and with them the import that `sprag.toml`
 //! must grant. A component only imports what it calls.
 
+mod content;
 mod errors;
 mod json;
 // On WASI the C library frees memory that the global allocator handed to the host, so both must be the same allocator.
@@ -65,6 +66,7 @@ pub use bindings::sprag::handler::outgoing::PublishError;
 pub use bindings::sprag::handler::types::{
     BodyKind, DeadLetter, Failed, Failure, Handoff, Property, PropertyValue, Success, Transient,
 };
+pub use content::{Content, cancel_timer, reply, set_timer};
 pub use message::{Event, Message};
 pub use outgoing::Outgoing;
 
@@ -77,10 +79,10 @@ pub mod bindings {
         inline: "
             package sprag:sdk;
             world guest {
-                include sprag:handler/handler@0.1.1;
-                import sprag:handler/state@0.1.1;
-                import sprag:handler/sql@0.1.1;
-                import sprag:handler/config@0.1.1;
+                include sprag:handler/handler@0.1.2;
+                import sprag:handler/state@0.1.2;
+                import sprag:handler/sql@0.1.2;
+                import sprag:handler/config@0.1.2;
             }
         ",
         world: "sprag:sdk/guest",

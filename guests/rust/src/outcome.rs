@@ -51,7 +51,7 @@ impl Failure {
 
     /// Waits at least this long before the next try. A dead letter has none.
     pub fn retry_after(self, delay: Duration) -> Failure {
-        let retry_after = Some(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
+        let retry_after = Some(millis(delay));
         match self {
             Failure::Transient(transient) => Failure::Transient(Transient { retry_after, ..transient }),
             Failure::Failed(failed) => Failure::Failed(Failed { retry_after, ..failed }),
@@ -79,5 +79,9 @@ impl ToFailure for PublishError {
 
 /// Milliseconds since 1970; a time before that counts as 1970.
 pub(crate) fn unix_millis(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    time.duration_since(UNIX_EPOCH).map_or(0, millis)
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -3,6 +3,8 @@
 //! A run sees its own writes. What it read is checked again when it commits: if another run changed it meanwhile, nothing
 //! commits and the run is repeated.
 
+use std::time::Duration;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -33,6 +35,15 @@ pub fn set(key: &str, value: &[u8]) -> Result<(), StateError> {
 
 pub fn set_json(key: &str, value: &impl Serialize) -> Result<(), Failure> {
     Ok(state::set(key, &serde_json::to_vec(value)?)?)
+}
+
+/// Sets a key that expires `ttl` after the commit. A later write without a time to live makes it permanent.
+pub fn set_with_ttl(key: &str, value: &[u8], ttl: Duration) -> Result<(), StateError> {
+    state::set_with_ttl(key, value, crate::outcome::millis(ttl))
+}
+
+pub fn set_json_with_ttl(key: &str, value: &impl Serialize, ttl: Duration) -> Result<(), Failure> {
+    Ok(set_with_ttl(key, &serde_json::to_vec(value)?, ttl)?)
 }
 
 /// Deleting what is not there is no error.

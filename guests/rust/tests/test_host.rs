@@ -4,7 +4,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use sprag_handler::testing::{Response, TestHost};
-use sprag_handler::{Failure, Handler, Message, Outgoing, Success, context, http, state};
+use sprag_handler::{Content, Failure, Handler, Message, Outgoing, Success, context, http, set_timer, state};
 
 struct Reminders;
 
@@ -47,4 +47,24 @@ fn a_panic_in_a_stub_fails_the_test() {
     let mut host = TestHost::new::<Reminders>();
     host.http(|_| panic!("wrong request"));
     host.deliver(Message::new("Due", "1"));
+}
+
+#[test]
+fn advancing_the_clock_fires_recurring_timers_and_expires_keys() {
+    struct Ticker;
+    impl Handler for Ticker {
+        const EVENT_TYPES: &[&str] = &["Tick"];
+
+        fn handle(message: Message) -> Result<Success, Failure> {
+            state::set_with_ttl(&message.enqueued_at.to_string(), b"", Duration::from_millis(1500))?;
+            set_timer("tick", Duration::from_secs(1), Content::new("Tick"))?;
+            Ok(Success::Done)
+        }
+    }
+    let mut host = TestHost::new::<Ticker>();
+    host.now = Some(UNIX_EPOCH);
+    host.deliver(Message::new("Tick", ""));
+    assert_eq!(host.advance(Duration::from_millis(2500)).len(), 2);
+    assert_eq!(Vec::from_iter(host.state.keys()), ["2000"]);
+    assert_eq!(host.timers[0].message.at, Some(UNIX_EPOCH + Duration::from_secs(3)));
 }

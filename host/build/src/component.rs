@@ -34,7 +34,7 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
     }
     // The SDK decides the version: it imports the contract's interfaces by their versioned names.
     if sdk::is_current(project) {
-        sdk::update_wit(&folder)?;
+        sdk::update_wit(&folder, sdk::contract(project))?;
     }
     let texts = texts(&folder)?;
     if texts.contains("wasi:http/") && !texts.contains("package wasi:http") {
@@ -44,8 +44,9 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
     // The contract may lie in `deps` under any name, so the question is whether it resolves.
     let mut parsed = resolve.push_dir(&folder);
     if parsed.is_err() {
-        let is_current = texts.contains(&format!("sprag:handler/handler{}", embedded::VERSION));
-        let contract = if is_current { embedded::CONTRACT } else { embedded::FIRST_CONTRACT };
+        let is_included =
+            |(version, _): &embedded::Contract| texts.contains(&format!("sprag:handler/handler{version}"));
+        let (_, contract) = embedded::CONTRACTS.into_iter().find(is_included).unwrap_or_else(|| sdk::contract(project));
         write(&folder.join(embedded::CONTRACT_FILE), contract)?;
         resolve = Resolve::default();
         parsed = resolve.push_dir(&folder);

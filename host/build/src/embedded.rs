@@ -3,11 +3,19 @@
 /// `wit/handler.wit`.
 pub(crate) const CONTRACT: &str = include_str!("../../../wit/handler.wit");
 /// How [`CONTRACT`] and the SDKs that need it spell its version.
-pub(crate) const VERSION: &str = "@0.1.1";
+pub(crate) const VERSION: &str = "@0.1.2";
 
-/// The contract for projects that still have the first SDK.
-pub(crate) const FIRST_CONTRACT: &str = include_str!("../../../wit/0.1.0/handler.wit");
 pub(crate) const FIRST_VERSION: &str = "@0.1.0";
+
+/// A version and its text.
+pub(crate) type Contract = (&'static str, &'static str);
+
+/// Every contract that a project's copy of an SDK may need, newest first.
+pub(crate) const CONTRACTS: [Contract; 3] = [
+    (VERSION, CONTRACT),
+    ("@0.1.1", include_str!("../../../wit/0.1.1/handler.wit")),
+    (FIRST_VERSION, include_str!("../../../wit/0.1.0/handler.wit")),
+];
 
 /// The part of WASI that requests over HTTP need.
 pub(crate) const WASI_HTTP: &str = include_str!("../templates/wasi-http.wit");
@@ -28,7 +36,7 @@ macro_rules! files {
 pub(crate) const RUST: &[File] = files!("rust":
     "Cargo.toml", "src/lib.rs", "src/message.rs", "src/outcome.rs", "src/outgoing.rs", "src/context.rs", "src/log.rs", "src/config.rs",
     "src/http.rs", "src/memory.rs", "src/sql.rs", "src/errors.rs", "src/json.rs",
-    "src/state.rs", "wit/handler.wit",
+    "src/state.rs", "src/content.rs", "wit/handler.wit",
 );
 
 pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":

@@ -103,7 +103,7 @@ fn componentize(tools: &Path, wit: &Wit, python_path: &[&PathBuf], module: &str,
     let mut command = Command::new(tools.join("bin/componentize-py"));
     command.arg("-d").arg(&wit.folder).args(["-w", &wit.world]);
     // WASI has `types`, too, and then neither would be called so.
-    for version in [embedded::FIRST_VERSION, embedded::VERSION] {
+    for (version, _) in embedded::CONTRACTS {
         command.arg("--import-interface-name").arg(format!("sprag:handler/types{version}=types"));
     }
     command.args(["componentize", module, "-o"]).arg(out.join("component.wasm"));

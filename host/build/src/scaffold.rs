@@ -57,6 +57,8 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
         }
         Language::C => {
             write("handler.c", &fill(include_str!("../templates/c/handler.c")))?;
+            write("tests/test_handler.c", &fill(include_str!("../templates/c/test_handler.c")))?;
+            write("Makefile", include_str!("../templates/c/Makefile"))?;
         }
     }
     sdk::install(&folder, language)?;
@@ -124,7 +126,8 @@ fn sdk_text(language: Language) -> &'static str {
              The build bundles the pure Python packages in `requirements.txt` or `pyproject.toml`."
         }
         Language::C => {
-            "`sprag/sprag.h` documents the SDK. The build compiles every `.c` file in and below this directory.\n\
+            "Run the unit tests with `make test`, which needs a native C compiler.\n\n\
+             `sprag/sprag.h` documents the SDK. The build compiles every `.c` file in and below this directory.\n\
              The C library works, without threads and sockets. `stderr` and flushed `stdout` go to the log."
         }
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::component::write;
-use crate::embedded::{self, CONTRACT, FIRST_VERSION, VERSION};
+use crate::embedded::{self, CONTRACTS, Contract, FIRST_VERSION};
 use crate::project::{read, source_files};
 use crate::{Error, Language, Project};
 
@@ -40,7 +40,7 @@ fn test_host(language: Language) -> &'static [embedded::File] {
             "__init__.py", "_context.py", "_http.py", "_outgoing.py", "_run.py", "_sql.py", "_state.py", "_values.py",
             "bindings/componentize_py_async_support.py", "bindings/componentize_py_types.py", "bindings/wit_world.py",
         ),
-        Language::C => &[],
+        Language::C => test_host!("c/sprag", "testing": "host.c", "testing.h",),
     }
 }
 
@@ -64,11 +64,16 @@ pub fn update_sdk(project: &Project) -> Result<(), Error> {
     }
     install(&project.folder, project.language)?;
     let wit = project.folder.join("wit");
-    if wit.is_dir() { update_wit(&wit) } else { Ok(()) }
+    if wit.is_dir() { update_wit(&wit, CONTRACTS[0]) } else { Ok(()) }
 }
 
-/// Whether the project has the SDK of the current contract. One with the first SDK is built as that SDK expects.
+/// Whether the project's SDK is newer than the first one, which expects a different build.
 pub(crate) fn is_current(project: &Project) -> bool {
+    contract(project).0 != FIRST_VERSION
+}
+
+/// The contract that the project's SDK was written for.
+pub(crate) fn contract(project: &Project) -> Contract {
     let marker = match project.language {
         Language::Rust => "sprag-handler/wit/handler.wit",
         Language::JavaScript => "sprag/index.js",
@@ -77,18 +82,24 @@ pub(crate) fn is_current(project: &Project) -> bool {
     };
     // A project that keeps its SDK elsewhere says the version in its world; in Rust it need not have one.
     let text = [marker, "wit/world.wit"].iter().find_map(|file| fs::read_to_string(project.folder.join(file)).ok());
-    text.map_or(project.language == Language::Rust, |text| text.contains(VERSION))
+    let [newest, .., first] = CONTRACTS;
+    match text {
+        Some(text) => CONTRACTS.into_iter().find(|(version, _)| text.contains(version)).unwrap_or(first),
+        None if project.language == Language::Rust => newest,
+        None => first,
+    }
 }
 
-/// Moves the worlds in a WIT directory, and its copy of the contract, to the current version.
-pub(crate) fn update_wit(directory: &Path) -> Result<(), Error> {
+/// Moves the worlds in a WIT directory, and its copy of the contract, to this version.
+pub(crate) fn update_wit(directory: &Path, (version, contract): Contract) -> Result<(), Error> {
     for file in source_files(directory)?.iter().filter(|file| file.extension().is_some_and(|it| it == "wit")) {
         let text = read(file)?;
         let update = |item: &str| {
-            if item.contains("sprag:handler/") { item.replace(FIRST_VERSION, VERSION) } else { item.to_owned() }
+            let versions = CONTRACTS.iter().filter(|_| item.contains("sprag:handler/"));
+            versions.fold(item.to_owned(), |item, (other, _)| item.replace(other, version))
         };
         let is_contract = text.lines().any(|line| line.starts_with("package sprag:handler@"));
-        write(file, &if is_contract { CONTRACT.to_owned() } else { text.split_inclusive(';').map(update).collect() })?;
+        write(file, &if is_contract { contract.to_owned() } else { text.split_inclusive(';').map(update).collect() })?;
     }
     Ok(())
 }

@@ -7,6 +7,8 @@
 mod envelopes;
 #[path = "conformance/languages.rs"]
 mod languages;
+#[path = "conformance/messaging.rs"]
+mod messaging;
 #[path = "conformance/test_hosts.rs"]
 mod test_hosts;
 
@@ -75,6 +77,7 @@ fn conforms(language: &str) {
         too_large_a_body_ends_as_output_limit(&guest).await;
         every_end_arrives(&guest, language).await;
         what_is_no_command_is_dead_lettered(&guest).await;
+        messaging::check(&guest).await;
         envelopes::check(&guest).await;
         languages::check(&guest, language, server).await;
     });
@@ -278,6 +281,7 @@ async fn state_is_read_and_written(guest: &Guest) {
     let write = |key: &str, value: Option<&'static str>| StateWrite {
         key: key.to_owned(),
         value: value.map(|value| Bytes::from_static(value.as_bytes())),
+        ttl: None,
     };
     let changed: Vec<_> = writes.into_iter().filter(|write| !["never", "new"].contains(&write.key.as_str())).collect();
     assert_eq!(changed, [write("seed/a", Some("9")), write("seed/b", None), write("seed/c", Some("3"))]);
@@ -573,9 +577,10 @@ impl Guest {
             source: "m-0".into(),
             destinations: Arc::new(NoSecrets),
             state: Arc::new(Seed),
-            sql: None,
             max_body: 4 << 20,
-            trace: None,
+            // Timers reach the source even if the handler may not publish to it.
+            source_entity: "secrets".into(),
+            ..RunInput::default()
         }
     }
 

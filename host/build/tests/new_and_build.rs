@@ -72,7 +72,7 @@ fn assert_exports(file: &Path) {
 }
 
 fn interfaces(names: &[&str]) -> BTreeSet<String> {
-    names.iter().map(|name| format!("sprag:handler/{name}@0.1.1")).collect()
+    names.iter().map(|name| format!("sprag:handler/{name}@0.1.2")).collect()
 }
 
 /// A Rust component imports what it calls: the template logs, and the SDK's world names more than that.
@@ -214,11 +214,13 @@ fn updating_the_sdk_replaces_its_files_and_keeps_the_authors() {
     let files = ["handler.py", "sprag/__init__.py", "wit/world.wit", "wit/deps/sprag-handler/handler.wit"];
     let contents = || files.map(|file| fs::read_to_string(folder.join(file)).unwrap());
     let current = contents();
-    for (file, text) in files.iter().zip(&current) {
-        fs::write(folder.join(file), text.replace("@0.1.1", "@0.1.0")).unwrap();
+    for version in ["@0.1.0", "@0.1.1"] {
+        for (file, text) in files.iter().zip(&current) {
+            fs::write(folder.join(file), text.replace("@0.1.2", version)).unwrap();
+        }
+        update_sdk(&Project::find(&folder).unwrap()[0]).unwrap();
+        assert_eq!(contents(), current);
     }
-    update_sdk(&Project::find(&folder).unwrap()[0]).unwrap();
-    assert_eq!(contents(), current);
 }
 
 /// Two packages of one name share Cargo's result files; each must get its own component.

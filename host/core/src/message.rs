@@ -33,6 +33,10 @@ pub mod property {
     /// Which hook has sent a signal as this message; on what handlers send because of it, too. Nobody is sent messages about these, or signals
     /// would cause signals for ever.
     pub const SIGNAL: &str = "SpragSignal";
+    /// Marks the message of a [timer](crate::timer), as `ID:NAME`.
+    pub const TIMER: &str = "SpragTimer";
+    /// On copies of a request that is deduplicated by another id: its original message id, which the reply refers to.
+    pub const REQUEST_ID: &str = "SpragRequestId";
     /// HMAC over what makes a message a stand-in; without it those properties do not count (P31).
     pub const SIGNATURE: &str = "SpragSignature";
     pub const TRACEPARENT: &str = "traceparent";
@@ -43,7 +47,7 @@ pub mod property {
     pub const DEAD_LETTER_DESCRIPTION: &str = "DeadLetterErrorDescription";
 
     /// Refused from guests and from `send`: only the host may write them (P31).
-    pub const RESERVED: [&str; 12] = [
+    pub const RESERVED: [&str; 14] = [
         INBOX_MESSAGE_ID,
         BLOCKED_BY_MESSAGE_ID,
         ORIGINAL_SESSION_ID,
@@ -53,13 +57,15 @@ pub mod property {
         PLACE,
         HOP_COUNT,
         SIGNAL,
+        TIMER,
+        REQUEST_ID,
         SIGNATURE,
         DEAD_LETTER_REASON,
         DEAD_LETTER_DESCRIPTION,
     ];
 
     /// Of those, the ones that belong to the event and not to one copy of it: they stay with its retries and resubmissions.
-    pub const OF_THE_EVENT: [&str; 2] = [HOP_COUNT, SIGNAL];
+    pub const OF_THE_EVENT: [&str; 4] = [HOP_COUNT, SIGNAL, TIMER, REQUEST_ID];
 }
 
 /// A value of an application property or of an AMQP value body, with its AMQP type.
@@ -350,6 +356,11 @@ impl Message {
 
     pub fn text_property(&self, name: &str) -> Option<&str> {
         self.property(name).and_then(Value::as_str).filter(|text| !text.is_empty())
+    }
+
+    /// Whether this is a timer's message, which goes directly to the endpoint's source, even if that is a subscription.
+    pub fn is_timer(&self) -> bool {
+        crate::timer::Timer::of(self).is_some()
     }
 
     /// The rare parts, to be written to.

@@ -2,7 +2,7 @@
 //!
 //! Nothing here has an effect outside the run: messages are held back in [`Work`](crate::run_state::Work).
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sprag_core::{
@@ -12,17 +12,20 @@ use sprag_core::{
     message::{Body, Message, Properties, Value, property},
     run::Outgoing,
     time::Timestamp,
+    timer::{self, Timer},
 };
 
 use crate::{
     bindings::sprag::handler::{
         config, context, log,
-        outgoing::{self, OutgoingMessage, PublishError},
+        outgoing::{self, Content, OutgoingMessage, PublishError},
         types,
     },
     convert::{from_guest, is_set_by_producer, refuse_property},
     input::Trace,
+    keyvalue::MAX_DURATION,
     log::Level,
+    reply,
     run_state::{RunState, size},
 };
 
@@ -84,12 +87,49 @@ impl config::Host for RunState {
 
 impl outgoing::Host for RunState {
     fn publish(&mut self, message: OutgoingMessage) -> wasmtime::Result<Result<String, PublishError>> {
-        Ok(self.hold_back(message, None))
+        Ok(self.hold_back(message, Route::Publish { at: None }))
     }
 
     fn schedule(&mut self, message: OutgoingMessage, at: u64) -> wasmtime::Result<Result<String, PublishError>> {
-        Ok(self.hold_back(message, Some(Timestamp(i64::try_from(at).unwrap_or(i64::MAX)))))
+        Ok(self.hold_back(message, Route::Publish { at: Some(Timestamp(i64::try_from(at).unwrap_or(i64::MAX))) }))
     }
+
+    fn reply(&mut self, content: Content) -> wasmtime::Result<Result<String, PublishError>> {
+        let entity = reply::destination(&self.input).map_err(PublishError::Invalid);
+        Ok(entity.and_then(|entity| self.hold_back(addressed_to(&entity, content), Route::Reply)))
+    }
+
+    fn set_timer(&mut self, name: String, delay: u64, content: Content) -> wasmtime::Result<Result<(), PublishError>> {
+        let delay = Duration::from_millis(delay);
+        if delay > MAX_DURATION {
+            return Ok(Err(PublishError::Invalid("a timer's delay must not exceed 3650 days".into())));
+        }
+        if content.event_type.trim().is_empty() {
+            return Ok(Err(PublishError::Invalid("a timer needs an event type".into())));
+        }
+        let message = addressed_to(&self.input.source_entity, content);
+        Ok(check_text("a timer name", &name, MAX_SHORT)
+            .and_then(|()| self.hold_back(message, Route::Timer { name: &name, delay }))
+            .map(drop))
+    }
+
+    fn cancel_timer(&mut self, name: String) -> wasmtime::Result<Result<(), PublishError>> {
+        Ok(check_text("a timer name", &name, MAX_SHORT).and_then(|()| self.replace_timer(&name, None)))
+    }
+}
+
+/// How an outgoing message is addressed.
+#[derive(Clone, Copy)]
+enum Route<'a> {
+    Publish { at: Option<Timestamp> },
+    Reply,
+    Timer { name: &'a str, delay: Duration },
+}
+
+fn addressed_to(entity: &EntityName, content: Content) -> OutgoingMessage {
+    let Content { event_type, correlation_id, content_type, properties, body } = content;
+    let (entity, message_id, session_id) = (entity.to_string(), None, None);
+    OutgoingMessage { entity, event_type, message_id, session_id, correlation_id, content_type, properties, body }
 }
 
 impl RunState {
@@ -98,12 +138,19 @@ impl RunState {
         input.trace.as_ref().or(input.decoded.trace.as_ref()).cloned().or_else(|| input.message.trace())
     }
 
-    fn hold_back(&mut self, message: OutgoingMessage, at: Option<Timestamp>) -> Result<String, PublishError> {
+    /// Points the timer's key at a message id, or deletes it. A message that this run set for it earlier is never sent.
+    fn replace_timer(&mut self, name: &str, id: Option<Bytes>) -> Result<(), PublishError> {
+        self.stage_write(timer::key(self.input.session.as_ref(), name), id, None).map_err(PublishError::TooMuch)?;
+        self.work.outgoing.retain(|earlier| Timer::of(&earlier.message).is_none_or(|timer| timer.name != name));
+        Ok(())
+    }
+
+    fn hold_back(&mut self, message: OutgoingMessage, route: Route<'_>) -> Result<String, PublishError> {
         let ordinal = self.work.ordinal;
         self.work.ordinal = ordinal.saturating_add(1);
         let bytes = self.within_limits(&message)?;
         let entity = EntityName::from(message.entity);
-        let hops = self.may_send(&entity)?;
+        let hops = self.may_send(&entity, route)?;
         let mut properties = Properties::new();
         for types::PropertyResult { name, value } in message.properties {
             let value = from_guest(value).map_err(PublishError::Invalid)?;
@@ -134,17 +181,28 @@ impl RunState {
             }
         }
         self.add_host_properties(&mut properties, &message.event_type, hops);
-        let message = Message {
+        let mut message = Message {
             message_id: Some(id.clone()),
             session_id: message.session_id.map(SessionId::from).or_else(|| self.input.session.clone()),
             subject: (!message.event_type.is_empty()).then(|| message.event_type.into()),
             content_type: message.content_type.map(Into::into),
             correlation_id: message.correlation_id.map(Into::into),
-            scheduled_for: at,
             properties,
             body: Body::Data(Bytes::from(message.body)),
             ..Message::default()
         };
+        match route {
+            Route::Publish { at } => message.scheduled_for = at,
+            Route::Reply => reply::address(&mut message, &self.input),
+            Route::Timer { name, delay } => {
+                message.scheduled_for = Some(self.now().after(delay));
+                Timer { id: id.as_str(), name }.mark(&mut message);
+            }
+        }
+        if message.correlation_id.is_none() {
+            let inherited = reply::correlation(&self.input).filter(|(id, _)| id.len() <= MAX_SHORT);
+            reply::set_correlation(&mut message, inherited);
+        }
         self.input.destinations.check_message(&message).map_err(|violation| match violation {
             Violation::Invalid(text) => PublishError::Invalid(text),
             Violation::TooLarge(text) => {
@@ -153,6 +211,9 @@ impl RunState {
             }
         })?;
         self.work.bytes += bytes;
+        if let Route::Timer { name, .. } = route {
+            self.replace_timer(name, Some(id.to_string().into()))?;
+        }
         self.work.outgoing.push(Outgoing { entity, message });
         Ok(id.to_string())
     }
@@ -183,12 +244,20 @@ impl RunState {
     }
 
     /// How many handlers the message will have come through, if it may go there at all.
-    fn may_send(&mut self, entity: &EntityName) -> Result<i64, PublishError> {
-        let hops = self.input.message.property(property::HOP_COUNT).and_then(Value::as_i64).unwrap_or(0).max(0) + 1;
-        let refused = if hops > MAX_HOPS {
-            Some(format!("the message has come through {MAX_HOPS} handlers: that looks like a loop"))
-        } else {
-            self.input.destinations.check(entity).err()
+    fn may_send(&mut self, entity: &EntityName, route: Route<'_>) -> Result<i64, PublishError> {
+        let earlier = self.input.message.property(property::HOP_COUNT).and_then(Value::as_i64).unwrap_or(0);
+        let hops = earlier.max(0).saturating_add(1);
+        let refused = match route {
+            Route::Timer { delay, .. } if delay >= timer::RECURRING_DELAY => return Ok(0),
+            Route::Timer { .. } => (hops > MAX_HOPS).then(|| {
+                format!(
+                    "a timer may recur {MAX_HOPS} times with a delay under 1 s; use a longer delay to recur forever"
+                )
+            }),
+            _ if hops > MAX_HOPS => {
+                Some(format!("the message has passed through {MAX_HOPS} handlers, which indicates a loop"))
+            }
+            _ => self.input.destinations.check(entity).err(),
         };
         match refused {
             None => Ok(hops),

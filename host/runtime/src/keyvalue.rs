@@ -6,7 +6,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprag_core::run::{StateRead, Version};
+use sprag_core::{
+    run::{StateRead, Version},
+    timer,
+};
 
 use crate::{
     bindings::sprag::handler::state::{Entry, Host, StateError},
@@ -18,6 +21,8 @@ use crate::{
 const MAX_KEY: usize = 1_024;
 const MAX_VALUE: usize = 1 << 20;
 const MAX_SCAN: u32 = 1_000;
+/// The longest time to live or timer delay. It also rejects a timestamp that is passed as a duration.
+pub(crate) const MAX_DURATION: Duration = Duration::from_secs(3650 * 86_400);
 /// Reads of one run that the commit has to check.
 const MAX_READS: usize = 100_000;
 /// What a scan fetches at first; the next steps grow as the values' sizes allow, so that the host never holds much more than the
@@ -36,11 +41,19 @@ impl Host for RunState {
     }
 
     async fn set(&mut self, key: String, value: Vec<u8>) -> Answer<()> {
-        self.write(key, Some(value))
+        self.write(key, Some(value), None)
+    }
+
+    async fn set_with_ttl(&mut self, key: String, value: Vec<u8>, ttl: u64) -> Answer<()> {
+        let ttl = Duration::from_millis(ttl);
+        if ttl.is_zero() || ttl > MAX_DURATION {
+            return Ok(Err(StateError::Invalid("a time to live must be between 1 ms and 3650 days".into())));
+        }
+        self.write(key, Some(value), Some(ttl))
     }
 
     async fn delete(&mut self, key: String) -> Answer<()> {
-        self.write(key, None)
+        self.write(key, None, None)
     }
 
     async fn compare_and_set(
@@ -59,7 +72,7 @@ impl Host for RunState {
         if now.as_deref() != expected.as_deref() {
             return Ok(Ok(false));
         }
-        Ok(self.write(key, value)?.map(|()| true))
+        Ok(self.write(key, value, None)?.map(|()| true))
     }
 
     async fn scan(&mut self, prefix: String, after: Option<String>, limit: u32) -> Answer<Vec<Entry>> {
@@ -78,7 +91,7 @@ impl Host for RunState {
             .writes
             .range(prefix.clone()..)
             .take_while(|(key, _)| key.starts_with(&prefix))
-            .filter(|(key, _)| after.as_ref().is_none_or(|after| *key > after))
+            .filter(|(key, _)| !timer::is_key(key) && after.as_ref().is_none_or(|after| *key > after))
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
         let mut step = FIRST_STEP.min(limit as u32);
@@ -90,6 +103,11 @@ impl Host for RunState {
             let last = stored.len() < step as usize;
             let fetched: usize = stored.iter().map(|(key, value)| key.len() + value.len()).sum();
             for (key, value) in stored {
+                if timer::is_key(&key) {
+                    // Continue after all timers, however many there are.
+                    after = Some(key.max(format!("{}{}", timer::KEY_PREFIX, char::MAX)));
+                    continue;
+                }
                 while let Some((first, _)) = own.front().filter(|(own, _)| *own < key) {
                     debug_assert!(!first.is_empty());
                     let (own_key, own_value) = own.pop_front().expect("looked at just now");
@@ -154,12 +172,13 @@ impl RunState {
             Err(error) => return Ok(Err(self.unavailable(error.0))),
         };
         self.hold(stored.iter().map(|(key, value, _)| key.len() * 2 + value.len()).sum())?;
+        self.recorder.scan(prefix, after, limit, &stored);
         let found = stored.iter().map(|(key, _, version)| (key.clone(), *version)).collect();
         self.note(StateRead::Scan { prefix: prefix.to_owned(), after: after.map(str::to_owned), limit, found })?;
         Ok(Ok(stored.into_iter().map(|(key, value, _)| (key, value)).collect()))
     }
 
-    fn write(&mut self, key: String, value: Option<Vec<u8>>) -> Answer<()> {
+    fn write(&mut self, key: String, value: Option<Vec<u8>>, ttl: Option<Duration>) -> Answer<()> {
         if let Err(error) = check_key(&key) {
             return Ok(Err(error));
         }
@@ -171,6 +190,18 @@ impl RunState {
                 size(len)
             ))));
         }
+        self.stage_write(key, value.map(Bytes::from), ttl).map_err(|text| wasmtime::Error::new(Stop::Output(text)))?;
+        Ok(Ok(()))
+    }
+
+    /// Adds a write to the unit of work, unless that would exceed the output limit.
+    pub(crate) fn stage_write(
+        &mut self,
+        key: String,
+        value: Option<Bytes>,
+        ttl: Option<Duration>,
+    ) -> Result<(), String> {
+        let len = value.as_ref().map_or(0, Bytes::len);
         let limit = self.shared.config.limits.outgoing_bytes;
         // A key written before gives back what it took.
         let before = self.work.writes.get(&key).map_or(0, |old| cost(&key, old.as_ref().map_or(0, Bytes::len)));
@@ -178,11 +209,15 @@ impl RunState {
         if bytes > limit {
             let text = format!("outgoing messages and state writes of more than {} (limits.outgoing)", size(limit));
             self.faults.output = Some(text.clone());
-            return Err(wasmtime::Error::new(Stop::Output(text)));
+            return Err(text);
         }
         self.work.bytes = bytes;
-        self.work.writes.insert(key, value.map(Bytes::from));
-        Ok(Ok(()))
+        match ttl {
+            Some(ttl) => self.work.ttls.insert(key.clone(), ttl),
+            None => self.work.ttls.remove(&key),
+        };
+        self.work.writes.insert(key, value);
+        Ok(())
     }
 
     fn unavailable(&mut self, text: String) -> StateError {
@@ -221,6 +256,7 @@ fn check_key(key: &str) -> Result<(), StateError> {
     match key.len() {
         0 => Err(StateError::Invalid("the key is empty".into())),
         len if len > MAX_KEY => Err(StateError::Invalid(format!("a key has at most {MAX_KEY} bytes, this one {len}"))),
+        _ if timer::is_key(key) => Err(StateError::Invalid(format!("keys under {} are reserved", timer::KEY_PREFIX))),
         _ => Ok(()),
     }
 }

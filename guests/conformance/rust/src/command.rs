@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sprag_handler::{Failure, Outgoing, Property, PropertyValue};
+use sprag_handler::{Content, Failure, Outgoing, Property, PropertyValue};
 
 #[derive(Deserialize)]
 pub(crate) struct Command {
@@ -35,12 +35,23 @@ pub(crate) enum Step {
         message: Publish,
         at: u64,
     },
+    Reply(ContentFields),
+    SetTimer {
+        name: String,
+        delay: u64,
+        #[serde(flatten)]
+        content: ContentFields,
+    },
+    CancelTimer {
+        name: String,
+    },
     StateGet {
         key: String,
     },
     StateSet {
         key: String,
         value: String,
+        ttl: Option<u64>,
     },
     StateDelete {
         key: String,
@@ -123,6 +134,19 @@ pub(crate) struct Publish {
     properties: Vec<TypedProperty>,
     #[serde(default)]
     body: String,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct ContentFields {
+    event_type: String,
+    correlation_id: Option<String>,
+    body: String,
+}
+
+impl From<ContentFields> for Content {
+    fn from(fields: ContentFields) -> Self {
+        fields.correlation_id.into_iter().fold(Self::new(fields.event_type).bytes(fields.body), Self::correlation)
+    }
 }
 
 #[derive(Deserialize)]

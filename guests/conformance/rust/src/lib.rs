@@ -58,8 +58,16 @@ fn run(step: Step, message: &Message) -> Result<Value, Failure> {
         }
         Step::Publish(publish) => published(publish.into_outgoing()?.publish()),
         Step::Schedule { message, at } => published(message.into_outgoing()?.schedule(time(at))),
+        Step::Reply(content) => published(sprag_handler::reply(content.into()).map(drop)),
+        Step::SetTimer { name, delay, content } => {
+            published(sprag_handler::set_timer(&name, Duration::from_millis(delay), content.into()))
+        }
+        Step::CancelTimer { name } => published(sprag_handler::cancel_timer(&name)),
         Step::StateGet { key } => stored(state::get(&key).map(|value| json!(value.map(text)))),
-        Step::StateSet { key, value } => stored(state::set(&key, value.as_bytes()).map(|()| Value::Null)),
+        Step::StateSet { key, value, ttl: Some(ttl) } => {
+            stored(state::set_with_ttl(&key, value.as_bytes(), Duration::from_millis(ttl)).map(|()| Value::Null))
+        }
+        Step::StateSet { key, value, ttl: None } => stored(state::set(&key, value.as_bytes()).map(|()| Value::Null)),
         Step::StateDelete { key } => stored(state::delete(&key).map(|()| Value::Null)),
         Step::StateCas { key, expected, value } => {
             let expected = expected.as_deref().map(str::as_bytes);
@@ -155,7 +163,7 @@ fn text(bytes: Vec<u8>) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-fn published(result: Result<String, PublishError>) -> Value {
+fn published(result: Result<impl serde::Serialize, PublishError>) -> Value {
     match result {
         Ok(id) => json!({ "ok": id }),
         Err(PublishError::NotAllowed(_)) => json!({ "error": "not-allowed" }),

@@ -20,9 +20,12 @@ fn recorded_runs_have_the_same_effects() {
         });
         host.state.set_json("seed/a", &1);
         host.state.set_json("seed/b", &2);
+        host.reply_to_session_id = Some("client".into());
         let command = case[0].as_str().unwrap();
         let run = host.deliver(Message {
             session_id: Some("s-1".into()),
+            correlation_id: Some("c-1".into()),
+            reply_to: Some("sb://namespace/out?type=queue".into()),
             properties: vec![Property::new("RetryCount", 0)],
             ..Message::new("Conformance", command)
         });
@@ -37,8 +40,15 @@ fn recorded_runs_have_the_same_effects() {
         let sizes = Value::from_iter(host.state.iter().map(|(key, value)| (key, value.len())));
         let published = Value::from_iter(run.published.iter().map(|it| {
             let at = it.at.map(|at| at.duration_since(UNIX_EPOCH).unwrap().as_millis());
-            json!([it.entity, it.session_id, at, if it.entity == "reports" { it.json() } else { json!(it.body.len()) }])
+            json!([
+                it.entity,
+                it.session_id,
+                it.correlation_id,
+                at,
+                if it.entity == "reports" { it.json() } else { json!(it.body.len()) }
+            ])
         }));
-        assert_eq!(json!([result, sizes, published]), case[1], "{command:.500}");
+        let timers = Value::from_iter(host.timers.iter().map(|timer| timer.name.as_str()));
+        assert_eq!(json!([result, sizes, published, timers]), case[1], "{command:.500}");
     }
 }

@@ -16,7 +16,8 @@ function allConfig() {
 }
 
 function getMetadata() {
-  const { eventType, messageId, contentType, metadata = {} } = Run.current().message;
+  const { eventType, messageId, contentType, replyToSessionId, metadata = {} } = Run.current().message;
+  const replySession = replyToSessionId ? { "reply-to-session-id": replyToSessionId } : {};
   return {
     format: "plain",
     eventTypes: [eventType],
@@ -24,7 +25,7 @@ function getMetadata() {
     payloadContentType: contentType,
     ...metadata,
     attributes: toProperties(metadata.attributes),
-    systemProperties: toProperties(metadata.systemProperties),
+    systemProperties: toProperties({ ...replySession, ...metadata.systemProperties }),
     annotations: toProperties(metadata.annotations),
     footer: toProperties(metadata.footer),
   };

@@ -8,8 +8,12 @@ export class TestHost {
   constructor(handler: Handler, options?: HostOptions);
   /** Committed state. */
   readonly state: State;
+  /** Pending timers, earliest first. */
+  timers: Timer[];
   /** Runs one message, and commits its effects if the result is `done` or `handoff`. */
   deliver(eventType: string, message?: Delivery): Promise<RunResult>;
+  /** Moves the clock forward and leaves it frozen. Expires keys, fires due timers, and returns their runs. */
+  advance(milliseconds: number): Promise<RunResult[]>;
 }
 export interface TestHost extends HostOptions {}
 
@@ -47,6 +51,7 @@ export interface Delivery {
   contentType?: string;
   subject?: string;
   replyTo?: string;
+  replyToSessionId?: string;
   attempt?: number;
   metadata?: Partial<Metadata>;
 }
@@ -84,6 +89,8 @@ export interface Published extends Content {
   /** The scheduled time. */
   at?: Date;
 }
+
+export type Timer = { name: string; message: Published };
 
 export interface HttpRequest extends Content {
   method: string;

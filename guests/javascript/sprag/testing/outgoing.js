@@ -1,6 +1,6 @@
 // The fake of sprag:handler/outgoing.
 
-import { Run } from "./run.js";
+import { MAX_MILLIS, Run } from "./run.js";
 import { Content, fromVariant, hostError } from "./values.js";
 
 /** @typedef {{ name: string, value: import("./values.js").Variant }} Property */
@@ -9,7 +9,7 @@ import { Content, fromVariant, hostError } from "./values.js";
 // Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
 const FORWARDABLE = /^(RetryCount|DeadLetterReason|DeadLetterErrorDescription)$/;
 const RESERVED =
-  /^((Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature))$/;
+  /^((Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature|Timer|RequestId))$/;
 const CONTROL_TYPE =
   /^((Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired)$/;
 const MAX_LENGTHS = /** @type {const} */ ([
@@ -22,34 +22,84 @@ const MAX_LENGTHS = /** @type {const} */ ([
 /** @type {(message: Outgoing, at?: bigint) => string} */
 export function publish(message, at) {
   const run = Run.current();
-  const size = checkLimits(run, message);
   if (run.options.destinations?.includes(message.entity) === false) {
+    checkLimits(run, message);
     const text = `${message.entity} is not one of the test host's destinations`;
     run.deniedDestination ??= text;
     throw hostError("not-allowed", text);
   }
-  const received = run.message.properties ?? {};
-  const properties = message.properties.filter(({ name }) => !(FORWARDABLE.test(name) && name in received));
-  properties.forEach(checkProperty);
-  for (const [field, max] of MAX_LENGTHS) {
-    const text = message[field];
-    if (text !== undefined && (/^\p{White_Space}*$|\p{Cc}/u.test(text) || text.length > max)) {
-      throw hostError("invalid", `${field} must not be blank, contain control characters or exceed ${max} characters`);
-    }
-  }
-  const { body, ...fields } = message;
-  const published = Object.assign(new Content(body), fields, {
-    messageId: message.messageId ?? `${run.message.eventId}-${run.published.length}`,
-    sessionId: message.sessionId ?? run.message.sessionId,
-    properties: Object.fromEntries(properties.map(({ name, value }) => [name, fromVariant(value)])),
-    at: at === undefined ? undefined : new Date(Number(at)),
-  });
-  run.outputBytes += size;
+  const published = build(run, message, at);
   run.published.push(published);
   return published.messageId;
 }
 
 export { publish as schedule };
+
+/** @type {(content: Outgoing) => string} */
+export function reply(content) {
+  const run = Run.current();
+  const { replyTo = "", replyToSessionId, correlationId, messageId } = run.message;
+  const path = replyTo.trim().replace(/^[^?]*?:\/\/[^/?]*|\?.*/g, "");
+  const entity = path.replace(/^\/+|\/+$/g, "");
+  if (entity === "" || run.options.destinations?.includes(entity) === false) {
+    throw hostError("invalid", "cannot reply: the reply-to address is missing or not allowed");
+  }
+  const published = build(run, { ...content, entity });
+  published.sessionId = replyToSessionId || published.sessionId;
+  published.correlationId ||= correlationId || messageId;
+  run.published.push(published);
+  return published.messageId;
+}
+
+/** @type {(name: string, delay: bigint, content: Outgoing) => void} */
+export function setTimer(name, delay, content) {
+  if (delay > MAX_MILLIS || content.eventType.trim() === "") {
+    throw hostError("invalid", "a timer needs an event type and a delay of at most 3650 days");
+  }
+  const run = Run.current();
+  const message = build(run, { ...content, entity: run.options.endpoint ?? "test" }, BigInt(Date.now()) + delay);
+  cancelTimer(name);
+  run.timers.push({ name, message });
+  run.timers.sort((a, b) => Number(a.message.at) - Number(b.message.at));
+}
+
+/** @param {string} name */
+export function cancelTimer(name) {
+  checkText("a timer name", name, 128);
+  const run = Run.current();
+  run.timers = run.timers.filter((it) => it.name !== name || it.message.sessionId !== run.message.sessionId);
+}
+
+/**
+ * Validates a message, counts it towards the run's limits and fills in the defaults.
+ * @type {(run: Run, message: Outgoing, at?: bigint) => import("./index.js").Published}
+ */
+function build(run, message, at) {
+  const size = checkLimits(run, message);
+  const received = run.message.properties ?? {};
+  const properties = message.properties.filter(({ name }) => !(FORWARDABLE.test(name) && name in received));
+  properties.forEach(checkProperty);
+  for (const [field, max] of MAX_LENGTHS) checkText(field, message[field], max);
+  const inherited = Buffer.byteLength(run.message.correlationId ?? "") <= 128 ? run.message.correlationId : undefined;
+  const { body, ...fields } = message;
+  const published = Object.assign(new Content(body), fields, {
+    messageId: message.messageId ?? `${run.message.eventId}-${run.messages}`,
+    sessionId: message.sessionId ?? run.message.sessionId,
+    correlationId: message.correlationId ?? inherited,
+    properties: Object.fromEntries(properties.map(({ name, value }) => [name, fromVariant(value)])),
+    at: at === undefined ? undefined : new Date(Number(at)),
+  });
+  run.outputBytes += size;
+  run.messages += 1;
+  return published;
+}
+
+/** @type {(field: string, text: string | undefined, max: number) => void} */
+function checkText(field, text, max) {
+  if (text !== undefined && (/^\p{White_Space}*$|\p{Cc}/u.test(text) || text.length > max)) {
+    throw hostError("invalid", `${field} must not be blank, contain control characters or exceed ${max} characters`);
+  }
+}
 
 /**
  * Returns the size that counts towards the run's output.
@@ -65,7 +115,7 @@ function checkLimits(run, message) {
   const size = parts.reduce((sum, part) => sum + (part?.length === undefined ? 8 : Buffer.byteLength(part)), 64);
   for (const [name, actual, limit] of [
     ["body size", body.length, run.limits.body],
-    ["number of published messages", run.published.length + 1, run.limits.outgoing],
+    ["number of published messages", run.messages + 1, run.limits.outgoing],
     ["number of properties", properties.length, 1000],
     ["size of published messages and state writes", run.outputBytes + size, run.limits.outgoingBytes],
   ]) {

@@ -2,7 +2,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-/** @import { Delivery, HostOptions, RunResult } from "./index.js" */
+/** @import { Delivery, HostOptions, RunResult, Timer } from "./index.js" */
 
 export const DEFAULT_LIMITS = {
   body: 1 << 20,
@@ -11,6 +11,9 @@ export const DEFAULT_LIMITS = {
   httpRequests: 32,
   httpBytes: 4 << 20,
 };
+
+/** The longest time to live or timer delay. */
+export const MAX_MILLIS = 3650 * 86_400_000;
 
 /** @type {AsyncLocalStorage<Run>} */
 const storage = new AsyncLocalStorage();
@@ -26,6 +29,12 @@ export class Run {
   requests = [];
   /** @type {RunResult["logs"]} */
   logs = [];
+  /** @type {Map<string, number>} The expiry times of written keys. */
+  expiries = new Map();
+  /** @type {Timer[]} All pending timers, with this run's changes. */
+  timers = [];
+  /** Published messages and timers so far. */
+  messages = 0;
   outputBytes = 0;
   /** @type {string | undefined} Fails the run, whatever the handler returns. */
   exceededLimit;

@@ -1,11 +1,12 @@
 // The fake of sprag:handler/state.
 
-import { Run } from "./run.js";
+import { MAX_MILLIS, Run } from "./run.js";
 import { byKeyBytes, hostError } from "./values.js";
 
 /** @param {string} key */
 function checkKey(key) {
   if (key === "" || Buffer.byteLength(key) > 1024) throw hostError("invalid", "a key must have 1 to 1024 bytes");
+  if (key.startsWith("$sprag/timer/")) throw hostError("invalid", "keys under $sprag/timer/ are reserved");
 }
 
 /** @type {(key: string) => Uint8Array | undefined} */
@@ -27,9 +28,17 @@ function write(key, value) {
     throw new Error(run.exceededLimit);
   }
   run.writes.set(key, value?.slice());
+  run.expiries.delete(key);
 }
 
 export { write as set, write as delete };
+
+/** @type {(key: string, value: Uint8Array, ttl: bigint) => void} */
+export function setWithTtl(key, value, ttl) {
+  if (ttl < 1 || ttl > MAX_MILLIS) throw hostError("invalid", "a time to live must be between 1 ms and 3650 days");
+  write(key, value);
+  Run.current().expiries.set(key, Date.now() + Number(ttl));
+}
 
 /** @type {(key: string, expected?: Uint8Array, value?: Uint8Array) => boolean} */
 export function compareAndSet(key, expected, value) {
@@ -42,7 +51,7 @@ export function compareAndSet(key, expected, value) {
 /** @type {(prefix: string, after: string | undefined, limit: number) => object[]} */
 export function scan(prefix, after = "", limit) {
   if (limit < 1 || limit > 1000) throw hostError("invalid", "the limit of a scan must be 1 to 1000");
-  [prefix, after].filter(Boolean).forEach(checkKey);
+  [prefix, after].filter((key) => Buffer.byteLength(key) > 1024).forEach(checkKey);
   const { writes, state } = Run.current();
   return [...new Map([...state, ...writes])]
     .filter(([key, value]) => value && key.startsWith(prefix) && byKeyBytes([key, value], [after, null]) > 0)

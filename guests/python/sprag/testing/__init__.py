@@ -1,23 +1,22 @@
 """A fake host for unit tests. The directory `sprag/testing/bindings` must be on the module search path."""
 
 import logging
-import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from types import ModuleType
 from typing import Any
 
 from wit_world.imports import types
 
-from .. import _properties
-from .._arguments import to_body, to_bytes
+from .. import _properties, _time
+from .._arguments import since_epoch, to_body, to_bytes, to_millis
 from .._logging import _HostHandler
 from ._run import Run
-from ._values import Limits, LogLine, Published, Request, Response, RunResult, SqlError, State, Statement
+from ._values import Limits, LogLine, Published, Request, Response, RunResult, SqlError, State, Statement, Timer
 
-__all__ = ["Limits", "LogLine", "Published", "Request", "Response", "RunResult", "SqlError", "Statement", "TestHost"]
+__all__ = ["Limits", "LogLine", "Published", "Request", "Response", "RunResult", "SqlError", "Statement", "TestHost", "Timer"]
 
 
 @dataclass
@@ -42,6 +41,9 @@ class TestHost:
     endpoint: str = "test"
     #: Committed state.
     state: State = field(default_factory=State, init=False)
+    #: Pending timers, earliest first.
+    timers: list[Timer] = field(default_factory=list, init=False)
+    _expiries: dict[str, int] = field(default_factory=dict, init=False)
     _deliveries: int = field(default=0, init=False)
 
     def deliver(
@@ -58,6 +60,7 @@ class TestHost:
         content_type: str | None = None,
         subject: str | None = None,
         reply_to: str | None = None,
+        reply_to_session_id: str | None = None,
         attempt: int = 1,
         metadata: dict[str, Any] | None = None,
     ) -> RunResult:
@@ -70,6 +73,10 @@ class TestHost:
         self.state.update({key: to_bytes(f"state[{key!r}]", value, "set_json") for key, value in self.state.items()})
         self._deliveries += 1
         message_id = message_id or f"test-{self._deliveries}"
+        metadata = {"system_properties": {}, **(metadata or {})}
+        if reply_to_session_id:
+            metadata["system_properties"] = metadata["system_properties"] | {"reply-to-session-id": reply_to_session_id}
+        self._expire_keys()
         with _freeze_clock(self.now), _capture_logging():
             message = types.Message(
                 message_id=message_id,
@@ -80,22 +87,47 @@ class TestHost:
                 content_type=content_type or (None if json is None else "application/json"),
                 subject=subject,
                 reply_to=reply_to,
-                enqueued_at=round(time.time() * 1000),
+                enqueued_at=self._millis(),
                 properties=_properties(properties or {}),
                 body=to_body(json, body) or b"",
                 body_kind=types.BodyKind_Data(),
             )
-            run = Run(self, message, attempt, metadata or {})
+            run = Run(self, message, attempt, metadata, list(self.timers), dict(self._expiries))
             result = run.execute(world)
         result.requests, result.logs = run.requests, run.logs
         if result.result in ("done", "handoff"):
             result.published, result.statements = run.published, run.statements
+            self.timers, self._expiries = run.timers, run.expiries
             for key, value in run.writes.items():
                 if value is None:
                     self.state.pop(key, None)
                 else:
                     self.state[key] = value
         return result
+
+    def advance(self, duration: timedelta) -> list[RunResult]:
+        """Moves `now` forward, expires keys, fires the timers that become due, and returns their runs."""
+        self.now = _time(self._millis())
+        end = self.now + timedelta(milliseconds=to_millis("duration", duration))
+        runs: list[RunResult] = []
+        while self.timers and (due := self.timers[0].message.at) and due <= end:
+            if len(runs) == 10_000:
+                raise RuntimeError("10000 timers fired in one call; does one recur without a delay?")
+            fields = vars(self.timers.pop(0).message)
+            self.now = max(self.now, due)
+            runs.append(self.deliver(**{name: fields[name] for name in fields.keys() - {"entity", "at"}}))
+        self.now = end
+        self._expire_keys()
+        return runs
+
+    def _millis(self) -> int:
+        return since_epoch(self.now or datetime.now(UTC)) // timedelta(milliseconds=1)
+
+    def _expire_keys(self) -> None:
+        now = self._millis()
+        for key in [key for key, at in self._expiries.items() if at <= now]:
+            self.state.pop(key, None)
+            del self._expiries[key]
 
 
 def _freeze_clock(now: datetime | None) -> AbstractContextManager[object]:

@@ -6,12 +6,15 @@ from componentize_py_types import Err
 from wit_world.imports import outgoing, types
 
 from .. import _plain_value, _time
-from ._run import Run, current
-from ._values import Published
+from ._run import MAX_MILLIS, Run, current
+from ._values import Published, Timer
 
 # Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
 _FORWARDABLE = {"RetryCount", "DeadLetterReason", "DeadLetterErrorDescription"}
-_RESERVED = "(Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature)"
+_RESERVED = (
+    "(Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence"
+    "|Sprag(ActionId|Place|Hops|Signal|Signature|Timer|RequestId)"
+)
 _CONTROL_TYPE = (
     "(Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired"
 )
@@ -22,26 +25,73 @@ _MAX_LENGTHS = {"message_id": 512, "session_id": 128, "correlation_id": 128, "co
 
 def publish(message: outgoing.OutgoingMessage, at: int | None = None) -> str:
     run = current()
-    size = _check_limits(run, message)
-    if run.host.destinations is not None and message.entity not in run.host.destinations:
+    if _is_denied(run, message.entity):
+        _check_limits(run, message)
         run.denied_destination = f"{message.entity} is not one of the test host's destinations"
         raise Err(outgoing.PublishError_NotAllowed(run.denied_destination))
-    forwarded = _FORWARDABLE & {item.name for item in run.message.properties}
-    published = Published(**vars(message), at=None if at is None else _time(at))
-    published.properties = {it.name: _check_property(it) for it in message.properties if it.name not in forwarded}
-    for field, limit in _MAX_LENGTHS.items():
-        if (text := getattr(message, field)) is None:
-            continue
-        if not text.strip() or _CONTROL_CHARACTER.search(text) or len(text.encode("utf-16-le")) > 2 * limit:
-            raise _invalid(f"{field} must not be blank, contain control characters or exceed {limit} characters")
-    published.message_id = message.message_id or f"{run.message.event_id}-{len(run.published)}"
-    published.session_id = message.session_id or run.message.session_id
-    run.output_bytes += size
+    run.published.append(_build(run, message, at))
+    return run.published[-1].message_id
+
+
+schedule = publish
+
+
+def reply(content: outgoing.Content) -> str:
+    run = current()
+    entity = re.sub(r"^[^?]*?://[^/?]*|\?.*", "", (run.message.reply_to or "").strip()).strip("/")
+    if not entity or _is_denied(run, entity):
+        raise _invalid("cannot reply: the reply-to address is missing or not allowed")
+    published = _build(run, _addressed_to(entity, content), None)
+    published.session_id = run.metadata["system_properties"].get("reply-to-session-id") or published.session_id
+    published.correlation_id = published.correlation_id or run.message.correlation_id or run.message.message_id
     run.published.append(published)
     return published.message_id
 
 
-schedule = publish
+def set_timer(name: str, delay: int, content: outgoing.Content) -> None:
+    if delay > MAX_MILLIS or not content.event_type.strip():
+        raise _invalid("a timer needs an event type and a delay of at most 3650 days")
+    run = current()
+    message = _build(run, _addressed_to(run.host.endpoint, content), run.message.enqueued_at + delay)
+    cancel_timer(name)
+    run.timers = sorted([*run.timers, Timer(name, message)], key=lambda timer: timer.message.at or 0)
+
+
+def cancel_timer(name: str) -> None:
+    _check_text("a timer name", name, 128)
+    run = current()
+    run.timers = [it for it in run.timers if (it.name, it.message.session_id) != (name, run.message.session_id)]
+
+
+def _addressed_to(entity: str, content: outgoing.Content) -> outgoing.OutgoingMessage:
+    return outgoing.OutgoingMessage(entity=entity, message_id=None, session_id=None, **vars(content))
+
+
+def _is_denied(run: Run, entity: str) -> bool:
+    return run.host.destinations is not None and entity not in run.host.destinations
+
+
+def _build(run: Run, message: outgoing.OutgoingMessage, at: int | None) -> Published:
+    """Validates a message, counts it towards the run's limits and fills in the defaults."""
+    size = _check_limits(run, message)
+    forwarded = _FORWARDABLE & {item.name for item in run.message.properties}
+    published = Published(**vars(message), at=None if at is None else _time(at))
+    published.properties = {it.name: _check_property(it) for it in message.properties if it.name not in forwarded}
+    for field, limit in _MAX_LENGTHS.items():
+        if (text := getattr(message, field)) is not None:
+            _check_text(field, text, limit)
+    published.message_id = message.message_id or f"{run.message.event_id}-{run.messages}"
+    published.session_id = message.session_id or run.message.session_id
+    if len((run.message.correlation_id or "").encode()) <= 128:
+        published.correlation_id = message.correlation_id or run.message.correlation_id
+    run.output_bytes += size
+    run.messages += 1
+    return published
+
+
+def _check_text(field: str, text: str, limit: int) -> None:
+    if not text.strip() or _CONTROL_CHARACTER.search(text) or len(text.encode("utf-16-le")) > 2 * limit:
+        raise _invalid(f"{field} must not be blank, contain control characters or exceed {limit} characters")
 
 
 def _check_limits(run: Run, message: outgoing.OutgoingMessage) -> int:
@@ -54,7 +104,7 @@ def _check_limits(run: Run, message: outgoing.OutgoingMessage) -> int:
     limits = run.host.limits
     for name, actual, limit in (
         ("body size", len(message.body), limits.body),
-        ("number of published messages", len(run.published) + 1, limits.outgoing),
+        ("number of published messages", run.messages + 1, limits.outgoing),
         ("number of properties", len(message.properties), 1000),
         ("size of published messages and state writes", run.output_bytes + size, limits.outgoing_bytes),
     ):

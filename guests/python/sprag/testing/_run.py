@@ -11,10 +11,13 @@ from componentize_py_types import Err
 from wit_world.imports import types
 
 from .. import WitWorld, _time
-from ._values import LogLine, Published, Request, RunResult, Statement
+from ._values import LogLine, Published, Request, RunResult, Statement, Timer
 
 if TYPE_CHECKING:
     from . import TestHost
+
+#: The longest time to live or timer delay.
+MAX_MILLIS = 3650 * 86_400_000
 
 active: ContextVar["Run | None"] = ContextVar("run", default=None)
 
@@ -31,11 +34,17 @@ class Run:
     message: types.Message
     attempt: int
     metadata: dict[str, Any]
+    #: All pending timers, with this run's changes.
+    timers: list[Timer]
+    #: Expiry times in milliseconds, with this run's changes.
+    expiries: dict[str, int]
     writes: dict[str, bytes | None] = field(default_factory=dict)
     published: list[Published] = field(default_factory=list)
     statements: list[Statement] = field(default_factory=list)
     requests: list[Request] = field(default_factory=list)
     logs: list[LogLine] = field(default_factory=list)
+    #: Published messages and timers so far.
+    messages: int = 0
     output_bytes: int = 0
     #: Fails the run, whatever the handler returns.
     exceeded_limit: str | None = None

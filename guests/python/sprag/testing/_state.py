@@ -3,12 +3,14 @@
 from componentize_py_types import Err
 from wit_world.imports.state import Entry, StateError_Invalid
 
-from ._run import current
+from ._run import MAX_MILLIS, current
 
 
 def _check_key(key: str) -> None:
     if not 1 <= len(key.encode()) <= 1024:
         raise Err(StateError_Invalid("a key must have 1 to 1024 bytes"))
+    if key.startswith("$sprag/timer/"):
+        raise Err(StateError_Invalid("keys under $sprag/timer/ are reserved"))
 
 
 def get(key: str) -> bytes | None:
@@ -29,6 +31,15 @@ def set(key: str, value: bytes | None) -> None:
         run.exceeded_limit = "published messages and state writes exceed limits.outgoing_bytes"
         raise RuntimeError(run.exceeded_limit)
     run.writes[key] = value
+    run.expiries.pop(key, None)
+
+
+def set_with_ttl(key: str, value: bytes, ttl: int) -> None:
+    if not 1 <= ttl <= MAX_MILLIS:
+        raise Err(StateError_Invalid("a time to live must be between 1 ms and 3650 days"))
+    set(key, value)
+    run = current()
+    run.expiries[key] = run.message.enqueued_at + ttl
 
 
 def delete(key: str) -> None:
@@ -44,8 +55,8 @@ def compare_and_set(key: str, expected: bytes | None, value: bytes | None) -> bo
 def scan(prefix: str, after: str | None, limit: int) -> list[Entry]:
     if not 1 <= limit <= 1000:
         raise Err(StateError_Invalid("the limit of a scan must be 1 to 1000"))
-    for bound in filter(None, (prefix, after)):
-        _check_key(bound)
+    if any(len(bound.encode()) > 1024 for bound in (prefix, after or "")):
+        raise Err(StateError_Invalid("a key must not exceed 1024 bytes"))
     run = current()
     entries = (Entry(key, value) for key, value in sorted({**run.host.state, **run.writes}.items()))
     return [it for it in entries if it.value is not None and it.key.startswith(prefix) and it.key > (after or "")][

@@ -49,6 +49,11 @@ class Published(_Content):
     at: datetime | None
 
 
+class Timer(NamedTuple):
+    name: str
+    message: Published
+
+
 @dataclass
 class Request(_Content):
     method: str

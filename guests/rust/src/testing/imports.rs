@@ -52,7 +52,7 @@ pub(crate) mod context {
 
 pub(crate) mod envelope {
     use super::Run;
-    use crate::Metadata;
+    use crate::{Metadata, Property};
 
     pub fn get_metadata() -> Metadata {
         Run::with(|Run { host, message, .. }| {
@@ -62,7 +62,9 @@ pub(crate) mod envelope {
                 deduplication_id: message.message_id.clone(),
                 payload_content_type: message.content_type.clone(),
                 attributes: Vec::new(),
-                system_properties: Vec::new(),
+                system_properties: Vec::from_iter(
+                    host.reply_to_session_id.clone().map(|id| Property::new("reply-to-session-id", id)),
+                ),
                 annotations: Vec::new(),
                 footer: Vec::new(),
             })

@@ -30,7 +30,7 @@ pub(crate) mod state;
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -41,13 +41,18 @@ use self::run::Run;
 #[cfg(feature = "sql")]
 pub use self::sql::{SqlResult, Statement};
 pub use crate::bindings::sprag::handler::log::Level;
-use crate::{Failure, Handler, Message, Metadata, Success};
+use crate::{Failure, Handler, Message, Metadata, Property, Success};
+
+/// The longest time to live or timer delay.
+const MAX_MILLIS: u64 = 3650 * 86_400_000;
 
 /// Runs a handler on the test's thread. A test can change the fields between deliveries.
 #[derive(Clone)]
 pub struct TestHost {
     /// Committed state.
     pub state: State,
+    /// Pending timers, earliest first.
+    pub timers: Vec<Timer>,
     pub config: BTreeMap<String, String>,
     /// Freezes [`context::now`](crate::context::now).
     pub now: Option<SystemTime>,
@@ -58,6 +63,9 @@ pub struct TestHost {
     pub attempt: u32,
     /// Default: the metadata of a message without an envelope.
     pub metadata: Option<Metadata>,
+    /// The reply-to-session-id of delivered messages.
+    pub reply_to_session_id: Option<String>,
+    expiries: BTreeMap<String, SystemTime>,
     event_types: &'static [&'static str],
     handle: fn(Message) -> Result<Success, Failure>,
     #[cfg(feature = "http")]
@@ -70,6 +78,7 @@ impl TestHost {
     pub fn new<H: Handler>() -> Self {
         Self {
             state: State::default(),
+            timers: Vec::new(),
             config: BTreeMap::new(),
             now: None,
             destinations: None,
@@ -83,6 +92,8 @@ impl TestHost {
             endpoint: "test".to_owned(),
             attempt: 1,
             metadata: None,
+            reply_to_session_id: None,
+            expiries: BTreeMap::new(),
             event_types: H::EVENT_TYPES,
             handle: H::handle,
             #[cfg(feature = "http")]
@@ -102,11 +113,12 @@ impl TestHost {
         let is_claimed = self.event_types.iter().any(|name| *name == "*" || *name == message.event_type);
         assert!(is_claimed, "the handler does not claim {}; it claims {:?}", message.event_type, self.event_types);
         if message.enqueued_at == 0 {
-            message.enqueued_at = crate::outcome::unix_millis(self.now.unwrap_or_else(SystemTime::now));
+            message.enqueued_at = crate::outcome::unix_millis(self.time());
         }
+        self.expire_keys();
         let Run { host, mut output, .. } = Run::execute(self.clone(), message);
         if matches!(output.result, Ok(Success::Done | Success::Handoff(_))) {
-            self.state = host.state;
+            (self.state, self.timers, self.expiries) = (host.state, host.timers, host.expiries);
         } else {
             output.published.clear();
             #[cfg(feature = "sql")]
@@ -114,6 +126,47 @@ impl TestHost {
         }
         output
     }
+
+    /// Moves the clock forward and leaves it frozen. Expires keys, fires the timers that become due, and returns their runs.
+    #[track_caller]
+    pub fn advance(&mut self, duration: Duration) -> Vec<RunResult> {
+        let end = *self.now.get_or_insert_with(SystemTime::now) + duration;
+        let mut runs = Vec::new();
+        while self.timers.first().is_some_and(|timer| timer.message.at <= Some(end)) {
+            assert!(runs.len() < 10_000, "10000 timers fired in one call of advance; does one recur without a delay?");
+            let timer = self.timers.remove(0).message;
+            self.now = self.now.max(timer.at);
+            runs.push(self.deliver(Message {
+                message_id: Some(timer.message_id.clone()),
+                event_id: timer.message_id,
+                session_id: timer.session_id,
+                correlation_id: timer.correlation_id,
+                content_type: timer.content_type,
+                properties: timer.properties.into_iter().map(|(name, value)| Property { name, value }).collect(),
+                ..Message::new(timer.event_type, timer.body)
+            }));
+        }
+        self.now = Some(end);
+        self.expire_keys();
+        runs
+    }
+
+    fn time(&self) -> SystemTime {
+        self.now.unwrap_or_else(SystemTime::now)
+    }
+
+    fn expire_keys(&mut self) {
+        let now = self.time();
+        self.state.retain(|key, _| self.expiries.get(key).is_none_or(|at| *at > now));
+        self.expiries.retain(|_, at| *at > now);
+    }
+}
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Timer {
+    pub name: String,
+    pub message: Published,
 }
 
 #[derive(Debug, Clone)]

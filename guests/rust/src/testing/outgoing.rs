@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::run::Run;
-pub use crate::bindings::sprag::handler::outgoing::OutgoingMessage;
+use super::{MAX_MILLIS, Timer, run::Run};
+pub use crate::bindings::sprag::handler::outgoing::{Content, OutgoingMessage};
 use crate::{Property, PropertyValue, PublishError};
 
 /// Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
@@ -19,6 +19,8 @@ const RESERVED: &[&str] = &[
     "SpragHops",
     "SpragSignal",
     "SpragSignature",
+    "SpragTimer",
+    "SpragRequestId",
 ];
 const CONTROL_TYPES: &[&str] = &[
     "RetryRequest",
@@ -63,34 +65,99 @@ pub fn schedule(message: &OutgoingMessage, at: u64) -> Result<String, PublishErr
     Run::with(|run| add(run, message.clone(), Some(UNIX_EPOCH + Duration::from_millis(at))))
 }
 
-fn add(run: &mut Run, mut message: OutgoingMessage, at: Option<SystemTime>) -> Result<String, PublishError> {
-    let size = check_limits(run, &message)?;
-    if run.host.destinations.as_ref().is_some_and(|names| !names.contains(&message.entity)) {
+pub fn reply(content: &Content) -> Result<String, PublishError> {
+    Run::with(|run| {
+        let address = run.message.reply_to.as_deref().unwrap_or_default().trim().split('?').next().unwrap_or_default();
+        let path = address.split_once("://").map_or(address, |(_, rest)| rest.split_once('/').unwrap_or_default().1);
+        let entity = path.trim_matches('/').to_owned();
+        if entity.is_empty() || is_denied(run, &entity) {
+            return Err(PublishError::Invalid(
+                "cannot reply: the reply-to address is missing or not allowed".to_owned(),
+            ));
+        }
+        let mut reply = build(run, addressed_to(entity, content), None)?;
+        let Run { host, message, output, .. } = run;
+        let id = reply.message_id.clone();
+        reply.session_id = host.reply_to_session_id.clone().or(reply.session_id);
+        reply.correlation_id = reply.correlation_id.or(message.correlation_id.clone()).or(message.message_id.clone());
+        output.published.push(reply);
+        Ok(id)
+    })
+}
+
+pub fn set_timer(name: &str, delay: u64, content: &Content) -> Result<(), PublishError> {
+    if delay > MAX_MILLIS || content.event_type.trim().is_empty() {
+        return Err(PublishError::Invalid("a timer needs an event type and a delay of at most 3650 days".to_owned()));
+    }
+    let message = Run::with(|run| {
+        let at = run.host.time() + Duration::from_millis(delay);
+        build(run, addressed_to(run.host.endpoint.clone(), content), Some(at))
+    })?;
+    cancel_timer(name)?;
+    Run::with(|run| {
+        run.host.timers.push(Timer { name: name.to_owned(), message });
+        run.host.timers.sort_by_key(|timer| timer.message.at);
+    });
+    Ok(())
+}
+
+pub fn cancel_timer(name: &str) -> Result<(), PublishError> {
+    check_text(("a timer name", name, 128))?;
+    Run::with(|run| run.host.timers.retain(|it| it.name != name || it.message.session_id != run.message.session_id));
+    Ok(())
+}
+
+fn addressed_to(entity: String, content: &Content) -> OutgoingMessage {
+    let Content { event_type, correlation_id, content_type, properties, body } = content.clone();
+    let (message_id, session_id) = (None, None);
+    OutgoingMessage { entity, event_type, message_id, session_id, correlation_id, content_type, properties, body }
+}
+
+fn is_denied(run: &Run, entity: &str) -> bool {
+    run.host.destinations.as_ref().is_some_and(|names| names.iter().all(|name| name != entity))
+}
+
+fn add(run: &mut Run, message: OutgoingMessage, at: Option<SystemTime>) -> Result<String, PublishError> {
+    if is_denied(run, &message.entity) {
+        check_limits(run, &message)?;
         let text = format!("{} is not one of the test host's destinations", message.entity);
         return Err(PublishError::NotAllowed(run.denied_destination.insert(text).clone()));
     }
+    let published = build(run, message, at)?;
+    let id = published.message_id.clone();
+    run.output.published.push(published);
+    Ok(id)
+}
+
+/// Validates a message, counts it towards the run's limits and fills in the defaults.
+fn build(run: &mut Run, mut message: OutgoingMessage, at: Option<SystemTime>) -> Result<Published, PublishError> {
+    let size = check_limits(run, &message)?;
     message.properties.retain(|it| !FORWARDABLE.contains(&&*it.name) || run.message.property(&it.name).is_none());
     message.properties.iter().try_for_each(check_property).map_err(PublishError::Invalid)?;
-    for (field, text, max) in text_fields(&message) {
-        if text.trim().is_empty() || text.contains(char::is_control) || text.encode_utf16().count() > max {
-            let text = format!("{field} must not be blank, contain control characters or exceed {max} characters");
-            return Err(PublishError::Invalid(text));
-        }
-    }
-    let id = message.message_id.unwrap_or_else(|| format!("{}-{}", run.message.event_id, run.output.published.len()));
+    text_fields(&message).try_for_each(check_text)?;
+    let message_id = message.message_id.unwrap_or_else(|| format!("{}-{}", run.message.event_id, run.messages));
+    let inherited = run.message.correlation_id.clone().filter(|id| id.len() <= 128);
     run.output_bytes += size;
-    run.output.published.push(Published {
+    run.messages += 1;
+    Ok(Published {
         entity: message.entity,
         event_type: message.event_type,
-        message_id: id.clone(),
+        message_id,
         session_id: message.session_id.or_else(|| run.message.session_id.clone()),
-        correlation_id: message.correlation_id,
+        correlation_id: message.correlation_id.or(inherited),
         content_type: message.content_type,
         properties: message.properties.into_iter().map(|it| (it.name, it.value)).collect(),
         body: message.body,
         at,
-    });
-    Ok(id)
+    })
+}
+
+fn check_text((field, text, max): (&str, &str, usize)) -> Result<(), PublishError> {
+    if text.trim().is_empty() || text.contains(char::is_control) || text.encode_utf16().count() > max {
+        let text = format!("{field} must not be blank, contain control characters or exceed {max} characters");
+        return Err(PublishError::Invalid(text));
+    }
+    Ok(())
 }
 
 /// The name, value and maximum length of each optional field that is set.
@@ -116,7 +183,7 @@ fn check_limits(run: &mut Run, message: &OutgoingMessage) -> Result<usize, Publi
     let limits = &run.host.limits;
     for (name, actual, limit) in [
         ("body size", message.body.len(), limits.body),
-        ("number of published messages", run.output.published.len() + 1, limits.outgoing),
+        ("number of published messages", run.messages + 1, limits.outgoing),
         ("number of properties", message.properties.len(), 1000),
         ("size of published messages and state writes", run.output_bytes + size, limits.outgoing_bytes),
     ] {

@@ -16,6 +16,8 @@ pub(super) struct Run {
     pub message: Message,
     pub output: RunResult,
     pub output_bytes: usize,
+    /// Published messages and timers so far.
+    pub messages: usize,
     /// Each written key's share of `output_bytes`.
     #[cfg(feature = "state")]
     pub write_sizes: std::collections::BTreeMap<String, usize>,
@@ -42,6 +44,7 @@ impl Run {
                 logs: Vec::new(),
             },
             output_bytes: 0,
+            messages: 0,
             #[cfg(feature = "state")]
             write_sizes: Default::default(),
             exceeded_limit: None,

@@ -1,6 +1,8 @@
 //! The fake of the `state` interface.
 
-use super::run::Run;
+use std::time::Duration;
+
+use super::{MAX_MILLIS, run::Run};
 use crate::state::{Entry, StateError};
 
 fn require(condition: bool, text: &str) -> Result<(), StateError> {
@@ -8,6 +10,7 @@ fn require(condition: bool, text: &str) -> Result<(), StateError> {
 }
 
 fn check_key(key: &str) -> Result<(), StateError> {
+    require(!key.starts_with("$sprag/timer/"), "keys under $sprag/timer/ are reserved")?;
     require((1..=1024).contains(&key.len()), "a key must have 1 to 1024 bytes")
 }
 
@@ -25,6 +28,7 @@ fn write(key: &str, value: Option<&[u8]>) -> Result<(), StateError> {
             // The real host also stops the handler here.
             panic!("{text}");
         }
+        run.host.expiries.remove(key);
         match value {
             Some(value) => run.host.state.insert(key.to_owned(), value.to_vec()),
             None => run.host.state.remove(key),
@@ -42,6 +46,13 @@ pub fn set(key: &str, value: &[u8]) -> Result<(), StateError> {
     write(key, Some(value))
 }
 
+pub fn set_with_ttl(key: &str, value: &[u8], ttl: u64) -> Result<(), StateError> {
+    require((1..=MAX_MILLIS).contains(&ttl), "a time to live must be between 1 ms and 3650 days")?;
+    set(key, value)?;
+    Run::with(|run| run.host.expiries.insert(key.to_owned(), run.host.time() + Duration::from_millis(ttl)));
+    Ok(())
+}
+
 pub fn delete(key: &str) -> Result<(), StateError> {
     write(key, None)
 }
@@ -53,7 +64,7 @@ pub fn compare_and_set(key: &str, expected: Option<&[u8]>, value: Option<&[u8]>)
 pub fn scan(prefix: &str, after: Option<&str>, limit: u32) -> Result<Vec<Entry>, StateError> {
     require((1..=1000).contains(&limit), "the limit of a scan must be 1 to 1000")?;
     let after = after.unwrap_or_default();
-    [prefix, after].into_iter().filter(|key| !key.is_empty()).try_for_each(check_key)?;
+    require(prefix.len().max(after.len()) <= 1024, "a key must not exceed 1024 bytes")?;
     Ok(Run::with(|run| {
         let entries = run.host.state.iter().filter(|(key, _)| key.starts_with(prefix) && key.as_str() > after);
         entries.take(limit as usize).map(|(key, value)| Entry { key: key.clone(), value: value.clone() }).collect()

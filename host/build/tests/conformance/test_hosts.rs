@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, env, fs, net::SocketAddr, path::Path, process::
 use serde_json::{Value as Json, json};
 use sprag_core::message::{Body, MessageType, Value, property};
 use sprag_core::run::{End, Outgoing};
+use sprag_core::timer::{self, Timer};
 use sprag_runtime::{HandlerConfig, Limits, RunOutput};
+
+use super::messaging::{cancel_timer, set_timer, set_with_ttl};
 
 const MIB: usize = 1 << 20;
 /// Below the default, to keep the cases small.
@@ -18,11 +21,14 @@ fn the_test_hosts_behave_as_the_runtime_does() {
     let limits =
         Limits { outgoing_bytes: OUTGOING_BYTES, time: std::time::Duration::from_secs(120), ..Limits::default() };
     let guest = super::load("rust", Some(server), HandlerConfig { limits, ..HandlerConfig::default() });
-    let steps = [state_steps(), publish_steps(), http_steps(server)].into_iter().flatten();
+    let steps = [state_steps(), publish_steps(), messaging_steps(), http_steps(server)].into_iter().flatten();
     let commands = steps.map(|steps| json!({ "steps": steps, "report": "reports" })).chain(result_commands());
     let cases = commands.map(|command| {
         let mut input = guest.input(command.clone());
-        Arc::make_mut(&mut input.message).set_property("RetryCount", Value::Int(0));
+        let message = Arc::make_mut(&mut input.message);
+        message.reply_to = Some("sb://namespace/out?type=queue".into());
+        (message.reply_to_session_id, message.correlation_id) = (Some("client".into()), Some("c-1".into()));
+        message.set_property("RetryCount", Value::Int(0));
         json!([command.to_string(), summarize(&tokio.block_on(guest.handler.run(input)))])
     });
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -57,23 +63,27 @@ fn summarize(output: &RunOutput) -> Json {
         End::Failed { failure, .. } => &failure.kind.to_string(),
     };
     let mut sizes = BTreeMap::from(super::SEED.map(|(key, value)| (key, value.len())));
-    for write in &output.unit.writes {
+    for write in output.unit.writes.iter().filter(|write| !timer::is_key(&write.key)) {
         match &write.value {
             Some(value) => sizes.insert(&write.key, value.len()),
             None => sizes.remove(&*write.key),
         };
     }
-    let published = output.unit.outgoing.iter().map(|Outgoing { entity, message }| {
-        let Body::Data(body) = &message.body else { panic!("{:?}", message.body) };
-        let body = if entity.as_str() == "reports" { serde_json::from_slice(body).unwrap() } else { json!(body.len()) };
-        json!([
-            entity.as_str(),
-            message.session_id.as_ref().unwrap().as_str(),
-            message.scheduled_for.map(|at| at.0),
-            body
-        ])
-    });
-    json!([result, sizes, Json::from_iter(published)])
+    let timers = output.unit.outgoing.iter().filter_map(|it| Some(Timer::of(&it.message)?.name));
+    let published =
+        output.unit.outgoing.iter().filter(|it| !it.message.is_timer()).map(|Outgoing { entity, message }| {
+            let Body::Data(body) = &message.body else { panic!("{:?}", message.body) };
+            let body =
+                if entity.as_str() == "reports" { serde_json::from_slice(body).unwrap() } else { json!(body.len()) };
+            json!([
+                entity.as_str(),
+                message.session_id.as_ref().unwrap().as_str(),
+                message.correlation_id.as_deref(),
+                message.scheduled_for.map(|at| at.0),
+                body
+            ])
+        });
+    json!([result, sizes, Json::from_iter(published), Json::from_iter(timers)])
 }
 
 fn set(key: &str, size: usize) -> Json {
@@ -131,6 +141,19 @@ fn publish_steps() -> Vec<Vec<Json>> {
     cases
 }
 
+fn messaging_steps() -> Vec<Vec<Json>> {
+    const MAX_MILLIS: u64 = 3650 * 86_400_000;
+    let reply = |id: Option<&str>| json!({ "op": "reply", "event_type": "T", "body": "7", "correlation_id": id });
+    vec![
+        [None, Some("own"), Some(" ")].map(reply).into(),
+        vec![set_timer("a", 0), set_timer("b", 1), set_timer("c", 2), set_timer("a", 3), cancel_timer("b")],
+        vec![set_timer("a", MAX_MILLIS), set_timer("b", MAX_MILLIS + 1), cancel_timer("c"), cancel_timer("")],
+        [" ", "a\n", &"n".repeat(128), &"n".repeat(129)].map(|name| set_timer(name, 1)).into(),
+        [0, MAX_MILLIS, MAX_MILLIS + 1].map(|ttl| set_with_ttl("a", Some(ttl))).into(),
+        vec![set("$sprag/timer/a", 1), json!({ "op": "state-scan", "prefix": "$sprag/timer/", "limit": 1 })],
+    ]
+}
+
 fn http_steps(server: SocketAddr) -> Vec<Vec<Json>> {
     let request = |method: &str, path: &str, name: &str, value: &str| {
         let url = format!("http://{server}{path}");
@@ -150,7 +173,7 @@ fn result_commands() -> Vec<Json> {
     for result in ["done", "discard", "handoff", "transient", "failed", "dead-letter"] {
         for entity in ["out", "secrets"] {
             let end = json!({ "as": result, "reason": "r", "kind": "k", "text": "t" });
-            commands.push(json!({ "steps": [set("a", 1), publish("entity", entity)], "end": end }));
+            commands.push(json!({ "steps": [set("a", 1), set_timer("t", 1), publish("entity", entity)], "end": end }));
         }
     }
     // With the overhead of two writes and a message, 799 bytes reach the limit exactly.

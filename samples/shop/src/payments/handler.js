@@ -1,6 +1,6 @@
 // Charges cards. The bank is a fake whose response depends on the card token.
 
-import { context, failed, handler, log, publish } from './sprag/index.js';
+import { cancelTimer, context, discard, failed, handler, log, publish, setTimer } from './sprag/index.js';
 import * as config from './sprag/config.js';
 import * as state from './sprag/state.js';
 
@@ -8,14 +8,37 @@ export const { describe, handle } = handler({
   PaymentRequested(message) {
     const { order, cents, card, country } = message.json();
     const answer = charge(card, cents);
-    if (!answer.accepted) {
-      publish({ entity: 'orders', eventType: 'PaymentDeclined', json: { order, why: answer.why } });
-      return;
-    }
-    state.setJson(`charge/${order}`, { cents, currency: config.get('currency') });
-    publish({ entity: 'shipping', eventType: 'ShipmentRequested', json: { order, country } });
+    if (!answer.accepted) return decline(order, answer.why);
+    if (!answer.needsConfirmation) return complete({ order, cents, country });
+    state.setJson(`pending/${order}`, { order, cents, country });
+    const timeout = Number(config.get('timeout_seconds')) * 1000;
+    setTimer(`payment/${order}`, timeout, { eventType: 'PaymentTimedOut', json: { order } });
+  },
+
+  PaymentConfirmed(message) {
+    const { order } = message.json();
+    const payment = state.getJson(`pending/${order}`);
+    if (payment === undefined) return discard(`order ${order} has no pending payment`);
+    state.remove(`pending/${order}`);
+    cancelTimer(`payment/${order}`);
+    complete(payment);
+  },
+
+  PaymentTimedOut(message) {
+    const { order } = message.json();
+    state.remove(`pending/${order}`);
+    decline(order, 'the customer did not confirm in time');
   },
 });
+
+function complete({ order, cents, country }) {
+  state.setJson(`charge/${order}`, { cents, currency: config.get('currency') });
+  publish({ entity: 'shipping', eventType: 'ShipmentRequested', json: { order, country } });
+}
+
+function decline(order, why) {
+  publish({ entity: 'orders', eventType: 'PaymentDeclined', json: { order, why } });
+}
 
 function charge(card, cents) {
   // Succeeds on the third attempt, to demonstrate the endpoint's retry policy.
@@ -28,5 +51,5 @@ function charge(card, cents) {
     log.warn(`${cents} cents are over the limit of ${limit}`);
     return { accepted: false, why: 'over the limit' };
   }
-  return { accepted: true };
+  return { accepted: true, needsConfirmation: card === 'tok_pending' };
 }

@@ -66,12 +66,13 @@ _add_interface(
 _outgoing = _add_interface(
     "outgoing",
     "_outgoing",
-    "publish schedule",
+    "publish schedule reply set_timer cancel_timer",
+    Content="event_type correlation_id content_type properties body",
     OutgoingMessage="entity event_type message_id session_id correlation_id content_type properties body",
 )
 _add_variant(_outgoing, "PublishError", "NotAllowed Invalid TooMuch")
 
-_state = _add_interface("state", "_state", "get set delete compare_and_set scan", Entry="key value")
+_state = _add_interface("state", "_state", "get set set_with_ttl delete compare_and_set scan", Entry="key value")
 _add_variant(_state, "StateError", "Invalid", empty="Unavailable")
 
 _sql = _add_interface("sql", "_sql", "query execute", Rows="columns rows", Failure="code constraint text")

@@ -1,0 +1,53 @@
+// Tests the C SDK's fake host. `run` compiles this natively.
+
+#include "../c/sprag/testing/testing.h"
+
+#include <assert.h>
+#include <time.h>
+
+#define ASSERT_TEXT(actual, expected) assert(strcmp(actual, expected) == 0)
+
+static sprag_end place(const sprag_message *message) {
+  sprag_state_set_with_ttl("quote", message->body.data, 1000);
+  sprag_state_compare_and_set("first", sprag_bytes_of(NULL), message->body);
+  sprag_set_timer("payment", 60000, .event_type = "TimedOut", .bytes = message->body);
+  sprag_reply(.event_type = "Accepted");
+  return sprag_done();
+}
+
+static sprag_end pay(const sprag_message *message) {
+  (void)message;
+  sprag_cancel_timer("payment");
+  return sprag_done();
+}
+
+static sprag_end time_out(const sprag_message *message) {
+  for (const sprag_entry *it = sprag_state_scan("", NULL, 10); it->key; it++) sprag_log_info("%s=%s", it->key, it->value.data);
+  sprag_publish(.entity = "late", .event_type = "Late", .text = sprag_format("%s %ld", message->body.data, (long)time(NULL)));
+  return sprag_done();
+}
+
+SPRAG_HANDLERS({"Placed", place}, {"Paid", pay}, {"TimedOut", time_out})
+
+static sprag_test_run order(sprag_test_host *host, const char *session, const char *id, const char *reply_to) {
+  return sprag_test_deliver(host, .event_type = "Placed", .session_id = session, .message_id = id,
+                            .body = sprag_bytes_of(id), .reply_to = reply_to);
+}
+
+int main(void) {
+  sprag_test_host host = {.now = 1000, .reply_to_session_id = "client"};
+  ASSERT_TEXT(order(&host, "a", "0", NULL).end.name, "publish-invalid");
+  assert(host.timer_count == 0 && sprag_test_get(&host, "quote").data == NULL);
+
+  sprag_outgoing reply = order(&host, "a", "1", "replies").published[0];
+  ASSERT_TEXT(sprag_format("%s %s %s", reply.entity, reply.session_id, reply.correlation_id), "replies client 1");
+  order(&host, "a", "2", "replies");
+  order(&host, "b", "3", "replies");
+  sprag_test_deliver(&host, .event_type = "Paid", .session_id = "b");
+  ASSERT_TEXT(sprag_test_get(&host, "quote").data, "3");
+
+  sprag_test_run run = sprag_test_fire_timer(&host);
+  ASSERT_TEXT(run.published[0].text, "2 61");
+  ASSERT_TEXT(run.log, "info first=1\n");
+  assert(host.timer_count == 0);
+}

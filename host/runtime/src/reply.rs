@@ -1,0 +1,65 @@
+//! Addresses a reply by the request/reply conventions of Service Bus and AMQP.
+
+use std::sync::Arc;
+
+use sprag_core::{
+    ids::{EntityName, SessionId},
+    message::{IdKind, Message, property},
+};
+
+use crate::input::RunInput;
+
+/// The queue or topic that the request's reply-to names.
+pub(crate) fn destination(input: &RunInput) -> Result<EntityName, String> {
+    let path = entity_path(input.message.reply_to.as_deref().unwrap_or_default());
+    if path.is_empty() {
+        return Err("cannot reply: the message has no reply-to address".into());
+    }
+    let entity = EntityName::from(path);
+    // The requester chose the address, so it gets no more access than the handler has.
+    input.destinations.check(&entity).map_err(|reason| format!("cannot reply: {reason}"))?;
+    Ok(entity)
+}
+
+/// Service Bus allows a relative or an absolute path.
+fn entity_path(address: &str) -> &str {
+    let address = address.trim().split('?').next().unwrap_or_default();
+    let path = address.split_once("://").map_or(address, |(_, rest)| rest.split_once('/').unwrap_or_default().1);
+    path.trim_matches('/')
+}
+
+/// Sets the reply's session, and its correlation id unless the handler did.
+pub(crate) fn address(reply: &mut Message, input: &RunInput) {
+    let request = &input.message;
+    if let Some(session) = request.reply_to_session_id.as_deref().filter(|id| !id.is_empty()) {
+        reply.session_id = Some(SessionId::from(session));
+    }
+    if reply.correlation_id.is_none() {
+        set_correlation(reply, correlation(input).or_else(|| request_id(input)));
+    }
+}
+
+/// The handled message's correlation id, with its AMQP type.
+pub(crate) fn correlation(input: &RunInput) -> Option<(&str, IdKind)> {
+    let id = input.decoded.correlation_id.as_deref().or(input.message.correlation_id.as_deref())?;
+    let kind = input.message.rare.as_ref().map(|rare| rare.correlation_id_kind);
+    (!id.trim().is_empty()).then_some((id, kind.unwrap_or_default()))
+}
+
+/// The message id that the requester sent. A retry or resubmission has its own, and carries the original in a property.
+fn request_id(input: &RunInput) -> Option<(&str, IdKind)> {
+    let request = &input.message;
+    let id = (request.text_property(property::REQUEST_ID))
+        .or(request.text_property(property::INBOX_MESSAGE_ID).filter(|id| *id == input.source))
+        .or(input.message_id.as_ref().map(|id| id.as_str()))?;
+    Some((id, request.rare.as_ref().map(|rare| rare.message_id_kind).unwrap_or_default()))
+}
+
+/// Clients compare ids with their type: a UUID does not equal its text.
+pub(crate) fn set_correlation(message: &mut Message, id: Option<(&str, IdKind)>) {
+    let Some((id, kind)) = id else { return };
+    message.correlation_id = Some(Arc::from(id));
+    if kind != IdKind::String {
+        message.rare_mut().correlation_id_kind = kind;
+    }
+}

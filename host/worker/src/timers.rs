@@ -1,0 +1,46 @@
+//! Decides whether a timer's message still counts. See [`sprag_core::timer`].
+
+use std::time::Duration;
+
+use sprag_core::{
+    run::{End, StateRead, StateWrite, UnitOfWork},
+    timer::{self, Timer},
+};
+use sprag_runtime::{RunInput, RunOutput};
+
+use crate::handlers::Handler;
+
+/// Runs the handler, unless the message belongs to a timer that is no longer set.
+pub(crate) async fn run(handler: &dyn Handler, input: RunInput) -> RunOutput {
+    let Some(Timer { id, name }) = Timer::of(&input.message) else { return handler.run(input).await };
+    let key = timer::key(input.session.as_ref(), name);
+    let version = match input.state.get(&input.endpoint, &key).await {
+        Ok(Some((current, version))) if current == id => version,
+        Ok(Some(_)) => return not_run(End::Discard { reason: format!("timer {name:?} was replaced") }),
+        Ok(None) => {
+            return not_run(End::Discard { reason: format!("timer {name:?} was cancelled or has already fired") });
+        }
+        Err(error) => {
+            let end = End::transient(format!("cannot read timer {name:?}: {error}"));
+            return RunOutput { store_failed: true, ..not_run(end) };
+        }
+    };
+    let mut output = handler.run(input).await;
+    // After any other result the key stays, so that a retry or resubmission still runs. A handoff can fail later.
+    let is_finished = matches!(output.end, End::Done | End::Discard { .. });
+    if is_finished && output.unit.writes.iter().all(|write| write.key != key) {
+        output.unit.writes.push(StateWrite { key: key.clone(), value: None, ttl: None });
+        // Stores lock keys in this order.
+        output.unit.writes.sort_by(|a, b| a.key.cmp(&b.key));
+    }
+    if is_finished || matches!(output.end, End::Handoff { .. }) {
+        // Without sessions, another run can cancel the timer before this one commits.
+        output.unit.reads.push(StateRead::Key { key, version });
+    }
+    output
+}
+
+fn not_run(end: End) -> RunOutput {
+    let unit = UnitOfWork::default();
+    RunOutput { end, unit, took: Duration::ZERO, store_failed: false, external: false, log_dropped: 0 }
+}
