@@ -1340,7 +1340,7 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 4dcb17f56f44c4fad1567b8b0a14afb301c77fc721cd80d50e13bff49ae5cd74
+// The component's type, of the contract with the SHA-256 398a1665ed1f5db402f70a5ec1ab0ca4f0ce9eadd3d1c9cfaeb9259c4feb2ac0
 
 void __component_type_object_force_link_bindings(void) {}
 

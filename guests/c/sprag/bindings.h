@@ -31,9 +31,10 @@ typedef struct sprag_handler_state_state_error_t {
   } val;
 } sprag_handler_state_state_error_t;
 
-// An empty key, one over 1,024 bytes, or a value over 1 MiB.
+// The key is empty, over 1,024 bytes or under the reserved prefix `$sprag/timer/`; the value is over 1 MiB; or a
+// number is out of range.
 #define SPRAG_HANDLER_STATE_STATE_ERROR_INVALID 0
-// The store could not be reached. The run will end as transient whatever it returns.
+// The store is unreachable. The run ends as transient regardless of its result.
 #define SPRAG_HANDLER_STATE_STATE_ERROR_UNAVAILABLE 1
 
 typedef struct {
@@ -103,7 +104,7 @@ typedef struct sprag_handler_sql_value_t {
 #define SPRAG_HANDLER_SQL_VALUE_FLOAT 3
 #define SPRAG_HANDLER_SQL_VALUE_TEXT 4
 #define SPRAG_HANDLER_SQL_VALUE_BYTES 5
-// As the database writes it, `-12.50`: never through a float.
+// An exact decimal, such as `-12.50`.
 #define SPRAG_HANDLER_SQL_VALUE_DECIMAL 6
 // Microseconds since 1970-01-01T00:00:00Z.
 #define SPRAG_HANDLER_SQL_VALUE_TIMESTAMP 7
@@ -126,7 +127,7 @@ typedef struct {
   size_t len;
 } sprag_handler_sql_list_list_value_t;
 
-// A result. Types without a counterpart here are refused by name: cast them in the statement.
+// A result set. A column of an unsupported type is an error; cast it in the statement.
 typedef struct sprag_handler_sql_rows_t {
   bindings_list_string_t   columns;
   sprag_handler_sql_list_list_value_t   rows;
@@ -135,7 +136,7 @@ typedef struct sprag_handler_sql_rows_t {
 typedef struct sprag_handler_sql_failure_t {
   // SQLSTATE on PostgreSQL, the error's number on SQL Server, the name of the result code on the embedded engine.
   bindings_string_t   code;
-  // The constraint that would be broken, where the database tells.
+  // The violated constraint, if the database reports it.
   bindings_option_string_t   constraint;
   bindings_string_t   text;
 } sprag_handler_sql_failure_t;
@@ -150,14 +151,14 @@ typedef struct sprag_handler_sql_sql_error_t {
   } val;
 } sprag_handler_sql_sql_error_t;
 
-// Another database than the granted one, or what a handler may not do. Nothing was carried out.
+// The database is not granted, or handlers may not run this statement. Nothing was executed.
 #define SPRAG_HANDLER_SQL_SQL_ERROR_REFUSED 0
 // The database refused the statement, which changed nothing.
 #define SPRAG_HANDLER_SQL_SQL_ERROR_FAILED 1
 // More rows or bytes than `limits.sql_rows` or `limits.sql_bytes` allow. The statement changed nothing on a database server.
 #define SPRAG_HANDLER_SQL_SQL_ERROR_TOO_MUCH 2
-// The transaction is over (it took too long, another was in the way, the database went away). Nothing of it takes effect, and the host decides how
-// the run ends, whatever it returns.
+// The transaction was rolled back after a timeout, a conflict or a lost connection. The host decides the run's
+// result.
 #define SPRAG_HANDLER_SQL_SQL_ERROR_OVER 3
 
 typedef struct {
@@ -186,7 +187,7 @@ typedef struct {
   size_t len;
 } bindings_list_tuple2_string_string_t;
 
-// W3C trace context of the message, to be passed on by hand to what is not called through Sprag.
+// The message's W3C trace context, for calls to which Sprag does not add it.
 typedef struct sprag_handler_context_trace_context_t {
   bindings_string_t   traceparent;
   bindings_option_string_t   tracestate;
@@ -283,9 +284,9 @@ typedef struct sprag_handler_types_message_t {
   sprag_handler_types_body_kind_t   body_kind;
 } sprag_handler_types_message_t;
 
-// What a component says about itself. Called once when it is loaded.
+// The result of `describe`, which is called once when the component is loaded.
 typedef struct sprag_handler_types_handler_info_t {
-  // The event types it handles; `*` stands for any type that no other handler names.
+  // The event types it handles; `*` matches types that no other handler claims.
   bindings_list_string_t   event_types;
 } sprag_handler_types_handler_info_t;
 
@@ -294,7 +295,7 @@ typedef struct {
   uint64_t val;
 } bindings_option_u64_t;
 
-// Work that goes on elsewhere.
+// Work that an external system continues.
 typedef struct sprag_handler_types_handoff_t {
   bindings_string_t   reason;
   // The id of the job in the other system.
@@ -303,7 +304,7 @@ typedef struct sprag_handler_types_handoff_t {
   bindings_option_u64_t   expected_by;
 } sprag_handler_types_handoff_t;
 
-// The run ended well.
+// The result of a successful run.
 typedef struct sprag_handler_types_success_t {
   uint8_t tag;
   union {
@@ -314,14 +315,14 @@ typedef struct sprag_handler_types_success_t {
 
 // Handled. The unit of work commits and the message is recorded.
 #define SPRAG_HANDLER_TYPES_SUCCESS_DONE 0
-// Nothing to do with this message, for the reason given. Outcome `skipped`; the unit of work is dropped.
+// Skips the message with a reason. Its outcome is `skipped`, and the run's effects are dropped.
 #define SPRAG_HANDLER_TYPES_SUCCESS_DISCARD 1
-// Work was handed to a system outside, which will settle it later. The session waits until then.
+// An external system continues the work and settles it later. The session waits until then.
 #define SPRAG_HANDLER_TYPES_SUCCESS_HANDOFF 2
 
 typedef struct sprag_handler_types_transient_t {
   bindings_string_t   text;
-  // Milliseconds to wait at least before the next try.
+  // The minimum delay before redelivery, in milliseconds.
   bindings_option_u64_t   retry_after;
 } sprag_handler_types_transient_t;
 
@@ -329,17 +330,17 @@ typedef struct sprag_handler_types_failed_t {
   // A short stable name for the kind of failure, which retry rules can match: `card-declined`.
   bindings_string_t   kind;
   bindings_string_t   text;
-  // Milliseconds to wait at least before the retry. Only lengthens what the policy says.
+  // The minimum delay before the retry, in milliseconds. It cannot shorten the retry policy's delay.
   bindings_option_u64_t   retry_after;
 } sprag_handler_types_failed_t;
 
 typedef struct sprag_handler_types_dead_letter_t {
-  // At most 4,096 characters, as the text; longer ones are cut.
+  // The reason and the text are each truncated to 4,096 characters.
   bindings_string_t   reason;
   bindings_string_t   text;
 } sprag_handler_types_dead_letter_t;
 
-// The run did not end well.
+// The result of a failed run.
 typedef struct sprag_handler_types_failure_t {
   uint8_t tag;
   union {
@@ -349,9 +350,9 @@ typedef struct sprag_handler_types_failure_t {
   } val;
 } sprag_handler_types_failure_t;
 
-// Not the event's fault (something is down): the message is put back and comes again.
+// A temporary failure, such as an outage: the message is redelivered.
 #define SPRAG_HANDLER_TYPES_FAILURE_TRANSIENT 0
-// The event failed. Its session is blocked; the retry policy says whether it is tried again by itself.
+// The event failed and blocks its session. The retry policy decides whether it is retried automatically.
 #define SPRAG_HANDLER_TYPES_FAILURE_FAILED 1
 // This message can never be handled: it goes to the dead-letter queue and is not retried.
 #define SPRAG_HANDLER_TYPES_FAILURE_DEAD_LETTER 2
@@ -402,7 +403,8 @@ typedef struct sprag_handler_outgoing_outgoing_message_t {
   bindings_string_t   entity;
   // Sent as property `EventTypeId` and as the subject.
   bindings_string_t   event_type;
-  // Derived from (endpoint, source id, handler, ordinal) when none is given, so that a second run sends the same ids.
+  // Defaults to an id derived from the endpoint, source message, handler and call order, so a repeated run uses the
+  // same id.
   bindings_option_string_t   message_id;
   // Defaults to the session of the message being handled.
   bindings_option_string_t   session_id;
@@ -431,11 +433,11 @@ typedef struct sprag_handler_outgoing_publish_error_t {
   } val;
 } sprag_handler_outgoing_publish_error_t;
 
-// The endpoint may not send to this entity, or there is none of that name.
+// The entity does not exist, or the endpoint may not publish to it.
 #define SPRAG_HANDLER_OUTGOING_PUBLISH_ERROR_NOT_ALLOWED 0
-// A property name that is the host's own, or an id that is too long or has control characters.
+// An invalid argument, such as a reserved property name, or an id that is too long or has control characters.
 #define SPRAG_HANDLER_OUTGOING_PUBLISH_ERROR_INVALID 1
-// One of the limits `limits.outgoing` or `limits.body`. The run ends as `output-limit` whatever it returns.
+// Exceeds `limits.outgoing` or `limits.body`. The run fails as `output-limit` regardless of its result.
 #define SPRAG_HANDLER_OUTGOING_PUBLISH_ERROR_TOO_MUCH 2
 
 typedef struct {
@@ -475,9 +477,9 @@ extern bool sprag_handler_state_get(bindings_string_t *key, bindings_option_list
 extern bool sprag_handler_state_set(bindings_string_t *key, bindings_list_u8_t *value, sprag_handler_state_state_error_t *err);
 // Sets a key that expires `ttl` milliseconds (1 ms to 3,650 days) after the commit, and then reads as absent.
 extern bool sprag_handler_state_set_with_ttl(bindings_string_t *key, bindings_list_u8_t *value, uint64_t ttl, sprag_handler_state_state_error_t *err);
-// Deleting what is not there is no error.
+// Deleting a missing key is not an error.
 extern bool sprag_handler_state_delete(bindings_string_t *key, sprag_handler_state_state_error_t *err);
-// Sets `value` (none: deletes) if the key now holds `expected` (none: is not there). Answers whether it did.
+// Sets `value` if the key holds `expected`, and returns whether it did. None means an absent key.
 extern bool sprag_handler_state_compare_and_set(bindings_string_t *key, bindings_list_u8_t *maybe_expected, bindings_list_u8_t *maybe_value, bool *ret, sprag_handler_state_state_error_t *err);
 // Entries whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000).
 extern bool sprag_handler_state_scan(bindings_string_t *prefix, bindings_string_t *maybe_after, uint32_t limit, sprag_handler_state_list_entry_t *ret, sprag_handler_state_state_error_t *err);
@@ -485,11 +487,11 @@ extern bool sprag_handler_state_scan(bindings_string_t *prefix, bindings_string_
 // Imported Functions from `sprag:handler/sql@0.1.2`
 // Rows of one statement. Parameters are written `$1`, `$2` on the embedded engine and PostgreSQL, `@P1`, `@P2` on SQL Server.
 extern bool sprag_handler_sql_query(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, sprag_handler_sql_rows_t *ret, sprag_handler_sql_sql_error_t *err);
-// Carries one statement out. Answers how many rows it inserted, changed or deleted.
+// Executes a statement and returns the number of affected rows.
 extern bool sprag_handler_sql_execute(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, uint64_t *ret, sprag_handler_sql_sql_error_t *err);
 
 // Imported Functions from `sprag:handler/config@0.1.2`
-// Texts as they are, everything else as JSON.
+// Returns a string unchanged, and any other value as JSON.
 extern bool sprag_handler_config_get(bindings_string_t *key, bindings_string_t *ret);
 extern void sprag_handler_config_all(bindings_list_tuple2_string_string_t *ret);
 
@@ -498,7 +500,7 @@ extern void sprag_handler_config_all(bindings_list_tuple2_string_string_t *ret);
 extern void sprag_handler_context_endpoint(bindings_string_t *ret);
 // The handler's configured name.
 extern void sprag_handler_context_handler(bindings_string_t *ret);
-// Which run of this event this is, counted from 1 and never restarted.
+// The event's attempt number, counted from 1 and never reset.
 extern uint32_t sprag_handler_context_attempt(void);
 // Milliseconds that are left before the run is stopped as `timeout`.
 extern uint64_t sprag_handler_context_remaining(void);
@@ -510,13 +512,13 @@ extern bool sprag_handler_envelope_payload(bindings_list_u8_t *ret);
 extern void sprag_handler_envelope_get_metadata(sprag_handler_envelope_metadata_t *ret);
 
 // Imported Functions from `sprag:handler/log@0.1.2`
-// Past the handler's log limit (`limits.log`), further lines of the run are counted and dropped, and the host says how many.
+// Lines beyond `limits.log` are dropped, and the host logs their number.
 extern void sprag_handler_log_write(sprag_handler_log_level_t level, bindings_string_t *text);
 
 // Imported Functions from `sprag:handler/outgoing@0.1.2`
-// Holds a message back until the run has succeeded. Answers its message id.
+// Publishes the message when the run commits. Returns its message id.
 extern bool sprag_handler_outgoing_publish(sprag_handler_outgoing_outgoing_message_t *message, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
-// The same, to become visible at a time given in milliseconds since 1970-01-01T00:00:00Z.
+// Like `publish`, but delivered at a time given in milliseconds since 1970-01-01T00:00:00Z.
 extern bool sprag_handler_outgoing_schedule(sprag_handler_outgoing_outgoing_message_t *message, uint64_t at, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
 // Publishes to the handled message's reply-to address, in its reply-to-session-id or else its own session. The
 // correlation id defaults to the request's, or to the request's message id if it has none. Returns the message id.

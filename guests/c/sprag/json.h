@@ -11,32 +11,32 @@ typedef enum sprag_json_kind {
   SPRAG_JSON_OBJECT,
 } sprag_json_kind;
 
-// A value. Those of an array or object: `for (const sprag_json *item = list->first; item != NULL; item = item->next)`.
+// A JSON value. To iterate: `for (const sprag_json *item = list->first; item != NULL; item = item->next)`.
 typedef struct sprag_json {
   sprag_json_kind kind;
   bool boolean;
   double number;
-  // Of a text; of a number, as it was written: a `double` is exact up to 2^53 only.
+  // A string's value, or a number's source text, because a `double` is exact only up to 2^53.
   sprag_bytes text;
   struct sprag_json *first;
   struct sprag_json *last;
-  // In an object.
+  // The member's name, if the value is in an object.
   const char *name;
   struct sprag_json *next;
 } sprag_json;
 
 // Reads UTF-8 or UTF-16, with or without a byte order mark.
-// One that is no JSON answers NULL, and the message goes to the dead letters as `bad-body` unless somebody takes the error. Nothing there: NULL.
+// Returns NULL for absent input. Invalid JSON also records an error, which dead-letters the message as `bad-body`.
 const sprag_json *sprag_json_read(sprag_bytes text);
 
-// What an object has under a name: NULL if there is nothing, or no object. The other three answer what the name stands for if it is of that kind, else NULL or what
-// is given for that case.
+// Returns an object's member, or NULL. The typed variants return NULL or `otherwise` if the member is missing or has
+// another type.
 const sprag_json *sprag_json_get(const sprag_json *object, const char *name);
 const char *sprag_json_text(const sprag_json *object, const char *name);
 double sprag_json_number(const sprag_json *object, const char *name, double otherwise);
 bool sprag_json_boolean(const sprag_json *object, const char *name, bool otherwise);
 
-// New values. A text that is NULL, and a number that JSON does not have, are null.
+// Constructors. A NULL string and a non-finite number become null.
 sprag_json *sprag_json_object(void);
 sprag_json *sprag_json_array(void);
 sprag_json *sprag_json_null(void);
@@ -44,11 +44,11 @@ sprag_json *sprag_json_of_text(const char *text);
 sprag_json *sprag_json_of_number(double number);
 sprag_json *sprag_json_of_boolean(bool boolean);
 
-// Puts a new value at the end of an object or array. A value has one place only.
+// Appends a value to an object or array. A value can have only one parent.
 void sprag_json_set(sprag_json *object, const char *name, sprag_json *value);
 void sprag_json_add(sprag_json *array, sprag_json *value);
 
-// The value as a text.
+// Serializes the value.
 const char *sprag_json_write(const sprag_json *value);
 
 #endif

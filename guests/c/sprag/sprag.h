@@ -1,4 +1,4 @@
-// Message handlers for Sprag, in C. `sprag new --lang c` writes a copy of this folder into the new project.
+// Message handlers for Sprag, in C. `sprag new --lang c` writes a copy of this directory into the new project.
 //
 //   #include "sprag/sprag.h"
 //
@@ -15,15 +15,15 @@
 //
 //   SPRAG_HANDLERS({"PaymentRequested", pay})
 //
-// Nothing that a run publishes or writes to its state takes effect before it has ended well, and then everything does, in one step with the record that
-// the message is done. So a handler may be run again for the same message.
+// Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the record
+// that the message was processed. A failed run has nothing to undo, and the same message may be run again.
 //
-// Memory: all that these functions answer lives until the run ends, and nobody frees it.
+// Memory: everything that these functions return is freed when the run ends. Do not free it.
 //
-// Errors: a call that is refused answers NULL, false or an empty list, and what was wrong is kept. A handler that wants to go on asks for it by `sprag_take_error`.
-// What nobody has asked for ends the run, even if the handler returns `sprag_done()`: an answer that was not looked at loses nothing.
+// Errors: a failed call returns NULL, false or an empty list, and records an error. The error fails the run, even if
+// the handler returns `sprag_done()`, unless the handler clears it with `sprag_take_error`.
 //
-// Texts are UTF-8; a byte that is none goes out as `?`. Times are milliseconds since 1970-01-01T00:00:00Z.
+// Strings are UTF-8; an invalid byte is sent as `?`. Times are milliseconds since 1970-01-01T00:00:00Z.
 #ifndef SPRAG_H
 #define SPRAG_H
 
@@ -34,13 +34,13 @@
 
 #define SPRAG_FORMAT(format, first) __attribute__((__format__(__printf__, format, first)))
 
-// Bytes that may have any value. After the last one stands a zero which does not count, so that a text can be used as one. Without `data`: nothing there.
+// Arbitrary bytes, followed by a NUL that `length` does not count. A NULL `data` means absent.
 typedef struct sprag_bytes {
   const char *data;
   size_t length;
 } sprag_bytes;
 
-// The bytes of a text; nothing there for NULL.
+// The bytes of a string. NULL gives an absent value.
 static inline sprag_bytes sprag_bytes_of(const char *text) { return (sprag_bytes){text, text == NULL ? 0 : strlen(text)}; }
 
 #include "json.h"
@@ -72,7 +72,7 @@ typedef struct sprag_value {
   };
 } sprag_value;
 
-// The usual ones. Others are written out: `(sprag_value){SPRAG_UUID, .bytes = sprag_bytes_of(id)}`.
+// Common constructors. For other kinds: `(sprag_value){SPRAG_UUID, .bytes = sprag_bytes_of(id)}`.
 static inline sprag_value sprag_null(void) { return (sprag_value){SPRAG_NULL, .integer = 0}; }
 static inline sprag_value sprag_boolean(bool value) { return (sprag_value){SPRAG_BOOLEAN, .boolean = value}; }
 static inline sprag_value sprag_integer(int64_t value) { return (sprag_value){SPRAG_INTEGER, .integer = value}; }
@@ -96,7 +96,7 @@ typedef enum sprag_body_kind {
   SPRAG_BODY_VALUE,    // an AMQP value, written as JSON
 } sprag_body_kind;
 
-// What is not there is NULL.
+// Absent fields are NULL.
 typedef struct sprag_message {
   const char *message_id;
   const char *event_id;
@@ -107,7 +107,7 @@ typedef struct sprag_message {
   const char *subject;
   const char *reply_to;
   uint64_t enqueued_at;
-  // Up to the one without a name.
+  // Ends with an entry whose name is NULL.
   const sprag_property *properties;
   // The raw body, including any envelope.
   sprag_bytes body;
@@ -151,24 +151,24 @@ typedef struct sprag_end {
 } sprag_end;
 
 sprag_end sprag_done(void);
-// Nothing to do with this message. Outcome `skipped`; what the run wrote and published is dropped.
+// Skips the message with a reason. Its outcome is `skipped`, and the run's effects are dropped.
 sprag_end sprag_discard(const char *reason);
-// A system outside goes on with the work and settles it later; the session waits until then. `external_id`, or NULL, is the job's name there; `expected_by`,
+// An external system continues the work and settles it later; the session waits until then. `external_id`, or NULL, is the job's name there; `expected_by`,
 // or 0, is when it fails as `handoff-expired`.
 sprag_end sprag_handoff(const char *reason, const char *external_id, uint64_t expected_by);
-// Not the event's fault: the message is put back and comes again.
+// A temporary failure, such as an outage: the message is redelivered.
 sprag_end sprag_transient(const char *text, ...) SPRAG_FORMAT(1, 2);
-// The event failed, with a short stable kind that retry rules can name. Its session is blocked.
+// Fails the event and blocks its session. `kind` is a short, stable name that retry rules can match.
 sprag_end sprag_failed(const char *kind, const char *text, ...) SPRAG_FORMAT(2, 3);
-// The message can never be handled.
+// Moves the message to the dead-letter queue without a retry.
 sprag_end sprag_dead_letter(const char *reason, const char *text, ...) SPRAG_FORMAT(2, 3);
-// The same end, `transient` or `failed`, with so many milliseconds at least until the next try.
+// Sets the minimum delay before the next attempt of a `transient` or `failed` result.
 sprag_end sprag_retry_after(uint64_t milliseconds, sprag_end end);
 
 // --- What the component handles ------------------------------------------------------------------------------------------------------
 
 typedef struct sprag_handler {
-  // `*` takes any type that no other handler names.
+  // `*` matches types that no other handler claims.
   const char *event_type;
   sprag_end (*handle)(const sprag_message *message);
 } sprag_handler;
@@ -183,14 +183,14 @@ typedef struct sprag_error {
   // `bad-body` (JSON); `not-allowed`, `invalid`, `too-much` (messages); `invalid`, `unavailable` (state); `refused`, `failed`, `too-much`, `over` (SQL).
   const char *name;
   const char *text;
-  // The database's code, and the constraint that would be broken; or NULL.
+  // The database's error code and the violated constraint, or NULL.
   const char *code;
   const char *constraint;
-  // How the run ends if nobody asks: `return error->end;`.
+  // The run's result if the error is not cleared: `return error->end;`.
   sprag_end end;
 } sprag_error;
 
-// What was wrong since the last time that somebody asked, the first of it if it was more than one; or NULL. Who asks has to deal with it.
+// Returns and clears the first error since the last call, or NULL. The error then no longer fails the run.
 const sprag_error *sprag_take_error(void);
 
 // --- Outgoing messages -----------------------------------------------------------------------------------------------------------------
@@ -199,11 +199,11 @@ typedef struct sprag_outgoing {
   // The queue or topic.
   const char *entity;
   const char *event_type;
-  // The body: one of these. JSON brings its content type.
+  // The body: set at most one of these. `json` also sets the content type.
   const sprag_json *json;
   const char *text;
   sprag_bytes bytes;
-  // What is not given: an id that a second run gives again, and the session of the message being handled.
+  // Defaults: an id that stays the same when the run is repeated, and the handled message's session and correlation id.
   const char *message_id;
   const char *session_id;
   const char *correlation_id;
@@ -213,7 +213,7 @@ typedef struct sprag_outgoing {
   uint64_t at;
 } sprag_outgoing;
 
-// Holds a message back until the run has succeeded: `sprag_publish(.entity = "invoices", .event_type = "Invoice", .json = invoice)`. Answers its id.
+// Publishes the message when the run commits: `sprag_publish(.entity = "invoices", .event_type = "Invoice", .json = invoice)`. Returns its id.
 #define sprag_publish(...) sprag_publish_message(&(sprag_outgoing){__VA_ARGS__})
 const char *sprag_publish_message(const sprag_outgoing *message);
 // `.properties = SPRAG_PROPERTIES({"region", sprag_text("eu")}, {"copies", sprag_integer(2)})`
@@ -244,17 +244,18 @@ bool sprag_cancel_timer(const char *name);
 
 // --- State: key-value pairs that belong to the endpoint and commit with the run. Needs `grant = ["state"]` in `sprag.toml` -------------------
 
-// A run sees its own writes. What it read is checked again when it commits: if another run changed it meanwhile, nothing commits and the run is repeated.
+// A run sees its own writes. If another run changes a key that this run has read, nothing commits and the run is
+// repeated.
 sprag_bytes sprag_state_get_bytes(const char *key);
 bool sprag_state_set_bytes(const char *key, sprag_bytes value);
 // Sets a key that expires `ttl` milliseconds after the commit. A later write without one makes it permanent.
 bool sprag_state_set_bytes_with_ttl(const char *key, sprag_bytes value, uint64_t ttl);
-// Deleting what is not there is no error.
+// Deleting a missing key is not an error.
 bool sprag_state_delete(const char *key);
-// Sets `value` (nothing there: deletes) if the key now holds `expected` (nothing there: is not there). Answers whether it did.
+// Sets `value` if the key holds `expected`, and returns whether it did. NULL `data` means an absent key.
 bool sprag_state_compare_and_set(const char *key, sprag_bytes expected, sprag_bytes value);
 
-// The same for texts.
+// Variants for strings.
 static inline const char *sprag_state_get(const char *key) { return sprag_state_get_bytes(key).data; }
 static inline bool sprag_state_set(const char *key, const char *text) { return sprag_state_set_bytes(key, sprag_bytes_of(text)); }
 static inline bool sprag_state_set_with_ttl(const char *key, const char *text, uint64_t ttl) {
@@ -266,12 +267,12 @@ typedef struct sprag_entry {
   sprag_bytes value;
 } sprag_entry;
 
-// Entries whose key starts with `prefix`, in byte order of the keys, after the key `after` (or NULL), at most `limit` (1 to 1,000); up to the one without a key.
+// Entries whose key starts with `prefix`, in byte order of the keys, after the key `after` (or NULL), at most `limit` (1 to 1,000); ends with a NULL key.
 const sprag_entry *sprag_state_scan(const char *prefix, const char *after, uint32_t limit);
 
 // --- Configuration: the handler's table `config` in `sprag.toml` -------------------------------------------------------------------------
 
-// A text as it is, everything else as JSON; or NULL.
+// A string unchanged, any other value as JSON; or NULL.
 const char *sprag_config(const char *key);
 
 typedef struct sprag_setting {
@@ -279,7 +280,7 @@ typedef struct sprag_setting {
   const char *value;
 } sprag_setting;
 
-// All of them, up to the one without a key.
+// All settings, ending with an entry whose key is NULL.
 const sprag_setting *sprag_config_all(void);
 
 // --- The log, which adds the message's ids by itself ----------------------------------------------------------------------------------------
@@ -292,12 +293,12 @@ void sprag_log(sprag_level level, const char *text, ...) SPRAG_FORMAT(2, 3);
 #define sprag_log_warn(...) sprag_log(SPRAG_WARN, __VA_ARGS__)
 #define sprag_log_error(...) sprag_log(SPRAG_ERROR, __VA_ARGS__)
 
-// --- Where and how this run takes place ------------------------------------------------------------------------------------------------------
+// --- Information about the current run ------------------------------------------------------------------------------------------------------
 
 // The configured names.
 const char *sprag_endpoint_name(void);
 const char *sprag_handler_name(void);
-// Which run of this event this is, counted from 1.
+// The event's attempt number, counted from 1.
 uint32_t sprag_attempt(void);
 // Milliseconds that are left before the run is stopped as `timeout`.
 uint64_t sprag_remaining(void);
@@ -312,9 +313,9 @@ sprag_trace_context sprag_trace(void);
 
 // --- Memory that lives until the run ends ----------------------------------------------------------------------------------------------------
 
-// Like `malloc`, without `free`. Does not come back when there is no memory: the run ends.
+// Allocates memory that is freed when the run ends. Aborts the run if memory is exhausted.
 void *sprag_allocate(size_t size);
-// What `printf` would print.
+// Formats a string like `printf`.
 const char *sprag_format(const char *text, ...) SPRAG_FORMAT(1, 2);
 
 #endif

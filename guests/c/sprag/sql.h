@@ -1,10 +1,11 @@
-// SQL in the transaction that the run's commit ends. Needs `grant = ["sql:NAME"]` in `sprag.toml`, where NAME is the endpoint's store, and an inbox with
+// SQL in a transaction that commits with the run. Needs `grant = ["sql:NAME"]` in `sprag.toml`, where NAME is the endpoint's store, and an inbox with
 // `mode = "transaction"`.
 //
 //   sprag_sql_execute("embedded", "UPDATE account SET cents = cents + $1 WHERE name = $2", sprag_integer(cents), sprag_text(account));
 //
-// The transaction begins with the first statement and commits together with the record that the message is done. A run that fails, or that turns out to be a
-// second copy, leaves nothing. A statement that fails changes nothing, and the run may go on (`sprag_take_error`). Parameters are written `$1`, `$2`.
+// The transaction begins with the first statement and commits with the record that the message was processed. It is
+// rolled back if the run fails or is a duplicate. A failed statement changes nothing, and the run can continue. To
+// continue, call `sprag_take_error`. Parameters are written `$1`, `$2`.
 #ifndef SPRAG_SQL_H
 #define SPRAG_SQL_H
 
@@ -20,10 +21,10 @@ typedef struct sprag_rows {
 
 // The rows of one statement; none if it is refused.
 #define sprag_sql_query(database, ...) sprag_sql_query_with(database, SPRAG_SQL_STATEMENT(__VA_ARGS__, ))
-// Carries one statement out. Answers how many rows it inserted, changed or deleted; 0 if it is refused.
+// Executes a statement and returns the number of affected rows; 0 if it is refused.
 #define sprag_sql_execute(database, ...) sprag_sql_execute_with(database, SPRAG_SQL_STATEMENT(__VA_ARGS__, ))
 
-// The same with parameters that are counted elsewhere.
+// Variants that take an array of parameters.
 sprag_rows sprag_sql_query_with(const char *database, const char *statement, const sprag_value *parameters, size_t count);
 uint64_t sprag_sql_execute_with(const char *database, const char *statement, const sprag_value *parameters, size_t count);
 

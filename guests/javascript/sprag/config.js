@@ -1,10 +1,10 @@
-// The handler's table `config` in `sprag.toml`. Needs the import in `wit/world.wit`.
+// The handler's `config` table in `sprag.toml`. Needs the import in `wit/world.wit`.
 
 import * as config from 'sprag:handler/config@0.1.2';
 
 import * as check from './arguments.js';
 
-// The value of this key, or undefined: a text as it is, everything else as JSON.
+// The value of this key, or undefined: a string unchanged, any other value as JSON.
 export function get(key) {
   return config.get(check.toText('key', key));
 }

@@ -8,10 +8,10 @@
 //   });
 //   const { id } = answer.success().json();
 //
-// A request leaves at once and is not undone: a run that is repeated makes it again. So say the same to the other side each time, by a key that does
-// not change when the event comes back.
+// A request is sent immediately and cannot be rolled back, so a repeated run sends it again. Use an idempotency key
+// that stays the same across retries, such as the event id.
 //
-// `fetch` works, too, in a handler that is `async`. It does not say why it failed, so what it throws ends the run as `exception`, whatever it was.
+// `fetch` also works in an `async` handler. Its errors have no cause, so an uncaught one fails as `exception`.
 
 import { handle } from 'wasi:http/outgoing-handler@0.2.0';
 import { Fields, OutgoingBody, OutgoingRequest, RequestOptions } from 'wasi:http/types@0.2.0';
@@ -23,11 +23,11 @@ import { parseJson } from './json.js';
 // Bytes asked for at a time.
 const PIECE = 65536n;
 
-// There is no answer. What may pass is transient.
+// A request without a response. Network errors are transient.
 //
-// `error` is `denied` (the host is not granted, or its name leads to where handlers must not get; the host's log says what would allow it), `invalid`
-// (it cannot be sent as it is), `too-much` (more than `limits.http_requests` or `limits.http_bytes` allow) or `failed` (no whole answer came; the other
-// side may have done what it was asked for).
+// `error` is `denied` (the host is not granted, or resolves to a blocked address; the log names the grant to add),
+// `invalid` (the request is malformed), `too-much` (over `limits.http_requests` or `limits.http_bytes`) or `failed` (no
+// complete response; the server may have processed the request).
 export class HttpFailed extends Failure {
   constructor(error, text) {
     const { tag, val } = (error === 'failed' ? transient(text) : failed(`http-${error}`, text)).failure;
@@ -36,10 +36,10 @@ export class HttpFailed extends Failure {
   }
 }
 
-// An answer, read to its end.
+// A complete HTTP response.
 export class Answer {
   constructor(host, status, headers, body) {
-    // For errors. They are kept and shown, and what comes after the host may be secret.
+    // Errors name only the host, because they are stored and the rest of a URL may be secret.
     this.host = host;
     this.status = status;
     // Names, in lower case, and bytes: `[[name, value], ...]`. `header(name)` is simpler.
@@ -65,8 +65,8 @@ export class Answer {
     }
   }
 
-  // Goes on with an answer of success (2xx). Else the run ends with a failure: transient where the other side is busy or down (408, 425, 429, 5xx), so
-  // that the message comes again, and `http-status` for everything else.
+  // Returns the response if its status is 2xx. Statuses 408, 425, 429 and 5xx are transient failures, so the message is
+  // redelivered; others fail as `http-status`.
   success() {
     if (this.status >= 200 && this.status <= 299) return this;
     const text = `${this.host} answered ${this.status}`;
@@ -82,10 +82,11 @@ export const put = (url, options) => request('PUT', url, options);
 export const patch = (url, options) => request('PATCH', url, options);
 export const remove = (url, options) => request('DELETE', url, options);
 
-// Sends a request and waits for the whole answer, whatever its status. Redirects are not followed.
+// Sends a request and waits for the complete response, whatever its status. Redirects are not followed.
 //
-// `url` is absolute. The body is `json`, any value, or `body`, a text or bytes. `timeout` is how many milliseconds to wait for a connection, for the answer
-// to begin, and for each piece of it; without it, and at most, until a tenth of the run's time is left.
+// `url` must be absolute. Pass `json` (any value) or `body` (a string or bytes). `timeout`, in milliseconds, applies to
+// connecting, to the first byte and to each read. It defaults to, and is capped at, the point where a tenth of the
+// run's time is left.
 export function request(method, url, options = {}) {
   const keys = ['headers', 'json', 'body', 'timeout'];
   const { headers = {}, json, body, timeout } = check.toOptions('options', options, keys);

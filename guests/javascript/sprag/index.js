@@ -1,4 +1,4 @@
-// Message handlers for Sprag, in JavaScript. `sprag new --lang javascript` writes a copy of this folder into the new project.
+// Message handlers for Sprag, in JavaScript. `sprag new --lang javascript` writes a copy of this directory into the new project.
 //
 //   import { handler, discard, failed, publish } from './sprag/index.js';
 //
@@ -10,8 +10,8 @@
 //     },
 //   });
 //
-// Nothing that a run publishes or writes to its state takes effect before it has returned, and then everything does, in
-// one step with the record that the message is done. So a handler may be run again for the same message.
+// Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the record
+// that the message was processed. A failed run has nothing to undo, and the same message may be run again.
 
 import * as contextImport from 'sprag:handler/context@0.1.2';
 import * as envelope from 'sprag:handler/envelope@0.1.2';
@@ -24,7 +24,7 @@ import { parseJson } from './json.js';
 // `sprag build` provides Node's formatting and detects unhandled rejections. Other toolchains get the fallback.
 const runtime = globalThis[Symbol.for('sprag.runtime')] ?? { format: (...values) => values.join(' '), run: (f) => f() };
 
-// What a component exports: one function for each event type; `'*'` takes any type that no other handler names.
+// Builds the component's exports from one function per event type. `'*'` matches types that no other handler claims.
 export function handler(functions) {
   if (typeof functions !== 'object') throw check.wrongType('the argument of handler()', 'an object', functions);
   const eventTypes = Object.keys(functions);
@@ -37,7 +37,7 @@ export function handler(functions) {
         throw failureOf(error);
       };
       try {
-        if (run === undefined) throw failed('no-handler', `this handler takes no ${message.eventType}`);
+        if (run === undefined) throw failed('no-handler', `this handler does not claim ${message.eventType}`);
         const value = runtime.run(() => run(message));
         // An `async` one ends when its promise does.
         return typeof value?.then === 'function' ? value.then(successOf).catch(fail) : successOf(value);
@@ -48,7 +48,7 @@ export function handler(functions) {
   };
 }
 
-// A message, as the handler sees it. What is not there is undefined.
+// A message, as the handler sees it. Absent fields are undefined.
 export class Message {
   #payload;
 
@@ -80,7 +80,8 @@ export class Message {
     return new TextDecoder('utf-8', { fatal: true }).decode(this.payload());
   }
 
-  // The payload, read as JSON. Invalid JSON can never be handled: it goes to the dead letters as `bad-body`.
+  // Parses the payload as JSON. If that fails, the message is dead-lettered as `bad-body` unless the handler catches
+  // the error.
   json() {
     try {
       return parseJson(this.payload());
@@ -110,17 +111,17 @@ function plainValue({ tag, val }) {
   }
 }
 
-// How a run ends well: return nothing (done), or one of these.
+// Successful results: return nothing (done), or one of these.
 
 const ended = Symbol('ended');
 let lastPublishedId;
 
-// Nothing to do with this message. Outcome `skipped`; what the run wrote and published is dropped.
+// Skips the message with a reason. Its outcome is `skipped`, and the run's effects are dropped.
 export function discard(reason) {
   return { [ended]: { tag: 'discard', val: check.toText('reason', reason ?? '') } };
 }
 
-// A system outside goes on with the work and settles it later; the session waits until then.
+// An external system continues the work and settles it later; the session waits until then.
 // `expectedBy`, a Date or milliseconds, is when it fails as `handoff-expired`.
 export function handoff(reason, options = {}) {
   const { externalId, expectedBy } = check.toOptions('options', options, ['externalId', 'expectedBy']);
@@ -141,9 +142,9 @@ function successOf(value) {
   throw check.wrongType("a handler's return value", 'undefined, discard(...) or handoff(...)', value);
 }
 
-// How a run does not end well: throw one of these. Any other exception is a failure of the kind `exception`.
+// Failures: throw one of these. Any other exception is a failure of the kind `exception`.
 
-// What a handler throws.
+// The exception that a handler throws to fail.
 export class Failure extends Error {
   constructor(tag, val, text) {
     super(text);
@@ -152,12 +153,12 @@ export class Failure extends Error {
   }
 }
 
-// Not the event's fault: the message is put back and comes again, after `retryAfter` milliseconds at least.
+// A temporary failure, such as an outage: the message is redelivered after at least `retryAfter` milliseconds.
 export function transient(text, options = {}) {
   return new Failure('transient', { text: check.toText('text', text), retryAfter: retryDelay(options) }, text);
 }
 
-// The event failed, with a short stable kind that retry rules can name. Its session is blocked.
+// Fails the event and blocks its session. `kind` is a short, stable name that retry rules can match.
 export function failed(kind, text = kind, options = {}) {
   const val = { kind: check.toText('kind', kind), text: check.toText('text', text), retryAfter: retryDelay(options) };
   return new Failure('failed', val, text);
@@ -167,7 +168,7 @@ function retryDelay(options) {
   return check.optional(check.toDuration, 'retryAfter', check.toOptions('options', options, ['retryAfter']).retryAfter);
 }
 
-// The message can never be handled.
+// Moves the message to the dead-letter queue without a retry.
 export function deadLetter(reason, text = reason) {
   return new Failure('dead-letter', { reason: check.toText('reason', reason), text: check.toText('text', text) }, text);
 }
@@ -181,16 +182,16 @@ function failureOf(error) {
 
 // Outgoing messages.
 
-// Holds a message back until the run has succeeded. Answers its id.
+// Publishes the message when the run commits. Returns its id.
 //
-// `{ entity, eventType, messageId, sessionId, correlationId, contentType, properties, json | body }`: `json` is any value, `body` a text or bytes,
+// `{ entity, eventType, messageId, sessionId, correlationId, contentType, properties, json | body }`: `json` is any value, `body` a string or bytes,
 // `properties` an object, or a list of `{ name, value: { tag, val } }` where the AMQP type matters.
 export function publish(message) {
   lastPublishedId = answered('publish', () => outgoing.publish(outgoingMessage(message)));
   return lastPublishedId;
 }
 
-// The same, to become visible at a Date, or at milliseconds since 1970.
+// Like `publish`, but delivered at a Date, or at milliseconds since 1970.
 export function schedule(message, at) {
   lastPublishedId = answered('publish', () => outgoing.schedule(outgoingMessage(message), check.toTime('at', at)));
   return lastPublishedId;
@@ -262,14 +263,14 @@ function propertyValue(name, value) {
   }
 }
 
-// Where and how this run takes place, and the host's log.
+// Information about the current run, and the host's log.
 
 export const context = {
   // The endpoint's configured name.
   endpoint: () => contextImport.endpoint(),
   // The handler's configured name.
   handler: () => contextImport.handler(),
-  // Which run of this event this is, counted from 1.
+  // The event's attempt number, counted from 1.
   attempt: () => contextImport.attempt(),
   // Milliseconds that are left before the run is stopped as `timeout`.
   remaining: () => Number(contextImport.remaining()),
@@ -285,7 +286,7 @@ export const context = {
   },
 };
 
-// Lines for the host's log; they carry the message's ids by themselves.
+// Writes to the host's log, which adds the message's ids.
 export const log = {
   debug: (...values) => write('debug', runtime.format(...values)),
   info: (...values) => write('info', runtime.format(...values)),
@@ -293,7 +294,7 @@ export const log = {
   error: (...values) => write('error', runtime.format(...values)),
 };
 
-// Runs a host call and turns the error it answers into a Failure, with the answer as `cause`: `{ tag, val }`.
+// Runs a host call. An error becomes a Failure whose `cause` is the host's `{ tag, val }`.
 export function answered(what, call) {
   try {
     return call();

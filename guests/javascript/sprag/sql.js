@@ -1,11 +1,12 @@
-// SQL in the transaction that the run's commit ends. Needs the import in `wit/world.wit`, `grant = ["sql:NAME"]` in `sprag.toml`, where NAME is the
+// SQL in a transaction that commits with the run. Needs the import in `wit/world.wit`, `grant = ["sql:NAME"]` in `sprag.toml`, where NAME is the
 // endpoint's store, and an inbox with `mode = "transaction"`.
 //
-// It begins with the first statement and commits together with the record that the message is done. A run that fails, or that turns out to be a
-// second copy, leaves nothing. A statement that fails changes nothing, and the run may go on.
+// The transaction begins with the first statement and commits with the record that the message was processed. It is
+// rolled back if the run fails or is a duplicate. A failed statement changes nothing, and the run can continue.
 //
-// Parameters are written `$1`, `$2`. Texts, booleans, bytes, null, whole numbers (numbers and BigInt) and other numbers go in as they are, dates as
-// times; `{ tag: 'decimal', val: '1.50' }` and the like say a type. Whole numbers come out as BigInt, decimals, UUIDs and JSON as texts, times as dates.
+// Parameters are written `$1`, `$2`, and can be strings, booleans, bytes, null, numbers, BigInts and Dates. `{ tag:
+// 'decimal', val: '1.50' }` states a type. In results, integers are BigInts, timestamps are Dates, and decimals, UUIDs
+// and JSON are strings.
 
 import * as sql from 'sprag:handler/sql@0.1.2';
 
@@ -18,7 +19,7 @@ export function query(database, statement, parameters = []) {
   return rows.map((row) => Object.fromEntries(row.map((value, i) => [columns[i], fromValue(value)])));
 }
 
-// How many rows it inserted, changed or deleted.
+// Returns the number of affected rows.
 export function execute(database, statement, parameters = []) {
   return Number(answered('sql', () => sql.execute(...toArguments(database, statement, parameters))));
 }

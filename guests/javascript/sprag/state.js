@@ -1,8 +1,8 @@
 // Key-value pairs that belong to the endpoint and commit with the run. Needs the import in `wit/world.wit` and
 // `grant = ["state"]` in `sprag.toml`.
 //
-// A run sees its own writes. What it read is checked again when it commits: if another run changed it meanwhile, nothing
-// commits and the run is repeated. Values are bytes; `getJson` and `setJson` read and write them as JSON, and a text may be given for bytes.
+// A run sees its own writes. If another run changes a key that this run has read, nothing commits and the run is
+// repeated. Values are bytes; a string is stored as UTF-8, and `getJson` and `setJson` convert JSON.
 
 import * as state from 'sprag:handler/state@0.1.2';
 
@@ -36,12 +36,12 @@ export function setJson(key, value, options) {
   set(key, check.toJson('value', value), options);
 }
 
-// Removing what is not there is no error.
+// Removing a missing key is not an error.
 export function remove(key) {
   answered('state', () => state.delete(check.toText('key', key)));
 }
 
-// Sets `value` (undefined: deletes) if the key now holds `expected` (undefined: is not there). Answers whether it did.
+// Sets `value` if the key holds `expected`, and returns whether it did. Undefined means an absent key.
 export function compareAndSet(key, expected, value) {
   const before = check.optional(check.toBytes, 'expected', expected);
   const after = check.optional(check.toBytes, 'value', value);

@@ -1,4 +1,4 @@
-"""Message handlers for Sprag, in Python. `sprag new --lang python` writes a copy of this folder into the new project.
+"""Message handlers for Sprag, in Python. `sprag new --lang python` writes a copy of this directory into the new project.
 
     from sprag import WitWorld, failed, on, publish
 
@@ -11,8 +11,8 @@
 
 The component exports `WitWorld`, so the handler's module must import it.
 
-Nothing that a run publishes or writes to its state takes effect before it has returned, and then everything does, in one step
-with the record that the message is done. So a handler may be run again for the same message.
+Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the
+record that the message was processed. A failed run has nothing to undo, and the same message may be run again.
 """
 
 import json as _json
@@ -41,7 +41,7 @@ _functions: dict[str, Callable[["Message"], Optional["Success"]]] = {}
 
 
 def on(*event_types: str):
-    """Makes a function the one that handles these event types; `*` stands for any that no other handler names."""
+    """Registers a function for these event types; `*` matches types that no other handler claims."""
     names = [_check.to_text("an event type in @on(...)", name) for name in event_types]
 
     def register(function):
@@ -53,7 +53,7 @@ def on(*event_types: str):
 
 
 class WitWorld(wit_world.WitWorld):
-    """What the component exports."""
+    """The component's exports."""
 
     def __init__(self) -> None:
         # Runs at the end of the build. Until then there is no host to log to.
@@ -79,7 +79,7 @@ class WitWorld(wit_world.WitWorld):
         try:
             function = _functions.get(message.event_type) or _functions.get("*")
             if function is None:
-                raise failed("no-handler", f"this handler takes no {message.event_type}")
+                raise failed("no-handler", f"this handler does not claim {message.event_type}")
             result = function(Message(message, envelope.payload()))
             return _success(_asyncio.run(result) if isinstance(result, Coroutine) else result)
         except Failure as failure:
@@ -90,7 +90,7 @@ class WitWorld(wit_world.WitWorld):
 
 
 class Message:
-    """A message, as the handler sees it. What is not there is None."""
+    """A message, as the handler sees it. Absent fields are None."""
 
     def __init__(self, raw: types.Message, payload: Optional[bytes] = None):
         self._payload = payload
@@ -132,7 +132,7 @@ class Message:
         return default
 
 
-# How a run ends well: return nothing (done), or one of these.
+# Successful results: return nothing (done), or one of these.
 
 
 @dataclass
@@ -141,14 +141,14 @@ class Success:
 
 
 def discard(reason: str) -> Success:
-    """Nothing to do with this message. Outcome `skipped`; what the run wrote and published is dropped."""
+    """Skips the message with a reason. Its outcome is `skipped`, and the run's effects are dropped."""
     return Success(types.Success_Discard(_check.to_display(reason)))
 
 
 def handoff(
     reason: str, external_id: Optional[str] = None, expected_by: Union[datetime, timedelta, int, None] = None
 ) -> Success:
-    """A system outside goes on with the work and settles it later; the session waits until then.
+    """An external system continues the work and settles it later; the session waits until then.
 
     `expected_by`, a time, a delay or milliseconds since 1970, is when it fails as `handoff-expired`."""
     external_id = _check.to_optional_text("external_id", external_id)
@@ -166,11 +166,11 @@ def _success(value: Optional[Success]) -> types.Success:
     raise _check.wrong_type("a handler's return value", "None, discard(...) or handoff(...)", value)
 
 
-# How a run does not end well: raise one of these. Any other exception is a failure of the kind `exception`.
+# Failures: raise one of these. Any other exception is a failure of the kind `exception`.
 
 
 class Failure(Exception):
-    """What a handler raises."""
+    """The exception that a handler raises to fail."""
 
     def __init__(self, failure: types.Failure, text: str):
         super().__init__(text)
@@ -178,19 +178,19 @@ class Failure(Exception):
 
 
 def transient(text: str, retry_after: Union[timedelta, int, None] = None) -> Failure:
-    """Not the event's fault: the message is put back and comes again, after `retry_after` (milliseconds) at least."""
+    """A temporary failure, such as an outage: the message is redelivered after at least `retry_after` (ms)."""
     delay = _check.to_duration("retry_after", retry_after)
     return Failure(types.Failure_Transient(types.Transient(_check.to_display(text), delay)), text)
 
 
 def failed(kind: str, text: str, retry_after: Union[timedelta, int, None] = None) -> Failure:
-    """The event failed, with a short stable kind that retry rules can name. Its session is blocked."""
+    """Fails the event and blocks its session. `kind` is a short, stable name that retry rules can match."""
     kind, delay = _check.to_text("kind", kind), _check.to_duration("retry_after", retry_after)
     return Failure(types.Failure_Failed(types.Failed(kind, _check.to_display(text), delay)), text)
 
 
 def dead_letter(reason: str, text: str) -> Failure:
-    """The message can never be handled."""
+    """Moves the message to the dead-letter queue without a retry."""
     reason = _check.to_text("reason", reason)
     return Failure(types.Failure_DeadLetter(types.DeadLetter(reason, _check.to_display(text))), text)
 
@@ -199,7 +199,7 @@ def dead_letter(reason: str, text: str) -> Failure:
 
 
 class PublishFailed(Failure):
-    """The host did not take a message: `error` is `not-allowed`, `invalid` or `too-much`."""
+    """The host rejected a message: `error` is `not-allowed`, `invalid` or `too-much`."""
 
     _names = {
         outgoing.PublishError_NotAllowed: "not-allowed",
@@ -225,9 +225,9 @@ def publish(
     content_type: Optional[str] = None,
     properties: Union[dict[str, Any], list[types.Property], None] = None,
 ) -> str:
-    """Holds a message back until the run has succeeded. Answers its id.
+    """Publishes the message when the run commits. Returns its id.
 
-    The body is `json`, any value, or `body`, a text or bytes. With `at`, a time, a delay or milliseconds since 1970, it becomes visible then.
+    The body is `json`, any value, or `body`, a string or bytes. With `at`, a time, a delay or milliseconds since 1970, it becomes visible then.
     `properties` is a dict, or a list of `Property` where the AMQP type matters."""
     message = outgoing.OutgoingMessage(
         entity=_check.to_text("entity", entity),

@@ -1,4 +1,4 @@
-"""The handler's table `config` in `sprag.toml`. Needs the import in `wit/world.wit`."""
+"""The handler's `config` table in `sprag.toml`. Needs the import in `wit/world.wit`."""
 
 from typing import Optional
 
@@ -8,7 +8,7 @@ from . import _arguments as _check
 
 
 def get(key: str, default: Optional[str] = None) -> Optional[str]:
-    """The value of this key: a text as it is, everything else as JSON."""
+    """The value of this key: a string unchanged, any other value as JSON."""
     value = config.get(_check.to_text("key", key))
     return default if value is None else value
 

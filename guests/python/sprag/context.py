@@ -1,4 +1,4 @@
-"""Where and how this run takes place."""
+"""Information about the current run."""
 
 from dataclasses import dataclass
 from typing import Any

@@ -6,8 +6,8 @@
         "https://api.example.com/charges", json={"cents": 500}, headers={"Idempotency-Key": message.event_id}
     ).success()
 
-A request leaves at once and is not undone: a run that is repeated makes it again. So say the same to the other side each time, by a key that does
-not change when the event comes back.
+A request is sent immediately and cannot be rolled back, so a repeated run sends it again. Use an idempotency
+key that stays the same across retries, such as the event id.
 """
 
 import json as _json
@@ -28,11 +28,11 @@ _PIECE = 64 << 10
 
 
 class HttpFailed(Failure):
-    """There is no answer. What may pass is transient.
+    """A request without a response. Network errors are transient.
 
-    `error` is `denied` (the host is not granted, or its name leads to where handlers must not get; the host's log says what would allow it), `invalid`
-    (it cannot be sent as it is), `too-much` (more than `limits.http_requests` or `limits.http_bytes` allow) or `failed` (no whole answer came; the other
-    side may have done what it was asked for)."""
+    `error` is `denied` (the host is not granted, or resolves to a blocked address; the log names the grant to
+    add), `invalid` (the request is malformed), `too-much` (over `limits.http_requests` or `limits.http_bytes`)
+    or `failed` (no complete response; the server may have processed the request)."""
 
     def __init__(self, error: str, text: str):
         self.error = error
@@ -42,9 +42,9 @@ class HttpFailed(Failure):
 
 @dataclass
 class Answer:
-    """An answer, read to its end."""
+    """A complete HTTP response."""
 
-    #: For errors. They are kept and shown, and what comes after the host may be secret.
+    #: Errors name only the host, because they are stored and the rest of a URL may be secret.
     host: str
     status: int
     #: Names are in lower case.
@@ -65,8 +65,8 @@ class Answer:
             raise failed("http-answer", f"{self.host}: {error}") from error
 
     def success(self) -> "Answer":
-        """Goes on with an answer of success (2xx). Else the run ends with a failure: transient where the other side is busy or down (408, 425, 429, 5xx), so
-        that the message comes again, and `http-status` for everything else."""
+        """Returns the response if its status is 2xx. Statuses 408, 425, 429 and 5xx are transient failures, so the
+        message is redelivered; others fail as `http-status`."""
         if 200 <= self.status <= 299:
             return self
         text = f"{self.host} answered {self.status}"
@@ -105,10 +105,11 @@ def request(
     body: Union[str, bytes, None] = None,
     timeout: Optional[timedelta] = None,
 ) -> Answer:
-    """Sends a request and waits for the whole answer, whatever its status. Redirects are not followed.
+    """Sends a request and waits for the complete response, whatever its status. Redirects are not followed.
 
-    `url` is absolute. The body is `json`, any value, or `body`, a text or bytes. `timeout` is how long to wait for a connection, for the answer to begin,
-    and for each piece of it; without it, and at most, until a tenth of the run's time is left."""
+    `url` must be absolute. Pass `json` (any value) or `body` (a str or bytes). `timeout` applies to connecting,
+    to the first byte and to each read. It defaults to, and is capped at, the point where a tenth of the run's
+    time is left."""
     scheme, _, rest = _check.to_text("url", url).partition("://")
     if scheme not in ("https", "http"):
         raise HttpFailed("invalid", "an address begins with https:// or http://")

@@ -1,4 +1,4 @@
-"""Lines for the host's log; they carry the message's ids by themselves."""
+"""Writes to the host's log, which adds the message's ids."""
 
 from wit_world.imports.log import Level, write
 

@@ -1,8 +1,9 @@
-"""SQL in the transaction that the run's commit ends. Needs the import in `wit/world.wit`, `grant = ["sql:NAME"]` in `sprag.toml`, where NAME is
+"""SQL in a transaction that commits with the run. Needs the import in `wit/world.wit`, `grant = ["sql:NAME"]` in `sprag.toml`, where NAME is
 the endpoint's store, and an inbox with `mode = "transaction"`.
 
-It begins with the first statement and commits together with the record that the message is done. A run that fails, or that turns out to be a
-second copy, leaves nothing. A statement that fails changes nothing, and the run may go on. Parameters are written `$1`, `$2`.
+The transaction begins with the first statement and commits with the record that the message was processed. It
+is rolled back if the run fails or is a duplicate. A failed statement changes nothing, and the run can continue.
+Parameters are written `$1`, `$2`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -22,7 +23,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 
 class SqlFailed(Failure):
-    """The statement was not carried out: `error` is `refused`, `failed`, `too-much` or `over`; `code` and `constraint` are the database's."""
+    """The statement was not executed: `error` is `refused`, `failed`, `too-much` or `over`; `code` and `constraint` are the database's."""
 
     code: Optional[str] = None
     constraint: Optional[str] = None
@@ -59,7 +60,7 @@ def query(database: str, statement: str, parameters: list[Any] = []) -> list[dic
 
 
 def execute(database: str, statement: str, parameters: list[Any] = []) -> int:
-    """Carries one statement out. Answers how many rows it inserted, changed or deleted."""
+    """Executes a statement and returns the number of affected rows."""
     with _answered():
         return sql.execute(*_to_arguments(database, statement, parameters))
 

@@ -1,8 +1,8 @@
 """Key-value pairs that belong to the endpoint and commit with the run. Needs the import in `wit/world.wit` and
 `grant = ["state"]` in `sprag.toml`.
 
-A run sees its own writes. What it read is checked again when it commits: if another run changed it meanwhile, nothing
-commits and the run is repeated. Values are bytes; a text may be given for bytes.
+A run sees its own writes. If another run changes a key that this run has read, nothing commits and the run is
+repeated. Values are bytes; a str is stored as UTF-8.
 """
 
 import json
@@ -17,7 +17,7 @@ from . import _arguments as _check
 
 
 class StateFailed(Failure):
-    """The host did not do it: `error` is `invalid` or `unavailable`."""
+    """A state operation failed: `error` is `invalid` or `unavailable`."""
 
     def __init__(self, answer: state.StateError):
         if isinstance(answer, state.StateError_Invalid):
@@ -25,7 +25,7 @@ class StateFailed(Failure):
             failure = failed("state-invalid", answer.value)
         else:
             self.error = "unavailable"
-            failure = transient("the state's store could not be reached")
+            failure = transient("the state store is unavailable")
         super().__init__(failure.failure, str(failure))
 
 
@@ -65,13 +65,13 @@ def set_json(key: str, value: Any, *, ttl: timedelta | None = None) -> None:
 
 
 def delete(key: str) -> None:
-    """Deleting what is not there is no error."""
+    """Deleting a missing key is not an error."""
     with _answered():
         state.delete(_check.to_text("key", key))
 
 
 def compare_and_set(key: str, expected: Union[str, bytes, None], value: Union[str, bytes, None]) -> bool:
-    """Sets `value` (None: deletes) if the key now holds `expected` (None: is not there). Answers whether it did."""
+    """Sets `value` if the key holds `expected`, and returns whether it did. None means an absent key."""
     with _answered():
         return state.compare_and_set(_check.to_text("key", key), _bytes("expected", expected), _bytes("value", value))
 

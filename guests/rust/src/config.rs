@@ -1,11 +1,11 @@
-//! The handler's table `config` in `sprag.toml`.
+//! The handler's `config` table in `sprag.toml`.
 
 use serde::de::DeserializeOwned;
 
 use crate::Failure;
 use crate::imports::config;
 
-/// The value of this key: a text as it is, everything else as JSON.
+/// The value of this key: a string unchanged, any other value as JSON.
 pub fn get(key: &str) -> Option<String> {
     config::get(key)
 }

@@ -1,4 +1,4 @@
-//! Where and how this run takes place.
+//! Information about the current run.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,12 +16,12 @@ pub fn handler() -> String {
     context::handler()
 }
 
-/// Which run of this event this is, counted from 1.
+/// The event's attempt number, counted from 1.
 pub fn attempt() -> u32 {
     context::attempt()
 }
 
-/// What is left before the run is stopped as `timeout`.
+/// The time left before the run fails as `timeout`.
 pub fn remaining() -> Duration {
     Duration::from_millis(context::remaining())
 }

@@ -1,7 +1,7 @@
 //! Requests over HTTP, to the hosts that `sprag.toml` grants: `grant = ["http:api.example.com"]`.
 //!
-//! A request leaves at once and is not undone: a run that is repeated makes it again. So say the same to the other side each time, by a key that does
-//! not change when the event comes back:
+//! A request is sent immediately and cannot be rolled back, so a repeated run sends it again. Use an idempotency key
+//! that stays the same across retries, such as the event id.
 //!
 //! ```no_run
 //! use sprag_handler::{Failure, Message, http};
@@ -71,7 +71,7 @@ impl Request {
         Self { method: method.into(), url: url.into(), headers: Vec::new(), body: None, timeout: None }
     }
 
-    /// Adds a header. `Host` and those of the connection are the host's to write.
+    /// Adds a header. The host sets `Host` and the connection headers itself.
     pub fn header(mut self, name: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
         self.headers.push((name.into(), value.as_ref().to_vec()));
         self
@@ -84,20 +84,20 @@ impl Request {
 
     /// # Panics
     ///
-    /// If the value cannot be written as JSON: a map whose keys are no texts.
+    /// If the value cannot be serialized as JSON, such as a map with non-string keys.
     pub fn json(self, value: &impl Serialize) -> Self {
         let body = serde_json::to_vec(value).expect("a value that JSON can hold");
         self.header("Content-Type", "application/json").body(body)
     }
 
-    /// How long to wait for a connection, for the answer to begin, and for each piece of it. Without it, and at most: until a tenth of the run's time
-    /// is left.
+    /// The timeout applies to connecting, to the first byte and to each read. It defaults to, and is capped at, the
+    /// point where a tenth of the run's time is left.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Sends it and waits for the whole answer, whatever its status. Redirects are not followed.
+    /// Sends it and waits for the complete response, whatever its status. Redirects are not followed.
     pub fn send(self) -> Result<Answer, HttpError> {
         let (scheme, rest) = match self.url.split_once("://") {
             Some(("https", rest)) => (Scheme::Https, rest),
@@ -193,10 +193,10 @@ fn read(host: &str, answer: &IncomingResponse) -> Result<Answer, HttpError> {
     Ok(Answer { host: host.to_owned(), status: answer.status(), headers: answer.headers().entries(), body: bytes })
 }
 
-/// An answer, read to its end.
+/// A complete HTTP response.
 #[derive(Debug, Clone)]
 pub struct Answer {
-    /// For errors. They are kept and shown, and what comes after the host may be secret.
+    /// Errors name only the host, because they are stored and the rest of a URL may be secret.
     pub(crate) host: String,
     pub status: u16,
     /// Names are in lower case.
@@ -211,8 +211,8 @@ impl Answer {
         std::str::from_utf8(value).ok()
     }
 
-    /// Goes on with an answer of success (2xx). Else the run can end with the failure: transient where the other side is busy or down (408, 425, 429,
-    /// 5xx), so that the message comes again, and `http-status` for everything else.
+    /// Returns the response if its status is 2xx. Statuses 408, 425, 429 and 5xx are transient failures, so the message
+    /// is redelivered; others fail as `http-status`.
     pub fn success(self) -> Result<Self, Failure> {
         let text = format!("{} answered {}", self.host, self.status);
         match self.status {
@@ -235,16 +235,16 @@ impl Answer {
     }
 }
 
-/// Why there is no answer. As a [`Failure`], what may pass is transient.
+/// A request without a response. As a [`Failure`], a network error is transient.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HttpError {
-    /// The host is not granted, or its name leads to where handlers must not get; the host's log says what would allow it.
+    /// The host is not granted, or resolves to a blocked address. The log names the grant to add.
     Denied(String),
-    /// It cannot be sent as it is.
+    /// The request is malformed.
     Invalid(String),
     /// More than `limits.http_requests` or `limits.http_bytes` of the handler allow.
     TooMuch(String),
-    /// No whole answer came. The other side may have done what it was asked for.
+    /// No complete response arrived. The server may have processed the request.
     Failed(String),
 }
 

@@ -1,6 +1,6 @@
 //! Message handlers for Sprag, in Rust.
 //!
-//! A handler is a type that says which events it takes and what it does with one message:
+//! A handler is a type that claims event types and processes one message at a time:
 //!
 //! ```
 //! use sprag_handler::{Failure, Handler, Message, Success};
@@ -25,9 +25,8 @@
 //! sprag_handler::export!(Orders);
 //! ```
 //!
-//! Nothing that a run publishes or writes to its state takes effect before it has returned success, and then
-//! everything does, in one step with the record that the message is done. So a handler may be run again for the
-//! same message, and need not undo anything when it fails.
+//! Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the record
+//! that the message was processed. A failed run has nothing to undo, and the same message may be run again.
 //!
 //! The features `state`, `sql`, `config` and `http` add the modules of those names, and with them the import that `sprag.toml`
 //! must grant. A component only imports what it calls.
@@ -70,7 +69,7 @@ pub use content::{Content, cancel_timer, reply, set_timer};
 pub use message::{Event, Message};
 pub use outgoing::Outgoing;
 
-/// What `wit-bindgen` makes of the contract: for [`export!`], and for what this crate does not wrap.
+/// The generated bindings, for [`export!`] and for calls that this crate does not wrap.
 #[doc(hidden)]
 pub mod bindings {
     #![allow(missing_docs, clippy::all, reason = "generated")]
@@ -101,14 +100,14 @@ extern crate self as sprag_handler;
 
 /// A message handler. [`export!`] makes a type that implements it the component's handler.
 pub trait Handler {
-    /// The event types it takes; `*` stands for any type that no other handler of the endpoint names.
+    /// The event types it takes; `*` matches types that no other handler of the endpoint claims.
     const EVENT_TYPES: &[&str];
 
     /// Handles one message. `Err` drops everything this run published or wrote.
     fn handle(message: Message) -> Result<Success, Failure>;
 }
 
-/// Makes a [`Handler`] the one that this component exports. Once in a crate, at its top level.
+/// Exports a [`Handler`] from the component. Use it once, at the crate's top level.
 #[macro_export]
 macro_rules! export {
     ($handler:ty) => {

@@ -1,4 +1,4 @@
-//! Lines for the host's log. They carry the message's ids by themselves: `log::info(format_args!("charged {cents}"))`.
+//! Writes to the host's log, which adds the message's ids: `log::info(format_args!("charged {cents}"))`.
 
 use std::fmt::Display;
 

@@ -30,7 +30,7 @@ pub struct Message {
     pub unwrapped: Option<Vec<u8>>,
 }
 
-/// A message whose payload has been read as JSON. It stays at hand: `event.session_id`, `event.property("region")`.
+/// A message with its parsed JSON payload. It dereferences to the message: `event.session_id`.
 #[derive(Debug, Clone)]
 pub struct Event<T> {
     pub body: T,
@@ -46,7 +46,7 @@ impl<T> Deref for Event<T> {
 }
 
 impl Message {
-    /// A message as a test of a handler needs it: this type and body, event id `test`, nothing else.
+    /// Creates a message for a test, with the message id and event id `test`.
     pub fn new(event_type: impl Into<String>, body: impl Into<Vec<u8>>) -> Message {
         Message {
             message_id: Some("test".to_owned()),
@@ -88,7 +88,8 @@ impl Message {
         self.unwrapped.as_deref().unwrap_or(&self.body)
     }
 
-    /// The payload, read as JSON. One that does not fit can never be handled: `?` sends it to the dead letters as `bad-body`.
+    /// Parses the payload as JSON. If that fails, the message is dead-lettered as `bad-body` unless the handler catches
+    /// the error.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         crate::json::from_slice(self.payload())
             .map_err(|error| Failure::dead_letter("bad-body", format!("{}: {error}", self.event_type)))

@@ -1,4 +1,4 @@
-//! Saying how a run ended.
+//! Constructors for a run's result.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -6,12 +6,12 @@ use crate::errors::ToFailure;
 use crate::{DeadLetter, Failed, Failure, Handoff, PublishError, Success, Transient};
 
 impl Success {
-    /// Nothing to do with this message. Outcome `skipped`; what the run wrote and published is dropped.
+    /// Skips the message with a reason. Its outcome is `skipped`, and the run's effects are dropped.
     pub fn discard(reason: impl Into<String>) -> Success {
         Success::Discard(reason.into())
     }
 
-    /// A system outside goes on with the work and settles it later; the session waits until then.
+    /// An external system continues the work and settles it later; the session waits until then.
     pub fn handoff(reason: impl Into<String>) -> Success {
         Success::Handoff(Handoff { reason: reason.into(), external_id: None, expected_by: None })
     }
@@ -24,7 +24,7 @@ impl Success {
         }
     }
 
-    /// When a handoff that nobody settled fails as `handoff-expired`. Only a handoff has a deadline.
+    /// Sets the time at which an unsettled handoff fails as `handoff-expired`. Other results ignore it.
     pub fn expected_by(self, time: SystemTime) -> Success {
         match self {
             Success::Handoff(handoff) => Success::Handoff(Handoff { expected_by: Some(unix_millis(time)), ..handoff }),
@@ -34,22 +34,22 @@ impl Success {
 }
 
 impl Failure {
-    /// Not the event's fault: the message is put back and comes again.
+    /// A temporary failure, such as an outage: the message is redelivered.
     pub fn transient(text: impl Into<String>) -> Failure {
         Failure::Transient(Transient { text: text.into(), retry_after: None })
     }
 
-    /// The event failed, with a short stable kind that retry rules can name. Its session is blocked.
+    /// Fails the event and blocks its session. `kind` is a short, stable name that retry rules can match.
     pub fn failed(kind: impl Into<String>, text: impl Into<String>) -> Failure {
         Failure::Failed(Failed { kind: kind.into(), text: text.into(), retry_after: None })
     }
 
-    /// The message can never be handled.
+    /// Moves the message to the dead-letter queue without a retry.
     pub fn dead_letter(reason: impl Into<String>, text: impl Into<String>) -> Failure {
         Failure::DeadLetter(DeadLetter { reason: reason.into(), text: text.into() })
     }
 
-    /// Waits at least this long before the next try. A dead letter has none.
+    /// Sets the minimum delay before the next attempt. A dead letter ignores it.
     pub fn retry_after(self, delay: Duration) -> Failure {
         let retry_after = Some(millis(delay));
         match self {

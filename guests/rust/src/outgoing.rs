@@ -1,4 +1,4 @@
-//! Messages that leave if, and only if, the run succeeds.
+//! Outgoing messages, which are sent only if the run commits.
 
 use std::time::SystemTime;
 
@@ -22,8 +22,8 @@ use crate::{Failure, Property, PropertyValue, PublishError};
 pub struct Outgoing(OutgoingMessage);
 
 impl Outgoing {
-    /// A message of this event type for this queue or topic. It goes to the session of the message being handled, under an id
-    /// that a second run of this message gives it again.
+    /// Creates a message for a queue or topic. It inherits the handled message's session and correlation id, and gets
+    /// an id that stays the same when the run is repeated.
     pub fn new(entity: impl Into<String>, event_type: impl Into<String>) -> Outgoing {
         Outgoing(OutgoingMessage {
             entity: entity.into(),
@@ -37,7 +37,7 @@ impl Outgoing {
         })
     }
 
-    /// The value as JSON, with that content type.
+    /// Sets a JSON body and its content type.
     pub fn json(mut self, body: &impl Serialize) -> Result<Outgoing, Failure> {
         self.0.body = serde_json::to_vec(body)?;
         self.0.content_type = Some("application/json".to_owned());
@@ -49,7 +49,7 @@ impl Outgoing {
         self.bytes(body)
     }
 
-    /// A body that says nothing about its type.
+    /// Sets a body without a content type.
     pub fn bytes(mut self, body: impl Into<Vec<u8>>) -> Outgoing {
         self.0.body = body.into();
         self
@@ -75,12 +75,12 @@ impl Outgoing {
         self
     }
 
-    /// Holds the message back until the run has succeeded. Answers its id.
+    /// Publishes the message when the run commits. Returns its id.
     pub fn publish(self) -> Result<String, PublishError> {
         outgoing::publish(&self.0)
     }
 
-    /// The same, to become visible at this time.
+    /// Like `publish`, but delivered at this time.
     pub fn schedule(self, at: SystemTime) -> Result<String, PublishError> {
         outgoing::schedule(&self.0, unix_millis(at))
     }

@@ -1,7 +1,7 @@
-//! SQL in the transaction that the run's commit ends.
+//! SQL in a transaction that commits with the run.
 //!
-//! It begins with the first statement and commits together with the record that the message is done. A run that fails, or that turns out to be a
-//! second copy, leaves nothing. A statement that fails changes nothing, and the run may go on.
+//! The transaction begins with the first statement and commits with the record that the message was processed. It is
+//! rolled back if the run fails or is a duplicate. A failed statement changes nothing, and the run can continue.
 //!
 //! ```no_run
 //! use sprag_handler::{Failure, sql};
@@ -38,7 +38,7 @@ impl<'n> Database<'n> {
         sql::query(self.name, statement, parameters)
     }
 
-    /// Carries one statement out. Answers how many rows it inserted, changed or deleted.
+    /// Executes a statement and returns the number of affected rows.
     pub fn execute(&self, statement: &str, parameters: &[Value]) -> Result<u64, SqlError> {
         sql::execute(self.name, statement, parameters)
     }

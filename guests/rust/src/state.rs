@@ -1,7 +1,7 @@
 //! Key-value pairs that belong to the endpoint and commit with the run.
 //!
-//! A run sees its own writes. What it read is checked again when it commits: if another run changed it meanwhile, nothing
-//! commits and the run is repeated.
+//! A run sees its own writes. If another run changes a key that this run has read, nothing commits and the run is
+//! repeated.
 
 use std::time::Duration;
 
@@ -46,12 +46,12 @@ pub fn set_json_with_ttl(key: &str, value: &impl Serialize, ttl: Duration) -> Re
     Ok(set_with_ttl(key, &serde_json::to_vec(value)?, ttl)?)
 }
 
-/// Deleting what is not there is no error.
+/// Deleting a missing key is not an error.
 pub fn delete(key: &str) -> Result<(), StateError> {
     state::delete(key)
 }
 
-/// Sets `value` (none: deletes) if the key now holds `expected` (none: is not there). Answers whether it did.
+/// Sets `value` if the key holds `expected`, and returns whether it did. None means an absent key.
 pub fn compare_and_set(key: &str, expected: Option<&[u8]>, value: Option<&[u8]>) -> Result<bool, StateError> {
     state::compare_and_set(key, expected, value)
 }
