@@ -15,11 +15,19 @@ for (const [body, expected] of recorded.cases) {
     http: (request) => (request.url.includes("/length") ? { json: request.body.length } : new Error("closed")),
   });
   host.state.set("seed/a", "1").set("seed/b", "2");
-  const run = await host.deliver("Conformance", { body, sessionId: "s-1", correlationId: "c-1", replyTo: "sb://namespace/out?type=queue", replyToSessionId: "client", properties: { RetryCount: 0 } });
+  const run = await host.deliver("Conformance", {
+    body,
+    sessionId: "s-1",
+    correlationId: "c-1",
+    replyTo: "sb://namespace/out?type=queue",
+    replyToSessionId: "client",
+    properties: { RetryCount: 0 },
+  });
   const sizes = Object.fromEntries([...host.state].map(([key, value]) => [key, value.length]));
   const published = run.published.map((it) => [
     it.entity,
-    it.sessionId, it.correlationId,
+    it.sessionId,
+    it.correlationId,
     it.at?.getTime() ?? null,
     it.entity === "reports" ? it.json() : it.body.length,
   ]);

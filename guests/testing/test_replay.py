@@ -17,11 +17,20 @@ for body, expected in recorded["cases"]:
         http=lambda request: Response(json=len(request.body)) if "/length" in request.url else ConnectionError(),
     )
     host.state.update({"seed/a": b"1", "seed/b": b"2"})
-    run = host.deliver("Conformance", body=body, session_id="s-1", correlation_id="c-1", reply_to="sb://namespace/out?type=queue", reply_to_session_id="client", properties={"RetryCount": 0})
+    run = host.deliver(
+        "Conformance",
+        body=body,
+        session_id="s-1",
+        correlation_id="c-1",
+        reply_to="sb://namespace/out?type=queue",
+        reply_to_session_id="client",
+        properties={"RetryCount": 0},
+    )
     published = [
         [
             it.entity,
-            it.session_id, it.correlation_id,
+            it.session_id,
+            it.correlation_id,
             it.at and round(it.at.timestamp() * 1000),
             it.json() if it.entity == "reports" else len(it.body),
         ]

@@ -16,7 +16,18 @@ from .._logging import _HostHandler
 from ._run import Run
 from ._values import Limits, LogLine, Published, Request, Response, RunResult, SqlError, State, Statement, Timer
 
-__all__ = ["Limits", "LogLine", "Published", "Request", "Response", "RunResult", "SqlError", "Statement", "TestHost", "Timer"]
+__all__ = [
+    "Limits",
+    "LogLine",
+    "Published",
+    "Request",
+    "Response",
+    "RunResult",
+    "SqlError",
+    "Statement",
+    "TestHost",
+    "Timer",
+]
 
 
 @dataclass
