@@ -81,6 +81,7 @@ macro_rules! delegate {
 delegate! {
     Records to inner {
         fn sql(&self) -> Option<&dyn Sql> { self.inner.sql() }
+        fn has_separate_inbox(&self) -> bool { self.inner.has_separate_inbox() }
         fn leases(&self) -> Option<&dyn Leases> { self.inner.leases().and(Some(self as &dyn Leases)) }
     }
     Listing now() -> Timestamp;

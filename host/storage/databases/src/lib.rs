@@ -1,16 +1,17 @@
 //! Stores on database servers, for hosts that share what they remember.
 //!
-//! Start reading at [`postgres::PostgresStore`] or [`sqlserver::SqlServerStore`]; [`cosmos::CosmosInbox`] is an inbox and nothing else. `sprag_testkit::databases` is
+//! Start reading at [`SqlStore`]; [`cosmos::CosmosInbox`] is an inbox and nothing else. `sprag_testkit::databases` is
 //! what tests run against.
 //!
 //! *Invariant:* knows no transport, no runtime and no loop; shows no secret.
 
-mod calls;
+mod common;
 pub mod cosmos;
 mod entra;
 mod pool;
 pub mod postgres;
 mod rotation;
+mod sql_store;
 pub mod sqlserver;
 mod together;
 mod trust;
@@ -18,6 +19,7 @@ mod url;
 
 pub use entra::{TokenError, Tokens};
 pub use rotation::UrlSource;
+pub use sql_store::SqlStore;
 
 /// What an administrator runs where hosts may not make their tables.
 #[derive(Debug, Clone, PartialEq, Eq)]

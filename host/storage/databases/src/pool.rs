@@ -2,14 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use sprag_core::backoff;
 use sprag_store::Error;
 use tokio::sync::Semaphore;
 
 /// Idle connections are closed after this time, before a firewall drops them or another host runs short.
 pub(crate) const IDLE: Duration = Duration::from_secs(4);
 pub(crate) const MIN_BACKOFF: Duration = Duration::from_millis(50);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const DELAYS: backoff::Backoff = backoff::Backoff::new(MIN_BACKOFF, Duration::from_secs(1));
 
 pub(crate) fn check_limits(size: usize, timeouts: [Duration; 2]) -> Result<(), String> {
     if size == 0 || size > Semaphore::MAX_PERMITS {
@@ -22,10 +24,8 @@ pub(crate) fn check_limits(size: usize, timeouts: [Duration; 2]) -> Result<(), S
 }
 
 /// Runs a call in its own task, so that cancelling the caller cannot interrupt a statement.
-pub(crate) async fn detach<T: Send + 'static, E: From<Error> + Send + 'static>(
-    call: impl Future<Output = Result<T, E>> + Send + 'static,
-) -> Result<T, E> {
-    let aborted = |error| Err(Error::Unavailable(format!("the database call was aborted: {error}")).into());
+pub(crate) async fn detach<T: Send + 'static>(call: BoxFuture<'static, Result<T, Error>>) -> Result<T, Error> {
+    let aborted = |error| Err(Error::Unavailable(format!("the database call was aborted: {error}")));
     tokio::spawn(call).await.unwrap_or_else(aborted)
 }
 
@@ -35,21 +35,25 @@ pub(crate) struct Backoff(Mutex<Option<FailedAttempt>>);
 
 struct FailedAttempt {
     at: Instant,
-    delay: Duration,
+    earlier: u32,
     error: Error,
 }
 
 impl Backoff {
     /// The last attempt's error, until the next attempt is due.
     pub(crate) fn pending_error(&self) -> Option<Error> {
-        self.0.lock().as_ref().filter(|last| last.at.elapsed() < last.delay).map(|last| last.error.clone())
+        self.0
+            .lock()
+            .as_ref()
+            .filter(|last| last.at.elapsed() < DELAYS.delay(last.earlier))
+            .map(|last| last.error.clone())
     }
 
     pub(crate) fn record<T>(&self, attempt: Result<T, impl ToString>) -> Result<T, Error> {
         let attempt = attempt.map_err(|error| Error::Unavailable(error.to_string()));
         let mut last = self.0.lock();
-        let delay = last.as_ref().map_or(MIN_BACKOFF, |last| (last.delay * 2).min(MAX_BACKOFF));
-        *last = attempt.as_ref().err().map(|error| FailedAttempt { at: Instant::now(), delay, error: error.clone() });
+        let earlier = last.as_ref().map_or(0, |last| last.earlier.saturating_add(1));
+        *last = attempt.as_ref().err().map(|error| FailedAttempt { at: Instant::now(), earlier, error: error.clone() });
         attempt
     }
 }

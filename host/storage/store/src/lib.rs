@@ -11,6 +11,7 @@ pub mod decision;
 pub mod inbox;
 pub mod lease;
 pub mod memory;
+pub mod migrations;
 pub mod query;
 pub mod race;
 pub mod rules;
@@ -173,6 +174,11 @@ pub trait Records: Send + Sync + 'static {
     /// For the `sql` import. None: this store has none.
     fn sql(&self) -> Option<&dyn Sql> {
         None
+    }
+
+    /// Inbox records are written after the transaction, so a write needs a decision to make that step recoverable.
+    fn has_separate_inbox(&self) -> bool {
+        false
     }
 
     /// The time by the clock that dates records, claims and leases. How old they are counts from this, and never from the clock of a host.

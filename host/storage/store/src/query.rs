@@ -10,6 +10,8 @@ use sprag_core::{
     time::Timestamp,
 };
 
+use crate::Error;
+
 /// Which lines of the audit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AuditFilter {
@@ -45,6 +47,33 @@ pub struct Listing<T> {
     pub items: Vec<T>,
     /// None: that was all.
     pub next: Option<String>,
+}
+
+impl Page {
+    /// The validated limit.
+    pub fn size(&self) -> Result<usize, Error> {
+        match self.limit {
+            1..=1_000 => Ok(self.limit as usize),
+            other => Err(Error::Invalid(format!("the page size must be 1 to 1000, not {other}"))),
+        }
+    }
+
+    pub fn cursor<T>(&self, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, Error> {
+        let invalid = |cursor| Error::Invalid(format!("{cursor:?} is not a valid pagination cursor"));
+        self.after.as_deref().map(|cursor| parse(cursor).ok_or_else(|| invalid(cursor))).transpose()
+    }
+
+    /// The cursor of a listing that is ordered by row id.
+    pub fn after_id(&self) -> Result<Option<i64>, Error> {
+        self.cursor(|cursor| cursor.parse().ok())
+    }
+
+    /// Makes the page from the items after the cursor. Pass at least one more than the limit, if there are more.
+    pub fn cut<T>(&self, mut items: Vec<T>, cursor: impl Fn(&T) -> String) -> Result<Listing<T>, Error> {
+        let has_more = items.len() > self.size()?;
+        items.truncate(self.size()?);
+        Ok(Listing { next: items.last().filter(|_| has_more).map(cursor), items })
+    }
 }
 
 /// Which events; an empty filter means all. Newest change first.
@@ -90,11 +119,14 @@ impl EventFilter {
     }
 
     pub fn takes(&self, row: &EventRow) -> bool {
-        let event = &row.outcome;
+        self.matches(&row.endpoint, &row.outcome)
+    }
+
+    pub(crate) fn matches(&self, name: &EndpointName, event: &OutcomeWrite) -> bool {
         let has_text = |part: &String| {
             FailureGroup::cause_of(event).is_some_and(|(_, text)| text.to_lowercase().contains(&part.to_lowercase()))
         };
-        self.endpoint.as_ref().is_none_or(|endpoint| *endpoint == row.endpoint)
+        self.endpoint.as_ref().is_none_or(|endpoint| endpoint == name)
             && self.session.as_ref().is_none_or(|session| event.session.as_ref() == Some(session))
             && self.event_type.as_ref().is_none_or(|event_type| *event_type == event.event_type)
             && (self.outcomes.is_empty() || self.outcomes.contains(&event.outcome))
@@ -103,10 +135,7 @@ impl EventFilter {
             && self.id_prefix.as_ref().is_none_or(|start| event.event_id.as_str().starts_with(start.as_str()))
             && self.takes_version(event.digest.as_ref())
             && self.error_text.as_ref().is_none_or(has_text)
-            && self
-                .group
-                .as_ref()
-                .is_none_or(|key| FailureGroup::key_of_event(&row.endpoint, event).as_ref() == Some(key))
+            && self.group.as_ref().is_none_or(|key| FailureGroup::key_of_event(name, event).as_ref() == Some(key))
     }
 
     /// Whether the version is one that is asked for.

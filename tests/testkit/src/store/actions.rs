@@ -35,7 +35,6 @@ fn wish(kind: ActionKind, event: &str, by: &str) -> NewAction {
             ..sample::message(&format!("{by}-{event}"))
         },
         source: "orders".into(),
-        store_enqueues: false,
     }
 }
 

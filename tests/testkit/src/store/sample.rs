@@ -204,11 +204,11 @@ pub fn unit(key: &str, value: &str, outgoing: &str) -> UnitOfWork {
 }
 
 pub fn put(key: &str, value: &str) -> StateWrite {
-    StateWrite { key: key.into(), value: Some(Bytes::copy_from_slice(value.as_bytes())) }
+    StateWrite { key: key.into(), value: Some(Bytes::copy_from_slice(value.as_bytes())), ttl: None }
 }
 
 pub fn delete(key: &str) -> StateWrite {
-    StateWrite { key: key.into(), value: None }
+    StateWrite { key: key.into(), value: None, ttl: None }
 }
 
 pub fn saw(key: &str, version: Version) -> StateRead {

@@ -41,7 +41,7 @@ pub async fn values_versions_and_deletion(store: &Subject) {
     write(store, changes(vec![delete("k"), delete("never there")], vec![])).await;
     assert_eq!(value(store, "k").await, None);
     let bytes: Vec<u8> = (0..=255).collect();
-    let binary = StateWrite { key: "bytes".into(), value: Some(bytes.clone().into()) };
+    let binary = StateWrite { key: "bytes".into(), value: Some(bytes.clone().into()), ttl: None };
     write(store, changes(vec![binary], vec![])).await;
     assert_eq!(value(store, "bytes").await, Some(bytes.into()));
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::faulty_store::{Call, FaultyStore};
-use sprag_store::{Error, Store, Try, memory::MemoryStore};
+use sprag_store::{Error, Outbox as _, Queries as _, Records as _, Try, memory::MemoryStore};
 
 async fn fresh() -> (Arc<MemoryStore>, ()) {
     (Arc::new(MemoryStore::new()), ())

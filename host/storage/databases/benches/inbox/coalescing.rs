@@ -17,8 +17,9 @@ use sprag_core::{
     identity::IdentityHash,
     ids::{EndpointName, EventId, MessageId},
 };
-use sprag_databases::postgres::{Options, PostgresStore};
-use sprag_store::{Question, Store as _, Written};
+use sprag_databases::SqlStore;
+use sprag_databases::postgres::Options;
+use sprag_store::{Question, Records as _, Written};
 use sprag_testkit::databases::processor_time;
 use tokio_postgres::{Client, NoTls, Statement};
 
@@ -94,7 +95,7 @@ async fn work<W: Worker>(workers: Vec<W>, time: Duration) -> (f64, f64) {
 /// A session: a check and a record for each message, through the store.
 #[derive(Clone)]
 struct Coalesced {
-    store: PostgresStore,
+    store: SqlStore,
     endpoint: EndpointName,
 }
 

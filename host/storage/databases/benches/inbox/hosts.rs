@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use sprag_core::time::Timestamp;
-use sprag_databases::postgres::PostgresStore;
-use sprag_store::{Store as _, clock};
+use sprag_databases::SqlStore;
+use sprag_store::{Purge as _, clock};
 
 use crate::{
     Bench, endpoint, millis,
@@ -69,7 +69,7 @@ pub(crate) async fn run(bench: &Bench, rows: u64, report: &mut Report) {
 }
 
 /// How long each batch took, in milliseconds. As a host does it, with shorter rests.
-async fn purge(store: &PostgresStore, past: Timestamp, time: Duration) -> Vec<f64> {
+async fn purge(store: &SqlStore, past: Timestamp, time: Duration) -> Vec<f64> {
     let (begun, mut batches) = (Instant::now(), Vec::new());
     while begun.elapsed() < time {
         let batch = Instant::now();

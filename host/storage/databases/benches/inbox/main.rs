@@ -20,6 +20,7 @@ use std::{
 
 use report::{Report, Spread};
 use sprag_core::ids::EndpointName;
+use sprag_databases::SqlStore;
 use sprag_databases::postgres::{Options, PostgresStore};
 use sprag_testkit::databases::{Server, Setup};
 use tokio_postgres::{Client, NoTls};
@@ -132,7 +133,7 @@ impl Bench {
         client
     }
 
-    async fn store(&self) -> PostgresStore {
+    async fn store(&self) -> SqlStore {
         PostgresStore::open(Options::new(self.url())).await.expect("the store opens")
     }
 

@@ -8,8 +8,8 @@ use std::{
 
 use serde_json::json;
 use sprag_core::{effect::StoreWrite, ids::MessageId, time::Timestamp};
-use sprag_databases::postgres::PostgresStore;
-use sprag_store::{Store as _, Written, clock};
+use sprag_databases::SqlStore;
+use sprag_store::{Purge as _, Records as _, Written, clock};
 use tokio_postgres::Client;
 
 use crate::{
@@ -97,7 +97,7 @@ fn summary(rounds: &[Round], report: &mut Report) {
 }
 
 pub(crate) struct Part {
-    pub(crate) store: PostgresStore,
+    pub(crate) store: SqlStore,
     /// For what is not measured.
     pub(crate) client: Client,
     pub(crate) before: Timestamp,
@@ -239,7 +239,7 @@ pub(crate) struct Insert {
 }
 
 /// Inserts at a steady pace for as long as the other goes on, and at least one.
-pub(crate) async fn inserts(store: &PostgresStore, pace: Duration, meanwhile: impl Future<Output = ()>) -> Vec<Insert> {
+pub(crate) async fn inserts(store: &SqlStore, pace: Duration, meanwhile: impl Future<Output = ()>) -> Vec<Insert> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let mut tasks = Vec::new();
     let mut pace = tokio::time::interval(pace);

@@ -66,34 +66,9 @@ pub(crate) fn written(at: Timestamp) -> String {
 
 /// A time as RFC 3339 has it; what is finer than a millisecond is cut off.
 pub(crate) fn read(text: &str) -> Option<Timestamp> {
-    let (date, time) = text.split_once('T')?;
-    let mut date = date.splitn(3, '-').map(|part| part.parse::<i64>().ok());
-    let (year, month, day) = (date.next()??, date.next()??, date.next()??);
-    let zone = time.find(['Z', '+', '-'])?;
-    let (time, zone) = time.split_at(zone);
-    let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
-    let mut time = time.splitn(3, ':').map(|part| part.parse::<i64>().ok());
-    let (hour, minute, second) = (time.next()??, time.next()??, time.next()??);
-    let millis: i64 = format!("{fraction:0<3}").get(..3)?.parse().ok()?;
-    let ahead = match zone.split_at(1) {
-        ("Z", "") => 0,
-        (sign, offset) => {
-            let (hours, minutes) = offset.split_once(':')?;
-            let minutes = hours.parse::<i64>().ok()? * 60 + minutes.parse::<i64>().ok()?;
-            if sign == "-" { -minutes } else { minutes }
-        }
-    };
-    let known = (1..=9_999).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day);
-    if !known || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    // Days from the civil date, after Howard Hinnant's `days_from_civil`.
-    let years = if month <= 2 { year - 1 } else { year };
-    let era = years.div_euclid(400);
-    let year_of_era = years.rem_euclid(400);
-    let day_of_year = (153 * (month + if month > 2 { -3 } else { 9 }) + 2) / 5 + day - 1;
-    let days = era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468;
-    Some(Timestamp((((days * 24 + hour) * 60 + minute - ahead) * 60 + second) * 1_000 + millis))
+    // jiff also accepts a time without seconds.
+    let time: jiff::Timestamp = text.parse().ok().filter(|_| text.get(16..17) == Some(":"))?;
+    Some(Timestamp(time.as_millisecond()))
 }
 
 #[cfg(test)]

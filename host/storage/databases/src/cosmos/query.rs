@@ -68,7 +68,7 @@ pub(crate) async fn size(client: &Client, endpoint: &EndpointName) -> Result<u64
 /// In the order of keys, which every partition has an index of; the cursor is the last key.
 pub(crate) async fn list(client: &Client, filter: &InboxFilter, page: &Page) -> Result<Listing<InboxRow>, Fault> {
     if !(1..=1_000).contains(&page.limit) {
-        return Err(Fault::Invalid(format!("a listing takes 1 to 1000 at a time, not {}", page.limit)));
+        return Err(Fault::Invalid(format!("the page size must be 1 to 1000, not {}", page.limit)));
     }
     let mut conditions = Vec::new();
     let mut values = Vec::new();
@@ -89,7 +89,7 @@ pub(crate) async fn list(client: &Client, filter: &InboxFilter, page: &Page) -> 
         values.push(("@until", document::written(until)));
     }
     if let Some(cursor) = &page.after {
-        let strange = || Fault::Invalid(format!("{cursor:?} is not where a listing goes on"));
+        let strange = || Fault::Invalid(format!("{cursor:?} is not a valid pagination cursor"));
         let key = Key::read(cursor).ok_or_else(strange)?;
         conditions.push("c.id > @after");
         values.push(("@after", key.as_str().to_owned()));

@@ -48,7 +48,6 @@ struct Inner {
     full: Mutex<Option<Instant>>,
     /// A connection has come back.
     freed: Arc<Notify>,
-    size: usize,
 }
 
 /// A server that has no connection left is asked for one this often, by all callers together.
@@ -81,45 +80,14 @@ impl Connections {
         let patience = options.statement_timeout + options.connect_timeout;
         let wait = options.statement_timeout;
         let (backoff, full, freed) = (Backoff::default(), Mutex::default(), Arc::default());
-        Ok(Self(Arc::new(Inner { pool, login, peer, patience, wait, backoff, full, freed, size: options.pool_size })))
+        Ok(Self(Arc::new(Inner { pool, login, peer, patience, wait, backoff, full, freed })))
     }
 
     pub(crate) fn peer(&self) -> &Peer {
         &self.0.peer
     }
 
-    /// Longest wait for the answer to one statement of ours.
-    pub(crate) fn patience(&self) -> Duration {
-        self.0.patience
-    }
-
-    /// How many there are at most.
-    pub(crate) fn size(&self) -> usize {
-        self.0.size
-    }
-
-    /// Runs the work on a connection, to its end whatever becomes of the caller.
-    pub(crate) async fn call<T: Send + 'static>(
-        &self,
-        work: impl for<'c> FnOnce(Connection<'c>) -> BoxFuture<'c, Result<T, Fault>> + Send + 'static,
-    ) -> Result<T, Error> {
-        self.call_as(work).await
-    }
-
-    /// As [`Self::call`], with another error.
-    pub(crate) async fn call_as<T: Send + 'static, E: From<Error> + From<Fault> + Send + 'static>(
-        &self,
-        work: impl for<'c> FnOnce(Connection<'c>) -> BoxFuture<'c, Result<T, Fault>> + Send + 'static,
-    ) -> Result<T, E> {
-        let connections = self.clone();
-        pool::detach(async move {
-            let lease = connections.lend().await?;
-            Ok(connections.run(lease, work).await?)
-        })
-        .await
-    }
-
-    /// As [`Self::call`], for opening: in the caller's own task, with the names that opening has for what goes wrong.
+    /// Runs administrative work in the caller's own task.
     pub(crate) async fn open<T>(
         &self,
         work: impl for<'c> FnOnce(Connection<'c>) -> BoxFuture<'c, Result<T, OpenFault>> + Send,
@@ -128,23 +96,13 @@ impl Connections {
         self.0.login.prefetch_token().await?;
         // Hosts that start together may find the server full for a moment.
         let mut lease = self.leased(self.get().await.map_err(|error| self.why(&error))?);
-        let result = work(lease.connection(self.0.patience)).await;
+        let result = work(lease.connection()).await;
         lease.ended_well = result.is_ok();
         result.map_err(|fault| match fault {
             OpenFault::Open(error) => error,
-            OpenFault::Fault(Fault::Sql(error)) => self.0.peer.refused(&error),
+            OpenFault::Fault(Fault::Postgres(error)) => self.0.peer.refused(&error),
             OpenFault::Fault(fault) => OpenError::Unavailable(fault.into_error().to_string()),
         })
-    }
-
-    async fn run<T>(
-        &self,
-        mut lease: Lease,
-        work: impl for<'c> FnOnce(Connection<'c>) -> BoxFuture<'c, Result<T, Fault>> + Send,
-    ) -> Result<T, Fault> {
-        let result = work(lease.connection(self.0.patience)).await;
-        lease.ended_well = result.as_ref().map_or_else(Fault::leaves_connection_clean, |_| true);
-        result
     }
 
     pub(crate) async fn lend(&self) -> Result<Lease, Error> {
@@ -188,7 +146,7 @@ impl Connections {
     }
 
     fn leased(&self, object: Object) -> Lease {
-        Lease { object: Some(object), ended_well: false, freed: Arc::clone(&self.0.freed) }
+        Lease { object: Some(object), patience: self.0.patience, ended_well: false, freed: Arc::clone(&self.0.freed) }
     }
 
     fn why(&self, error: &PoolError) -> OpenError {
@@ -258,13 +216,14 @@ pub(crate) enum OpenFault {
 /// A connection that is lent. Unless its call ended well it is closed when it comes back.
 pub(crate) struct Lease {
     object: Option<Object>,
+    patience: Duration,
     pub(crate) ended_well: bool,
     freed: Arc<Notify>,
 }
 
 impl Lease {
-    pub(crate) fn connection(&self, patience: Duration) -> Connection<'_> {
-        Connection { client: self.object.as_ref().expect("it is there until it is dropped"), patience }
+    pub(crate) fn connection(&self) -> Connection<'_> {
+        Connection { client: self.object.as_ref().expect("it is there until it is dropped"), patience: self.patience }
     }
 }
 
@@ -294,6 +253,11 @@ pub(crate) type Value<'a> = Box<dyn ToSql + Sync + Send + 'a>;
 pub(crate) struct Step<'a> {
     pub(crate) sql: &'static str,
     pub(crate) values: Vec<Value<'a>>,
+}
+
+/// One column of some rows, as an array parameter.
+pub(crate) fn column<'a, R: Copy, T: ToSql + Sync + Send + 'a>(rows: &[R], get: impl Fn(R) -> T) -> Value<'a> {
+    Box::new(rows.iter().copied().map(get).collect::<Vec<T>>())
 }
 
 /// Values as the driver takes them.

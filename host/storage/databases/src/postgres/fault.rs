@@ -4,93 +4,30 @@
 
 use std::error::Error as _;
 
-use sprag_store::{Error, codec};
+use sprag_store::Error;
 use tokio_postgres::error::SqlState;
 use tokio_rustls::rustls;
 
 use super::options::OpenError;
+use crate::common::fault::DriverError;
+pub(crate) use crate::common::fault::Fault;
 
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Fault {
-    #[error(transparent)]
-    Sql(#[from] tokio_postgres::Error),
-    /// The server did not answer in time, and nobody knows what it did.
-    #[error("no answer in time")]
-    NoAnswer,
-    /// What a run read has changed (P4).
-    #[error("state has changed")]
-    Conflict,
-    /// The lease under which the write was decided is somebody else's now.
-    #[error("the lease was lost")]
-    LeaseLost,
-    #[error("another message has taken the event id")]
-    EventTaken,
-    /// The request is wrong.
-    #[error("{0}")]
-    Invalid(String),
-    /// A row is not as this binary writes it.
-    #[error("a row cannot be read: {0}")]
-    Unreadable(String),
-}
-
-impl From<codec::Error> for Fault {
-    fn from(error: codec::Error) -> Self {
-        Self::Unreadable(error.to_string())
-    }
-}
-
-impl From<Fault> for Error {
-    fn from(fault: Fault) -> Self {
-        fault.into_error()
-    }
-}
-
-impl Fault {
-    /// Another transaction was in the way, and this one had no effect: the same again may do (P4). A foreign key that does not hold is that
-    /// too: the event was purged between two statements.
-    pub(crate) fn may_be_repeated(&self) -> bool {
-        let Self::Sql(error) = self else { return false };
+impl DriverError for tokio_postgres::Error {
+    /// A foreign key fails if the event was purged between two statements.
+    fn may_be_repeated(&self) -> bool {
         [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::FOREIGN_KEY_VIOLATION]
             .iter()
-            .any(|state| error.code() == Some(state))
+            .any(|state| self.code() == Some(state))
     }
 
-    /// A unique key is somebody's already.
-    pub(crate) fn is_taken(&self) -> bool {
-        matches!(self, Self::Sql(error) if error.code() == Some(&SqlState::UNIQUE_VIOLATION))
+    fn is_of_one(&self) -> bool {
+        let state = self.code().map_or("", SqlState::code);
+        ["22", "23", "40", "54", "57014"].iter().any(|start| state.starts_with(start))
     }
 
-    /// One of several writes may be what was wrong, or what another transaction was in the way of: the others may do without it.
-    pub(crate) fn is_of_one(&self) -> bool {
-        match self {
-            Self::Sql(error) => {
-                let state = error.code().map(SqlState::code);
-                state
-                    .is_some_and(|state| ["22", "23", "40", "54", "57014"].iter().any(|start| state.starts_with(start)))
-            }
-            Self::NoAnswer => false,
-            Self::Conflict | Self::LeaseLost | Self::EventTaken | Self::Invalid(_) | Self::Unreadable(_) => true,
-        }
-    }
-
-    /// The connection is as it was before the call, so the next call may have it (A31).
-    pub(crate) fn leaves_connection_clean(&self) -> bool {
-        matches!(self, Self::Conflict | Self::LeaseLost | Self::EventTaken | Self::Invalid(_) | Self::Unreadable(_))
-    }
-
-    pub(crate) fn into_error(self) -> Error {
-        match self {
-            Self::Conflict => Error::StateConflict,
-            Self::LeaseLost => Error::LeaseLost,
-            Self::EventTaken => Error::EventTaken,
-            Self::Invalid(text) => Error::Invalid(text),
-            Self::NoAnswer => Error::Unavailable("the database did not answer in time".to_owned()),
-            Self::Unreadable(text) => Error::Unavailable(format!("a row of the database cannot be read: {text}")),
-            Self::Sql(error) => {
-                tracing::debug!(error = %chain(&error), detail = ?error.as_db_error(), "a call to the database failed");
-                told(&error)
-            }
-        }
+    fn to_error(&self) -> Error {
+        tracing::debug!(error = %chain(self), detail = ?self.as_db_error(), "a call to the database failed");
+        told(self)
     }
 }
 
@@ -113,10 +50,10 @@ fn told(error: &tokio_postgres::Error) -> Error {
         "53100" => "the database's disk is full",
         "53300" => "the database has no connection left",
         "25006" => "the database takes no writes: it is a standby or is read-only",
-        "42501" => "the database's user may not do what the store needs",
-        "42P01" | "42703" | "3F000" => "the database's tables are not there or not as they must be",
-        _ if code.starts_with("28") => "the database does not let the user in",
-        _ if code.starts_with("40") => "another transaction was in the way again and again",
+        "42501" => "the database user lacks a permission",
+        "42P01" | "42703" | "3F000" => "a table or column of the store is missing",
+        _ if code.starts_with("28") => "the database rejected the login",
+        _ if code.starts_with("40") => "the transaction repeatedly conflicted with others",
         _ => "the database refused a statement",
     };
     Error::Unavailable(format!("{what} (SQLSTATE {code})"))

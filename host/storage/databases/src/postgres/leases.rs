@@ -4,24 +4,15 @@
 //! database's clock (P33). The end of a lease stands at the head of the transaction of its decision; the row is locked from there to the commit, so nobody
 //! takes over meanwhile.
 
-use std::{collections::HashSet, time::Duration};
+use std::time::Duration;
 
-use async_trait::async_trait;
-use sprag_core::{
-    effect::{LeaseEnd, LeaseEnding},
-    ids::{EndpointName, LeaseOwner, MessageId},
-};
-use sprag_store::{
-    Error,
-    lease::{Leased, Leases},
-};
+use sprag_core::ids::{EndpointName, LeaseOwner, MessageId};
+use sprag_store::lease::Leased;
 
-use super::{
-    PostgresStore,
-    connections::{Connection, Step},
-    fault::Fault,
+use super::{connections::Connection, driver::now, fault::Fault};
+use crate::common::{
     text::Text,
-    write::{Key, Prepared, message_key, now},
+    write::{message_key, millis},
 };
 
 /// Nobody's but the owner's own, or lapsed.
@@ -34,43 +25,24 @@ const ACQUIRE: &str = concat!(
     ") RETURNING true",
 );
 const HOLDER: &str = concat!("SELECT expires_at - ", now!(), " FROM sprag_lease WHERE hash = $1");
-const RENEW: &str = concat!(
+pub(crate) const RENEW: &str = concat!(
     "UPDATE sprag_lease SET expires_at = ",
     now!(),
-    " + $3 WHERE hash = $1 AND owner = $2 AND expires_at IS NOT NULL"
+    " + $1 WHERE hash = $2 AND owner = $3 AND expires_at IS NOT NULL"
 );
-const RELEASE: &str = "DELETE FROM sprag_lease WHERE hash = $1 AND owner = $2 AND expires_at IS NOT NULL";
+pub(crate) const RELEASE: &str = "DELETE FROM sprag_lease WHERE hash = $1 AND owner = $2 AND expires_at IS NOT NULL";
 
 /// Locks, in the order of their keys, the leases that may end, and tells which; the lease of a handoff ends without an owner.
-const HOLD: &str = "SELECT l.hash FROM sprag_lease l JOIN unnest($1::bytea[], $2::text[]) AS e(hash, owner) ON l.hash = e.hash \
+pub(crate) const HOLD: &str = "SELECT l.hash FROM sprag_lease l JOIN unnest($1::bytea[], $2::text[]) AS e(hash, owner) ON l.hash = e.hash \
      WHERE CASE WHEN e.owner IS NULL THEN l.expires_at IS NULL ELSE l.owner = e.owner AND l.expires_at IS NOT NULL END \
      ORDER BY l.hash FOR UPDATE OF l";
-const OVER: &str = "DELETE FROM sprag_lease WHERE hash = ANY($1::bytea[])";
-const HANDED_OFF: &str = "UPDATE sprag_lease SET expires_at = NULL WHERE hash = ANY($1::bytea[])";
+pub(crate) const OVER: &str = "DELETE FROM sprag_lease WHERE hash = ANY($1::bytea[])";
+pub(crate) const HANDED_OFF: &str = "UPDATE sprag_lease SET expires_at = NULL WHERE hash = ANY($1::bytea[])";
 
 /// Looks again for a lease that went between two statements; more often nobody's bad luck lasts.
 const LOOKS: u32 = 5;
 
-/// The end of a lease as values.
-#[derive(Debug)]
-pub(crate) struct LeaseRow {
-    pub(crate) hash: Key,
-    pub(crate) owner: Option<Text<LeaseOwner>>,
-    pub(crate) how: LeaseEnding,
-}
-
-impl LeaseRow {
-    pub(crate) fn new(endpoint: &EndpointName, end: LeaseEnd) -> Self {
-        Self { hash: message_key(endpoint, &end.id), owner: end.owner.map(Text), how: end.how }
-    }
-}
-
-/// What can be added to any time.
-pub(crate) fn millis(time: Duration) -> i64 {
-    i64::try_from(time.as_millis()).unwrap_or(i64::MAX / 4).clamp(1, i64::MAX / 4)
-}
-
-async fn acquire(
+pub(crate) async fn acquire(
     connection: Connection<'_>,
     endpoint: EndpointName,
     id: MessageId,
@@ -91,75 +63,4 @@ async fn acquire(
         }
     }
     Ok(Leased::InProgress { left: Duration::ZERO })
-}
-
-/// The statement that must come before all others of a transaction: which leases may end. None: there is none to end.
-pub(crate) fn hold(batch: &[Box<Prepared>]) -> Option<Step<'_>> {
-    let ends: Vec<&LeaseRow> = batch.iter().filter_map(|write| write.lease.as_ref()).collect();
-    let hashes: Vec<&Key> = ends.iter().map(|end| &end.hash).collect();
-    let owners: Vec<Option<&Text<LeaseOwner>>> = ends.iter().map(|end| end.owner.as_ref()).collect();
-    (!ends.is_empty()).then(|| Step { sql: HOLD, values: vec![Box::new(hashes), Box::new(owners)] })
-}
-
-/// Refuses the write whose lease is its owner's no longer.
-pub(crate) fn check(batch: &[Box<Prepared>], held: &HashSet<Key>) -> Result<(), Fault> {
-    let is_lost = |end: &LeaseRow| end.owner.is_some() && !held.contains(&end.hash);
-    let lost = batch.iter().filter_map(|write| write.lease.as_ref()).any(is_lost);
-    if lost { Err(Fault::LeaseLost) } else { Ok(()) }
-}
-
-/// What becomes of the leases that are held: of each the write, and whether its decision is the first one. A handoff that was decided otherwise
-/// before is none.
-pub(crate) fn end<'a>(held: impl Iterator<Item = (&'a Prepared, bool)>, steps: &mut Vec<Step<'a>>) {
-    let (mut over, mut handed_off): (Vec<&Key>, Vec<&Key>) = Default::default();
-    for (write, stands) in held {
-        match &write.lease {
-            Some(LeaseRow { hash, how: LeaseEnding::HandedOff, owner: Some(_) }) if stands => handed_off.push(hash),
-            Some(LeaseRow { hash, .. }) => over.push(hash),
-            None => {}
-        }
-    }
-    for (sql, hashes) in [(OVER, over), (HANDED_OFF, handed_off)] {
-        if !hashes.is_empty() {
-            steps.push(Step { sql, values: vec![Box::new(hashes)] });
-        }
-    }
-}
-
-#[async_trait]
-impl Leases for PostgresStore {
-    async fn acquire(
-        &self,
-        endpoint: &EndpointName,
-        id: &MessageId,
-        owner: &LeaseOwner,
-        time: Duration,
-    ) -> Result<Leased, Error> {
-        let (endpoint, id, owner) = (endpoint.clone(), id.clone(), owner.clone());
-        self.connections.call(move |connection| Box::pin(acquire(connection, endpoint, id, owner, time))).await
-    }
-
-    async fn renew(
-        &self,
-        endpoint: &EndpointName,
-        id: &MessageId,
-        owner: &LeaseOwner,
-        time: Duration,
-    ) -> Result<bool, Error> {
-        let (hash, owner, time) = (message_key(endpoint, id), Text(owner.clone()), millis(time));
-        self.connections
-            .call(move |connection| {
-                Box::pin(async move { Ok(connection.execute(RENEW, &[&hash, &owner, &time]).await? > 0) })
-            })
-            .await
-    }
-
-    async fn release(&self, endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner) -> Result<(), Error> {
-        let (hash, owner) = (message_key(endpoint, id), Text(owner.clone()));
-        self.connections
-            .call(move |connection| {
-                Box::pin(async move { connection.execute(RELEASE, &[&hash, &owner]).await.map(drop) })
-            })
-            .await
-    }
 }

@@ -75,9 +75,9 @@ async fn migrate(
     match apply(connection, migration, role).await {
         Ok(()) => Ok(Ok(pending)),
         Err(OpenFault::Open(error)) => Ok(Err(migration.failed(None, error))),
-        Err(OpenFault::Fault(Fault::Sql(error))) => match error.as_db_error() {
+        Err(OpenFault::Fault(Fault::Postgres(error))) => match error.as_db_error() {
             Some(error) => Ok(Err(describe(migration, error))),
-            None => Err(Fault::Sql(error).into()),
+            None => Err(Fault::Postgres(error).into()),
         },
         Err(other) => Err(other),
     }

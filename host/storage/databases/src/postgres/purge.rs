@@ -9,7 +9,8 @@
 use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_store::{EventPurge, Retention};
 
-use super::{connections::Connection, fault::Fault, text::Text};
+use super::{connections::Connection, fault::Fault};
+use crate::common::{retention::Age, text::Text};
 
 /// The outcomes that retention applies to. An unsupported event is final, but still waits for an operator.
 macro_rules! resolved {
@@ -26,7 +27,17 @@ const LEASES: &str = "DELETE FROM sprag_lease WHERE ctid = ANY (ARRAY(SELECT cti
      WHERE endpoint = $1 AND taken_at < $2 AND expires_at < $2 ORDER BY taken_at LIMIT $3 FOR UPDATE SKIP LOCKED))";
 
 /// Of each kind the oldest; history goes with its event.
-const TRACKING: [(&str, Age); 6] = [
+const TRACKING: [(&str, Age); 8] = [
+    (
+        "DELETE FROM sprag_state WHERE ctid = ANY (ARRAY(SELECT ctid FROM sprag_state WHERE expires_at < $1 \
+         ORDER BY expires_at LIMIT $2 FOR UPDATE SKIP LOCKED))",
+        Age::Expired,
+    ),
+    (
+        "DELETE FROM sprag_fence WHERE ctid = ANY (ARRAY(SELECT ctid FROM sprag_fence WHERE at < $1 \
+         ORDER BY at LIMIT $2 FOR UPDATE SKIP LOCKED))",
+        Age::Fences,
+    ),
     (
         concat!(
             "DELETE FROM sprag_event WHERE hash = ANY (ARRAY(SELECT hash FROM sprag_event WHERE outcome IN ",
@@ -43,7 +54,7 @@ const TRACKING: [(&str, Age); 6] = [
     (
         concat!(
             "UPDATE sprag_event SET kept_session = NULL, kept_header = NULL, kept_body = NULL, \
-             original_session = NULL, original_header = NULL, original_body = NULL WHERE hash = ANY (ARRAY(SELECT hash FROM sprag_event \
+             original_session = NULL, original_header = NULL, original_body = NULL, recording = NULL WHERE hash = ANY (ARRAY(SELECT hash FROM sprag_event \
              WHERE kept_header IS NOT NULL AND at < $1 AND outcome IN ",
             resolved!(),
             " ORDER BY at LIMIT $2 FOR UPDATE SKIP LOCKED))"
@@ -67,13 +78,6 @@ const TRACKING: [(&str, Age); 6] = [
     ),
 ];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Age {
-    Bodies,
-    Outcomes,
-    Audit,
-}
-
 pub(crate) async fn inbox(
     connection: Connection<'_>,
     endpoint: EndpointName,
@@ -94,11 +98,7 @@ pub(crate) async fn tracking(connection: Connection<'_>, keep: Retention, limit:
         if room == 0 {
             break;
         }
-        let before = keep.now.before(match age {
-            Age::Bodies => keep.bodies,
-            Age::Outcomes => keep.outcomes,
-            Age::Audit => keep.audit,
-        });
+        let before = age.cutoff(&keep);
         let gone = if age == Age::Audit {
             let row = connection.row(sql, &[&before.0, &i64::from(room)]).await?;
             row.map(|row| row.try_get::<_, i64>(0)).transpose()?.and_then(|gone| u64::try_from(gone).ok()).unwrap_or(0)
@@ -113,7 +113,7 @@ pub(crate) async fn tracking(connection: Connection<'_>, keep: Retention, limit:
 const SELECTED_EVENTS: &str = "DELETE FROM sprag_event WHERE hash = ANY (ARRAY(SELECT hash FROM sprag_event \
      WHERE endpoint = $1 AND outcome = $2 AND at < $3 LIMIT $4 FOR UPDATE SKIP LOCKED))";
 const SELECTED_BODIES: &str = "UPDATE sprag_event SET kept_session = NULL, kept_header = NULL, kept_body = NULL, \
-     original_session = NULL, original_header = NULL, original_body = NULL \
+     original_session = NULL, original_header = NULL, original_body = NULL, recording = NULL \
      WHERE hash = ANY (ARRAY(SELECT hash FROM sprag_event \
      WHERE endpoint = $1 AND outcome = $2 AND at < $3 AND kept_header IS NOT NULL LIMIT $4 FOR UPDATE SKIP LOCKED))";
 

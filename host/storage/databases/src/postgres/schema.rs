@@ -12,10 +12,13 @@ use super::{
     fault::Fault,
     options::OpenError,
 };
-use crate::SchemaSteps;
+use crate::{
+    SchemaSteps,
+    common::schema::{Table, tables_of},
+};
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 4;
+pub const VERSION: i32 = 5;
 
 /// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
@@ -27,6 +30,7 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v2.sql"),
     include_str!("schema_v3.sql"),
     include_str!("schema_v4.sql"),
+    include_str!("schema_v5.sql"),
 ];
 
 /// `sprag_schema`, which tells the version of the rest.
@@ -39,140 +43,13 @@ const OLDEST_SERVER: i32 = 13;
 /// "sprag" in the database's space of advisory locks.
 const MIGRATION_LOCK: i64 = 0x73_70_72_61_67_00_00_01;
 
-/// Tables and their columns as the store uses them. The check looks at these and not at what else there is.
-const COLUMNS: [(&str, &[(&str, &str)]); 11] = [
-    ("sprag_schema", &[("one", "boolean"), ("version", "integer")]),
-    ("sprag_inbox", &[("hash", "bytea"), ("endpoint", "text"), ("message_id", "text"), ("recorded_at", "bigint")]),
-    ("sprag_final", &[("hash", "bytea"), ("endpoint", "text"), ("message_id", "text"), ("at", "bigint")]),
-    (
-        "sprag_decision",
-        &[
-            ("hash", "bytea"),
-            ("endpoint", "text"),
-            ("message_id", "text"),
-            ("outcome", "text"),
-            ("rest", "bytea"),
-            ("at", "bigint"),
-        ],
-    ),
-    (
-        "sprag_event",
-        &[
-            ("hash", "bytea"),
-            ("endpoint", "text"),
-            ("event_id", "text"),
-            ("message_id", "text"),
-            ("source_id", "text"),
-            ("session", "text"),
-            ("event_type", "text"),
-            ("outcome", "text"),
-            ("reason", "text"),
-            ("error_kind", "text"),
-            ("error_text", "text"),
-            ("attempts", "bigint"),
-            ("handler", "text"),
-            ("digest", "bytea"),
-            ("enqueued_at", "bigint"),
-            ("at", "bigint"),
-            ("kept_session", "text"),
-            ("kept_header", "bytea"),
-            ("kept_body", "bytea"),
-            ("original_session", "text"),
-            ("original_header", "bytea"),
-            ("original_body", "bytea"),
-        ],
-    ),
-    (
-        "sprag_history",
-        &[
-            ("event", "bytea"),
-            ("n", "bigint"),
-            ("kind", "text"),
-            ("at", "bigint"),
-            ("message_id", "text"),
-            ("outcome", "text"),
-            ("attempt", "bigint"),
-            ("started_at", "bigint"),
-            ("took", "bigint"),
-            ("handler", "text"),
-            ("digest", "bytea"),
-            ("reason", "text"),
-            ("error_kind", "text"),
-            ("error_text", "text"),
-            ("by_whom", "text"),
-            ("queued", "bigint"),
-            ("cause", "text"),
-            ("published", "text"),
-            ("retry_at", "bigint"),
-        ],
-    ),
-    ("sprag_state", &[("endpoint", "text"), ("key", "bytea"), ("version", "bigint"), ("value", "bytea")]),
-    (
-        "sprag_outbox",
-        &[
-            ("id", "bigint"),
-            ("endpoint", "text"),
-            ("entity", "text"),
-            ("session", "text"),
-            ("lane", "bytea"),
-            ("message_id", "text"),
-            ("event_id", "text"),
-            ("created_at", "bigint"),
-            ("tries", "bigint"),
-            ("error", "text"),
-            ("again_at", "bigint"),
-            ("claimed_until", "bigint"),
-            ("header", "bytea"),
-            ("body", "bytea"),
-        ],
-    ),
-    (
-        "sprag_audit",
-        &[
-            ("id", "bigint"),
-            ("at", "bigint"),
-            ("by_whom", "text"),
-            ("verb", "text"),
-            ("endpoint", "text"),
-            ("target", "text"),
-            ("reason", "text"),
-            ("count", "bigint"),
-        ],
-    ),
-    (
-        "sprag_action",
-        &[
-            ("id", "bigint"),
-            ("kind", "text"),
-            ("endpoint", "text"),
-            ("event_id", "text"),
-            ("session", "text"),
-            ("target", "bytea"),
-            ("reason", "text"),
-            ("by_whom", "text"),
-            ("at", "bigint"),
-            ("state", "text"),
-            ("text", "text"),
-            ("ended_at", "bigint"),
-            ("idempotency_key", "bytea"),
-            ("audit", "bigint"),
-        ],
-    ),
-    (
-        "sprag_lease",
-        &[
-            ("hash", "bytea"),
-            ("endpoint", "text"),
-            ("message_id", "text"),
-            ("owner", "text"),
-            ("taken_at", "bigint"),
-            ("expires_at", "bigint"),
-        ],
-    ),
-];
+/// The check ignores other tables and columns.
+fn expected() -> Vec<Table> {
+    [vec![("sprag_schema", vec![("one", "boolean"), ("version", "integer")])], tables_of(STEPS)].concat()
+}
 
 /// Keys that arbitrate between hosts. Without one of these two hosts would both win.
-const KEYS: [(&str, &str); 10] = [
+const KEYS: [(&str, &str); 11] = [
     ("sprag_inbox", "hash"),
     ("sprag_final", "hash"),
     ("sprag_decision", "hash"),
@@ -183,11 +60,12 @@ const KEYS: [(&str, &str); 10] = [
     ("sprag_action", "target"),
     ("sprag_action", "idempotency_key"),
     ("sprag_lease", "hash"),
+    ("sprag_fence", "hash"),
 ];
 
 /// The tables that are the host's.
 pub(crate) fn tables() -> impl Iterator<Item = &'static str> {
-    COLUMNS.iter().map(|(table, _)| *table)
+    expected().into_iter().map(|(table, _)| table)
 }
 
 /// The statements that take the tables from a version to [`VERSION`], for an administrator who runs them beforehand. Version 0 is an empty database.
@@ -237,11 +115,7 @@ pub(crate) async fn prepare(connection: Connection<'_>, auto_create: bool) -> Re
     }
     let found = version(&connection).await?;
     if found > VERSION {
-        tracing::warn!(
-            found,
-            known = VERSION,
-            "a newer sprag has made the tables; this one goes on with what it knows"
-        );
+        tracing::warn!(found, known = VERSION, "the schema is newer than this sprag, but compatible");
     }
     if found < VERSION {
         // A version that is not there is shown by what is missing, below.
@@ -298,7 +172,7 @@ async fn take_steps(connection: &Connection<'_>) -> Result<(), OpenFault> {
     for step in missing {
         connection.batch(step).await.map_err(|fault| match fault {
             // A table of that name that is not ours: the check names what is wrong with it.
-            Fault::Sql(error) if error.code() == Some(&SqlState::DUPLICATE_TABLE) => {
+            Fault::Postgres(error) if error.code() == Some(&SqlState::DUPLICATE_TABLE) => {
                 OpenFault::Open(OpenError::Schema(vec![
                     "a table whose name begins with sprag_ is there, but not the row in sprag_schema that tells its version: \
                      use another schema (search_path in the URL's options) or remove it"
@@ -314,7 +188,7 @@ async fn take_steps(connection: &Connection<'_>) -> Result<(), OpenFault> {
     Ok(())
 }
 
-/// What of [`COLUMNS`] and [`KEYS`] is not there.
+/// What of [`expected`] and [`KEYS`] is not there.
 async fn problems(connection: &Connection<'_>) -> Result<Vec<String>, Fault> {
     let tables: Vec<&str> = tables().collect();
     let columns = connection
@@ -328,12 +202,12 @@ async fn problems(connection: &Connection<'_>) -> Result<Vec<String>, Fault> {
     let columns: Vec<(String, String, String, String)> =
         columns.iter().map(|row| (row.get(0), row.get(1), row.get(2), row.get(3))).collect();
     let mut problems = Vec::new();
-    for (table, wanted) in COLUMNS {
+    for (table, wanted) in expected() {
         if !columns.iter().any(|found| found.0 == table) {
             problems.push(format!("table {table} is missing"));
             continue;
         }
-        for (column, kind) in wanted {
+        for (column, kind) in &wanted {
             match columns.iter().find(|found| found.0 == table && found.1 == *column) {
                 None => problems.push(format!("column {table}.{column} ({kind}) is missing")),
                 Some((_, _, found, _)) if found != kind => {

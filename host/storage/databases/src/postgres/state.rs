@@ -7,18 +7,21 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use sprag_core::{
     ids::{Digest, EndpointName},
-    run::{StateRead, StateWrite, Version},
+    run::StateRead,
 };
-use sprag_store::Versioned;
-use tokio_postgres::Row;
 
 use super::{
-    connections::{Connection, Step, Value},
+    connections::{Connection, Step, Value, borrowed, column},
+    driver::{convert, now},
     fault::Fault,
+};
+use crate::common::{
+    plan::{self, KeyRead, Plan},
+    row::Row,
     text::Text,
+    write::{Prepared, key_range, ttl_millis},
 };
 
 /// Above this many keys a write locks its endpoint alone instead: the server's table of locks is small and shared by everybody.
@@ -26,62 +29,42 @@ const MOST_LOCKS: usize = 64;
 
 const LOCK: &str = "SELECT CASE WHEN l.alone THEN pg_advisory_xact_lock(l.key) ELSE pg_advisory_xact_lock_shared(l.key) END \
      FROM unnest($1::bigint[], $2::boolean[]) AS l(key, alone)";
-const VERSIONS: &str = "SELECT key, version FROM sprag_state WHERE endpoint = $1 AND key = ANY($2::bytea[])";
-const SCAN_VERSIONS: &str =
-    "SELECT key, version FROM sprag_state WHERE endpoint = $1 AND key >= $2 AND key < $3 ORDER BY key LIMIT $4";
-const PUT: &str = "INSERT INTO sprag_state (endpoint, key, version, value) \
-     SELECT $1::text, w.key, nextval('sprag_version'), w.value FROM unnest($2::bytea[], $3::bytea[]) AS w(key, value) \
-     ON CONFLICT (endpoint, key) DO UPDATE SET version = EXCLUDED.version, value = EXCLUDED.value";
-const DELETE: &str = "DELETE FROM sprag_state WHERE endpoint = $1 AND key = ANY($2::bytea[])";
-const GET: &str = "SELECT value, version FROM sprag_state WHERE endpoint = $1 AND key = $2";
-const SCAN: &str =
-    "SELECT key, version, value FROM sprag_state WHERE endpoint = $1 AND key >= $2 AND key < $3 ORDER BY key LIMIT $4";
 
-/// What a unit of work does to state, as values for statements.
-#[derive(Debug)]
-pub(crate) struct StateChange {
-    endpoint: Text<EndpointName>,
-    locks: Vec<i64>,
-    alone: Vec<bool>,
-    read_keys: Vec<Vec<u8>>,
-    read_versions: Vec<i64>,
-    scans: Vec<Scan>,
-    put_keys: Vec<Vec<u8>>,
-    put_values: Vec<Vec<u8>>,
-    deleted: Vec<Vec<u8>>,
+/// Lateral lookups, because a join may scan the table. See `check`.
+macro_rules! get {
+    ($more:literal) => {
+        concat!(
+            "SELECT q.n, s.* FROM unnest($1::bigint[], $2::text[], $3::bytea[]) AS q(n, endpoint, key), \
+             LATERAL (SELECT key, version",
+            $more,
+            " FROM sprag_state WHERE endpoint = q.endpoint AND key = q.key AND coalesce(expires_at > ",
+            now!(once),
+            ", true) LIMIT 1) s"
+        )
+    };
 }
-
-#[derive(Debug)]
-struct Scan {
-    range: Range,
-    limit: i64,
-    found: Vec<(Vec<u8>, i64)>,
+macro_rules! scan {
+    ($more:literal) => {
+        concat!(
+            "SELECT $1::bigint, key, version",
+            $more,
+            " FROM sprag_state WHERE endpoint = $2 AND key >= $3 AND key < $4 AND coalesce(expires_at > ",
+            now!(once),
+            ", true) ORDER BY key LIMIT $5"
+        )
+    };
 }
-
-/// Keys from one to below another.
-#[derive(Debug)]
-pub(crate) struct Range {
-    from: Vec<u8>,
-    below: Vec<u8>,
-}
-
-impl Range {
-    /// The keys that start with `prefix` and come after `after`.
-    pub(crate) fn new(prefix: &str, after: Option<&str>) -> Self {
-        let from = match after {
-            // The next key after one is that with a zero byte more.
-            Some(after) if after >= prefix => [after.as_bytes(), &[0]].concat(),
-            _ => prefix.as_bytes().to_vec(),
-        };
-        // No byte of UTF-8 is 255, so one more is a byte still, and 255 is above every key.
-        let mut below = prefix.as_bytes().to_vec();
-        match below.last_mut() {
-            Some(last) => *last += 1,
-            None => below.push(255),
-        }
-        Self { from, below }
-    }
-}
+const PUT: &str = concat!(
+    "INSERT INTO sprag_state (endpoint, key, value, version, expires_at) \
+     SELECT w.endpoint, w.key, w.value, nextval('sprag_version'), w.ttl + ",
+    now!(once),
+    " FROM unnest($1::text[], $2::bytea[], $3::bytea[], $4::bigint[]) AS w(endpoint, key, value, ttl) \
+     ON CONFLICT (endpoint, key) DO UPDATE \
+     SET version = EXCLUDED.version, value = EXCLUDED.value, expires_at = EXCLUDED.expires_at"
+);
+const DELETE: &str = "DELETE FROM sprag_state WHERE ctid = ANY (ARRAY(SELECT s.ctid \
+     FROM unnest($1::text[], $2::bytea[]) AS q(endpoint, key), \
+     LATERAL (SELECT ctid FROM sprag_state WHERE endpoint = q.endpoint AND key = q.key LIMIT 1) s))";
 
 fn lock_key(parts: &[&[u8]]) -> i64 {
     let mut bytes = b"sprag state".to_vec();
@@ -93,150 +76,82 @@ fn lock_key(parts: &[&[u8]]) -> i64 {
     i64::from_le_bytes(digest[..8].try_into().expect("eight of thirty-two bytes"))
 }
 
-impl StateChange {
-    pub(crate) fn new(endpoint: &EndpointName, reads: Vec<StateRead>, writes: Vec<StateWrite>) -> Self {
-        let mut change = Self {
-            endpoint: Text(endpoint.clone()),
-            locks: vec![],
-            alone: vec![],
-            read_keys: vec![],
-            read_versions: vec![],
-            scans: vec![],
-            put_keys: vec![],
-            put_values: vec![],
-            deleted: vec![],
-        };
-        for read in reads {
-            match read {
-                StateRead::Key { key, version } => {
-                    change.read_keys.push(key.into_bytes());
-                    change.read_versions.push(version.0);
-                }
-                StateRead::Scan { prefix, after, limit, found } => change.scans.push(Scan {
-                    range: Range::new(&prefix, after.as_deref()),
-                    limit: limit.into(),
-                    found: found.into_iter().map(|(key, version)| (key.into_bytes(), version.0)).collect(),
-                }),
-            }
-        }
-        // One statement cannot write a key twice; the last write of each counts.
-        let last: BTreeMap<String, Option<Bytes>> = writes.into_iter().map(|write| (write.key, write.value)).collect();
-        for (key, value) in last {
-            match value {
-                Some(value) => {
-                    change.put_keys.push(key.into_bytes());
-                    change.put_values.push(value.to_vec());
-                }
-                None => change.deleted.push(key.into_bytes()),
-            }
-        }
-        change.lock();
-        change
-    }
-
-    fn lock(&mut self) {
-        let endpoint = self.endpoint.0.as_str().as_bytes();
-        let mut locks: BTreeMap<i64, bool> = BTreeMap::new();
-        for key in &self.read_keys {
-            locks.entry(lock_key(&[endpoint, key])).or_insert(false);
-        }
-        for key in self.put_keys.iter().chain(&self.deleted) {
-            locks.insert(lock_key(&[endpoint, key]), true);
-        }
-        if locks.is_empty() && self.scans.is_empty() {
-            return;
-        }
-        let many = locks.len() > MOST_LOCKS;
-        if many {
-            locks.clear();
-        }
-        locks.insert(lock_key(&[endpoint]), many || !self.scans.is_empty());
-        (self.locks, self.alone) = locks.into_iter().unzip();
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.locks.is_empty()
-    }
-
-    /// Whether there is something to hold against what is there: see [`Self::still_holds`].
-    pub(crate) fn was_read(&self) -> bool {
-        !self.read_keys.is_empty() || !self.scans.is_empty()
-    }
-
-    pub(crate) fn steps<'a>(&'a self, steps: &mut Vec<Step<'a>>) {
-        if self.is_empty() {
-            return;
-        }
-        let mut step = |sql: &'static str, values: Vec<Value<'a>>| steps.push(Step { sql, values });
-        step(LOCK, vec![Box::new(&self.locks), Box::new(&self.alone)]);
-        if !self.read_keys.is_empty() {
-            step(VERSIONS, vec![Box::new(&self.endpoint), Box::new(&self.read_keys)]);
-        }
-        for Scan { range, limit, .. } in &self.scans {
-            let (from, below) = (Box::new(&range.from), Box::new(&range.below));
-            step(SCAN_VERSIONS, vec![Box::new(&self.endpoint), from, below, Box::new(limit)]);
-        }
-        if !self.put_keys.is_empty() {
-            step(PUT, vec![Box::new(&self.endpoint), Box::new(&self.put_keys), Box::new(&self.put_values)]);
-        }
-        if !self.deleted.is_empty() {
-            step(DELETE, vec![Box::new(&self.endpoint), Box::new(&self.deleted)]);
+/// Each lock of the batch, and whether it is exclusive. Taking a lock only in its strongest mode avoids upgrades.
+fn locks_of(batch: &[&Prepared]) -> BTreeMap<i64, bool> {
+    let mut locks = BTreeMap::new();
+    for write in batch.iter().filter(|write| !write.reads.is_empty() || !write.writes.is_empty()) {
+        let (endpoint, keys) = (write.endpoint.as_str().as_bytes(), write.state_keys());
+        let takes_endpoint = keys.len() > MOST_LOCKS || write.has_scanned();
+        *locks.entry(lock_key(&[endpoint])).or_default() |= takes_endpoint;
+        for (key, is_written) in keys.into_iter().filter(|_| !takes_endpoint) {
+            *locks.entry(lock_key(&[endpoint, key.as_bytes()])).or_default() |= is_written;
         }
     }
-
-    /// Whether the answers, which begin with those to [`Self::steps`], are what the run saw.
-    pub(crate) fn still_holds(&self, answers: &[Vec<Row>]) -> Result<bool, Fault> {
-        let mut answers = answers.iter().skip(1);
-        let mut next = || answers.next().ok_or_else(|| Fault::Unreadable("a read has no answer".to_owned()));
-        if !self.read_keys.is_empty() {
-            let found: BTreeMap<Vec<u8>, i64> = pairs(next()?)?.into_iter().collect();
-            let seen = self.read_keys.iter().zip(&self.read_versions);
-            if !seen.into_iter().all(|(key, version)| found.get(key).copied().unwrap_or_default() == *version) {
-                return Ok(false);
-            }
-        }
-        for scan in &self.scans {
-            if pairs(next()?)? != scan.found {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
+    locks
 }
 
-fn pairs(rows: &[Row]) -> Result<Vec<(Vec<u8>, i64)>, Fault> {
-    rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
+pub(super) fn lock(batch: &[&Prepared]) -> Option<Step<'static>> {
+    let (keys, exclusive): (Vec<i64>, Vec<bool>) = locks_of(batch).into_iter().unzip();
+    (!keys.is_empty()).then(|| Step { sql: LOCK, values: vec![Box::new(keys), Box::new(exclusive)] })
 }
 
-pub(crate) async fn get(
-    connection: Connection<'_>,
-    endpoint: EndpointName,
-    key: String,
-) -> Result<Option<Versioned>, Fault> {
-    let row = connection.row(GET, &[&Text(endpoint), &key.as_bytes()]).await?;
-    row.map(|row| Ok(Versioned { value: row.try_get::<_, Vec<u8>>(0)?.into(), version: Version(row.try_get(1)?) }))
-        .transpose()
+/// Repeats the batch's reads, without the values.
+pub(super) fn reread<'a>(batch: &[&'a Prepared]) -> Vec<Step<'a>> {
+    let (mut steps, mut keys) = (Vec::new(), Vec::new());
+    for (n, endpoint, read) in plan::reads(batch) {
+        match read {
+            StateRead::Key { key, .. } => keys.push((n, endpoint, key.as_str())),
+            StateRead::Scan { prefix, after, limit, .. } => {
+                steps.push(Step { sql: scan!(""), values: scan_values(n, endpoint, prefix, after.as_deref(), *limit) });
+            }
+        }
+    }
+    steps.extend((!keys.is_empty()).then(|| Step { sql: get!(""), values: get_values(&keys) }));
+    steps
+}
+
+pub(super) fn apply<'a>(plan: &Plan<'a>) -> Vec<Step<'a>> {
+    let step = |(sql, is_put)| {
+        let rows = plan.state.iter().map(|((endpoint, _), write)| (*endpoint, *write));
+        let rows: Vec<_> = rows.filter(|(_, write)| write.value.is_some() == is_put).collect();
+        let mut values = vec![column(&rows, |row| Text(row.0)), column(&rows, |row| row.1.key.as_bytes())];
+        if is_put {
+            values.extend([column(&rows, |row| row.1.value.as_deref()), column(&rows, |row| ttl_millis(row.1))]);
+        }
+        (!rows.is_empty()).then_some(Step { sql, values })
+    };
+    [(PUT, true), (DELETE, false)].into_iter().filter_map(step).collect()
+}
+
+fn get_values<'a>(reads: &[KeyRead<'a>]) -> Vec<Value<'a>> {
+    vec![column(reads, |read| read.0), column(reads, |read| Text(read.1)), column(reads, |read| read.2.as_bytes())]
+}
+
+fn scan_values<'a>(n: i64, name: &'a EndpointName, prefix: &str, after: Option<&str>, limit: u32) -> Vec<Value<'a>> {
+    let (from, below) = key_range(prefix, after, <[u8]>::to_vec);
+    vec![Box::new(n), Box::new(Text(name)), Box::new(from), Box::new(below), Box::new(i64::from(limit))]
+}
+
+pub(crate) async fn get(connection: Connection<'_>, reads: &[KeyRead<'_>]) -> Result<Vec<Row>, Fault> {
+    convert(connection.rows(get!(", expires_at, value"), &borrowed(&get_values(reads))).await?)
 }
 
 pub(crate) async fn scan(
     connection: Connection<'_>,
-    endpoint: EndpointName,
-    range: Range,
+    endpoint: &EndpointName,
+    prefix: &str,
+    after: Option<&str>,
     limit: u32,
-) -> Result<Vec<(String, Versioned)>, Fault> {
-    let rows = connection.rows(SCAN, &[&Text(endpoint), &range.from, &range.below, &i64::from(limit)]).await?;
-    rows.iter()
-        .map(|row| {
-            let key = String::from_utf8(row.try_get(0)?)
-                .map_err(|_| Fault::Unreadable("a key of state is not UTF-8".to_owned()))?;
-            let value = Versioned { version: Version(row.try_get(1)?), value: row.try_get::<_, Vec<u8>>(2)?.into() };
-            Ok((key, value))
-        })
-        .collect()
+) -> Result<Vec<Row>, Fault> {
+    let values = scan_values(0, endpoint, prefix, after, limit);
+    convert(connection.rows(scan!(", expires_at, value"), &borrowed(&values)).await?)
 }
 
 #[cfg(test)]
 mod tests {
+    use sprag_core::run::{StateWrite, Version};
+    use sprag_testkit::store::sample::changes;
+
     use super::*;
 
     #[test]
@@ -244,9 +159,9 @@ mod tests {
         let keys = ["", "p", "p/", "p/\0", "p/a", "p/\u{10FFFF}", "p0", "q", "\u{10FFFF}"];
         for prefix in keys {
             for after in keys.map(Some).into_iter().chain([None]) {
-                let range = Range::new(prefix, after);
+                let range = key_range(prefix, after, <[u8]>::to_vec);
                 for key in keys {
-                    let within = range.from.as_slice() <= key.as_bytes() && key.as_bytes() < range.below.as_slice();
+                    let within = range.0.as_slice() <= key.as_bytes() && key.as_bytes() < range.1.as_slice();
                     let wanted = key.starts_with(prefix) && after.is_none_or(|after| key > after);
                     assert_eq!(within, wanted, "{key:?} in {prefix:?} after {after:?}");
                 }
@@ -259,11 +174,9 @@ mod tests {
     fn locks() {
         let endpoint = EndpointName::from("e");
         let read = |key: &str| StateRead::Key { key: key.into(), version: Version(0) };
-        let write = |key: &str| StateWrite { key: key.into(), value: None };
+        let write = |key: &str| StateWrite { key: key.into(), value: None, ttl: None };
         let alone = |reads: Vec<StateRead>, writes: Vec<StateWrite>| {
-            let change = StateChange::new(&endpoint, reads, writes);
-            assert!(change.locks.is_sorted());
-            change.locks.into_iter().zip(change.alone).collect::<BTreeMap<_, _>>()
+            locks_of(&[&Prepared::new(&endpoint, changes(writes, reads)).unwrap()])
         };
         let (whole, a) = (lock_key(&[b"e"]), lock_key(&[b"e", b"a"]));
         assert_eq!(alone(vec![], vec![]), BTreeMap::new());

@@ -12,7 +12,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use sprag_store::Error;
-use tiberius::{Client, Query, Row};
+use tiberius::{Client, Query};
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time::timeout,
@@ -23,16 +23,15 @@ use super::{
     fault::{Fault, NO_TRANSACTION, NoConnection, Peer},
     login::Login,
     options::{OpenError, Options},
-    script::{Names, Script},
+    script::{Names, Script, convert, together},
     wire::{Pulse, Wire},
 };
 use crate::{
+    common::{fault::TRIES, row::Row},
     pool::{self, Backoff, IDLE},
     rotation::Rotating,
 };
 
-/// How often a statement outside of a transaction is tried that others were in the way of.
-const TRIES: u32 = 5;
 /// How long a response may take beyond the statement timeout, so that the server's own timeout error arrives first.
 const RESPONSE_GRACE: Duration = Duration::from_secs(5);
 
@@ -50,7 +49,6 @@ struct Inner {
     statement_timeout: Duration,
     connect_timeout: Duration,
     backoff: Backoff,
-    size: usize,
 }
 
 /// The connections that will be free in a moment, and those that are.
@@ -86,7 +84,6 @@ impl Connections {
             statement_timeout: options.statement_timeout,
             connect_timeout: options.connect_timeout,
             backoff: Backoff::default(),
-            size: options.pool_size,
         })))
     }
 
@@ -94,35 +91,7 @@ impl Connections {
         &self.0.peer
     }
 
-    /// How many there are at most.
-    pub(crate) fn size(&self) -> usize {
-        self.0.size
-    }
-
-    /// Runs the work on a connection, to its end whatever becomes of the caller.
-    pub(crate) async fn call<T: Send + 'static>(
-        &self,
-        work: impl for<'c> FnOnce(&'c mut Connection) -> BoxFuture<'c, Result<T, Fault>> + Send + 'static,
-    ) -> Result<T, Error> {
-        self.call_as(work).await
-    }
-
-    /// As [`Self::call`], with another error.
-    pub(crate) async fn call_as<T: Send + 'static, E: From<Error> + From<Fault> + Send + 'static>(
-        &self,
-        work: impl for<'c> FnOnce(&'c mut Connection) -> BoxFuture<'c, Result<T, Fault>> + Send + 'static,
-    ) -> Result<T, E> {
-        let connections = self.clone();
-        pool::detach(async move {
-            let mut lease = connections.lend().await?.for_a_call();
-            let result = work(lease.connection()).await;
-            lease.ended_well = result.as_ref().map_or_else(Fault::leaves_connection_clean, |_| true);
-            Ok(result?)
-        })
-        .await
-    }
-
-    /// As [`Self::call`], for opening: in the caller's own task, with the names that opening has for what goes wrong.
+    /// Runs administrative work in the caller's own task.
     pub(crate) async fn open<T>(
         &self,
         work: impl for<'c> FnOnce(&'c mut Connection) -> BoxFuture<'c, Result<T, OpenFault>> + Send,
@@ -137,7 +106,7 @@ impl Connections {
         lease.ended_well = result.is_ok();
         result.map_err(|fault| match fault {
             OpenFault::Open(error) => error,
-            OpenFault::Fault(Fault::Sql(error)) => self.0.peer.refused(&error),
+            OpenFault::Fault(Fault::SqlServer(error)) => self.0.peer.refused(&error),
             OpenFault::Fault(fault) => OpenError::Unavailable(fault.into_error().to_string()),
         })
     }
@@ -254,7 +223,7 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
-    fn for_a_call(mut self) -> Self {
+    pub(crate) fn for_a_call(mut self) -> Self {
         self.connections.0.open.lock().in_calls += 1;
         self.in_call = true;
         self
@@ -342,7 +311,7 @@ impl Connection {
                 tracing::debug!(%fault, "a setting that the database does not know");
                 Ok(false)
             }
-            Err(Fault::Sql(error)) => Err(error.into()),
+            Err(Fault::SqlServer(error)) => Err(error.into()),
             Err(_) => Err(NoConnection::TimedOut),
         }
     }
@@ -359,12 +328,21 @@ impl Connection {
         }
     }
 
+    /// Runs the scripts in order, in as few round trips as their values allow.
+    pub(crate) async fn all_rows(&mut self, scripts: Vec<Script<'_>>) -> Result<Vec<Row>, Fault> {
+        let mut rows = Vec::new();
+        for script in together(scripts) {
+            rows.extend(self.rows(script).await?);
+        }
+        Ok(rows)
+    }
+
     async fn rows_once(&mut self, script: &Script<'_>) -> Result<Vec<Row>, Fault> {
         let query = query(script);
         let client = &mut self.client;
         bounded(self.patience, async { query.query(client).await?.into_results().await })
             .await
-            .map(|answers| answers.into_iter().flatten().collect())
+            .map(|answers| answers.into_iter().flatten().map(convert).collect())
     }
 
     pub(crate) async fn row(&mut self, script: Script<'_>) -> Result<Option<Row>, Fault> {
@@ -403,7 +381,7 @@ impl Connection {
     pub(crate) async fn batch_row(&mut self, text: &str) -> Result<Option<Row>, Fault> {
         let client = &mut self.client;
         let answers = bounded(self.patience, async { client.simple_query(text).await?.into_results().await }).await?;
-        Ok(answers.into_iter().flatten().next_back())
+        Ok(answers.into_iter().flatten().next_back().map(convert))
     }
 
     pub(crate) async fn begin(&mut self) -> Result<(), Fault> {

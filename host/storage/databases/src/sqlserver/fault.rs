@@ -2,9 +2,11 @@
 //!
 //! What the server says is read by its error number, never by its text: that is in the server's language (A24), and may repeat values.
 
-use sprag_store::{Error, codec};
+use sprag_store::Error;
 
 use super::{options::OpenError, wire};
+use crate::common::fault::DriverError;
+pub(crate) use crate::common::fault::Fault;
 
 /// A unique key is there already: of a constraint, of an index.
 pub(crate) const DUPLICATE_KEY: [u32; 2] = [2627, 2601];
@@ -28,41 +30,20 @@ const FIREWALL: [u32; 3] = [40615, 40914, 47073];
 /// Errors of this severity end the connection.
 const ENDS_CONNECTION: u8 = 20;
 
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Fault {
-    #[error(transparent)]
-    Sql(#[from] tiberius::error::Error),
-    /// The server did not answer in time, and nobody knows what it did.
-    #[error("no answer in time")]
-    NoAnswer,
-    /// What a run read has changed (P4).
-    #[error("state has changed")]
-    Conflict,
-    /// The lease under which the write was decided is somebody else's now.
-    #[error("the lease was lost")]
-    LeaseLost,
-    #[error("another message has taken the event id")]
-    EventTaken,
-    /// The unit of work does not go with what the claim has found (P35).
-    #[error("the unit of work is dropped")]
-    Dropped,
-    /// The request is wrong.
-    #[error("{0}")]
-    Invalid(String),
-    /// A row is not as this binary writes it.
-    #[error("a row cannot be read: {0}")]
-    Unreadable(String),
-}
-
-impl From<codec::Error> for Fault {
-    fn from(error: codec::Error) -> Self {
-        Self::Unreadable(error.to_string())
+impl DriverError for tiberius::error::Error {
+    /// A duplicate key was inserted after the statement looked for it, so the next attempt sees it.
+    fn may_be_repeated(&self) -> bool {
+        self.code().is_some_and(|number| IN_THE_WAY.contains(&number) || DUPLICATE_KEY.contains(&number))
     }
-}
 
-impl From<Fault> for Error {
-    fn from(fault: Fault) -> Self {
-        fault.into_error()
+    fn is_of_one(&self) -> bool {
+        let of_one = |number| matches!(number, LOCK_TIMEOUT | NO_NUMBER) || CANNOT_HOLD.contains(&number);
+        self.may_be_repeated() || self.code().is_some_and(of_one)
+    }
+
+    fn to_error(&self) -> Error {
+        tracing::debug!(error = %self, "a call to the database failed");
+        told(self)
     }
 }
 
@@ -70,83 +51,23 @@ impl Fault {
     /// The server's number for it.
     pub(crate) fn number(&self) -> Option<u32> {
         match self {
-            Self::Sql(error) => error.code(),
+            Self::SqlServer(error) => error.code(),
             _ => None,
         }
     }
 
-    /// Another transaction was in the way, and this one had no effect: the same again may do (P4). A key that is there is that too: it was not
-    /// when this statement looked, and the next one sees it.
-    pub(crate) fn may_be_repeated(&self) -> bool {
-        self.number().is_some_and(|number| IN_THE_WAY.contains(&number) || DUPLICATE_KEY.contains(&number))
-    }
-
     /// Another transaction was in the way of a run's own: the run is repeated (P4). A wait for a lock that was given up is that too.
     pub(crate) fn is_in_the_way(&self) -> bool {
-        matches!(self, Self::Conflict)
-            || self.number().is_some_and(|number| IN_THE_WAY.contains(&number) || number == LOCK_TIMEOUT)
+        self.number().is_some_and(|number| IN_THE_WAY.contains(&number) || number == LOCK_TIMEOUT)
     }
 
     /// The server cannot go on, or takes no writes, whatever the statement is.
     pub(crate) fn is_outage(&self) -> bool {
         match self {
-            Self::Sql(tiberius::error::Error::Server(told)) => {
+            Self::SqlServer(tiberius::error::Error::Server(told)) => {
                 told.class() >= ENDS_CONNECTION || outage(told.code()).is_some()
             }
-            Self::Sql(_) | Self::NoAnswer => true,
-            Self::Conflict
-            | Self::LeaseLost
-            | Self::EventTaken
-            | Self::Dropped
-            | Self::Invalid(_)
-            | Self::Unreadable(_) => false,
-        }
-    }
-
-    /// One of several writes may be what was wrong, or what another transaction was in the way of: the others may do without it.
-    pub(crate) fn is_of_one(&self) -> bool {
-        match self {
-            Self::Sql(_) => {
-                self.may_be_repeated()
-                    || self.number().is_some_and(|number| {
-                        matches!(number, LOCK_TIMEOUT | NO_NUMBER) || CANNOT_HOLD.contains(&number)
-                    })
-            }
-            Self::NoAnswer => false,
-            Self::Conflict
-            | Self::LeaseLost
-            | Self::EventTaken
-            | Self::Dropped
-            | Self::Invalid(_)
-            | Self::Unreadable(_) => true,
-        }
-    }
-
-    /// The connection is as it was before the call, so the next call may have it (A31).
-    pub(crate) fn leaves_connection_clean(&self) -> bool {
-        matches!(
-            self,
-            Self::Conflict
-                | Self::LeaseLost
-                | Self::EventTaken
-                | Self::Dropped
-                | Self::Invalid(_)
-                | Self::Unreadable(_)
-        )
-    }
-
-    pub(crate) fn into_error(self) -> Error {
-        match self {
-            Self::Conflict | Self::Dropped => Error::StateConflict,
-            Self::LeaseLost => Error::LeaseLost,
-            Self::EventTaken => Error::EventTaken,
-            Self::Invalid(text) => Error::Invalid(text),
-            Self::NoAnswer => Error::Unavailable("the database did not answer in time".to_owned()),
-            Self::Unreadable(text) => Error::Unavailable(format!("a row of the database cannot be read: {text}")),
-            Self::Sql(error) => {
-                tracing::debug!(%error, "a call to the database failed");
-                told(&error)
-            }
+            _ => !self.leaves_connection_clean(),
         }
     }
 }
@@ -169,11 +90,11 @@ fn told(error: &tiberius::error::Error) -> Error {
 fn named(number: u32) -> Option<&'static str> {
     Some(match number {
         LOCK_TIMEOUT => "another transaction held what was needed for too long",
-        207 | 208 | 2812 => "the database's tables are not there or not as they must be",
-        _ if NO_RIGHTS.contains(&number) => "the database's user may not do what the store needs",
-        _ if NO_LOGIN.contains(&number) => "the database does not let the user in",
+        207 | 208 | 2812 => "a table or column of the store is missing",
+        _ if NO_RIGHTS.contains(&number) => "the database user lacks a permission",
+        _ if NO_LOGIN.contains(&number) => "the database rejected the login",
         _ if IN_THE_WAY.contains(&number) || DUPLICATE_KEY.contains(&number) => {
-            "another transaction was in the way again and again"
+            "the transaction repeatedly conflicted with others"
         }
         _ => return outage(number),
     })

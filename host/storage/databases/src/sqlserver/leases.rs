@@ -8,36 +8,28 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use async_trait::async_trait;
-use sprag_core::{
-    effect::{LeaseEnd, LeaseEnding},
-    ids::{EndpointName, LeaseOwner, MessageId},
-};
-use sprag_store::{
-    Error,
-    lease::{Leased, Leases},
-};
-use tiberius::Row;
-
-use crate::postgres::write::{Key, message_key};
+use sprag_core::ids::{EndpointName, LeaseOwner, MessageId};
+use sprag_store::lease::Leased;
 
 use super::{
-    SqlServerStore,
     connections::Connection,
     fault::Fault,
-    script::{Names, Script, Value, bytes, now, optional_number, owned, repeated, rows_together},
-    write::{Prepared, digest_key},
+    script::{Names, Script, bytes, now, optional_number, owned, repeated, rows_together},
+};
+use crate::common::{
+    row::Row,
+    write::{Key, LeaseRow, Prepared, digest_key, message_key, millis},
 };
 
-const RENEW: &str = concat!(
+pub(crate) const RENEW: &str = concat!(
     "UPDATE #lease SET expires_at = ",
     now!(),
     " + ? WHERE hash = CAST(? AS binary(32)) AND owner_key = CAST(? AS binary(32)) AND expires_at IS NOT NULL"
 );
-const RELEASE: &str = "DELETE FROM #lease WHERE hash = CAST(? AS binary(32)) AND owner_key = CAST(? AS binary(32)) AND expires_at IS NOT NULL";
+pub(crate) const RELEASE: &str = "DELETE FROM #lease WHERE hash = CAST(? AS binary(32)) AND owner_key = CAST(? AS binary(32)) AND expires_at IS NOT NULL";
 
 /// Locks the leases that may end and tells which; the lease of a handoff ends without an owner. What they become is what a handoff's is; those that are
-/// over go with [`end`].
+/// over are deleted in the write phase.
 ///
 /// Without a join: engines differ in what one in an `UPDATE` with an `OUTPUT` does. The list of keys is for the index.
 fn hold_sql(leases: &str, rows: &str) -> String {
@@ -50,26 +42,6 @@ fn hold_sql(leases: &str, rows: &str) -> String {
 
 /// Looks again for a lease that went between two statements; more often nobody's bad luck lasts.
 const LOOKS: u32 = 5;
-
-/// The end of a lease as values.
-#[derive(Debug)]
-pub(crate) struct LeaseRow {
-    pub(crate) hash: Key,
-    owner_key: Option<Key>,
-    how: LeaseEnding,
-}
-
-impl LeaseRow {
-    pub(crate) fn new(endpoint: &EndpointName, end: LeaseEnd) -> Self {
-        let owner_key = end.owner.map(|owner| digest_key(owner.as_str()));
-        Self { hash: message_key(endpoint, &end.id), owner_key, how: end.how }
-    }
-}
-
-/// What can be added to any time.
-pub(crate) fn millis(time: Duration) -> i64 {
-    i64::try_from(time.as_millis()).unwrap_or(i64::MAX / 4).clamp(1, i64::MAX / 4)
-}
 
 fn ask<'n>(
     names: &'n Names,
@@ -106,7 +78,7 @@ fn read(row: &Row, owner: &LeaseOwner) -> Result<Leased, Fault> {
     })
 }
 
-async fn acquire(
+pub(crate) async fn acquire(
     connection: &mut Connection,
     endpoint: EndpointName,
     id: MessageId,
@@ -122,11 +94,11 @@ async fn acquire(
     Ok(Leased::InProgress { left: Duration::ZERO })
 }
 
-/// Comes before all others of a transaction: locks the leases that are to end and answers which there are. An error if one is its owner's no longer.
+/// Locks the leases that may end and returns their keys.
 pub(crate) async fn hold(
     connection: &mut Connection,
     names: &Names,
-    batch: &[Prepared],
+    batch: &[&Prepared],
 ) -> Result<HashSet<Key>, Fault> {
     let ends: Vec<&LeaseRow> = batch.iter().filter_map(|write| write.lease.as_ref()).collect();
     let mut held = HashSet::new();
@@ -134,7 +106,8 @@ pub(crate) async fn hold(
         let mut script = Script::new(names);
         let (mut leases, mut rows) = (Vec::new(), Vec::new());
         for end in repeated(part, 2) {
-            let (lease, owner) = (script.hash((&end.hash).into()), script.hash((&end.owner_key).into()));
+            let owner = end.owner.as_ref().map(|owner| digest_key(owner.0.as_str()));
+            let (lease, owner) = (script.hash((&end.hash).into()), script.hash(owner.into()));
             rows.push(format!("({lease}, {owner})"));
             leases.push(lease);
         }
@@ -143,73 +116,5 @@ pub(crate) async fn hold(
             held.insert(bytes(&row, 0)?.to_vec());
         }
     }
-    if ends.iter().any(|end| end.owner_key.is_some() && !held.contains(&end.hash)) {
-        return Err(Fault::LeaseLost);
-    }
     Ok(held)
-}
-
-/// What becomes of the leases that are held: of each write, whether its decision is the first one. A handoff that was decided otherwise before is none.
-pub(crate) fn end<'a>(
-    names: &'a Names,
-    held: &HashSet<Key>,
-    writes: impl Iterator<Item = (&'a Prepared, bool)>,
-) -> Vec<Script<'a>> {
-    let is_over = |(write, stands): (&'a Prepared, bool)| {
-        let end = write.lease.as_ref().filter(|end| held.contains(&end.hash))?;
-        let stays = stands && end.how == LeaseEnding::HandedOff && end.owner_key.is_some();
-        (!stays).then_some(&end.hash)
-    };
-    let over: Vec<&Key> = writes.filter_map(is_over).collect();
-    let delete = |part: &[&'a Key]| {
-        let mut script = Script::new(names);
-        let list = script.hashes(part.iter().map(|hash| Value::from(*hash)));
-        script.add(&format!("DELETE FROM #lease WHERE hash IN {list};"), vec![]);
-        script
-    };
-    over.chunks(rows_together(1)).map(delete).collect()
-}
-
-#[async_trait]
-impl Leases for SqlServerStore {
-    async fn acquire(
-        &self,
-        endpoint: &EndpointName,
-        id: &MessageId,
-        owner: &LeaseOwner,
-        time: Duration,
-    ) -> Result<Leased, Error> {
-        let (endpoint, id, owner) = (endpoint.clone(), id.clone(), owner.clone());
-        self.connections.call(move |connection| Box::pin(acquire(connection, endpoint, id, owner, time))).await
-    }
-
-    async fn renew(
-        &self,
-        endpoint: &EndpointName,
-        id: &MessageId,
-        owner: &LeaseOwner,
-        time: Duration,
-    ) -> Result<bool, Error> {
-        let values = vec![millis(time).into(), message_key(endpoint, id).into(), digest_key(owner.as_str()).into()];
-        self.changes(RENEW, values).await
-    }
-
-    async fn release(&self, endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner) -> Result<(), Error> {
-        let values = vec![message_key(endpoint, id).into(), digest_key(owner.as_str()).into()];
-        self.changes(RELEASE, values).await.map(drop)
-    }
-}
-
-impl SqlServerStore {
-    /// Whether the statement has changed a row.
-    async fn changes(&self, sql: &'static str, values: Vec<Value<'static>>) -> Result<bool, Error> {
-        self.connections
-            .call(move |connection| {
-                Box::pin(async move {
-                    let names = connection.names();
-                    Ok(connection.execute(Script::of(&names, sql, values)).await? > 0)
-                })
-            })
-            .await
-    }
 }

@@ -86,7 +86,7 @@ async fn migrate(
     };
     for (lines_before, batch) in batches {
         match connection.long_batch(&batch).await {
-            Err(Fault::Sql(tiberius::error::Error::Server(error))) => {
+            Err(Fault::SqlServer(tiberius::error::Error::Server(error))) => {
                 return Ok(Err(migration.failed(Some(lines_before + error.line() as usize), error.message())));
             }
             other => other?,

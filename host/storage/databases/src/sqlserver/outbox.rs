@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
-use sprag_core::{ids::EndpointName, outcome::clip};
-use sprag_store::{OutboxRow, Try, codec};
-use tiberius::Row;
+use sprag_core::ids::EndpointName;
+use sprag_store::{Error, Try};
 
 use super::{
     connections::Connection,
+    driver,
     fault::Fault,
-    leases::millis,
     schema::CLAIM_SLOT,
-    script::{Script, Value, bytes, count, now, number, optional_text, owned, rows_together, text},
-    write::digest_key,
+    script::{Script, now, number, rows_together},
+};
+use crate::common::{
+    row::Row,
+    write::{digest_key, millis},
 };
 
 /// One claim at a time, for who comes second to see what the first has taken; the gate also holds the time of the claim. In the order of writing: rows
@@ -35,13 +37,18 @@ fn claim_sql(endpoints: &str, which: Try) -> String {
     )
 }
 
-const CLAIMED: &str = "SELECT id, endpoint, entity, session_id, header, body, tries FROM #outbox WHERE id IN ";
+pub(crate) const SENT: &str = "DELETE FROM #outbox WHERE id IN (...)";
+pub(crate) const RELEASE: &str = "UPDATE #outbox SET claimed_until = 0 WHERE id IN (...)";
+const CLAIMED: &str = "SELECT id, endpoint, entity, session_id, header, body, tries FROM #outbox WHERE id IN (...);";
 
 /// Without a pause there is no time for another try either.
-const FAILED: &str =
-    concat!("UPDATE #outbox SET tries = ?, error = ?, again_at = ", now!(), " + ?, claimed_until = 0 WHERE id IN ");
-const LET_GO: &str = "UPDATE #outbox SET again_at = 0, claimed_until = 0 WHERE id = ? AND again_at IS NULL";
-const DROP: &str = "DELETE FROM #outbox WHERE id = ? AND again_at IS NULL";
+pub(crate) const FAILED: &str = concat!(
+    "UPDATE #outbox SET tries = ?, error = ?, again_at = ",
+    now!(),
+    " + ?, claimed_until = 0 WHERE id IN (...);"
+);
+pub(crate) const LET_GO: &str = "UPDATE #outbox SET again_at = 0, claimed_until = 0 WHERE id = ? AND again_at IS NULL";
+pub(crate) const DROP: &str = "DELETE FROM #outbox WHERE id = ? AND again_at IS NULL";
 
 pub(crate) async fn claim(
     connection: &mut Connection,
@@ -49,97 +56,18 @@ pub(crate) async fn claim(
     which: Try,
     max: u32,
     lease: Duration,
-) -> Result<Vec<OutboxRow>, Fault> {
+) -> Result<Vec<Row>, Fault> {
     if endpoints.is_empty() || max == 0 {
         return Ok(Vec::new());
     }
     if endpoints.len() > rows_together(2) {
-        return Err(Fault::Invalid("a relay claims for so many endpoints that no statement can name them".to_owned()));
+        return Err(Error::Invalid("a SQL Server store relays for at most 1000 endpoints".to_owned()).into());
     }
-    let ids = claim_alone(connection, endpoints, which, max, lease).await?;
-    let mut claimed = Vec::with_capacity(ids.len());
-    for row in rows_of(connection, &ids).await? {
-        match read(&row) {
-            Ok(row) => claimed.push(row),
-            // It cannot be sent, and must not hold up the claims of others: an operator sees it.
-            Err(Fault::Unreadable(problem)) => failed(connection, &[number(&row, 0)?], &problem, 1, None).await?,
-            Err(other) => return Err(other),
-        }
-    }
-    claimed.sort_unstable_by_key(|row| row.id);
-    Ok(claimed)
-}
-
-async fn claim_alone(
-    connection: &mut Connection,
-    endpoints: &[EndpointName],
-    which: Try,
-    max: u32,
-    lease: Duration,
-) -> Result<Vec<i64>, Fault> {
     let names = connection.names();
     let mut script = Script::new(&names);
     let endpoints = script.hashes(endpoints.iter().map(|name| digest_key(name.as_str()).into()));
     script.add(&claim_sql(&endpoints, which), vec![millis(lease).into(), i64::from(max).into()]);
-    connection.rows(script.in_one_transaction()).await?.iter().map(|row| number(row, 0)).collect()
-}
-
-async fn rows_of(connection: &mut Connection, ids: &[i64]) -> Result<Vec<Row>, Fault> {
-    let names = connection.names();
-    let mut rows = Vec::with_capacity(ids.len());
-    for part in ids.chunks(rows_together(1)) {
-        let mut script = Script::new(&names);
-        let list = script.list(part.iter().map(|id| (*id).into()));
-        script.add(&format!("{CLAIMED}{list}"), vec![]);
-        rows.extend(connection.rows(script).await?);
-    }
-    Ok(rows)
-}
-
-fn read(row: &Row) -> Result<OutboxRow, Fault> {
-    let session = optional_text(row, 3)?;
-    Ok(OutboxRow {
-        id: number(row, 0)?,
-        endpoint: text(row, 1)?.into(),
-        entity: text(row, 2)?.into(),
-        message: codec::decode(bytes(row, 4)?, bytes(row, 5)?, session.as_deref())?,
-        tries: count(row, 6)?,
-    })
-}
-
-pub(crate) async fn sent(connection: &mut Connection, ids: &[i64]) -> Result<(), Fault> {
-    of_rows(connection, "DELETE FROM #outbox WHERE id IN ", &[], ids).await
-}
-
-pub(crate) async fn release(connection: &mut Connection, ids: &[i64]) -> Result<(), Fault> {
-    of_rows(connection, "UPDATE #outbox SET claimed_until = 0 WHERE id IN ", &[], ids).await
-}
-
-async fn of_rows(connection: &mut Connection, sql: &str, values: &[Value<'_>], ids: &[i64]) -> Result<(), Fault> {
-    let names = connection.names();
-    for part in ids.chunks(rows_together(1)) {
-        let mut script = Script::new(&names);
-        let list = script.list(part.iter().map(|id| (*id).into()));
-        script.add(&format!("{sql}{list}"), values.to_vec());
-        connection.execute(script).await?;
-    }
-    Ok(())
-}
-
-pub(crate) async fn failed(
-    connection: &mut Connection,
-    ids: &[i64],
-    error: &str,
-    tries: u32,
-    again: Option<Duration>,
-) -> Result<(), Fault> {
-    let values = [i64::from(tries).into(), owned(&clip(error)), again.map(millis).into()];
-    of_rows(connection, FAILED, &values, ids).await
-}
-
-/// Lets a poison row go on, or drops it. False: there is no such row.
-pub(crate) async fn resolve(connection: &mut Connection, id: i64, drop: bool) -> Result<bool, Fault> {
-    let names = connection.names();
-    let sql = if drop { DROP } else { LET_GO };
-    Ok(connection.execute(Script::of(&names, sql, vec![id.into()])).await? > 0)
+    let ids = connection.rows(script.in_one_transaction()).await?;
+    let ids = ids.iter().map(|row| number(row, 0)).collect::<Result<Vec<_>, _>>()?;
+    driver::rows(connection, CLAIMED, vec![ids.into()]).await
 }

@@ -7,13 +7,15 @@
 use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_store::{EventPurge, Retention};
 
-use crate::postgres::write::Key;
+use crate::common::{
+    retention::Age,
+    write::{Key, digest_key},
+};
 
 use super::{
     connections::Connection,
     fault::Fault,
     script::{Names, Script, Value, bytes, number, owned, rows_together, ticks_of, time},
-    write::digest_key,
 };
 
 macro_rules! passing {
@@ -81,7 +83,7 @@ const fn events(condition: &'static str) -> Old {
 const BODIES: Old = Old {
     verb: "UPDATE",
     then: "SET kept_session = NULL, kept_header = NULL, kept_body = NULL, kept_at = NULL, \
-           original_session = NULL, original_header = NULL, original_body = NULL ",
+           original_session = NULL, original_header = NULL, original_body = NULL, recording = NULL ",
     // Earlier versions set `kept_at` for unsupported events too.
     condition: "outcome <> 'unsupported' AND ",
     time: "kept_at",
@@ -98,14 +100,9 @@ enum With {
     Actions,
 }
 
-#[derive(Debug, Clone, Copy)]
-enum Age {
-    Bodies,
-    Outcomes,
-    Audit,
-}
-
-const TRACKING: [(Old, With, Age); 8] = [
+const TRACKING: [(Old, With, Age); 10] = [
+    (Old { time: "expires_at", ..rows("#state") }, With::Nothing, Age::Expired),
+    (rows("#fence"), With::Nothing, Age::Fences),
     (events("outcome = 'completed' AND "), With::History, Age::Outcomes),
     (events("outcome = 'skipped' AND "), With::History, Age::Outcomes),
     (events("outcome = 'dead-lettered' AND "), With::History, Age::Outcomes),
@@ -157,11 +154,7 @@ pub(crate) async fn tracking(connection: &mut Connection, keep: Retention, limit
     let names = connection.names();
     let mut room = limit;
     for (old, with, age) in TRACKING {
-        let before = keep.now.before(match age {
-            Age::Bodies => keep.bodies,
-            Age::Outcomes => keep.outcomes,
-            Age::Audit => keep.audit,
-        });
+        let before = age.cutoff(&keep);
         while room > 0 {
             let most = room.min(MOST);
             let values = vec![before.0.into(), i64::from(most).into(), before.0.into()];
@@ -272,6 +265,8 @@ mod tests {
              INSERT INTO sprag.final SELECT sha256(n::text::bytea), 'e', n::text, n FROM generate_series(1, 30000) n; \
              INSERT INTO sprag.decision SELECT sha256(n::text::bytea), 'e', n::text, 'failed', '', n FROM generate_series(1, 30000) n; \
              INSERT INTO sprag.audit (noted_at, by_whom, verb, target, events) SELECT n, 'ada', 'skip', 'e', 1 FROM generate_series(1, 30000) n; \
+             INSERT INTO sprag.fence SELECT hash, 1, noted_at FROM sprag.final; \
+             INSERT INTO sprag.state (hash, endpoint_key, key_start, state_key, content, expires_at) SELECT hash, hash, '', '', '', noted_at FROM sprag.final; \
              ANALYZE";
         fake.database().client().await.batch_execute(fill).await.unwrap();
         let names = Names::new(&Options::new("")).unwrap();

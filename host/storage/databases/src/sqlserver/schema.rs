@@ -15,10 +15,13 @@ use super::{
     options::OpenError,
     script::{Names, Script, Value, binary, number, optional_number, optional_text, text},
 };
-use crate::SchemaSteps;
+use crate::{
+    SchemaSteps,
+    common::schema::{Table, tables_of},
+};
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 4;
+pub const VERSION: i32 = 5;
 
 /// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
@@ -30,6 +33,7 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v2.sql"),
     include_str!("schema_v3.sql"),
     include_str!("schema_v4.sql"),
+    include_str!("schema_v5.sql"),
 ];
 
 /// How often a host begins again that found others making the same tables.
@@ -56,214 +60,29 @@ const INBOX: [&str; 2] = [
     "CREATE CLUSTERED INDEX [IX_{table}_CreatedAtUtc] ON #inbox (CreatedAtUtc)",
 ];
 
-/// What a column must be. Lengths in bytes for bytes, in characters for texts; -1 is any length.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Number,
-    Hash,
-    Bytes(i64),
-    Text(i64),
-    Time,
-}
-
-impl Kind {
-    fn name(self) -> String {
-        let length = |length: i64| if length < 0 { "max".to_owned() } else { length.to_string() };
-        match self {
-            Self::Number => "bigint".to_owned(),
-            Self::Hash => "binary(32)".to_owned(),
-            Self::Bytes(most) => format!("varbinary({})", length(most)),
-            Self::Text(most) => format!("nvarchar({})", length(most)),
-            Self::Time => "datetime2".to_owned(),
-        }
-    }
-
-    fn takes(self, found: &Column) -> bool {
-        let room = |most: i64| found.length < 0 || (most >= 0 && found.length >= most);
-        match self {
-            Self::Number => found.kind == "bigint",
-            Self::Hash => found.kind == "binary" && found.length == 32,
-            Self::Bytes(most) => found.kind == "varbinary" && room(most),
-            Self::Text(most) => found.kind == "nvarchar" && room(most),
-            Self::Time => found.kind == "datetime2",
-        }
-    }
-}
-
-use Kind::{Bytes, Hash, Number, Text, Time};
-
 const MAX: i64 = -1;
 /// No length above this one can be declared: where the catalogue names one, it means any length.
 const LONGEST: i64 = 8_000;
-const WORD: Kind = Text(40);
-const ANY: Kind = Text(MAX);
-const BLOB: Kind = Bytes(MAX);
 
-type Columns = &'static [(&'static str, Kind)];
+/// The check ignores other tables and columns.
+fn expected() -> Vec<Table> {
+    let version = vec![("one", "bigint"), ("version", "bigint")];
+    let inbox = vec![
+        ("IdentityHash", "binary(32)"),
+        ("EndpointId", "nvarchar(260)"),
+        ("MessageId", "nvarchar(512)"),
+        ("CreatedAtUtc", "datetime2"),
+    ];
+    [vec![("schema_version", version), ("inbox", inbox)], tables_of(STEPS)].concat()
+}
 
-/// Tables, their columns as the store uses them, and the keys that arbitrate between hosts: without one of these two hosts would both win. The
-/// check looks at these and not at what else there is.
-const TABLES: [(&str, Columns, &[&str]); 14] = [
-    ("schema_version", &[("one", Number), ("version", Number)], &["one"]),
-    (
-        "inbox",
-        &[("IdentityHash", Hash), ("EndpointId", Text(260)), ("MessageId", Text(512)), ("CreatedAtUtc", Time)],
-        &["IdentityHash"],
-    ),
-    ("final", &[("hash", Hash), ("endpoint", ANY), ("message_id", ANY), ("noted_at", Number)], &["hash"]),
-    (
-        "decision",
-        &[
-            ("hash", Hash),
-            ("endpoint", ANY),
-            ("message_id", ANY),
-            ("outcome", WORD),
-            ("rest", BLOB),
-            ("noted_at", Number),
-        ],
-        &["hash"],
-    ),
-    (
-        "event",
-        &[
-            ("hash", Hash),
-            ("endpoint", ANY),
-            ("event_id", ANY),
-            ("message_id", ANY),
-            ("source_id", ANY),
-            ("session_id", ANY),
-            ("event_type", ANY),
-            ("outcome", WORD),
-            ("reason", ANY),
-            ("error_kind", ANY),
-            ("error_text", ANY),
-            ("attempts", Number),
-            ("handler", ANY),
-            ("digest", Bytes(32)),
-            ("enqueued_at", Number),
-            ("noted_at", Number),
-            ("kept_session", ANY),
-            ("kept_header", BLOB),
-            ("kept_body", BLOB),
-            ("original_session", ANY),
-            ("original_header", BLOB),
-            ("original_body", BLOB),
-            ("id_key", Hash),
-            ("message_key", Hash),
-            ("source_key", Hash),
-            ("session_key", Hash),
-            ("kept_at", Number),
-        ],
-        &["hash"],
-    ),
-    (
-        "history",
-        &[
-            ("event", Hash),
-            ("n", Number),
-            ("kind", WORD),
-            ("noted_at", Number),
-            ("message_id", ANY),
-            ("outcome", WORD),
-            ("attempt", Number),
-            ("started_at", Number),
-            ("took", Number),
-            ("handler", ANY),
-            ("digest", Bytes(32)),
-            ("reason", ANY),
-            ("error_kind", ANY),
-            ("error_text", ANY),
-            ("by_whom", ANY),
-            ("queued", Number),
-            ("cause", ANY),
-            ("published", ANY),
-            ("retry_at", Number),
-        ],
-        &["event, n"],
-    ),
-    (
-        "state",
-        &[
-            ("hash", Hash),
-            ("endpoint_key", Hash),
-            ("key_start", Bytes(800)),
-            ("state_key", BLOB),
-            ("version", Number),
-            ("content", BLOB),
-        ],
-        &["hash"],
-    ),
-    (
-        "outbox",
-        &[
-            ("id", Number),
-            ("endpoint_key", Hash),
-            ("endpoint", ANY),
-            ("entity", ANY),
-            ("session_id", ANY),
-            ("lane", Hash),
-            ("message_id", ANY),
-            ("event_id", ANY),
-            ("created_at", Number),
-            ("tries", Number),
-            ("error", ANY),
-            ("again_at", Number),
-            ("claimed_until", Number),
-            ("header", BLOB),
-            ("body", BLOB),
-        ],
-        &["id"],
-    ),
-    (
-        "audit",
-        &[
-            ("id", Number),
-            ("noted_at", Number),
-            ("by_whom", ANY),
-            ("verb", ANY),
-            ("endpoint", ANY),
-            ("target", ANY),
-            ("reason", ANY),
-            ("events", Number),
-        ],
-        &["id"],
-    ),
-    (
-        "action",
-        &[
-            ("id", Number),
-            ("kind", WORD),
-            ("endpoint", ANY),
-            ("event_id", ANY),
-            ("session_id", ANY),
-            ("reason", ANY),
-            ("by_whom", ANY),
-            ("noted_at", Number),
-            ("state", WORD),
-            ("end_text", ANY),
-            ("ended_at", Number),
-            ("audit", Number),
-        ],
-        &["id"],
-    ),
-    ("open_action", &[("target", Hash), ("action_id", Number)], &["target"]),
-    ("action_key", &[("hash", Hash), ("action_id", Number)], &["hash"]),
-    ("gate", &[("slot", Number), ("passed", Number)], &["slot"]),
-    (
-        "lease",
-        &[
-            ("hash", Hash),
-            ("endpoint_key", Hash),
-            ("endpoint", ANY),
-            ("message_id", ANY),
-            ("owner_key", Hash),
-            ("owner", ANY),
-            ("taken_at", Number),
-            ("expires_at", Number),
-        ],
-        &["hash"],
-    ),
-];
+/// Whether a column has this type. One of variable length may be longer.
+fn has_type(found: &Column, kind: &str) -> bool {
+    let Some((name, length)) = kind.trim_end_matches(')').split_once('(') else { return found.kind == kind };
+    let length = length.parse().unwrap_or(MAX);
+    let is_longer = found.length < 0 || (length >= 0 && found.length > length);
+    found.kind == name && (found.length == length || (name != "binary" && is_longer))
+}
 
 /// The statements that take the tables from a version to [`VERSION`], for an administrator who runs them beforehand with `sqlcmd -b`. Version 0 is an empty
 /// database. Schemas and the inbox's table have the names that the options give them.
@@ -375,11 +194,7 @@ pub(crate) async fn prepare(connection: &mut Connection, auto_create: bool) -> R
     let names = connection.names();
     let found = version(connection, &names).await?;
     if found > VERSION {
-        tracing::warn!(
-            found,
-            known = VERSION,
-            "a newer sprag has made the tables; this one goes on with what it knows"
-        );
+        tracing::warn!(found, known = VERSION, "the schema is newer than this sprag, but compatible");
     }
     if auto_create {
         make(connection, &names).await?;
@@ -525,13 +340,15 @@ const INDEXES: &str = "SELECT i.name, c.name FROM sys.indexes AS i INNER JOIN sy
 
 /// The host's tables, as they stand in a statement.
 pub(crate) fn tables(names: &Names) -> impl Iterator<Item = String> {
-    TABLES.iter().map(|(table, ..)| names.fill(&format!("#{table}")))
+    expected().into_iter().map(|(table, ..)| names.fill(&format!("#{table}")))
 }
 
-/// What of [`TABLES`] is not there.
+/// What of [`expected`] is not there.
 async fn problems(connection: &mut Connection, names: &Names) -> Result<Vec<String>, Fault> {
     let mut problems = Vec::new();
-    for (table, columns, keys) in TABLES {
+    for (table, columns) in expected() {
+        // Without this key, two hosts could both win a race.
+        let keys = &[if table == "history" { "event, n" } else { columns[0].0 }];
         let (schema, name) = match table {
             "inbox" => (names.inbox_schema.as_str(), names.inbox_table.as_str()),
             own => (names.schema.as_str(), own),
@@ -543,8 +360,8 @@ async fn problems(connection: &mut Connection, names: &Names) -> Result<Vec<Stri
             continue;
         }
         for (column, kind) in columns {
-            let mut problem = problem_of(&found, column, *kind);
-            if problem.is_none() && matches!(kind, Text(_)) && !is_binary(&found, column) {
+            let mut problem = problem_of(&found, column, kind);
+            if problem.is_none() && kind.starts_with("nvarchar") && !is_binary(&found, column) {
                 let table = names.fill(&format!("#{table}"));
                 let apart = tells_letters_apart(connection, names, &table, column).await?;
                 problem = (!apart).then(|| concat!("must have ", binary!()).to_owned());
@@ -560,17 +377,17 @@ async fn problems(connection: &mut Connection, names: &Names) -> Result<Vec<Stri
     Ok(problems)
 }
 
-fn problem_of(found: &BTreeMap<String, Column>, column: &str, kind: Kind) -> Option<String> {
+fn problem_of(found: &BTreeMap<String, Column>, column: &str, kind: &str) -> Option<String> {
     let Some(found) = found.get(&column.to_ascii_lowercase()) else {
-        return Some(format!("({}) is missing", kind.name()));
+        return Some(format!("({kind}) is missing"));
     };
-    if !kind.takes(found) {
+    if !has_type(found, kind) {
         let found = match found.kind.as_str() {
             plain @ ("bigint" | "datetime2" | "int") => plain.to_owned(),
             sized if found.length < 0 => format!("{sized}(max)"),
             sized => format!("{sized}({})", found.length),
         };
-        return Some(format!("is of type {found} and must be {}", kind.name()));
+        return Some(format!("is of type {found} and must be {kind}"));
     }
     None
 }
@@ -653,16 +470,16 @@ mod tests {
     #[test]
     fn the_check_knows_every_column_that_is_made() {
         let batches = schema_sql(&Options::new(""), 0).unwrap();
-        for (table, columns, _) in TABLES {
+        for (table, columns) in expected() {
             let name =
                 if table == "inbox" { "[nimbus].[InboxMessages]".to_owned() } else { format!("[sprag].[{table}]") };
             let start = batches.find(&format!("CREATE TABLE {name} (")).unwrap_or_else(|| panic!("{name}"));
-            let made = &batches[start..start + batches[start..].find("\n)").or(batches[start..].find(";\n")).unwrap()];
+            let made = &batches[start..start + batches[start..].find(";\n").unwrap()];
             let added: Vec<&str> = batches.split(&format!("ALTER TABLE {name} ADD")).skip(1).collect();
             let added = added.iter().map(|text| text.split(";\n").next().unwrap()).collect::<String>();
             let body = format!("{made}{added}").replace("[version]", "version");
+            assert_eq!(columns.len(), body.matches(" NULL").count(), "{name}: {body}");
             for (column, kind) in columns {
-                let kind = kind.name();
                 assert!(body.contains(&format!("{column} {kind} ")), "{name}: {column} {kind} in {body}");
             }
         }

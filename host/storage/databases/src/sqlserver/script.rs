@@ -9,16 +9,17 @@
 use std::borrow::Cow;
 
 use tiberius::{
-    ColumnData, IntoSql, Row,
+    ColumnData, IntoSql,
     time::{Date, DateTime2, Time},
 };
 
-use crate::postgres::text::{Text, read, written};
-
-use super::{
-    fault::Fault,
-    options::{OpenError, Options},
+pub(crate) use crate::common::row::{bytes, count, number, optional_number, optional_text, text};
+use crate::common::{
+    row::{Cell, Row},
+    text::{Text, read, written},
 };
+
+use super::options::{OpenError, Options};
 
 /// Values in one statement: the server's limit is 2,100.
 const MOST_VALUES: usize = 2_000;
@@ -35,7 +36,7 @@ pub(crate) const ENDS: &str = " COMMIT TRANSACTION;";
 const DAYS_TO_1970: i64 = 719_162;
 const LAST_DAY: i64 = 3_652_058;
 const TICKS_A_DAY: i64 = 864_000_000_000;
-const TICKS_A_MILLISECOND: i64 = 10_000;
+pub(crate) const TICKS_A_MILLISECOND: i64 = 10_000;
 
 /// The database's clock, in milliseconds since 1970 (P33).
 macro_rules! now {
@@ -341,6 +342,34 @@ pub(crate) fn together(scripts: Vec<Script<'_>>) -> Vec<Script<'_>> {
     all
 }
 
+/// The statement for each chunk of `keys`, which replaces `(...)`.
+pub(crate) fn for_hashes<'a>(names: &'a Names, sql: &str, keys: &[impl AsRef<[u8]>]) -> Vec<Script<'a>> {
+    let scripts = keys.chunks(rows_together(1)).map(|chunk| {
+        let mut script = Script::new(names);
+        let list = script.hashes(chunk.iter().map(|key| key.as_ref().to_vec().into()));
+        script.add(&sql.replace("(...)", &list), vec![]);
+        script
+    });
+    scripts.collect()
+}
+
+/// The statement for each chunk of `rows`, whose [`Script::table`] replaces `(...)`.
+pub(crate) fn for_rows<'a>(names: &'a Names, sql: &str, row: &str, rows: Vec<Vec<Value<'a>>>) -> Vec<Script<'a>> {
+    let scripts = rows.chunks(rows_together(row.matches('?').count())).map(|chunk| {
+        let mut script = Script::new(names);
+        let table = script.table(row, chunk.to_vec());
+        script.add(&sql.replace("(...)", &table), vec![]);
+        script
+    });
+    scripts.collect()
+}
+
+/// Converts each argument to a [`Value`].
+macro_rules! values {
+    ($($value:expr),* $(,)?) => { vec![$($crate::sqlserver::script::Value::from($value)),*] };
+}
+pub(crate) use values;
+
 /// How many rows of so many values go into one statement.
 pub(crate) fn rows_together(values: usize) -> usize {
     (MOST_VALUES / values).max(1)
@@ -361,75 +390,28 @@ pub(crate) fn repeated<T: Clone>(rows: impl IntoIterator<Item = T>, values: usiz
     rows
 }
 
-fn unreadable(what: &str, column: usize) -> Fault {
-    Fault::Unreadable(format!("column {column} is not {what}"))
+/// Servers differ in the width of computed numbers and the type of computed nulls. A `DATETIME2` becomes a number of
+/// 100 ns units since 1970.
+pub(crate) fn convert(row: tiberius::Row) -> Row {
+    let cell = |data| match data {
+        ColumnData::I64(number) => number.map(Cell::Number),
+        ColumnData::I32(number) => number.map(i64::from).map(Cell::Number),
+        ColumnData::I16(number) => number.map(i64::from).map(Cell::Number),
+        ColumnData::U8(number) => number.map(i64::from).map(Cell::Number),
+        ColumnData::Bit(bit) => bit.map(i64::from).map(Cell::Number),
+        ColumnData::DateTime2(time) => time.map(ticks).map(Cell::Number),
+        ColumnData::String(text) => text.as_deref().map(read).map(Cell::Text),
+        ColumnData::Binary(bytes) => bytes.map(Cow::into_owned).map(Cell::Bytes),
+        _ => Some(Cell::Other),
+    };
+    row.into_iter().map(cell).collect()
 }
 
-fn cell(row: &Row, column: usize) -> Result<&ColumnData<'static>, Fault> {
-    row.get_column_data(column).map_err(|_| unreadable("there", column))
-}
-
-pub(crate) fn optional_text(row: &Row, column: usize) -> Result<Option<String>, Fault> {
-    match cell(row, column)? {
-        ColumnData::String(text) => Ok(text.as_deref().map(read)),
-        _ => Err(unreadable("a text", column)),
-    }
-}
-
-pub(crate) fn text(row: &Row, column: usize) -> Result<String, Fault> {
-    optional_text(row, column)?.ok_or_else(|| unreadable("there", column))
-}
-
-pub(crate) fn optional_bytes(row: &Row, column: usize) -> Result<Option<&[u8]>, Fault> {
-    match cell(row, column)? {
-        ColumnData::Binary(bytes) => Ok(bytes.as_deref()),
-        _ => Err(unreadable("bytes", column)),
-    }
-}
-
-pub(crate) fn bytes(row: &Row, column: usize) -> Result<&[u8], Fault> {
-    optional_bytes(row, column)?.ok_or_else(|| unreadable("there", column))
-}
-
-/// Engines differ in the width of what they compute, and a null that one of them has computed may be of another type.
-pub(crate) fn optional_number(row: &Row, column: usize) -> Result<Option<i64>, Fault> {
-    match cell(row, column)? {
-        ColumnData::I64(number) => Ok(*number),
-        ColumnData::I32(number) => Ok(number.map(i64::from)),
-        ColumnData::I16(number) => Ok(number.map(i64::from)),
-        ColumnData::U8(number) => Ok(number.map(i64::from)),
-        ColumnData::Bit(bit) => Ok(bit.map(i64::from)),
-        ColumnData::String(None) => Ok(None),
-        _ => Err(unreadable("a number", column)),
-    }
-}
-
-pub(crate) fn number(row: &Row, column: usize) -> Result<i64, Fault> {
-    optional_number(row, column)?.ok_or_else(|| unreadable("there", column))
-}
-
-/// A number that is small and not negative.
-pub(crate) fn count(row: &Row, column: usize) -> Result<u32, Fault> {
-    u32::try_from(number(row, column)?).map_err(|_| Fault::Unreadable("a number is out of its range".to_owned()))
-}
-
-/// A `DATETIME2` in units of 100 ns since 1970.
-pub(crate) fn ticks(row: &Row, column: usize) -> Result<i64, Fault> {
-    let ColumnData::DateTime2(Some(found)) = cell(row, column)? else { return Err(unreadable("a time", column)) };
+fn ticks(found: DateTime2) -> i64 {
     let time = found.time();
     let unit = 10_i64.pow(7_u32.saturating_sub(time.scale().into()));
     let part = i64::try_from(time.increments()).unwrap_or(i64::MAX).saturating_mul(unit);
-    Ok((i64::from(found.date().days()) - DAYS_TO_1970) * TICKS_A_DAY + part)
-}
-
-/// The name in a column, as what it stands for.
-pub(crate) fn named<T>(row: &Row, column: usize, from_name: impl FnOnce(&str) -> Result<T, Fault>) -> Result<T, Fault> {
-    from_name(&text(row, column)?)
-}
-
-/// The name in a column, where a name that this binary does not know is a row that it cannot read.
-pub(crate) fn known<T>(found: Option<T>, what: &str) -> Result<T, Fault> {
-    found.ok_or_else(|| Fault::Unreadable(format!("{what} is not known")))
+    (i64::from(found.date().days()) - DAYS_TO_1970) * TICKS_A_DAY + part
 }
 
 #[cfg(test)]
@@ -485,7 +467,10 @@ mod tests {
     fn a_null_number_may_be_a_text() {
         let read = |text: Option<&'static str>| {
             let text = ColumnData::String(text.map(Cow::Borrowed));
-            optional_number(&Row::builder().column("n", tiberius::ColumnType::NVarchar, text).build(), 0)
+            optional_number(
+                &convert(tiberius::Row::builder().column("n", tiberius::ColumnType::NVarchar, text).build()),
+                0,
+            )
         };
         assert_eq!(read(None).unwrap(), None);
         assert!(read(Some("1")).is_err());
@@ -514,8 +499,8 @@ mod tests {
     #[test]
     fn times() {
         let read = |value: Value<'static>| {
-            let row = Row::builder().column("t", tiberius::ColumnType::Datetime2, value.0).build();
-            ticks(&row, 0).unwrap()
+            let row = convert(tiberius::Row::builder().column("t", tiberius::ColumnType::Datetime2, value.0).build());
+            number(&row, 0).unwrap()
         };
         for moment in [0, 1, -1, ticks_of(1_790_000_000_123), ticks_of(-86_400_001) + 7] {
             assert_eq!(read(time(moment)), moment);

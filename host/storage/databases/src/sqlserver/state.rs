@@ -8,61 +8,36 @@
 //! SQL Server pads bytes with zeros to compare them, so `a` and `a\0` are one key to it. The bytes 0 and 1 of a key are therefore written as
 //! 1 1 and 1 2: no zero is left, the order stays, and so does the start of a key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use sprag_core::{
     ids::{Digest, EndpointName},
-    run::{StateRead, StateWrite, Version},
+    run::StateRead,
 };
-use sprag_store::Versioned;
-use tiberius::Row;
-
-use crate::postgres::write::Key;
 
 use super::{
     connections::Connection,
     fault::Fault,
     schema::{STATE_SLOT, STATE_SLOTS},
-    script::{self, Names, Script, Value, number, rows_together},
-    write::digest_key,
+    script::{Names, Script, Value, for_hashes, for_rows, now, values},
+};
+use crate::common::{
+    plan::{self, KeyRead, Plan},
+    row::{Cell, Row},
+    write::{Key, Prepared, digest_key, key_range, ttl_millis},
 };
 
 /// As much of a key as the index on its order takes.
 const START: usize = 800;
 
-/// The first column of the rows of answers, which tells them apart.
-pub(crate) const VERSIONS: i64 = 100;
-pub(crate) const SCANS: i64 = 101;
-
-/// What a unit of work does to state.
-#[derive(Debug)]
-pub(crate) struct StateChange {
-    endpoint: EndpointName,
-    endpoint_key: Key,
-    /// Rows of `gate`; all of them is none listed.
-    slots: BTreeSet<i64>,
-    all: bool,
-    reads: Vec<(String, i64)>,
-    scans: Vec<Scan>,
-    puts: Vec<(String, Bytes)>,
-    deleted: Vec<String>,
-}
-
-#[derive(Debug)]
-struct Scan {
-    range: Range,
-    limit: u32,
-    /// Keys as the table has them.
-    found: Vec<(Vec<u8>, i64)>,
-}
-
-/// Keys from one to below another, as the table has them.
-#[derive(Debug)]
-pub(crate) struct Range {
-    from: Vec<u8>,
-    below: Vec<u8>,
-}
+const IS_LIVE: &str = concat!("(expires_at IS NULL OR expires_at > ", now!(), ")");
+const VALUE: &str = ", expires_at, content";
+const PUT: &str = concat!(
+    "INSERT INTO #state (hash, endpoint_key, key_start, state_key, content, expires_at) \
+     SELECT v.hash, v.endpoint_key, v.key_start, v.state_key, v.content, v.ttl + ",
+    now!(),
+    " FROM (...) AS v(used, hash, endpoint_key, key_start, state_key, content, ttl) WHERE v.used IS NOT NULL;"
+);
 
 /// A key as the table has it.
 fn escaped(key: &[u8]) -> Vec<u8> {
@@ -77,7 +52,7 @@ fn escaped(key: &[u8]) -> Vec<u8> {
     out
 }
 
-fn unescaped(bytes: &[u8]) -> Result<String, Fault> {
+fn unescaped(bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len());
     let mut rest = bytes.iter();
     while let Some(byte) = rest.next() {
@@ -86,42 +61,11 @@ fn unescaped(bytes: &[u8]) -> Result<String, Fault> {
             other => *other,
         });
     }
-    String::from_utf8(out).map_err(|_| Fault::Unreadable("a key of state is not UTF-8".to_owned()))
+    out
 }
 
 fn start(key: &[u8]) -> Vec<u8> {
     key[..key.len().min(START)].to_vec()
-}
-
-impl Range {
-    /// The keys that start with `prefix` and come after `after`.
-    pub(crate) fn new(prefix: &str, after: Option<&str>) -> Self {
-        let from = match after {
-            // The next key after one is that with a zero byte more.
-            Some(after) if after >= prefix => escaped(&[after.as_bytes(), &[0]].concat()),
-            _ => escaped(prefix.as_bytes()),
-        };
-        // No byte of UTF-8 is 255, so one more is a byte still, and 255 is above every key.
-        let mut below = escaped(prefix.as_bytes());
-        match below.last_mut() {
-            Some(last) => *last += 1,
-            None => below.push(255),
-        }
-        Self { from, below }
-    }
-
-    /// Adds a statement that reads `first`, key and version.
-    fn select_into<'a>(&'a self, script: &mut Script<'a>, first: &str, endpoint_key: &'a Key, limit: u32) {
-        let rows = format!(
-            "#state WHERE endpoint_key = {} AND key_start >= {} AND key_start <= {} AND state_key >= {} AND state_key < {}",
-            script.hash(endpoint_key.into()),
-            script.place(start(&self.from).into()),
-            script.place(start(&self.below).into()),
-            script.place(Value::from(&self.from)),
-            script.place(Value::from(&self.below)),
-        );
-        script.page(&format!("{first}, state_key, version"), &rows, ("key_start", "ASC"), "state_key", limit);
-    }
 }
 
 fn hash(endpoint: &EndpointName, key: &str) -> Key {
@@ -133,160 +77,111 @@ fn slot(hash: &Key) -> i64 {
     STATE_SLOT + i64::from(hash[0]) % STATE_SLOTS
 }
 
-impl StateChange {
-    pub(crate) fn new(endpoint: &EndpointName, reads: Vec<StateRead>, writes: Vec<StateWrite>) -> Self {
-        let mut change = Self {
-            endpoint: endpoint.clone(),
-            endpoint_key: digest_key(endpoint.as_str()),
-            slots: BTreeSet::new(),
-            all: false,
-            reads: vec![],
-            scans: vec![],
-            puts: vec![],
-            deleted: vec![],
-        };
-        for read in reads {
-            match read {
-                StateRead::Key { key, version } => change.reads.push((key, version.0)),
-                StateRead::Scan { prefix, after, limit, found } => change.scans.push(Scan {
-                    range: Range::new(&prefix, after.as_deref()),
-                    limit,
-                    found: found.into_iter().map(|(key, version)| (escaped(key.as_bytes()), version.0)).collect(),
-                }),
-            }
-        }
-        // The last write of each key counts.
-        let last: BTreeMap<String, Option<Bytes>> = writes.into_iter().map(|write| (write.key, write.value)).collect();
-        for (key, value) in last {
-            match value {
-                Some(value) => change.puts.push((key, value)),
-                None => change.deleted.push(key),
-            }
-        }
-        let keys = change.reads.iter().map(|(key, _)| key).chain(change.puts.iter().map(|(key, _)| key));
-        change.slots = keys.chain(&change.deleted).map(|key| slot(&hash(endpoint, key))).collect();
-        change.all = !change.scans.is_empty();
-        change
+/// The rows of `gate` that the batch locks.
+fn slots(batch: &[&Prepared]) -> BTreeSet<i64> {
+    if batch.iter().any(|write| write.has_scanned()) {
+        return (STATE_SLOT..STATE_SLOT + STATE_SLOTS).collect();
     }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.slots.is_empty() && !self.all
-    }
-
-    /// Stands in line, and asks for what the run read. In one round trip, which ends before anything else of the write begins.
-    pub(crate) fn ask<'a>(&'a self, names: &'a Names) -> Vec<Script<'a>> {
-        let mut script = Script::new(names);
-        if self.all {
-            script.add("UPDATE #gate SET passed = passed + 1 WHERE slot >= ?;", vec![STATE_SLOT.into()]);
-        } else {
-            let slots = script.list(self.slots.iter().map(|slot| Value::from(*slot)));
-            script.add(&format!("UPDATE #gate SET passed = passed + 1 WHERE slot IN {slots};"), vec![]);
-        }
-        let mut scripts = vec![script];
-        for part in self.reads.chunks(rows_together(2)) {
-            let mut script = Script::new(names);
-            let hashes = script.hashes(part.iter().map(|(key, _)| hash(&self.endpoint, key).into()));
-            script.add(&format!("SELECT {VERSIONS}, state_key, version FROM #state WHERE hash IN {hashes};"), vec![]);
-            scripts.push(script);
-        }
-        for (n, scan) in self.scans.iter().enumerate() {
-            let mut script = Script::new(names);
-            scan.range.select_into(&mut script, &format!("{}", SCANS + n as i64), &self.endpoint_key, scan.limit);
-            scripts.push(script);
-        }
-        scripts
-    }
-
-    /// Whether the answers to [`Self::ask`] are what the run saw.
-    pub(crate) fn still_holds(&self, answers: &[Row]) -> Result<bool, Fault> {
-        let mut found: BTreeMap<i64, Vec<(Vec<u8>, i64)>> = BTreeMap::new();
-        for row in answers {
-            let pair = (script::bytes(row, 1)?.to_vec(), number(row, 2)?);
-            found.entry(number(row, 0)?).or_default().push(pair);
-        }
-        let versions: BTreeMap<Vec<u8>, i64> = found.remove(&VERSIONS).unwrap_or_default().into_iter().collect();
-        let same = |(key, version): &(String, i64)| {
-            versions.get(&escaped(key.as_bytes())).copied().unwrap_or_default() == *version
-        };
-        if !self.reads.iter().all(same) {
-            return Ok(false);
-        }
-        let same = |(n, scan): (usize, &Scan)| found.remove(&(SCANS + n as i64)).unwrap_or_default() == scan.found;
-        Ok(self.scans.iter().enumerate().all(same))
-    }
-
-    /// What is written. A row that is replaced gets a new number of the counter, which is its version.
-    pub(crate) fn apply<'a>(&'a self, names: &'a Names) -> Vec<Script<'a>> {
-        let mut scripts = Vec::new();
-        let gone: Vec<&String> = self.puts.iter().map(|(key, _)| key).chain(&self.deleted).collect();
-        for part in gone.chunks(rows_together(1)) {
-            let mut script = Script::new(names);
-            let hashes = script.hashes(part.iter().map(|key| hash(&self.endpoint, key).into()));
-            script.add(&format!("DELETE FROM #state WHERE hash IN {hashes};"), vec![]);
-            scripts.push(script);
-        }
-        for part in self.puts.chunks(rows_together(5)) {
-            let mut script = Script::new(names);
-            let rows = part.iter().map(|(key, value)| {
-                let written = escaped(key.as_bytes());
-                vec![
-                    hash(&self.endpoint, key).into(),
-                    Value::from(&self.endpoint_key),
-                    start(&written).into(),
-                    written.into(),
-                    Value::from(&value[..]),
-                ]
-            });
-            let table = script.rows("(?, ?, ?, ?, ?)", rows);
-            script.add("INSERT INTO #state (hash, endpoint_key, key_start, state_key, content) ", vec![]);
-            script.text.push_str(&format!("{};", &table[1..table.len() - 1]));
-            scripts.push(script);
-        }
-        scripts
-    }
+    batch.iter().flat_map(|write| write.state_keys().into_keys().map(|key| slot(&hash(&write.endpoint, key)))).collect()
 }
 
-pub(crate) async fn get(
-    connection: &mut Connection,
-    endpoint: EndpointName,
-    key: String,
-) -> Result<Option<Versioned>, Fault> {
+/// Locks the batch's keys and repeats its reads, without the values.
+pub(super) async fn lock(connection: &mut Connection, batch: &[&Prepared]) -> Result<Vec<Row>, Fault> {
+    let (names, slots) = (connection.names(), slots(batch));
+    if slots.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut script = Script::new(&names);
+    let slots = script.list(slots.into_iter().map(Value::from));
+    script.add(&format!("UPDATE #gate SET passed = passed + 1 WHERE slot IN {slots};"), vec![]);
+    let (mut scripts, mut keys) = (vec![script], Vec::new());
+    for (n, endpoint, read) in plan::reads(batch) {
+        match read {
+            StateRead::Key { key, .. } => keys.push((n, endpoint, key.as_str())),
+            StateRead::Scan { prefix, after, limit, .. } => {
+                let range = key_range(prefix, after.as_deref(), escaped);
+                scripts.push(scan_script(&names, n, "", endpoint, range, *limit));
+            }
+        }
+    }
+    scripts.extend(get_scripts(&names, "", &keys));
+    state_rows(connection, scripts).await
+}
+
+/// A value is replaced by a new row, whose identity column is the new version.
+pub(super) fn apply<'a>(names: &'a Names, plan: &Plan<'a>) -> Vec<Script<'a>> {
+    let hashes: Vec<Key> = plan.state.keys().map(|(endpoint, key)| hash(endpoint, key)).collect();
+    let mut scripts = for_hashes(names, "DELETE FROM #state WHERE hash IN (...);", &hashes);
+    let rows = plan.state.iter().zip(hashes).filter_map(|(((endpoint, key), &write), hash)| {
+        let (key, value) = (escaped(key.as_bytes()), write.value.as_deref()?);
+        Some(values![1, hash, digest_key(endpoint.as_str()), start(&key), key, value, ttl_millis(write)])
+    });
+    scripts.extend(for_rows(names, PUT, "(?, CAST(? AS binary(32)), ?, ?, ?, ?, ?)", rows.collect()));
+    scripts
+}
+
+fn get_scripts<'a>(names: &'a Names, more: &str, reads: &[KeyRead<'_>]) -> Vec<Script<'a>> {
+    let sql = format!(
+        "SELECT q.n, state_key, version{more} FROM (...) AS q(n, wanted) \
+         INNER JOIN #state AS s ON s.hash = q.wanted WHERE {IS_LIVE};"
+    );
+    let rows = reads.iter().map(|(n, endpoint, key)| values![*n, hash(endpoint, key)]);
+    for_rows(names, &sql, "(CAST(? AS bigint), CAST(? AS binary(32)))", rows.collect())
+}
+
+fn scan_script<'a>(
+    names: &'a Names,
+    n: i64,
+    more: &str,
+    endpoint: &EndpointName,
+    (from, below): (Vec<u8>, Vec<u8>),
+    limit: u32,
+) -> Script<'a> {
+    let mut script = Script::new(names);
+    let rows = format!(
+        "#state WHERE endpoint_key = {} AND key_start >= {} AND key_start <= {} AND state_key >= {} \
+         AND state_key < {} AND {IS_LIVE}",
+        script.hash(digest_key(endpoint.as_str()).into()),
+        script.place(start(&from).into()),
+        script.place(start(&below).into()),
+        script.place(from.into()),
+        script.place(below.into()),
+    );
+    script.page(&format!("{n}, state_key, version{more}"), &rows, ("key_start", "ASC"), "state_key", limit);
+    script
+}
+
+async fn state_rows(connection: &mut Connection, scripts: Vec<Script<'_>>) -> Result<Vec<Row>, Fault> {
+    let mut rows = connection.all_rows(scripts).await?;
+    for row in &mut rows {
+        if let Some(Some(Cell::Bytes(key))) = row.get_mut(1) {
+            *key = unescaped(key);
+        }
+    }
+    Ok(rows)
+}
+
+pub(crate) async fn get(connection: &mut Connection, reads: &[KeyRead<'_>]) -> Result<Vec<Row>, Fault> {
     let names = connection.names();
-    let sql = "SELECT content, version FROM #state WHERE hash = CAST(? AS binary(32))";
-    let row = connection.row(Script::of(&names, sql, vec![hash(&endpoint, &key).into()])).await?;
-    row.map(|row| versioned(&row, 0)).transpose()
-}
-
-/// A value and its version, from this column on.
-fn versioned(row: &Row, column: usize) -> Result<Versioned, Fault> {
-    Ok(Versioned {
-        value: Bytes::copy_from_slice(script::bytes(row, column)?),
-        version: Version(number(row, column + 1)?),
-    })
+    state_rows(connection, get_scripts(&names, VALUE, reads)).await
 }
 
 pub(crate) async fn scan(
     connection: &mut Connection,
-    endpoint: EndpointName,
-    range: Range,
+    endpoint: &EndpointName,
+    prefix: &str,
+    after: Option<&str>,
     limit: u32,
-) -> Result<Vec<(String, Versioned)>, Fault> {
-    let names = connection.names();
-    let mut script = Script::new(&names);
-    let endpoint_key = digest_key(endpoint.as_str());
-    range.select_into(&mut script, "content", &endpoint_key, limit);
-    let rows = connection.rows(script).await?;
-    rows.iter()
-        .map(|row| {
-            let value =
-                Versioned { value: Bytes::copy_from_slice(script::bytes(row, 0)?), version: Version(number(row, 2)?) };
-            Ok((unescaped(script::bytes(row, 1)?)?, value))
-        })
-        .collect()
+) -> Result<Vec<Row>, Fault> {
+    let (names, range) = (connection.names(), key_range(prefix, after, escaped));
+    state_rows(connection, vec![scan_script(&names, 0, VALUE, endpoint, range, limit)]).await
 }
 
 #[cfg(test)]
 mod tests {
+    use sprag_core::run::{StateWrite, Version};
+    use sprag_testkit::store::sample::changes;
+
     use super::*;
 
     /// As SQL Server compares: the shorter one with zeros after it.
@@ -315,10 +210,10 @@ mod tests {
         ];
         for prefix in keys {
             for after in keys.map(Some).into_iter().chain([None]) {
-                let range = Range::new(prefix, after);
+                let range = key_range(prefix, after, escaped);
                 for key in keys {
                     let written = escaped(key.as_bytes());
-                    let within = !below(&written, &range.from) && below(&written, &range.below);
+                    let within = !below(&written, &range.0) && below(&written, &range.1);
                     let wanted = key.starts_with(prefix) && after.is_none_or(|after| key > after);
                     assert_eq!(within, wanted, "{key:?} in {prefix:?} after {after:?}");
                 }
@@ -334,7 +229,7 @@ mod tests {
         for pair in keys.windows(2) {
             let (one, other) = (escaped(pair[0].as_bytes()), escaped(pair[1].as_bytes()));
             assert!(below(&one, &other), "{pair:?}");
-            assert!(!one.contains(&0) && unescaped(&one).unwrap() == pair[0]);
+            assert!(!one.contains(&0) && unescaped(&one) == pair[0].as_bytes());
         }
     }
 
@@ -343,13 +238,13 @@ mod tests {
     fn lines() {
         let endpoint = EndpointName::from("e");
         let read = |key: &str| StateRead::Key { key: key.into(), version: Version(0) };
-        let write = |key: &str| StateWrite { key: key.into(), value: None };
-        let change = |reads, writes| StateChange::new(&endpoint, reads, writes);
+        let write = |key: &str| StateWrite { key: key.into(), value: None, ttl: None };
+        let change = |reads, writes| slots(&[&Prepared::new(&endpoint, changes(writes, reads)).unwrap()]);
         assert!(change(vec![], vec![]).is_empty());
         let one = change(vec![read("a")], vec![write("a")]);
-        assert_eq!(one.slots, BTreeSet::from([slot(&hash(&endpoint, "a"))]));
+        assert_eq!(one, BTreeSet::from([slot(&hash(&endpoint, "a"))]));
         let scan = StateRead::Scan { prefix: String::new(), after: None, limit: 1, found: vec![] };
-        assert!(change(vec![scan], vec![]).all);
-        assert!(one.slots.iter().all(|slot| (STATE_SLOT..STATE_SLOT + STATE_SLOTS).contains(slot)));
+        assert_eq!(change(vec![scan], vec![]).len() as i64, STATE_SLOTS);
+        assert!(one.iter().all(|slot| (STATE_SLOT..STATE_SLOT + STATE_SLOTS).contains(slot)));
     }
 }

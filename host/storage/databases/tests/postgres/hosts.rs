@@ -8,7 +8,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    Error, Store, Written,
+    Error, Purge as _, Queries as _, Records as _, Written,
     lease::Leased,
     query::{InboxFilter, Page},
 };

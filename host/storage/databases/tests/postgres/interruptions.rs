@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_databases::postgres::{Options, PostgresStore};
-use sprag_store::{Error, Store, Written};
+use sprag_store::{Error, Records as _, Written};
 use sprag_testkit::databases::{Client, Server, Setup};
 use sprag_testkit::store::sample::record;
 

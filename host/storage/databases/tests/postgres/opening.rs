@@ -7,7 +7,7 @@ use sprag_databases::{
     postgres::{OpenError, Options, PostgresStore, SCHEMA_VERSION, schema_sql},
 };
 use sprag_store::{
-    Error, Store as _,
+    Error, Queries as _, Records as _,
     lease::Leased,
     query::{InboxFilter, Page},
 };

@@ -8,9 +8,9 @@ use std::{
     time::Duration,
 };
 
-use sprag_databases::postgres::PostgresStore;
+use sprag_databases::SqlStore;
 use sprag_store::{
-    Error, Store, Written,
+    Error, Queries as _, Records as _, Written,
     query::{InboxFilter, Page},
 };
 use sprag_testkit::databases::{Server, Setup};
@@ -18,7 +18,7 @@ use sprag_testkit::databases::{Server, Setup};
 use crate::support::{ask, open, shop, success, until};
 
 /// Handles one delivery as a worker does: no run without a check, and after an error the delivery comes again. Answers how often it did.
-async fn deliver(store: &PostgresStore, id: &str, failed: &AtomicU32) -> u32 {
+async fn deliver(store: &SqlStore, id: &str, failed: &AtomicU32) -> u32 {
     for again in 0.. {
         let tried = async {
             let answer = ask(store, id).await?;
@@ -85,7 +85,7 @@ async fn an_outage_is_no_answer_and_ends_by_itself() {
     assert_eq!(count_outbox(&store).await, all, "and took effect once");
 }
 
-async fn count_inbox(store: &PostgresStore) -> usize {
+async fn count_inbox(store: &SqlStore) -> usize {
     let (mut count, mut page) = (0, Page { after: None, limit: 1_000 });
     loop {
         let part = store.inbox(&InboxFilter::default(), &page).await.expect("the server is back");
@@ -97,7 +97,7 @@ async fn count_inbox(store: &PostgresStore) -> usize {
     }
 }
 
-async fn count_outbox(store: &PostgresStore) -> usize {
+async fn count_outbox(store: &SqlStore) -> usize {
     let (mut count, mut page) = (0, Page { after: None, limit: 1_000 });
     loop {
         let part = store.outbox(&page).await.expect("the server is back");

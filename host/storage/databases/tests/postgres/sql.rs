@@ -3,8 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_core::sql::{Statement, StatementError, Value};
+use sprag_databases::SqlStore;
 use sprag_databases::postgres::{OpenError, Options, PostgresStore};
-use sprag_store::{Error, Sql as _, Store as _, Written};
+use sprag_store::{Error, Records as _, Written};
 use sprag_testkit::databases::{Database, fresh_database};
 use sprag_testkit::store::sample::{self, statement};
 
@@ -23,7 +24,7 @@ async fn prepare(database: &Database) -> String {
     role
 }
 
-async fn fresh() -> (Arc<PostgresStore>, Database) {
+async fn fresh() -> (Arc<SqlStore>, Database) {
     let database = fresh_database().await;
     let role = prepare(&database).await;
     let options = Options { sql_role: Some(role), ..options(database.url()) };
@@ -36,7 +37,7 @@ sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
 #[tokio::test]
 async fn types_have_their_counterparts() {
     let (store, _database) = fresh().await;
-    let id = store.begin(&sample::endpoint()).await.unwrap();
+    let id = store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap();
     let text = "SELECT true, 1::int2, 2::int4, 3::int8, 1.5::float4, 2.5::float8, $1::numeric, $2::timestamptz, $3::timestamp, '2026-02-28'::date, \
                 $4::uuid, $5::jsonb, $6::json, 'c'::char(1), NULL::int, -0.00012::numeric, 123456789012345678901234567890.5::numeric, 10000::numeric";
     let uuid = "6ba7b810-9dad-11d1-80b4-00c04fd430c8".to_owned();
@@ -49,7 +50,7 @@ async fn types_have_their_counterparts() {
         Value::Json("{\"a\": 1}".to_owned()),
         Value::Json("[ ]".to_owned()),
     ];
-    let rows = store.statement(id, statement(text, parameters)).await.unwrap();
+    let rows = store.sql().expect("the store has SQL").statement(id, statement(text, parameters)).await.unwrap();
     let decimal = |text: &str| Value::Decimal(text.to_owned());
     assert_eq!(
         rows.rows[0],
@@ -74,9 +75,10 @@ async fn types_have_their_counterparts() {
             decimal("10000"),
         ]
     );
-    let refused = store.statement(id, statement("SELECT ARRAY[1, 2] AS many", vec![])).await;
+    let refused =
+        store.sql().expect("the store has SQL").statement(id, statement("SELECT ARRAY[1, 2] AS many", vec![])).await;
     assert!(matches!(&refused, Err(StatementError::Refused(text)) if text.contains("many")), "{refused:?}");
-    store.roll_back(id);
+    store.sql().expect("the store has SQL").roll_back(id);
 }
 
 /// P37: whoever gets past the words is stopped by the rights, and by a look at who it is.
@@ -85,30 +87,42 @@ async fn the_role_is_not_left() {
     let (store, database) = fresh().await;
     let leave = "CREATE FUNCTION leave() RETURNS text LANGUAGE plpgsql AS $$ BEGIN RESET ROLE; RETURN 'x'; END $$";
     database.client().await.batch_execute(leave).await.unwrap();
-    let id = store.begin(&sample::endpoint()).await.unwrap();
-    let who = store.statement(id, statement("SELECT current_user::text", vec![])).await.unwrap();
+    let id = store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap();
+    let who = store
+        .sql()
+        .expect("the store has SQL")
+        .statement(id, statement("SELECT current_user::text", vec![]))
+        .await
+        .unwrap();
     assert!(matches!(&who.rows[0][0], Value::Text(role) if role.ends_with("_handlers")), "{who:?}");
     for text in ["SELECT set_config('role', 'none', true)", "RESET ROLE", "DO $$ BEGIN NULL; END $$"] {
         assert!(
-            matches!(store.statement(id, statement(text, vec![])).await, Err(StatementError::Refused(_))),
+            matches!(
+                store.sql().expect("the store has SQL").statement(id, statement(text, vec![])).await,
+                Err(StatementError::Refused(_))
+            ),
             "{text}"
         );
     }
-    let left = store.statement(id, statement("SELECT leave()", vec![])).await;
+    let left = store.sql().expect("the store has SQL").statement(id, statement("SELECT leave()", vec![])).await;
     assert!(left.is_err(), "{left:?}");
-    let after = store.statement(id, statement("SELECT count(*) FROM sprag_inbox", vec![])).await;
+    let after = store
+        .sql()
+        .expect("the store has SQL")
+        .statement(id, statement("SELECT count(*) FROM sprag_inbox", vec![]))
+        .await;
     assert!(after.is_err(), "{after:?}");
-    store.roll_back(id);
+    store.sql().expect("the store has SQL").roll_back(id);
 }
 
 /// P37: the host's tables are the ones that it made, whatever a handler has made on its connection.
 #[tokio::test]
 async fn a_temporary_table_is_not_taken_for_the_hosts() {
     let (store, database) = fresh().await;
-    let id = store.begin(&sample::endpoint()).await.unwrap();
+    let id = store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap();
     let text = "SELECT hash, endpoint, message_id, recorded_at INTO TEMP sprag_inbox \
                 FROM (VALUES (''::bytea, '', '', 0::bigint)) AS v(hash, endpoint, message_id, recorded_at)";
-    store.statement(id, statement(text, vec![])).await.unwrap();
+    store.sql().expect("the store has SQL").statement(id, statement(text, vec![])).await.unwrap();
     let mut write = sample::record(&["m"]);
     write.unit.transaction = Some(id);
     assert_eq!(store.write(&sample::endpoint(), write).await.unwrap(), Written::Done);
@@ -122,8 +136,13 @@ async fn a_rule_that_the_commit_breaks() {
     let (store, database) = fresh().await;
     let deferred = "ALTER TABLE note ADD CONSTRAINT named FOREIGN KEY (text) REFERENCES account (name) DEFERRABLE INITIALLY DEFERRED";
     database.client().await.batch_execute(deferred).await.unwrap();
-    let id = store.begin(&sample::endpoint()).await.unwrap();
-    store.statement(id, statement("INSERT INTO note (id, text) VALUES (1, 'nobody')", vec![])).await.unwrap();
+    let id = store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap();
+    store
+        .sql()
+        .expect("the store has SQL")
+        .statement(id, statement("INSERT INTO note (id, text) VALUES (1, 'nobody')", vec![]))
+        .await
+        .unwrap();
     let mut write = sample::record(&["m"]);
     write.unit.transaction = Some(id);
     let written = store.write(&sample::endpoint(), write).await;
@@ -136,25 +155,39 @@ async fn a_rule_that_the_commit_breaks() {
 #[tokio::test]
 async fn a_value_that_cannot_be_sent_is_refused() {
     let (store, _database) = fresh().await;
-    let id = store.begin(&sample::endpoint()).await.unwrap();
+    let id = store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap();
     let text = "UPDATE account SET balance = $1 WHERE name = 'ada'";
-    let wrong = store.statement(id, statement(text, vec![Value::Bytes(vec![1].into())])).await;
+    let wrong = store
+        .sql()
+        .expect("the store has SQL")
+        .statement(id, statement(text, vec![Value::Bytes(vec![1].into())]))
+        .await;
     assert!(matches!(&wrong, Err(StatementError::Refused(why)) if why.contains("bytes")), "{wrong:?}");
     // The transaction goes on.
-    let right = store.statement(id, statement(text, vec![Value::Integer(7)])).await.unwrap();
+    let right =
+        store.sql().expect("the store has SQL").statement(id, statement(text, vec![Value::Integer(7)])).await.unwrap();
     assert_eq!(right.affected, 1);
-    store.roll_back(id);
+    store.sql().expect("the store has SQL").roll_back(id);
 }
 
 /// P4: a deadlock of two runs ends one of them as a conflict, which is repeated.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadlock_is_a_conflict() {
     let (store, _database) = fresh().await;
-    let (a, b) = (store.begin(&sample::endpoint()).await.unwrap(), store.begin(&sample::endpoint()).await.unwrap());
+    let (a, b) = (
+        store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap(),
+        store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap(),
+    );
     let touch = |id, name: &'static str| {
         let store = Arc::clone(&store);
         let text = "UPDATE account SET balance = balance + 1 WHERE name = $1";
-        async move { store.statement(id, statement(text, vec![Value::Text(name.to_owned())])).await }
+        async move {
+            store
+                .sql()
+                .expect("the store has SQL")
+                .statement(id, statement(text, vec![Value::Text(name.to_owned())]))
+                .await
+        }
     };
     touch(a, "ada").await.unwrap();
     touch(b, "bob").await.unwrap();
@@ -176,8 +209,12 @@ async fn a_serialization_failure_is_a_conflict() {
     let lose = "CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE serialization_failure; END $$; \
                 CREATE TRIGGER lose BEFORE UPDATE ON account FOR EACH ROW EXECUTE FUNCTION lose()";
     database.client().await.batch_execute(lose).await.unwrap();
-    let id = store.begin(&sample::endpoint()).await.unwrap();
-    let lost = store.statement(id, statement("UPDATE account SET balance = 1", vec![])).await;
+    let id = store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap();
+    let lost = store
+        .sql()
+        .expect("the store has SQL")
+        .statement(id, statement("UPDATE account SET balance = 1", vec![]))
+        .await;
     assert_eq!(lost, Err(StatementError::Conflict));
     let mut write = sample::record(&["m"]);
     write.unit.transaction = Some(id);
@@ -188,11 +225,14 @@ async fn a_serialization_failure_is_a_conflict() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_that_is_waited_for_too_long_is_a_conflict() {
     let (store, _database) = fresh().await;
-    let (a, b) = (store.begin(&sample::endpoint()).await.unwrap(), store.begin(&sample::endpoint()).await.unwrap());
+    let (a, b) = (
+        store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap(),
+        store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap(),
+    );
     let touch =
         |time| Statement { time, ..statement("UPDATE account SET balance = balance + 1 WHERE name = 'ada'", vec![]) };
-    store.statement(a, touch(Duration::from_secs(10))).await.unwrap();
-    let waited = store.statement(b, touch(Duration::from_millis(200))).await;
+    store.sql().expect("the store has SQL").statement(a, touch(Duration::from_secs(10))).await.unwrap();
+    let waited = store.sql().expect("the store has SQL").statement(b, touch(Duration::from_millis(200))).await;
     assert_eq!(waited, Err(StatementError::Conflict));
     let mut write = sample::record(&["m"]);
     write.unit.transaction = Some(b);
@@ -212,9 +252,12 @@ async fn a_run_that_does_something_else_for_long_commits() {
     let timeout = Duration::from_secs(1);
     let options = Options { sql_role: role, statement_timeout: timeout, ..options(database.url()) };
     let store = PostgresStore::open(options).await.expect("the store opens");
-    let id = store.begin(&sample::endpoint()).await.unwrap();
+    let id = store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap();
     let take = "UPDATE account SET balance = balance - 1 WHERE name = 'ada'";
-    assert_eq!(store.statement(id, statement(take, vec![])).await.unwrap().affected, 1);
+    assert_eq!(
+        store.sql().expect("the store has SQL").statement(id, statement(take, vec![])).await.unwrap().affected,
+        1
+    );
     // One that idles from now on, for as long as those of the store's own calls may.
     let other = database.client().await;
     other.batch_execute("SET idle_in_transaction_session_timeout = '2s'; BEGIN").await.unwrap();
@@ -246,9 +289,9 @@ async fn a_role_with_rights_on_the_hosts_tables_is_refused() {
 #[tokio::test]
 async fn nonsense_does_not_end_the_run() {
     let (store, _database) = fresh().await;
-    let id = store.begin(&sample::endpoint()).await.unwrap();
+    let id = store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap();
     for text in ["INSERT INTO nowhere VALUES (1)", "SELECT FROM WHERE"] {
-        let failed = store.statement(id, statement(text, vec![])).await;
+        let failed = store.sql().expect("the store has SQL").statement(id, statement(text, vec![])).await;
         assert!(matches!(failed, Err(StatementError::Failed { .. })), "{text}: {failed:?}");
     }
     let mut write = sample::record(&["m"]);

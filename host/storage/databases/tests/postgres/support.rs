@@ -7,8 +7,9 @@ use sprag_core::{
     ids::{EndpointName, EventId, MessageId},
     outcome::Outcome,
 };
+use sprag_databases::SqlStore;
 use sprag_databases::postgres::{Options, PostgresStore};
-use sprag_store::{Answer, Error, Question, Store};
+use sprag_store::{Answer, Error, Question, Records as _};
 use sprag_testkit::databases::{Database, fresh_database};
 use sprag_testkit::store::sample;
 
@@ -16,11 +17,11 @@ pub(crate) fn options(url: &str) -> Options {
     Options { pool_size: 8, ..Options::new(url) }
 }
 
-pub(crate) async fn open(url: &str) -> PostgresStore {
+pub(crate) async fn open(url: &str) -> SqlStore {
     PostgresStore::open(options(url)).await.expect("the store opens")
 }
 
-pub(crate) async fn fresh() -> (Arc<PostgresStore>, Database) {
+pub(crate) async fn fresh() -> (Arc<SqlStore>, Database) {
     let database = fresh_database().await;
     (Arc::new(open(database.url()).await), database)
 }
@@ -39,7 +40,7 @@ pub(crate) fn success(id: &str) -> StoreWrite {
     }
 }
 
-pub(crate) async fn ask(store: &PostgresStore, id: &str) -> Result<Answer, Error> {
+pub(crate) async fn ask(store: &SqlStore, id: &str) -> Result<Answer, Error> {
     let (endpoint, id, event_id) = (shop(), MessageId::from(id), EventId::from(id));
     let question = Question {
         endpoint: &endpoint,

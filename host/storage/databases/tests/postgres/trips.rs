@@ -2,7 +2,7 @@
 
 use sprag_core::{effect::OutcomeWrite, outcome::Outcome};
 use sprag_store::{
-    Error, Store as _, Written,
+    Error, Queries as _, Records as _, Written,
     query::{EventFilter, Page},
 };
 use sprag_testkit::databases::{Server, Setup};

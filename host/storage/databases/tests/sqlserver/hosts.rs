@@ -8,7 +8,9 @@ use sprag_core::{
     run::Version,
     time::Timestamp,
 };
-use sprag_store::{Error, Retention, Store, Try, Written, lease::Leased, query::Page};
+use sprag_store::{
+    Error, Outbox as _, Purge as _, Queries as _, Records as _, Retention, Try, Written, lease::Leased, query::Page,
+};
 use sprag_testkit::databases::tds::Trouble;
 use sprag_testkit::store::sample::{self, changes, put, record, saw};
 

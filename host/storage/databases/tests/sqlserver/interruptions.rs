@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_databases::sqlserver::{Options, SqlServerStore};
-use sprag_store::{Error, Store, Written};
+use sprag_store::{Error, Records as _, Written};
 use sprag_testkit::databases::tds::{Fake, Trouble};
 use sprag_testkit::store::sample::record;
 

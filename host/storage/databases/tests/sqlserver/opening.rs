@@ -10,7 +10,7 @@ use sprag_databases::{
     SchemaSteps,
     sqlserver::{OpenError, Options, SCHEMA_VERSION, SqlServerStore, schema_sql},
 };
-use sprag_store::{Retention, Store as _, lease::Leased};
+use sprag_store::{Purge as _, Queries as _, Records as _, Retention, lease::Leased};
 use sprag_testkit::databases::{
     PASSWORD,
     tds::{Fake, LoginPolicy, Trouble},

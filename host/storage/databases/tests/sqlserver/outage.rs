@@ -8,16 +8,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sprag_databases::sqlserver::SqlServerStore;
+use sprag_databases::SqlStore;
 use sprag_store::{
-    Error, Store, Written,
+    Error, Queries as _, Records as _, Written,
     query::{InboxFilter, Page},
 };
 
 use crate::support::{ask, fake, shop, success, until};
 
 /// Handles one delivery as a worker does: no run without a check, and after an error the delivery comes again. Answers how often it did.
-async fn deliver(store: &SqlServerStore, id: &str, failed: &AtomicU32) -> u32 {
+async fn deliver(store: &SqlStore, id: &str, failed: &AtomicU32) -> u32 {
     for again in 0.. {
         let tried = async {
             let answer = ask(store, id).await?;

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use sprag_core::{effect::OutcomeWrite, outcome::Outcome};
 use sprag_store::{
-    Retention, Store as _,
+    Purge as _, Queries as _, Records as _, Retention,
     query::{EventFilter, InboxFilter, Page},
 };
 use sprag_testkit::store::sample::{at, changes, message, only, outcome, put};

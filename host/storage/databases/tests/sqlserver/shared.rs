@@ -2,7 +2,7 @@
 
 use sprag_core::{effect::StoreWrite, time::Timestamp};
 use sprag_store::{
-    Store, Written,
+    Purge as _, Queries as _, Records as _, Written,
     query::{InboxFilter, Page},
 };
 use sprag_testkit::store::sample::record;

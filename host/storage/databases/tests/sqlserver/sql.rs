@@ -3,8 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_core::sql::{Rows, Statement, StatementError, TransactionId, Value};
+use sprag_databases::SqlStore;
 use sprag_databases::sqlserver::{OpenError, Options, SqlServerStore, drop_sql};
-use sprag_store::{Error, Sql as _, Store as _, Written};
+use sprag_store::{Error, Records as _, Written};
 use sprag_testkit::databases::tds::{Fake, Trouble};
 use sprag_testkit::store::sample::{self, statement};
 
@@ -23,7 +24,7 @@ async fn prepare(fake: &Fake) -> String {
     role
 }
 
-async fn on_a_fake() -> (Arc<SqlServerStore>, Fake) {
+async fn on_a_fake() -> (Arc<SqlStore>, Fake) {
     let fake = Fake::start().await;
     let sql_role = Some(prepare(&fake).await);
     let store = open(Options { sql_role, ..options(&fake.url()) }).await;
@@ -42,7 +43,7 @@ fn tables(schema: &str) -> [String; 3] {
 }
 
 /// On the real server if there is one.
-async fn fresh() -> (Arc<SqlServerStore>, Server) {
+async fn fresh() -> (Arc<SqlStore>, Server) {
     let Some(options) = real() else {
         let (store, fake) = on_a_fake().await;
         return (store, Server::Fake { _fake: fake });
@@ -55,7 +56,7 @@ async fn fresh() -> (Arc<SqlServerStore>, Server) {
     }
 }
 
-async fn with_a_user(options: Options) -> (Arc<SqlServerStore>, Server) {
+async fn with_a_user(options: Options) -> (Arc<SqlStore>, Server) {
     let (app, user) = (format!("{}_app", options.schema), format!("{}_handlers", options.schema));
     let mut batches = vec![
         format!("CREATE SCHEMA [{app}]"),
@@ -75,7 +76,7 @@ async fn with_a_user(options: Options) -> (Arc<SqlServerStore>, Server) {
 }
 
 /// On an engine that knows no other user than the login's: handlers' tables are in its own schema, for one test at a time.
-async fn as_the_store(options: Options) -> (Arc<SqlServerStore>, Server) {
+async fn as_the_store(options: Options) -> (Arc<SqlStore>, Server) {
     let lock = std::env::temp_dir().join("sprag-test-sqlserver-tables.lock");
     let lock = std::fs::File::options().append(true).create(true).open(lock).expect("a file for a lock can be made");
     let lock = tokio::task::spawn_blocking(move || lock.lock().map(|()| lock)).await.expect("a lock can be waited for");
@@ -93,7 +94,7 @@ sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
 mod by_the_text {
     use super::*;
 
-    async fn fresh() -> (Arc<SqlServerStore>, Fake) {
+    async fn fresh() -> (Arc<SqlStore>, Fake) {
         let fake = Fake::start_without_users().await;
         prepare(&fake).await;
         let store = open(Options { sql_as_store: true, ..options(&fake.url()) }).await;
@@ -108,8 +109,11 @@ mod by_the_text {
         let (holder, waiter) = (begin(&store).await, begin(&store).await);
         // The server's error must arrive within the last tenth of this time.
         let update = || Statement { time: Duration::from_secs(10), ..statement(TAKE, vec![Value::Integer(1)]) };
-        store.statement(holder, update()).await.unwrap();
-        assert_eq!(store.statement(waiter, update()).await, Err(StatementError::Conflict));
+        store.sql().expect("the store has SQL").statement(holder, update()).await.unwrap();
+        assert_eq!(
+            store.sql().expect("the store has SQL").statement(waiter, update()).await,
+            Err(StatementError::Conflict)
+        );
     }
 
     /// P37: the host's tables by their names, in every way of writing them.
@@ -154,20 +158,15 @@ mod by_the_text {
 
 const TAKE: &str = "UPDATE account SET balance = balance - @P1 WHERE name = 'ada'";
 
-async fn run(
-    store: &SqlServerStore,
-    id: TransactionId,
-    text: &str,
-    parameters: Vec<Value>,
-) -> Result<Rows, StatementError> {
-    store.statement(id, statement(text, parameters)).await
+async fn run(store: &SqlStore, id: TransactionId, text: &str, parameters: Vec<Value>) -> Result<Rows, StatementError> {
+    store.sql().expect("the store has SQL").statement(id, statement(text, parameters)).await
 }
 
-async fn begin(store: &SqlServerStore) -> TransactionId {
-    store.begin(&sample::endpoint()).await.expect("a transaction begins")
+async fn begin(store: &SqlStore) -> TransactionId {
+    store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.expect("a transaction begins")
 }
 
-async fn commit(store: &SqlServerStore, id: TransactionId, message: &str) -> Result<Written, Error> {
+async fn commit(store: &SqlStore, id: TransactionId, message: &str) -> Result<Written, Error> {
     let mut write = sample::record(&[message]);
     write.unit.transaction = Some(id);
     store.write(&sample::endpoint(), write).await
@@ -208,7 +207,7 @@ async fn a_connection_goes_back_as_the_stores_own() {
         assert_eq!(commit(&store, id, &format!("m-{round}")).await.unwrap(), Written::AlreadyDecided);
         let id = begin(&store).await;
         run(&store, id, TAKE, vec![Value::Integer(1)]).await.unwrap();
-        store.roll_back(id);
+        store.sql().expect("the store has SQL").roll_back(id);
         // The store's own tables are in reach again.
         assert_eq!(store.state_get(&sample::endpoint(), "k").await.unwrap(), None);
     }
@@ -272,7 +271,7 @@ async fn errors_are_told_by_their_numbers() {
             matches!(&failed, Err(StatementError::Unavailable(text)) if !text.contains("geplant")),
             "{number}: {failed:?}"
         );
-        store.roll_back(id);
+        store.sql().expect("the store has SQL").roll_back(id);
     }
     // A conversion that fails ends the transaction, as the real server has it.
     let id = begin(&store).await;
@@ -292,13 +291,18 @@ async fn others_in_the_way_are_a_conflict() {
         ..statement("UPDATE account SET balance = balance + 1 WHERE name = @P1", vec![Value::Text(name.to_owned())])
     };
     let (a, b) = (begin(&store).await, begin(&store).await);
-    store.statement(a, touch("ada", 10_000)).await.unwrap();
-    assert_eq!(store.statement(b, touch("ada", 3_000)).await, Err(StatementError::Conflict));
+    store.sql().expect("the store has SQL").statement(a, touch("ada", 10_000)).await.unwrap();
+    assert_eq!(
+        store.sql().expect("the store has SQL").statement(b, touch("ada", 3_000)).await,
+        Err(StatementError::Conflict)
+    );
     assert!(matches!(commit(&store, b, "m").await, Err(Error::StateConflict)));
     let b = begin(&store).await;
-    store.statement(b, touch("bob", 10_000)).await.unwrap();
-    let (first, second) =
-        tokio::join!(store.statement(a, touch("bob", 10_000)), store.statement(b, touch("ada", 10_000)));
+    store.sql().expect("the store has SQL").statement(b, touch("bob", 10_000)).await.unwrap();
+    let (first, second) = tokio::join!(
+        store.sql().expect("the store has SQL").statement(a, touch("bob", 10_000)),
+        store.sql().expect("the store has SQL").statement(b, touch("ada", 10_000))
+    );
     let lost = [(a, &first), (b, &second)].into_iter().find(|(_, result)| **result == Err(StatementError::Conflict));
     let (lost, _) = lost.unwrap_or_else(|| panic!("{first:?} {second:?}"));
     assert!(matches!(commit(&store, lost, "m").await, Err(Error::StateConflict)));
@@ -312,7 +316,7 @@ async fn a_statement_that_takes_too_long_is_over() {
     let id = begin(&store).await;
     fake.plan("UPDATE account", 0, Trouble::Silence);
     let slow = Statement { time: Duration::from_millis(300), ..statement(TAKE, vec![Value::Integer(1)]) };
-    let over = store.statement(id, slow).await;
+    let over = store.sql().expect("the store has SQL").statement(id, slow).await;
     assert!(matches!(&over, Err(StatementError::Over(text)) if text.contains("limits.sql_time")), "{over:?}");
     assert!(matches!(commit(&store, id, "m").await, Err(Error::Refused(_))));
     let id = begin(&store).await;
@@ -338,7 +342,7 @@ async fn values_are_bound_in_the_servers_types() {
     assert!(matches!(many, Err(StatementError::Failed { .. })), "{many:?}");
     let odd = run(&store, id, "SELECT @P1", vec![Value::Float(f64::NAN)]).await;
     assert!(matches!(odd, Err(StatementError::Refused(_))), "{odd:?}");
-    store.roll_back(id);
+    store.sql().expect("the store has SQL").roll_back(id);
 }
 
 /// A user that could reach the host's tables is refused when the store is opened.

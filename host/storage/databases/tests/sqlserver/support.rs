@@ -13,8 +13,9 @@ use sprag_core::{
     ids::{EndpointName, EventId, MessageId},
     outcome::Outcome,
 };
+use sprag_databases::SqlStore;
 use sprag_databases::sqlserver::{Options, SqlServerStore, removal_sql};
-use sprag_store::{Answer, Error, Question, Store};
+use sprag_store::{Answer, Error, Question, Records as _};
 use sprag_testkit::databases::tds::Fake;
 use sprag_testkit::store::sample;
 
@@ -22,11 +23,11 @@ pub(crate) fn options(url: &str) -> Options {
     Options { pool_size: 8, ..Options::new(url) }
 }
 
-pub(crate) async fn open(options: Options) -> SqlServerStore {
+pub(crate) async fn open(options: Options) -> SqlStore {
     SqlServerStore::open(options).await.expect("the store opens")
 }
 
-pub(crate) async fn fake() -> (Arc<SqlServerStore>, Fake) {
+pub(crate) async fn fake() -> (Arc<SqlStore>, Fake) {
     let fake = Fake::start().await;
     (Arc::new(open(options(&fake.url())).await), fake)
 }
@@ -80,7 +81,7 @@ impl Drop for Made {
 }
 
 /// On the real server if there is one.
-pub(crate) async fn fresh() -> (Arc<SqlServerStore>, Server) {
+pub(crate) async fn fresh() -> (Arc<SqlStore>, Server) {
     match real() {
         Some(options) => {
             let made = Made::new(&options, vec![], None);
@@ -107,7 +108,7 @@ pub(crate) fn success(id: &str) -> StoreWrite {
     }
 }
 
-pub(crate) async fn ask(store: &SqlServerStore, id: &str) -> Result<Answer, Error> {
+pub(crate) async fn ask(store: &SqlStore, id: &str) -> Result<Answer, Error> {
     let (endpoint, id, event_id) = (shop(), MessageId::from(id), EventId::from(id));
     let question = Question {
         endpoint: &endpoint,

@@ -2,7 +2,7 @@
 
 use sprag_core::{effect::OutcomeWrite, outcome::Outcome};
 use sprag_store::{
-    Store as _, Written,
+    Purge as _, Queries as _, Records as _, Written,
     query::{EVENTS_READ, EventFilter, Page},
 };
 use sprag_testkit::store::{

@@ -160,6 +160,10 @@ macro_rules! forward {
 }
 
 forward! { Records {
+    fn has_separate_inbox(&self) -> bool {
+        true
+    }
+
     /// Of two clocks the one that is behind: nothing in either place is taken for older than it is.
     async fn now(&self) -> Result<Timestamp, Error> {
         let (of_store, of_inbox) = tokio::try_join!(self.store.now(), self.inbox.now())?;

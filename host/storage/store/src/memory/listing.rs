@@ -21,7 +21,7 @@ use crate::{
 
 impl Tables {
     pub(super) fn list_events(&self, filter: &EventFilter, page: &Page) -> Result<Listing<EventRow>, Error> {
-        let after = page.after.as_deref().map(parse_place).transpose()?;
+        let after = page.cursor(parse_place)?;
         let mut places: Vec<_> = self
             .matching(filter)
             .map(|(endpoint, event)| (std::cmp::Reverse(event.outcome.at), endpoint, &event.outcome.event_id))
@@ -32,7 +32,7 @@ impl Tables {
             })
             .collect();
         places.sort_unstable();
-        cut(places, page, |(at, endpoint, event_id)| {
+        page.cut(places, |(at, endpoint, event_id)| {
             format!("{}:{}:{endpoint}{event_id}", at.0.0, endpoint.as_str().len())
         })
         .map(|part| Listing {
@@ -103,7 +103,7 @@ impl Tables {
     }
 
     pub(super) fn list_inbox(&self, filter: &InboxFilter, page: &Page) -> Result<Listing<InboxRow>, Error> {
-        let below = after_number(page)?;
+        let below = page.after_id()?;
         let mut rows: Vec<_> = self
             .endpoints
             .iter()
@@ -124,7 +124,7 @@ impl Tables {
             })
             .collect();
         rows.sort_unstable_by_key(|(number, ..)| std::cmp::Reverse(*number));
-        let part = cut(rows, page, |(number, ..)| number.to_string())?;
+        let part = page.cut(rows, |(number, ..)| number.to_string())?;
         let items = part
             .items
             .into_iter()
@@ -139,7 +139,7 @@ impl Tables {
     }
 
     pub(super) fn list_audit(&self, filter: &AuditFilter, page: &Page) -> Result<Listing<AuditRow>, Error> {
-        let below = after_number(page)?;
+        let below = page.after_id()?;
         let wanted = |id: i64, entry: &AuditEntry| {
             below.is_none_or(|below| id < below)
                 && filter.endpoint.as_ref().is_none_or(|endpoint| entry.endpoint.as_ref() == Some(endpoint))
@@ -157,11 +157,11 @@ impl Tables {
                     actions: actions.iter().filter_map(|id| self.action(*id)).collect(),
                 }
             });
-        cut(rows.collect(), page, |row| row.id.to_string())
+        page.cut(rows.collect(), |row| row.id.to_string())
     }
 
     pub(super) fn list_outbox(&self, page: &Page) -> Result<Listing<OutboxListRow>, Error> {
-        let above = after_number(page)?;
+        let above = page.after_id()?;
         let rows = self.outbox.iter().filter(|(id, _)| above.is_none_or(|above| **id > above)).map(|(id, row)| {
             OutboxListRow {
                 id: *id,
@@ -176,7 +176,7 @@ impl Tables {
                 event_id: row.event_id.clone(),
             }
         });
-        cut(rows.collect(), page, |row| row.id.to_string())
+        page.cut(rows.collect(), |row| row.id.to_string())
     }
 
     pub(super) fn outbox_size(&self) -> Vec<(EndpointName, OutboxSize)> {
@@ -196,7 +196,7 @@ impl Tables {
     }
 
     fn matching<'a>(&'a self, filter: &'a EventFilter) -> impl Iterator<Item = (&'a EndpointName, &'a Event)> {
-        self.all_events().filter(|(endpoint, event)| matches(filter, endpoint, event))
+        self.all_events().filter(|(endpoint, event)| filter.matches(endpoint, &event.outcome))
     }
 
     fn row(&self, endpoint: &EndpointName, event_id: &EventId) -> EventRow {
@@ -215,49 +215,10 @@ impl Tables {
     }
 }
 
-fn matches(filter: &EventFilter, endpoint: &EndpointName, event: &Event) -> bool {
-    let outcome = &event.outcome;
-    filter.endpoint.as_ref().is_none_or(|wanted| wanted == endpoint)
-        && filter.session.as_ref().is_none_or(|wanted| outcome.session.as_ref() == Some(wanted))
-        && filter.event_type.as_ref().is_none_or(|wanted| *wanted == outcome.event_type)
-        && (filter.outcomes.is_empty() || filter.outcomes.contains(&outcome.outcome))
-        && filter.takes_version(outcome.digest.as_ref())
-        && filter.since.is_none_or(|since| outcome.at >= since)
-        && filter.until.is_none_or(|until| outcome.at < until)
-        && filter.id_prefix.as_ref().is_none_or(|prefix| outcome.event_id.as_str().starts_with(prefix))
-        && filter.error_text.as_ref().is_none_or(|part| {
-            FailureGroup::cause_of(outcome).is_some_and(|(_, text)| text.to_lowercase().contains(&part.to_lowercase()))
-        })
-        && filter.group.as_ref().is_none_or(|key| FailureGroup::key_of_event(endpoint, outcome).as_ref() == Some(key))
-}
-
-/// The first of what is left, as many as the page may hold, and where the next part begins.
-fn cut<T>(mut rest: Vec<T>, page: &Page, cursor: impl Fn(&T) -> String) -> Result<Listing<T>, Error> {
-    if !(1..=1_000).contains(&page.limit) {
-        return Err(Error::Invalid(format!("the page size must be 1 to 1000, not {}", page.limit)));
-    }
-    let limit = page.limit as usize;
-    let more = rest.len() > limit;
-    rest.truncate(limit);
-    let next = rest.last().filter(|_| more).map(cursor);
-    Ok(Listing { items: rest, next })
-}
-
-fn strange(cursor: &str) -> Error {
-    Error::Invalid(format!("{cursor:?} is not a valid pagination cursor"))
-}
-
-fn after_number(page: &Page) -> Result<Option<i64>, Error> {
-    page.after.as_deref().map(|cursor| cursor.parse().map_err(|_| strange(cursor))).transpose()
-}
-
 /// The time, the endpoint and the event of an event's cursor.
-fn parse_place(cursor: &str) -> Result<(std::cmp::Reverse<Timestamp>, String, String), Error> {
-    let parse = || {
-        let (at, rest) = cursor.split_once(':')?;
-        let (len, rest) = rest.split_once(':')?;
-        let (endpoint, event_id) = rest.split_at_checked(len.parse().ok()?)?;
-        Some((std::cmp::Reverse(Timestamp(at.parse().ok()?)), endpoint.to_owned(), event_id.to_owned()))
-    };
-    parse().ok_or_else(|| strange(cursor))
+fn parse_place(cursor: &str) -> Option<(std::cmp::Reverse<Timestamp>, String, String)> {
+    let (at, rest) = cursor.split_once(':')?;
+    let (len, rest) = rest.split_once(':')?;
+    let (endpoint, event_id) = rest.split_at_checked(len.parse().ok()?)?;
+    Some((std::cmp::Reverse(Timestamp(at.parse().ok()?)), endpoint.to_owned(), event_id.to_owned()))
 }

@@ -5,46 +5,33 @@
 //! on. Where the server itself has ended the transaction (some errors do that, a failed conversion among them) it is over, and the run is told so.
 //!
 //! A connection goes back to the pool only when all of that was answered: as itself, without a transaction. In every other case it is closed (A31).
-//!
-//! Runs never hold the last connections of the pool: a run that waits for the answer to a check or reads state beside its transaction would
-//! otherwise wait for itself.
 
 mod guard;
 mod reach;
 mod role;
 mod values;
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-};
+use std::{sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use futures_util::TryStreamExt as _;
-use parking_lot::Mutex;
-use sprag_core::sql::{Rows, Statement, StatementError, TransactionId, Value};
-use sprag_store::{Error, Written};
+use sprag_core::sql::{Rows, Statement, StatementError, Value};
+use sprag_store::Error;
 use tiberius::{Column, Query, QueryItem, Row};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{instrument::WithSubscriber as _, subscriber::NoSubscriber};
 
-use crate::calls;
-
 use super::{
-    batch,
     connections::{Connection, Connections, Lease, OpenFault},
     fault::{Fault, NO_NUMBER},
-    script::optional_number,
-    write::Prepared,
+    script::{convert, optional_number},
+};
+use crate::sql_store::{
+    link::Link,
+    transactions::{HandlerRole, OpenTransaction, is_over},
 };
 use guard::{Checked, Piece};
 use reach::Reach;
 use role::Cookie;
-
-/// Connections that stay for everything else.
-const KEPT_BACK: usize = 2;
 
 /// What keeps handlers' statements from the host's tables.
 pub(crate) enum Guard {
@@ -70,158 +57,52 @@ pub(crate) async fn guard_of(
     })
 }
 
-/// The transactions that runs have open.
-#[derive(Clone)]
-pub(crate) struct Transactions(Arc<Inner>);
-
-struct Inner {
-    connections: Connections,
-    guard: Guard,
-    next: AtomicU64,
-    open: Mutex<HashMap<TransactionId, Slot>>,
-    room: Arc<Semaphore>,
+pub(super) struct Role {
+    pub(super) connections: Connections,
+    pub(super) guard: Guard,
 }
 
-/// One statement at a time, in a task that holds the lock.
-type Slot = Arc<tokio::sync::Mutex<Transaction>>;
+struct Open(Lease, Cookie, Arc<Role>);
 
-struct Transaction {
-    stage: Stage,
-    _room: OwnedSemaphorePermit,
-}
-
-#[expect(clippy::large_enum_variant, reason = "there are as many as connections, and nearly all are open")]
-enum Stage {
-    /// No statement came yet, and there is no connection.
-    New,
-    Open(Lease, Cookie),
-    Over(StatementError),
-}
-
-impl Transactions {
-    pub(crate) fn new(connections: Connections, guard: Guard) -> Self {
-        let room = connections.size().saturating_sub(KEPT_BACK).max(1);
-        Self(Arc::new(Inner {
-            connections,
-            guard,
-            next: AtomicU64::new(1),
-            open: Mutex::default(),
-            room: Arc::new(Semaphore::new(room)),
-        }))
-    }
-
-    pub(crate) async fn begin(&self) -> Result<TransactionId, StatementError> {
-        let room = Arc::clone(&self.0.room).acquire_owned().await;
-        let room = room.map_err(|_| StatementError::Unavailable("the store is closed".to_owned()))?;
-        let id = TransactionId(self.0.next.fetch_add(1, Relaxed));
-        let transaction = Transaction { stage: Stage::New, _room: room };
-        self.0.open.lock().insert(id, Arc::new(tokio::sync::Mutex::new(transaction)));
-        Ok(id)
-    }
-
-    /// In a task of its own, so that it goes on to its end when the run was stopped: a connection in the middle of a statement is nobody's (A31).
-    pub(crate) async fn statement(&self, id: TransactionId, statement: Statement) -> Result<Rows, StatementError> {
-        let reach = match &self.0.guard {
-            Guard::User(_) => None,
-            Guard::Text(reach) => Some(reach),
-        };
-        let checked = guard::check(&statement.text, reach).map_err(StatementError::Refused)?;
-        let Some(slot) = self.0.open.lock().get(&id).cloned() else {
-            return Err(StatementError::Over("the transaction is over".to_owned()));
-        };
-        let inner = Arc::clone(&self.0);
-        let task = tokio::spawn(async move {
-            let mut transaction = slot.lock_owned().await;
-            inner.carry_out(&mut transaction, &checked, &statement).await
-        });
-        task.await.unwrap_or_else(|error| Err(StatementError::Unavailable(format!("the call did not end: {error}"))))
-    }
-
-    pub(crate) fn roll_back(&self, id: TransactionId) {
-        let Some(slot) = self.0.open.lock().remove(&id) else { return };
-        // Without a runtime the connection is closed, which rolls back too.
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        runtime.spawn(async move {
-            let mut transaction = slot.lock_owned().await;
-            if let Stage::Open(mut lease, cookie) = std::mem::replace(&mut transaction.stage, Stage::New) {
-                let connection = lease.connection();
-                let ended = match connection.roll_back().await {
-                    Ok(()) => role::give_back(connection, &cookie).await,
-                    Err(fault) => Err(fault),
-                };
-                lease.ended_well = ended.is_ok();
-            }
-        });
-    }
-
-    /// Writes in the run's transaction and commits it.
-    pub(crate) async fn write(&self, id: TransactionId, write: Prepared) -> Result<Written, Error> {
-        let Some(slot) = self.0.open.lock().remove(&id) else {
-            return Err(Error::Refused("the run's transaction is over".to_owned()));
-        };
-        let connections = self.0.connections.clone();
-        let task = tokio::spawn(async move {
-            let mut transaction = slot.lock_owned().await;
-            match std::mem::replace(&mut transaction.stage, Stage::New) {
-                // It granted SQL and used none.
-                Stage::New => calls::alone(&connections, write).await,
-                Stage::Over(StatementError::Conflict) => Err(Error::StateConflict),
-                Stage::Over(error) => Err(Error::Refused(error.to_string())),
-                Stage::Open(mut lease, cookie) => {
-                    let connection = lease.connection();
-                    let written = match role::give_back(connection, &cookie).await {
-                        Ok(()) => batch::write_within(connection, &write).await,
-                        Err(fault) => Err(fault),
-                    };
-                    lease.ended_well = written.is_ok();
-                    written.map_err(commit_error)
-                }
-            }
-        });
-        task.await.unwrap_or_else(|error| Err(Error::Unavailable(format!("the call did not end: {error}"))))
+impl Role {
+    fn query<'a>(&self, statement: &'a Statement) -> Result<Query<'a>, StatementError> {
+        let reach = if let Guard::Text(reach) = &self.guard { Some(reach) } else { None };
+        query(&guard::check(&statement.text, reach).map_err(StatementError::Refused)?, &statement.parameters)
     }
 }
 
-impl Inner {
-    async fn carry_out(
-        &self,
-        transaction: &mut Transaction,
-        checked: &Checked,
-        statement: &Statement,
-    ) -> Result<Rows, StatementError> {
-        let query = query(checked, &statement.parameters)?;
-        if matches!(transaction.stage, Stage::New) {
-            // A run that was told that its SQL is not to be had cannot commit as if it had used none.
-            transaction.stage = match self.open().await {
-                Ok((lease, cookie)) => Stage::Open(lease, cookie),
-                Err(error) => Stage::Over(error),
-            };
-        }
-        let (lease, cookie) = match &mut transaction.stage {
-            Stage::Open(lease, cookie) => (lease, cookie),
-            Stage::Over(error) => return Err(error.clone()),
-            Stage::New => return Err(StatementError::Unavailable("the transaction was not begun".to_owned())),
-        };
-        let result = behind_savepoint(lease.connection(), query, statement, cookie).await;
-        if let Err(error) = &result
-            && is_over(error)
-        {
-            // The connection is closed, and with it goes the transaction.
-            transaction.stage = Stage::Over(error.clone());
-        }
-        result
+#[async_trait]
+impl HandlerRole for Role {
+    fn check(&self, statement: &Statement) -> Result<(), StatementError> {
+        self.query(statement).map(drop)
     }
 
-    async fn open(&self) -> Result<(Lease, Cookie), StatementError> {
-        let mut lease =
-            self.connections.lend().await.map_err(|error| StatementError::Unavailable(error.to_string()))?;
-        let connection = lease.connection();
-        let role = match &self.guard {
-            Guard::User(role) => Some(role.as_str()),
-            Guard::Text(_) => None,
-        };
-        let cookie = role::begin(connection, role).await.map_err(unavailable)?;
-        Ok((lease, cookie))
+    async fn begin(self: Arc<Self>, _: Duration) -> Result<Box<dyn OpenTransaction>, StatementError> {
+        let mut lease = self.connections.lend().await.map_err(|error| unavailable(error.into()))?;
+        let user = if let Guard::User(user) = &self.guard { Some(user.as_str()) } else { None };
+        let cookie = role::begin(lease.connection(), user).await.map_err(unavailable)?;
+        Ok(Box::new(Open(lease, cookie, self)))
+    }
+}
+
+#[async_trait]
+impl OpenTransaction for Open {
+    async fn statement(&mut self, statement: &Statement) -> Result<Rows, StatementError> {
+        behind_savepoint(self.0.connection(), self.2.query(statement)?, statement, &self.1).await
+    }
+
+    async fn roll_back(mut self: Box<Self>) {
+        let connection = self.0.connection();
+        self.0.ended_well = connection.roll_back().await.is_ok() && role::give_back(connection, &self.1).await.is_ok();
+    }
+
+    async fn leave_role(mut self: Box<Self>) -> Result<Link, Fault> {
+        role::give_back(self.0.connection(), &self.1).await?;
+        Ok(Link::SqlServer(Box::new(self.0)))
+    }
+
+    fn commit_error(&self) -> fn(Fault) -> Error {
+        |fault| if fault.is_in_the_way() { Error::StateConflict } else { fault.into_error() }
     }
 }
 
@@ -256,10 +137,6 @@ fn query<'a>(checked: &Checked, parameters: &'a [Value]) -> Result<Query<'a>, St
     let mut query = Query::new(text);
     bound.into_iter().for_each(|value| query.bind(values::Bound(value)));
     Ok(query)
-}
-
-fn is_over(error: &StatementError) -> bool {
-    matches!(error, StatementError::Over(_) | StatementError::Conflict | StatementError::Unavailable(_))
 }
 
 /// Back to before the statement. The server refuses where it has ended the transaction, or lets it only end.
@@ -386,7 +263,7 @@ impl Reading {
     fn end(self, cookie: &Cookie) -> Result<Rows, StatementError> {
         let end = self.end.ok_or_else(|| unavailable(Fault::Unreadable("a statement has no end".to_owned())))?;
         // Should a statement have found a way to end the transaction or to become somebody else, it was the last one (P37).
-        let Some(affected) = role::rows_of(&end, cookie).map_err(unavailable)? else {
+        let Some(affected) = role::rows_of(&convert(end), cookie).map_err(unavailable)? else {
             return Err(StatementError::Over(
                 "a statement of the handler has left its transaction or its user".to_owned(),
             ));
@@ -408,13 +285,13 @@ fn unavailable(fault: Fault) -> StatementError {
 
 /// What a statement of a handler failed with. The text is the server's, about the handler's own statement; it goes to the handler, not to our log.
 fn failed(error: tiberius::error::Error) -> StatementError {
-    let fault = Fault::Sql(error);
+    let fault = Fault::SqlServer(error);
     if fault.is_in_the_way() {
         return StatementError::Conflict;
     }
     match &fault {
         // The server is stopping, full or broken, or takes no writes: nothing that a handler did. So is a connection that is lost.
-        Fault::Sql(tiberius::error::Error::Server(told)) if !fault.is_outage() => StatementError::Failed {
+        Fault::SqlServer(tiberius::error::Error::Server(told)) if !fault.is_outage() => StatementError::Failed {
             code: told.code().to_string(),
             // It stands in the text alone, in the server's language.
             constraint: None,
@@ -422,9 +299,4 @@ fn failed(error: tiberius::error::Error) -> StatementError {
         },
         _ => unavailable(fault),
     }
-}
-
-/// Why the commit did not take place.
-fn commit_error(fault: Fault) -> Error {
-    if fault.is_in_the_way() { Error::StateConflict } else { fault.into_error() }
 }

@@ -7,7 +7,7 @@
 //! Looked at once, when the store is opened. Where the server knows no `EXECUTE AS` a connection stays the store's own, and [`reach`](super::reach) is all that keeps
 //! handlers from the host's tables.
 
-use tiberius::{Column, Row};
+use tiberius::Column;
 
 use super::super::{
     connections::{BEGIN, Connection, OpenFault},
@@ -16,6 +16,7 @@ use super::super::{
     schema,
     script::{Script, bytes, optional_number, text},
 };
+use crate::common::row::Row;
 
 /// No such user, or not to be taken.
 const NOT_TO_BE_TAKEN: [u32; 3] = [15517, 15406, 15404];

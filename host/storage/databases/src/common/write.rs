@@ -1,29 +1,23 @@
-//! What a [`StoreWrite`] writes, as values for statements. How they are written is in [`batch`](super::batch).
+//! A [`StoreWrite`] as rows.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use sprag_core::{
-    action::ActionKind,
-    effect::{ActionResult, ActionWrite, Decision, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
+    effect::{ActionResult, ActionWrite, Decision, HistoryLine, LeaseEnding, OutcomeGuard, OutcomeWrite, StoreWrite},
     identity::IdentityHash,
-    ids::{ActionId, Digest, EndpointName, EntityName, EventId, EventType, HandlerName, MessageId, SessionId},
+    ids::{
+        ActionId, Digest, EndpointName, EntityName, EventId, EventType, HandlerName, LeaseOwner, MessageId, SessionId,
+    },
     message::{Message, Value, property},
     outcome::Outcome,
-    run::Outgoing,
-    sql::TransactionId,
-    time::Timestamp,
+    run::{Outgoing, StateRead, StateWrite},
 };
-use sprag_store::{Error, NewAction, codec, decision};
+use sprag_store::{Error, NewAction, codec, decision, rules};
 
-use crate::calls::Write;
-
-use super::{connections::Connection, fault::Fault, leases::LeaseRow, state::StateChange, text::Text};
-
-/// The database's clock, in milliseconds (P33).
-macro_rules! now {
-    () => {
-        "(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
-    };
-}
-pub(crate) use now;
+use super::text::Text;
 
 /// The outcomes that are final, for conditions.
 macro_rules! finals {
@@ -44,6 +38,39 @@ pub(crate) fn event_key(endpoint: &EndpointName, id: &EventId) -> Key {
     message_key(endpoint, &MessageId::from(id.as_str()))
 }
 
+pub(crate) fn session_key(endpoint: &EndpointName, id: &SessionId) -> Key {
+    message_key(endpoint, &MessageId::from(id.as_str()))
+}
+
+/// A text of any length as an index takes it.
+pub(crate) fn digest_key(text: &str) -> Key {
+    Digest::of(text.as_bytes()).0.to_vec()
+}
+
+/// What can be added to any time.
+pub(crate) fn millis(time: Duration) -> i64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX / 4).clamp(1, i64::MAX / 4)
+}
+
+/// A time to live in milliseconds. Zero expires at once.
+pub(crate) fn ttl_millis(write: &StateWrite) -> Option<i64> {
+    write.ttl.map(|ttl| if ttl.is_zero() { 0 } else { millis(ttl) })
+}
+
+/// The bounds, inclusive and exclusive, of the stored keys that start with `prefix` and follow `after`.
+pub(crate) fn key_range(prefix: &str, after: Option<&str>, encode: fn(&[u8]) -> Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+    let mut below = encode(prefix.as_bytes());
+    // Appending a zero byte gives the next possible key.
+    let from =
+        after.filter(|after| *after >= prefix).map_or(below.clone(), |key| encode(&[key.as_bytes(), &[0]].concat()));
+    // UTF-8 has no byte 255, so the increment cannot overflow and 255 is above every key.
+    match below.last_mut() {
+        Some(last) => *last += 1,
+        None => below.push(255),
+    }
+    (from, below)
+}
+
 /// A [`StoreWrite`] as values for statements.
 #[derive(Debug)]
 pub(crate) struct Prepared {
@@ -53,11 +80,23 @@ pub(crate) struct Prepared {
     pub(crate) event: Option<Event>,
     pub(crate) line: Option<Line>,
     pub(crate) outgoing: Vec<OutgoingRow>,
-    pub(crate) state: StateChange,
+    pub(crate) endpoint: EndpointName,
+    pub(crate) reads: Vec<StateRead>,
+    pub(crate) writes: Vec<StateWrite>,
+    pub(crate) fence: Option<(Key, i64)>,
     pub(crate) action: Option<ActionEnd>,
     pub(crate) lease: Option<LeaseRow>,
     pub(crate) has_unit: bool,
-    pub(crate) transaction: Option<TransactionId>,
+    /// Part of a `write_all`.
+    pub(crate) must_be_new: bool,
+}
+
+/// The end of a lease as values.
+#[derive(Debug)]
+pub(crate) struct LeaseRow {
+    pub(crate) hash: Key,
+    pub(crate) owner: Option<Text<LeaseOwner>>,
+    pub(crate) how: LeaseEnding,
 }
 
 #[derive(Debug)]
@@ -100,7 +139,8 @@ pub(crate) struct Event {
     pub(crate) kept_session: Option<Text<SessionId>>,
     pub(crate) kept_header: Option<Vec<u8>>,
     pub(crate) kept_body: Option<Vec<u8>>,
-    pub(crate) guard: &'static str,
+    pub(crate) recording: Option<Vec<u8>>,
+    pub(crate) guard: OutcomeGuard,
     /// See [`StoreWrite::claims_event`].
     pub(crate) is_claim: bool,
 }
@@ -161,14 +201,6 @@ fn lane(entity: &EntityName, session: &SessionId) -> Key {
     Digest::of(text.as_bytes()).0.to_vec()
 }
 
-fn guard_name(guard: OutcomeGuard) -> &'static str {
-    match guard {
-        OutcomeGuard::Newer => "newer",
-        OutcomeGuard::IfAbsent => "if-absent",
-        OutcomeGuard::Resubmitted => "resubmitted",
-    }
-}
-
 impl DecisionRow {
     pub(crate) fn new(endpoint: &EndpointName, decision: Decision) -> Result<Self, Error> {
         let rest = decision::encode(decision.attempt, &decision.rest);
@@ -206,7 +238,8 @@ impl Event {
             kept_session: outcome.keep.and_then(|message| message.session_id).map(Text),
             kept_header,
             kept_body,
-            guard: guard_name(outcome.guard),
+            recording: None,
+            guard: outcome.guard,
             is_claim,
         })
     }
@@ -275,10 +308,10 @@ impl ActionEnd {
 
 impl Prepared {
     pub(crate) fn new(endpoint: &EndpointName, write: StoreWrite) -> Result<Self, Error> {
-        let event_id = write.outcome.as_ref().map(|it| &it.event_id).or(write.history.as_ref().map(|it| &it.event_id));
+        let event_id = rules::event_of(&write).cloned();
+        let recording = rules::recording_of(&write).map(|bytes| bytes.to_vec());
         let has_unit = !write.unit.is_empty();
-        let transaction = write.unit.transaction;
-        let outgoing = write.unit.outgoing.into_iter().map(|one| OutgoingRow::new(endpoint, event_id, one));
+        let outgoing = write.unit.outgoing.into_iter().map(|one| OutgoingRow::new(endpoint, event_id.as_ref(), one));
         let outgoing = outgoing.collect::<Result<_, _>>()?;
         let decision = write.decision.map(|decision| DecisionRow::new(endpoint, decision)).transpose()?;
         let rows = |ids: Vec<MessageId>| {
@@ -288,20 +321,30 @@ impl Prepared {
                 message_id: Text(id),
                 decision: decision.as_ref().map(|decision| decision.hash.clone()),
             };
-            ids.into_iter().map(row).collect()
+            // SQL Server cannot insert one key twice in a statement.
+            let mut seen = BTreeSet::new();
+            ids.into_iter().filter(|id| seen.insert(id.clone())).map(row).collect()
         };
+        let event = write.outcome.map(|outcome| Event::new(endpoint, outcome, write.claims_event)).transpose()?;
         Ok(Self {
             records: rows(write.record),
             finals: rows(write.finals),
             decision,
-            event: write.outcome.map(|outcome| Event::new(endpoint, outcome, write.claims_event)).transpose()?,
+            event: event.map(|event| Event { recording, ..event }),
             line: write.history.map(|line| Line::new(endpoint, line)),
             outgoing,
-            state: StateChange::new(endpoint, write.unit.reads, write.unit.writes),
+            endpoint: endpoint.clone(),
+            reads: write.unit.reads,
+            writes: write.unit.writes,
+            fence: write.fence.map(|fence| (session_key(endpoint, &fence.session), fence.token)),
             action: write.action.map(ActionEnd::new),
-            lease: write.lease.map(|end| LeaseRow::new(endpoint, end)),
+            lease: write.lease.map(|end| LeaseRow {
+                hash: message_key(endpoint, &end.id),
+                owner: end.owner.map(Text),
+                how: end.how,
+            }),
             has_unit,
-            transaction,
+            must_be_new: false,
         })
     }
 
@@ -309,66 +352,59 @@ impl Prepared {
     pub(crate) fn only_records(&self) -> bool {
         let decides = self.decision.is_some() || !self.finals.is_empty() || self.lease.is_some();
         let tells = self.event.is_some() || self.line.is_some() || self.action.is_some();
-        !(decides || tells || self.has_unit || self.records.is_empty())
-    }
-}
-
-impl Write for Prepared {
-    /// It neither reads nor writes state, whose locks and conflicts are its own business.
-    fn may_be_shared(&self) -> bool {
-        self.state.is_empty() && self.action.is_none() && self.transaction.is_none()
+        !(decides || tells || self.has_unit || self.fence.is_some() || self.must_be_new || self.records.is_empty())
     }
 
-    fn keys(&self) -> impl Iterator<Item = &Key> {
+    pub(crate) fn has_scanned(&self) -> bool {
+        self.reads.iter().any(|read| matches!(read, StateRead::Scan { .. }))
+    }
+
+    /// A scan is validated against committed state only, so it cannot follow other writes in a transaction.
+    pub(crate) fn may_be_shared(&self) -> bool {
+        !self.has_scanned() && self.action.is_none()
+    }
+
+    /// The state keys that it names, and whether it writes them.
+    pub(crate) fn state_keys(&self) -> BTreeMap<&str, bool> {
+        let mut keys: BTreeMap<_, _> = self.writes.iter().map(|write| (write.key.as_str(), true)).collect();
+        for read in &self.reads {
+            if let StateRead::Key { key, .. } = read {
+                keys.entry(key).or_insert(false);
+            }
+        }
+        keys
+    }
+
+    /// The keys of the rows that no other write in its transaction may touch.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
         let ids = self.records.iter().chain(&self.finals).map(|row| &row.hash);
         let decision = self.decision.iter().map(|row| &row.hash);
         let events = self.event.iter().map(|event| &event.hash).chain(self.line.iter().map(|line| &line.event));
         ids.chain(decision).chain(events).chain(self.lease.iter().map(|end| &end.hash))
     }
 
-    fn bytes(&self) -> usize {
+    /// Its approximate size on the wire.
+    pub(crate) fn bytes(&self) -> usize {
         let sent: usize = self.outgoing.iter().map(|row| row.header.len() + row.body.len()).sum();
-        let kept = self.event.iter().flat_map(|event| [&event.kept_header, &event.kept_body]).flatten().map(Vec::len);
-        1_024 + sent + kept.sum::<usize>()
+        let kept = self.event.iter().flat_map(|event| [&event.kept_header, &event.kept_body, &event.recording]);
+        let state: usize = self.writes.iter().flat_map(|write| &write.value).map(|value| value.len()).sum();
+        1_024 + sent + state + kept.flatten().map(Vec::len).sum::<usize>()
     }
-}
-
-/// The time by the database's clock.
-pub(crate) async fn time(connection: Connection<'_>) -> Result<Timestamp, Fault> {
-    let row = connection.row(concat!("SELECT ", now!()), &[]).await?;
-    let row = row.ok_or_else(|| Fault::Unreadable("the database has no time".to_owned()))?;
-    Ok(Timestamp(row.try_get(0)?))
-}
-
-pub(crate) async fn decision_done(connection: Connection<'_>, hash: Key) -> Result<(), Fault> {
-    connection.execute("DELETE FROM sprag_decision WHERE hash = $1", &[&hash]).await.map(drop)
-}
-
-/// What a column's name stands for; a name that this binary does not know is a row that it cannot read.
-fn known<T>(found: Option<T>, what: &str) -> Result<T, Fault> {
-    found.ok_or_else(|| Fault::Unreadable(format!("{what} is not known")))
-}
-
-pub(crate) fn outcome_of(name: &str) -> Result<Outcome, Fault> {
-    known(Outcome::from_name(name), "an outcome")
-}
-
-/// What an event's row says of its outcome: nothing, while it is pending.
-pub(crate) fn event_outcome(name: Option<String>) -> Result<Outcome, Fault> {
-    name.map_or(Ok(Outcome::Pending), |name| outcome_of(&name))
-}
-
-pub(crate) fn history_of(name: &str) -> Result<HistoryKind, Fault> {
-    known(HistoryKind::from_name(name), "a kind of history")
-}
-
-pub(crate) fn action_of(name: &str) -> Result<ActionKind, Fault> {
-    known(ActionKind::from_name(name), "a kind of action")
 }
 
 #[cfg(test)]
 mod tests {
+    use sprag_testkit::store::sample;
+
     use super::*;
+
+    /// A statement that inserts an id twice would find its own key there, for ever.
+    #[test]
+    fn an_id_is_recorded_once() {
+        let write = Prepared::new(&sample::endpoint(), sample::record(&["a", "b", "a"])).unwrap();
+        let ids: Vec<&str> = write.records.iter().map(|row| row.message_id.0.as_str()).collect();
+        assert_eq!(ids, ["a", "b"]);
+    }
 
     #[test]
     fn the_final_outcomes_are_those_of_the_core() {

@@ -7,12 +7,7 @@
 use std::{borrow::Cow, fmt};
 
 use bytes::BytesMut;
-use tokio_postgres::{
-    Row,
-    types::{FromSql, IsNull, ToSql, Type, accepts, to_sql_checked},
-};
-
-use super::fault::Fault;
+use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, accepts, to_sql_checked};
 
 const MARK: char = '\u{10FFFF}';
 
@@ -67,15 +62,6 @@ impl<'a> FromSql<'a> for Text<String> {
     }
 
     accepts!(TEXT);
-}
-
-/// The text in a row's column.
-pub(crate) fn text(row: &Row, column: usize) -> Result<String, Fault> {
-    Ok(row.try_get::<_, Text<String>>(column)?.0)
-}
-
-pub(crate) fn optional_text(row: &Row, column: usize) -> Result<Option<String>, Fault> {
-    Ok(row.try_get::<_, Option<Text<String>>>(column)?.map(|text| text.0))
 }
 
 #[cfg(test)]

@@ -1,0 +1,26 @@
+//! Fencing tokens. A new row starts at the clock's microseconds, above every token of a row that was purged.
+
+use super::{
+    connections::Connection,
+    script::{Script, Value, now},
+};
+use crate::common::{fault::Fault, row::Row, write::Key};
+
+/// Holds the tokens until the write commits, so that a successor's [`take`] waits for it.
+pub(super) const HOLD: &str =
+    concat!("UPDATE #fence SET held_at = ", now!(), " OUTPUT inserted.hash, inserted.token WHERE hash IN (...);");
+
+/// Returns key and token. `keys` are sorted and distinct, and at most 512.
+pub(crate) async fn take(connection: &mut Connection, keys: &[&Key]) -> Result<Vec<Row>, Fault> {
+    let (names, now) = (connection.names(), now!());
+    let mut script = Script::new(&names);
+    let table = script.table("(CAST(? AS binary(32)), ?)", keys.iter().map(|key| vec![Value::from(*key), 1.into()]));
+    let list = script.hashes(keys.iter().map(|key| Value::from(*key)));
+    let sql = format!(
+        "INSERT INTO #fence (hash, token, noted_at) SELECT v.hash, {now} * 1000, {now} FROM {table} AS v(hash, used) \
+         WHERE v.used IS NOT NULL AND NOT EXISTS (SELECT 1 FROM #fence AS t WHERE t.hash = v.hash); \
+         UPDATE #fence SET token = token + 1, noted_at = {now} OUTPUT inserted.hash, inserted.token WHERE hash IN {list};"
+    );
+    script.add(&sql, vec![]);
+    connection.rows(script).await
+}
