@@ -284,7 +284,7 @@ fn resolver(endpoint: &config::Endpoint) -> Option<EntityName> {
 }
 
 /// The largest body that a handler of the endpoint may publish.
-fn largest_body(endpoint: &config::Endpoint, config: &Config) -> usize {
+pub(crate) fn largest_body(endpoint: &config::Endpoint, config: &Config) -> usize {
     let largest = match &endpoint.remote {
         Some(remote) => config.servicebus.get(&remote.transport).map(|namespace| namespace.max_message_size),
         None => config
@@ -346,7 +346,7 @@ pub(crate) fn handlers_of(config: &Config) -> Vec<EndpointHandlers> {
 
 /// Compiled code is shared by every host of this user, so that a component is compiled once per machine.
 /// Where the user has no place that can be written to, as in a container, it is kept with the data.
-fn cache_folder(config: &Config) -> PathBuf {
+pub(crate) fn cache_folder(config: &Config) -> PathBuf {
     sprag_runtime::default_cache_dir().unwrap_or_else(|| config.host.data.join("compiled"))
 }
 

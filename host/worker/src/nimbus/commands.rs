@@ -13,10 +13,8 @@ use sprag_core::{
     session_state::{Block, SessionState},
 };
 use sprag_store::{Error, NewAction, query::AuditEntry};
-use tracing::warn;
 
 use crate::{
-    config::EndpointConfig,
     endpoint::Endpoint,
     resolver::{self, OPERATOR, Response, log_refusal},
 };

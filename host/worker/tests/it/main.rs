@@ -40,6 +40,7 @@ mod script;
 mod size;
 mod sql;
 mod stopping;
+mod timers;
 mod tracking;
 mod unreadable;
 mod upkeep;
