@@ -80,6 +80,7 @@ pub(crate) struct Input {
     body: Option<Json>,
     #[serde(default)]
     headers: BTreeMap<String, Spanned<Json>>,
+    subject: Option<String>,
     content_type: Option<String>,
     correlation_id: Option<String>,
     reply_to: Option<String>,
@@ -248,7 +249,7 @@ impl Input {
         let mut message = Message {
             message_id: Some(self.id.clone().unwrap_or_else(|| format!("step-{step}")).into()),
             session_id: self.session.as_deref().map(Into::into),
-            subject: self.event_type.as_deref().map(Into::into),
+            subject: self.subject.as_deref().map(Into::into),
             content_type: self.content_type.as_deref().or(json).map(Into::into),
             correlation_id: self.correlation_id.as_deref().map(Into::into),
             reply_to: self.reply_to.as_deref().map(Into::into),
