@@ -232,6 +232,15 @@ mod bare {
         fn publish(&mut self, _: outgoing::OutgoingMessage) -> Result<String, outgoing::PublishError> {
             Ok(String::new())
         }
+        fn reply(&mut self, _: outgoing::Content) -> Result<String, outgoing::PublishError> {
+            Ok(String::new())
+        }
+        fn set_timer(&mut self, _: String, _: u64, _: outgoing::Content) -> Result<(), outgoing::PublishError> {
+            Ok(())
+        }
+        fn cancel_timer(&mut self, _: String) -> Result<(), outgoing::PublishError> {
+            Ok(())
+        }
         fn schedule(&mut self, _: outgoing::OutgoingMessage, _: u64) -> Result<String, outgoing::PublishError> {
             Ok(String::new())
         }
@@ -249,6 +258,9 @@ mod bare {
             Ok(None)
         }
         async fn set(&mut self, _: String, _: Vec<u8>) -> Result<(), state::StateError> {
+            Ok(())
+        }
+        async fn set_with_ttl(&mut self, _: String, _: Vec<u8>, _: u64) -> Result<(), state::StateError> {
             Ok(())
         }
         async fn delete(&mut self, _: String) -> Result<(), state::StateError> {
