@@ -44,7 +44,7 @@ impl Host {
             transport: transport.clone(),
             store: Arc::new(MemoryStore::new()),
             expected: None,
-            is_shared: true,
+            is_shared: false,
         });
         let session = engine.claim(1, EVENTUALLY).await.expect("accepting works").pop();
         Self {

@@ -156,6 +156,10 @@ impl Pipeline {
             }
         };
         let fence = self.missing_fence().await.map_err(store_error)?;
+        if fence.is_some() && !only_completes {
+            // The previous holder may have recorded a success since the inbox check. That must not block the session.
+            return Err(CommitError::Unavailable("the store was unavailable when the session was claimed".to_owned()));
+        }
         if !is_trusted || fence.is_some() {
             self.renew().await.map_err(broker_error)?;
         }

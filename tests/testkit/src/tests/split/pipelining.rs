@@ -141,3 +141,19 @@ async fn a_host_frozen_before_it_has_a_token_costs_its_successor_one_claim() {
     assert_eq!(delivery.delivery_count, 1);
     assert_eq!(successor.commit(vec![recorded(&delivery)]).await.unwrap().written, Written::Done);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_from_a_store_outage_cannot_block_on_its_predecessors_success() {
+    let world = World::new();
+    world.transport.send(&entity("orders"), vec![message(Some("s"), "m")]).await.unwrap();
+    let frozen = claim(&world.host("orders")).await;
+    let first = next(&*frozen).await;
+    world.transport.lose_all();
+    world.store.faults().fail(StoreCall::Fence, 1, sprag_store::Error::Unavailable("planned".into()));
+    let successor = claim(&world.host("orders")).await;
+    let second = next(&*successor).await;
+    frozen.commit(vec![recorded(&first)]).await.unwrap();
+    assert!(matches!(commit_one(&successor, &second, failure()).await, Err(CommitError::Unavailable(_))));
+    assert_eq!(successor.commit(vec![recorded(&second)]).await.unwrap().written, Written::AlreadyDecided);
+    assert_eq!(successor.state().await.unwrap(), None);
+}
