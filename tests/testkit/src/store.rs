@@ -7,7 +7,9 @@
 //! Every rule names the case or protocol rule that it checks. A rule may use [`sample`] and the trait, nothing else.
 
 pub mod actions;
+pub mod batches;
 pub mod claims;
+pub mod expiry;
 pub mod identity;
 pub mod inbox;
 pub mod leases;
@@ -63,6 +65,16 @@ macro_rules! store_conformance {
             writes::a_kept_message_survives_whole
             writes::a_kept_message_stays_until_another_is_kept
             writes::a_dropped_caller_does_not_stop_a_write
+            batches::a_batch_is_written_checked_and_forgotten_in_order
+            batches::a_refused_write_refuses_its_batch
+            batches::only_the_newest_token_writes
+            batches::a_purged_fence_never_becomes_valid_again
+            batches::concurrent_batches_and_fences_are_serializable
+            batches::outcomes_are_replaced_as_the_rules_say
+            batches::events_are_taken_as_the_rules_say
+            expiry::an_expired_key_is_absent
+            expiry::only_expired_keys_are_purged
+            expiry::a_recording_lives_as_long_as_the_kept_message
             identity::odd_characters_are_kept_apart
             identity::case_and_trailing_space_matter
             identity::endpoints_do_not_meet

@@ -15,7 +15,7 @@ use sprag_core::{
 };
 
 use super::Subject;
-use sprag_store::{Answer, Question, StoredOutcome, Written};
+use sprag_store::{Answer, Question, Retention, StoredOutcome, Written};
 
 /// A moment that outcomes count from.
 pub const T0: Timestamp = Timestamp(1_790_000_000_000);
@@ -257,6 +257,19 @@ pub async fn write(store: &Subject, write: StoreWrite) -> Written {
 
 pub async fn value(store: &Subject, key: &str) -> Option<Bytes> {
     store.state_get(&endpoint(), key).await.expect("state is read").map(|found| found.value)
+}
+
+/// Purges as if it were `now`, keeping outcomes and the audit log but no bodies.
+pub async fn purge_at(store: &Subject, now: Timestamp) -> u32 {
+    let long = Duration::from_secs(1 << 32);
+    let keep = Retention { now, bodies: Duration::ZERO, outcomes: long, audit: long };
+    store.purge_tracking(&keep, 100).await.expect("the purge succeeds")
+}
+
+pub async fn wait_for_clock(store: &Subject, until: Timestamp) {
+    while store.now().await.expect("the time") < until {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
 }
 
 pub fn text(value: &str) -> Option<Bytes> {

@@ -282,6 +282,21 @@ async fn a_failure_of_either_place_is_no_answer() {
     assert_eq!(rows(&other).await, 0);
 }
 
+#[tokio::test]
+async fn redeliveries_repair_a_batch_whose_records_failed() {
+    use crate::store::{batches::success, sample};
+    let other = Arc::new(FaultyStore::in_memory());
+    other.faults().fail(crate::faulty_store::Call::Write, 1, Error::Unavailable("planned".into()));
+    let store: Arc<dyn Store> =
+        Arc::new(InboxBeside::new(Arc::new(FaultyStore::in_memory()), Arc::new(InboxOf::new(other))));
+    let result = store.write_all(&sample::endpoint(), vec![success("a"), success("b")]).await;
+    assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
+    for id in ["a", "b"] {
+        assert_eq!(sample::ask(&store, &sample::endpoint(), id, None).await.decision, success(id).decision);
+    }
+    assert_eq!(store.inbox_size(&sample::endpoint()).await.unwrap(), 2);
+}
+
 async fn fresh() -> (Arc<InboxBeside>, ()) {
     let inbox = InboxOf::new(Arc::new(FaultyStore::in_memory()));
     (Arc::new(InboxBeside::new(Arc::new(FaultyStore::in_memory()), Arc::new(inbox))), ())
@@ -302,6 +317,11 @@ mod as_a_store {
         writes::a_decision_that_is_done_is_forgotten
         writes::final_ids_are_found_by_own_and_source_id
         writes::a_dropped_caller_does_not_stop_a_write
+        batches::a_batch_is_written_checked_and_forgotten_in_order
+        batches::a_refused_write_refuses_its_batch
+        batches::only_the_newest_token_writes
+        batches::a_purged_fence_never_becomes_valid_again
+        batches::concurrent_batches_and_fences_are_serializable
         identity::odd_characters_are_kept_apart
         identity::case_and_trailing_space_matter
         identity::endpoints_do_not_meet

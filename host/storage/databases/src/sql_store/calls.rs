@@ -27,7 +27,7 @@ const CAPACITY: usize = 512;
 type Results<T> = Result<Vec<Result<T, Error>>, Fault>;
 
 #[async_trait]
-pub(super) trait Call: Send + Sync + Sized + 'static {
+pub(crate) trait Call: Send + Sync + Sized + 'static {
     type Output: Send + 'static;
 
     /// The call locks rows or stores values, so it can make a batch fail. Such a batch is repeated call by call.

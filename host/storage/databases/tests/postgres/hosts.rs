@@ -205,3 +205,9 @@ async fn two_hosts_race_on_one_event_id() {
     let (one, database) = fresh().await;
     sprag_testkit::store::claims::race(&[one, Arc::new(open(database.url()).await)]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_hosts_race_on_batches_and_fences() {
+    let (one, database) = fresh().await;
+    sprag_testkit::store::batches::race(&[one, Arc::new(open(database.url()).await)]).await;
+}
