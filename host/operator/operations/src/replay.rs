@@ -132,6 +132,6 @@ impl Replayer<'_> {
         };
         let report = sandbox.replay(replay).await.map_err(|error| Error::Conflict(error.to_string()))?;
         let mask = view::ReportMask::new(&self.host.config.masks, &endpoint.formats, &message, &report);
-        Ok(mask.apply(&report, recorded_digest, sandbox.handler().digest()))
+        Ok(mask.apply(&report, recorded_digest, sandbox.digest()))
     }
 }
