@@ -81,3 +81,16 @@ pub async fn a_recording_lives_as_long_as_the_kept_message(store: &Subject) {
     assert_eq!(store.purge_events(&request, 10).await.expect("the purge succeeds"), 1);
     assert_eq!(run(Outcome::Skipped, OutcomeGuard::Resubmitted, None).await, None);
 }
+
+/// `migrate` takes the database back to a schema without fences, expiry and recordings, and opens it again.
+pub async fn survives_migration(old: Subject, migrate: impl Future<Output = Subject>) {
+    let kept = OutcomeWrite { keep: Some(Box::new(message("old"))), ..outcome("old", Outcome::Failed) };
+    write(&old, StoreWrite { outcome: Some(kept), ..changes(vec![put("old", "v")], vec![]) }).await;
+    let before = get(&old, "old").await.expect("it was written");
+    let store = &migrate.await;
+    a_recording_lives_as_long_as_the_kept_message(store).await;
+    an_expired_key_is_absent(store).await;
+    super::batches::only_the_newest_token_writes(store).await;
+    assert_eq!(get(store, "old").await, Some(before));
+    assert_eq!(store.kept_message(&endpoint(), &"old".into()).await.expect("it is read"), Some(message("old")));
+}

@@ -31,8 +31,7 @@ pub async fn all_parts_of_a_write_are_there_together(store: &Subject) {
         outcome: Some(outcome("event", Outcome::Completed)),
         history: Some(line("event", HistoryKind::Run)),
         unit: sample::unit("stock", "7", "out-1"),
-        action: None,
-        lease: None,
+        ..StoreWrite::default()
     };
     assert_eq!(write(store, whole).await, Written::Done);
 

@@ -21,7 +21,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    Answer, Error, Purge as _, Queries as _, Question, Records as _, Store, Written, clock,
+    Answer, Error, Queries as _, Question, Store, Written, clock,
     inbox::{Inbox, InboxBeside, InboxOf},
     query::{self, Listing, Page},
 };

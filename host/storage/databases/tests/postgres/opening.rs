@@ -156,6 +156,19 @@ async fn an_older_schema_is_brought_forward() {
     assert_eq!(rows.len(), 2);
 }
 
+#[tokio::test]
+async fn version_4_is_migrated_with_its_data() {
+    let (store, database) = crate::support::fresh().await;
+    let migrate = async {
+        let to_version_4 = "DROP TABLE sprag_fence; ALTER TABLE sprag_state DROP expires_at; \
+            ALTER TABLE sprag_event DROP recording; UPDATE sprag_schema SET version = 4";
+        database.client().await.batch_execute(to_version_4).await.unwrap();
+        assert!(matches!(refused(strict(&database)).await, OpenError::Older { found: 4, .. }));
+        std::sync::Arc::new(crate::support::open(database.url()).await) as _
+    };
+    sprag_testkit::store::expiry::survives_migration(store, migrate).await;
+}
+
 /// A step over a large table takes longer than a statement may otherwise, and so does the wait for who is at it.
 #[tokio::test]
 async fn making_the_tables_may_take_long() {

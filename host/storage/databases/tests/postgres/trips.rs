@@ -1,11 +1,17 @@
 //! What a call costs, and texts that a column cannot hold as they are.
 
-use sprag_core::{effect::OutcomeWrite, outcome::Outcome};
+use futures_util::future::join_all;
+use sprag_core::{
+    effect::{Fence, OutcomeWrite, StoreWrite},
+    ids::SessionId,
+    outcome::Outcome,
+};
 use sprag_store::{
     Error, Queries as _, Records as _, Written,
     query::{EventFilter, Page},
 };
 use sprag_testkit::databases::{Server, Setup};
+use sprag_testkit::store::batches::stateful;
 use sprag_testkit::store::sample::{failed, only, outcome, put, record};
 
 use crate::support::{ask, fresh, open, shop, success, until};
@@ -77,7 +83,7 @@ async fn who_waits_together_shares_a_round_trip() {
     assert_eq!(store.outbox(&Page::default()).await.unwrap().items.len(), 64);
 
     let client = hold(&server).await;
-    let check = "FROM unnest($1::bytea[], $2::bytea[], $3::bytea[]) WITH ORDINALITY AS q";
+    let check = "LATERAL (SELECT 1 FROM sprag_inbox";
     let before = logged(check);
     let answers = together(&client, |n| {
         let store = store.clone();
@@ -87,7 +93,33 @@ async fn who_waits_together_shares_a_round_trip() {
     let expected: Vec<bool> = (0..64).map(|n| n * 2 < 64).collect();
     assert_eq!(answers, expected, "each has its own answer");
     let checks = logged(check) - before;
-    assert!(checks <= 4, "{checks} statements for 64 checks");
+    assert!((1..=4).contains(&checks), "{checks} statements for 64 checks");
+}
+
+/// The calls are all queued before the single-threaded runtime can start any of them.
+#[tokio::test]
+async fn sessions_with_state_share_every_statement() {
+    let server = Server::start(Setup { settings: vec![("log_statement".into(), "all".into())], ..Setup::default() });
+    let (store, shop) = (open(&server.url("postgres")).await, shop());
+    let logged = || server.log().lines().filter(|line| line.contains("execute") || line.contains("statement:")).count();
+    let sessions: Vec<SessionId> = (0..24).map(|n| format!("s{n}").into()).collect();
+    let before = logged();
+    let tokens = join_all(sessions.iter().map(|session| store.fence(&shop, session))).await;
+    let values = join_all(sessions.iter().map(|session| store.state_get(&shop, session.as_str()))).await;
+    assert!(values.iter().all(|value| matches!(value, Ok(None))));
+    let writes = sessions.iter().zip(tokens).map(|(session, token)| {
+        let (id, stale) = (session.as_str(), i64::from(session.as_str() == "s7"));
+        let fence = Some(Fence { session: session.clone(), token: token.unwrap() - stale });
+        store.write_all(&shop, vec![StoreWrite { fence, ..stateful(id, "shared", id) }, success(&format!("{id}+"))])
+    });
+    for (n, result) in join_all(writes).await.into_iter().enumerate() {
+        assert!(if n == 7 { matches!(result, Err(Error::Fenced)) } else { result.is_ok() }, "{n}: {result:?}");
+    }
+    let ids: Vec<_> = sessions.iter().map(|session| session.as_str().into()).collect();
+    assert!(join_all(ids.iter().map(|id| store.decision_done(&shop, id))).await.iter().all(Result::is_ok));
+    // 19: fences, reads, a lock phase that is rolled back (6), the transaction (10), the deletes.
+    let statements = logged() - before;
+    assert!((19..24).contains(&statements), "{statements} statements for 24 sessions");
 }
 
 /// What is wrong with one write is not the others' fault.

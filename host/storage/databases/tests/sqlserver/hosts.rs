@@ -232,3 +232,9 @@ async fn hosts_lease_messages_to_themselves() {
     }
     assert_eq!(runs, 50, "each message once");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_hosts_race_on_batches_and_fences() {
+    let (one, fake) = fake().await;
+    sprag_testkit::store::batches::race(&[one, Arc::new(open(options(&fake.url())).await)]).await;
+}

@@ -213,6 +213,20 @@ async fn a_newer_schema_is_refused_unless_it_only_has_more() {
     }
 }
 
+const TO_VERSION_4: &str = "DROP TABLE sprag.fence; ALTER TABLE sprag.state DROP expires_at; \
+    ALTER TABLE sprag.event DROP recording; UPDATE sprag.schema_version SET version = 4";
+
+#[tokio::test]
+async fn version_4_is_migrated_with_its_data() {
+    let (store, fake) = fake().await;
+    let migrate = async {
+        fake.database().client().await.batch_execute(TO_VERSION_4).await.unwrap();
+        assert!(matches!(refused(strict(&fake)).await, OpenError::Older { found: 4, .. }));
+        std::sync::Arc::new(open(options(&fake.url())).await) as _
+    };
+    sprag_testkit::store::expiry::survives_migration(store, migrate).await;
+}
+
 /// Tables of the first version get what the later ones added, and keep what they have.
 #[tokio::test]
 async fn an_older_schema_is_brought_forward() {
@@ -226,6 +240,7 @@ async fn bring_forward(by_administrator: bool) {
     let keeping = |id| OutcomeWrite { keep: Some(Box::new(message("m"))), ..outcome(id, Outcome::Completed) };
     store.write(&shop(), StoreWrite { outcome: Some(keeping("old")), ..record(&["m"]) }).await.expect("it answers");
     drop(store);
+    fake.database().client().await.batch_execute(TO_VERSION_4).await.expect("it answers");
     let back = "DROP TABLE sprag.lease; ALTER TABLE sprag.history DROP COLUMN queued, DROP COLUMN cause, DROP COLUMN published, \
                 DROP COLUMN retry_at; ALTER TABLE sprag.event DROP COLUMN original_session, DROP COLUMN original_header, DROP COLUMN original_body, \
                 DROP COLUMN kept_at; DROP INDEX sprag.outbox_tries; \
@@ -289,6 +304,7 @@ async fn two_hosts_migrate_concurrently() {
     let version_3 = "ALTER TABLE sprag.history DROP retry_at; DROP INDEX sprag.outbox_tries; \
         ALTER TABLE sprag.event DROP original_session, DROP original_header, DROP original_body, DROP kept_at; \
         UPDATE sprag.schema_version SET version = 3";
+    blocker.batch_execute(TO_VERSION_4).await.unwrap();
     blocker.batch_execute(version_3).await.unwrap();
     blocker.batch_execute("BEGIN; LOCK sprag.history").await.unwrap();
     let release = async {
