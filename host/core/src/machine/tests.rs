@@ -1,5 +1,8 @@
 //! Single decisions, each as the list of effects it leads to.
 
+mod guards;
+mod table;
+
 use std::{sync::Arc, time::Duration};
 
 use super::*;

@@ -1,0 +1,320 @@
+//! A snapshot of the machine's complete output for the situations in `table.txt`.
+//!
+//! The explorer proves invariants; this pins the details that operators see, so that a change to one shows in review.
+//! An unindented line describes a situation in the words of [`Situation::apply`]. The lines below it show how the
+//! output differs from that of an ordinary event. `SPRAG_BLESS=1` rewrites them.
+
+use std::fmt::Debug;
+
+use super::*;
+use crate::{
+    action::ActionKind,
+    effect::{HistoryKind, HistoryLine, OutcomeGuard},
+    ids::ActionId,
+    retry::{Jitter, Schedule, Strategy},
+    run::StateWrite,
+};
+
+const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/machine/tests/table.txt");
+const NOW: Timestamp = Timestamp(10);
+
+#[test]
+fn decisions_match_the_table() {
+    let table = std::fs::read_to_string(TABLE).expect("readable");
+    let mut actual = vec![];
+    for line in table.lines().filter(|line| !line.starts_with(' ')) {
+        actual.push(line.to_owned());
+        if !line.is_empty() && !line.starts_with('#') {
+            actual.extend(Situation::new(line).output().iter().map(|line| format!("  {}", line.trim_end())));
+        }
+    }
+    let actual = actual.join("\n") + "\n";
+    if std::env::var_os("SPRAG_BLESS").is_some() {
+        std::fs::write(TABLE, &actual).expect("writable");
+    }
+    for (number, (actual, expected)) in (1..).zip(actual.split('\n').zip(table.split('\n'))) {
+        assert_eq!(actual, expected, "{TABLE}:{number}");
+    }
+}
+
+pub(super) fn block(event: &str, source: &str) -> Block {
+    let (event_id, source_id) = (event.into(), Some(source.into()));
+    Block { event_id, source_id, kind: BlockKind::Failure, attempt: 2, since_attempt: 1, since: Timestamp(5) }
+}
+
+struct Situation {
+    case: Case,
+    delivery: Delivery,
+    action: Option<Action>,
+    end: Option<End>,
+    /// The words that select behaviour later on.
+    flags: Vec<String>,
+}
+
+impl Situation {
+    fn new(words: &str) -> Self {
+        let delivery = Delivery {
+            sequence: SequenceNumber(7),
+            origin: Origin::Main,
+            lock: LockToken(1),
+            delivery_count: 1,
+            max_delivery_count: 10,
+            enqueued_at: Timestamp(1),
+            parked_as: None,
+            id_assigned: false,
+            message: arrival(Origin::Main, |_| {}).message,
+        };
+        let mut situation = Self { case: Case::default(), delivery, action: None, end: None, flags: vec![] };
+        words.split(' ').for_each(|word| situation.apply(word));
+        situation
+    }
+
+    fn apply(&mut self, word: &str) {
+        let (name, value) = word.split_once('=').unwrap_or((word, ""));
+        let number = || value.parse::<u32>().expect(word);
+        let Case { rules, state, answer, .. } = &mut self.case;
+        let message = Arc::make_mut(&mut self.delivery.message);
+        match name {
+            // The message.
+            "event" => {}
+            "id" => message.message_id = Some(value.into()).filter(|_| !value.is_empty()),
+            "assigned-id" => self.delivery.id_assigned = true,
+            "anonymous-id" => message.message_id = Some(crate::identity::anonymous_copy_id("q#7")),
+            "reply-to" => message.reply_to = Some("replies".into()),
+            "source" => message.set_property(property::INBOX_MESSAGE_ID, Value::string(value)),
+            "copy" => message.set_property(property::DEFERRAL_SEQUENCE, Value::Uint(number())),
+            "without" => drop(message.properties.remove(value).expect(word)),
+            "with" => {
+                let (name, value) = value.split_once(':').expect(word);
+                message.set_property(name, Value::string(value));
+            }
+            "cloudevent" => {
+                for (name, value) in [("specversion", "1.0"), ("id", "C1"), ("source", "app"), ("type", "T")] {
+                    message.set_property(&*format!("cloudEvents:{name}"), Value::string(value));
+                }
+            }
+            "delivery" => self.delivery.delivery_count = number(),
+            "max-deliveries" => (self.delivery.max_delivery_count, rules.max_deliveries) = (number(), number()),
+            "from-parked" => (self.delivery.origin, self.delivery.parked_as) = (Origin::Parked, value.parse().ok()),
+            "no-action" => self.action = None,
+            "other-action" => self.action.as_mut().expect(word).event_id = Some("E0".into()),
+            // The endpoint.
+            "no-sessions" => (rules.sessions, message.session_id) = (false, None),
+            "no-inbox" => rules.inbox = false,
+            "keep-bodies" => rules.keep_bodies = true,
+            "retries" => {
+                let (strategy, base) = (Strategy::Exponential, Duration::from_millis(100));
+                let schedule = Schedule { strategy, base, max: None, attempts: 9, jitter: Jitter::None };
+                rules.retry = Some(RetryPolicy { schedule, on: vec![], rules: vec![] });
+            }
+            "no-handler" => self.case.claim = Claim::Nobody,
+            "crashes" => self.case.host_ended = number(),
+            "too-large" => self.case.too_large = Some("too large"),
+            "lease" => self.case.lease = Lease::Held("host".into()),
+            "lease-handed-off" => self.case.lease = Lease::HandedOff,
+            // The session.
+            "blocks" => state.block = Some(Block { attempt: value.parse().unwrap_or(2), ..block("E1", "m1") }),
+            "behind" => state.block = Some(block("E0", "m0")),
+            "by-handoff" => state.block.as_mut().expect(word).kind = BlockKind::Handoff,
+            "parked" => (state.parked, state.next_sequence) = (number(), 5),
+            "skipping" => state.skip_parked = Some(SkipParked { below: 3, reason: "why".into(), by: "op".into() }),
+            "backoff" => {
+                let (event_id, ended_by) = (value.into(), "wake".into());
+                state.backoff = Some(Box::new(Backoff { event_id, failures: 2, until: Timestamp(20), ended_by }));
+            }
+            "over" => state.backoff.as_mut().expect(word).until = NOW,
+            // The store.
+            "recorded" => answer.own_recorded = true,
+            "source-recorded" => answer.source_recorded = true,
+            "final" => answer.is_final = true,
+            "is" => {
+                answer.outcome = Some(StoredOutcome { outcome: Outcome::from_name(value).expect(word), attempts: 2 });
+                let session = message.session_id.clone();
+                answer.owner = Some(EventOwner { source_id: Some("m1".into()), session, event_type: "T".into() });
+            }
+            "attempts" => answer.outcome.as_mut().expect(word).attempts = number(),
+            "in-other-session" => answer.owner.as_mut().expect(word).session = Some("t".into()),
+            "no-owner" => answer.owner = None,
+            // The handler's result.
+            "succeeds" => self.end = Some(End::Done),
+            "fails" => self.end = Some(End::failed("kind", "text")),
+            "discards" => self.end = Some(End::Discard { reason: "why".into() }),
+            "dead-letters" => self.end = Some(End::DeadLetter { reason: "why".into(), text: "text".into() }),
+            "hands-off" => {
+                self.end =
+                    Some(End::Handoff { reason: "job".into(), external_id: None, expected_by: Some(Timestamp(99)) });
+            }
+            "transient" => {
+                self.end = Some(End::Transient {
+                    text: "busy".into(),
+                    retry_after: value.parse().ok().map(Duration::from_secs),
+                });
+            }
+            // The decision so far is stored, and the session is as the following words say.
+            "redelivered" => {
+                let Ok(Concluded::Commit(commit)) = self.evaluate() else { panic!("nothing was decided") };
+                self.case.answer.decision = commit.write().and_then(|write| write.decision.clone());
+                self.case.state = SessionState::default();
+            }
+            "signed" | "unsigned" | "drained" | "effects" | "read" | "ownership" | "pause" | "acknowledge"
+            | "after-drain" => {
+                self.flags.push(word.to_owned());
+            }
+            _ => {
+                let kind = MessageType::ALL.into_iter().find(|kind| format!("{kind:?}") == word).expect(word);
+                message.message_id = Some("c1".into());
+                message.set_property(property::MESSAGE_TYPE, Value::string(kind.name()));
+                message.set_property(property::INBOX_MESSAGE_ID, Value::string("m1"));
+                self.action =
+                    ActionKind::ALL.into_iter().find(|action| action.message_type() == kind).map(|action| Action {
+                        id: ActionId(1),
+                        kind: action,
+                        endpoint: "e".into(),
+                        event_id: (!word.ends_with("Session")).then(|| "E1".into()),
+                        session: Some("s".into()),
+                        reason: Some("asked".into()),
+                        by: "op".into(),
+                        at: NOW,
+                        state: ActionState::Open,
+                    });
+                let (name, number) =
+                    if self.action.is_some() { (property::ACTION_ID, 1) } else { (property::RETRY_COUNT, 2) };
+                message.set_property(name, Value::Long(number));
+                self.flags.push("signed".into());
+            }
+        }
+    }
+
+    fn has(&self, flag: &str) -> bool {
+        self.flags.iter().any(|it| it == flag)
+    }
+
+    fn arrival(&self) -> Arrival {
+        let mut delivery = self.delivery.clone();
+        if self.has("signed") && !self.has("unsigned") {
+            self.case.rules.seal.sign(Arc::make_mut(&mut delivery.message));
+        }
+        Arrival::read(&"q".into(), &delivery, &self.case.rules.seal, &Default::default())
+    }
+
+    fn known(&self) -> Known<'_> {
+        Known { action: self.action.as_ref(), state_changed: self.has("drained"), ..self.case.known() }
+    }
+
+    fn evaluate(&self) -> Result<Concluded, Next> {
+        let (rules, arrival, known) = (&self.case.rules, &self.arrival(), &self.known());
+        let outgoing = Outgoing { entity: "out".into(), message: Message::default() };
+        let unit = self.has("effects").then(|| UnitOfWork {
+            outgoing: vec![outgoing.clone()],
+            writes: vec![StateWrite { key: crate::timer::key(None, "t"), value: None, ttl: None }],
+            log_tail: Some("log".into()),
+            recording: Some("inputs".into()),
+            ..UnitOfWork::default()
+        });
+        match (decide(rules, arrival, known), self.end.clone()) {
+            _ if self.has("pause") => Ok(Concluded::Commit(pause_drain(rules, arrival, known.state, NOW).0)),
+            _ if self.has("acknowledge") => Ok(Concluded::Commit(acknowledge(rules, arrival, known, Some(outgoing)))),
+            (Next::Commit(commit), _) => Ok(Concluded::Commit(commit)),
+            (Next::Run { attempt }, Some(end)) => {
+                let (unit, handler, digest) = (unit.unwrap_or_default(), &"h".into(), Digest([0; 32]));
+                let (started_at, took) = (Timestamp(9), Duration::from_millis(1));
+                let ended = Ended { end, unit, attempt, handler, digest, started_at, took, random: 0.5 };
+                Ok(conclude(rules, arrival, known, ended))
+            }
+            (next, _) => Err(next),
+        }
+    }
+
+    fn output(&self) -> Vec<String> {
+        let (read, usual, state) = (self.arrival(), arrival(Origin::Main, |_| {}), &self.case.state);
+        if self.has("read") {
+            let ids = |it: Arrival| {
+                let lease = it.leased_as().cloned();
+                let it = Arrival { message: Arc::clone(&usual.message), decoded: Arc::clone(&usual.decoded), ..it };
+                format!("lease {lease:?} {}", changes(&it, &usual))
+            };
+            return [Some(read.clone()), read.undecoded()].into_iter().flatten().map(ids).collect();
+        } else if self.has("ownership") {
+            return vec![format!("{:?}", read.ownership(&self.case.answer))];
+        } else if self.has("after-drain") {
+            return vec![changes(&after_drain(state), state)];
+        }
+        let (mut lines, commit) = match self.evaluate() {
+            Err(next) => return vec![format!("{next:?}")],
+            Ok(Concluded::Commit(commit)) => (vec![], Some(commit)),
+            Ok(Concluded::PutBack { delay, note, postpone }) => {
+                ([vec![format!("put back for {delay:?}")], self.write(*note)].concat(), postpone)
+            }
+        };
+        let Some(commit) = commit else { return lines };
+        let (after, is_unsaved) = after_commit(&self.known(), &read, &commit);
+        for effect in commit.effects {
+            lines.extend(match effect {
+                Effect::Store(write) => self.write(*write),
+                Effect::Enqueue(message) => vec![format!("enqueue {}", self.message(*message))],
+                Effect::Park { sequence, copy } => vec![format!("park as {sequence} {}", self.message(*copy))],
+                Effect::SetState(new) => vec![format!("state {}", changes(&new, state))],
+                other => vec![format!("{other:?}")],
+            });
+        }
+        lines.extend(
+            (is_unsaved || read.origin == Origin::Parked)
+                .then(|| format!("then unsaved:{is_unsaved} {}", changes(&after, state))),
+        );
+        lines
+    }
+
+    fn write(&self, mut write: StoreWrite) -> Vec<String> {
+        let id = || Some(MessageId::from("m1"));
+        let usual_line = HistoryLine { message_id: id(), ..HistoryLine::new("E1".into(), HistoryKind::Run, NOW) };
+        let usual_outcome = OutcomeWrite {
+            message_id: id(),
+            source_id: id(),
+            session: self.delivery.message.session_id.clone(),
+            event_type: "T".into(),
+            guard: OutcomeGuard::Newer,
+            enqueued_at: Timestamp(1),
+            ..OutcomeWrite::pending("E1".into(), NOW)
+        };
+        let UnitOfWork { outgoing, writes, .. } = std::mem::take(&mut write.unit);
+        let parts = [
+            write.outcome.as_mut().and_then(|it| it.keep.take()).map(|it| format!("  keep {}", self.message(*it))),
+            write.outcome.take().map(|it| format!("  row {}", changes(&it, &usual_outcome))),
+            write.history.take().map(|it| format!("  history {}", changes(&it, &usual_line))),
+            (outgoing.len() + writes.len() > 0).then(|| format!("  publish {} write {}", outgoing.len(), writes.len())),
+        ];
+        let verb =
+            write.decision.take().map_or("store".into(), |it| format!("decide {}/{}", it.message_id, it.attempt));
+        [format!("{verb} {}", changes(&write, &StoreWrite::default()))]
+            .into_iter()
+            .chain(parts.into_iter().flatten())
+            .collect()
+    }
+
+    fn message(&self, mut message: Message) -> String {
+        let signed = if self.case.rules.seal.holds(&message) { "signed " } else { "" };
+        message.properties.remove(property::SIGNATURE);
+        format!("{signed}{}", changes(&message, &arrival(Origin::Main, |_| {}).message))
+    }
+}
+
+/// The fields of a struct that differ from those of `base`, on one line.
+fn changes<T: Debug>(value: &T, base: &T) -> String {
+    let fields = |value: &T| {
+        let mut fields: Vec<String> = vec![];
+        for line in format!("{value:#?}").lines().filter_map(|line| line.strip_prefix("    ")) {
+            match fields.last_mut().filter(|_| !line.starts_with(char::is_alphabetic)) {
+                Some(field) => field.push_str(line.trim()),
+                None => fields.push(line.to_owned()),
+            }
+        }
+        fields
+    };
+    let base = fields(base);
+    let text = fields(value).into_iter().filter(|field| !base.contains(field)).collect::<Vec<_>>().join(" ") + " ";
+    let noise = [(",)", ""), (",}", "}"), (",]", "]"), (", ", " "), (": ", ":"), ("\"", "")];
+    let text = noise.iter().fold(text, |text, (from, to)| text.replace(from, to));
+    ["Some(", "Timestamp(", "String(", "Long(", "Uint(", "Int(", "ActionId("]
+        .iter()
+        .fold(text, |text, it| text.replace(it, ""))
+}
