@@ -179,6 +179,12 @@ fn says_full(error: &PoolError) -> bool {
     error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS)
 }
 
+/// Plans are cached. One made while a table is nearly empty, as the decisions and the outbox usually are, would scan
+/// the table once per key all through the next burst. JIT is off because the penalty on a scan would trigger it.
+pub(super) const STORE_PLANNER: &str = "SET enable_seqscan = off; SET jit = off";
+/// For users' SQL, inside a transaction.
+pub(super) const DEFAULT_PLANNER: &str = "SET LOCAL enable_seqscan TO DEFAULT; SET LOCAL jit TO DEFAULT";
+
 /// What is set on every connection before its first call.
 fn settings(options: &Options) -> String {
     let timeout = options.statement_timeout.as_millis();
@@ -190,7 +196,7 @@ fn settings(options: &Options) -> String {
     // Nobody is told *done* before it is on the disk, whatever the database's or the user's default is; stronger settings stay. A temporary table, which a
     // handler can make by a SELECT, is found after the host's table of that name and not before it.
     format!(
-        "{search_path}SET statement_timeout = {timeout}; SET {}; \
+        "{search_path}SET statement_timeout = {timeout}; SET {}; {STORE_PLANNER}; \
          SET default_transaction_isolation = 'read committed'; SET client_min_messages = 'warning'; SET standard_conforming_strings = on; \
          SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'; \
          SELECT set_config('search_path', current_setting('search_path') || ', pg_temp', false) WHERE current_schema() IS NOT NULL",

@@ -5,7 +5,7 @@ use tokio_postgres::error::{DbError, ErrorPosition, SqlState};
 
 use super::{
     OpenError, Options, PostgresStore,
-    connections::{Connection, Connections, OpenFault},
+    connections::{Connection, Connections, DEFAULT_PLANNER, OpenFault},
     fault::Fault,
     sql,
 };
@@ -63,7 +63,7 @@ async fn migrate(
         sql::check_role(connection, role).await?;
     }
     let timeout = crate::MIGRATION_TIMEOUT.as_millis();
-    connection.batch(&format!("BEGIN; SET LOCAL statement_timeout = {timeout}")).await?;
+    connection.batch(&format!("BEGIN; {DEFAULT_PLANNER}; SET LOCAL statement_timeout = {timeout}")).await?;
     connection.execute("SELECT pg_advisory_xact_lock($1)", &[&LOCK]).await?;
     connection.batch(HISTORY).await?;
     let history = connection.rows("SELECT name, checksum FROM sprag_migration", &[]).await?;

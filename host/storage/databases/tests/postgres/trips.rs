@@ -122,6 +122,23 @@ async fn sessions_with_state_share_every_statement() {
     assert!((19..24).contains(&statements), "{statements} statements for 24 sessions");
 }
 
+#[tokio::test]
+async fn tables_that_were_analysed_empty_are_not_scanned() {
+    let settings = [("shared_preload_libraries", "auto_explain"), ("auto_explain.log_min_duration", "0")];
+    let settings = settings.map(|(name, value)| (name.into(), value.into())).into();
+    let server = Server::start(Setup { settings, ..Setup::default() });
+    let store = open(&server.url("postgres")).await;
+    let analyse = "VACUUM ANALYZE sprag_fence, sprag_decision, sprag_state, sprag_inbox, sprag_final, sprag_event";
+    server.client("postgres").await.batch_execute(analyse).await.unwrap();
+    let before = server.log().len();
+    let fence = Some(Fence { session: "s".into(), token: store.fence(&shop(), &"s".into()).await.unwrap() });
+    ask(&store, "m").await.unwrap();
+    store.write(&shop(), StoreWrite { fence, ..stateful("m", "k", "k") }).await.unwrap();
+    store.decision_done(&shop(), &"m".into()).await.unwrap();
+    let plans = &server.log()[before..];
+    assert!(plans.contains("using sprag_decision_pkey") && !plans.contains("Seq Scan on sprag_"), "{plans}");
+}
+
 /// What is wrong with one write is not the others' fault.
 #[tokio::test]
 async fn a_write_that_cannot_be_held_fails_alone() {

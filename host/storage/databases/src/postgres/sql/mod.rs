@@ -15,7 +15,7 @@ use sprag_core::sql::{Rows, Statement, StatementError};
 use sprag_store::Error;
 
 use super::{
-    connections::{Connection, Connections, Lease, end_of_idle},
+    connections::{Connection, Connections, DEFAULT_PLANNER, Lease, STORE_PLANNER, end_of_idle},
     fault::{self, Fault},
 };
 use crate::sql_store::{
@@ -45,7 +45,7 @@ impl HandlerRole for Role {
     async fn begin(self: Arc<Self>, run_time: Duration) -> Result<Box<dyn OpenTransaction>, StatementError> {
         let lease = self.connections.lend().await.map_err(|error| StatementError::Unavailable(error.to_string()))?;
         let idle = end_of_idle(self.timeout, run_time);
-        let begin = format!("BEGIN; SET LOCAL {idle}; SET LOCAL ROLE {}", role::quoted(&self.role));
+        let begin = format!("BEGIN; {DEFAULT_PLANNER}; SET LOCAL {idle}; SET LOCAL ROLE {}", role::quoted(&self.role));
         lease.connection().batch(&begin).await.map_err(unavailable)?;
         Ok(Box::new(Open(lease, self)))
     }
@@ -64,7 +64,8 @@ impl OpenTransaction for Open {
     async fn leave_role(self: Box<Self>) -> Result<Link, Fault> {
         let (timeout, idle) = (self.1.timeout.as_millis(), end_of_idle(self.1.timeout, Duration::ZERO));
         let reset = format!(
-            "RESET ROLE; SET LOCAL statement_timeout = {timeout}; SET LOCAL lock_timeout = 0; SET LOCAL {idle}"
+            "RESET ROLE; {STORE_PLANNER}; SET LOCAL statement_timeout = {timeout}; \
+             SET LOCAL lock_timeout = 0; SET LOCAL {idle}"
         );
         self.0.connection().batch(&reset).await?;
         Ok(Link::Postgres(Box::new(self.0)))
