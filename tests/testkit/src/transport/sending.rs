@@ -8,7 +8,7 @@ use sprag_core::{
     message::{Body, Message},
 };
 
-use super::{Bench, EVENTUALLY, SOON, complete, entity, id_of, message, next};
+use super::{Bench, SOON, complete, entity, id_of, message, next};
 use sprag_transport::{Error, Part};
 
 /// Every field and every type of property survives, with and without sessions.
