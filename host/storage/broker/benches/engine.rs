@@ -23,8 +23,9 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
 };
-use sprag_store::{Question, Store as _};
-use sprag_transport::{Committer as _, Held, Session, Transport as _};
+use sprag_engine::{Claim, Decided};
+use sprag_store::{Question, Records as _};
+use sprag_transport::Transport as _;
 
 struct Plan {
     messages: usize,
@@ -177,7 +178,7 @@ fn completed(delivery: &Delivery) -> Commit {
     }
 }
 
-async fn handle_one(engine: &Engine, session: &Arc<dyn Session>, delivery: &Delivery) {
+async fn handle_one(engine: &Engine, session: &Arc<dyn Claim>, delivery: &Delivery) {
     let endpoint = EndpointName::from("billing");
     let id = delivery.message.message_id.as_ref();
     let event_id = EventId::from(id.expect("every message here has one").as_str());
@@ -192,19 +193,21 @@ async fn handle_one(engine: &Engine, session: &Arc<dyn Session>, delivery: &Deli
     let answer = engine.check(question).await.expect("an answer");
     assert!(!answer.own_recorded);
     session.state().await.expect("the lock holds");
-    let held = Held { source: &orders(), session: Some(session), delivery };
-    engine.commit(held, completed(delivery)).await.expect("it commits");
+    session
+        .commit(vec![Decided { delivery: delivery.clone(), message_id: id.cloned(), commit: completed(delivery) }])
+        .await
+        .expect("it commits");
 }
 
 /// From send to completed on an idle engine.
 async fn one_at_a_time(engine: &Engine) {
+    let endpoint = engine.endpoint("billing".into(), orders());
     let mut times = Vec::new();
     for n in 0..100 {
         let begun = Instant::now();
         engine.send(&orders(), vec![message(1_024, "single", 900_000_000 + n)]).await.expect("sent");
-        let session =
-            engine.accept_next(&orders(), Duration::from_secs(5)).await.expect("accepted").expect("a session");
-        let delivery = session.receive(Duration::ZERO).await.expect("received").expect("a message");
+        let session = endpoint.claim(1, Duration::from_secs(5)).await.expect("accepted").pop().expect("a session");
+        let delivery = session.fetch(1).await.expect("received").pop().expect("a message");
         handle_one(engine, &session, &delivery).await;
         session.release(Duration::ZERO).await.expect("released");
         times.push(begun.elapsed());
@@ -237,11 +240,11 @@ async fn end_to_end(engine: &Engine, plan: &Plan) {
     for _ in 0..128.min(sessions) {
         let (engine, done) = (engine.clone(), Arc::clone(&done));
         tasks.push(tokio::spawn(async move {
+            let endpoint = engine.endpoint("billing".into(), orders());
             while done.load(Relaxed) < messages {
-                let accepted =
-                    engine.accept_next(&orders(), Duration::from_millis(200)).await.expect("accepting works");
+                let accepted = endpoint.claim(1, Duration::from_millis(200)).await.expect("accepting works").pop();
                 let Some(session) = accepted else { continue };
-                while let Some(delivery) = session.receive(Duration::ZERO).await.expect("receiving works") {
+                while let Some(delivery) = session.fetch(1).await.expect("receiving works").pop() {
                     handle_one(&engine, &session, &delivery).await;
                     done.fetch_add(1, Relaxed);
                 }

@@ -3,7 +3,7 @@
 //! `load work DIR` sends to sixteen sessions and handles what it sent; `load fill DIR BYTES` sends messages of that size until one is
 //! refused; `load clients DIR` defers, abandons, schedules and completes, as network clients do. All print a line for every answer they got, so that whoever reads them knows what was promised.
 
-use std::{io::Write as _, sync::Arc, time::Duration};
+use std::{io::Write as _, time::Duration};
 
 use sprag_broker::{
     Engine, EntitySpec, FilterSpec, Options, RuleSpec,
@@ -14,7 +14,8 @@ use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Body, Message},
 };
-use sprag_transport::{Committer as _, Held, Part, Session, Transport as _};
+use sprag_engine::{Claim, Decided};
+use sprag_transport::{Part, Transport as _};
 
 const SESSIONS: usize = 16;
 
@@ -67,11 +68,11 @@ async fn work(engine: Engine) {
         }));
     }
     for _ in 0..SESSIONS / 2 {
-        let engine = engine.clone();
+        let endpoint = engine.endpoint("billing".into(), orders());
         tasks.push(tokio::spawn(async move {
             loop {
-                if let Ok(Some(session)) = engine.accept_next(&orders(), Duration::from_secs(1)).await {
-                    handle(&engine, session).await;
+                for claim in endpoint.claim(1, Duration::from_secs(1)).await.unwrap_or_default() {
+                    handle(&*claim).await;
                 }
             }
         }));
@@ -81,19 +82,20 @@ async fn work(engine: Engine) {
     }
 }
 
-async fn handle(engine: &Engine, session: Arc<dyn Session>) {
-    for _ in 0..5 {
-        let Ok(Some(delivery)) = session.receive(Duration::ZERO).await else { break };
+async fn handle(claim: &dyn Claim) {
+    let (mut batch, mut lines) = (Vec::new(), Vec::new());
+    for delivery in claim.fetch(5).await.unwrap_or_default() {
         let id = delivery.message.message_id.clone().expect("every message here has one");
         let write = StoreWrite { record: vec![id.clone()], ..StoreWrite::default() };
         let commit =
             Commit { endpoint: "billing".into(), effects: vec![Effect::Store(Box::new(write)), Effect::Complete] };
-        let held = Held { source: &orders(), session: Some(&session), delivery: &delivery };
-        if engine.commit(held, commit).await.is_ok() {
-            say(format!("done {id}"));
-        }
+        lines.push(format!("done {id}"));
+        batch.push(Decided { delivery, message_id: Some(id), commit });
     }
-    let _ = session.release(Duration::ZERO).await;
+    if claim.commit(batch).await.is_ok() {
+        lines.into_iter().for_each(say);
+    }
+    let _ = claim.release(Duration::ZERO).await;
 }
 
 /// Everything here comes through a queue that forwards into a topic, whose subscription has a rule more for each round.

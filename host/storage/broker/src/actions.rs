@@ -15,9 +15,10 @@ use sprag_store::{
 
 use crate::{
     codes,
+    error::Stop,
     messages::{self, Prepared},
     tracking::{self, event_hash},
-    writer::{Stop, Tx},
+    writer::Tx,
 };
 
 type Accepted = Vec<Result<ActionId, ActionRefused>>;
@@ -100,9 +101,9 @@ fn create_one(
     let mut control = wish.control.clone();
     control.set_property(property::ACTION_ID, Value::Long(id));
     let control = Prepared::new(control)?;
-    match tx.topology.position(&wish.source).filter(|_| wish.store_enqueues) {
+    match tx.topology.position(&wish.source).filter(|_| tx.shared.served.read().contains(&wish.endpoint)) {
         Some(source) => drop(messages::enqueue(tx, source, &control)?),
-        None => tracking::leave(tx, endpoint, &wish.source, &control, wish.event_id.as_ref(), false)?,
+        None => _ = tracking::leave(tx, endpoint, &wish.source, &control, wish.event_id.as_ref(), false)?,
     }
     Ok(Ok(ActionId(id)))
 }

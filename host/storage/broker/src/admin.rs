@@ -14,10 +14,11 @@ use sprag_core::{ids::EntityName, time::Timestamp};
 use crate::{
     Engine,
     entity::{DeclareError, Entity, EntityIndex, EntityKind, EntitySpec, Topology},
+    error::Stop,
     filter::{DEFAULT_RULE, FilterError, FilterSpec, Rule, RuleSpec},
     idle,
     index::{Change, Index},
-    writer::{Stop, Tx},
+    writer::Tx,
 };
 
 /// The most rules of one subscription, as on Azure.

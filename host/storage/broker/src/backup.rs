@@ -14,10 +14,7 @@ use std::{
 use rusqlite::{Connection, OpenFlags};
 use sprag_core::time::Timestamp;
 
-use crate::{
-    Engine, FILE, SCHEMA_VERSION, lock, schema,
-    shared::{ReadFailure, Shared},
-};
+use crate::{Engine, FILE, SCHEMA_VERSION, error::ReadFailure, lock, schema, shared::Shared};
 
 /// A file beside the engine's: its name and what is in it.
 pub type Beside = (String, Vec<u8>);

@@ -14,13 +14,16 @@ use sprag_transport::{EntityInfo, Error, Part, Peeked, Place, Session, SessionIn
 use tokio::sync::Notify;
 
 use crate::{
-    Engine, capacity,
+    Engine,
+    cache::CachedMessage,
+    capacity,
     entity::{Address, EntityIndex, EntityKind, Letters, TRANSFER_DEAD_LETTER_SUFFIX, Topology},
-    index::{Accept, CameFrom, Change, Handed, Index, Pin, Sess, Settled, Shut, Slot},
+    error::Stop,
+    index::{Accept, CameFrom, Change, Handed, Index, Sess, Shut, Slot},
     messages::{self, Prepared},
     session::Handle,
-    shared::{CachedMessage, Shared},
-    writer::{Stop, Tx},
+    shared::{Shared, Snapshot},
+    writer::Tx,
 };
 
 /// Waits for a wake after a look that found nothing, and looks again. None after `wait`.
@@ -57,11 +60,11 @@ fn shut_error(shut: Shut, name: &EntityName) -> Error {
 
 impl Shared {
     /// The message of a hand-over, from the cache or from the file.
-    pub(crate) fn load(&self, seq: i64) -> Result<CachedMessage, Error> {
+    pub(crate) fn load(&self, snapshot: &mut Snapshot<'_>, seq: i64) -> Result<CachedMessage, Error> {
         if let Some(cached) = self.cache.lock().get(seq) {
             return Ok(cached);
         }
-        let row = self.read(|connection| messages::read_row(connection, seq))?;
+        let row = messages::read_row(snapshot.connection()?, seq)?;
         let row = row.ok_or_else(|| Error::Unavailable(format!("message {seq} is not in the file")))?;
         let mut message = row.message;
         let is_dead = matches!(
@@ -81,8 +84,14 @@ impl Shared {
         })
     }
 
-    pub(crate) fn delivery(&self, handed: Handed, origin: Origin, max_delivery_count: u32) -> Result<Delivery, Error> {
-        let loaded = self.load(handed.slot.seq)?;
+    pub(crate) fn delivery(
+        &self,
+        snapshot: &mut Snapshot<'_>,
+        handed: Handed,
+        origin: Origin,
+        max_delivery_count: u32,
+    ) -> Result<Delivery, Error> {
+        let loaded = self.load(snapshot, handed.slot.seq)?;
         Ok(Delivery {
             sequence: SequenceNumber(handed.slot.seq),
             origin,
@@ -101,30 +110,10 @@ impl Shared {
         let now = Instant::now();
         let counts = matches!(settlement, Settlement::Abandon);
         if matches!(settlement, Settlement::Abandon | Settlement::Release) {
-            let (result, buries) = self.with_index_posting(|index| index.unhand_plain(at, lock.0, counts, now));
-            if result.is_ok() && buries {
-                self.flush().await?;
-            }
-            return result;
+            return self.with_index_flushed(|index| index.unhand_plain(at, lock.0, counts, now)).await;
         }
-        let slot = self.with_index(|index| index.pin_plain(at, lock.0, now))?;
-        self.cache.lock().remove(slot.seq);
-        let pin = Pin::Plain { at, lock: lock.0 };
-        let written = self.write_pinned(pin, 256, move |tx| {
-            let how = match &settlement {
-                // A dead letter that is dead-lettered again stays what it is, with the new reason.
-                Settlement::DeadLetter { reason, description } => {
-                    messages::to_dead_letters(tx, at, slot, Some(reason), Some(description))?
-                }
-                _ => {
-                    messages::delete(tx, slot.seq)?;
-                    Settled::Gone
-                }
-            };
-            tx.changes.push(Change::SettledPlain { at, lock: lock.0, how });
-            Ok(())
-        });
-        Ok(written.await?)
+        let pinned = self.with_index(|index| index.pin_plain(at, lock.0, now))?;
+        Ok(self.settle(pinned, settlement.into()).await?)
     }
 }
 
@@ -151,6 +140,29 @@ fn plain_entity(topology: &Topology, name: &EntityName) -> Result<Address, Error
 }
 
 impl Engine {
+    /// Locks up to `max` sessions, longest waiting first, as soon as there is one.
+    pub(crate) async fn accept_sessions(
+        &self,
+        source: &EntityName,
+        max: usize,
+        wait: Duration,
+    ) -> Result<Vec<Handle>, Error> {
+        let entity = session_entity(&self.shared.topology(), source)?;
+        let _in_use = self.shared.using(entity);
+        let wake = self.shared.with_index(|index| Arc::clone(&index.entities[entity].wake));
+        let found = look_until(&wake, wait, || {
+            self.shared.refuse_when_closed()?;
+            self.shared.with_index(|index| {
+                index.open(Address::own(entity)).map_err(|shut| shut_error(shut, source))?;
+                let now = Instant::now();
+                let accepted: Vec<_> = std::iter::from_fn(|| index.accept_next(entity, now)).take(max).collect();
+                Ok::<_, Error>((!accepted.is_empty()).then_some(accepted))
+            })
+        });
+        let accepted = found.await?.unwrap_or_default().into_iter();
+        Ok(accepted.map(|(session, token, wake)| Handle::new(&self.shared, entity, session, token, wake)).collect())
+    }
+
     /// Takes dead letters out to do something else with them. Answers how many there were.
     async fn end_dead_letters(
         &self,
@@ -185,20 +197,7 @@ impl Engine {
 #[async_trait]
 impl Transport for Engine {
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
-        let entity = session_entity(&self.shared.topology(), source)?;
-        let _in_use = self.shared.using(entity);
-        let wake = self.shared.with_index(|index| Arc::clone(&index.entities[entity].wake));
-        let found = look_until(&wake, wait, || {
-            self.shared.refuse_when_closed()?;
-            self.shared.with_index(|index| {
-                index.open(Address::own(entity)).map_err(|shut| shut_error(shut, source))?;
-                Ok::<_, Error>(index.accept_next(entity, Instant::now()))
-            })
-        });
-        let found = found.await?;
-        Ok(found.map(|(session, token, wake)| {
-            Arc::new(Handle::new(&self.shared, entity, session, token, wake)) as Arc<dyn Session>
-        }))
+        Ok(self.accept_sessions(source, 1, wait).await?.pop().map(|session| Arc::new(session) as _))
     }
 
     async fn accept(
@@ -253,8 +252,10 @@ impl Transport for Engine {
         let limit = if at.is_dead() { u32::MAX } else { topology.entities[at.entity].spec.max_delivery_count };
         let mut deliveries = Vec::new();
         let mut failed = None;
-        for handed in found.await?.unwrap_or_default() {
-            match self.shared.delivery(handed, Origin::Main, limit) {
+        let found = found.await?.unwrap_or_default();
+        let mut snapshot = self.shared.snapshot();
+        for handed in found {
+            match self.shared.delivery(&mut snapshot, handed, Origin::Main, limit) {
                 Ok(delivery) => deliveries.push(delivery),
                 Err(error) => {
                     // It may be readable later; nothing else is held up by it.

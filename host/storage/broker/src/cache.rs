@@ -30,7 +30,7 @@ pub(crate) struct Cache {
 }
 
 /// What a message costs beside its own bytes.
-const OVERHEAD: usize = 512;
+const OVERHEAD: usize = 1_024;
 
 impl Cache {
     pub(crate) fn new(limit: usize) -> Self {

@@ -9,11 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use sprag_core::ids::EntityName;
 
-use crate::{
-    Engine,
-    entity::EntityIndex,
-    writer::{Stop, Tx},
-};
+use crate::{Engine, entity::EntityIndex, error::Stop, writer::Tx};
 
 /// The use of one size limit, in bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,25 +1,25 @@
-//! A decision carried out: all of its effects in one transaction.
+//! Commits a batch of decisions: all of their effects in one transaction.
 //!
 //! There is nothing that could be left undone, so no decision is kept for a redelivery (P1), and parking is a change of place in the same row.
 
 use std::time::Instant;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use sprag_core::{
-    effect::{Commit, Effect},
-    ids::{EndpointName, MessageId, SessionId},
+    effect::Effect,
+    ids::{EndpointName, MessageId},
+    message::LockToken,
 };
-use sprag_store::Written;
-use sprag_transport::{CommitError, Committer, Error, Held};
+use sprag_engine::{CommitError, Committed, Decided, Error, Written};
 
 use crate::{
-    Engine,
-    entity::{Address, EntityIndex},
-    index::{Change, Pin, Settled, Slot},
+    entity::EntityIndex,
+    error::Stop,
+    index::{Index, Pin, Pinned, Settled},
     messages::{self, Prepared},
+    shared::Shared,
     tracking::{self, PreparedWrite, Standing},
-    writer::{Stop, Tx},
+    writer::Tx,
 };
 
 /// An effect, ready for the writer.
@@ -33,17 +33,18 @@ enum Step {
     DeadLetter { reason: String, description: String },
 }
 
-/// The delivery that the commit ends.
-struct Target {
-    at: Address,
-    session: Option<SessionId>,
-    slot: Slot,
+/// A decision, ready for the writer.
+struct Plan {
+    lock: LockToken,
     message_id: Option<MessageId>,
-    pin: Pin,
-    /// It was put aside before this commit.
-    aside: bool,
-    /// What is stored of the session now: writing the same again writes nothing.
-    state: Option<Bytes>,
+    steps: Vec<Step>,
+}
+
+fn writes(plans: &[Plan]) -> impl Iterator<Item = &PreparedWrite> {
+    plans.iter().flat_map(|plan| &plan.steps).filter_map(|step| match step {
+        Step::Store(write) => Some(&**write),
+        _ => None,
+    })
 }
 
 impl Step {
@@ -69,100 +70,115 @@ impl Step {
     }
 }
 
-#[async_trait]
-impl Committer for Engine {
-    async fn commit(&self, held: Held<'_>, commit: Commit) -> Result<Written, CommitError> {
+/// Pins the delivery that has the given lock.
+type PinDelivery<'a> = &'a (dyn Fn(&mut Index, LockToken, Instant) -> Result<Pinned, Error> + Sync);
+
+impl Shared {
+    pub(crate) async fn commit(
+        &self,
+        endpoint: EndpointName,
+        entity: EntityIndex,
+        batch: Vec<Decided>,
+        pin: PinDelivery<'_>,
+    ) -> Result<Committed, CommitError> {
+        let is_batch = batch.len() > 1;
         let refused = |error: Error| match error {
             Error::LockLost => CommitError::LockLost,
+            Error::Refused(_) if is_batch => CommitError::StateConflict,
             Error::Refused(text) => CommitError::Refused(text),
             other => CommitError::Unavailable(other.to_string()),
         };
-        let steps = commit.effects.into_iter().map(Step::new).collect::<Result<Vec<_>, _>>().map_err(refused)?;
-        // Removed with all it held, the lock among it.
-        let address = self.shared.topology().address(held.source).map_err(|_| CommitError::LockLost)?;
-        for step in &steps {
-            if let Step::Enqueue(message) = step {
-                self.shared.topology().entities[address.entity].spec.accepts(&message.message, 0).map_err(refused)?;
+        let plans =
+            batch.into_iter().map(|it| self.plan(entity, it)).collect::<Result<Vec<_>, _>>().map_err(refused)?;
+        let transaction = writes(&plans).find_map(PreparedWrite::transaction).filter(|_| !is_batch);
+        let bytes = plans.iter().flat_map(|plan| &plan.steps).map(Step::bytes).sum();
+        let targets = self.with_index(|index| pin_all(index, &plans, pin)).map_err(refused)?;
+        targets.iter().for_each(|target| self.cache.lock().remove(target.slot.seq));
+        let mut pins: Vec<_> = targets.iter().map(|target| target.pin.clone()).collect();
+        let stored_state = match pins.first() {
+            Some(Pin::Session(pin)) => {
+                self.with_index(|index| index.entities[entity].sessions.get(&pin.session)?.state.clone())
             }
-        }
-        let target = self.pin(address, &held).map_err(refused)?;
-        if steps.iter().any(|step| matches!(step, Step::Complete | Step::DeadLetter { .. })) {
-            self.shared.cache.lock().remove(target.slot.seq);
-        }
-        let bytes = steps.iter().map(Step::bytes).sum();
-        let endpoint = commit.endpoint;
-        let pin = target.pin.clone();
-        let transaction = steps.iter().find_map(|step| match step {
-            Step::Store(write) => write.transaction(),
             _ => None,
-        });
-        let apply = move |tx: &mut Tx<'_>| carry_out(tx, &endpoint, &target, &steps);
-        let written = match transaction {
-            Some(id) => self.shared.finish_run(id, Some(pin), bytes, apply).await,
-            None => self.shared.write_pinned(pin, bytes, apply).await,
         };
-        written.map_err(Into::into)
-    }
-}
-
-impl Engine {
-    /// From here on the lock does not lapse before the commit has ended, and nobody else settles the delivery.
-    fn pin(&self, at: Address, held: &Held<'_>) -> Result<Target, Error> {
-        let (now, lock) = (Instant::now(), held.delivery.lock.0);
-        let message_id = held.delivery.message.message_id.clone();
-        let Some(session) = held.session else {
-            let slot = self.shared.with_index(|index| index.pin_plain(at, lock, now))?;
-            return Ok(Target {
-                at,
-                session: None,
-                slot,
-                message_id,
-                pin: Pin::Plain { at, lock },
-                aside: false,
-                state: None,
-            });
+        let apply_all = move |tx: &mut Tx<'_>| {
+            // Everything that can refuse comes before the first write.
+            if tx.topology.entities[entity].is_gone() {
+                return Err(CommitError::LockLost.into());
+            }
+            let standings = if is_batch {
+                tracking::examine_batch(tx, &endpoint, writes(&plans), true)?
+            } else {
+                let examined = writes(&plans).map(|write| tracking::examine(tx, &endpoint, write, true));
+                let mut standings = examined.collect::<Result<Vec<_>, _>>()?;
+                standings.iter_mut().skip(1).for_each(Standing::forget_event);
+                standings
+            };
+            let committed = Committed { written: Written::Done, sent: 0 };
+            let mut progress = Progress { standings: standings.into_iter(), state: stored_state.clone(), committed };
+            for (plan, target) in plans.iter().zip(&targets) {
+                apply(tx, &endpoint, plan, target, &mut progress)?;
+            }
+            Ok(progress.committed)
         };
-        let id = session.id();
-        self.shared.with_index(|index| {
-            let (pin, current) = index.pin_delivery(at.entity, id, session.lock().0, lock, now)?;
-            let state = index.state(at.entity, id, session.lock().0, now)?;
-            Ok(Target {
-                at,
-                session: Some(id.clone()),
-                slot: current.slot,
-                message_id,
-                pin: Pin::Session(pin),
-                aside: current.is_aside(),
-                state,
-            })
+        Ok(match transaction {
+            Some(id) => self.finish_run(id, pins.pop(), bytes, apply_all).await?,
+            None => self.write_pinned(pins, bytes, apply_all).await?,
         })
     }
+
+    fn plan(&self, entity: EntityIndex, decided: Decided) -> Result<Plan, Error> {
+        let steps = decided.commit.effects.into_iter().map(Step::new).collect::<Result<Vec<_>, _>>()?;
+        for step in &steps {
+            if let Step::Enqueue(message) = step {
+                self.topology().entities[entity].spec.accepts(&message.message, 0)?;
+            }
+        }
+        Ok(Plan { lock: decided.delivery.lock, message_id: decided.message_id, steps })
+    }
 }
 
-fn carry_out(tx: &mut Tx<'_>, endpoint: &EndpointName, target: &Target, steps: &[Step]) -> Result<Written, Stop> {
-    let entity: EntityIndex = target.at.entity;
-    // Everything that can refuse, before anything is written.
-    if tx.topology.entities[entity].is_gone() {
-        return Err(CommitError::LockLost.into());
-    }
-    let mut standings = Vec::new();
-    for step in steps {
-        if let Step::Store(write) = step {
-            standings.push(tracking::examine(tx, endpoint, write, true)?);
+/// Pins all deliveries or none.
+fn pin_all(index: &mut Index, plans: &[Plan], pin: PinDelivery<'_>) -> Result<Vec<Pinned>, Error> {
+    let (now, mut targets) = (Instant::now(), Vec::with_capacity(plans.len()));
+    for plan in plans {
+        match pin(index, plan.lock, now) {
+            Ok(target) => targets.push(target),
+            Err(error) => {
+                targets.iter().for_each(|target| index.unpin(&target.pin, now));
+                return Err(error);
+            }
         }
     }
-    standings.iter_mut().skip(1).for_each(Standing::forget_event);
-    let mut standings = standings.into_iter();
-    let mut written = Written::Done;
-    let mut parked = None;
-    let mut settled = None;
-    let mut state = target.state.clone();
-    for step in steps {
+    Ok(targets)
+}
+
+/// Passed from each decision of a batch to the next.
+struct Progress {
+    standings: std::vec::IntoIter<Standing>,
+    /// The session's stored state, which is not written again if it is unchanged.
+    state: Option<Bytes>,
+    committed: Committed,
+}
+
+fn apply(
+    tx: &mut Tx<'_>,
+    endpoint: &EndpointName,
+    plan: &Plan,
+    target: &Pinned,
+    progress: &mut Progress,
+) -> Result<(), Stop> {
+    let Progress { standings, state, committed } = progress;
+    let entity = target.address().entity;
+    let (mut parked, mut settled) = (None, None);
+    for step in &plan.steps {
         match step {
             Step::Store(write) => {
                 let standing = standings.next().expect("one was taken for each");
-                if tracking::write(tx, endpoint, write, standing, true)? == Written::AlreadyDecided {
-                    written = Written::AlreadyDecided;
+                let Committed { written, sent } = tracking::write(tx, endpoint, write, standing, true)?;
+                committed.sent += sent;
+                if written == Written::AlreadyDecided {
+                    committed.written = written;
                 }
             }
             Step::Enqueue(message) => {
@@ -172,10 +188,10 @@ fn carry_out(tx: &mut Tx<'_>, endpoint: &EndpointName, target: &Target, steps: &
                 messages::cancel_by_id(tx, entity, id)?;
             }
             Step::SetState(new) => {
-                if let Some(session) = &target.session
-                    && *new != state
+                if let Pin::Session(pin) = &target.pin
+                    && *new != *state
                 {
-                    messages::set_session_state(tx, entity, session, new.as_ref())?;
+                    messages::set_session_state(tx, entity, &pin.session, new.as_ref())?;
                     state.clone_from(new);
                 }
             }
@@ -187,7 +203,7 @@ fn carry_out(tx: &mut Tx<'_>, endpoint: &EndpointName, target: &Target, steps: &
                 settled = Some(match parked {
                     Some(number) => Settled::AsideAndDone(number),
                     None => {
-                        if !target.aside {
+                        if !target.is_parked {
                             messages::end(tx, target.slot.seq, target.slot.size)?;
                         }
                         Settled::Gone
@@ -195,21 +211,20 @@ fn carry_out(tx: &mut Tx<'_>, endpoint: &EndpointName, target: &Target, steps: &
                 });
             }
             Step::DeadLetter { reason, description } => {
-                settled = Some(match target.aside {
+                settled = Some(match target.is_parked {
                     true => Settled::Dead,
-                    false => messages::to_dead_letters(tx, target.at, target.slot, Some(reason), Some(description))?,
+                    false => {
+                        messages::to_dead_letters(tx, target.address(), target.slot, Some(reason), Some(description))?
+                    }
                 });
             }
         }
     }
-    if let Some(id) = &target.message_id {
+    if let Some(id) = &plan.message_id {
         tracking::decision_done(tx, endpoint, id)?;
     }
     if let Some(how) = settled.or(parked.map(Settled::Aside)) {
-        tx.changes.push(match &target.pin {
-            Pin::Session(pin) => Change::SettledInSession { pin: pin.clone(), how },
-            Pin::Plain { at, lock } => Change::SettledPlain { at: *at, lock: *lock, how },
-        });
+        tx.changes.push(target.settled(how));
     }
-    Ok(written)
+    Ok(())
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use rusqlite::{Connection, OptionalExtension as _};
 use sprag_core::ids::{Digest, EndpointName, HandlerName};
 
-use crate::writer::Stop;
+use crate::error::Stop;
 
 /// How far ahead of use a counter is written down: one row for so many numbers. What was left of a block is skipped at the next start.
 const BLOCK: i64 = 10_000;
@@ -57,6 +57,8 @@ pub(crate) struct Local {
     pub(crate) decisions_used: Option<bool>,
     /// Rows of messages that are done and wait to be swept. None: count them.
     pub(crate) settled: Option<usize>,
+    /// For the state cache, once the open transaction commits.
+    pub(crate) state_writes: Vec<(i64, String, Option<sprag_store::Versioned>)>,
 }
 
 impl Local {
@@ -69,6 +71,7 @@ impl Local {
             outbox_used: None,
             decisions_used: None,
             settled: None,
+            state_writes: Vec::new(),
         })
     }
 
@@ -96,6 +99,7 @@ impl Local {
         self.outbox_used = None;
         self.decisions_used = None;
         self.settled = None;
+        self.state_writes.clear();
     }
 
     /// The endpoint's number, given at its first use.

@@ -5,7 +5,7 @@ use std::{collections::HashMap, path::Path, sync::Arc, thread::JoinHandle, time:
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rusqlite::{Connection, OpenFlags};
-use sprag_core::ids::SessionId;
+use sprag_core::{ids::SessionId, time::Timestamp};
 
 use crate::{
     Meter, Tier, admin, backup,
@@ -105,6 +105,9 @@ impl Engine {
                 .spawn(work)
                 .map_err(|source| OpenError::Folder { dir: ends.clone(), source })
         };
+        if shared.options.simulated {
+            shared.end_timer();
+        }
         let (timed, filled) = (Arc::clone(&shared), Arc::clone(&shared));
         let threads = vec![
             thread("sprag-writer", Box::new(move || writer.run()))?,
@@ -116,6 +119,14 @@ impl Engine {
         let running =
             Running { shared: Arc::clone(&shared), threads: Mutex::new(threads), lock: Mutex::new(Some(lock)) };
         Ok(Self { shared, _running: Arc::new(running) })
+    }
+
+    /// Fires the timers that are due and waits for their effects. Returns when the next message is due or expires.
+    pub async fn tick(&self) -> Result<Option<Timestamp>, sprag_transport::Error> {
+        self.shared.flush().await?;
+        self.shared.with_index(|index| index.tick(Instant::now(), self.shared.now().0));
+        self.shared.flush().await?;
+        Ok(self.shared.with_index(|index| index.next_due()).map(Timestamp))
     }
 
     /// The emulated Azure Service Bus tier.
@@ -146,7 +157,7 @@ fn open_writer(file: &Path, options: &Options) -> rusqlite::Result<Connection> {
     connection.set_prepared_statement_cache_capacity(128);
     connection.busy_timeout(options.busy_timeout)?;
     connection.pragma_update(None, "journal_mode", "WAL")?;
-    connection.pragma_update(None, "synchronous", "FULL")?;
+    connection.pragma_update(None, "synchronous", if options.simulated { "OFF" } else { "FULL" })?;
     connection.pragma_update(None, "wal_autocheckpoint", 0)?;
     connection.pragma_update(None, "cache_size", -i64::try_from(options.page_cache / 1_024).unwrap_or(i64::MAX))?;
     connection.pragma_update(None, "mmap_size", 0)?;

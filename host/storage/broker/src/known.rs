@@ -20,7 +20,7 @@ use std::{
 use parking_lot::{Condvar, Mutex, RwLock};
 use rusqlite::Connection;
 
-use crate::shared::{ReadFailure, Shared};
+use crate::{error::ReadFailure, shared::Shared};
 
 /// Bits for each id: with [`PROBES`] bits set in one block, 0.2 % of unknown ids look known in a full segment.
 const BITS_PER_ID: usize = 16;
@@ -303,7 +303,7 @@ mod tests {
         effect::StoreWrite,
         ids::{EndpointName, EventId, MessageId},
     };
-    use sprag_store::{Question, Store as _};
+    use sprag_store::{Question, Records as _};
 
     use super::*;
     use crate::{Engine, Options, tracking::id_hash};

@@ -17,11 +17,7 @@ use sprag_store::{
     lease::{Leased, Leases},
 };
 
-use crate::{
-    Engine,
-    tracking::inbox_hash,
-    writer::{Stop, Tx},
-};
+use crate::{Engine, error::Stop, tracking::inbox_hash, writer::Tx};
 
 /// Forgets what the last process held.
 pub(crate) fn void(connection: &Connection) -> rusqlite::Result<()> {
@@ -60,14 +56,14 @@ pub(crate) struct Ending {
     how: LeaseEnding,
 }
 
-/// Refuses the end of a lease that is not its owner's any more.
-pub(crate) fn examine(tx: &Tx<'_>, name: &EndpointName, endpoint: i64, end: &LeaseEnd) -> Result<Ending, Stop> {
+/// `None` if the owner no longer holds the lease.
+pub(crate) fn examine(tx: &Tx<'_>, name: &EndpointName, endpoint: i64, end: &LeaseEnd) -> Result<Option<Ending>, Stop> {
     let row = find(tx, name, endpoint, &end.id)?;
     match &end.owner {
-        Some(owner) if !row.as_ref().is_some_and(|row| row.is_held_by(owner)) => Err(Error::LeaseLost.into()),
-        Some(_) => Ok(Ending { row, how: end.how }),
+        Some(owner) if !row.as_ref().is_some_and(|row| row.is_held_by(owner)) => Ok(None),
+        Some(_) => Ok(Some(Ending { row, how: end.how })),
         // A lease that somebody holds is not what a settlement means.
-        None => Ok(Ending { row: row.filter(|row| row.expires_at.is_none()), how: LeaseEnding::Over }),
+        None => Ok(Some(Ending { row: row.filter(|row| row.expires_at.is_none()), how: LeaseEnding::Over })),
     }
 }
 

@@ -2,7 +2,7 @@
 //! one transaction.
 //!
 //! Start reading at [`Engine`]. It is three things at once: a [`sprag_transport::Transport`] (`broker`, `session`), what network clients need beyond that (`client`, `admin`), a [`sprag_store::Store`]
-//! (`store`, `tracking`, `listings`) and the [`sprag_transport::Committer`] that carries out a decision of the session machine (`commit`).
+//! (`store`, `tracking`, `listings`) and a [`sprag_engine::Engine`] for each endpoint (`claim`, `commit`).
 //! Under them: one `writer` thread that commits what waits together, the `index` in memory that knows who is next, and the rows (`messages`,
 //! `schema`).
 //!
@@ -14,12 +14,14 @@ mod backup;
 mod broker;
 mod cache;
 mod capacity;
+mod claim;
 pub mod client;
 mod codes;
 mod commit;
 mod counters;
 mod engine;
 mod entity;
+mod error;
 mod filter;
 mod idle;
 mod index;
@@ -29,6 +31,7 @@ mod listings;
 mod lock;
 mod messages;
 mod meter;
+mod migrations;
 mod options;
 mod outbox;
 mod posts;

@@ -17,7 +17,7 @@ use sprag_store::query::{
 
 use crate::{
     actions, codec, codes, decision,
-    shared::ReadFailure,
+    error::ReadFailure,
     tracking::{self, EVENT_COLUMNS, EVENT_TABLES, endpoint_id, event_hash, inbox_hash, read_outcome},
 };
 
@@ -289,6 +289,13 @@ pub(crate) fn message(
         })
         .optional()?;
     Ok(message.transpose()?)
+}
+
+pub(crate) fn recording(connection: &Connection, endpoint: &EndpointName, event_id: &EventId) -> Read<Option<Vec<u8>>> {
+    let Some(event) = event_row_id(connection, endpoint, event_id)? else { return Ok(None) };
+    let mut statement =
+        connection.prepare_cached("SELECT recording FROM kept WHERE event = ?1 AND recording IS NOT NULL")?;
+    Ok(statement.query_row([event], |row| row.get(0)).optional()?)
 }
 
 pub(crate) fn failure_groups(connection: &Connection, filter: &EventFilter) -> Read<Vec<FailureGroup>> {

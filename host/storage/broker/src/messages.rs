@@ -13,13 +13,14 @@ use sprag_core::{
 use sprag_transport::Error;
 
 use crate::{
+    cache::CachedMessage,
     codec,
     counters::Local,
     entity::{Address, Entity, EntityIndex, EntityKind, Letters},
+    error::{ReadFailure, Stop},
     index::{Change, NEVER, Place, Settled, Slot},
     route,
-    shared::{CachedMessage, ReadFailure},
-    writer::{Stop, Tx},
+    writer::Tx,
 };
 
 const ACTIVE: i64 = 0;
@@ -169,7 +170,7 @@ fn seen_before(
     )
 }
 
-/// Puts a message of the host's own: no duplicate detection, but nothing where its id waits already. None: it did.
+/// Puts a message of the host's own: no duplicate detection, but nothing (`None`) if the host has enqueued that id already.
 pub(crate) fn enqueue(
     tx: &mut Tx<'_>,
     entity: EntityIndex,
@@ -182,7 +183,7 @@ pub(crate) fn enqueue(
     put(tx, entity, prepared, Sender::Host, 0).map(Some)
 }
 
-/// A message of the entity by its id, dead letters apart.
+/// A scheduled message, or one of the host's own, by its id, dead letters apart.
 fn find_by_id(
     tx: &Tx<'_>,
     entity: EntityIndex,
@@ -271,6 +272,8 @@ pub(crate) fn put_row(
         (own, most) => own.or(most),
     };
     let expires_at = lives.map(|lives| Timestamp(due.unwrap_or(tx.now.0)).after(lives).0).filter(|at| *at != NEVER);
+    // Only these are looked up by id. A hash for the others would dirty a random index page on send and on completion.
+    let id_hash = if sender == Sender::Host || due.is_some() { prepared.id_hash } else { 0 };
     let (header, body) = prepared.parts();
     tx.connection
         .prepare_cached(
@@ -282,7 +285,7 @@ pub(crate) fn put_row(
             target.id,
             state,
             prepared.message.session_id.as_ref().map(SessionId::as_str),
-            prepared.id_hash,
+            id_hash,
             tx.now.0,
             expires_at,
             due,

@@ -14,9 +14,9 @@ pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 pub struct Options {
     /// The data folder; made when it is not there.
     pub dir: PathBuf,
-    /// Bytes of fresh messages kept in memory, so that one that is delivered soon is not read back. Default 64 MiB.
+    /// Bytes of fresh messages kept in memory, so that one that is delivered soon is not read back. Default 32 MiB.
     pub message_cache: usize,
-    /// SQLite's page cache of the writing connection (`cache_size`). Default 64 MiB, reached only when that much of the file is in use:
+    /// SQLite's page cache of the writing connection (`cache_size`). Default 32 MiB, reached only when that much of the file is in use:
     /// it holds the right edges of the tables and the hash index of the inbox (about 16 bytes a row).
     /// Readers have 2 MiB each. `mmap_size` is 0: mapped pages would count as resident memory, and the system caches the file anyway.
     pub page_cache: usize,
@@ -39,14 +39,16 @@ pub struct Options {
     /// Overrides the tier's throttling budget for network clients.
     pub credits_per_second: Option<u32>,
     pub clock: Clock,
+    /// For a temporary engine on virtual time: commits are not synced, and only [`crate::Engine::tick`] fires timers.
+    pub simulated: bool,
 }
 
 impl Options {
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),
-            message_cache: 64 << 20,
-            page_cache: 64 << 20,
+            message_cache: 32 << 20,
+            page_cache: 32 << 20,
             max_size: None,
             group_count: 512,
             group_bytes: 8 << 20,
@@ -57,6 +59,7 @@ impl Options {
             emulate: None,
             credits_per_second: None,
             clock: Arc::new(wall_clock),
+            simulated: false,
         }
     }
 }

@@ -5,10 +5,7 @@ use std::{collections::HashSet, time::Duration};
 use sprag_core::ids::{EndpointName, EntityName};
 use sprag_store::{OutboxRow, Try};
 
-use crate::{
-    codec,
-    writer::{Stop, Tx},
-};
+use crate::{codec, error::Stop, writer::Tx};
 
 /// Claims rows in order. A session waits behind its row that is claimed, failing or poison; messages without a session wait for nobody.
 pub(crate) fn claim(

@@ -2,10 +2,11 @@
 
 use crate::{
     entity::Address,
+    error::Stop,
     index::{Change, Place, Post, Settled, Taken},
     messages, route,
     shared::Shared,
-    writer::{Queued, Stop, Tx},
+    writer::{Queued, Tx},
 };
 
 /// How long a failed step waits before it is tried again, in milliseconds.

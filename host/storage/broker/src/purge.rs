@@ -1,12 +1,9 @@
 //! What is old goes, in pieces that the writer does beside its other work (P38).
 
 use sprag_core::{ids::EndpointName, time::Timestamp};
-use sprag_store::{EventPurge, Retention};
+use sprag_store::{EventPurge, Retention, rules};
 
-use crate::{
-    codes,
-    writer::{Stop, Tx},
-};
+use crate::{codes, error::Stop, writer::Tx};
 
 /// At most `limit` of the endpoint's inbox records, oldest first, and then of its leases that lapsed. `inbox_age` and `event_recorded` give them without looking at others.
 pub(crate) fn inbox(tx: &mut Tx<'_>, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Stop> {
@@ -77,6 +74,12 @@ pub(crate) fn tracking(tx: &mut Tx<'_>, keep: &Retention, limit: u32) -> Result<
         tx.execute("DELETE FROM action WHERE audit = ?1 AND state <> 0", [id])?;
         tx.execute("DELETE FROM audit WHERE id = ?1", [id])?;
         room -= 1;
+    }
+    let keys =
+        "DELETE FROM state WHERE (endpoint, key) IN (SELECT endpoint, key FROM state WHERE expires_at <= ?1 LIMIT ?2)";
+    let fences = "DELETE FROM sprag_fence WHERE token IN (SELECT token FROM (SELECT token, at FROM sprag_fence ORDER BY token LIMIT ?2) WHERE at < ?1)";
+    for (sql, before) in [(keys, keep.now), (fences, keep.now.before(rules::FENCE_RETENTION))] {
+        room -= tx.execute(sql, (before.0, i64::try_from(room).unwrap_or(i64::MAX)))?;
     }
     Ok(limit - u32::try_from(room).unwrap_or(0))
 }

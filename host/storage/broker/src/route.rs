@@ -12,10 +12,11 @@ use sprag_core::ids::SequenceNumber;
 use crate::{
     capacity::check_room,
     entity::{EntityIndex, MAX_HOPS},
+    error::Stop,
     filter,
     index::{Change, NEVER, Place, Slot, Taken},
     messages::{self, Prepared, Sender, accept, delete, name_the_reason, put_row, read_row, unreadable},
-    writer::{Stop, Tx},
+    writer::Tx,
 };
 
 /// Why a message could not be forwarded. Azure documents the one for hops; the others are the names of its errors.

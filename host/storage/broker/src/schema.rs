@@ -11,14 +11,14 @@
 use rusqlite::{Connection, OptionalExtension as _};
 
 /// The version that this binary writes.
-pub const VERSION: i64 = 7;
+pub const VERSION: i64 = 8;
 
 /// The oldest version whose binaries can go on with a file of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
 const READABLE_FROM: i64 = 6;
 
 /// What takes a file from version `n` to `n + 1`, in order.
-const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7];
+const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8];
 
 /// The host's tables. Handlers' SQL has tables of its own in the same file and does not reach these (P37). A table that comes later is called
 /// `sprag_…`, because handlers may have taken any other name.
@@ -279,6 +279,16 @@ ALTER TABLE history ADD COLUMN retry_at INTEGER;
 ALTER TABLE kept ADD COLUMN original_session TEXT;
 ALTER TABLE kept ADD COLUMN original_header BLOB;
 ALTER TABLE kept ADD COLUMN original_body BLOB;
+";
+
+/// Version 8: expiry of state keys, recordings for replay, and fencing tokens for sessions of remote brokers.
+const V8: &str = "
+ALTER TABLE state ADD COLUMN expires_at INTEGER;
+CREATE INDEX sprag_state_expiry ON state (expires_at) WHERE expires_at IS NOT NULL;
+ALTER TABLE kept ADD COLUMN recording BLOB;
+CREATE TABLE sprag_fence (
+  token INTEGER PRIMARY KEY, endpoint INTEGER NOT NULL, session TEXT NOT NULL, at INTEGER NOT NULL, UNIQUE (endpoint, session)
+);
 ";
 
 #[cfg(test)]

@@ -16,9 +16,9 @@ use tokio::sync::Notify;
 
 use crate::{
     broker::look_until,
-    entity::{Address, EntityIndex},
+    entity::EntityIndex,
     idle::InUse,
-    index::{Change, Pin, Settled},
+    index::{Demand, Index, Pin, Pinned, Settled},
     messages,
     shared::Shared,
 };
@@ -40,6 +40,30 @@ impl Handle {
         let max_delivery_count = shared.topology().entities[entity].spec.max_delivery_count;
         let in_use = shared.using(entity);
         Self { shared: Arc::clone(shared), entity, id, token, max_delivery_count, wake, _in_use: in_use }
+    }
+
+    pub(crate) fn pin(&self, index: &mut Index, lock: LockToken, now: Instant) -> Result<Pinned, Error> {
+        index.pin_delivery(self.entity, &self.id, self.token, lock.0, now)
+    }
+
+    /// Stops before an unreadable message, and fails once that is the first.
+    fn take(&self, demand: Demand) -> Result<Vec<Delivery>, Error> {
+        self.shared.refuse_when_closed()?;
+        let (now, wall) = (Instant::now(), self.shared.now().0);
+        let handed =
+            self.shared.with_index(|index| index.next_several(self.entity, &self.id, self.token, demand, now, wall))?;
+        let (mut snapshot, mut deliveries) = (self.shared.snapshot(), Vec::with_capacity(handed.len()));
+        for next in &handed {
+            match self.shared.delivery(&mut snapshot, *next, Origin::Main, self.max_delivery_count) {
+                Ok(delivery) => deliveries.push(delivery),
+                Err(error) => {
+                    tracing::error!(session = %self.id, sequence = next.slot.seq, %error, "a message cannot be read");
+                    handed[deliveries.len()..].iter().for_each(|rest| self.give_up(rest.lock));
+                    return if deliveries.is_empty() { Err(error) } else { Ok(deliveries) };
+                }
+            }
+        }
+        Ok(deliveries)
     }
 
     fn give_up(&self, lock: u64) {
@@ -82,25 +106,22 @@ impl Session for Handle {
         let pin = self.shared.with_index(|index| index.pin(self.entity, &self.id, self.token, now))?;
         let (entity, id) = (self.entity, self.id.clone());
         let bytes = state.as_ref().map_or(64, Bytes::len);
-        let written = self.shared.write_pinned(Pin::Session(pin), bytes, move |tx| {
+        let written = self.shared.write_pinned(vec![Pin::Session(pin)], bytes, move |tx| {
             messages::set_session_state(tx, entity, &id, state.as_ref())
         });
         Ok(written.await?)
     }
 
     async fn receive(&self, wait: Duration) -> Result<Option<Delivery>, Error> {
-        let found = look_until(&self.wake, wait, || {
-            self.shared.refuse_when_closed()?;
-            let wall = self.shared.now().0;
-            self.shared.with_index(|index| index.next_main(self.entity, &self.id, self.token, Instant::now(), wall))
-        });
-        let Some(handed) = found.await? else { return Ok(None) };
-        let delivery = self.shared.delivery(handed, Origin::Main, self.max_delivery_count);
-        if let Err(error) = &delivery {
-            tracing::error!(session = %self.id, sequence = handed.slot.seq, %error, "a message cannot be read");
-            self.give_up(handed.lock);
-        }
-        delivery.map(Some)
+        look_until(&self.wake, wait, || Ok(self.take(Demand::Next)?.pop())).await
+    }
+
+    async fn receive_many(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.take(Demand::Prefetch(limit))
+    }
+
+    fn prefetch(&self, _count: usize) -> bool {
+        true
     }
 
     async fn receive_parked(&self) -> Result<Parked, Error> {
@@ -111,7 +132,7 @@ impl Session for Handle {
             .with_index(|index| index.next_parked(self.entity, &self.id, self.token, Instant::now(), wall))?;
         let Some((handed, number)) = handed else { return Ok(Parked::Empty { certain: true }) };
         // Parked messages are never given up for their count (P19).
-        match self.shared.delivery(handed, Origin::Parked, u32::MAX) {
+        match self.shared.delivery(&mut self.shared.snapshot(), handed, Origin::Parked, u32::MAX) {
             Ok(delivery) => Ok(Parked::Copy(Delivery { parked_as: Some(number), ..delivery })),
             Err(error) => {
                 self.give_up(handed.lock);
@@ -122,14 +143,10 @@ impl Session for Handle {
 
     /// A change of place: the copy is not needed.
     async fn park(&self, delivery: &Delivery, sequence: u32, _copy: &Message) -> Result<(), Error> {
-        let now = Instant::now();
-        let lock = delivery.lock.0;
-        let (pin, current) =
-            self.shared.with_index(|index| index.pin_delivery(self.entity, &self.id, self.token, lock, now))?;
-        let settled = pin.clone();
-        let written = self.shared.write_pinned(Pin::Session(pin), 128, move |tx| {
-            messages::park(tx, current.slot.seq, sequence)?;
-            tx.changes.push(Change::SettledInSession { pin: settled.clone(), how: Settled::Aside(sequence) });
+        let pinned = self.shared.with_index(|index| self.pin(index, delivery.lock, Instant::now()))?;
+        let written = self.shared.write_pinned(vec![pinned.pin.clone()], 128, move |tx| {
+            messages::park(tx, pinned.slot.seq, sequence)?;
+            tx.changes.push(pinned.settled(Settled::Aside(sequence)));
             Ok(())
         });
         Ok(written.await?)
@@ -139,43 +156,16 @@ impl Session for Handle {
         let now = Instant::now();
         if matches!(settlement, Settlement::Abandon | Settlement::Release) {
             let counts = settlement == Settlement::Abandon;
-            let (result, buries) = self
-                .shared
-                .with_index_posting(|index| index.unhand(self.entity, &self.id, self.token, lock.0, counts, now));
-            if result.is_ok() && buries {
-                self.shared.flush().await?;
-            }
-            return result;
+            let put_back = |index: &mut Index| index.unhand(self.entity, &self.id, self.token, lock.0, counts, now);
+            return self.shared.with_index_flushed(put_back).await;
         }
-        let (pin, current) =
-            self.shared.with_index(|index| index.pin_delivery(self.entity, &self.id, self.token, lock.0, now))?;
-        self.shared.cache.lock().remove(current.slot.seq);
-        let (settled, entity) = (pin.clone(), self.entity);
-        let written = self.shared.write_pinned(Pin::Session(pin), 256, move |tx| {
-            let how = match &settlement {
-                // What was put aside stays there; only the delivery ends.
-                _ if current.is_aside() => Settled::Gone,
-                Settlement::DeadLetter { reason, description } => {
-                    messages::to_dead_letters(tx, Address::own(entity), current.slot, Some(reason), Some(description))?
-                }
-                _ => {
-                    messages::delete(tx, current.slot.seq)?;
-                    Settled::Gone
-                }
-            };
-            tx.changes.push(Change::SettledInSession { pin: settled.clone(), how });
-            Ok(())
-        });
-        Ok(written.await?)
+        let pinned = self.shared.with_index(|index| self.pin(index, lock, now))?;
+        Ok(self.shared.settle(pinned, settlement.into()).await?)
     }
 
     async fn release(&self, pause: Duration) -> Result<(), Error> {
-        let (result, buries) = self
-            .shared
-            .with_index_posting(|index| index.release(self.entity, &self.id, self.token, pause, Instant::now()));
-        if buries {
-            self.shared.flush().await?;
-        }
-        result
+        self.shared
+            .with_index_flushed(|index| index.release(self.entity, &self.id, self.token, pause, Instant::now()))
+            .await
     }
 }

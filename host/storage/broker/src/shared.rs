@@ -13,17 +13,19 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use rusqlite::{Connection, OpenFlags};
 use sprag_core::time::Timestamp;
 
-pub(crate) use crate::cache::{Cache, CachedMessage};
 use crate::{
+    cache::Cache,
     capacity::Refusals,
     entity::Topology,
+    error::{ReadFailure, Stop},
     index::{Index, Pin, Post},
     known::Known,
     meter::Meter,
     options::Options,
     posts, sql,
+    state::StateCache,
     stats::{Counters, Stats},
-    writer::{Queue, Queued, Stop, Tx},
+    writer::{Queue, Queued, Tx},
 };
 
 pub(crate) struct Shared {
@@ -33,10 +35,13 @@ pub(crate) struct Shared {
     pub(crate) topology: RwLock<Arc<Topology>>,
     index: Mutex<Index>,
     pub(crate) cache: Mutex<Cache>,
+    pub(crate) state: Mutex<StateCache>,
     pub(crate) queue: Queue,
     pub(crate) known: Known,
     readers: Mutex<Vec<Connection>>,
     pub(crate) endpoints: RwLock<std::collections::HashMap<sprag_core::ids::EndpointName, i64>>,
+    /// Endpoints that use this engine as both source and store.
+    pub(crate) served: RwLock<std::collections::HashSet<sprag_core::ids::EndpointName>>,
     pub(crate) declaring: tokio::sync::Mutex<()>,
     closed: OnceLock<String>,
     used_bytes: AtomicU64,
@@ -66,6 +71,7 @@ impl Shared {
     pub(crate) fn new(options: Options, file: PathBuf, index: Index, topology: Topology, page_size: u64) -> Self {
         Self {
             cache: Mutex::new(Cache::new(options.message_cache)),
+            state: Mutex::default(),
             queue: Queue::new(options.queue.max(1)),
             known: Known::default(),
             meter: Meter::new(options.credits_per_second.or_else(|| options.emulate?.credits_per_second())),
@@ -75,6 +81,7 @@ impl Shared {
             index: Mutex::new(index),
             readers: Mutex::default(),
             endpoints: RwLock::default(),
+            served: RwLock::default(),
             declaring: tokio::sync::Mutex::default(),
             closed: OnceLock::new(),
             used_bytes: AtomicU64::new(0),
@@ -152,6 +159,18 @@ impl Shared {
         self.with_index_posting(work).0
     }
 
+    /// As [`Shared::with_index`], and waits until the dead letters that `work` causes are stored.
+    pub(crate) async fn with_index_flushed(
+        &self,
+        work: impl FnOnce(&mut Index) -> Result<(), sprag_transport::Error>,
+    ) -> Result<(), sprag_transport::Error> {
+        let (result, buries) = self.with_index_posting(work);
+        if buries {
+            self.flush().await?;
+        }
+        result
+    }
+
     fn wake_by(&self, at: Option<Instant>) {
         let Some(at) = at else { return };
         let mut timer = self.timer.next.lock();
@@ -199,27 +218,16 @@ impl Shared {
         self.hear(pushed, answer).await
     }
 
-    /// Runs a command that uses a lock, which the pin keeps from lapsing meanwhile.
-    pub(crate) async fn write_pinned<T: Send + 'static>(
+    /// Runs a command that uses locks, which the pins keep from expiring. It is queued before the first poll, so that
+    /// concurrent settlements share a transaction.
+    pub(crate) fn write_pinned<T: Send + 'static>(
         &self,
-        pin: Pin,
-        bytes: usize,
-        apply: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send + 'static,
-    ) -> Result<T, Stop> {
-        let (queued, answer) = Queued::new(bytes, apply);
-        let pushed = self.queue.push_now(queued.with_pin(pin));
-        self.hear(pushed, answer).await
-    }
-
-    /// As [`Shared::write_pinned`], but under way when it returns, so that several go into one group.
-    pub(crate) fn begin_pinned<T: Send + 'static>(
-        &self,
-        pin: Pin,
+        pins: Vec<Pin>,
         bytes: usize,
         apply: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send + 'static,
     ) -> impl Future<Output = Result<T, Stop>> {
         let (queued, answer) = Queued::new(bytes, apply);
-        let pushed = self.queue.push_now(queued.with_pin(pin));
+        let pushed = self.queue.push_now(queued.with_pins(pins));
         self.hear(pushed, answer)
     }
 
@@ -262,17 +270,26 @@ impl Shared {
 
     /// Reads with a connection of the pool. Short look-ups run where they are called; what can be long belongs to [`Shared::read_long`].
     pub(crate) fn read<T>(&self, work: impl FnOnce(&Connection) -> Result<T, ReadFailure>) -> Result<T, ReadFailure> {
-        let pooled = self.readers.lock().pop();
-        let connection = match pooled {
-            Some(connection) => connection,
-            None => self.open_reader()?,
-        };
+        let connection = self.take_reader()?;
         let result = work(&connection);
+        self.return_reader(connection);
+        result
+    }
+
+    pub(crate) fn snapshot(&self) -> Snapshot<'_> {
+        Snapshot { shared: self, connection: None }
+    }
+
+    fn take_reader(&self) -> Result<Connection, ReadFailure> {
+        let pooled = self.readers.lock().pop();
+        pooled.map_or_else(|| self.open_reader(), Ok)
+    }
+
+    fn return_reader(&self, connection: Connection) {
         let mut readers = self.readers.lock();
         if readers.len() < self.options.readers.max(1) {
             readers.push(connection);
         }
-        result
     }
 
     pub(crate) async fn read_long<T: Send + 'static>(
@@ -301,41 +318,30 @@ impl Shared {
     }
 }
 
-/// Why a read gave no answer.
-#[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum ReadFailure {
-    #[error("{0}")]
-    Broken(String),
-    #[error("{0}")]
-    Invalid(String),
+/// One read transaction for a batch of lookups, begun at the first that needs the file. Each transaction takes a file
+/// lock and, after any commit, starts with an empty page cache.
+pub(crate) struct Snapshot<'a> {
+    shared: &'a Shared,
+    connection: Option<Connection>,
 }
 
-impl From<rusqlite::Error> for ReadFailure {
-    fn from(error: rusqlite::Error) -> Self {
-        Self::Broken(error.to_string())
-    }
-}
-
-impl From<crate::codec::Error> for ReadFailure {
-    fn from(error: crate::codec::Error) -> Self {
-        Self::Broken(error.to_string())
-    }
-}
-
-impl From<ReadFailure> for sprag_store::Error {
-    fn from(failure: ReadFailure) -> Self {
-        match failure {
-            ReadFailure::Broken(text) => Self::Unavailable(text),
-            ReadFailure::Invalid(text) => Self::Invalid(text),
+impl Snapshot<'_> {
+    pub(crate) fn connection(&mut self) -> Result<&Connection, ReadFailure> {
+        let connection = self.connection.take().map_or_else(|| self.shared.take_reader(), Ok)?;
+        if connection.is_autocommit() {
+            connection.prepare_cached("BEGIN")?.execute([])?;
         }
+        Ok(self.connection.insert(connection))
     }
 }
 
-impl From<ReadFailure> for sprag_transport::Error {
-    fn from(failure: ReadFailure) -> Self {
-        match failure {
-            ReadFailure::Broken(text) => Self::Unavailable(text),
-            ReadFailure::Invalid(text) => Self::Refused(text),
+impl Drop for Snapshot<'_> {
+    fn drop(&mut self) {
+        let Some(connection) = self.connection.take() else { return };
+        // If this fails, closing the connection ends the transaction.
+        let has_ended = connection.prepare_cached("COMMIT").and_then(|mut end| end.execute([])).is_ok();
+        if has_ended {
+            self.shared.return_reader(connection);
         }
     }
 }

@@ -1,19 +1,20 @@
-//! [`Store`] on the engine.
+//! [`sprag_store::Store`] on the engine.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use rusqlite::{Connection, OptionalExtension as _};
 use sprag_core::{
     action::Action,
     effect::{Decision, HistoryLine, OutcomeWrite, StoreWrite},
-    ids::{ActionId, EndpointName, EventId, MessageId},
+    ids::{ActionId, EndpointName, EventId, MessageId, SessionId},
     message::Message,
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, Error, EventOwner, EventPurge, NewAction, OutboxRow, Question, Retention, Sql, Store,
-    StoredOutcome, Try, Versioned, Written,
+    ActionRefused, Answer, Error, EventOwner, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question,
+    Records, Retention, Sql, StoredOutcome, Try, Versioned, Written,
     lease::Leases,
     query::{self, Listing, Page},
     race::ActionSnapshot,
@@ -21,10 +22,11 @@ use sprag_store::{
 
 use crate::{
     Engine, actions, codes, decision,
+    error::ReadFailure,
     listings::{self, KEPT, ORIGINAL},
     messages::Prepared,
     outbox, purge,
-    shared::{ReadFailure, Shared},
+    shared::Shared,
     state,
     tracking::{self, FIND_FINAL, FIND_RECORD, FIND_RECORDED_EVENT, PreparedWrite, event_hash, id_hash, inbox_hash},
     writer::Tx,
@@ -104,7 +106,7 @@ fn check(shared: &Shared, connection: &Connection, question: &Question<'_>) -> R
 }
 
 #[async_trait]
-impl Store for Engine {
+impl Records for Engine {
     fn sql(&self) -> Option<&dyn Sql> {
         Some(self)
     }
@@ -120,6 +122,20 @@ impl Store for Engine {
         Ok(self.shared.read(|connection| check(&self.shared, connection, &question))?)
     }
 
+    async fn check_all(&self, questions: Vec<Question<'_>>) -> Result<Vec<Answer>, Error> {
+        let mut snapshot = self.shared.snapshot();
+        let answers = questions.iter().map(|question| match is_unknown(&self.shared, question) {
+            true => Ok(Answer::default()),
+            false => check(&self.shared, snapshot.connection()?, question),
+        });
+        Ok(answers.collect::<Result<_, _>>()?)
+    }
+
+    async fn fence(&self, endpoint: &EndpointName, session: &SessionId) -> Result<i64, Error> {
+        let (endpoint, session) = (endpoint.clone(), session.clone());
+        Ok(self.shared.write(128, move |tx| tracking::fence(tx, &endpoint, &session)).await?)
+    }
+
     async fn write(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error> {
         let endpoint = endpoint.clone();
         let prepared = PreparedWrite::new(write, true).map_err(|error| Error::Invalid(error.to_string()))?;
@@ -129,20 +145,39 @@ impl Store for Engine {
             tracking::write(tx, &endpoint, &prepared, standing, false)
         };
         Ok(match transaction {
-            Some(id) => self.shared.finish_run(id, None, bytes, apply).await?,
-            None => self.shared.write(bytes, apply).await?,
+            Some(id) => self.shared.finish_run(id, None, bytes, apply).await?.written,
+            None => self.shared.write(bytes, apply).await?.written,
         })
     }
 
-    async fn decision_done(&self, endpoint: &EndpointName, message_id: &MessageId) -> Result<(), Error> {
-        let (endpoint, id) = (endpoint.clone(), message_id.clone());
-        let done = self.shared.write(64, move |tx| tracking::decision_done(tx, &endpoint, &id));
+    async fn write_all(&self, endpoint: &EndpointName, writes: Vec<StoreWrite>) -> Result<(), Error> {
+        let endpoint = endpoint.clone();
+        let batch: Result<Vec<_>, _> = writes.into_iter().map(|write| PreparedWrite::new(write, true)).collect();
+        let batch = batch.map_err(|error| Error::Invalid(error.to_string()))?;
+        let written = self.shared.write(batch.iter().map(PreparedWrite::bytes).sum(), move |tx| {
+            let standings = tracking::examine_batch(tx, &endpoint, batch.iter(), false)?;
+            for (write, standing) in batch.iter().zip(standings) {
+                tracking::write(tx, &endpoint, write, standing, false)?;
+            }
+            Ok(())
+        });
+        Ok(written.await?)
+    }
+
+    async fn decisions_done(&self, endpoint: &EndpointName, message_ids: &[MessageId]) -> Result<(), Error> {
+        let (endpoint, ids) = (endpoint.clone(), message_ids.to_vec());
+        let done = self
+            .shared
+            .write(64 * ids.len(), move |tx| ids.iter().try_for_each(|id| tracking::decision_done(tx, &endpoint, id)));
         Ok(done.await?)
     }
 
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
         let found = self.shared.read(|connection| match self.shared.endpoint(connection, endpoint)? {
-            Some(endpoint) => Ok(state::get(connection, endpoint, key)?),
+            Some(endpoint) => {
+                let cached = self.shared.state.lock().get(endpoint, key);
+                Ok(if cached.is_some() { cached } else { state::get(connection, endpoint, key, self.shared.now())? })
+            }
             None => Ok(None),
         });
         Ok(found?)
@@ -156,7 +191,7 @@ impl Store for Engine {
         limit: u32,
     ) -> Result<Vec<(String, Versioned)>, Error> {
         let found = self.shared.read(|connection| match self.shared.endpoint(connection, endpoint)? {
-            Some(endpoint) => Ok(state::scan(connection, endpoint, prefix, after, limit)?),
+            Some(endpoint) => Ok(state::scan(connection, endpoint, prefix, after, limit, self.shared.now())?),
             None => Ok(Vec::new()),
         });
         Ok(found?)
@@ -165,7 +200,10 @@ impl Store for Engine {
     fn leases(&self) -> Option<&dyn Leases> {
         Some(self)
     }
+}
 
+#[async_trait]
+impl Purge for Engine {
     async fn purge_inbox(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error> {
         let endpoint = endpoint.clone();
         Ok(self.shared.write(64 * limit as usize, move |tx| purge::inbox(tx, &endpoint, before, limit)).await?)
@@ -185,7 +223,10 @@ impl Store for Engine {
         let request = request.clone();
         Ok(self.shared.write(256 * limit as usize, move |tx| purge::selected(tx, &request, limit)).await?)
     }
+}
 
+#[async_trait]
+impl Outbox for Engine {
     async fn outbox_claim(
         &self,
         endpoints: &[EndpointName],
@@ -223,6 +264,13 @@ impl Store for Engine {
         Ok(self.shared.write(64, move |tx| outbox::resolve(tx, id, drop)).await?)
     }
 
+    async fn outbox_size(&self) -> Result<Vec<(EndpointName, query::OutboxSize)>, Error> {
+        Ok(self.shared.read_long(listings::outbox_size).await?)
+    }
+}
+
+#[async_trait]
+impl Queries for Engine {
     async fn create_actions(
         &self,
         actions: Vec<NewAction>,
@@ -231,7 +279,8 @@ impl Store for Engine {
         // Before anything is written: afterwards a control message that cannot be put would have to take the others with it.
         let topology = self.shared.topology();
         for action in &actions {
-            let source = topology.position(&action.source).filter(|_| action.store_enqueues);
+            let source =
+                topology.position(&action.source).filter(|_| self.shared.served.read().contains(&action.endpoint));
             let Some(source) = source else { continue };
             Prepared::new(action.control.clone())
                 .and_then(|control| topology.entities[source].spec.accepts(&control.message, 0))
@@ -285,6 +334,10 @@ impl Store for Engine {
         Ok(self.shared.read(|connection| listings::message(connection, ORIGINAL, endpoint, event_id))?)
     }
 
+    async fn recording(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Bytes>, Error> {
+        Ok(self.shared.read(|connection| listings::recording(connection, endpoint, event_id))?.map(Bytes::from))
+    }
+
     async fn failure_groups(&self, filter: &query::EventFilter) -> Result<Vec<query::FailureGroup>, Error> {
         let filter = filter.clone();
         Ok(self.shared.read_long(move |connection| listings::failure_groups(connection, &filter)).await?)
@@ -315,9 +368,5 @@ impl Store for Engine {
     async fn outbox(&self, page: &Page) -> Result<Listing<query::OutboxListRow>, Error> {
         let page = page.clone();
         Ok(self.shared.read_long(move |connection| listings::outbox(connection, &page)).await?)
-    }
-
-    async fn outbox_size(&self) -> Result<Vec<(EndpointName, query::OutboxSize)>, Error> {
-        Ok(self.shared.read_long(listings::outbox_size).await?)
     }
 }

@@ -11,16 +11,18 @@ use sprag_core::{
     sql::TransactionId,
     time::Timestamp,
 };
-use sprag_store::Written;
+use sprag_engine::Committed;
+use sprag_store::{Versioned, rules};
 use sprag_transport::CommitError;
 
 use crate::{
     capacity, codes, decision,
     entity::{EntityIndex, EntityKind},
+    error::Stop,
     leases,
     messages::{self, Prepared},
     state,
-    writer::{Stop, Tx},
+    writer::Tx,
 };
 
 /// Flags of an event's row: the id is there and is the event id.
@@ -44,6 +46,7 @@ impl PreparedWrite {
             .into_iter()
             .map(|outgoing| Ok((outgoing.entity, Prepared::new(outgoing.message)?)))
             .collect::<Result<_, sprag_transport::Error>>()?;
+        write.recording = rules::recording_of(&write).cloned();
         let kept = write.outcome.as_mut().and_then(|outcome| outcome.keep.take());
         let keep = kept.map(|message| Prepared::exact(*message)).transpose()?;
         let decision = write
@@ -70,7 +73,9 @@ impl PreparedWrite {
             .iter()
             .map(|write| write.key.len() + write.value.as_ref().map_or(0, |v| v.len()))
             .sum();
-        512 + state + messages.map(Prepared::bytes).sum::<usize>()
+        512 + self.write.recording.as_ref().map_or(0, |it| it.len())
+            + state
+            + messages.map(Prepared::bytes).sum::<usize>()
     }
 }
 
@@ -116,22 +121,10 @@ fn is_recorded(tx: &Tx<'_>, name: &EndpointName, endpoint: i64, id: &MessageId) 
     Ok(is_there(tx, FIND_RECORD, endpoint, hash, id)? || is_there(tx, FIND_RECORDED_EVENT, endpoint, hash, id)?)
 }
 
-/// The event that a write is about.
-trait AboutEvent {
-    fn event_id(&self) -> Option<&EventId>;
-}
-
-impl AboutEvent for StoreWrite {
-    fn event_id(&self) -> Option<&EventId> {
-        self.outcome.as_ref().map(|it| &it.event_id).or(self.history.as_ref().map(|it| &it.event_id))
-    }
-}
-
 /// What is known about a write before anything is written.
 pub(crate) struct Standing {
     endpoint: i64,
-    decided: bool,
-    recorded: bool,
+    admitted: rules::Standing,
     /// The row of the event that the write is about. Outer none: look when it is written.
     head: Option<Option<Head>>,
     lease: Option<leases::Ending>,
@@ -153,10 +146,15 @@ pub(crate) fn examine(
 ) -> Result<Standing, Stop> {
     let endpoint = tx.local.endpoint(tx.connection, name)?;
     let write = &prepared.write;
-    let lease = match &write.lease {
-        Some(end) => Some(leases::examine(tx, name, endpoint, end)?),
-        None => None,
+    let fenced = match &write.fence {
+        Some(fence) => {
+            let sql = "SELECT token FROM sprag_fence WHERE endpoint = ?1 AND session = ?2";
+            tx.first(sql, (endpoint, fence.session.as_str()), |row| row.get::<_, i64>(0))? != Some(fence.token)
+        }
+        None => false,
     };
+    let lease = write.lease.as_ref().map(|end| leases::examine(tx, name, endpoint, end)).transpose()?.flatten();
+    let lease_lost = write.lease.is_some() && lease.is_none();
     let decided = match &write.decision {
         Some(decision) => {
             decisions_used(tx)?
@@ -164,44 +162,85 @@ pub(crate) fn examine(
         }
         None => false,
     };
-    let head = match write.event_id() {
+    let head = match rules::event_of(write) {
         Some(event_id) => Some(find_event(tx, endpoint, event_hash(name.as_str(), event_id.as_str()), event_id)?),
         None => None,
     };
-    if write.claims_event
-        && !decided
-        && let (Some(Some(head)), Some(claim)) = (&head, &write.outcome)
-        && sprag_store::is_event_taken(&stored_outcome(tx, head.id)?, claim)
-    {
-        return Err(sprag_store::Error::EventTaken.into());
-    }
+    let event_taken = match (&head, &write.outcome) {
+        (Some(Some(head)), Some(claim)) if write.claims_event => {
+            let OutcomeWrite { source_id, session, .. } = stored_outcome(tx, head.id)?;
+            rules::is_event_taken(
+                source_id.as_ref().map(MessageId::as_str),
+                session.as_ref().map(SessionId::as_str),
+                claim,
+            )
+        }
+        _ => false,
+    };
     let recorded = match write.record.first() {
         // The usual case: the message is its event, and one look has answered for both.
-        Some(id) if write.event_id().is_some_and(|event_id| event_id.as_str() == id.as_str()) => {
+        Some(id) if rules::event_of(write).is_some_and(|event_id| event_id.as_str() == id.as_str()) => {
             head.as_ref().is_some_and(|head| head.as_ref().is_some_and(|head| head.recorded))
                 || is_there(tx, FIND_RECORD, endpoint, inbox_hash(name, id), id)?
         }
         Some(id) => is_recorded(tx, name, endpoint, id)?,
         None => false,
     };
-    if !decided && !recorded {
+    let admitted = rules::admit(rules::Facts { fenced, lease_lost, decided, event_taken, recorded })?;
+    if admitted == rules::Standing::New {
         for read in &write.unit.reads {
             if !still_holds(tx, endpoint, read)? {
                 return Err(sprag_store::Error::StateConflict.into());
             }
         }
-        for (entity, _) in prepared.outgoing.iter().filter(|_| direct) {
-            target(tx, entity)
+        for (entity, message) in prepared.outgoing.iter().filter(|_| direct) {
+            target(tx, entity, message)
                 .ok_or_else(|| CommitError::Refused(format!("there is no queue or topic {entity:?} to send to")))?;
         }
     }
-    Ok(Standing { endpoint, decided, recorded, head, lease })
+    Ok(Standing { endpoint, admitted, head, lease })
 }
 
-/// The queue or topic of this name.
-fn target(tx: &Tx<'_>, name: &EntityName) -> Option<EntityIndex> {
+/// Admits all writes or none.
+pub(crate) fn examine_batch<'a>(
+    tx: &mut Tx<'_>,
+    name: &EndpointName,
+    batch: impl Iterator<Item = &'a PreparedWrite>,
+    direct: bool,
+) -> Result<Vec<Standing>, Stop> {
+    let (mut standings, mut events) = (Vec::new(), std::collections::HashSet::new());
+    for prepared in batch {
+        // No write sees its predecessors here, so two about one event would each insert a row.
+        if rules::event_of(&prepared.write).is_some_and(|event| !events.insert(event)) {
+            return Err(sprag_store::Error::StateConflict.into());
+        }
+        let alone = match examine(tx, name, prepared, direct) {
+            Ok(standing) => Ok(standing),
+            Err(Stop::Store(error)) => Err(error),
+            Err(Stop::Commit(CommitError::Refused(_))) => Err(sprag_store::Error::StateConflict),
+            Err(other) => return Err(other),
+        };
+        rules::admit_to_batch(alone.as_ref().map(|it| it.admitted).map_err(Clone::clone))?;
+        standings.push(alone?);
+    }
+    Ok(standings)
+}
+
+/// Issues a session's next fencing token.
+pub(crate) fn fence(tx: &mut Tx<'_>, name: &EndpointName, session: &SessionId) -> Result<i64, Stop> {
+    let (endpoint, token) = (tx.local.endpoint(tx.connection, name)?, tx.local.next_version());
+    tx.execute(
+        "INSERT OR REPLACE INTO sprag_fence (endpoint, session, token, at) VALUES (?1, ?2, ?3, ?4)",
+        (endpoint, session.as_str(), token, tx.now.0),
+    )?;
+    Ok(token)
+}
+
+/// The queue or topic of this name. A timer returns to its endpoint's source, which may be a subscription.
+fn target(tx: &Tx<'_>, name: &EntityName, message: &Prepared) -> Option<EntityIndex> {
     let at = tx.topology.position(name)?;
-    (!matches!(tx.topology.entities[at].spec.kind, EntityKind::Subscription(_))).then_some(at)
+    (message.message.is_timer() || !matches!(tx.topology.entities[at].spec.kind, EntityKind::Subscription(_)))
+        .then_some(at)
 }
 
 /// Writes what [`examine`] let through.
@@ -211,37 +250,44 @@ pub(crate) fn write(
     prepared: &PreparedWrite,
     standing: Standing,
     direct: bool,
-) -> Result<Written, Stop> {
-    let Standing { endpoint, decided, recorded, head, lease } = standing;
+) -> Result<Committed, Stop> {
+    let mut sent = 0;
+    let Standing { endpoint, admitted, head, lease } = standing;
+    let (decided, is_new) = (admitted == rules::Standing::Decided, admitted == rules::Standing::New);
     let write = &prepared.write;
-    if (decided || recorded) && tx.in_run && write.unit.transaction.is_some() {
+    if !is_new && tx.in_run && write.unit.transaction.is_some() {
         tx.drop_statements_of_run()?;
     }
     if let Some(ending) = &lease {
-        leases::end(tx, ending, !decided && !recorded)?;
+        leases::end(tx, ending, is_new)?;
     }
-    if !decided && !recorded {
-        let event = write.event_id();
+    if is_new {
+        let event = rules::event_of(write);
         for change in &write.unit.writes {
             write_state(tx, endpoint, change)?;
         }
         for (entity, message) in &prepared.outgoing {
-            leave(tx, endpoint, entity, message, event, direct)?;
+            sent += u64::from(leave(tx, endpoint, entity, message, event, direct)?);
         }
     }
     if let Some(end) = &write.action {
         end_action(tx, end)?;
     }
     let outcome = write.outcome.as_ref().filter(|_| !decided);
-    let about = About { name, endpoint, record: if decided || recorded { &[] } else { &write.record } };
+    let about = About {
+        name,
+        endpoint,
+        record: if is_new { &write.record } else { &[] },
+        recording: write.recording.as_deref(),
+    };
     let with_event = write_event(tx, &about, head, outcome, prepared.keep.as_ref(), write.history.as_ref())?;
     if !decided {
         for id in &write.record {
-            if with_event && write.event_id().is_some_and(|event_id| event_id.as_str() == id.as_str()) {
+            if with_event && rules::event_of(write).is_some_and(|event_id| event_id.as_str() == id.as_str()) {
                 continue;
             }
-            // The first was looked up before; it is there when `recorded`.
-            if (write.record.first() == Some(id) && !recorded) || !is_recorded(tx, name, endpoint, id)? {
+            // The first was looked up before.
+            if (write.record.first() == Some(id) && is_new) || !is_recorded(tx, name, endpoint, id)? {
                 let hash = inbox_hash(name, id);
                 tx.shared.known.insert(hash);
                 tx.execute(
@@ -271,7 +317,7 @@ pub(crate) fn write(
             tx.local.decisions_used = Some(true);
         }
     }
-    Ok(if decided || recorded { Written::AlreadyDecided } else { Written::Done })
+    Ok(Committed { written: admitted.written(), sent })
 }
 
 /// Whether there are decisions at all: the embedded engine's own commits leave none, and need not look.
@@ -298,29 +344,35 @@ pub(crate) fn decision_done(tx: &mut Tx<'_>, name: &EndpointName, id: &MessageId
 
 fn still_holds(tx: &Tx<'_>, endpoint: i64, read: &StateRead) -> Result<bool, Stop> {
     Ok(match read {
-        StateRead::Key { key, version } => {
-            state::get(tx.connection, endpoint, key)?.map_or(Version(0), |found| found.version) == *version
+        StateRead::Key { key, .. } => {
+            let cached = tx.shared.state.lock().get(endpoint, key);
+            let found = if cached.is_some() { cached } else { state::get(tx.connection, endpoint, key, tx.now)? };
+            rules::read_holds(read, found.map(|found| (key.as_str(), found.version)))
         }
-        StateRead::Scan { prefix, after, limit, found } => {
-            let again = state::scan(tx.connection, endpoint, prefix, after.as_deref(), *limit)?;
-            again.iter().map(|(key, found)| (key, found.version)).eq(found.iter().map(|(key, version)| (key, *version)))
+        StateRead::Scan { prefix, after, limit, .. } => {
+            let found = state::scan(tx.connection, endpoint, prefix, after.as_deref(), *limit, tx.now)?;
+            rules::read_holds(read, found.iter().map(|(key, found)| (key.as_str(), found.version)))
         }
     })
 }
 
 fn write_state(tx: &mut Tx<'_>, endpoint: i64, change: &StateWrite) -> Result<(), Stop> {
-    let version = tx.local.next_version();
+    tx.shared.state.lock().remove(endpoint, &change.key);
+    let (version, expires_at) = (tx.local.next_version(), change.ttl.map(|ttl| tx.now.after(ttl)));
     match &change.value {
         Some(value) => tx.execute(
-            "INSERT OR REPLACE INTO state (endpoint, key, version, value) VALUES (?1, ?2, ?3, ?4)",
-            (endpoint, &change.key, version, &value[..]),
+            "INSERT OR FAIL INTO state (endpoint, key, version, value, expires_at) VALUES (?1, ?2, ?3, ?4, ?5) \
+             ON CONFLICT DO UPDATE SET version = ?3, value = ?4, expires_at = ?5",
+            (endpoint, &change.key, version, &value[..], expires_at.map(|at| at.0)),
         )?,
         None => tx.execute("DELETE FROM state WHERE endpoint = ?1 AND key = ?2", (endpoint, &change.key))?,
     };
+    let entry = change.value.clone().map(|value| Versioned { value, version: Version(version), expires_at });
+    tx.local.state_writes.push((endpoint, change.key.clone(), entry));
     Ok(())
 }
 
-/// A message leaves: into its entity where that can be now, else into the outbox for the relay.
+/// A message leaves: into its entity where that can be now (true), else into the outbox for the relay.
 pub(crate) fn leave(
     tx: &mut Tx<'_>,
     endpoint: i64,
@@ -328,15 +380,23 @@ pub(crate) fn leave(
     message: &Prepared,
     event: Option<&EventId>,
     direct: bool,
-) -> Result<(), Stop> {
-    if let Some(at) = target(tx, entity).filter(|_| direct)
+) -> Result<bool, Stop> {
+    let local = target(tx, entity, message).filter(|_| direct);
+    if let Some(at) = local
+        && message.message.is_timer()
+        && tx.topology.entities[at].spec.accepts(&message.message, 0).is_ok()
+    {
+        messages::enqueue(tx, at, message)?;
+        return Ok(true);
+    }
+    if let Some(at) = local
         && tx.topology.entities[at].spec.status.sends()
         && tx.shared.check_sent(&tx.topology.entities[at].spec, message).is_ok()
         && capacity::check_room(tx, at, message.size.into()).is_ok()
         && !waits_in_outbox(tx, entity, message.message.session_id.as_ref())?
     {
         messages::send(tx, at, message)?;
-        return Ok(());
+        return Ok(true);
     }
     let (header, body) = message.parts();
     tx.execute(
@@ -354,7 +414,7 @@ pub(crate) fn leave(
         ),
     )?;
     tx.local.outbox_used = Some(true);
-    Ok(())
+    Ok(false)
 }
 
 /// Whether an earlier message of the same session still waits for the relay: the new one may not overtake it.
@@ -410,6 +470,7 @@ struct About<'a> {
     name: &'a EndpointName,
     endpoint: i64,
     record: &'a [MessageId],
+    recording: Option<&'a [u8]>,
 }
 
 /// Answers whether the record of the event's own id was written with it.
@@ -435,15 +496,16 @@ fn write_event(
             insert_event(tx, about.endpoint, (hash, with_event), event_id, outcome, own_line)?;
             let event = tx.connection.last_insert_rowid();
             if let Some(keep) = keep.filter(|_| outcome.is_some()) {
-                keep_message(tx, event, keep)?;
+                keep_message(tx, event, keep, about.recording)?;
             }
             own_line.map(|line| (event, 0, line))
         }
         (Some(head), outcome) => {
-            if let Some(outcome) = outcome.filter(|outcome| may_replace(&head, outcome)) {
+            let stored = head.outcome.and_then(codes::outcome_of).map(|outcome| (outcome, head.attempts));
+            if let Some(outcome) = outcome.filter(|outcome| rules::may_replace(stored, outcome)) {
                 update_event(tx, head.id, outcome)?;
                 if let Some(keep) = keep {
-                    keep_message(tx, head.id, keep)?;
+                    keep_message(tx, head.id, keep, about.recording)?;
                 }
             }
             if let Some(line) = own_line {
@@ -464,17 +526,6 @@ fn write_event(
         (None, None) => {}
     }
     Ok(with_event)
-}
-
-fn may_replace(head: &Head, new: &OutcomeWrite) -> bool {
-    let Some(stored) = head.outcome else { return true };
-    match new.guard {
-        OutcomeGuard::Resubmitted => true,
-        OutcomeGuard::IfAbsent => false,
-        OutcomeGuard::Newer => {
-            !codes::outcome_of(stored).is_some_and(|it| it.is_final()) && head.attempts <= new.attempts
-        }
-    }
 }
 
 /// An id as its columns: the text where it is not the event id, and the flag where it is.
@@ -574,17 +625,7 @@ fn stored_outcome(tx: &Tx<'_>, event: i64) -> Result<OutcomeWrite, Stop> {
 
 /// What the new outcome leaves unsaid stays.
 fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), Stop> {
-    let stored = stored_outcome(tx, event)?;
-    let filled = OutcomeWrite {
-        message_id: new.message_id.clone().or(stored.message_id),
-        source_id: new.source_id.clone().or(stored.source_id),
-        session: new.session.clone().or(stored.session),
-        event_type: if new.event_type.as_str().is_empty() { stored.event_type } else { new.event_type.clone() },
-        handler: new.handler.clone().or(stored.handler),
-        digest: new.digest.or(stored.digest),
-        enqueued_at: if new.enqueued_at == Timestamp::default() { stored.enqueued_at } else { new.enqueued_at },
-        ..new.clone()
-    };
+    let filled = rules::merge_outcome(new.clone(), &stored_outcome(tx, event)?);
     let version = tx.local.version(tx.connection, filled.handler.as_ref(), filled.digest.as_ref())?;
     let (message_id, message_flag) = id_columns(filled.message_id.as_ref(), &filled.event_id, MESSAGE_ID_IS_EVENT_ID);
     let (source_id, source_flag) = id_columns(filled.source_id.as_ref(), &filled.event_id, SOURCE_ID_IS_EVENT_ID);
@@ -611,12 +652,13 @@ fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), S
     Ok(())
 }
 
-fn keep_message(tx: &Tx<'_>, event: i64, keep: &Prepared) -> Result<(), Stop> {
+fn keep_message(tx: &Tx<'_>, event: i64, keep: &Prepared, recording: Option<&[u8]>) -> Result<(), Stop> {
     let (header, body) = keep.parts();
     tx.execute(
-        "INSERT INTO kept (event, session, header, body) VALUES (?1, ?2, ?3, ?4) \
-         ON CONFLICT (event) DO UPDATE SET session = excluded.session, header = excluded.header, body = excluded.body",
-        (event, keep.message.session_id.as_ref().map(SessionId::as_str), header, body),
+        "INSERT INTO kept (event, session, header, body, recording) VALUES (?1, ?2, ?3, ?4, ?5) \
+         ON CONFLICT (event) DO UPDATE SET session = excluded.session, header = excluded.header, body = excluded.body, \
+         recording = coalesce(excluded.recording, recording)",
+        (event, keep.message.session_id.as_ref().map(SessionId::as_str), header, body, recording),
     )?;
     Ok(())
 }

@@ -20,140 +20,20 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 use rusqlite::{Connection, ErrorCode};
 use sprag_core::time::Timestamp;
-use sprag_transport::CommitError;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::{
+    cache::CachedMessage,
     counters::Local,
     entity::Topology,
+    error::{SqlFailure, Stop},
     index::{Change, Pin},
     messages,
-    shared::{CachedMessage, Shared},
+    shared::Shared,
 };
-
-/// Why a command did not happen. Nothing of it was written.
-#[derive(Debug, Clone)]
-pub(crate) enum Stop {
-    Store(sprag_store::Error),
-    Transport(sprag_transport::Error),
-    Commit(CommitError),
-    /// No room.
-    Full(String),
-    /// SQLite failed.
-    Unavailable(String),
-    /// Nothing is written until the engine is opened again.
-    Closed(String),
-    /// Inside a group only: roll back.
-    Sql(SqlFailure),
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct SqlFailure {
-    code: ErrorCode,
-    text: String,
-}
-
-impl From<rusqlite::Error> for Stop {
-    fn from(error: rusqlite::Error) -> Self {
-        let code = error.sqlite_error_code().unwrap_or(ErrorCode::Unknown);
-        Self::Sql(SqlFailure { code, text: error.to_string() })
-    }
-}
-
-impl From<sprag_store::Error> for Stop {
-    fn from(error: sprag_store::Error) -> Self {
-        Self::Store(error)
-    }
-}
-
-impl From<sprag_transport::Error> for Stop {
-    fn from(error: sprag_transport::Error) -> Self {
-        Self::Transport(error)
-    }
-}
-
-impl From<CommitError> for Stop {
-    fn from(error: CommitError) -> Self {
-        Self::Commit(error)
-    }
-}
-
-impl std::fmt::Display for Stop {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Store(error) => error.fmt(f),
-            Self::Transport(error) => error.fmt(f),
-            Self::Commit(error) => error.fmt(f),
-            Self::Full(text) | Self::Unavailable(text) | Self::Closed(text) => f.write_str(text),
-            Self::Sql(failure) => f.write_str(&failure.text),
-        }
-    }
-}
-
-impl From<Stop> for sprag_store::Error {
-    fn from(stop: Stop) -> Self {
-        match stop {
-            Stop::Store(error) => error,
-            Stop::Full(text) | Stop::Closed(text) => Self::Closed(text),
-            other => Self::Unavailable(other.to_string()),
-        }
-    }
-}
-
-impl From<Stop> for sprag_transport::Error {
-    fn from(stop: Stop) -> Self {
-        match stop {
-            Stop::Transport(error) => error,
-            Stop::Full(text) | Stop::Closed(text) => Self::Full(text),
-            other => Self::Unavailable(other.to_string()),
-        }
-    }
-}
-
-impl From<Stop> for CommitError {
-    fn from(stop: Stop) -> Self {
-        match stop {
-            Stop::Commit(error) => error,
-            Stop::Store(sprag_store::Error::StateConflict) => Self::StateConflict,
-            Stop::Store(sprag_store::Error::Refused(text)) => Self::Refused(text),
-            Stop::Store(sprag_store::Error::LeaseLost) => Self::LeaseLost,
-            Stop::Transport(sprag_transport::Error::LockLost) => Self::LockLost,
-            other => Self::Unavailable(other.to_string()),
-        }
-    }
-}
 
 /// A pin that comes to a command after it was queued.
 pub(crate) type LatePin = Arc<Mutex<Option<Pin>>>;
-
-impl Stop {
-    /// SQLite has ended the transaction of the group on its own.
-    pub(crate) fn lost_transaction() -> Self {
-        Self::Sql(SqlFailure { code: ErrorCode::OperationAborted, text: "the transaction was rolled back".to_owned() })
-    }
-}
-
-impl SqlFailure {
-    /// Whether what is on the disk is in doubt.
-    fn is_fatal(&self) -> bool {
-        matches!(
-            self.code,
-            ErrorCode::DiskFull
-                | ErrorCode::SystemIoFailure
-                | ErrorCode::DatabaseCorrupt
-                | ErrorCode::NotADatabase
-                | ErrorCode::CannotOpen
-                | ErrorCode::ReadOnly
-        )
-    }
-
-    fn into_stop(self) -> Stop {
-        match self.code {
-            ErrorCode::DiskFull => Stop::Full(format!("the disk is full: {}", self.text)),
-            _ => Stop::Unavailable(self.text),
-        }
-    }
-}
 
 /// What a command works with.
 pub(crate) struct Tx<'a> {
@@ -229,7 +109,7 @@ pub(crate) struct Queued {
     command: Box<dyn Command>,
     bytes: usize,
     /// Let go when the command has ended, either way.
-    pin: Option<Pin>,
+    pins: Vec<Pin>,
     late_pin: Option<LatePin>,
     /// For the index, if the command fails.
     undo: Vec<Change>,
@@ -249,7 +129,7 @@ impl Queued {
         let queued = Self {
             command,
             bytes,
-            pin: None,
+            pins: Vec::new(),
             late_pin: None,
             undo: Vec::new(),
             holds_permit: false,
@@ -260,8 +140,8 @@ impl Queued {
         (queued, answer)
     }
 
-    pub(crate) fn with_pin(self, pin: Pin) -> Self {
-        Self { pin: Some(pin), ..self }
+    pub(crate) fn with_pins(self, pins: Vec<Pin>) -> Self {
+        Self { pins, ..self }
     }
 
     pub(crate) fn with_late_pin(self, pin: LatePin) -> Self {
@@ -347,7 +227,7 @@ impl Queue {
     }
 }
 
-/// A group of more commands than this leaves work that can wait to later ones.
+/// A group of more commands or settlements than this leaves work that can wait to later ones.
 const BUSY_FROM: usize = 16;
 
 /// The writing end: lives in its own thread.
@@ -458,7 +338,7 @@ impl Writer {
 
     fn try_group(&mut self, group: &mut [Queued]) -> Result<Duration, Stop> {
         let topology = Arc::clone(&self.shared.topology.read());
-        let is_busy = group.len() > BUSY_FROM;
+        let is_busy = group.iter().map(|queued| queued.pins.len().max(1)).sum::<usize>() > BUSY_FROM;
         self.connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         for queued in group.iter_mut() {
             let mut tx = Tx {
@@ -486,6 +366,7 @@ impl Writer {
         self.local.save(&self.connection)?;
         let syncing = Instant::now();
         self.connection.prepare_cached("COMMIT")?.execute([])?;
+        self.shared.state.lock().update(self.local.state_writes.drain(..));
         Ok(syncing.elapsed())
     }
 
@@ -508,7 +389,7 @@ impl Writer {
                     index.apply(change, now);
                 }
                 let late = queued.late_pin.and_then(|pin| pin.lock().take());
-                if let Some(pin) = queued.pin.or(late) {
+                for pin in queued.pins.into_iter().chain(late) {
                     index.unpin(&pin, now);
                 }
                 released += usize::from(queued.holds_permit);

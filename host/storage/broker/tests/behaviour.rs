@@ -21,9 +21,11 @@ use sprag_core::{
     run::{Outgoing, UnitOfWork},
     time::Timestamp,
 };
-use sprag_store::{NewAction, Question, Retention, Store as _, Try, query};
-use sprag_transport::{Committer as _, Error, Held, Parked, Part, Peeked, Session, Settlement, Transport as _};
+use sprag_store::{NewAction, Outbox as _, Purge as _, Queries as _, Question, Records as _, Retention, Try, query};
+use sprag_transport::{Error, Parked, Part, Peeked, Session, Settlement, Transport as _};
 use tempfile::TempDir;
+
+use crate::support::{claim, decided};
 
 const SOON: Duration = Duration::from_millis(30);
 const EVENTUALLY: Duration = Duration::from_secs(20);
@@ -421,8 +423,11 @@ async fn declaring_again_changes_settings_only() {
     engine.declare(vec![EntitySpec::queue("q").with_sessions()]).await.expect("an empty entity may change");
 }
 
-fn held<'a>(source: &'a EntityName, delivery: &'a Delivery) -> Held<'a> {
-    Held { source, session: None, delivery }
+/// Commits the next message of "q" and returns it.
+async fn commit_next(engine: &Engine, commit: Commit) -> Delivery {
+    let (claim, mut deliveries) = claim(engine, "q").await;
+    claim.commit(vec![decided(&deliveries[0], commit)]).await.unwrap();
+    deliveries.remove(0)
 }
 
 fn publishing(id: &str, to: &str, outgoing: Vec<Message>) -> Commit {
@@ -445,21 +450,15 @@ async fn a_full_entity_makes_outgoing_messages_wait() {
     let error = engine.send(&name("full"), vec![filler.clone()]).await.unwrap_err();
     assert!(matches!(error, Error::Full(_)) && error.to_string().contains("full is full"), "{error}");
 
-    let q = name("q");
     send(&engine, "q", message("1")).await;
-    let delivery = take(&engine, "q").await;
     let large = Message { body: Body::Data(vec![0; 500].into()), ..in_session("s", "out-1") };
-    engine.commit(held(&q, &delivery), publishing("1", "full", vec![large])).await.unwrap();
+    commit_next(&engine, publishing("1", "full", vec![large])).await;
     let session = offered(&engine, "full").await;
     let filler = next(&session).await;
     session.settle(filler.lock, Settlement::Complete).await.expect("what ends a message always has room");
 
     send(&engine, "q", message("2")).await;
-    let delivery = take(&engine, "q").await;
-    engine
-        .commit(held(&q, &delivery), publishing("2", "full", vec![in_session("s", "out-2"), in_session("t", "out-3")]))
-        .await
-        .unwrap();
+    commit_next(&engine, publishing("2", "full", vec![in_session("s", "out-2"), in_session("t", "out-3")])).await;
     assert_eq!(ids(&peek(&engine, "full", Part::Active).await), ["out-3"], "another session need not wait");
     let rows = engine.outbox_claim(&["billing".into()], Try::First, 10, Duration::from_secs(60)).await.unwrap();
     assert_eq!(
@@ -471,8 +470,7 @@ async fn a_full_entity_makes_outgoing_messages_wait() {
         engine.outbox_sent(&[row.id]).await.unwrap();
     }
     send(&engine, "q", message("3")).await;
-    let delivery = take(&engine, "q").await;
-    engine.commit(held(&q, &delivery), publishing("3", "full", vec![in_session("s", "out-4")])).await.unwrap();
+    commit_next(&engine, publishing("3", "full", vec![in_session("s", "out-4")])).await;
     assert_eq!(ids(&peek(&engine, "full", Part::Active).await), ["out-3", "out-1", "out-2", "out-4"]);
 }
 
@@ -493,9 +491,8 @@ async fn max_size_refuses_sends_only() {
     assert!((5..25).contains(&sent), "{sent}");
     assert!(matches!(error, Error::Full(_)) && error.to_string().contains("the engine is full"), "{error}");
     for n in 0..sent {
-        let delivery = take(&engine, "q").await;
+        let delivery = commit_next(&engine, publishing(&n.to_string(), "q", vec![])).await;
         assert_eq!(delivery.message.message_id, Some(n.to_string().into()));
-        engine.commit(held(&name("q"), &delivery), publishing(&n.to_string(), "q", vec![])).await.unwrap();
     }
     send(&engine, "q", large(0)).await;
 }
@@ -615,21 +612,20 @@ async fn the_hosts_own_messages_do_not_expire_by_default() {
     engine.enqueue(&name("s"), in_session("1", "trigger")).await.unwrap();
     assert!(matches!(engine.enqueue(&name("s"), message("no session")).await, Err(Error::Refused(_))));
     clock.store(T0 + 60_000, Relaxed);
-    let session = offered(&engine, "s").await;
-    let delivery = next(&session).await;
-    assert_eq!(delivery.message.message_id, Some("trigger".into()));
+    let (claim, deliveries) = claim(&engine, "s").await;
+    assert_eq!(deliveries[0].message.message_id, Some("trigger".into()));
     let effects = vec![Effect::Enqueue(Box::new(message("no session"))), Effect::Complete];
-    let source = name("s");
-    let held = Held { source: &source, session: Some(&session), delivery: &delivery };
-    let refused = engine.commit(held, Commit { endpoint: "billing".into(), effects }).await;
+    let batch = |effects| vec![decided(&deliveries[0], Commit { endpoint: "billing".into(), effects })];
+    let refused = claim.commit(batch(effects)).await;
     assert!(matches!(refused, Err(sprag_transport::CommitError::Refused(_))), "{refused:?}");
-    session.settle(delivery.lock, Settlement::Complete).await.expect("nothing was changed, the lock is held");
+    claim.commit(batch(vec![Effect::Complete])).await.expect("nothing was changed, the lock is held");
 }
 
 /// P15: the action and the message that carries it through the session's loop are there together.
 #[tokio::test]
 async fn an_action_puts_its_message_onto_the_source() {
     let (engine, _dir) = engine(vec![EntitySpec::queue("s").with_sessions()]).await;
+    engine.endpoint("billing".into(), "s".into());
     let outcome = outcome("e1", Outcome::Failed);
     engine.write(&"billing".into(), StoreWrite { outcome: Some(outcome), ..StoreWrite::default() }).await.unwrap();
     let wish = |event: &str| NewAction {
@@ -644,7 +640,6 @@ async fn an_action_puts_its_message_onto_the_source() {
         newest_seen: sprag_core::ids::ActionId(0),
         control: in_session("1", &format!("skip-{event}")),
         source: "s".into(),
-        store_enqueues: true,
     };
     let audit = query::AuditEntry {
         at: Timestamp(T0),

@@ -12,7 +12,7 @@ use std::{
 
 use sprag_broker::{Engine, OpenError, Options};
 use sprag_core::ids::SequenceNumber;
-use sprag_store::{Store as _, query};
+use sprag_store::{Queries as _, query};
 use sprag_transport::{Part, Transport as _};
 
 /// `examples/load.rs`, which is built with the tests.

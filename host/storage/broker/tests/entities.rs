@@ -692,8 +692,10 @@ async fn commits_meet_closed_and_removed_entities() {
         effect::{Commit, Effect, StoreWrite},
         run::{Outgoing, UnitOfWork},
     };
-    use sprag_store::Store as _;
-    use sprag_transport::{CommitError, Committer as _, Held};
+    use sprag_store::Outbox as _;
+    use sprag_transport::CommitError;
+
+    use crate::support::{claim, decided};
     let closed = EntitySpec { status: EntityStatus::SendDisabled, ..queue("closed") };
     let (engine, _dir) = engine(vec![queue("q"), queue("open"), closed]).await;
     let publishing = |id: &str, to: &str| {
@@ -706,19 +708,19 @@ async fn commits_meet_closed_and_removed_entities() {
     for id in ["1", "2"] {
         send(&engine, "q", message(id)).await;
     }
-    let got = engine.receive(&q, 2, EVENTUALLY).await.unwrap();
-    let held = |n: usize| Held { source: &q, session: None, delivery: &got[n] };
-    engine.commit(held(0), publishing("1", "closed")).await.unwrap();
+    let claims = [claim(&engine, "q").await, claim(&engine, "q").await];
+    let commit = async |n: usize, commit| claims[n].0.commit(vec![decided(&claims[n].1[0], commit)]).await;
+    commit(0, publishing("1", "closed")).await.unwrap();
     assert!(ids(&engine, "closed").await.is_empty());
     assert_eq!(
         engine.outbox_claim(&["billing".into()], Try::First, 10, Duration::from_secs(60)).await.unwrap().len(),
         1
     );
     engine.remove_entity(&q).await.unwrap();
-    let lost = engine.commit(held(1), publishing("2", "open")).await;
+    let lost = commit(1, publishing("2", "open")).await;
     assert!(matches!(lost, Err(CommitError::LockLost)), "{lost:?}");
     engine.create_entity(queue("q"), vec![]).await.unwrap();
-    let lost = engine.commit(held(1), publishing("2", "open")).await;
+    let lost = commit(1, publishing("2", "open")).await;
     assert!(matches!(lost, Err(CommitError::LockLost)), "{lost:?}");
     assert!(ids(&engine, "open").await.is_empty());
 }

@@ -9,7 +9,7 @@ use sprag_core::{
     message::Message,
     time::Timestamp,
 };
-use sprag_store::{Store as _, lease::Leased};
+use sprag_store::{Records as _, lease::Leased};
 use sprag_transport::{Part, Transport as _};
 
 use crate::support::engine;
@@ -244,4 +244,43 @@ async fn a_copy_leaves_nothing_behind_and_replaces_an_engine() {
         assert_eq!(owner(&other.path().join(name)), owner(other.path()), "{name}");
     }
     assert_eq!((ids(other.path()).await, ids(&aside).await), (vec!["new".to_owned()], vec!["old".to_owned()]));
+}
+
+/// The fixture is a dump of a backup made by a binary with schema 7: "done" set the key "k", "failed" blocks its
+/// session, "parked" is behind it, and "later" is scheduled.
+#[tokio::test]
+async fn a_file_and_a_backup_of_version_7_are_migrated() {
+    use sprag_core::run::StateWrite;
+    use sprag_store::Queries as _;
+    let (in_place, restored) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let file = in_place.path().join(FILE);
+    let execute = |sql| rusqlite::Connection::open(&file).unwrap().execute_batch(sql).unwrap();
+    execute(include_str!("fixtures/backup_v7.sql"));
+    let backup = std::fs::File::open(&file).unwrap();
+    sprag_broker::restore(backup, &file, restored.path(), Present::Kept, Timestamp(1), |_| Ok(())).unwrap();
+    execute("DROP TABLE sprag_carried");
+    for dir in [in_place, restored] {
+        let (engine, endpoint) = (open(dir.path()).unwrap(), "q".into());
+        let entry = engine.state_get(&endpoint, "k").await.unwrap().unwrap();
+        assert_eq!((&entry.value[..], entry.expires_at), (&b"v"[..], None));
+        let inbox = engine.inbox(&Default::default(), &Default::default()).await.unwrap().items;
+        assert_eq!(inbox.iter().map(|row| row.message_id.as_str()).collect::<Vec<_>>(), ["done"]);
+        assert!(engine.kept_message(&endpoint, &"failed".into()).await.unwrap().is_some());
+        assert_eq!(engine.recording(&endpoint, &"failed".into()).await.unwrap(), None);
+        assert_eq!(engine.describe(&"q".into()).await.unwrap().parked, 1);
+        assert!(engine.cancel_scheduled_id(&"q".into(), &"later".into()).await.unwrap());
+
+        let token = engine.fence(&endpoint, &"s".into()).await.unwrap();
+        let mut write = StoreWrite::default();
+        write.unit.writes.push(StateWrite {
+            key: "k".into(),
+            value: Some("w".into()),
+            ttl: Some(Duration::from_secs(3_600)),
+        });
+        engine.write(&endpoint, write).await.unwrap();
+        let engine = crate::support::reopen(engine, &dir).await;
+        let changed = engine.state_get(&endpoint, "k").await.unwrap().unwrap();
+        assert!(changed.version.0 > entry.version.0 && changed.expires_at.is_some());
+        assert!(engine.fence(&endpoint, &"s".into()).await.unwrap() > token);
+    }
 }

@@ -2,6 +2,7 @@
 
 mod support;
 
+mod batches;
 mod behaviour;
 mod client;
 mod counts;

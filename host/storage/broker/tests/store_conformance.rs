@@ -30,7 +30,7 @@ mod as_an_inbox {
 #[tokio::test]
 async fn a_decision_holds_what_is_to_be_recorded_elsewhere() {
     use sprag_core::outcome::Outcome;
-    use sprag_store::{Error, Store};
+    use sprag_store::{Error, Queries as _, Store};
     use sprag_testkit::{faulty_store::FaultyStore, store::sample};
     let (engine, dir) = fresh().await;
     let other = Arc::new(FaultyStore::in_memory());

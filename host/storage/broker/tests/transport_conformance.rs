@@ -1,4 +1,4 @@
-//! The suites that every transport and every committer pass, on the embedded engine.
+//! The suites that every transport and every engine pass, on the embedded engine.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     Bench {
         transport: Arc::new(engine.clone()),
         store: Arc::new(engine.clone()),
-        committer: Arc::new(engine),
+        engine: Box::new(move |_, source| engine.endpoint(sprag_testkit::store::sample::endpoint(), source)),
         now: sprag_store::clock::now,
         far: false,
         keep: Box::new(dir),
@@ -30,13 +30,13 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
 
 sprag_testkit::transport_conformance!(bench);
 
-mod committer {
+mod engine {
     use super::bench;
 
-    sprag_testkit::committer_conformance!(bench);
+    sprag_testkit::engine_conformance!(bench);
 }
 
-/// The engine with the inbox elsewhere (P34): the store's write, the records, and then the rest as one transaction.
+/// The engine with the inbox elsewhere (P34): the store's write, the records, and then the rest.
 mod inbox_beside {
     use std::sync::Arc;
 
@@ -45,15 +45,12 @@ mod inbox_beside {
         memory::MemoryStore,
     };
     use sprag_testkit::transport::{Bench, EntitySpec};
-    use sprag_transport::ordered::Ordered;
 
     async fn bench(entities: &[EntitySpec]) -> Bench {
         let bench = super::bench(entities).await;
         let records = InboxOf::new(Arc::new(MemoryStore::new()));
         let store = Arc::new(InboxBeside::new(Arc::clone(&bench.store), Arc::new(records)));
-        let ordered = Ordered::new(Arc::clone(&store) as _, Arc::clone(&bench.transport));
-        let committer = Arc::new(ordered.within(Arc::clone(&bench.committer)));
-        Bench { store, committer, ..bench }
+        Bench { store, engine: Box::new(sprag_testkit::engine::split), ..bench }
     }
 
     macro_rules! rule {
@@ -65,5 +62,5 @@ mod inbox_beside {
         };
     }
 
-    sprag_testkit::committer_conformance!(bench, each = rule!);
+    sprag_testkit::engine_conformance!(bench, each = rule!);
 }

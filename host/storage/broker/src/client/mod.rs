@@ -23,12 +23,14 @@ use sprag_core::{
     message::{LockToken, Message, Value},
     time::Timestamp,
 };
+use sprag_transport::Settlement;
 
 use crate::{
-    index::{Handed, NEVER, Seen, Settled, Shut, Slot},
+    error::{ReadFailure, Stop},
+    index::{Handed, NEVER, Pinned, Seen, Settled, Shut, Slot},
     messages,
-    shared::{ReadFailure, Shared},
-    writer::{Stop, Tx},
+    shared::Shared,
+    writer::Tx,
 };
 
 pub use session::ClientSession;
@@ -204,18 +206,12 @@ impl Settle {
     }
 }
 
-/// A delivery, as the writer needs to know it.
-#[derive(Debug, Clone, Copy)]
-struct Taken {
-    at: crate::entity::Address,
-    slot: Slot,
-}
-
 /// Carries out a settlement in the file. Answers where the message is then.
-fn settle(tx: &mut Tx<'_>, taken: Taken, how: &Settle) -> Result<Settled, Stop> {
-    let Taken { at, slot } = taken;
+fn settle(tx: &mut Tx<'_>, pinned: &Pinned, how: &Settle) -> Result<Settled, Stop> {
+    let (at, slot) = (pinned.address(), pinned.slot);
     let Slot { seq, deliveries, size, .. } = slot;
     Ok(match how {
+        _ if pinned.is_parked => Settled::Gone,
         Settle::Complete => {
             messages::end(tx, seq, size)?;
             Settled::Gone
@@ -237,7 +233,50 @@ fn settle(tx: &mut Tx<'_>, taken: Taken, how: &Settle) -> Result<Settled, Stop> 
     })
 }
 
+impl From<Settlement> for Settle {
+    fn from(settlement: Settlement) -> Self {
+        let modified = Vec::new();
+        match settlement {
+            Settlement::Complete => Self::Complete,
+            Settlement::Abandon => Self::Abandon { modified },
+            Settlement::Release => Self::Release,
+            Settlement::DeadLetter { reason, description } => {
+                Self::DeadLetter { reason: Some(reason), description: Some(description), modified }
+            }
+        }
+    }
+}
+
+/// Completes received messages in one transaction and returns those that were deleted. The others are redelivered.
+async fn delete<F: Future<Output = Result<(), Stop>>>(
+    messages: Vec<ClientMessage>,
+    complete: impl Fn(LockToken) -> Result<F, Error>,
+) -> Result<Vec<ClientMessage>, Error> {
+    let mut pending = Vec::with_capacity(messages.len());
+    for mut message in messages {
+        pending.push((complete(message.lock.take().expect("it was just locked").token), message));
+    }
+    let (mut deleted, mut failed) = (Vec::with_capacity(pending.len()), None);
+    for (completion, message) in pending {
+        match async { Ok::<_, Error>(completion?.await?) }.await {
+            Ok(()) => deleted.push(message),
+            Err(error) => failed = Some(error),
+        }
+    }
+    failed.filter(|_| deleted.is_empty()).map_or(Ok(deleted), Err)
+}
+
 impl Shared {
+    /// Queues a settlement at once. The future resolves when it is durable.
+    pub(crate) fn settle(&self, pinned: Pinned, how: Settle) -> impl Future<Output = Result<(), Stop>> {
+        self.cache.lock().remove(pinned.slot.seq);
+        self.write_pinned(vec![pinned.pin.clone()], how.bytes(), move |tx| {
+            let how = settle(tx, &pinned, &how)?;
+            tx.changes.push(pinned.settled(how));
+            Ok(())
+        })
+    }
+
     /// The wall time of a moment to come.
     fn wall_of(&self, until: Instant) -> Timestamp {
         self.now().after(until.saturating_duration_since(Instant::now()))
@@ -245,11 +284,12 @@ impl Shared {
 
     fn client_message(
         &self,
+        snapshot: &mut Snapshot<'_>,
         handed: Handed,
         state: MessageState,
         until: Option<Timestamp>,
     ) -> Result<ClientMessage, Error> {
-        let loaded = self.load(handed.slot.seq)?;
+        let loaded = self.load(snapshot, handed.slot.seq)?;
         let lock = until.map(|until| Lock { token: LockToken(handed.lock), until });
         Ok(ClientMessage {
             sequence: SequenceNumber(handed.slot.seq),

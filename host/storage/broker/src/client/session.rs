@@ -16,12 +16,13 @@ use sprag_core::{
 };
 use tokio::sync::Notify;
 
-use super::{ClientMessage, Error, LONGEST_WAIT, MessageState, Mode, Settle, Source, Taken, settle};
+use super::{ClientMessage, Error, LONGEST_WAIT, MessageState, Mode, Settle, Source, delete};
 use crate::{
     broker::look_until,
-    entity::{Address, EntityIndex},
+    entity::EntityIndex,
+    error::Stop,
     idle::InUse,
-    index::{Change, Handed, Pin},
+    index::{Demand, Handed, Pin},
     messages,
     shared::Shared,
 };
@@ -125,7 +126,7 @@ impl ClientSession {
         let pin = pin.map_err(|error| self.why(error))?;
         let (entity, id) = (self.entity(), self.id.clone());
         let bytes = state.as_ref().map_or(64, Bytes::len);
-        let written = self.shared().write_pinned(Pin::Session(pin), bytes, move |tx| {
+        let written = self.shared().write_pinned(vec![Pin::Session(pin)], bytes, move |tx| {
             messages::set_session_state(tx, entity, &id, state.as_ref())
         });
         Ok(written.await?)
@@ -140,7 +141,7 @@ impl ClientSession {
             let handed = shared.with_index(|index| {
                 index.open(self.source.at).map_err(|shut| Error::shut(shut, &self.source.name))?;
                 index
-                    .next_several(entity, &self.id, self.token, max.max(1), Instant::now(), wall)
+                    .next_several(entity, &self.id, self.token, Demand::Credit(max.max(1)), Instant::now(), wall)
                     .map_err(|_| Error::SessionLockLost(self.id.clone()))
             })?;
             Ok::<_, Error>((!handed.is_empty()).then_some(handed))
@@ -198,26 +199,7 @@ impl ClientSession {
         if mode == Mode::PeekLock {
             return Ok(messages);
         }
-        let mut under_way = Vec::with_capacity(messages.len());
-        for mut message in messages {
-            let lock = message.lock.take().expect("it was just locked").token;
-            under_way.push((message, self.begin(lock, Settle::Complete)));
-        }
-        let (mut deleted, mut failed) = (Vec::with_capacity(under_way.len()), None);
-        for (message, deleting) in under_way {
-            let done = match deleting {
-                Ok(deleting) => deleting.await,
-                Err(error) => Err(error),
-            };
-            match done {
-                Ok(()) => deleted.push(message),
-                Err(error) => failed = Some(error),
-            }
-        }
-        match failed {
-            Some(error) if deleted.is_empty() => Err(error),
-            _ => Ok(deleted),
-        }
+        delete(messages, |lock| self.begin(lock, Settle::Complete)).await
     }
 
     /// Settles a message of this session. [`Error::SessionLockLost`] when the session is somebody else's by now; [`Error::LockLost`] when
@@ -232,7 +214,7 @@ impl ClientSession {
             }
             return Ok(());
         }
-        self.begin(lock, how)?.await
+        Ok(self.begin(lock, how)?.await?)
     }
 
     /// Gives a message back. What is to be written is with the writer then, in order.
@@ -243,20 +225,10 @@ impl ClientSession {
         result.map_err(|error| self.why(error))
     }
 
-    fn begin(&self, lock: LockToken, how: Settle) -> Result<impl Future<Output = Result<(), Error>> + use<'_>, Error> {
+    fn begin(&self, lock: LockToken, how: Settle) -> Result<impl Future<Output = Result<(), Stop>> + use<'_>, Error> {
         let (shared, entity, now) = (self.shared(), self.entity(), Instant::now());
         let pinned = shared.with_index(|index| index.pin_delivery(entity, &self.id, self.token, lock.0, now));
-        let (pin, current) = pinned.map_err(|error| self.why(error))?;
-        let slot = current.slot;
-        shared.cache.lock().remove(slot.seq);
-        let taken = Taken { at: Address::own(entity), slot };
-        let settled = pin.clone();
-        let written = shared.begin_pinned(Pin::Session(pin), how.bytes(), move |tx| {
-            let how = settle(tx, taken, &how)?;
-            tx.changes.push(Change::SettledInSession { pin: settled.clone(), how });
-            Ok(())
-        });
-        Ok(async { Ok(written.await?) })
+        Ok(shared.settle(pinned.map_err(|error| self.why(error))?, how))
     }
 
     /// Gives the session back. What is still in hand is there for the next holder at once, and those deliveries do not count.

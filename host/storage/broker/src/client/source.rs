@@ -11,12 +11,13 @@ use sprag_core::{
     time::Timestamp,
 };
 
-use super::{ClientMessage, ClientSession, Error, LONGEST_WAIT, MessageState, Mode, Settle, Taken, settle, state_of};
+use super::{ClientMessage, ClientSession, Error, LONGEST_WAIT, MessageState, Mode, Settle, delete, state_of};
 use crate::{
     Engine,
     broker::look_until,
     entity::{Address, Entity, EntityKind},
-    index::{Accept, Change, Handed, NEVER, Pin},
+    error::Stop,
+    index::{Accept, Handed, NEVER},
     messages,
     shared::Shared,
 };
@@ -177,37 +178,11 @@ impl Source {
             }
         }
         if mode == Mode::Delete {
-            messages = self.delete(messages).await?;
+            messages = delete(messages, |lock| self.begin(lock, Settle::Complete)).await?;
         }
         match failed {
             Some(error) if messages.is_empty() => Err(error),
             _ => Ok(messages),
-        }
-    }
-
-    /// Deletes before anybody gets them, in one group. Those that could not be deleted stay locked until their locks lapse.
-    async fn delete(&self, messages: Vec<ClientMessage>) -> Result<Vec<ClientMessage>, Error> {
-        let under_way: Vec<_> = messages
-            .into_iter()
-            .map(|mut message| {
-                let lock = message.lock.take().expect("it was just locked").token;
-                (message, self.begin(lock, Settle::Complete))
-            })
-            .collect();
-        let (mut deleted, mut failed) = (Vec::with_capacity(under_way.len()), None);
-        for (message, deleting) in under_way {
-            match deleting {
-                Ok(deleting) => match deleting.await {
-                    Ok(()) => deleted.push(message),
-                    Err(error) => failed = Some(error),
-                },
-                // Its lock has lapsed already: it comes again.
-                Err(error) => failed = Some(error),
-            }
-        }
-        match failed {
-            Some(error) if deleted.is_empty() => Err(error),
-            _ => Ok(deleted),
         }
     }
 
@@ -222,7 +197,7 @@ impl Source {
             }
             return Ok(());
         }
-        self.begin(lock, how)?.await
+        Ok(self.begin(lock, how)?.await?)
     }
 
     /// Gives a message back. What is to be written is with the writer then, in order.
@@ -232,17 +207,9 @@ impl Source {
         Ok(result?)
     }
 
-    fn begin(&self, lock: LockToken, how: Settle) -> Result<impl Future<Output = Result<(), Error>> + use<'_>, Error> {
+    fn begin(&self, lock: LockToken, how: Settle) -> Result<impl Future<Output = Result<(), Stop>> + use<'_>, Error> {
         let (shared, at) = (self.shared(), self.at);
-        let slot = shared.with_index(|index| index.pin_plain(at, lock.0, Instant::now()))?;
-        shared.cache.lock().remove(slot.seq);
-        let taken = Taken { at, slot };
-        let written = shared.begin_pinned(Pin::Plain { at, lock: lock.0 }, how.bytes(), move |tx| {
-            let how = settle(tx, taken, &how)?;
-            tx.changes.push(Change::SettledPlain { at, lock: lock.0, how });
-            Ok(())
-        });
-        Ok(async { Ok(written.await?) })
+        Ok(shared.settle(shared.with_index(|index| index.pin_plain(at, lock.0, Instant::now()))?, how))
     }
 
     /// Extends locks, each on its own merits. Answers until when they hold then.

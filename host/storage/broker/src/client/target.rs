@@ -11,8 +11,8 @@ use super::Error;
 use crate::{
     Engine, Tier, capacity,
     entity::{Entity, EntityIndex, EntityKind},
+    error::Stop,
     messages::{self, Prepared},
-    writer::Stop,
 };
 
 /// A queue or a topic. Cheap to clone; it stays of use when the entity's settings change, and says so when the entity has gone.

@@ -1,37 +1,58 @@
-//! Messages in the hands of a session's holder: several for a client that asks for several; and what becomes of each in the end.
+//! A session's unsettled messages: delivering, returning and settling them.
 
 use std::{collections::HashSet, time::Instant};
 
 use sprag_core::ids::SessionId;
 use sprag_transport::Error;
 
-use super::{CameFrom, EntityIndex, Handed, Index, NEVER, Place, Post, SessionPin, Settled, Slot, session::Current};
+use super::{
+    CameFrom, EntityIndex, Handed, Index, NEVER, Place, Post, SessionPin, Settled, Slot,
+    session::{Counted, Current},
+};
+
+/// A worker's fetch ends at this size, so that many sessions of large messages do not exhaust memory.
+const PREFETCH_BYTES: u64 = 256 << 10;
+
+/// How many of a session's messages a receiver wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Demand {
+    /// One, after its predecessors are settled.
+    Next,
+    /// A worker's batch.
+    Prefetch(usize),
+    /// A network client's link credit.
+    Credit(usize),
+}
 
 impl Index {
-    /// Up to `max` messages of the session, for a client that works on several at once.
+    /// The session's next messages, in order.
     pub(crate) fn next_several(
         &mut self,
         entity: EntityIndex,
         session: &SessionId,
         token: u64,
-        max: usize,
+        demand: Demand,
         now: Instant,
         wall: i64,
     ) -> Result<Vec<Handed>, Error> {
+        let holder = self.held_holder(entity, session, token, now)?;
+        let (max, mut bytes_left, counted) = match demand {
+            Demand::Next if holder.in_hand().any(|it| it.from == CameFrom::Active) => return Ok(Vec::new()),
+            Demand::Next => (1, u64::MAX, Counted::Oldest),
+            Demand::Prefetch(max) => (max, PREFETCH_BYTES, Counted::Oldest),
+            Demand::Credit(max) => (max, u64::MAX, Counted::All),
+        };
+        holder.counted = counted;
         let mut handed = Vec::new();
-        while handed.len() < max {
-            let Some(mut slot) = self.held(entity, session, token, now)?.active.pop_front() else { break };
+        while handed.len() < max && bytes_left > 0 {
+            let Some(slot) = self.held(entity, session, token, now)?.active.pop_front() else { break };
             if self.bury_if_over(entity, Some(session), slot, Place::Active, wall) {
                 continue;
             }
-            slot.deliveries += 1;
+            bytes_left = bytes_left.saturating_sub(slot.size.into());
             let lock = self.token();
-            let current = Current { lock, slot, from: CameFrom::Active, number: 0, settling: false, aside: false };
-            self.held_holder(entity, session, token, now)?.flight.push(current);
-            handed.push(Handed { lock, slot });
+            handed.push(self.held_holder(entity, session, token, now)?.deliver(lock, slot, CameFrom::Active, 0));
         }
-        // So that a lost session is noticed where nothing waits, too.
-        self.held(entity, session, token, now)?;
         Ok(handed)
     }
 
@@ -54,12 +75,9 @@ impl Index {
         for seq in seqs {
             let deferred = &mut self.held(entity, session, token, now)?.deferred;
             let at = deferred.binary_search_by_key(seq, |slot| slot.seq).expect("just seen");
-            let mut slot = deferred.remove(at);
-            slot.deliveries += 1;
+            let slot = deferred.remove(at);
             let lock = self.token();
-            let current = Current { lock, slot, from: CameFrom::Deferred, number: 0, settling: false, aside: false };
-            self.held_holder(entity, session, token, now)?.flight.push(current);
-            handed.push(Handed { lock, slot });
+            handed.push(self.held_holder(entity, session, token, now)?.deliver(lock, slot, CameFrom::Deferred, 0));
         }
         Ok(Ok(handed))
     }
@@ -90,9 +108,8 @@ impl Index {
     pub(super) fn put_back(&mut self, entity: EntityIndex, session: &SessionId, current: Current, counts: bool) {
         let mut slot = current.slot;
         match (current.from, counts) {
-            (CameFrom::Active, true) => return self.put_back_counted(entity, session, slot),
-            (CameFrom::Deferred, true) => {
-                if self.bury_if_over(entity, Some(session), slot, Place::Deferred, i64::MIN) {
+            (CameFrom::Active | CameFrom::Deferred, true) => {
+                if self.bury_if_over(entity, Some(session), slot, current.from.place(0), i64::MIN) {
                     return;
                 }
                 self.posts.push(Post::Deliveries { seq: slot.seq, count: slot.deliveries });
@@ -105,17 +122,6 @@ impl Index {
             CameFrom::Active => sess.put_active(slot),
             CameFrom::Deferred => sess.put_deferred(slot),
             CameFrom::Parked => sess.put_parked(current.number, slot),
-        }
-    }
-
-    /// Back into its place; the delivery counted, and may have been the last one allowed.
-    pub(super) fn put_back_counted(&mut self, entity: EntityIndex, session: &SessionId, slot: Slot) {
-        if self.bury_if_over(entity, Some(session), slot, Place::Active, i64::MIN) {
-            return;
-        }
-        self.posts.push(Post::Deliveries { seq: slot.seq, count: slot.deliveries });
-        if let Some(sess) = self.entities[entity].sessions.get_mut(session) {
-            sess.put_active(slot);
         }
     }
 

@@ -27,6 +27,7 @@ use tokio::sync::Notify;
 
 use crate::entity::{Address, EntityIndex, EntityStatus, Letters, Topology};
 
+pub(crate) use flight::Demand;
 pub(crate) use peek::Seen;
 pub(crate) use plain::Plain;
 pub(crate) use session::{Accept, CameFrom, Handed, Sess};
@@ -71,15 +72,9 @@ pub(crate) enum Change {
         slot: Slot,
         place: Place,
     },
-    /// A delivery of a session came to its end.
-    SettledInSession {
-        pin: SessionPin,
-        how: Settled,
-    },
-    /// A delivery of an entity without sessions, or of dead letters, came to its end.
-    SettledPlain {
-        at: Address,
-        lock: u64,
+    /// A delivery has ended.
+    Settled {
+        pin: Pin,
         how: Settled,
     },
     State {
@@ -185,6 +180,28 @@ pub(crate) struct SessionPin {
 pub(crate) enum Pin {
     Session(SessionPin),
     Plain { at: Address, lock: u64 },
+}
+
+/// A delivery that is being settled. Its lock outlasts the command, and no other command can settle it.
+#[derive(Debug)]
+pub(crate) struct Pinned {
+    pub(crate) pin: Pin,
+    pub(crate) slot: Slot,
+    /// It was parked during this delivery, so settling must leave its row alone.
+    pub(crate) is_parked: bool,
+}
+
+impl Pinned {
+    pub(crate) fn address(&self) -> Address {
+        match &self.pin {
+            Pin::Session(pin) => Address::own(pin.entity),
+            Pin::Plain { at, .. } => *at,
+        }
+    }
+
+    pub(crate) fn settled(&self, how: Settled) -> Change {
+        Change::Settled { pin: self.pin.clone(), how }
+    }
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -329,8 +346,8 @@ impl Index {
                 self.entities[entity].counts.bytes += u64::from(slot.size);
                 self.insert(entity, session, slot, place, now);
             }
-            Change::SettledInSession { pin, how } => self.settled_in_session(&pin, how, now),
-            Change::SettledPlain { at, lock, how } => self.settled_plain(at, lock, how),
+            Change::Settled { pin: Pin::Session(pin), how } => self.settled_in_session(&pin, how, now),
+            Change::Settled { pin: Pin::Plain { at, lock }, how } => self.settled_plain(at, lock, how),
             Change::State { entity, session, state, at } => self.set_state(entity, session, state, at),
             Change::Buried { taken, to } => {
                 let counts = &mut self.entities[taken.entity].counts;

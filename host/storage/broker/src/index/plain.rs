@@ -7,7 +7,7 @@ use std::{
 
 use sprag_transport::Error;
 
-use super::{Deadline, Handed, Index, NEVER, Place, Post, Settled, Slot, Taken};
+use super::{Deadline, Handed, Index, NEVER, Pin, Pinned, Place, Post, Settled, Slot, Taken};
 use crate::entity::{Address, EntityIndex, Letters};
 
 #[derive(Debug, Default)]
@@ -144,12 +144,12 @@ impl Index {
         Ok(duration)
     }
 
-    pub(crate) fn pin_plain(&mut self, at: Address, lock: u64, now: Instant) -> Result<Slot, Error> {
+    pub(crate) fn pin_plain(&mut self, at: Address, lock: u64, now: Instant) -> Result<Pinned, Error> {
         let locked = self.locked(at, lock, now)?;
         if std::mem::replace(&mut locked.settling, true) {
             return Err(Error::LockLost);
         }
-        Ok(locked.slot)
+        Ok(Pinned { pin: Pin::Plain { at, lock }, slot: locked.slot, is_parked: false })
     }
 
     pub(crate) fn unpin_plain(&mut self, at: Address, lock: u64) {

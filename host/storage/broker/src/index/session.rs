@@ -1,4 +1,4 @@
-//! Sessions: one holder at a time, messages in order: one at a time for a worker, several for a client that asks for several.
+//! Sessions: one holder at a time, messages in order.
 
 use std::{
     collections::VecDeque,
@@ -11,7 +11,7 @@ use sprag_core::ids::SessionId;
 use sprag_transport::Error;
 use tokio::sync::Notify;
 
-use super::{Deadline, EntityIndex, Index, Place, Post, SessionPin, Slot, Taken};
+use super::{Deadline, EntityIndex, Index, Pinned, Place, Post, SessionPin, Slot, Taken};
 
 /// A session that has messages, state, a holder or somebody who waits for it.
 #[derive(Debug, Default)]
@@ -42,14 +42,21 @@ pub(crate) struct Holder {
     busy: u32,
     /// Given back or lapsed while a command was busy: not offered before then, once the last one has ended.
     gone: Option<Instant>,
-    /// The lock lapsed; it was not given back.
-    lapsed: bool,
-    pub(crate) main: Option<Current>,
-    pub(crate) parked: Option<Current>,
-    /// What a client has in its hands.
-    pub(crate) flight: Vec<Current>,
+    pub(super) counted: Counted,
+    /// In order of delivery, and therefore of lock tokens.
+    pub(super) unsettled: VecDeque<Current>,
     /// For the holder who waits for a message.
     pub(super) wake: Arc<Notify>,
+}
+
+/// Which unsettled messages use up a delivery when their session's lock ends. Parked messages never do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Counted {
+    None,
+    /// A worker processes in order, so the later messages were only prefetched.
+    Oldest,
+    /// As on Service Bus when a client's lock expires.
+    All,
 }
 
 /// A message in a holder's hands.
@@ -104,20 +111,26 @@ pub(crate) struct Handed {
 
 impl Holder {
     pub(crate) fn in_hand(&self) -> impl Iterator<Item = &Current> {
-        self.main.iter().chain(&self.parked).chain(&self.flight)
+        self.unsettled.iter()
+    }
+
+    fn position(&self, lock: u64) -> Option<usize> {
+        self.unsettled.binary_search_by_key(&lock, |current| current.lock).ok()
     }
 
     pub(super) fn current(&mut self, lock: u64) -> Option<&mut Current> {
-        let in_hand = self.main.iter_mut().chain(&mut self.parked).chain(&mut self.flight);
-        in_hand.into_iter().find(|current| current.lock == lock)
+        let at = self.position(lock)?;
+        self.unsettled.get_mut(at)
     }
 
     pub(super) fn take(&mut self, lock: u64) -> Option<Current> {
-        let take = |current: &mut Option<Current>| current.take_if(|current| current.lock == lock);
-        take(&mut self.main).or_else(|| take(&mut self.parked)).or_else(|| {
-            let at = self.flight.iter().position(|current| current.lock == lock)?;
-            Some(self.flight.remove(at))
-        })
+        self.unsettled.remove(self.position(lock)?)
+    }
+
+    pub(super) fn deliver(&mut self, lock: u64, mut slot: Slot, from: CameFrom, number: u32) -> Handed {
+        slot.deliveries += 1;
+        self.unsettled.push_back(Current { lock, slot, from, number, settling: false, aside: false });
+        Handed { lock, slot }
     }
 }
 
@@ -151,8 +164,7 @@ impl Sess {
     }
 
     pub(crate) fn parked_count(&self) -> u64 {
-        self.parked.len() as u64
-            + u64::from(self.holder.as_ref().is_some_and(|holder| holder.parked.is_some_and(|c| !c.aside)))
+        (self.parked.len() + self.in_hand(CameFrom::Parked).count()) as u64
     }
 
     pub(crate) fn is_held(&self) -> bool {
@@ -276,10 +288,8 @@ impl Index {
             until,
             busy: 0,
             gone: None,
-            lapsed: false,
-            main: None,
-            parked: None,
-            flight: Vec::new(),
+            counted: Counted::All,
+            unsettled: VecDeque::new(),
             wake: Arc::clone(&wake),
         };
         sess.holder = Some(Box::new(holder));
@@ -347,32 +357,6 @@ impl Index {
         Ok(self.held(entity, session, token, now)?.state.clone())
     }
 
-    /// The next message of the session. None while one is in hand, or when there is none.
-    pub(crate) fn next_main(
-        &mut self,
-        entity: EntityIndex,
-        session: &SessionId,
-        token: u64,
-        now: Instant,
-        wall: i64,
-    ) -> Result<Option<Handed>, Error> {
-        if self.held_holder(entity, session, token, now)?.main.is_some() {
-            return Ok(None);
-        }
-        loop {
-            let Some(mut slot) = self.held(entity, session, token, now)?.active.pop_front() else { return Ok(None) };
-            if self.bury_if_over(entity, Some(session), slot, Place::Active, wall) {
-                continue;
-            }
-            slot.deliveries += 1;
-            let lock = self.token();
-            let holder = self.held_holder(entity, session, token, now)?;
-            holder.main =
-                Some(Current { lock, slot, from: CameFrom::Active, number: 0, settling: false, aside: false });
-            return Ok(Some(Handed { lock, slot }));
-        }
-    }
-
     /// The oldest parked message, with its number. Refused while one is in hand: a drain takes one at a time.
     pub(crate) fn next_parked(
         &mut self,
@@ -382,22 +366,20 @@ impl Index {
         now: Instant,
         wall: i64,
     ) -> Result<Option<(Handed, u32)>, Error> {
-        if self.held_holder(entity, session, token, now)?.parked.is_some() {
-            return Err(Error::Refused(format!("a parked message of session {session} is in hand already")));
+        if self.held_holder(entity, session, token, now)?.in_hand().any(|it| it.from == CameFrom::Parked) {
+            return Err(Error::Refused(format!("a parked message of session {session} is still unsettled")));
         }
         loop {
-            let Some((number, mut slot)) = self.held(entity, session, token, now)?.parked.pop_front() else {
+            let Some((number, slot)) = self.held(entity, session, token, now)?.parked.pop_front() else {
                 return Ok(None);
             };
             if slot.expires_at <= wall {
                 self.bury_expired(entity, Some(session), slot, Place::Parked(number));
                 continue;
             }
-            slot.deliveries += 1;
             let lock = self.token();
             let holder = self.held_holder(entity, session, token, now)?;
-            holder.parked = Some(Current { lock, slot, from: CameFrom::Parked, number, settling: false, aside: false });
-            return Ok(Some((Handed { lock, slot }, number)));
+            return Ok(Some((holder.deliver(lock, slot, CameFrom::Parked, number), number)));
         }
     }
 
@@ -451,7 +433,7 @@ impl Index {
         Ok(SessionPin { entity, session: session.clone(), token, lock: None })
     }
 
-    /// As [`Index::pin`], for a command that settles this delivery. Also says what was delivered, and whether it was put aside before.
+    /// As [`Index::pin`], for a command that settles this delivery.
     pub(crate) fn pin_delivery(
         &mut self,
         entity: EntityIndex,
@@ -459,13 +441,14 @@ impl Index {
         token: u64,
         lock: u64,
         now: Instant,
-    ) -> Result<(SessionPin, Current), Error> {
+    ) -> Result<Pinned, Error> {
         let holder = self.held_holder(entity, session, token, now)?;
         let current = holder.current(lock).filter(|current| !current.settling).ok_or(Error::LockLost)?;
         current.settling = true;
         let current = *current;
         holder.busy += 1;
-        Ok((SessionPin { entity, session: session.clone(), token, lock: Some(lock) }, current))
+        let pin = super::Pin::Session(SessionPin { entity, session: session.clone(), token, lock: Some(lock) });
+        Ok(Pinned { pin, slot: current.slot, is_parked: current.aside })
     }
 
     /// Lets go of what a command held.
@@ -490,7 +473,7 @@ impl Index {
         }
     }
 
-    /// Ends the hold. What was in hand goes back into its place.
+    /// Ends the hold. Unsettled messages return without counting a delivery.
     pub(crate) fn release(
         &mut self,
         entity: EntityIndex,
@@ -501,6 +484,7 @@ impl Index {
     ) -> Result<(), Error> {
         let holder = self.held_holder(entity, session, token, now)?;
         holder.gone = Some(now + pause);
+        holder.counted = Counted::None;
         if holder.busy == 0 {
             self.give_back(entity, session, now + pause, now);
         }
@@ -516,7 +500,6 @@ impl Index {
             return;
         }
         holder.gone = Some(now);
-        holder.lapsed = true;
         holder.wake.notify_one();
         if holder.busy == 0 {
             self.give_back(entity, session, now, now);
@@ -525,21 +508,20 @@ impl Index {
 
     fn give_back(&mut self, entity: EntityIndex, session: &SessionId, pause_until: Instant, now: Instant) {
         let Some(sess) = self.entities[entity].sessions.get_mut(session) else { return };
-        let Some(mut holder) = sess.holder.take() else { return };
+        let Some(holder) = sess.holder.take() else { return };
         self.deadlines.remove(&(holder.until, holder.token));
         if let Some(waiters) = &sess.waiters {
             waiters.notify_one();
         }
-        if let Some(current) = holder.parked.take().filter(|current| !current.aside) {
-            // A drain that stops does not use up deliveries of what it had in hand (P19).
-            sess.put_parked(current.number, Slot { deliveries: current.slot.deliveries - 1, ..current.slot });
-        }
-        if let Some(current) = holder.main.take().filter(|current| !current.aside) {
-            self.put_back_counted(entity, session, current.slot);
-        }
-        // A client that gives the session back has not failed at what it had not yet begun; one whose lock lapses has.
-        for current in holder.flight.drain(..) {
-            self.put_back(entity, session, current, holder.lapsed);
+        let mut counted = holder.counted;
+        for current in holder.unsettled {
+            let counts = current.from != CameFrom::Parked && counted != Counted::None;
+            if counts && counted == Counted::Oldest {
+                counted = Counted::None;
+            }
+            if !current.aside {
+                self.put_back(entity, session, current, counts);
+            }
         }
         let Some(sess) = self.entities[entity].sessions.get_mut(session) else { return };
         if pause_until > now && !sess.active.is_empty() {
@@ -558,12 +540,6 @@ impl Index {
             sess.pause = None;
             self.offer(entity, session, now);
         }
-    }
-}
-
-impl Current {
-    pub(crate) fn is_aside(&self) -> bool {
-        self.aside
     }
 }
 

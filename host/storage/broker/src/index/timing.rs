@@ -29,10 +29,15 @@ impl Index {
         self.next_tick(now, wall)
     }
 
-    pub(crate) fn next_tick(&self, now: Instant, wall: i64) -> Option<Instant> {
+    /// The wall time at which the next message is due or expires.
+    pub(crate) fn next_due(&self) -> Option<i64> {
         let first_due = self.scheduled.first_key_value().map(|(key, _)| key.0).filter(|due| *due != i64::MAX);
         let first_expiry = self.expiry.first_key_value().map(|(key, _)| key.0);
-        let wall_wait = first_due.into_iter().chain(first_expiry).min().map(|at| {
+        first_due.into_iter().chain(first_expiry).min()
+    }
+
+    pub(crate) fn next_tick(&self, now: Instant, wall: i64) -> Option<Instant> {
+        let wall_wait = self.next_due().map(|at| {
             let wait = u64::try_from(at.saturating_sub(wall)).unwrap_or(0);
             now + Duration::from_millis(wait).min(WALL_CHECK)
         });

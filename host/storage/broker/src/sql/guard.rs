@@ -84,7 +84,7 @@ fn changes(table: &str) -> Option<String> {
     }
 }
 
-fn why_not(action: &AuthAction<'_>) -> Option<String> {
+pub(crate) fn why_not(action: &AuthAction<'_>) -> Option<String> {
     use AuthAction as A;
     match action {
         // An index that is made is filled that way.

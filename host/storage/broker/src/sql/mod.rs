@@ -27,20 +27,22 @@ use sprag_core::{
     ids::EndpointName,
     sql::{Rows, Statement, StatementError, TransactionId},
 };
-use sprag_store::{Sql, Written};
+use sprag_engine::Committed;
+use sprag_store::Sql;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-pub(crate) use guard::Guard;
+pub(crate) use guard::{Guard, why_not};
 
 use crate::{
     Engine,
+    error::Stop,
     index::Pin,
     shared::Shared,
-    writer::{LatePin, Queued, Stop, Tx},
+    writer::{LatePin, Queued, Tx},
 };
 
 /// What the writer does at the end of a run's transaction. May be called a second time only after a rollback, which it is not: see [`serve`].
-type Finish = Box<dyn FnMut(&mut Tx<'_>) -> Result<Written, Stop> + Send>;
+type Finish = Box<dyn FnMut(&mut Tx<'_>) -> Result<Committed, Stop> + Send>;
 
 /// The transactions of runs; one at a time.
 pub(crate) struct Transactions {
@@ -86,7 +88,7 @@ struct Reader {
 /// The writer serves this run.
 struct Writing {
     orders: mpsc::Sender<Order>,
-    done: oneshot::Receiver<Result<Written, Stop>>,
+    done: oneshot::Receiver<Result<Committed, Stop>>,
     pin: LatePin,
 }
 
@@ -225,7 +227,7 @@ fn serve(
     endpoint: &EndpointName,
     orders: &mpsc::Receiver<Order>,
     time: Duration,
-) -> Result<Written, Stop> {
+) -> Result<Committed, Stop> {
     // Outside of the savepoint, because its number is remembered whatever becomes of the run.
     tx.local.endpoint(tx.connection, endpoint)?;
     tx.execute("SAVEPOINT run", [])?;
@@ -248,7 +250,11 @@ fn serve(
             }
             Ok(Order::Finish(mut finish)) => {
                 tx.in_run = true;
+                let state_writes = tx.local.state_writes.len();
                 let result = finish(tx);
+                if result.is_err() {
+                    tx.local.state_writes.truncate(state_writes);
+                }
                 tx.in_run = false;
                 break result;
             }
@@ -281,8 +287,8 @@ impl Shared {
         id: TransactionId,
         pin: Option<Pin>,
         bytes: usize,
-        apply: impl FnMut(&mut Tx<'_>) -> Result<Written, Stop> + Send + 'static,
-    ) -> Result<Written, Stop> {
+        apply: impl FnMut(&mut Tx<'_>) -> Result<Committed, Stop> + Send + 'static,
+    ) -> Result<Committed, Stop> {
         let over = |text: &str| Stop::Store(sprag_store::Error::Refused(text.to_owned()));
         let unpin = |pin: Option<Pin>| {
             if let Some(pin) = pin {
@@ -299,7 +305,7 @@ impl Shared {
             // It has only read: what it read is as it was, because no other run has written meanwhile.
             Stage::New | Stage::Reading(_) => {
                 return match pin {
-                    Some(pin) => self.write_pinned(pin, bytes, apply).await,
+                    Some(pin) => self.write_pinned(vec![pin], bytes, apply).await,
                     None => self.write(bytes, apply).await,
                 };
             }

@@ -15,10 +15,12 @@ use std::{
 
 use sprag_broker::{Engine, EntitySpec, Options};
 use sprag_core::{
+    effect::Commit,
     ids::SequenceNumber,
-    message::{Body, Message},
+    message::{Body, Delivery, Message},
     time::Timestamp,
 };
+use sprag_engine::{Claim, Decided};
 use sprag_transport::{Part, Peeked, Transport as _};
 use tempfile::TempDir;
 
@@ -95,4 +97,15 @@ pub(crate) async fn futures_poll<F: Future + Unpin>(future: &mut F) -> Option<F:
         Poll::Pending => Poll::Ready(None),
     })
     .await
+}
+
+/// The next claim of the endpoint "billing" on `source`, with its waiting messages.
+pub(crate) async fn claim(engine: &Engine, source: &str) -> (Arc<dyn Claim>, Vec<Delivery>) {
+    let claim = engine.endpoint("billing".into(), source.into()).claim(1, EVENTUALLY).await.unwrap().remove(0);
+    let deliveries = claim.fetch(100).await.unwrap();
+    (claim, deliveries)
+}
+
+pub(crate) fn decided(delivery: &Delivery, commit: Commit) -> Decided {
+    Decided { delivery: delivery.clone(), message_id: delivery.message.message_id.clone(), commit }
 }
