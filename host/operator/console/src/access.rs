@@ -19,7 +19,8 @@ use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use sprag_core::{ids::EndpointName, operations::time::Time, time::Timestamp};
+use sprag_api::time::Time;
+use sprag_core::{ids::EndpointName, time::Timestamp};
 
 use crate::problem::{FORBIDDEN, Problem};
 

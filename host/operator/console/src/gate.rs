@@ -95,7 +95,7 @@ async fn whose(shared: &Shared, shown: Option<&str>) -> Result<Access, Problem> 
             identities.whose(token, shared.now()).await.map_err(|refused| match refused {
                 Refused::Token(text) => Problem::new(UNAUTHORIZED, text),
                 Refused::Role(text) => Problem::new(FORBIDDEN, text),
-                Refused::Unavailable(text) => sprag_core::operations::Error::Unavailable(text).into(),
+                Refused::Unavailable(text) => sprag_api::Error::Unavailable(text).into(),
             })
         }
         _ => Err(Problem::new(UNAUTHORIZED, "the token is unknown, has expired or was revoked")),

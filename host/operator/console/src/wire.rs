@@ -8,14 +8,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, value::RawValue};
+use sprag_api::{
+    time::Time,
+    view::{base64, base64_decode},
+};
 use sprag_core::{
     identity,
     input::json,
     message::{Body, Message, MessageType, Value, property},
-    operations::{
-        time::Time,
-        view::{base64, base64_decode},
-    },
 };
 
 /// A message to send. Field names match in any case, and ids may be integers.
