@@ -48,9 +48,10 @@ fn is_ours(headers: &HeaderMap, uri: &Uri, address: SocketAddr, names: &[String]
     if names.iter().any(|ours| ours.eq_ignore_ascii_case(bare)) {
         return true;
     }
-    [format!("127.0.0.1:{port}"), format!("localhost:{port}"), format!("[::1]:{port}"), address.to_string()]
-        .iter()
-        .any(|ours| named.eq_ignore_ascii_case(ours) || (port == 80 && ours.strip_suffix(":80") == Some(named)))
+    let has_our_port = named[name.len()..].strip_prefix(':').map_or(port == 80, |given| given.parse() == Ok(port));
+    has_our_port
+        && (["127.0.0.1", "localhost", "[::1]"].iter().any(|ours| name.eq_ignore_ascii_case(ours))
+            || bare.parse() == Ok(address.ip()))
 }
 
 /// Finds out who asks, and holds back those who ask too often. What comes after finds an [`Access`].

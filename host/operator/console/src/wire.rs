@@ -45,6 +45,9 @@ pub struct NewMessage {
     pub correlation_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reply_to: Option<String>,
+    /// The session of the reply.
+    #[serde(alias = "reply_to_session_id", skip_serializing_if = "Option::is_none")]
+    pub reply_to_session: Option<String>,
     /// Not visible to receivers before this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<Time>,
@@ -87,6 +90,10 @@ impl NewMessage {
             time_to_live: self.ttl_ms.map(Duration::from_millis),
             ..Message::default()
         };
+        if let Some(session) = self.reply_to_session {
+            checked("reply_to_session", &session)?;
+            message.rare_mut().reply_to_session_id = Some(session.into());
+        }
         if message.time_to_live == Some(Duration::ZERO) {
             return Err("`ttl_ms` must be greater than 0".to_owned());
         }
@@ -230,6 +237,7 @@ mod tests {
         for line in [r#"{"ttl_ms":600.0}"#, r#"{"TtlMs":"600"}"#] {
             assert_eq!(message(line).time_to_live, Some(Duration::from_millis(600)));
         }
+        assert_eq!(message(r#"{"ReplyToSessionId":"r"}"#).rare_mut().reply_to_session_id.as_deref(), Some("r"));
         assert_eq!(message("{}").body, Body::None);
     }
 

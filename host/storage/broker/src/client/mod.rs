@@ -29,7 +29,7 @@ use crate::{
     error::{ReadFailure, Stop},
     index::{Handed, NEVER, Pinned, Seen, Settled, Shut, Slot},
     messages,
-    shared::Shared,
+    shared::{Shared, Snapshot},
     writer::Tx,
 };
 

@@ -176,8 +176,9 @@ impl ClientSession {
         let mut messages = Vec::with_capacity(handed.len());
         let mut handed = handed.into_iter();
         let mut failed = None;
+        let mut snapshot = self.shared().snapshot();
         for next in handed.by_ref() {
-            match self.shared().client_message(next, state, Some(until)) {
+            match self.shared().client_message(&mut snapshot, next, state, Some(until)) {
                 Ok(message) => messages.push(message),
                 Err(error) => {
                     tracing::error!(session = %self.id, sequence = next.slot.seq, %error, "a message cannot be read");
@@ -186,6 +187,7 @@ impl ClientSession {
                 }
             }
         }
+        drop(snapshot);
         if let Some((next, error)) = failed {
             // What follows it waits behind it, for order's sake; the delivery of the unreadable one counts, so that it ends somewhere.
             for (n, back) in std::iter::once(next).chain(handed).enumerate() {

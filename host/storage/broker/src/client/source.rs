@@ -164,10 +164,11 @@ impl Source {
         mode: Mode,
     ) -> Result<Vec<ClientMessage>, Error> {
         let (mut messages, mut failed) = (Vec::with_capacity(handed.len()), None);
+        let mut snapshot = self.shared().snapshot();
         for handed in handed {
             let until = self.shared().with_index(|index| index.plain_until(self.at, handed.lock));
             let until = until.map_or(self.shared().now(), |until| self.shared().wall_of(until));
-            match self.shared().client_message(handed, state, Some(until)) {
+            match self.shared().client_message(&mut snapshot, handed, state, Some(until)) {
                 Ok(message) => messages.push(message),
                 Err(error) => {
                     // It may be readable later; nothing else is held up by it.
@@ -177,6 +178,7 @@ impl Source {
                 }
             }
         }
+        drop(snapshot);
         if mode == Mode::Delete {
             messages = delete(messages, |lock| self.begin(lock, Settle::Complete)).await?;
         }
