@@ -2,7 +2,7 @@
 //!
 //! On the memory bench, where effects happen one after another, and with paused time. Each flow is run once per effect that it has.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use sprag_core::{

@@ -2,7 +2,7 @@
 //!
 //! `SPRAG_WRITE_DOCS=1` writes the page's table anew.
 
-use std::{fmt::Write as _, path::Path, sync::atomic::Ordering, time::Duration};
+use std::{fmt::Write as _, path::Path, time::Duration};
 
 use sprag_core::{
     effect::HistoryKind,

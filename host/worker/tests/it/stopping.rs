@@ -1,6 +1,6 @@
 //! A stop lets what runs finish, a kill loses nothing, and a run whose lock was lost changes nothing.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use sprag_core::{

@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64},
     },
     time::Duration,
 };
@@ -17,7 +17,7 @@ use sprag_core::{
     action::{ActionKind, ActionState},
     circuit,
     effect::{HistoryKind, HistoryLine},
-    ids::{ActionId, EndpointName, EntityName, MessageId, SequenceNumber, SessionId},
+    ids::{ActionId, EntityName, MessageId, SequenceNumber, SessionId},
     message::{Body, Message},
     outcome::Outcome,
     retry::{Jitter, RetryPolicy, Schedule, Strategy},

@@ -90,7 +90,7 @@ impl Situation {
             }
             "cloudevent" => {
                 for (name, value) in [("specversion", "1.0"), ("id", "C1"), ("source", "app"), ("type", "T")] {
-                    message.set_property(&*format!("cloudEvents:{name}"), Value::string(value));
+                    message.set_property(&format!("cloudEvents:{name}"), Value::string(value));
                 }
             }
             "delivery" => self.delivery.delivery_count = number(),
