@@ -21,8 +21,8 @@ console = "127.0.0.1:0"
 
 fn project(host_settings: &str) -> Place {
     let project = Place::new(&format!("{CONFIG}{host_settings}"), &[("test-ledger", "app")]);
-    fs::copy(guest("conformance-rust"), project.path().join("new.wasm")).unwrap();
-    fs::write(project.path().join("token"), "topsecret").unwrap();
+    fs::copy(guest("conformance-rust"), project.path().join("new.wasm")).expect("a writable directory");
+    fs::write(project.path().join("token"), "topsecret").expect("a writable directory");
     project
 }
 
@@ -36,7 +36,7 @@ fn replay(project: &Place, arguments: &str) -> Ended {
 }
 
 fn verdicts(ended: &Ended) -> Value {
-    ended.json()["items"].as_array().unwrap().iter().map(|item| item["report"]["verdict"].clone()).collect()
+    ended.json()["items"].as_array().expect("a listing").iter().map(|item| item["report"]["verdict"].clone()).collect()
 }
 
 #[test]

@@ -150,3 +150,20 @@ fn roles_and_masks_apply() {
         assert_eq!(responses.map(|response| response.unwrap().status), expected, "{role}");
     }
 }
+
+#[test]
+fn timers_are_listed_separately_and_can_be_deleted() {
+    let config = CONFIG.replace(r#".grant = ["state"]"#, r#" = { grant = ["state", "http:127.0.0.1"], config = {} }"#);
+    let project = Place::new(&config, &[("conformance-rust", "ledger")]);
+    let host = project.run();
+    let timer =
+        |n| json!({ "op": "set-timer", "name": format!("t{n}"), "delay": 3_600_000, "event_type": "T", "body": "" });
+    // These keys sort directly before and after the timers.
+    let keys = ["$a", "$z"].map(|key| json!({ "op": "state-set", "key": key, "value": "1" }));
+    let steps: Value = (0..40).map(timer).chain(keys).collect();
+    host.send("work", &[json!({ "id": "a", "session": "s", "type": "Conformance", "body": { "steps": steps } })]);
+    host.outcome("a", "completed");
+    assert_eq!(host.items("/api/state").iter().map(|entry| &entry["key"]).collect::<Vec<_>>(), ["$a", "$z"]);
+    state(&project, "delete $sprag/timer/s/t7 --force").done();
+    assert_eq!(state(&project, "list --timers --prefix s/").done().stdout.matches("$sprag/timer/s/").count(), 39);
+}
