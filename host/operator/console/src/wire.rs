@@ -92,7 +92,7 @@ impl NewMessage {
         };
         if let Some(session) = self.reply_to_session {
             checked("reply_to_session", &session)?;
-            message.rare_mut().reply_to_session_id = Some(session.into());
+            message.reply_to_session_id = Some(session.into());
         }
         if message.time_to_live == Some(Duration::ZERO) {
             return Err("`ttl_ms` must be greater than 0".to_owned());
@@ -237,7 +237,7 @@ mod tests {
         for line in [r#"{"ttl_ms":600.0}"#, r#"{"TtlMs":"600"}"#] {
             assert_eq!(message(line).time_to_live, Some(Duration::from_millis(600)));
         }
-        assert_eq!(message(r#"{"ReplyToSessionId":"r"}"#).rare_mut().reply_to_session_id.as_deref(), Some("r"));
+        assert_eq!(message(r#"{"ReplyToSessionId":"r"}"#).reply_to_session_id.as_deref(), Some("r"));
         assert_eq!(message("{}").body, Body::None);
     }
 
