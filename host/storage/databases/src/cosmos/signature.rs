@@ -1,7 +1,5 @@
 //! The authorization of a request.
 
-use std::fmt::Write as _;
-
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hmac::{Hmac, Mac as _};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -31,16 +29,8 @@ fn encoded(kind: &str, signature: &str) -> String {
 
 /// As HTTP writes a date: `Mon, 30 Nov 2026 01:01:01 GMT`.
 pub(crate) fn date(at: Timestamp) -> String {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let day = usize::try_from(at.0.div_euclid(86_400_000).rem_euclid(7)).expect("less than seven");
-    // `2026-11-30T01:01:01.007Z`
-    let text = at.to_string();
-    let month = text[5..7].parse::<usize>().ok().and_then(|month| MONTHS.get(month.wrapping_sub(1)));
-    let mut date = String::with_capacity(29);
-    write!(date, "{}, {} {} {} {} GMT", DAYS[day], &text[8..10], month.unwrap_or(&"Jan"), &text[..4], &text[11..19])
-        .expect("a string takes what is written");
-    date
+    let time = jiff::Timestamp::from_millisecond(at.0).expect("the system clock is before the year 9999");
+    time.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()
 }
 
 #[cfg(test)]

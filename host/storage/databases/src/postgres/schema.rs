@@ -244,3 +244,18 @@ async fn problems(connection: &Connection<'_>) -> Result<Vec<String>, Fault> {
     }
     Ok(problems)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_check_expects_every_column_that_the_server_creates() {
+        let database = sprag_testkit::databases::fresh_database().await;
+        let client = database.client().await;
+        client.batch_execute(&STEPS.concat()).await.unwrap();
+        let columns = "SELECT 1 FROM information_schema.columns WHERE table_schema = current_schema()";
+        let expected: usize = tables_of(STEPS).iter().map(|(_, columns)| columns.len()).sum();
+        assert_eq!(client.query(columns, &[]).await.unwrap().len(), expected);
+    }
+}

@@ -33,6 +33,15 @@ async fn fresh() -> (Arc<SqlStore>, Database) {
 
 sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
 
+#[tokio::test]
+async fn handlers_keep_the_servers_planner_settings() {
+    let (store, _database) = fresh().await;
+    let sql = store.sql().unwrap();
+    let id = sql.begin(&sample::endpoint()).await.unwrap();
+    let found = sql.statement(id, statement("SELECT current_setting('enable_seqscan') = 'on'", vec![])).await.unwrap();
+    assert_eq!(found.rows, [[Value::Boolean(true)]]);
+}
+
 /// Every type that has a counterpart, there and back.
 #[tokio::test]
 async fn types_have_their_counterparts() {
