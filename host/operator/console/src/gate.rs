@@ -54,32 +54,43 @@ fn is_ours(headers: &HeaderMap, uri: &Uri, address: SocketAddr, names: &[String]
             || bare.parse() == Ok(address.ip()))
 }
 
-/// Finds out who asks, and holds back those who ask too often. What comes after finds an [`Access`].
-pub(crate) async fn authenticated(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
+/// Finds out who asks, and holds back those who ask too often. Adds an [`Access`], or returns the refusal.
+async fn authenticate(shared: &Shared, request: &mut Request) -> Option<Response> {
     let shown = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()).and_then(|value| {
         let (scheme, token) = value.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
     });
-    let problem = match whose(&shared, shown).await {
+    let problem = match whose(shared, shown).await {
         Ok(access) => {
             // Who holds the host's own token can stop the host, so a limit would protect nobody from them.
             if !access.is_local()
                 && let Err(wait) = shared.limits.token(&access.name)
             {
-                return too_many(
+                return Some(too_many(
                     wait,
                     &format!("the token {:?} makes more than {OF_A_TOKEN} requests a second", access.name),
-                );
+                ));
             }
             request.extensions_mut().insert(access);
-            return next.run(request).await;
+            return None;
         }
         Err(problem) => problem,
     };
-    match shared.limits.unknown() {
+    Some(match shared.limits.unknown() {
         Err(wait) => too_many(wait, "too many failed authentication attempts"),
         Ok(()) => problem.into_response(),
+    })
+}
+
+/// Authentication, ETags and idempotency. They are one layer because each layer clones all inner ones per request.
+pub(crate) async fn api(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
+    if let Some(refusal) = authenticate(&shared, &mut request).await {
+        return refusal;
     }
+    let asked = (request.method() == Method::GET).then(|| request.headers().get(header::IF_NONE_MATCH).cloned());
+    let response = crate::idempotency::once(State(shared), request, next).await;
+    let Some(known) = asked else { return response };
+    tagged(response, known).await
 }
 
 /// The host's own tokens first: they need nobody else.
@@ -104,8 +115,17 @@ async fn whose(shared: &Shared, shown: Option<&str>) -> Result<Access, Problem> 
 }
 
 /// Lets everybody in who reaches a host on loopback; one that may be called by other names asks who comes.
-pub(crate) async fn known_beyond_loopback(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
-    if shared.names.is_empty() { next.run(request).await } else { authenticated(State(shared), request, next).await }
+pub(crate) async fn known_beyond_loopback(
+    State(shared): State<Arc<Shared>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if !shared.names.is_empty()
+        && let Some(refusal) = authenticate(&shared, &mut request).await
+    {
+        return refusal;
+    }
+    next.run(request).await
 }
 
 pub(crate) fn too_many(wait: Duration, detail: &str) -> Response {
@@ -119,10 +139,7 @@ pub(crate) fn too_many(wait: Duration, detail: &str) -> Response {
 const LARGEST_TAGGED: usize = 64 << 20;
 
 /// Gives what is read an ETag, and says "not modified" to who has it already.
-pub(crate) async fn tagged(request: Request, next: Next) -> Response {
-    let asked = (request.method() == Method::GET).then(|| request.headers().get(header::IF_NONE_MATCH).cloned());
-    let response = next.run(request).await;
-    let Some(known) = asked else { return response };
+async fn tagged(response: Response, known: Option<HeaderValue>) -> Response {
     let json = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
     // Only what is in memory already: a stream has no end, and no length.
     let whole = response.body().size_hint().exact().is_some_and(|length| length <= LARGEST_TAGGED as u64);
@@ -152,8 +169,9 @@ pub(crate) async fn tagged(request: Request, next: Next) -> Response {
 }
 
 /// Answers carry messages of others: a browser shall not guess, frame, cache or run anything in them.
-pub(crate) async fn safe_headers(request: Request, next: Next) -> Response {
-    let mut response = next.run(request).await;
+/// Includes [`right_host`].
+pub(crate) async fn protect(shared: State<Arc<Shared>>, request: Request, next: Next) -> Response {
+    let mut response = right_host(shared, request, next).await;
     for (name, value) in [
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::X_FRAME_OPTIONS, "DENY"),

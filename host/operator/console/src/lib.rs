@@ -164,6 +164,10 @@ impl Console {
             let _ = stopping.send(true);
         };
         let app = metrics::beside(routes::app(state.clone()), self.metrics, state);
-        axum::serve(self.listener, app).with_graceful_shutdown(stop).await.map_err(Error::Serve)
+        // Served directly, the router would copy all routes and the OpenAPI document for each connection.
+        axum::serve(self.listener, app.with_state::<()>(()).into_make_service())
+            .with_graceful_shutdown(stop)
+            .await
+            .map_err(Error::Serve)
     }
 }

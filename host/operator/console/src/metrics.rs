@@ -28,7 +28,6 @@ pub(crate) fn beside(app: Router, metrics: Option<Metrics>, shared: Arc<Shared>)
     let door = Router::new()
         .route("/metrics", get(scrape).fallback(wrong_method))
         .layer(middleware::from_fn_with_state(shared.clone(), gate::known_beyond_loopback))
-        .layer(middleware::from_fn_with_state(shared, gate::right_host))
-        .layer(middleware::from_fn(gate::safe_headers));
+        .layer(middleware::from_fn_with_state(shared, gate::protect));
     app.merge(door)
 }

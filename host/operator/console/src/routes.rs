@@ -142,9 +142,7 @@ pub(crate) fn app(shared: Arc<Shared>) -> Router {
     let api = routes
         .fallback(no_such_place)
         .method_not_allowed_fallback(wrong_method)
-        .layer(middleware::from_fn_with_state(shared.clone(), idempotency::once))
-        .layer(middleware::from_fn(gate::tagged))
-        .layer(middleware::from_fn_with_state(shared.clone(), gate::authenticated));
+        .layer(middleware::from_fn_with_state(shared.clone(), gate::api));
     Router::new()
         .nest("/api", api)
         .route("/api/session", post(tokens::exchange))
@@ -154,8 +152,7 @@ pub(crate) fn app(shared: Arc<Shared>) -> Router {
         .fallback(no_such_place)
         .method_not_allowed_fallback(wrong_method)
         .layer(DefaultBodyLimit::max(MAX_REQUEST))
-        .layer(middleware::from_fn_with_state(shared.clone(), gate::right_host))
-        .layer(middleware::from_fn(gate::safe_headers))
+        .layer(middleware::from_fn_with_state(shared.clone(), gate::protect))
         .merge(web::pages(&shared))
         .with_state(shared)
 }
