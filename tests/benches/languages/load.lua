@@ -28,3 +28,7 @@ function request()
   local headers = { ["content-type"] = "application/json", [header] = value(values) }
   return wrk.format("POST", path(values), headers, body(values))
 end
+
+function done(_, latency)
+  print(string.format("percentiles %f %f", latency:percentile(50) / 1000, latency:percentile(99) / 1000))
+end

@@ -3,14 +3,18 @@
 import json
 import os
 import re
+import shutil
+import signal
 import socket
 import subprocess
+import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+ROOT = Path(__file__).resolve().parents[3]
 _CLIENT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -31,7 +35,10 @@ class Server:
     def __init__(self, process: subprocess.Popen[bytes], log: Path) -> None:
         self.process, self.log = process, log
 
-    def wait_until(self, condition: Callable[[], object]) -> None:
+    def peak_mib(self) -> float:
+        return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) / 1024
+
+    def wait_until(self, condition: Callable[[], object], interval: float = 0.05) -> None:
         deadline, problem = time.monotonic() + 600, "the condition was not met"
         while time.monotonic() < deadline and self.process.poll() is None:
             try:
@@ -39,18 +46,20 @@ class Server:
                     return
             except OSError as error:
                 problem = str(error)
-            time.sleep(0.05)
+            time.sleep(interval)
         raise SystemExit(f"{self.process.args!r} exited or timed out: {problem}\n{self.log.read_text()[-4000:]}")
 
 
 @contextmanager
-def serve(command: list[object], log: Path, environment: dict[str, str]) -> Iterator[Server]:
+def serve(
+    command: list[object], log: Path, environment: dict[str, str], stop: int = signal.SIGKILL
+) -> Iterator[Server]:
     with log.open("w") as output:
         process = subprocess.Popen(list(map(str, command)), env=os.environ | environment, stdout=output, stderr=output)
     try:
         yield Server(process, log)
     finally:
-        process.kill()
+        process.send_signal(stop)
         process.wait()
 
 
@@ -58,7 +67,7 @@ class Host:
     """A running Sprag host."""
 
     def __init__(self, server: Server, directory: Path, port: int) -> None:
-        self.server, self.port = server, port
+        self.server, self.directory, self.port = server, directory, port
         details = directory / ".sprag/host.json"
         server.wait_until(details.exists)
         self.token: str = json.loads(details.read_text())["token"]
@@ -72,7 +81,27 @@ class Host:
 
 
 @contextmanager
-def start_host(command: list[object], directory: Path) -> Iterator[Host]:
+def start_host(command: list[object], directory: Path, **environment: str) -> Iterator[Host]:
     port = free_port()
-    with serve(command, directory / "host.log", {"SPRAG_HOST__CONSOLE": f"127.0.0.1:{port}"}) as server:
+    with serve(command, directory / "host.log", environment | {"SPRAG_HOST__CONSOLE": f"127.0.0.1:{port}"}) as server:
         yield Host(server, directory, port)
+
+
+@contextmanager
+def run_host(sprag: Path, config: str, handler: str | None, **environment: str) -> Iterator[Host]:
+    """A ready host in a temporary directory, with one of the test handlers under the name `h`."""
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        (directory / "handlers").mkdir()
+        (directory / "sprag.toml").write_text(config)
+        if handler:
+            shutil.copy(ROOT / f"guests/out/{handler}.wasm", directory / "handlers/h.wasm")
+        with start_host([sprag, "run", "--config", directory / "sprag.toml"], directory, **environment) as host:
+            host.server.wait_until(lambda: request(host.port, "/readyz", token=host.token))
+            yield host
+
+
+def install_packages(directory: Path, packages: list[str]) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    options = ["--prefix", str(directory), "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
+    subprocess.run(["npm", "install", *options, *packages], check=True, stdout=subprocess.DEVNULL)

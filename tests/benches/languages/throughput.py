@@ -9,10 +9,10 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from processes import Server, free_port, request, serve, start_host
+from processes import ROOT, Server, free_port, install_packages, request, run_host, serve
+from report import Round
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[2]
 TOOLS = ROOT / ".work/restate"
 PACKAGES = ["@restatedev/restate-server@1.8.1", "@restatedev/restate-sdk@1.17.2"]
 WARM_UP_SECONDS, SECONDS = 2, 4
@@ -29,11 +29,16 @@ handler.h = { grant = ["state", "http:127.0.0.1"], config = {} }
 """
 
 
-def rates(server: Server, port: int, template: list[str], completed: Callable[[], int], rounds: int) -> list[float]:
-    """Accepted messages per second, over the time until as many have run. `template` is described in load.lua."""
+def rates(
+    servers: list[Server], port: int, template: list[str], completed: Callable[[], int], rounds: int
+) -> list[Round]:
+    """Accepted messages per second, over the time until as many have run.
+
+    Latency is the time until a send is acknowledged. `template` is described in load.lua.
+    """
     environment = os.environ | {"REQUEST": "\n".join(template)}
 
-    def run(number: int, seconds: int) -> float:
+    def run(number: int, seconds: int) -> Round:
         wrk = ["wrk", "-t1", "-c64", f"-d{seconds}s", "--timeout", "20s", "-s", str(HERE / "load.lua")]
         before, started = completed(), time.monotonic()
         output = subprocess.check_output(
@@ -42,30 +47,26 @@ def rates(server: Server, port: int, template: list[str], completed: Callable[[]
         if "Non-2xx" in output or "Socket errors" in output:
             raise SystemExit(f"requests failed:\n{output}")
         sent = int(re.findall(r"(\d+) requests in", output)[0])
-        server.wait_until(lambda: completed() - before >= sent)
-        return sent / (time.monotonic() - started)
+        servers[0].wait_until(lambda: completed() - before >= sent)
+        rate = sent / (time.monotonic() - started)
+        p50, p99 = map(float, re.findall(r"percentiles (\S+) (\S+)", output)[0])
+        return Round(rate, p50, p99, sum(server.peak_mib() for server in servers))
 
     run(0, WARM_UP_SECONDS)
     return [run(number + 1, SECONDS) for number in range(rounds)]
 
 
-def measure_sprag(sprag: Path, scratch: Path, language: str, rounds: int) -> list[float]:
-    directory = scratch / language
-    (directory / "handlers").mkdir(parents=True)
-    (directory / "sprag.toml").write_text(CONFIG)
-    shutil.copy(ROOT / f"guests/out/conformance-{language}.wasm", directory / "handlers/h.wasm")
+def measure_sprag(sprag: Path, language: str, rounds: int) -> list[Round]:
     body = {"entity": "q", "messages": [{"type": "Conformance", "id": "$ID", "session": "$KEY", "body": BODY}]}
-    with start_host([sprag, "run", "--config", directory / "sprag.toml"], directory) as host:
+    with run_host(sprag, CONFIG, f"conformance-{language}") as host:
         host.wait_for_handler("Conformance")
         template = ["/api/send", "authorization", f"Bearer {host.token}", json.dumps(body)]
-        return rates(host.server, host.port, template, host.completed, rounds)
+        return rates([host.server], host.port, template, host.completed, rounds)
 
 
 def install_restate() -> Path:
     """Returns a Node.js that is new enough for Restate's SDK."""
-    TOOLS.mkdir(parents=True, exist_ok=True)
-    options = ["--prefix", str(TOOLS), "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
-    subprocess.run(["npm", "install", *options, *PACKAGES], check=True, stdout=subprocess.DEVNULL)
+    install_packages(TOOLS, PACKAGES)
     shutil.copy(HERE / "service.mjs", TOOLS)
     if int(subprocess.check_output(["node", "--version"], text=True)[1:].split(".")[0]) >= 22:
         return Path("node")
@@ -79,7 +80,7 @@ def install_restate() -> Path:
     return node
 
 
-def measure_restate(scratch: Path, rounds: int) -> list[float]:
+def measure_restate(scratch: Path, rounds: int) -> list[Round]:
     node = install_restate()
     ingress, admin, cluster, service, counter = (free_port() for _ in range(5))
     environment = {
@@ -103,4 +104,4 @@ def measure_restate(scratch: Path, rounds: int) -> list[float]:
         # Calls on many keys return only when every partition has a leader.
         server.wait_until(lambda: [request(ingress, f"/bench/k{key}/update", {}) for key in range(64)])
         template = ["/bench/$KEY/update/send", "idempotency-key", "$ID", json.dumps(BODY)]
-        return rates(server, ingress, template, lambda: int(request(counter, "/")), rounds)
+        return rates([server, handler], ingress, template, lambda: int(request(counter, "/")), rounds)

@@ -1,0 +1,52 @@
+"""The command line and the output of the benchmark scripts."""
+
+import argparse
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+
+
+@dataclass(frozen=True)
+class Round:
+    rate: float
+    p50_ms: float
+    p99_ms: float
+    peak_mib: float
+
+
+def parse_options(description: str | None, parts: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=description)
+    parser.add_argument("sprag", type=lambda path: Path(path).resolve(), help="the binary to measure")
+    parser.add_argument("--only", choices=parts)
+    parser.add_argument("--quick", action="store_true", help="a shorter run, with one round instead of three")
+    parser.add_argument("--json", type=Path, help="add the results to this file")
+    options = parser.parse_args()
+    options.rounds = 1 if options.quick else 3
+    return options
+
+
+class Report:
+    def __init__(self, file: Path | None) -> None:
+        self.file = file
+
+    def save(self, name: str, values: list[float]) -> float:
+        if self.file:
+            results = json.loads(self.file.read_text()) if self.file.exists() else {}
+            results[name] = {"median": median(values), "low": min(values), "high": max(values)}
+            self.file.write_text(json.dumps(results, indent=2) + "\n")
+        return median(values)
+
+    def values(self, name: str, values: list[float], digits: int, unit: str) -> None:
+        middle, low, high = (f"{value:,.{digits}f}" for value in (self.save(name, values), min(values), max(values)))
+        print(f"{name:34} {middle} ({low} to {high}) {unit}", flush=True)
+
+    def rounds(self, name: str, rounds: list[Round], baseline: tuple[str, list[Round]] | None = None) -> None:
+        rates, text = [one.rate for one in rounds], "messages/s"
+        if baseline:
+            reference = median(one.rate for one in baseline[1])
+            ratio = self.save(f"{name}_ratio", [rate / reference for rate in rates])
+            text += f", {ratio:.2f} x {baseline[0]}"
+        fields = ("p50_ms", "p99_ms", "peak_mib")
+        p50, p99, peak = (self.save(f"{name}_{field}", [getattr(one, field) for one in rounds]) for field in fields)
+        self.values(name, rates, 0, f"{text}; p50 {p50:.1f} ms, p99 {p99:.1f} ms; peak {peak:.0f} MiB")

@@ -1,0 +1,70 @@
+"""Fills the queue `q`, and times its consumer by watching the broker's file.
+
+The rate is that of draining a backlog. Latency is measured afterwards, one message at a time, from the start of the
+HTTP send until the broker has committed the completion.
+"""
+
+import sqlite3
+import time
+from collections.abc import Callable
+from contextlib import closing
+from statistics import quantiles
+
+from processes import Host, Server, request
+from report import Round
+
+BATCH = 1000
+PROBE_GAP_SECONDS = 0.02
+
+
+class Workload:
+    def __init__(
+        self, total: int, sessions: int, content: Callable[[str, int], dict[str, object]], quick: bool
+    ) -> None:
+        """`content` gives a message's type and body for its session and number. Zero sessions means none."""
+        self.total, self.probes = (total // 10, 20) if quick else (total, 200)
+        self.sessions, self.content = sessions, content
+
+    def message(self, number: int) -> dict[str, object]:
+        session = f"s{number % self.sessions}" if self.sessions else ""
+        return {"id": f"m{number}", "session": session or None} | self.content(session, number)
+
+    def send(self, broker: Host, numbers: range) -> None:
+        for start in range(0, len(numbers), BATCH):
+            messages = list(map(self.message, numbers[start : start + BATCH]))
+            request(broker.port, "/api/send", {"entity": "q", "messages": messages}, broker.token)
+
+    def latency(self, broker: Host, consumer: Server) -> tuple[float, float]:
+        """Returns p50 and p99 in milliseconds. The first probe only shows that the consumer is connected."""
+        times = []
+        with closing(open_file(broker)) as file:
+            for number in range(self.total, self.total + self.probes + 1):
+                time.sleep(PROBE_GAP_SECONDS)
+                started = time.monotonic()
+                self.send(broker, range(number, number + 1))
+                consumer.wait_until(lambda: is_empty(file), 0.0002)
+                times.append((time.monotonic() - started) * 1000)
+        percentiles = quantiles(times[1:], n=100, method="inclusive")
+        return percentiles[49], percentiles[98]
+
+    def measure(self, broker: Host, host: Host) -> Round:
+        request(host.port, "/api/endpoints/q/pause", {"reason": "filling"}, host.token)
+        self.send(broker, range(self.total))
+        if host.completed():
+            raise SystemExit("the endpoint processed messages while it was paused")
+        with closing(open_file(broker)) as file:
+            started = time.monotonic()
+            request(host.port, "/api/endpoints/q/resume", {}, host.token)
+            host.server.wait_until(lambda: is_empty(file), 0.005)
+            rate = self.total / (time.monotonic() - started)
+        p50, p99 = self.latency(broker, host.server)
+        host.server.wait_until(lambda: host.completed() == self.total + self.probes + 1)
+        return Round(rate, p50, p99, host.server.peak_mib())
+
+
+def open_file(broker: Host) -> sqlite3.Connection:
+    return sqlite3.connect((broker.directory / ".sprag/engine.db").as_uri() + "?mode=ro", uri=True)
+
+
+def is_empty(file: sqlite3.Connection) -> bool:
+    return not file.execute("SELECT 1 FROM message WHERE seq NOT IN settled ORDER BY seq DESC LIMIT 1").fetchall()
