@@ -75,11 +75,18 @@ pub(crate) fn tracking(tx: &mut Tx<'_>, keep: &Retention, limit: u32) -> Result<
         tx.execute("DELETE FROM audit WHERE id = ?1", [id])?;
         room -= 1;
     }
-    let keys =
-        "DELETE FROM state WHERE (endpoint, key) IN (SELECT endpoint, key FROM state WHERE expires_at <= ?1 LIMIT ?2)";
-    let fences = "DELETE FROM sprag_fence WHERE token IN (SELECT token FROM (SELECT token, at FROM sprag_fence ORDER BY token LIMIT ?2) WHERE at < ?1)";
-    for (sql, before) in [(keys, keep.now), (fences, keep.now.before(rules::FENCE_RETENTION))] {
-        room -= tx.execute(sql, (before.0, i64::try_from(room).unwrap_or(i64::MAX)))?;
+    let fences = "SELECT token FROM (SELECT token, at FROM sprag_fence ORDER BY token LIMIT ?2) WHERE at < ?1";
+    for token in ids(tx, fences, keep.now.before(rules::FENCE_RETENTION).0, room)? {
+        room -= tx.execute("DELETE FROM sprag_fence WHERE token = ?1", [token])?;
+    }
+    // Key by key, because `(endpoint, key) IN (..)` can be planned as a scan of the endpoint's whole state.
+    let expired = "SELECT endpoint, key FROM state WHERE expires_at <= ?1";
+    while room > 0
+        && let Some(key) =
+            tx.first(expired, [keep.now.0], |row| Ok((row.get::<_, i64>(0)?, row.get::<_, String>(1)?)))?
+    {
+        tx.execute("DELETE FROM state WHERE endpoint = ?1 AND key = ?2", key)?;
+        room -= 1;
     }
     Ok(limit - u32::try_from(room).unwrap_or(0))
 }
