@@ -24,6 +24,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use sprag_core::{
+    backoff::Backoff,
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message},
 };
@@ -41,7 +42,7 @@ use crate::{
 };
 
 /// A named session that somebody holds is asked for again after this long, at first and at most: each time over a connection of its own.
-const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+const ASK_AGAIN: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
 /// Why a transport was not built on this client.
 #[derive(Debug, thiserror::Error)]
@@ -152,8 +153,9 @@ impl Transport for AzServiceBus {
         wait: Duration,
     ) -> Result<Arc<dyn Session>, Error> {
         let until = Instant::now() + wait;
-        let mut pause = ASK_AGAIN.0;
+        let mut backoff = ASK_AGAIN;
         loop {
+            let pause = backoff.next_delay();
             match self.granted(source, session::Wanted::Named(session.clone())).await {
                 Ok(held) => return Ok(held),
                 Err(fault) if fault.is(condition::SESSION_HELD) => {
@@ -164,7 +166,6 @@ impl Transport for AzServiceBus {
                 Err(fault) => return Err(fault.about(source)),
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(ASK_AGAIN.1);
         }
     }
 
