@@ -8,7 +8,7 @@ use sprag_tests::host::{Ended, Host, Place, guest};
 
 const CONFIG: &str = r#"
 embedded = { listen = "off", administration = "off" }
-queue = [{ name = "work" }, { name = "kept" }, { name = "tally" }]
+queue = [{ name = "work", requires_session = true }, { name = "kept" }, { name = "tally" }]
 endpoint = [
     { name = "work", source = { queue = "work" } },
     { name = "kept", source = { queue = "kept" }, keep_bodies = true },
@@ -27,7 +27,7 @@ fn project(host_settings: &str) -> Place {
 }
 
 fn process(host: &Host, queue: &str, id: &str, body: &Value, outcome: &str) {
-    host.send(queue, &[json!({ "id": id, "type": "Conformance", "body": body })]);
+    host.send(queue, &[json!({ "id": id, "session": id, "type": "Conformance", "body": body })]);
     host.outcome(id, outcome);
 }
 
