@@ -57,14 +57,15 @@ pub struct Report {
     pub logs: Vec<LogLine>,
     /// Of the recorded run and of the new one.
     pub effects: [Effects; 2],
-    /// All texts and values that either run read or wrote, for masking what a log quotes.
+    /// All texts and values that either run read or wrote, for masking what a log quotes. Never show them: they are not
+    /// redacted, because a placeholder could make a document unreadable to a mask.
     pub documents: Vec<Data>,
 }
 
 impl Sandbox {
     pub async fn replay(&self, replay: Replay) -> Result<Report, NotHandled> {
         let Replay { recording: mut before, message, decoded, destinations, current_state } = replay;
-        let redactor = Redactor::new(self.handler.config().config.iter().flatten());
+        let redactor = Redactor::for_handler(self.handler.config());
         redactor.restore(&mut before);
         let playback = Playback::new(before.clone());
         let context = before.context.clone();
@@ -89,6 +90,10 @@ impl Sandbox {
         };
         let Run { recording: mut after, mut logs } = self.run(input, playback.clone()).await?;
 
+        let mut documents = Vec::new();
+        for run in [&mut before, &mut after] {
+            run.for_each_data(&mut |data| documents.push(data.clone()));
+        }
         let mut unrecorded = playback.take_unrecorded();
         let mut texts: Vec<_> = logs.iter_mut().map(|line| &mut line.text).chain(&mut unrecorded).collect();
         redactor.redact(&mut after, &mut texts);
@@ -97,7 +102,7 @@ impl Sandbox {
         if self.uses_files {
             unrecorded.push("files in the handler's folders".to_owned());
         }
-        Ok(Report::new([before, after], unrecorded, logs))
+        Ok(Report::new([before, after], unrecorded, logs, documents))
     }
 }
 
@@ -125,12 +130,10 @@ fn changed_requests(before: &Recording, after: &mut Recording) -> Vec<String> {
 }
 
 impl Report {
-    fn new(mut runs: [Recording; 2], unrecorded: Vec<String>, logs: Vec<LogLine>) -> Self {
+    fn new(runs: [Recording; 2], unrecorded: Vec<String>, logs: Vec<LogLine>, documents: Vec<Data>) -> Self {
         let effects = runs.each_ref().map(Recording::effects);
         let differences = diff(&effects[0], &effects[1]);
         let truncated = runs.iter().any(|run| run.truncated);
-        let mut documents = Vec::new();
-        runs.iter_mut().for_each(|run| run.for_each_data(&mut |data| documents.push(data.clone())));
         let [before, after] = runs.map(|run| run.result);
         let verdict = match (before.status.is_failure(), after.status.is_failure()) {
             (true, true) => Verdict::StillFails,

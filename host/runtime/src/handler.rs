@@ -151,7 +151,7 @@ impl Runtime {
         let outside = component::outside(&whole)?;
         check(&outside, &name, &config)?;
         let http = outside.imports_http().then(|| Outbound::of(&config)).transpose()?;
-        let redactor = Redactor::new(config.config.iter().flatten());
+        let redactor = Redactor::for_handler(&config);
         let shared = Arc::new(Shared { name, imports_wasi: outside.imports_wasi(), config, http, redactor });
         shared.config.folders.iter().try_for_each(check_folder)?;
 

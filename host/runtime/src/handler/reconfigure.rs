@@ -27,7 +27,7 @@ impl Handler {
     }
 
     fn with_config(&self, config: HandlerConfig) -> Result<Arc<Self>, LoadError> {
-        let redactor = Redactor::new(config.config.iter().flatten());
+        let redactor = Redactor::for_handler(&config);
         let http = self.shared.http.as_ref().map(|_| Outbound::of(&config)).transpose()?;
         Ok(Arc::new_cyclic(|this| Self {
             this: this.clone(),

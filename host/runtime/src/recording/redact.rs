@@ -11,6 +11,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use serde_json::Value as Json;
 
 use super::{Data, HttpCall, Recording, value::visit_text};
+use crate::config::HandlerConfig;
 
 /// Replaces an HTTP credential.
 pub const REDACTED: &str = "REDACTED";
@@ -21,8 +22,20 @@ const MIN_SECRET: usize = 6;
 const HEADERS: [&str; 8] =
     ["authorization", "cookie", "token", "secret", "password", "signature", "credential", "x-auth"];
 /// JSON members, form fields and query parameters that carry credentials, in lower case without separators.
-const FIELDS: [&str; 9] =
-    ["accesstoken", "refreshtoken", "idtoken", "token", "clientsecret", "secret", "password", "apikey", "sig"];
+const FIELDS: [&str; 12] = [
+    "accesstoken",
+    "refreshtoken",
+    "idtoken",
+    "token",
+    "clientsecret",
+    "secret",
+    "password",
+    "apikey",
+    "sig",
+    "pwd",
+    "sharedaccesskey",
+    "accountkey",
+];
 const URL_RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// Replaces one handler's configuration values, and restores them.
@@ -33,6 +46,12 @@ pub struct Redactor {
 }
 
 impl Redactor {
+    /// Any setting may be a secret, except a literal number: a changed limit must not rewrite recorded amounts.
+    pub fn for_handler(config: &HandlerConfig) -> Self {
+        let values = config.config.iter().flatten();
+        Self::new(values.filter(|(key, value)| config.secret_keys.contains(*key) || value.parse::<f64>().is_err()))
+    }
+
     pub fn new<'a>(config: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
         // Data that imitates a placeholder is escaped, so that it never resolves to a secret.
         let mut placeholders = vec![(MARKER.to_owned(), format!("{MARKER}]"))];
@@ -77,18 +96,25 @@ pub fn stand_in(key: &str, value: &str) -> String {
             let origin = format!("{scheme}://{host}{port}");
             if value.trim_end_matches('/') == origin { value.to_owned() } else { format!("{origin}/{name}") }
         }
-        _ if value.len() < MIN_SECRET => value.to_owned(),
         _ => name,
     }
 }
 
-/// A value, followed by the parts that a handler may use alone: the strings of a JSON document, or lines.
+/// A value, followed by the parts that a handler may use alone: the strings of a JSON document, lines, and the
+/// credentials in a connection string, a URL or `user:password`.
 fn parts(value: &str) -> Vec<String> {
     let mut parts = vec![value.trim().to_owned()];
     match serde_json::from_str(value) {
         Ok(json) => collect_strings("", &json, |_| true, &mut parts),
         Err(_) => parts.extend(value.lines().map(|line| line.trim().to_owned())),
     }
+    collect_form(value, &mut parts);
+    let account = match value.split_once("://") {
+        Some((_, rest)) => rest.rsplit_once('@').unwrap_or_default().0,
+        None if value.contains([' ', '"']) => "",
+        None => value.trim(),
+    };
+    parts.extend(account.split_once(':').map(|(_, password)| percent_decode_str(password).decode_utf8_lossy().into()));
     parts.dedup();
     parts
 }
@@ -130,13 +156,15 @@ fn is_credential_header(name: &str) -> bool {
 /// Blanks the credential headers of a call, and collects its credentials.
 fn take_credentials(call: &mut HttpCall, found: &mut Vec<String>) {
     let HttpCall { request, response, .. } = call;
-    collect_form(request.url.split_once('?').unwrap_or_default().1, found);
+    collect_form(&request.url, found);
     let response = response.iter_mut().flatten().map(|response| (&mut response.headers, &response.body));
     for (headers, body) in response.chain([(&mut request.headers, &request.body)]) {
-        match serde_json::from_slice(&body.0) {
-            Ok(json) => collect_strings("", &json, is_credential_field, found),
-            Err(_) => collect_form(str::from_utf8(&body.0).unwrap_or_default(), found),
+        if let Ok(json) = serde_json::from_slice(&body.0) {
+            collect_strings("", &json, is_credential_field, found);
         }
+        // .NET and Go escape the `&` of a URL in JSON.
+        collect_form(&String::from_utf8_lossy(&body.0).replace("\\u0026", "&"), found);
+        headers.iter().for_each(|(_, value)| collect_form(value, found));
         for (name, value) in headers.iter_mut().filter(|(name, _)| is_credential_header(name)) {
             let value = std::mem::replace(value, REDACTED.to_owned());
             let cookies = value.split(';').filter_map(|cookie| Some(cookie.split_once('=')?.1.to_owned()));
@@ -151,9 +179,13 @@ fn take_credentials(call: &mut HttpCall, found: &mut Vec<String>) {
     }
 }
 
-fn collect_form(form: &str, found: &mut Vec<String>) {
-    let fields = form.split('&').filter_map(|field| field.split_once('='));
-    for (_, value) in fields.filter(|(name, _)| is_credential_field(name)) {
+/// Finds `name=value` credentials anywhere in a text.
+fn collect_form(text: &str, found: &mut Vec<String>) {
+    let fields =
+        text.split(|c: char| c.is_whitespace() || "?#&;\"<>".contains(c)).filter_map(|field| field.split_once('='));
+    // Azure Functions and Google name their keys so. Shorter values are ordinary data.
+    let is_long_key = |name: &str, value: &str| ["code", "key"].contains(&name) && value.len() >= 32;
+    for (_, value) in fields.filter(|(name, value)| is_credential_field(name) || is_long_key(name, value)) {
         found.extend([value.to_owned(), percent_decode_str(value).decode_utf8_lossy().into_owned()]);
     }
 }

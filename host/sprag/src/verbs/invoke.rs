@@ -145,8 +145,8 @@ fn load_config(file: Option<&Path>) -> Result<Config, Failure> {
 }
 
 fn read_component(argument: &Path, config: &Config) -> Result<(HandlerName, Vec<u8>), Failure> {
-    let is_name =
-        argument.parent() == Some(Path::new("")) && argument.extension().is_none_or(|ending| ending != "wasm");
+    let is_name = argument.file_name() == Some(argument.as_os_str())
+        && argument.extension().is_none_or(|ending| ending != "wasm");
     let file = if is_name && !argument.is_file() {
         config.host.handlers.join(argument).with_added_extension("wasm")
     } else {
