@@ -176,7 +176,9 @@ impl Client {
         let request = self.agent.post(self.url(path, query)).header("authorization", format!("Bearer {}", self.token));
         // Without `Expect`, a host that rejects the token closes the connection mid-upload and its error is lost.
         let request = request.header("content-type", media_type).header("expect", "100-continue");
-        self.answer(request.config().timeout_global(None).build().send(body))
+        self.answer(
+            request.config().timeout_global(None).timeout_await_100(Some(Duration::from_secs(10))).build().send(body),
+        )
     }
 
     pub(crate) fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {

@@ -74,7 +74,9 @@ pub(crate) fn run(args: &ReplayArgs) -> Outcome {
             "limit": (wanted - replays.len()).min(Page::MAX as usize),
         });
         let page: Listing<EventReplay> = match &component {
-            Some(bytes) => client.upload("replay/component", &as_query(&selection), "application/wasm", bytes)?,
+            Some(bytes) => {
+                client.upload("replay/component", &as_query(&selection), "application/octet-stream", bytes)?
+            }
             None => client.upload("replay", &[], "application/json", selection.to_string().as_bytes())?,
         };
         if !args.plain.json {

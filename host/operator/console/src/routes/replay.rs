@@ -32,7 +32,7 @@ pub(super) fn add(api: Api) -> Api {
     let says = "Replay recorded attempts on an uploaded component, committing nothing";
     let on_upload = Place { path: "/replay/component", id: "replayOnComponent", says, role: Role::Owner };
     api.post::<Nothing, ReplaySelection, Listing<EventReplay>, _, _>(on_deployed, deployed)
-        .upload::<ReplaySelection, Listing<EventReplay>, _, _>(on_upload, "application/wasm", uploaded)
+        .upload::<ReplaySelection, Listing<EventReplay>, _, _>(on_upload, "application/octet-stream", uploaded)
 }
 
 /// One event, or the most recently changed events that match the filters.
