@@ -114,6 +114,7 @@ fn problems_name_their_line_in_the_output_and_in_junit() {
         (with("expect.state.e.k = 1"), "3: wrong value of \"k\""),
         (with("expect.absent.e = ['k']\n[given.state.e]\nk = 1"), "3: wrong value of \"k\""),
         (with("expect.published = [{ to = 'q' }]"), "3: wrong published messages"),
+        (with("expect.events = [{}, {}]"), "3: no other event"),
         (with("expect.http = [{}]"), "3: wrong HTTP requests"),
         (with("expect.timers = ['t']"), "3: wrong timers"),
         (with("expect.sql = [{ query = 'SELECT 1', rows = [[2]] }]"), "3: wrong rows"),
@@ -124,6 +125,8 @@ fn problems_name_their_line_in_the_output_and_in_junit() {
     let errors = [
         (String::new(), "1: the scenario sends nothing"),
         (with("advance = 'open"), "3: invalid literal string"),
+        (with("advance = '101y'"), "3: \"101y\" is longer"),
+        (with("[[step]]\nsend = [{}]"), "4: invalid type: sequence, expected one message"),
         (with("advance = 5"), "3: 5 is not a duration"),
         (with("expect.publish = []"), "3: unknown field `publish`"),
         (with("expect.events = [\n{ typ = 'A' }]"), "4: unknown field `typ`"),
@@ -144,5 +147,5 @@ fn problems_name_their_line_in_the_output_and_in_junit() {
     let script = "import xml.etree.ElementTree as E; r = E.parse('out/report.xml').getroot(); \
         print(r.get('failures'), len(r.findall('*/*/failure')), r.get('errors'), '<&]]>' in ''.join(r.itertext()))";
     let parsed = Command::new("python3").args(["-c", script]).current_dir(place.path()).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&parsed.stdout), "9 9 11 True\n", "{parsed:?}");
+    assert_eq!(String::from_utf8_lossy(&parsed.stdout), "10 10 13 True\n", "{parsed:?}");
 }

@@ -69,14 +69,20 @@ fn check_events(
     let touched: BTreeSet<_> = journal.touched[mark.touched..].iter().collect();
     let recent: Vec<Value> = touched.into_iter().filter_map(|key| journal.events.get(key)).cloned().collect();
     let all: Vec<Value> = journal.events.values().cloned().collect();
-    for pattern in patterns {
+    // Each pattern needs an event of its own, so the most specific ones choose first.
+    let mut ordered: Vec<_> = patterns.iter().collect();
+    ordered.sort_by_key(|pattern| recent.iter().filter(|event| matches(&pattern.get_ref().0, event)).count());
+    let mut taken = Vec::new();
+    for pattern in ordered {
         let expected = &pattern.get_ref().0;
         // Without an id, an event of an earlier step could hide this step's.
         let (scope, events) = if expected.get("id").is_some() { ("", &all) } else { (" of this step", &recent) };
-        if !events.iter().any(|event| matches(expected, event)) {
-            let problem = mismatch(&format!("no event{scope} matches"), std::slice::from_ref(expected), events);
+        let Some(event) = events.iter().find(|event| !taken.contains(event) && matches(expected, event)) else {
+            let other = if events.iter().any(|event| matches(expected, event)) { "other " } else { "" };
+            let problem = mismatch(&format!("no {other}event{scope} matches"), std::slice::from_ref(expected), events);
             return Err(problem.at(scenario.line(pattern)));
-        }
+        };
+        taken.push(event);
     }
     let is_acknowledged = |event: &Value| {
         let mut patterns = patterns.iter().map(|pattern| &pattern.get_ref().0);

@@ -1,8 +1,11 @@
 //! The scenario file format.
 
-use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+use std::{collections::BTreeMap, fmt, fs, path::Path, time::Duration};
 
-use serde::Deserialize;
+use serde::{
+    Deserialize, Deserializer,
+    de::{MapAccess, Visitor, value::MapAccessDeserializer},
+};
 use serde_json::Value;
 use sprag_core::{
     input::text,
@@ -16,6 +19,7 @@ use crate::{Problem, http::Stub};
 
 /// 2030-01-01T00:00:00Z.
 const DEFAULT_START: Timestamp = Timestamp(1_893_456_000_000);
+const MAX_DELAY: Duration = Duration::from_secs(36_525 * 86_400);
 
 const EVENT_FIELDS: &[&str] = &["endpoint", "id", "type", "session", "outcome", "error", "reason", "attempts"];
 const MESSAGE_FIELDS: &[&str] = &["to", "type", "id", "session", "body", "headers", "correlation_id", "delay"];
@@ -63,6 +67,7 @@ pub(crate) struct Given {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a [[step]] table")]
 pub(crate) struct Step {
+    #[serde(default, deserialize_with = "one_message")]
     pub send: Option<Input>,
     pub advance: Option<Delay>,
     #[serde(default)]
@@ -70,7 +75,7 @@ pub(crate) struct Step {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "one message, as in { to = \"orders\", type = \"OrderPlaced\" }")]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Input {
     pub to: Option<Spanned<String>>,
     #[serde(rename = "type")]
@@ -116,6 +121,9 @@ impl TryFrom<Json> for Delay {
 
     fn try_from(value: Json) -> Result<Self, String> {
         let parsed = humantime::parse_duration(&value.text());
+        if parsed.as_ref().is_ok_and(|duration| *duration > MAX_DELAY) {
+            return Err(format!("{} is longer than 100 years", value.0));
+        }
         parsed.map(Self).map_err(|_| format!("{} is not a duration such as \"500ms\", \"15m\" or \"2d\"", value.0))
     }
 }
@@ -154,6 +162,25 @@ impl TryFrom<toml::Value> for Json {
             }
         }))
     }
+}
+
+/// Serde would read an array of messages as the fields of one.
+fn one_message<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Input>, D::Error> {
+    struct Table;
+
+    impl<'de> Visitor<'de> for Table {
+        type Value = Input;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str(r#"one message per [[step]], as in { to = "orders", type = "OrderPlaced" }"#)
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Input, A::Error> {
+            Input::deserialize(MapAccessDeserializer::new(map))
+        }
+    }
+
+    deserializer.deserialize_map(Table).map(Some)
 }
 
 fn line_at(text: &str, offset: usize) -> usize {

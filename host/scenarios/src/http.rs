@@ -76,11 +76,10 @@ impl Stub {
         let header = self.idempotency_header.as_deref().unwrap_or("Idempotency-Key");
         let (identity, is_idempotent) = match headers.iter().find(|(name, _)| name.eq_ignore_ascii_case(header)) {
             Some((_, key)) => (format!("with {header}: {key}"), true),
-            None => {
-                (format!("without {header}, body {}", decode(&body.0)), matches!(method.as_str(), "PUT" | "DELETE"))
-            }
+            None => (format!("without {header}"), matches!(method.as_str(), "PUT" | "DELETE")),
         };
-        Some((format!("{method} {url} {identity}"), self.idempotent.unwrap_or(is_idempotent)))
+        // Servers reject a known key with another body, so that is not a harmless repeat.
+        Some((format!("{method} {url} {identity}, body {}", decode(&body.0)), self.idempotent.unwrap_or(is_idempotent)))
     }
 }
 
@@ -151,6 +150,9 @@ mod tests {
             let request = HttpRequest { method: method.into(), url: "https://a/".into(), headers, body: "".into() };
             assert_eq!(server.respond(&request), server.respond(&request));
             assert_eq!(server.effects.len(), expected, "{stub} {method} {header}");
+            let changed = HttpRequest { body: "changed".into(), ..request };
+            assert_eq!(server.respond(&changed).is_err(), stub.starts_with("error"));
+            assert_eq!(server.effects.len(), expected + expected.min(1), "{stub} {method} {header}");
         }
     }
 }
