@@ -13,7 +13,7 @@ requires_session = true
 name = "e"
 source = { queue = "q" }
 inbox = { mode = "record" }
-retry = { base = "1h", attempts = 2, jitter = "full" }
+retry = { base = "1h", max = "1h", attempts = 2, jitter = "full" }
 
 [handler.h]
 grant = ["state", "http:api.invalid"]

@@ -92,8 +92,12 @@ fn load_handlers(config: &Config, registry: &Arc<Registry>) -> Result<(), Failur
     let runtime = threads.block_on(parts::runtime(config))?;
     let board = Board::new(config.host.handlers.clone(), false);
     let (mut settings, events) = (config.clone(), Arc::clone(&board));
-    // HTTP is stubbed, and the CA files may exist only in production.
-    settings.handlers.values_mut().for_each(|handler| handler.authorities.clear());
+    for handler in settings.handlers.values_mut() {
+        // HTTP is stubbed, and the CA files may exist only in production.
+        handler.authorities.clear();
+        // On a database server this limits one statement, but here it would limit the whole transaction.
+        handler.limits.sql_time = handler.limits.sql_time.max(handler.limits.time);
+    }
     let folder = WatchConfig::new(&config.host.handlers, Arc::new(move |name: &HandlerName| settings.handler(name)));
     watch::load_folder(&runtime, registry, folder, Arc::new(move |event| events.note(&event)));
     match board.refusals().first() {
