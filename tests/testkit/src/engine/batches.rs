@@ -126,7 +126,8 @@ pub async fn expired_locks_cost_a_prefetched_message_one_delivery_at_most(bench:
     let (claim, delivery) = claims.last().expect("there are three");
     assert_eq!(delivery.delivery_count, 3);
     claim.commit(vec![recorded(delivery)]).await.expect("it commits");
-    let successor = next(&**claim).await;
+    release(&**claim).await;
+    let successor = next(&*bench.claim("sessions-short").await).await;
     assert!(id_of(&successor) == "2" && successor.delivery_count <= 2, "{successor:?}");
 }
 
