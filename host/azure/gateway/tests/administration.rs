@@ -270,7 +270,7 @@ fn topics_have_subscriptions_and_those_have_rules() {
         ("<Filter i:type='SqlFilter'><SqlExpression>a &gt;</SqlExpression></Filter>", "at character"),
         ("<Filter i:type='SqlFilter'/>", "SqlExpression"),
         ("<Filter i:type='BlueFilter'/>", "BlueFilter"),
-        ("<Filter/>", "kind of filter"),
+        ("<Filter/>", "not a filter type"),
         ("<Filter i:type='CorrelationFilter'><Colour>red</Colour></Filter>", "Colour"),
         ("<Action i:type='BlueAction'/>", "BlueAction"),
         ("<Name>other</Name>", "other"),
