@@ -106,7 +106,11 @@ fn configuration_applies_and_output_has_no_secrets_or_escape_sequences() {
 #[test]
 fn sql_runs_on_a_new_migrated_database_each_time() {
     let project = Project::new("sql");
-    project.write("sprag.toml", "[handler.sql]\ngrant = ['sql:embedded']");
+    let config = "
+        queue = [{ name = 'items' }]
+        endpoint = [{ name = 'items', source = { queue = 'items' }, inbox = { mode = 'transaction' } }]
+        handler.sql.grant = ['sql:embedded']";
+    project.write("sprag.toml", config);
     project.write("migrations/001_items.sql", "CREATE TABLE items (n INTEGER); INSERT INTO items VALUES (40);");
     for _ in 0..2 {
         let output = project.invoke("INSERT INTO items VALUES (2)\nSELECT sum(n) FROM items", &[]);
