@@ -30,8 +30,9 @@ fn lines_in(time: Duration) -> usize {
     20 + 5 * (time.as_secs() as usize + 1)
 }
 
+/// Completed events are not outage noise: a whole batch can commit between the first count and the server's stop.
 fn lines(host: &Host) -> usize {
-    host.log().lines().count()
+    host.log().lines().filter(|line| !line.ends_with("outcome=\"completed\"")).count()
 }
 
 fn failures(host: &Host) -> usize {
