@@ -18,7 +18,7 @@ use sprag_databases::postgres::{Options, PostgresStore};
 use sprag_store::{Queries as _, Records as _, query};
 use sprag_testkit::databases::{Server, Setup};
 use sprag_tests::{
-    host::{Api, Host, PATIENCE, Place, pass, until, until_none_is_left},
+    host::{Api, Host, PATIENCE, Place, guest, pass, until, until_none_is_left},
     ledger::{Books, Sent, is_skipped, recorded},
     proxy::{Proxy, Slowness},
     random::{self, Random},
@@ -510,7 +510,10 @@ fn the_database_refuses_the_late_commit_of_a_frozen_host() {
         assert!(text.contains(from), "{file} lacks {from}");
         fs::write(path, text.replace(from, to)).expect("written");
     };
-    for client in 0..2 {
+    // This handler spins until its time limit. One that is frozen inside a state read would not reach its commit.
+    for (client, time) in [(0, "4s"), (1, "100ms")] {
+        fs::copy(guest("test-probe"), world.clients[client].handler("ledger")).expect("copied");
+        edit(client, "sprag.toml", "\"state\"]", &format!("\"state\", \"config\"]\nlimits = {{ time = \"{time}\" }}"));
         edit(client, "sprag.toml", "inbox = { mode = \"record\" }", "");
     }
     edit(0, "sprag.toml", "lock_duration = \"5s\"", "lock_duration = \"5m\"");
@@ -519,7 +522,7 @@ fn the_database_refuses_the_late_commit_of_a_frozen_host() {
     // A pending accept would win the session back for the frozen host.
     edit(0, "sprag.toml", "concurrency = 8", "concurrency = 1");
     let frozen = world.run(0);
-    world.send(0, &[Sent { id: "late".into(), body: "never+1000".into() }]);
+    world.broker.send("work", &[json!({ "id": "late", "session": "s", "type": "probe", "body": "spin" })]);
     until("the run has begun", PATIENCE, || has_begun(world.clients[0].path(), "late").then_some(()));
     frozen.signal(libc::SIGSTOP).expect("it is running");
     let successor = world.run(1);

@@ -13,11 +13,13 @@ struct Beside {
 
 impl Beside {
     async fn with_delivery() -> (Self, Arc<dyn Claim>, Delivery) {
-        let (mut world, session, delivery) = World::with_delivery().await;
+        let mut world = World::new();
+        world.transport.send(&entity("orders"), vec![message(Some("s"), "m")]).await.unwrap();
         let other = Arc::new(FaultyStore::in_memory());
         let whole: Arc<dyn Store> =
             Arc::new(InboxBeside::new(world.store.clone(), Arc::new(InboxOf::new(other.clone()))));
         world.engine = engine(whole.clone(), world.transport.clone(), "orders", false);
+        let (session, delivery) = world.redeliver().await;
         (Self { world, whole, other }, session, delivery)
     }
 
