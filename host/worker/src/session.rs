@@ -113,7 +113,7 @@ impl Holder<'_> {
 
     /// Settles the fetched messages in order. Returns false if a batch had to be repeated.
     async fn process_all(&mut self, fetched: &[Incoming]) -> Flow<bool> {
-        let context = self.context;
+        let (context, fetched_at) = (self.context, Instant::now());
         // Indexes of the first message that is unsettled, and of the first that has not been reported as received.
         let (mut next, mut unreported) = (0, 0);
         let mut is_new = |index| {
@@ -123,8 +123,8 @@ impl Holder<'_> {
         };
         let (mut tries, mut without_conflict) = (0, true);
         while let Some(incoming) = fetched.get(next) {
-            // Returning prefetched messages wastes their fetch, so the turn is longer here.
-            if next > 0 && (!self.may_continue() || self.must_yield(self.since, TURN + FETCH_TIME)) {
+            // The handler may have slowed down since the fetch was sized, and a waiting message can expire.
+            if next > 0 && (!self.may_continue() || fetched_at.elapsed() >= TURN) {
                 return Err(Duration::ZERO);
             }
             let may_batch = without_conflict && tries < BATCH_TRIES && !self.live.changed && next + 1 < fetched.len();
@@ -134,7 +134,7 @@ impl Holder<'_> {
             };
             tries += 1;
             let (mut batch, mut last) = (None, (Step::Repeat, None));
-            for facts in group {
+            for (position, facts) in group.into_iter().enumerate() {
                 let batch = batch.get_or_insert_with(|| Batch::new(context));
                 if is_new(next) {
                     observer::received(context.endpoint, facts.arrival());
@@ -142,7 +142,7 @@ impl Holder<'_> {
                 last =
                     delivery::process(context, &mut self.live, &fetched[next].delivery, facts, Some(batch), None).await;
                 let Step::Staged = last.0 else { break };
-                (next, tries) = (next + 1, 0);
+                (next, tries) = (next + 1, if position > 0 { 0 } else { tries });
                 if batch.is_full() || !self.may_continue() {
                     break;
                 }
