@@ -11,10 +11,11 @@ use sprag_core::backoff::Backoff;
 use tokio::{
     sync::{Semaphore, watch},
     task::{JoinError, JoinSet},
+    time::Instant,
 };
 use tracing::{error, info, warn};
 
-use crate::{endpoint::Endpoint, intake::Pass, session};
+use crate::{endpoint::Endpoint, intake::Pass, observer, session};
 
 const CLAIM_WAIT: Duration = Duration::from_secs(30);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -49,8 +50,10 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
         let Some(pass) = pass.map(Arc::new) else { break };
         has_served = true;
         let max = if pass.is_probe() { 1 } else { slots.available_permits() };
+        let began = Instant::now();
         let claimed = tokio::select! {
             biased;
+            () = endpoint.gate.closing.notified() => continue,
             claimed = config.engine.claim(max, CLAIM_WAIT) => claimed,
             // The engine can ask for more as soon as another slot is free.
             _ = slots.acquire_many(u32::try_from(max + 1).unwrap_or(u32::MAX)), if !pass.is_probe() => continue,
@@ -61,8 +64,14 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
         match claimed {
             Ok(claims) => {
                 backoff.reset();
+                let mut received = vec![];
                 for claim in claims {
-                    tasks.spawn(session::hold(Arc::clone(&endpoint), claim, Arc::clone(&pass), slot().await));
+                    let message = if claim.session().is_none() { claim.fetch(1).await } else { Ok(vec![]) };
+                    received.extend(message.iter().flatten().cloned());
+                    tasks.spawn(session::hold(Arc::clone(&endpoint), claim, message, Arc::clone(&pass), slot().await));
+                }
+                if !received.is_empty() {
+                    observer::fetched(&endpoint, &received, began.elapsed());
                 }
             }
             Err(error) => {

@@ -17,7 +17,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_runtime::StateReader;
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 use tracing::error;
 
 use crate::{
@@ -78,6 +78,7 @@ impl Endpoint {
     pub(crate) async fn wait_for_store(&self, error: &sprag_store::Error) -> bool {
         Counters::add(&self.counters.store_errors);
         self.gate.closed.store(true, Ordering::Relaxed);
+        self.gate.closing.notify_one();
         self.gate.log(&self.config.name, error);
         self.pause(STORE_BACKOFF.delay(self.gate.failures.fetch_add(1, Ordering::Relaxed))).await
     }
@@ -87,6 +88,7 @@ impl Endpoint {
 #[derive(Default)]
 pub(crate) struct Gate {
     closed: AtomicBool,
+    pub(crate) closing: Notify,
     failures: AtomicU32,
     last_line: Mutex<Option<Instant>>,
 }

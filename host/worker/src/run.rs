@@ -47,6 +47,7 @@ pub(crate) async fn admit<'a>(
     debug!(endpoint = %name, event = %arrival.event_id, id, asked_at = facts.queried_at.0, "the store knows of no end of it: it runs");
     let permit = tokio::select! {
         biased;
+        () = endpoint.stop.wait(), if facts.crashes.count > 0 => return Err(Step::release(Duration::ZERO)),
         permit = endpoint.isolation.admit(facts.crashes) => permit,
         () = endpoint.stop.wait() => return Err(Step::release(Duration::ZERO)),
     };

@@ -49,12 +49,18 @@ const BATCH_TRIES: u32 = 2;
 /// An error is the delay before the claim's messages are offered again.
 type Flow<T = ()> = Result<T, Duration>;
 
-/// Serves a claim until it has nothing more to do, then releases it.
-pub(crate) async fn hold(endpoint: Arc<Endpoint>, claim: Arc<dyn Claim>, pass: Arc<Pass>, slot: OwnedSemaphorePermit) {
+/// Serves a claim until it has nothing more to do, then releases it. A claim without a session comes with its message.
+pub(crate) async fn hold(
+    endpoint: Arc<Endpoint>,
+    claim: Arc<dyn Claim>,
+    message: Result<Vec<Delivery>, Error>,
+    pass: Arc<Pass>,
+    slot: OwnedSemaphorePermit,
+) {
     let renewed = endpoint.renewals.add(&claim);
     let context = ClaimContext { endpoint: &endpoint, claim: &*claim, pass: &pass };
     let mut holder = Holder { context, live: Live::default(), since: Instant::now() };
-    let delay = holder.serve().await.err().unwrap_or_default();
+    let delay = holder.serve(message).await.err().unwrap_or_default();
     drop(renewed);
     // An immediate release only waits for the broker, so the next claim can start meanwhile.
     let _slot = (!delay.is_zero()).then_some(slot);
@@ -70,9 +76,14 @@ struct Holder<'a> {
 }
 
 impl Holder<'_> {
-    async fn serve(&mut self) -> Flow {
+    async fn serve(&mut self, message: Result<Vec<Delivery>, Error>) -> Flow {
         let ClaimContext { endpoint, claim, pass } = self.context;
-        let Some(session) = claim.session() else { return self.process_all(&self.fetch(1).await?).await.map(drop) };
+        let Some(session) = claim.session() else {
+            for delivery in message.map_err(|error| self.lost(&error))? {
+                self.settle(&self.decode(delivery), (Step::Repeat, None), true).await?;
+            }
+            return Ok(());
+        };
         let stored = claim.state().await.map_err(|error| self.lost(&error))?;
         self.live.state = match SessionState::from_bytes(stored.as_deref()) {
             Ok(state) => state,
@@ -99,9 +110,9 @@ impl Holder<'_> {
     async fn fetch(&self, limit: usize) -> Flow<Vec<Incoming>> {
         let began = Instant::now();
         let deliveries = self.context.claim.fetch(limit).await.map_err(|error| self.lost(&error))?;
-        if !deliveries.is_empty() {
-            observer::fetched(self.context.endpoint, &deliveries, began.elapsed());
-        }
+        // Singly, so that a message's trace does not depend on whether it was prefetched.
+        let took = began.elapsed();
+        deliveries.chunks(1).for_each(|delivery| observer::fetched(self.context.endpoint, delivery, took));
         Ok(deliveries.into_iter().map(|delivery| self.decode(delivery)).collect())
     }
 

@@ -156,6 +156,8 @@ async fn only_the_message_that_crashes_the_host_fails(bench: Bench) {
     }
     for run in 1..=3 {
         world.until_began("killer", run).await;
+        // Tasks are aborted one by one, and a waiting suspect must not start in between.
+        world.tell_stop();
         world.kill().await;
         world.go().await;
     }
