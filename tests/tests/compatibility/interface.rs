@@ -30,35 +30,27 @@ fn released_commands_and_flags_are_accepted() {
     }
 }
 
-/// TOML that sets the key at `path` to a date. No key accepts a date, so `check` stops after reading the file.
-fn setting(path: &str) -> String {
-    let Some((table, rest)) = path.split_once('.') else { return format!("{path} = 2000-01-01") };
-    // A nested table is read only if its parent has its required keys.
-    let required = match table {
-        _ if !rest.contains('.') => "",
-        "endpoint[]" if !rest.starts_with("source") => "name = 'a', source = { queue = 'a' }, ",
-        "endpoint[]" | "topic[]" | "subscriptions[]" => "name = 'a', ",
-        _ => "",
-    };
-    match table.strip_suffix("[]") {
-        Some(array) => format!("{array} = [{{ {required}{} }}]", setting(rest)),
-        None => format!("{table} = {{ {required}{} }}", setting(rest)),
-    }
+/// TOML that puts `keys` in the table at `path`.
+fn nested(path: &str, keys: String) -> String {
+    path.rsplit('.').fold(keys, |inner, table| match table.strip_suffix("[]") {
+        Some(array) => format!("{array} = [{{ {inner} }}]"),
+        None => format!("{table} = {{ {inner} }}"),
+    })
 }
 
 #[test]
 fn released_configuration_keys_are_accepted() {
     const UNKNOWN_KEY: &str = "SPR0102";
-    let place = Place::new("", &[]);
-    let findings = |path: &str| {
-        fs::write(place.path().join("sprag.toml"), setting(path)).unwrap();
-        let ended = place.sprag(&["check"]);
-        ended.stdout + &ended.stderr
-    };
-    for path in released("configuration-keys") {
-        let (actual, misspelt) = (findings(&path), findings(&format!("{path}_x")));
-        assert!(!actual.contains(UNKNOWN_KEY), "{path}: {actual}");
-        assert!(misspelt.contains(UNKNOWN_KEY), "the reader did not reach {path}: {misspelt}");
+    let (place, paths) = (Place::new("", &[]), released("configuration-keys"));
+    let paths: Vec<_> = paths.iter().map(|path| path.rsplit_once('.').unwrap()).collect();
+    for keys in paths.chunk_by(|a, b| a.0 == b.0) {
+        // The misspelt keys show that the reader reached the table. No key accepts a date, so `check` stops early.
+        for (suffix, unknown) in [("", 0), ("_x", keys.len())] {
+            let settings: Vec<_> = keys.iter().map(|(_, key)| format!("{key}{suffix} = 2000-01-01")).collect();
+            fs::write(place.path().join("sprag.toml"), nested(keys[0].0, settings.join(", "))).unwrap();
+            let findings = place.sprag(&["check"]).stderr;
+            assert_eq!(findings.matches(UNKNOWN_KEY).count(), unknown, "{keys:?}: {findings}");
+        }
     }
 }
 
