@@ -38,8 +38,9 @@ fn names(rows: &[EventRow]) -> Vec<&str> {
 
 /// A listing walked in parts shows each row once, also where many rows changed at the same moment and others change meanwhile.
 pub async fn two_thousand_five_hundred_events_without_loss_or_repeat(store: &Subject) {
-    for n in 0..2_500_u64 {
-        write(store, only(OutcomeWrite { at: at(n / 400), ..outcome(&format!("e-{n}"), Outcome::Completed) })).await;
+    let event = |n: u64| only(OutcomeWrite { at: at(n / 400), ..outcome(&format!("e-{n}"), Outcome::Completed) });
+    for first in (0..2_500).step_by(125) {
+        store.write_all(&endpoint(), (first..first + 125).map(event).collect()).await.expect("the batch commits");
     }
     let mut touched = 0;
     let rows = walk(300, |page| {
