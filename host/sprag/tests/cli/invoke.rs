@@ -107,6 +107,7 @@ fn configuration_applies_and_output_has_no_secrets_or_escape_sequences() {
 fn sql_runs_on_a_new_migrated_database_each_time() {
     let project = Project::new("sql");
     let config = "
+        host.migrations = 'migrations'
         queue = [{ name = 'items' }]
         endpoint = [{ name = 'items', source = { queue = 'items' }, inbox = { mode = 'transaction' } }]
         handler.sql.grant = ['sql:embedded']";
