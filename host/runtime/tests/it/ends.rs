@@ -170,7 +170,7 @@ async fn output_limit_by_count_and_by_size() {
     run(&probe, "ok").await;
     let before = resident();
     for body in [
-        "publish-many 1000000",
+        if std::env::var_os("SPRAG_SOAK").is_some() { "publish-many 1000000" } else { "publish-many 150000" },
         "publish-huge 2000000",
         "publish-huge 536870912",
         "publish-properties 1001",

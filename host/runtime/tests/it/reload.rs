@@ -172,8 +172,9 @@ fn the_same_content_is_no_change() {
 #[test]
 fn other_files_are_nobodys_business_and_one_change_is_one_reload() {
     let watched = Watched::new();
+    let content = noop(1);
     for number in 0..300 {
-        fs::write(watched.path(&format!("part-{number}.o")), noop(1)).unwrap();
+        fs::write(watched.path(&format!("part-{number}.o")), &content).unwrap();
     }
     fs::create_dir(watched.path("target.wasm")).unwrap();
     fs::write(watched.path(".any.wasm"), noop(1)).unwrap();
