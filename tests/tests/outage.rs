@@ -181,6 +181,8 @@ fn a_password_that_is_wrong_for_a_while() {
     flow::send(&host, 0..3);
     host.outcome(&flow::id(0, 2), "completed");
     for round in 1..4 {
+        // An outbox claim that is cut off would hold its rows for the whole 30 s lease.
+        settle(&host);
         // Everybody but this client has to come in anew.
         sql("ALTER ROLE sprag PASSWORD 'other-secret'");
         sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'sprag'");
