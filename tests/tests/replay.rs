@@ -19,8 +19,8 @@ handler.app = { grant = ["state", "http:127.0.0.1"], config = { token = "file:to
 console = "127.0.0.1:0"
 "#;
 
-fn project(host_settings: &str) -> Place {
-    let project = Place::new(&format!("{CONFIG}{host_settings}"), &[("test-ledger", "app")]);
+fn project(config: &str) -> Place {
+    let project = Place::new(config, &[("test-ledger", "app")]);
     fs::copy(guest("conformance-rust"), project.path().join("new.wasm")).expect("a writable directory");
     fs::write(project.path().join("token"), "topsecret").expect("a writable directory");
     project
@@ -41,7 +41,10 @@ fn verdicts(ended: &Ended) -> Value {
 
 #[test]
 fn a_fix_is_tried_on_a_group_without_effects() {
-    let project = project("");
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    server.set_nonblocking(true).unwrap();
+    let address = server.local_addr().unwrap();
+    let project = project(&CONFIG.replace("http:127.0.0.1", &format!("http:{address}")));
     let host = project.run();
     let body = json!({ "steps": [{ "op": "state-set", "key": "paid", "value": "yes" }], "report": "tally" });
     for id in ["a", "b", "c"] {
@@ -56,9 +59,7 @@ fn a_fix_is_tried_on_a_group_without_effects() {
         assert!(fixed.stdout.contains(text), "{text}: {fixed:?}");
     }
 
-    let server = TcpListener::bind("127.0.0.1:0").unwrap();
-    server.set_nonblocking(true).unwrap();
-    let url = format!("http://{}/charge", server.local_addr().unwrap());
+    let url = format!("http://{address}/charge");
     let request = json!({ "op": "http", "method": "POST", "url": url, "headers": {}, "body": "1" });
     process(&host, "work", "d", &json!({ "steps": [request] }), "failed");
     let report = &replay(&project, "d --component new.wasm --json").json()["items"][0]["report"];
@@ -75,7 +76,7 @@ fn a_fix_is_tried_on_a_group_without_effects() {
 
 #[test]
 fn completed_events_replay_on_recorded_or_current_state() {
-    let project = project("");
+    let project = project(CONFIG);
     let host = project.run();
     for (queue, id) in [("kept", "a"), ("kept", "b"), ("work", "unkept")] {
         process(&host, queue, id, &json!("ok"), "completed");
@@ -103,7 +104,7 @@ fn completed_events_replay_on_recorded_or_current_state() {
 
 #[test]
 fn roles_and_masks_apply() {
-    let project = project("mask = ['$.card']");
+    let project = project(&format!("{CONFIG}mask = ['$.card']"));
     let host = project.run();
     project.sprag(&["state", "set", "stored", r#"{"card":"fromstate"}"#, "--endpoint", "work"]).done();
     let steps = json!([
