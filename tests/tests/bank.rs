@@ -87,7 +87,7 @@ fn booked(host: &Host) -> usize {
 }
 
 /// Sends everything twice while the host is killed and started again, and waits until all is done.
-fn run(place: &Place, seed: u64) -> Vec<Transfer> {
+fn run(place: &Place, seed: u64, after_kill: &dyn Fn()) -> Vec<Transfer> {
     let mut random = Random::new(seed);
     let rounds = if std::env::var_os("SPRAG_SOAK").is_some() { 60 } else { 6 };
     let mut host = place.run();
@@ -117,6 +117,7 @@ fn run(place: &Place, seed: u64) -> Vec<Transfer> {
         host.send("transfers", &batch);
         pass(Duration::from_millis(random.below(300)));
         host.kill();
+        after_kill();
         host = place.run();
         assert!(!host.log().contains("panicked"), "round {round}\n{}", host.log());
     }
@@ -141,7 +142,7 @@ fn on_the_embedded_engine_every_transfer_is_booked_once() {
     let seed = random::seed();
     let place = place(&embedded());
     place.sprag(&["migrate"]).done();
-    let (cents, reports) = expected(&run(&place, seed));
+    let (cents, reports) = expected(&run(&place, seed, &|| {}));
     let books = rusqlite::Connection::open(place.database()).expect("the engine's file can be read");
     let number = |sql: String| -> i64 { books.query_row(&sql, [], |row| row.get(0)).unwrap_or(0) };
     for n in 0..ACCOUNTS {
@@ -176,8 +177,17 @@ fn on_a_server(runtime: &Runtime, kind: &str, url: &str, database: &Database) {
     } else {
         runtime.block_on(create_tables(database, &role));
     }
-    let (cents, reports) = expected(&run(&place, seed));
     let books = runtime.block_on(database.client());
+    // A killed relay's claims last 30 seconds. Only the long form waits for them.
+    let expire_claims = || {
+        let outbox = if kind == "postgres" { "sprag_outbox" } else { "sprag.outbox" };
+        let unlocked = format!("SELECT id FROM {outbox} FOR UPDATE SKIP LOCKED");
+        let sql = format!("UPDATE {outbox} SET claimed_until = 1 WHERE claimed_until > 1 AND id IN ({unlocked})");
+        if std::env::var_os("SPRAG_SOAK").is_none() {
+            runtime.block_on(books.batch_execute(&sql)).expect("the outbox can be changed");
+        }
+    };
+    let (cents, reports) = expected(&run(&place, seed, &expire_claims));
     let number = |sql: &str, name: &str| -> i64 {
         let row = runtime.block_on(books.query_opt(sql, &[&name])).expect("the books can be read");
         row.map_or(0, |row| row.get(0))
