@@ -44,7 +44,7 @@ struct Inner {
     /// Longest wait for a connection.
     wait: Duration,
     backoff: Backoff,
-    /// Until then the server is not asked for another connection: it has none.
+    /// When the server was last asked for a connection, if it has none left.
     full: Mutex<Option<Instant>>,
     /// A connection has come back.
     freed: Arc<Notify>,
@@ -52,6 +52,8 @@ struct Inner {
 
 /// A server that has no connection left is asked for one this often, by all callers together.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
+/// The same, while the pool has a connection to work with. A refused attempt is slow and holds up a whole batch.
+const GROWTH_PAUSE: Duration = Duration::from_secs(2);
 
 impl Connections {
     pub(crate) fn new(options: &Options) -> Result<Self, OpenError> {
@@ -129,13 +131,19 @@ impl Connections {
         let until = Instant::now() + inner.wait;
         loop {
             let is_over = Instant::now() >= until;
-            let is_full = inner.full.lock().is_some_and(|until| until > Instant::now());
-            if is_over || !is_full || inner.pool.status().available > 0 {
+            let status = inner.pool.status();
+            if is_over || status.available > 0 || self.may_grow(status.size) {
                 match inner.pool.get().await {
                     Err(error) if says_full(&error) && !is_over => {
-                        *inner.full.lock() = Some(Instant::now() + FULL_PAUSE);
+                        *inner.full.lock() = Some(Instant::now());
+                        // A connection may have come back during the attempt.
+                        continue;
                     }
-                    other => return other,
+                    Ok(object) if Object::metrics(&object).recycle_count > 0 => return Ok(object),
+                    other => {
+                        *inner.full.lock() = None;
+                        return other;
+                    }
                 }
             }
             tokio::select! {
@@ -143,6 +151,17 @@ impl Connections {
                 () = tokio::time::sleep(FULL_PAUSE) => {}
             }
         }
+    }
+
+    /// While the server is full, one caller per pause tries to connect.
+    fn may_grow(&self, size: usize) -> bool {
+        let pause = if size == 0 { FULL_PAUSE } else { GROWTH_PAUSE.min(self.0.wait / 4) };
+        match &mut *self.0.full.lock() {
+            Some(asked) if asked.elapsed() < pause => return false,
+            Some(asked) => *asked = Instant::now(),
+            None => {}
+        }
+        true
     }
 
     fn leased(&self, object: Object) -> Lease {
