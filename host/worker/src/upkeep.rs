@@ -123,6 +123,7 @@ pub(crate) async fn measure_inbox(endpoint: Arc<Endpoint>, stop: Stop) {
 
 /// Keeps how much is in an outbox, and how much of that is poison: what was given up is tried no more, so nothing else tells of it as long as it is there.
 pub(crate) async fn measure_outbox(store: Named<dyn Store>, endpoints: Vec<Arc<Endpoint>>, stop: Stop) {
+    let mut previous = Duration::ZERO;
     loop {
         let began = Instant::now();
         match store.outbox_size().await {
@@ -142,7 +143,9 @@ pub(crate) async fn measure_outbox(store: Named<dyn Store>, endpoints: Vec<Arc<E
                 warn!(store = %store.name, %error, "cannot measure the outbox; retrying later")
             }
         }
-        let rest = began.elapsed().saturating_mul(100).clamp(SOONEST_OUTBOX, LATEST_OUTBOX);
+        // One slow query, such as the first while the pool connects, must not leave the gauge stale for minutes.
+        let took = std::mem::replace(&mut previous, began.elapsed()).min(previous);
+        let rest = took.saturating_mul(100).clamp(SOONEST_OUTBOX, LATEST_OUTBOX);
         if stop.pause(rest).await == Wait::Stopped {
             return;
         }
