@@ -87,7 +87,7 @@ fn booked(host: &Host) -> usize {
 }
 
 /// Sends everything twice while the host is killed and started again, and waits until all is done.
-fn run(place: &Place, seed: u64, after_kill: &dyn Fn()) -> Vec<Transfer> {
+fn run(place: &Place, seed: u64, while_waiting: &dyn Fn()) -> Vec<Transfer> {
     let mut random = Random::new(seed);
     let rounds = if std::env::var_os("SPRAG_SOAK").is_some() { 60 } else { 6 };
     let mut host = place.run();
@@ -117,11 +117,13 @@ fn run(place: &Place, seed: u64, after_kill: &dyn Fn()) -> Vec<Transfer> {
         host.send("transfers", &batch);
         pass(Duration::from_millis(random.below(300)));
         host.kill();
-        after_kill();
         host = place.run();
         assert!(!host.log().contains("panicked"), "round {round}\n{}", host.log());
     }
-    let left = || 2 * transfers.len() - booked(&host) - completed(&host, "reports", "TransferBooked");
+    let left = || {
+        while_waiting();
+        2 * transfers.len() - booked(&host) - completed(&host, "reports", "TransferBooked")
+    };
     until_none_is_left("transfers to be booked and counted", left, || host.log());
     // More than there is. The half of it that would go well comes first.
     let body = json!({ "from": account(2), "to": account(1), "cents": OPENING * ACCOUNTS as i64 });
@@ -178,11 +180,12 @@ fn on_a_server(runtime: &Runtime, kind: &str, url: &str, database: &Database) {
         runtime.block_on(create_tables(database, &role));
     }
     let books = runtime.block_on(database.client());
-    // A killed relay's claims last 30 seconds. Only the long form waits for them.
+    // A killed relay's claims last 30 seconds. Except in the long form, they end after two.
     let expire_claims = || {
         let outbox = if kind == "postgres" { "sprag_outbox" } else { "sprag.outbox" };
-        let unlocked = format!("SELECT id FROM {outbox} FOR UPDATE SKIP LOCKED");
-        let sql = format!("UPDATE {outbox} SET claimed_until = 1 WHERE claimed_until > 1 AND id IN ({unlocked})");
+        let is_old = "claimed_until BETWEEN 2 AND extract(epoch FROM now()) * 1000 + 28000";
+        let unlocked = format!("SELECT id FROM {outbox} WHERE {is_old} FOR UPDATE SKIP LOCKED");
+        let sql = format!("UPDATE {outbox} SET claimed_until = 1 WHERE id IN ({unlocked})");
         if std::env::var_os("SPRAG_SOAK").is_none() {
             runtime.block_on(books.batch_execute(&sql)).expect("the outbox can be changed");
         }
