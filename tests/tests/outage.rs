@@ -224,7 +224,7 @@ fn more_connections_wanted_than_there_are() {
         }
         until("the server has no connection left", PATIENCE, || (full() > 0).then_some(()));
         for client in &clients {
-            progress(&runtime, client, 300);
+            progress(&runtime, client, 60);
         }
     });
     for ((host, client), load) in hosts.iter().zip(&clients).zip(&loads) {

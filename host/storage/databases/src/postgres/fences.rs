@@ -16,8 +16,9 @@ const TAKE: &str = concat!(
      ON CONFLICT (hash) DO UPDATE SET token = f.token + 1, at = EXCLUDED.at RETURNING hash, token"
 );
 
-/// Holds the tokens until the write commits, so that a successor's [`take`] waits for it.
-pub(super) const HOLD: &str = "SELECT q.hash, f.token FROM unnest($1::bytea[]) AS q(hash), \
+/// Holds the tokens until the write commits, so that a successor's [`take`] waits for it. The subquery around the
+/// array lets the server reuse one plan for all lengths.
+pub(super) const HOLD: &str = "SELECT q.hash, f.token FROM unnest((SELECT $1::bytea[])) AS q(hash), \
      LATERAL (SELECT token FROM sprag_fence WHERE hash = q.hash LIMIT 1 FOR SHARE) f";
 
 /// Returns key and token. `keys` are sorted and distinct.

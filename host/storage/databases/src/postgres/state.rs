@@ -30,11 +30,12 @@ const MOST_LOCKS: usize = 64;
 const LOCK: &str = "SELECT CASE WHEN l.alone THEN pg_advisory_xact_lock(l.key) ELSE pg_advisory_xact_lock_shared(l.key) END \
      FROM unnest($1::bigint[], $2::boolean[]) AS l(key, alone)";
 
-/// Lateral lookups, because a join may scan the table. See `check`.
+/// Lateral lookups, because a join may scan the table. The subquery hides the array's length from the planner, which
+/// would otherwise plan every small batch again.
 macro_rules! get {
     ($more:literal) => {
         concat!(
-            "SELECT q.n, s.* FROM unnest($1::bigint[], $2::text[], $3::bytea[]) AS q(n, endpoint, key), \
+            "SELECT q.n, s.* FROM unnest((SELECT $1::bigint[]), $2::text[], $3::bytea[]) AS q(n, endpoint, key), \
              LATERAL (SELECT key, version",
             $more,
             " FROM sprag_state WHERE endpoint = q.endpoint AND key = q.key AND coalesce(expires_at > ",
