@@ -79,6 +79,7 @@ struct State {
     ready: VecDeque<Arrival>,
     /// Messages that were requested and have not arrived.
     credit: u32,
+    is_revoked: bool,
     end: Option<Fault>,
 }
 
@@ -140,11 +141,19 @@ impl Link {
     pub(crate) fn want(&self, count: usize) {
         let mut state = self.shared.state.lock();
         let missing = u32::try_from(count.saturating_sub(state.ready.len())).unwrap_or(u32::MAX);
-        if missing > state.credit {
+        if missing > state.credit && !state.is_revoked {
             state.credit = missing;
             // When the task has ended, the state says why.
             let _ = self.commands.send(Command::Flow);
         }
+    }
+
+    /// Withdraws the credit permanently. A message that is already on its way stays locked until the link closes.
+    pub(crate) fn revoke_credit(&self) {
+        let mut state = self.shared.state.lock();
+        (state.credit, state.is_revoked) = (0, true);
+        // When the task has ended, no credit is left.
+        let _ = self.commands.send(Command::Flow);
     }
 
     /// The next message, once there is one; none after `until`.
@@ -333,6 +342,10 @@ async fn run(
                             arrival(info.delivery_tag(), info.clone(), message).map_err(|problem| (info, problem))
                         }
                         Err(RecvError::MessageDecode(error)) => Err((error.info, error.source.to_string())),
+                        Err(RecvError::TransferLimitExceeded) if shared.state.lock().is_revoked => {
+                            unsettled += 1;
+                            continue;
+                        }
                         Err(error) => return Err(error.into()),
                     };
                     match decoded {
@@ -386,19 +399,20 @@ async fn execute(
     shared: &Shared,
     commands: Vec<Command>,
 ) -> Result<Vec<oneshot::Sender<()>>, Fault> {
-    let (mut completed, mut closing, mut needs_flow) = (Vec::new(), Vec::new(), false);
+    // Credit goes first, so that a released message is not redelivered on credit that was revoked.
+    if commands.iter().any(|command| matches!(command, Command::Flow)) {
+        receiver.set_credit(shared.credit()).await.map_err(|error| Fault::Gone(error.to_string()))?;
+    }
+    let (mut completed, mut closing) = (Vec::new(), Vec::new());
     for command in commands {
         match command {
-            Command::Flow => needs_flow = true,
+            Command::Flow => {}
             Command::Settle(info, Settlement::Complete) => completed.push(*info),
             Command::Settle(info, settlement) => dispose(receiver, *info, settlement).await?,
             Command::Close(done) => closing.push(done),
         }
     }
     receiver.accept_all(completed).await.map_err(|error| Fault::Gone(error.to_string()))?;
-    if needs_flow {
-        receiver.set_credit(shared.credit()).await.map_err(|error| Fault::Gone(error.to_string()))?;
-    }
     Ok(closing)
 }
 

@@ -227,14 +227,16 @@ impl Session for HeldSession {
     async fn release(&self, pause: Duration) -> Result<(), Error> {
         self.parked.close().await;
         self.hands.forget(Origin::Parked);
-        // Closing the link returns unsettled and buffered messages without counting a delivery.
+        let unsettled = self.hands.take_all();
         let held_until = Instant::now() + pause;
         let mut lock_until = *self.until.lock();
         self.lost();
         if pause.is_zero() {
+            // Closing the link returns unsettled and buffered messages without counting a delivery.
             self.link.close().await;
             return Ok(());
         }
+        tokio::spawn(unlock_messages(Arc::clone(&self.link), unsettled));
         // Nobody may have it before the pause is over, and the broker cannot do that: it is held until then.
         let (link, management) = (Arc::clone(&self.link), self.management.clone());
         let (id, duration) = (self.id.clone(), self.settings.lock_duration);
@@ -255,6 +257,21 @@ impl Session for HeldSession {
             link.close().await;
         });
         Ok(())
+    }
+}
+
+/// Releases the messages of a session that is held for a backoff, so that an expired lock counts no delivery for them.
+async fn unlock_messages(link: Arc<Link>, mut arrivals: Vec<Arrival>) {
+    // Best effort: the library discards a message that arrives after the revocation, so let those in flight arrive.
+    tokio::time::sleep(link.connection.round_trip() * ROUND_TRIPS).await;
+    link.revoke_credit();
+    arrivals.extend(link.take(usize::MAX));
+    arrivals.sort_by_key(|arrival| arrival.received.sequence);
+    for arrival in arrivals {
+        if let Err(fault) = link.settle(arrival.info, Settlement::Release).await {
+            debug!(session = ?link.session(), %fault, "cannot release a message; it returns when the session closes");
+            return;
+        }
     }
 }
 

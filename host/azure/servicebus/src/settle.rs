@@ -81,6 +81,10 @@ impl Hands {
         self.0.lock().remove(&lock)
     }
 
+    pub(crate) fn take_all(&self) -> Vec<Arrival> {
+        self.0.lock().drain().map(|(_, hand)| hand.arrival).collect()
+    }
+
     pub(crate) fn holds(&self, origin: Origin) -> bool {
         self.0.lock().values().any(|hand| hand.origin == origin)
     }

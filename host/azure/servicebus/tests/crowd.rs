@@ -286,3 +286,19 @@ async fn consecutive_sessions_share_an_amqp_session_and_prefetch_only_on_request
     }
     assert_eq!(begins.len(), 1, "{begins:?}");
 }
+
+#[tokio::test]
+async fn a_session_that_is_held_for_a_backoff_keeps_no_message_locked() {
+    let (broker, _dir, transport) = bench().await;
+    send(&transport, "orders", vec![message(Some("s"), "m"); 3]).await;
+    let session = next_session(&transport).await;
+    let mut received = 0;
+    while received < 3 {
+        received += session.receive_many(20).await.expect("receiving works").len();
+    }
+    session.release(Duration::from_secs(100)).await.expect("it is released");
+    until("all are released", || broker.engine.meter().count(sprag_broker::Operation::Settle) == 3).await;
+    let held = transport.accept(&"orders".into(), &"s".into(), Duration::ZERO).await.map(drop);
+    assert!(matches!(held, Err(Error::SessionHeld(_))), "{held:?}");
+    assert_eq!(broker.engine.meter().messages(sprag_broker::Operation::Receive), 3, "the leftover credit is revoked");
+}

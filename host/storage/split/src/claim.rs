@@ -22,6 +22,7 @@ use crate::{
 /// A remote broker numbers parked copies separately. Flight recorder files contain this bit.
 const PARKED_KEY: i64 = 1 << 62;
 const WINDOW_FACTOR: usize = 4;
+const WINDOW_BYTES: usize = 512 << 10;
 
 pub(crate) struct SplitClaim {
     pipeline: Arc<Pipeline>,
@@ -79,7 +80,8 @@ impl Claim for SplitClaim {
         let deliveries = session.receive_many(window.size.min(limit)).await?;
         // An expired lock counts a delivery for every fetched message. Taking redeliveries singly limits that to once.
         let is_fresh = deliveries.last().is_some_and(|last| last.delivery_count == 1 && last.max_delivery_count > 2);
-        let size = if is_fresh { limit.min(window.size * WINDOW_FACTOR) } else { 1 };
+        let largest = deliveries.iter().map(|it| it.message.body.len()).fold(1, usize::max);
+        let size = if is_fresh { limit.min(window.size * WINDOW_FACTOR).min(WINDOW_BYTES / largest).max(1) } else { 1 };
         let is_prefetching = is_fresh && session.prefetch(size);
         *self.window.lock() = Window { size, is_prefetching };
         Ok(deliveries)

@@ -28,8 +28,6 @@ use crate::{cleanup::Cleanup, parts::Parts};
 
 /// Commits of one claim whose completions may be unconfirmed at once.
 const DEPTH: u32 = 32;
-/// How long a message's lock is trusted without a renewal when no inbox record would stop a second commit.
-const UNRECORDED_TRUST: Duration = Duration::from_secs(1);
 
 pub(crate) enum Lock {
     Session(Arc<dyn Session>),
@@ -152,7 +150,8 @@ impl Pipeline {
             Lock::Session(_) => true,
             Lock::Message { duration, confirmed_at, .. } => {
                 let age = confirmed_at.lock().ok_or(CommitError::LockLost)?.elapsed();
-                age < *duration / 2 && (is_recorded || only_completes && age < UNRECORDED_TRUST)
+                // The age is wrong if the host froze before it read the message. Only an inbox record makes that safe.
+                is_recorded && age < *duration / 2
             }
         };
         let fence = self.missing_fence().await.map_err(store_error)?;
@@ -180,8 +179,10 @@ impl Pipeline {
     }
 
     async fn missing_fence(&self) -> Result<Option<Fence>, sprag_store::Error> {
+        // A single host can succeed itself: a remote link drops during a run, and it accepts the session again.
+        let is_fenced = self.parts.is_shared || self.parts.expected.is_some();
         match &self.lock {
-            Lock::Session(session) if self.parts.is_shared && self.fence.get().is_none() => {
+            Lock::Session(session) if is_fenced && self.fence.get().is_none() => {
                 let token = self.parts.store.fence(&self.parts.endpoint, session.id()).await?;
                 Ok(Some(Fence { session: session.id().clone(), token }))
             }

@@ -76,8 +76,8 @@ async fn a_failed_completion_in_a_batch_keeps_only_its_own_decision() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_an_old_message_lock_is_renewed_before_the_commit() {
-    for (has_inbox, age, renewals) in [(true, 14, 0), (true, 16, 1), (false, 0, 0), (false, 2, 1)] {
+async fn a_recent_lock_and_an_inbox_record_save_the_renewal() {
+    for (has_inbox, age, renewals) in [(true, 14, 0), (true, 16, 1), (false, 0, 1)] {
         let world = World::filled("plain", 1, |_| None).await;
         let claim = claim(&world.host("plain")).await;
         let delivery = next(&*claim).await;
@@ -156,4 +156,34 @@ async fn a_claim_from_a_store_outage_cannot_block_on_its_predecessors_success() 
     assert!(matches!(commit_one(&successor, &second, failure()).await, Err(CommitError::Unavailable(_))));
     assert_eq!(successor.commit(vec![recorded(&second)]).await.unwrap().written, Written::AlreadyDecided);
     assert_eq!(successor.state().await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_host_fences_its_own_earlier_claim_on_a_remote_source() {
+    let world = World::filled("orders", 1, |_| Some("s")).await;
+    let engine = SplitEngine::new(Parts {
+        endpoint: sample::endpoint(),
+        source: entity("orders"),
+        transport: world.transport.clone(),
+        store: world.store.clone(),
+        expected: Some(world.engine.settings().await.unwrap()),
+        is_shared: false,
+    });
+    let old = claim(&engine).await;
+    let delivery = next(&*old).await;
+    world.transport.lose_all();
+    let _new = claim(&engine).await;
+    assert!(matches!(old.commit(vec![recorded(&delivery)]).await, Err(CommitError::LockLost)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_bodies_limit_the_prefetch_window() {
+    for (kib, window) in [(200, 2), (600, 1)] {
+        let world = World::new();
+        let body = sprag_core::message::Body::Data(vec![0; kib << 10].into());
+        world.transport.send(&entity("orders"), vec![Message { body, ..message(Some("s"), "m") }; 5]).await.unwrap();
+        let session = claim(&world.engine).await;
+        session.commit(session.fetch(64).await.unwrap().iter().map(recorded).collect()).await.unwrap();
+        assert_eq!(session.fetch(64).await.unwrap().len(), window);
+    }
 }
