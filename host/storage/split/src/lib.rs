@@ -66,7 +66,7 @@ impl SplitEngine {
         }
         let missing = max - requests.reserved;
         // The threshold keeps a trickle of messages from splitting the capacity into many small receives.
-        if missing > requests.reserved / 4 {
+        if missing > requests.reserved / 16 {
             self.request(requests, settings, missing, wait);
         }
     }
