@@ -324,10 +324,17 @@ run_screenshots() {
 # The optional features change the features of shared dependencies, so they get their own target directory.
 optional_features=(--target-dir "$work/azservicebus" -p sprag-servicebus --features 'azservicebus,azure-identity')
 
+test_mutants() {
+  local PATH="$PATH:$work/mutants/bin"
+  have cargo-mutants || cargo install --locked --debug --root "$work/mutants" cargo-mutants@27.1.0
+  cargo mutants --config .config/mutants.toml --package sprag-core --gitignore true --output "$work"
+}
+
 run_soak() {
   run_setup
   step 'Install test tools' install_test_tools rust azure browser
   SPRAG_SOAK=1 try_step 'Soak: rust' test_rust --profile soak "$@"
+  try_step 'Soak: mutants' test_mutants
   try_step 'Soak: azure' test_azure 300 soak
   SPRAG_SOAK=1 try_step 'Soak: browser' test_browser
   try_step 'Test: optional features' cargo nextest run "${optional_features[@]}"

@@ -91,7 +91,7 @@ impl<'a> Batch<'a> {
             }
             Err(error) => {
                 let Staged { facts, observer, .. } = &staged[0];
-                Some((observer.not_committed(facts.arrival(), facts.provenance, error).await, count))
+                Some((Box::pin(observer.not_committed(facts.arrival(), facts.provenance, error)).await, count))
             }
         };
         let mut published = 0;

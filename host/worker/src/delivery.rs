@@ -99,7 +99,7 @@ pub(crate) async fn process<'a>(
                 Concluded::Commit(commit) => commit,
                 Concluded::PutBack { delay, note, postpone } => {
                     let text = note.history.as_ref().and_then(|line| Some(line.error.as_ref()?.text.clone()));
-                    observer.note(*note).await;
+                    Box::pin(observer.note(*note)).await;
                     observer.put_back(arrival, text.unwrap_or_default(), delay);
                     verdict.into_iter().for_each(|verdict| config.intake.record(pass, verdict));
                     let put_back = Step::PutBack { counted: arrival.origin == Origin::Main, delay };
@@ -163,7 +163,7 @@ pub(crate) async fn process<'a>(
             }
             (_, uncommitted) => {
                 drop(uncommitted);
-                break observer.not_committed(arrival, facts.provenance, &error).await;
+                break Box::pin(observer.not_committed(arrival, facts.provenance, &error)).await;
             }
         }
     };

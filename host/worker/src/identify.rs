@@ -108,7 +108,9 @@ pub(crate) async fn identify(
         if arrival.kind != MessageType::Event || blocker.is_some() || ownership == Ownership::Own {
             return Ok(Identified { arrival, answer, _reservation: reservation });
         }
-        if let Some(undecoded) = known_undecoded(config, &arrival, &answer).await? {
+        if arrival.has_decoded_ids
+            && let Some(undecoded) = Box::pin(known_undecoded(config, &arrival, &answer)).await?
+        {
             arrival = undecoded;
             continue;
         }

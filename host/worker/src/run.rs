@@ -56,7 +56,7 @@ pub(crate) async fn admit<'a>(
         let note = StoreWrite { claims_event, ..machine::isolation_note(arrival, endpoint.now()) };
         if let Err(error) = endpoint.config.store.write(name, note).await {
             let error = CommitError::Unavailable(error.to_string());
-            return Err(observer.not_committed(arrival, facts.provenance, &error).await);
+            return Err(Box::pin(observer.not_committed(arrival, facts.provenance, &error)).await);
         }
     }
     let run = flight::Run {

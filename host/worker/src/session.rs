@@ -87,7 +87,7 @@ impl Holder<'_> {
         let stored = claim.state().await.map_err(|error| self.lost(&error))?;
         self.live.state = match SessionState::from_bytes(stored.as_deref()) {
             Ok(state) => state,
-            Err(error) => repair::mended(endpoint, claim, session, &error).await?,
+            Err(error) => Box::pin(repair::mended(endpoint, claim, session, &error)).await?,
         };
         endpoint.config.unreadable.forget(session);
         self.since = Instant::now();

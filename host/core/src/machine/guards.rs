@@ -74,6 +74,11 @@ impl CrashEvidence {
         let crashed_alone = history.last().is_some_and(is_isolation) || self.recorded_alone;
         // After its last delivery the broker would dead-letter the message, and its session would lose its order.
         let is_last_delivery = self.deliveries.is_some() && arrival.last_delivery;
+        // A crash also costs every prefetched message one delivery, although it never ran.
+        let may_be_prefetched = rules.sessions && count == 1 && self.recorded == 0;
+        if may_be_prefetched && !is_last_delivery {
+            return Crashes::default();
+        }
         let last_try = rules.host_ended_limit.saturating_sub(1);
         Crashes {
             count: if crashed_alone || is_last_delivery { count } else { count.min(last_try) },
