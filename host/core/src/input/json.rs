@@ -7,7 +7,7 @@
 //!
 //! Map keys and [`RawValue`] fields are left exactly as written.
 
-use std::{collections::HashMap, fmt};
+use std::{collections::BTreeMap, fmt};
 
 use serde::{
     Deserialize, Deserializer,
@@ -55,15 +55,19 @@ pub fn unique_members(
     object: &RawValue,
     rename: impl Fn(&str) -> Option<&'static str>,
 ) -> Result<Vec<(String, &RawValue)>, Error> {
-    let mut spellings = HashMap::new();
-    let check = |(key, value): (String, _)| {
-        let name = rename(&key).unwrap_or(&key).to_owned();
-        match spellings.insert(name.clone(), key.clone()) {
-            Some(first) => Err(Error::custom(format!("the keys {first:?} and {key:?} set the same field; remove one"))),
-            None => Ok((name, value)),
+    let mut members = members(object)?;
+    let (mut spellings, mut renamed) = (BTreeMap::new(), Vec::new());
+    for (index, (key, _)) in members.iter().enumerate() {
+        let name = rename(key).filter(|name| name != key);
+        if let Some(first) = spellings.insert(name.unwrap_or(key), key) {
+            return Err(Error::custom(format!("the keys {first:?} and {key:?} set the same field; remove one")));
         }
-    };
-    members(object)?.into_iter().map(check).collect()
+        renamed.extend(name.map(|name| (index, name)));
+    }
+    for (index, name) in renamed {
+        name.clone_into(&mut members[index].0);
+    }
+    Ok(members)
 }
 
 /// An error's message without its line and column, for errors in a fragment of a document.

@@ -59,11 +59,16 @@ pub struct NewMessage {
 impl NewMessage {
     /// Reads a message, or a CloudEvent if the object has a `specversion`.
     pub fn from_json(raw: &RawValue) -> Result<Self, String> {
+        // `specversion` is an unknown field, so an object that parses is no CloudEvent.
+        let error = match json::from_raw(raw) {
+            Ok(message) => return Ok(message),
+            Err(error) => error,
+        };
         let members = json::members(raw).map_err(|_| "not a JSON object")?;
         if members.iter().any(|(key, _)| key.eq_ignore_ascii_case("specversion")) {
             return cloud_event::read(raw);
         }
-        json::from_raw(raw).map_err(|error| json::cause(&error))
+        Err(json::cause(&error))
     }
 
     /// Text as text, anything else as base64.
