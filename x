@@ -176,6 +176,7 @@ install_test_tools() {
         have unshare || apt util-linux || die "unshare is missing: install util-linux"
         install_systemd
         ;;
+      guests) have make || apt make || die "make is missing: install make" ;;
       azure) install_openssl_headers ;;
       lint)
         install_openssl_headers

@@ -4,7 +4,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from processes import Host, request, start_host
+from processes import ROOT, Host, request, start_host
 
 # The imports are those of the shop sample, so that its prepared interpreters shorten the unmeasured first build.
 PROJECTS = {
@@ -29,6 +29,17 @@ def measure(sprag: Path, scratch: Path, language: str, rounds: int) -> list[floa
             process_message(host, name, event_type)
             times.append(time.monotonic() - started)
     return times
+
+
+def measure_invoke(sprag: Path, scratch: Path) -> list[float]:
+    """Milliseconds per `sprag invoke` process, after one that fills the code cache."""
+    command = [str(sprag), "invoke", str(ROOT / "guests/out/test-noop.wasm"), "--type", "T", "--body", "ok"]
+    times = []
+    for _ in range(21):
+        started = time.monotonic()
+        subprocess.run(command, cwd=scratch, check=True, capture_output=True)
+        times.append((time.monotonic() - started) * 1000)
+    return times[1:]
 
 
 def process_message(host: Host, queue: str, event_type: str) -> None:
