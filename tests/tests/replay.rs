@@ -114,7 +114,9 @@ fn roles_and_masks_apply() {
         { "op": "config-get", "key": "token" },
     ]);
     process(&host, "work", "a", &json!({ "card": "frombody", "steps": steps, "report": "tally" }), "failed");
-    let shown = replay(&project, "a --component new.wasm --current-state --json").done().stdout;
+    let ended = replay(&project, "a --component new.wasm --current-state --json");
+    assert!(ended.code == Some(1) && ended.stderr.contains("1 fixed (inconclusive)"), "{ended:?}");
+    let shown = ended.stdout;
     assert!(shown.contains("charging ***") && shown.contains("visible"), "{shown}");
     for hidden in ["frombody", "fromstate", "computed", "topsecret"] {
         assert!(!shown.contains(hidden), "{hidden}: {shown}");

@@ -7,7 +7,7 @@ use sprag_core::{format::Decoded, message::Message};
 use sprag_runtime::{Destinations, RunInput, RunSql, StateReader, Trace};
 
 use crate::{
-    Data, Difference, Effects, LogLine, NotHandled, Recording, Redactor, Run, RunResult, Sandbox, diff,
+    Data, Difference, Effects, LogLine, NotHandled, Recording, Redactor, Run, RunResult, Sandbox, Status, diff,
     playback::Playback,
 };
 
@@ -66,7 +66,7 @@ impl Sandbox {
     pub async fn replay(&self, replay: Replay) -> Result<Report, NotHandled> {
         let Replay { recording: mut before, message, decoded, destinations, current_state } = replay;
         let redactor = Redactor::for_handler(self.handler.config());
-        redactor.restore(&mut before);
+        let inexact = redactor.restore(&mut before);
         let playback = Playback::new(before.clone());
         let context = before.context.clone();
         let input = RunInput {
@@ -88,7 +88,10 @@ impl Sandbox {
             destinations,
             ..RunInput::default()
         };
-        let Run { recording: mut after, mut logs } = self.run(input, playback.clone()).await?;
+        let Run { recording: mut after, mut logs, substituted } = match self.run(input, playback.clone()).await {
+            Err(error @ NotHandled::EventType { .. }) if self.is_new_version => unhandled(before.clone(), &error),
+            run => run?,
+        };
 
         let mut documents = Vec::new();
         for run in [&mut before, &mut after] {
@@ -99,11 +102,22 @@ impl Sandbox {
         redactor.redact(&mut after, &mut texts);
         redactor.redact(&mut before, &mut []);
         unrecorded.extend(changed_requests(&before, &mut after));
+        unrecorded.extend(inexact);
+        unrecorded.extend(substituted.iter().map(|key| format!("config {key} (an upload gets a placeholder)")));
         if self.uses_files {
             unrecorded.push("files in the handler's folders".to_owned());
         }
         Ok(Report::new([before, after], unrecorded, logs, documents))
     }
+}
+
+/// A failed run without effects, for a version that no longer handles the recorded event type.
+fn unhandled(mut recording: Recording, error: &NotHandled) -> Run {
+    recording.result = RunResult { status: Status::Failed, detail: error.to_string() };
+    recording.writes.clear();
+    recording.published.clear();
+    recording.http.clear();
+    Run { recording, logs: Vec::new(), substituted: Vec::new() }
 }
 
 /// Lists requests that got the response to a different request for the same URL. Comparing them after redaction keeps

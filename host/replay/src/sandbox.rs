@@ -1,6 +1,6 @@
 //! Runs a handler apart from production and collects what it does.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -14,12 +14,18 @@ pub struct Sandbox {
     pub(crate) handler: Arc<Handler>,
     /// The deployed handler has folders. Their contents are never recorded.
     pub(crate) uses_files: bool,
+    /// An upload that shares an event type with the deployed handler. Any other is taken for a different handler.
+    pub(crate) is_new_version: bool,
+    /// The configuration keys whose values are stand-ins.
+    substituted: BTreeSet<String>,
 }
 
 /// A finished run. It may contain secrets.
 pub struct Run {
     pub recording: Recording,
     pub logs: Vec<LogLine>,
+    /// The configuration keys for which the run read a stand-in.
+    pub substituted: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -39,17 +45,33 @@ pub enum NotHandled {
 
 impl Sandbox {
     pub fn new(handler: &Handler) -> Result<Self, LoadError> {
-        Ok(Self { handler: handler.sandboxed()?, uses_files: !handler.config().folders.is_empty() })
+        Ok(Self {
+            handler: handler.sandboxed()?,
+            uses_files: !handler.config().folders.is_empty(),
+            is_new_version: false,
+            substituted: BTreeSet::new(),
+        })
     }
 
     /// Loads an untrusted version of a deployed handler. It gets the grants and limits, but no secrets and no folders.
     pub async fn load(deployed: &Handler, bytes: Vec<u8>) -> Result<Self, LoadError> {
         let mut config = HandlerConfig { folders: Vec::new(), ..deployed.config().clone() };
+        let mut substituted = BTreeSet::new();
         for (key, value) in config.config.iter_mut().flatten().filter(|(key, _)| config.secret_keys.contains(*key)) {
-            *value = stand_in(key, value);
+            let replacement = stand_in(key, value);
+            if *value != replacement {
+                *value = replacement;
+                substituted.insert(key.clone());
+            }
         }
         let handler = deployed.runtime().load_async(bytes, config, |_| {}).await?;
-        Ok(Self { uses_files: !deployed.config().folders.is_empty(), ..Self::new(&handler)? })
+        let is_new_version = handler.info().event_types.iter().any(|name| deployed.info().event_types.contains(name));
+        Ok(Self {
+            is_new_version,
+            substituted,
+            uses_files: !deployed.config().folders.is_empty(),
+            ..Self::new(&handler)?
+        })
     }
 
     pub fn digest(&self) -> Digest {
@@ -67,20 +89,31 @@ impl Sandbox {
             Isolation::Message => self.handler.clone(),
             _ => self.handler.sandboxed().map_err(|error| NotHandled::Host(error.to_string()))?,
         };
-        let collector = Arc::new(Collector { environment, logs: Mutex::default(), recording: Mutex::default() });
+        let collector = Arc::new(Collector {
+            environment,
+            config_keys: Mutex::default(),
+            logs: Mutex::default(),
+            recording: Mutex::default(),
+        });
         let output = handler.run(RunInput { environment: Some(collector.clone()), ..input }).await;
         if output.log_dropped > 0 {
             collector.log("warn", &format!("{} more log lines were dropped (limits.log)", output.log_dropped));
         }
         let logs = std::mem::take(&mut *collector.logs.lock());
         let recording = collector.recording.lock().take();
-        Ok(Run { recording: recording.ok_or_else(|| NotHandled::Host(RunResult::from(&output.end).detail))?, logs })
+        let substituted = self.substituted.intersection(&collector.config_keys.lock()).cloned().collect();
+        Ok(Run {
+            recording: recording.ok_or_else(|| NotHandled::Host(RunResult::from(&output.end).detail))?,
+            logs,
+            substituted,
+        })
     }
 }
 
 /// Forwards a run's inputs and keeps its outputs.
 struct Collector {
     environment: Arc<dyn Environment>,
+    config_keys: Mutex<BTreeSet<String>>,
     logs: Mutex<Vec<LogLine>>,
     recording: Mutex<Option<Recording>>,
 }
@@ -104,6 +137,10 @@ impl Environment for Collector {
 
     fn uses_network(&self) -> bool {
         self.environment.uses_network()
+    }
+
+    fn config_read(&self, key: &str) {
+        self.config_keys.lock().insert(key.to_owned());
     }
 
     fn log(&self, level: &'static str, text: &str) {

@@ -77,6 +77,12 @@ impl Outside {
         imports.any(|(package, _, version)| package == "sprag:handler" && version != "0.1.0")
     }
 
+    /// Consumers of older components may filter or deduplicate on the correlation id, so it stays unset for those.
+    pub(crate) fn inherits_correlation(&self) -> bool {
+        let mut imports = self.imports.iter().filter_map(|name| parts(name));
+        imports.any(|(package, _, version)| package == "sprag:handler" && !matches!(version, "0.1" | "0.1.0" | "0.1.1"))
+    }
+
     pub(crate) fn imports(&self, interface: &str) -> bool {
         self.imports.iter().any(|name| {
             name.strip_prefix("sprag:handler/").is_some_and(|rest| rest.split('@').next() == Some(interface))
@@ -248,6 +254,14 @@ mod tests {
 
     fn checked(names: &[&str], config: &HandlerConfig) -> Result<(), LoadError> {
         check(&imports(names), &"payment".into(), config)
+    }
+
+    #[test]
+    fn correlation_is_inherited_from_version_0_1_2() {
+        for (version, expected) in [("0.1.0", false), ("0.1.1", false), ("0.1.2", true), ("0.1.10", true)] {
+            let outside = imports(&["wasi:io/poll@0.2.0", &format!("sprag:handler/types@{version}")]);
+            assert_eq!(outside.inherits_correlation(), expected, "{version}");
+        }
     }
 
     #[test]

@@ -25,6 +25,9 @@ pub trait Environment: Send + Sync + 'static {
         false
     }
 
+    /// Receives each configuration key that the run reads.
+    fn config_read(&self, _key: &str) {}
+
     /// Receives a log line in place of the host's log.
     fn log(&self, _level: &'static str, _text: &str) {}
 

@@ -110,6 +110,7 @@ pub(crate) struct Shared {
     pub(crate) name: HandlerName,
     pub(crate) config: HandlerConfig,
     imports_wasi: bool,
+    pub(crate) inherits_correlation: bool,
     /// Only where the component imports `wasi:http`.
     pub(crate) http: Option<Outbound>,
     pub(crate) redactor: Redactor,
@@ -152,7 +153,14 @@ impl Runtime {
         check(&outside, &name, &config)?;
         let http = outside.imports_http().then(|| Outbound::of(&config)).transpose()?;
         let redactor = Redactor::for_handler(&config);
-        let shared = Arc::new(Shared { name, imports_wasi: outside.imports_wasi(), config, http, redactor });
+        let shared = Arc::new(Shared {
+            name,
+            imports_wasi: outside.imports_wasi(),
+            inherits_correlation: outside.inherits_correlation(),
+            config,
+            http,
+            redactor,
+        });
         shared.config.folders.iter().try_for_each(check_folder)?;
 
         let Compiled { component, image, cached } =

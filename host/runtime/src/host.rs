@@ -76,11 +76,18 @@ impl log::Host for RunState {
 
 impl config::Host for RunState {
     fn get(&mut self, key: String) -> wasmtime::Result<Option<String>> {
-        Ok(self.shared.config.config.as_ref().and_then(|config| config.get(&key)).cloned())
+        let value = self.shared.config.config.as_ref().and_then(|config| config.get(&key));
+        if let (Some(environment), Some(_)) = (&self.input.environment, value) {
+            environment.config_read(&key);
+        }
+        Ok(value.cloned())
     }
 
     fn all(&mut self) -> wasmtime::Result<Vec<(String, String)>> {
         let config = self.shared.config.config.iter().flatten();
+        if let Some(environment) = &self.input.environment {
+            config.clone().for_each(|(key, _)| environment.config_read(key));
+        }
         Ok(config.map(|(key, value)| (key.clone(), value.clone())).collect())
     }
 }
@@ -199,7 +206,7 @@ impl RunState {
                 Timer { id: id.as_str(), name }.mark(&mut message);
             }
         }
-        if message.correlation_id.is_none() {
+        if self.shared.inherits_correlation && message.correlation_id.is_none() {
             let inherited = reply::correlation(&self.input).filter(|(id, _)| id.len() <= MAX_SHORT);
             reply::set_correlation(&mut message, inherited);
         }

@@ -6,6 +6,8 @@ pub(crate) mod recorder;
 mod redact;
 mod value;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sprag_core::{
@@ -45,6 +47,9 @@ pub struct Recording {
     pub http: Vec<HttpCall>,
     pub writes: Vec<StateChange>,
     pub published: Vec<Published>,
+    /// Keyed hashes of the configuration values that were replaced in the inputs.
+    #[serde(default)]
+    fingerprints: BTreeMap<String, u64>,
 }
 
 /// The fields of [`crate::RunInput`] that the message does not determine.
@@ -123,15 +128,19 @@ impl Recording {
     /// Visits every text and value that the handler read or wrote.
     pub fn for_each_data(&mut self, visit: &mut dyn FnMut(&mut Data)) {
         visit_text(&mut self.result.detail, visit);
+        self.for_each_store_input(visit);
+        self.http.iter_mut().for_each(|call| call.visit(visit));
+        self.writes.iter_mut().for_each(|change| change.visit(visit));
+        self.published.iter_mut().for_each(|message| message.visit(visit));
+    }
+
+    fn for_each_store_input(&mut self, visit: &mut dyn FnMut(&mut Data)) {
         for (key, value) in &mut self.reads {
             visit_text(key, visit);
             value.iter_mut().for_each(&mut *visit);
         }
         self.scans.iter_mut().for_each(|scan| scan.visit(visit));
         self.sql.iter_mut().for_each(|call| call.visit(visit));
-        self.http.iter_mut().for_each(|call| call.visit(visit));
-        self.writes.iter_mut().for_each(|change| change.visit(visit));
-        self.published.iter_mut().for_each(|message| message.visit(visit));
     }
 }
 

@@ -64,6 +64,12 @@ impl SqlCall {
         Self { statement, result }
     }
 
+    /// Each value of the result, with the name of its column.
+    pub(super) fn cells(&self) -> Vec<(&String, &Scalar)> {
+        let SqlResult::Rows { columns, rows, .. } = &self.result else { return Vec::new() };
+        rows.iter().flat_map(|row| columns.iter().zip(row)).collect()
+    }
+
     pub(super) fn succeeded(&self) -> bool {
         matches!(self.result, SqlResult::Rows { .. })
     }
@@ -113,6 +119,10 @@ pub struct HttpCall {
 impl HttpCall {
     pub(super) fn visit(&mut self, visit: &mut Visitor<'_>) {
         self.request.visit(visit);
+        self.visit_response(visit);
+    }
+
+    pub(super) fn visit_response(&mut self, visit: &mut Visitor<'_>) {
         if let Some(Ok(response)) = &mut self.response {
             response.headers.iter_mut().for_each(|(_, value)| visit_text(value, visit));
             visit(&mut response.body);

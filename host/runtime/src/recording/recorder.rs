@@ -1,6 +1,6 @@
 //! Collects a run's inputs. Most recordings are never stored, so conversion, redaction and encoding wait for the result.
 
-use std::{mem::take, time::Duration};
+use std::{collections::BTreeMap, mem::take, time::Duration};
 
 use bytes::Bytes;
 use sprag_core::{
@@ -148,6 +148,7 @@ impl RunState {
             http,
             writes,
             published,
+            fingerprints: BTreeMap::new(),
         };
         if let Some(environment) = &self.input.environment {
             environment.finish(&recording);

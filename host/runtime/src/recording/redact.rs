@@ -1,19 +1,25 @@
 //! Removes secrets from recordings.
 //!
-//! A configuration value becomes `[config:KEY]`, which a replay resolves again. A credential that the run sent or
-//! received over HTTP becomes `REDACTED`. Both are replaced wherever they occur, because servers echo them and handlers
+//! A configuration value becomes `[config:KEY]`, which a replay resolves again. A credential in an HTTP header or
+//! a named field becomes `REDACTED`. Both are replaced wherever they occur, because servers echo them and handlers
 //! cache them.
 
-use std::{borrow::Cow, cmp::Reverse};
+use std::{
+    borrow::Cow,
+    cmp::Reverse,
+    collections::BTreeMap,
+    hash::{BuildHasher as _, RandomState},
+    sync::LazyLock,
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value as Json;
 
-use super::{Data, HttpCall, Recording, value::visit_text};
+use super::{Data, HttpCall, Recording, SqlCall, value::visit_text};
 use crate::config::HandlerConfig;
 
-/// Replaces an HTTP credential.
+/// Replaces a credential.
 pub const REDACTED: &str = "REDACTED";
 const MARKER: &str = "[config:";
 /// Shorter values, such as `1` or `true`, occur in unrelated data.
@@ -21,7 +27,7 @@ const MIN_SECRET: usize = 6;
 /// Parts of the names of headers that carry credentials.
 const HEADERS: [&str; 8] =
     ["authorization", "cookie", "token", "secret", "password", "signature", "credential", "x-auth"];
-/// JSON members, form fields and query parameters that carry credentials, in lower case without separators.
+/// Names of fields, columns and state keys that carry credentials, in lower case without separators.
 const FIELDS: [&str; 12] = [
     "accesstoken",
     "refreshtoken",
@@ -37,12 +43,19 @@ const FIELDS: [&str; 12] = [
     "accountkey",
 ];
 const URL_RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+/// Escaped by JavaScript's `encodeURIComponent`.
+const COMPONENT_RESERVED: &AsciiSet = &URL_RESERVED.remove(b'!').remove(b'\'').remove(b'(').remove(b')').remove(b'*');
+/// Escaped by Python's `quote`.
+const PATH_RESERVED: &AsciiSet = &URL_RESERVED.remove(b'/');
+/// Never leaves the process, so a stored fingerprint cannot be used to test guesses of a secret.
+static FINGERPRINT_KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// Replaces one handler's configuration values, and restores them.
 pub struct Redactor {
     /// Each encoding of each value, with its placeholder.
     placeholders: Vec<(String, String)>,
     replacer: Replacer,
+    fingerprints: BTreeMap<String, u64>,
 }
 
 impl Redactor {
@@ -55,19 +68,24 @@ impl Redactor {
     pub fn new<'a>(config: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
         // Data that imitates a placeholder is escaped, so that it never resolves to a secret.
         let mut placeholders = vec![(MARKER.to_owned(), format!("{MARKER}]"))];
+        let mut fingerprints = BTreeMap::new();
         for (key, value) in config {
+            fingerprints.insert(key.clone(), FINGERPRINT_KEY.hash_one((key, value)));
             for (index, part) in parts(value).iter().enumerate().filter(|(_, part)| part.len() >= MIN_SECRET) {
                 let name = if index == 0 { key.clone() } else { format!("{key}#{index}") };
                 placeholders.extend(encodings(part).map(|(text, suffix)| (text, format!("{MARKER}{name}{suffix}]"))));
             }
         }
-        Self { replacer: Replacer::new(placeholders.clone()), placeholders }
+        Self { replacer: Replacer::new(placeholders.clone()), placeholders, fingerprints }
     }
 
     /// Redacts a recording, and other `texts` from the same run.
     pub fn redact(&self, recording: &mut Recording, texts: &mut [&mut String]) {
         let mut credentials = Vec::new();
         recording.http.iter_mut().for_each(|call| take_credentials(call, &mut credentials));
+        collect_fields(recording, &mut credentials);
+        credentials.sort_unstable();
+        credentials.dedup();
         credentials.retain(|credential| credential.len() >= MIN_SECRET);
         let mut replacer = Cow::Borrowed(&self.replacer);
         if !credentials.is_empty() {
@@ -77,12 +95,37 @@ impl Redactor {
         let mut replace = |data: &mut Data| replacer.apply(data);
         recording.for_each_data(&mut replace);
         texts.iter_mut().for_each(|text| visit_text(text, &mut replace));
+        recording.fingerprints = self.fingerprints_of_inputs(recording);
     }
 
-    /// Resolves the placeholders of a stored recording to this configuration's values.
-    pub fn restore(&self, recording: &mut Recording) {
+    fn fingerprints_of_inputs(&self, recording: &mut Recording) -> BTreeMap<String, u64> {
+        let mut used = BTreeMap::new();
+        let mut visit = |data: &mut Data| {
+            for rest in String::from_utf8_lossy(&data.0).split(MARKER).skip(1) {
+                let is_named = |key: &str| rest.strip_prefix(key).is_some_and(|end| end.starts_with([']', '#', '|']));
+                used.extend(
+                    self.fingerprints.iter().filter(|(key, _)| is_named(key)).map(|(key, hash)| (key.clone(), *hash)),
+                );
+            }
+        };
+        recording.for_each_store_input(&mut visit);
+        recording.http.iter_mut().for_each(|call| call.visit_response(&mut visit));
+        used
+    }
+
+    /// Resolves the placeholders of a stored recording to this configuration's values. Returns the inputs that may
+    /// differ from the original ones.
+    pub fn restore(&self, recording: &mut Recording) -> Vec<String> {
+        let changed = recording.fingerprints.iter().filter(|(key, hash)| self.fingerprints.get(*key) != Some(*hash));
+        let mut inexact: Vec<_> = changed
+            .map(|(key, _)| format!("inputs that contained config {key} (its value may have changed)"))
+            .collect();
+        let mut is_redacted = false;
+        recording.for_each_store_input(&mut |data| is_redacted |= String::from_utf8_lossy(&data.0).contains(REDACTED));
+        inexact.extend(is_redacted.then(|| format!("credentials in state or SQL (got {REDACTED})")));
         let replacer = Replacer::new(self.placeholders.iter().cloned().map(|(text, name)| (name, text)).collect());
         recording.for_each_data(&mut |data| replacer.apply(data));
+        inexact
     }
 }
 
@@ -119,7 +162,7 @@ fn parts(value: &str) -> Vec<String> {
     parts
 }
 
-fn encodings(text: &str) -> [(String, &'static str); 6] {
+fn encodings(text: &str) -> [(String, &'static str); 8] {
     let quoted = Json::from(text).to_string();
     let json = &quoted[1..quoted.len() - 1];
     let url = utf8_percent_encode(text, URL_RESERVED).to_string();
@@ -129,6 +172,8 @@ fn encodings(text: &str) -> [(String, &'static str); 6] {
         (json.replace('/', "\\/"), "|json-slash"),
         (url.clone(), "|url"),
         (url.replace("%20", "+"), "|form"),
+        (utf8_percent_encode(text, COMPONENT_RESERVED).to_string(), "|url-component"),
+        (utf8_percent_encode(text, PATH_RESERVED).to_string(), "|url-path"),
         (BASE64_STANDARD_NO_PAD.encode(text), "|base64"),
     ]
 }
@@ -153,17 +198,30 @@ fn is_credential_header(name: &str) -> bool {
     !name.contains("idempoten") && (name.ends_with("key") || HEADERS.iter().any(|part| name.contains(part)))
 }
 
-/// Blanks the credential headers of a call, and collects its credentials.
-fn take_credentials(call: &mut HttpCall, found: &mut Vec<String>) {
-    let HttpCall { request, response, .. } = call;
-    collect_form(&request.url, found);
-    let response = response.iter_mut().flatten().map(|response| (&mut response.headers, &response.body));
-    for (headers, body) in response.chain([(&mut request.headers, &request.body)]) {
-        if let Ok(json) = serde_json::from_slice(&body.0) {
+/// Collects the values of credential fields from all recorded data.
+fn collect_fields(recording: &mut Recording, found: &mut Vec<String>) {
+    recording.for_each_data(&mut |data| {
+        if let Ok(json) = serde_json::from_slice(&data.0) {
             collect_strings("", &json, is_credential_field, found);
         }
         // .NET and Go escape the `&` of a URL in JSON.
-        collect_form(&String::from_utf8_lossy(&body.0).replace("\\u0026", "&"), found);
+        collect_form(&String::from_utf8_lossy(&data.0).replace("\\u0026", "&"), found);
+    });
+    let reads = recording.reads.iter().filter_map(|(key, value)| Some((key, value.as_ref()?)));
+    let writes = recording.writes.iter().filter_map(|write| Some((&write.key, write.value.as_ref()?)));
+    let scanned = recording.scans.iter().flat_map(|scan| &scan.entries).map(|(key, value)| (key, value));
+    let properties = recording.published.iter().flat_map(|message| &message.properties);
+    let scalars = recording.sql.iter().flat_map(SqlCall::cells).chain(properties).map(|(name, it)| (name, &it.value));
+    for (_, value) in reads.chain(writes).chain(scanned).chain(scalars).filter(|(name, _)| is_credential_field(name)) {
+        found.push(serde_json::from_slice(&value.0).unwrap_or_else(|_| value.to_string()));
+    }
+}
+
+/// Blanks the credential headers of a call, and collects their values.
+fn take_credentials(call: &mut HttpCall, found: &mut Vec<String>) {
+    let HttpCall { request, response, .. } = call;
+    let response = response.iter_mut().flatten().map(|response| &mut response.headers);
+    for headers in response.chain([&mut request.headers]) {
         headers.iter().for_each(|(_, value)| collect_form(value, found));
         for (name, value) in headers.iter_mut().filter(|(name, _)| is_credential_header(name)) {
             let value = std::mem::replace(value, REDACTED.to_owned());

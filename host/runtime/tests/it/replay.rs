@@ -133,6 +133,10 @@ impl RunSql for FakeDatabase {
         if !statement.text.starts_with("SELECT") {
             return Err(StatementError::Failed { code: "42601".into(), constraint: None, text: "syntax".into() });
         }
+        if statement.text == "SELECT password" {
+            let rows = vec![vec![Value::Text("column-4711".into())]];
+            return Ok(Rows { columns: vec!["password".into()], rows, affected: 0 });
+        }
         let count = Value::Integer(statements.len() as i64);
         let row = vec![count, Value::Float(f64::NAN), Value::Bytes(Bytes::from_static(&[255]))];
         Ok(Rows { rows: vec![row], ..Rows::default() })
@@ -208,17 +212,20 @@ async fn configuration_values_are_replaced_and_uploads_never_get_secrets() {
         ("bus", "Endpoint=sb://bus.example/;SharedAccessKey=c2hhcmVk="),
         ("db", "postgres://ann:hunter%212@db.example/shop"),
         ("limit", "100000"),
+        ("marks", "a b/c!d*(e)~'+é"),
     ];
     let values = Some(values.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
     let settings = HandlerConfig { config: values, secret_keys: ["key".into()].into(), ..config("probe") };
     let probe = load(&runtime(), "probe", settings);
-    // The encodings are those of Python's json, urllib.parse and base64 modules.
+    // The encodings are those of Python's json, urllib.parse and base64 modules, and of Node's encodeURIComponent.
     for (stored, placeholder) in [
         ("p@ss \"w/rd\"", "[config:key]"),
         (r#"p@ss \"w/rd\""#, "[config:key|json]"),
         ("p%40ss%20%22w%2Frd%22", "[config:key|url]"),
         ("p%40ss+%22w%2Frd%22", "[config:key|form]"),
         ("cEBzcyAidy9yZCI=", "[config:key|base64]="),
+        ("a%20b%2Fc!d*(e)~'%2B%C3%A9", "[config:marks|url-component]"),
+        ("a%20b/c%21d%2A%28e%29~%27%2B%C3%A9", "[config:marks|url-path]"),
         ("nested-secret", "[config:account#1]"),
         ("c2hhcmVk=", "[config:bus#1]"),
         ("hunter!2", "[config:db#1]"),
@@ -235,11 +242,52 @@ async fn configuration_values_are_replaced_and_uploads_never_get_secrets() {
     let state = Map::of(&[("a", "p@ss \"w/rd\"")]);
     let recording = record(&probe, RunInput { state, ..input("get a") }).await;
     let upload = Sandbox::load(&probe, guest("probe")).await.unwrap();
-    assert_reproduced(&upload.replay(request(&recording, "get a")).await.unwrap());
+    let report = upload.replay(request(&recording, "get a")).await.unwrap();
+    assert!(report.differences.is_empty() && !report.conclusive, "{report:?}");
+    let plain = record(&probe, input("ok")).await;
+    assert!(upload.replay(request(&plain, "config limit")).await.unwrap().conclusive);
+    for body in ["config key", "config-all"] {
+        let report = upload.replay(request(&plain, body)).await.unwrap();
+        assert_eq!(report.unrecorded, ["config key (an upload gets a placeholder)"]);
+    }
     assert_eq!(upload.replay(request(&recording, "state ~a=redacted-key>b")).await.unwrap().after.detail, "true");
     assert_eq!(stand_in("pin", "1234"), "redacted-pin");
     assert_eq!(stand_in("url", "https://ann:pw@pay.example/hook/x"), "https://pay.example/redacted-url");
     assert_eq!(stand_in("url", "http://pay.example:8080/"), "http://pay.example:8080/");
+}
+
+#[tokio::test]
+async fn credentials_in_state_and_sql_are_not_recorded() {
+    let state = Map::of(&[("a", r#"{"access_token":"field-4711"}"#), ("token", "value-4711")]);
+    let probe = probe();
+    for (handler, body) in [(&probe, "get a"), (&probe, "get token"), (&sql_handler(), "SELECT password")] {
+        let input = RunInput { state: state.clone(), sql: Some(Arc::new(FakeDatabase::default())), ..input(body) };
+        let recording = record(handler, input).await;
+        assert!(!recording.contains("-4711"), "{recording}");
+        assert_eq!(replay(handler, &recording, body).await.unrecorded, ["credentials in state or SQL (got REDACTED)"]);
+    }
+}
+
+#[tokio::test]
+async fn a_changed_setting_in_an_input_is_inconclusive() {
+    let [old, new] = ["europe", "america"].map(|region| {
+        let values = Some([("region".to_owned(), region.to_owned())].into());
+        load(&runtime(), "probe", HandlerConfig { config: values, ..config("probe") })
+    });
+    for (stored, conclusive) in [("europe", false), ("africa", true)] {
+        let recording = record(&old, RunInput { state: Map::of(&[("a", stored)]), ..input("get a") }).await;
+        assert_reproduced(&replay(&old, &recording, "get a").await);
+        assert_eq!(replay(&new, &recording, "get a").await.conclusive, conclusive);
+    }
+}
+
+#[tokio::test]
+async fn dropping_an_event_type_breaks_its_events() {
+    let probe = probe();
+    let mut request = Replay { message: Arc::default(), ..request(&record(&probe, input("ok")).await, "ok") };
+    request.recording.context.event_type = "Dropped".into();
+    let report = Sandbox::load(&probe, guest("probe")).await.unwrap().replay(request).await.unwrap();
+    assert!(report.verdict == Verdict::Broken && report.after.detail.contains("Dropped"), "{report:?}");
 }
 
 #[tokio::test]

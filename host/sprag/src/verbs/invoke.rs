@@ -111,7 +111,7 @@ pub(crate) fn invoke(args: &InvokeArgs) -> Outcome {
 
     let executor = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let executor = executor.map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
-    let Run { mut recording, mut logs } = executor.block_on(async {
+    let Run { mut recording, mut logs, .. } = executor.block_on(async {
         let uses_sql = endpoint.has_sql() && settings.grant.iter().any(|grant| grant.starts_with("sql:"));
         let sql = if uses_sql { Some(database::open(&config, endpoint).await?) } else { None };
         sandbox.run(RunInput { sql, ..input }, environment.clone()).await.map_err(|error| match error {

@@ -26,7 +26,7 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(after_help = "\
 A replay commits nothing and sends no HTTP request. Failed attempts are recorded; completed ones need `keep_bodies`.
-Exits with 1 if a replayed event fails, or if none could be replayed.
+Exits with 1 if a replayed event fails or is inconclusive, or if none could be replayed.
 
 Examples:
   sprag replay order-17 --component new/payment.wasm
@@ -167,6 +167,7 @@ fn summarize(replays: &[EventReplay]) -> Outcome {
     reports().for_each(|report| *counts.entry(verdict(report)).or_default() += 1);
     let counts: Vec<String> = counts.iter().map(|(verdict, count)| format!("{count} {verdict}")).collect();
     anstream::eprintln!("{}; nothing was committed", counts.join(", "));
-    let passed = reports().flatten().next().is_some() && reports().flatten().all(|report| !report.fails);
+    let passed =
+        reports().flatten().next().is_some() && reports().flatten().all(|report| report.conclusive && !report.fails);
     Ok(if passed { Exit::Done } else { Exit::Failed })
 }

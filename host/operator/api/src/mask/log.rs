@@ -67,6 +67,12 @@ impl LogMask {
                     _ => format!("\\u{unit:04x}"),
                 };
                 self.add(&text.encode_utf16().map(escape).collect::<String>());
+                // URL encoders differ in the punctuation that they keep, so both extremes are added.
+                for is_kept in [u8::is_ascii, u8::is_ascii_alphanumeric] {
+                    let encode =
+                        |byte: u8| if is_kept(&byte) { char::from(byte).to_string() } else { format!("%{byte:02x}") };
+                    self.add(&text.bytes().map(encode).collect::<String>());
+                }
             }
             other => self.add(&other.to_string()),
         }
@@ -112,6 +118,13 @@ mod tests {
         ] {
             assert_eq!(masked(body, log).unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn percent_encoded_values_are_hidden() {
+        let body = r#"{"card": ["Jo Müller", "al@ex.io"]}"#;
+        assert_eq!(masked(body, "/Jo%20M%C3%BCller?to=al%40ex.io").unwrap(), "/***%***%***%***?to=***%***.***");
+        assert_eq!(masked(body, "?q=Jo+M%C3%BCller").unwrap(), "?q=***+***%***%***");
     }
 
     #[test]
