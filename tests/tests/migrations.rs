@@ -106,6 +106,20 @@ fn dev_migrates_at_start_and_on_save() {
 }
 
 #[test]
+fn dev_migrates_a_server_only_at_start() {
+    let runtime = Runtime::new().unwrap();
+    let database = runtime.block_on(fresh_database());
+    let (place, _) = on_server(&runtime, "postgres", database.url(), &database);
+    write(&place, "1_create.sql", "CREATE TABLE item (n int)");
+    let host = place.dev();
+    write(&place, "2_fill.sql", "INSERT INTO item VALUES (1)");
+    until("the saved file is reported", PATIENCE, || host.log().contains("to apply pending migrations").then_some(()));
+    let client = runtime.block_on(database.client());
+    assert!(runtime.block_on(client.query("TABLE item", &[])).unwrap().is_empty());
+    assert_eq!(host.stop(), Some(0));
+}
+
+#[test]
 fn postgresql_applies_each_file_once_and_grants_only_new_tables() {
     let runtime = Runtime::new().unwrap();
     let database = runtime.block_on(fresh_database());
