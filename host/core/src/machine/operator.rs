@@ -75,9 +75,9 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
         return Next::Commit(late(rules, arrival, known));
     }
     // A copy in another session has been handled since.
-    if let Some(action) = open_action(known).filter(|_| known.answer.source_recorded) {
+    if known.answer.source_recorded {
         let reason = Some(build::DUPLICATE.to_owned());
-        return Next::Commit(resolve(rules, arrival, known, Outcome::Completed, reason, action, "already handled"));
+        return Next::Commit(resolve(rules, arrival, known, Outcome::Completed, reason, "already handled"));
     }
     match &known.state.block {
         Some(block) if !block.is_of(&arrival.event_id) => return stand_in::wait_behind(rules, arrival, known),
@@ -112,7 +112,7 @@ fn skip(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Action) ->
     if !matches!(stored(known), Some(Outcome::Failed | Outcome::Handoff | Outcome::Deferred | Outcome::Unsupported)) {
         return late(rules, arrival, known);
     }
-    resolve(rules, arrival, known, Outcome::Skipped, action.reason.clone(), action, "skipped")
+    resolve(rules, arrival, known, Outcome::Skipped, action.reason.clone(), "skipped")
 }
 
 /// A late completion is accepted while the event still blocks (P14).
@@ -124,7 +124,7 @@ fn handoff_completed(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Com
         return build::ignore(rules, arrival, known, &now_is(known));
     }
     let action = open_action(known).expect("decide has checked that the action is open");
-    resolve(rules, arrival, known, Outcome::Completed, action.reason.clone(), action, "completed")
+    resolve(rules, arrival, known, Outcome::Completed, action.reason.clone(), "completed")
 }
 
 fn resolve(
@@ -133,7 +133,6 @@ fn resolve(
     known: &Known<'_>,
     outcome: Outcome,
     reason: Option<String>,
-    action: &Action,
     text: &str,
 ) -> Commit {
     let attempts = known.answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
@@ -148,7 +147,6 @@ fn resolve(
         }),
         history: Some(HistoryLine {
             reason,
-            by: Some(action.by.clone()),
             message_id: None,
             ..build::history(arrival, known, HistoryKind::Action, Some(outcome), attempts)
         }),
@@ -216,7 +214,6 @@ fn skip_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Ac
         });
         write.history = Some(HistoryLine {
             reason: Some(reason.clone()),
-            by: Some(action.by.clone()),
             message_id: None,
             ..build::history(&blocker, known, HistoryKind::Action, Some(Outcome::Skipped), block.attempt)
         });

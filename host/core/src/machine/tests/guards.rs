@@ -107,3 +107,18 @@ fn only_the_hosts_suffix_is_removed_from_an_event_id() {
     assert_eq!(without_suffix(event().renamed().event_id.as_str()), Some("E1"));
     assert_eq!(["E1", "E1~abc", "E1~notahexadecimal!"].map(without_suffix), [None; 3]);
 }
+
+#[test]
+fn the_transports_ids_replace_all_decoded_ones() {
+    let decoded = Arrival { has_decoded_ids: true, stands_for: Some("q#7@1".into()), ..event() };
+    assert_eq!(decoded.undecoded().expect("it has other ids").source_id(), Some(&"m1".into()));
+}
+
+#[test]
+fn a_long_error_is_stored_clipped() {
+    let failure = Failure { text: "x".repeat(1 << 20), ..Failure::new("kind", "") };
+    let clipped = crate::outcome::clip(&failure.text);
+    let commit = Case::default().conclude(&event(), End::Failed { failure, retry_after: None });
+    let stored = commit.write().and_then(|write| write.outcome.clone()?.error).expect("an error");
+    assert!(stored.text == clipped && clipped.len() < 1 << 20);
+}

@@ -95,6 +95,7 @@ impl Situation {
             }
             "delivery" => self.delivery.delivery_count = number(),
             "max-deliveries" => (self.delivery.max_delivery_count, rules.max_deliveries) = (number(), number()),
+            "no-broker-limit" => self.delivery.max_delivery_count = u32::MAX,
             "from-parked" => (self.delivery.origin, self.delivery.parked_as) = (Origin::Parked, value.parse().ok()),
             "no-action" => self.action = None,
             "other-action" => self.action.as_mut().expect(word).event_id = Some("E0".into()),
