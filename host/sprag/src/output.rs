@@ -74,7 +74,7 @@ pub(crate) struct Table {
 }
 
 /// A cell is cut beyond this; `--json` has all of it.
-const WIDEST: usize = 60;
+const WIDEST: usize = 64;
 
 impl Table {
     pub(crate) fn new(heads: &'static [&'static str]) -> Self {
