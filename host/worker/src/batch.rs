@@ -74,7 +74,7 @@ impl<'a> Batch<'a> {
 
     /// Returns whether all staged runs took effect.
     pub(crate) async fn commit(&mut self) -> bool {
-        let ClaimContext { endpoint, claim, pass } = self.context;
+        let ClaimContext { endpoint, claim, pass, .. } = self.context;
         let (mut decisions, staged) = (std::mem::take(&mut self.decisions), std::mem::take(&mut self.staged));
         let Some(Effect::Store(first)) = decisions.first_mut().and_then(|it| it.commit.effects.first_mut()) else {
             return true;

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use sprag_core::{effect::Commit, machine::Arrival, message::Delivery, session_state::SessionState};
 use sprag_engine::{Claim, CommitError, Committed, Decided};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{endpoint::Endpoint, intake::Pass};
 
@@ -12,9 +14,18 @@ pub(crate) struct ClaimContext<'a> {
     pub(crate) endpoint: &'a Endpoint,
     pub(crate) claim: &'a dyn Claim,
     pub(crate) pass: &'a Pass,
+    pub(crate) slot: &'a Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl ClaimContext<'_> {
+    /// Without sessions, lets the next message be received during this one's commit. It runs only after the commit.
+    /// A concurrency of one is left strictly sequential.
+    pub(crate) fn prefetch_successor(&self) {
+        if self.claim.session().is_none() && self.endpoint.config.concurrency > 1 {
+            self.slot.lock().take();
+        }
+    }
+
     pub(crate) async fn commit_one(
         &self,
         delivery: &Delivery,

@@ -128,6 +128,9 @@ pub(crate) async fn process<'a>(
                 batch.push(decided, Staged { facts, observer, verdict });
                 return (Step::Staged, None);
             }
+            if output.is_some_and(|output| output.end == End::Done) {
+                context.prefetch_successor();
+            }
             let (ends_lease, began) = (commit.write().is_some_and(|write| write.lease.is_some()), Instant::now());
             let result = submit(context, delivery, arrival, commit, answered).await;
             let published = observer.committed(arrival, &result, began.elapsed());

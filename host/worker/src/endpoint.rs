@@ -17,7 +17,10 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_runtime::StateReader;
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::Instant,
+};
 use tracing::error;
 
 use crate::{
@@ -55,6 +58,8 @@ pub(crate) struct Endpoint {
     pub(crate) in_flight: Arc<InFlight>,
     /// How many messages the next fetch asks for. It adapts to their size, their run time and conflicts.
     pub(crate) fetch_limit: AtomicUsize,
+    /// Keeps messages without sessions within `concurrency`, although some are received ahead.
+    pub(crate) turns: Semaphore,
     pub(crate) traced: TracedEndpoint,
     pub(crate) stop: Stop,
     pub(crate) clock: fn() -> Timestamp,

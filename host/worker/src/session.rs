@@ -58,12 +58,13 @@ pub(crate) async fn hold(
     slot: OwnedSemaphorePermit,
 ) {
     let renewed = endpoint.renewals.add(&claim);
-    let context = ClaimContext { endpoint: &endpoint, claim: &*claim, pass: &pass };
+    let slot = Some(slot).into();
+    let context = ClaimContext { endpoint: &endpoint, claim: &*claim, pass: &pass, slot: &slot };
     let mut holder = Holder { context, live: Live::default(), since: Instant::now() };
     let delay = holder.serve(message).await.err().unwrap_or_default();
     drop(renewed);
     // An immediate release only waits for the broker, so the next claim can start meanwhile.
-    let _slot = (!delay.is_zero()).then_some(slot);
+    context.slot.lock().take_if(|_| delay.is_zero());
     if let Err(error) = claim.release(delay).await {
         debug!(endpoint = %endpoint.config.name, session = holder.session(), %error, "cannot release a claim; its lock will expire");
     }
@@ -77,9 +78,15 @@ struct Holder<'a> {
 
 impl Holder<'_> {
     async fn serve(&mut self, message: Result<Vec<Delivery>, Error>) -> Flow {
-        let ClaimContext { endpoint, claim, pass } = self.context;
+        let ClaimContext { endpoint, claim, pass, .. } = self.context;
         let Some(session) = claim.session() else {
             for delivery in message.map_err(|error| self.lost(&error))? {
+                let has_waited = endpoint.turns.available_permits() == 0;
+                let _turn = endpoint.turns.acquire().await;
+                if has_waited && !self.may_continue() {
+                    self.put_back(&delivery, false, None).await;
+                    continue;
+                }
                 self.settle(&self.decode(delivery), (Step::Repeat, None), true).await?;
             }
             return Ok(());

@@ -16,7 +16,7 @@ use sprag_core::{
 };
 use sprag_store::{Store, Try};
 use sprag_transport::EntitySettings;
-use tokio::task::JoinSet;
+use tokio::{sync::Semaphore, task::JoinSet};
 use tracing::warn;
 
 use crate::{
@@ -151,6 +151,7 @@ impl Worker {
                 is_saturated: false.into(),
                 in_flight: Arc::clone(&in_flight),
                 fetch_limit: 1.into(),
+                turns: Semaphore::new(config.concurrency),
                 traced: TracedEndpoint {
                     name: config.name.clone(),
                     source: config.source.clone(),
