@@ -91,7 +91,7 @@ export function request(method, url, options = {}) {
   const keys = ['headers', 'json', 'body', 'timeout'];
   const { headers = {}, json, body, timeout } = check.toOptions('options', options, keys);
   const [, scheme, host, path] = /^(https?):\/\/([^/?#]*)([^#]*)/.exec(url) ?? [];
-  if (host === undefined) throw new HttpFailed('invalid', 'an address begins with https:// or http://');
+  if (host === undefined) throw new HttpFailed('invalid', 'the URL must start with https:// or http://');
   const encoder = new TextEncoder();
   const fields = check.toEntries('headers', headers);
   for (const [name, value] of fields) {
@@ -111,7 +111,7 @@ export function request(method, url, options = {}) {
     made.setPathWithQuery(path.startsWith('/') ? path : `/${path}`);
     outgoing = content && made.body();
   } catch (error) {
-    throw new HttpFailed('invalid', `${host}: it cannot be sent as it is: ${error.payload?.tag ?? error.message}`);
+    throw new HttpFailed('invalid', `${host}: invalid request: ${error.payload?.tag ?? error.message}`);
   }
   try {
     const answer = using(handle(made, waiting(timeout)), (coming) => {

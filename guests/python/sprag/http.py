@@ -112,7 +112,7 @@ def request(
     time is left."""
     scheme, _, rest = _check.to_text("url", url).partition("://")
     if scheme not in ("https", "http"):
-        raise HttpFailed("invalid", "an address begins with https:// or http://")
+        raise HttpFailed("invalid", "the URL must start with https:// or http://")
     rest = rest.partition("#")[0]
     end = min((at for at in map(rest.find, "/?") if at >= 0), default=len(rest))
     host, path = rest[:end], rest[end:]
@@ -136,7 +136,7 @@ def request(
         outgoing = None if content is None else made.body()
         options = _options(timeout)
     except Err as error:
-        raise HttpFailed("invalid", f"{host}: it cannot be sent as it is: {error.value}") from error
+        raise HttpFailed("invalid", f"{host}: invalid request: {error.value}") from error
     try:
         with outgoing_handler.handle(made, options) as coming:
             if outgoing is not None:

@@ -55,16 +55,16 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Wire for T {}
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
-    #[error("its name cannot be looked up: {0}")]
+    #[error("DNS lookup failed: {0}")]
     Lookup(String),
     /// No address of the host may be connected to.
-    #[error("its name leads to {}", list(.0))]
+    #[error("its name resolves to {}", list(.0))]
     Addresses(Vec<IpAddr>),
-    #[error("it cannot be connected to: {0}")]
+    #[error("cannot connect: {0}")]
     Connect(io::Error),
     #[error("the proxy {proxy} cannot reach it: {problem}")]
     Proxy { proxy: String, problem: String },
-    #[error("its certificate is not taken: {0}")]
+    #[error("its certificate was rejected: {0}")]
     Certificate(String),
     #[error("the TLS handshake failed: {0}")]
     Tls(io::Error),
@@ -189,7 +189,7 @@ async fn ask(stream: &mut Box<dyn Wire>, proxy: &Proxy, to: &Place) -> io::Resul
     let mut answer = Vec::new();
     while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
         if answer.len() > MAX_PROXY_ANSWER || stream.read_buf(&mut answer).await? == 0 {
-            return Err(io::Error::other("its answer has no end"));
+            return Err(io::Error::other("its response headers are incomplete"));
         }
     }
     let line = String::from_utf8_lossy(answer.split(|byte| *byte == b'\r').next().unwrap_or_default()).into_owned();
@@ -199,7 +199,7 @@ async fn ask(stream: &mut Box<dyn Wire>, proxy: &Proxy, to: &Place) -> io::Resul
     if speaks && words.next().is_some_and(|status| status.starts_with('2')) && answer.ends_with(b"\r\n\r\n") {
         Ok(())
     } else {
-        Err(io::Error::other(format!("it answered {line:?}")))
+        Err(io::Error::other(format!("it returned {line:?}")))
     }
 }
 
@@ -257,14 +257,14 @@ mod tests {
         stream.write_all(answer.as_bytes()).await.expect("writable");
         // Whether the other side goes on is what the test looks at, there.
         let _ = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
-        String::from_utf8(request).expect("a text")
+        String::from_utf8(request).expect("a string")
     }
 
     #[tokio::test]
     async fn a_proxy_leads_to_others_and_not_to_this_machine() {
         for (answer, expected) in [
-            ("HTTP/1.1 200 OK\r\n\r\n", "its certificate is not taken"),
-            ("HTTP/1.1 407 Who are you\r\n\r\n", "cannot reach it: it answered \"HTTP/1.1 407 Who are you\""),
+            ("HTTP/1.1 200 OK\r\n\r\n", "its certificate was rejected"),
+            ("HTTP/1.1 407 Who are you\r\n\r\n", "cannot reach it: it returned \"HTTP/1.1 407 Who are you\""),
         ] {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let proxy = format!("http://me:secret@{}", listener.local_addr().expect("it is bound"));

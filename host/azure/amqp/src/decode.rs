@@ -51,11 +51,11 @@ pub enum Problem {
     OddMap,
     #[error("a list, map or array does not end where its size says")]
     SizeMismatch,
-    #[error("more than {MAX_DEPTH} values within each other")]
+    #[error("values are nested more than {MAX_DEPTH} deep")]
     TooDeep,
-    #[error("more values than its bytes can justify")]
+    #[error("the element count exceeds the encoded size")]
     TooManyValues,
-    #[error("section {0} of a message is out of order or there twice")]
+    #[error("section {0} of a message is out of order or repeated")]
     SectionOrder(&'static str),
     #[error("no part of a message")]
     EmptyMessage,

@@ -129,9 +129,9 @@ pub enum Denied {
     /// None of that name that is for the token's resource.
     #[error("there is no key {name:?} for this resource")]
     UnknownKey { name: String },
-    #[error("the signature does not fit the key {name:?}")]
+    #[error("the signature does not match the key {name:?}")]
     WrongSignature { name: String },
-    #[error("the token ended at {0}")]
+    #[error("the token expired at {0}")]
     Expired(Timestamp),
 }
 

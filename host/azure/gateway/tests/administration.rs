@@ -381,7 +381,7 @@ fn requests_that_are_none_are_refused() {
     server.ask("PUT", "q", &"x".repeat(300_000), &[]).is(413, "at most");
     server.ask("POST", "q", "", &[]).is(405, "POST");
     server.ask("DELETE", "$namespaceinfo", "", &[]).is(405, "cannot be deleted");
-    server.get("").is(404, "names nothing");
+    server.get("").is(404, "is not an entity path");
     for name in ["$cbs", "a//b", "a b", "a%3Fb", "q/$management"] {
         let path = name.replace(' ', "%20");
         server.create(&path, "QueueDescription", "").is(400, "the name");

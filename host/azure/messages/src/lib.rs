@@ -30,6 +30,6 @@ pub enum Unreadable {
     NoCharacter(u32),
     #[error("an application property has a key that is not a string")]
     NamelessProperty,
-    #[error("{0} is not of its type")]
+    #[error("{0} has the wrong type")]
     WrongType(&'static str),
 }

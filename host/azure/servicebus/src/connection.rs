@@ -96,7 +96,7 @@ pub(crate) type Room = OwnedSemaphorePermit;
 /// Links for receiving on one connection. The embedded broker takes 256 AMQP sessions on a connection and the service takes more; the rest is for
 /// what sends and asks, up to three on an entity.
 const LINKS: usize = 128;
-/// Transfers that may come on an AMQP session before its window is told anew, which the library does at half of it.
+/// The incoming window of an AMQP session, in transfers. The library replenishes it when half is used.
 const WINDOW: u32 = 1_024;
 /// How long an AMQP session without a link is kept for reuse.
 const SPARE_FOR: Duration = Duration::from_secs(5);
@@ -186,7 +186,7 @@ impl Client {
                 // One that breaks at once is not made again at once.
                 state.not_before = Instant::now() + self.config.backoff.0;
                 state.open.push(Arc::clone(&connection));
-                take(&connection).ok_or_else(|| Fault::Gone("a new connection has no room".to_owned()))
+                take(&connection).ok_or_else(|| Fault::Gone("the new connection has reached its link limit".to_owned()))
             }
             Err(fault) => {
                 let pause = state.backoff.next_delay();
@@ -325,7 +325,7 @@ impl Connection {
             Ok(attached) => Ok((attached, session)),
             Err(fault) => {
                 if let Ok(Err(error)) = tokio::time::timeout(limit, session.end()).await {
-                    debug!(%error, "a session of the protocol was not ended in order");
+                    debug!(%error, "an AMQP session did not close cleanly");
                 }
                 Err(fault)
             }
@@ -448,7 +448,7 @@ async fn to_its_end<T: Send + 'static>(
 ) -> Result<T, Fault> {
     match tokio::spawn(work).await {
         Ok(result) => result,
-        Err(error) => Err(Fault::Gone(format!("opening did not end: {error}"))),
+        Err(error) => Err(Fault::Gone(format!("the connection task failed: {error}"))),
     }
 }
 

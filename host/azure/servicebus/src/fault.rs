@@ -32,7 +32,7 @@ pub(crate) enum Fault {
     /// The connection, the session or the link is gone. A new one may work.
     #[error("the connection is gone: {0}")]
     Gone(String),
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(std::time::Duration),
     /// What we were to send cannot be sent.
     #[error("{0}")]

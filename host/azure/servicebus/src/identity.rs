@@ -42,7 +42,7 @@ const TOKEN_FILE: &str = "AZURE_FEDERATED_TOKEN_FILE";
 /// Why an identity cannot be used. It never repeats a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    #[error("{0:?} is no identity; there are {names}", names = Identity::NAMES.join(", "))]
+    #[error("unknown identity {0:?}; use one of {names}", names = Identity::NAMES.join(", "))]
     NoSuch(String),
     #[error("{variable} is not set, which the identity {identity:?} needs")]
     NotSet { identity: &'static str, variable: &'static str },

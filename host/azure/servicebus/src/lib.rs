@@ -61,7 +61,7 @@ pub use transport::{Counts, ServiceBus};
 /// Why a transport was not built.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
-    #[error("no certificate of an authority was found on this machine: TLS with Service Bus is not possible")]
+    #[error("no CA certificates were found on this machine; install them to use TLS with Service Bus")]
     NoRoots,
     #[error("{file} cannot be used for TLS: {problem}", file = file.display())]
     Roots { file: std::path::PathBuf, problem: String },
@@ -69,6 +69,6 @@ pub enum BuildError {
     Tls(String),
     #[error("{0:?} in the connection string is not a valid host name")]
     Host(String),
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random numbers from the system: {0}")]
     Random(getrandom::Error),
 }

@@ -106,7 +106,7 @@ impl Link {
             // An error here means that nobody waits any more: then the link is dropped, which closes it.
             let _ = give.send(attach(connection, room, &path, from, gone).await);
         });
-        let result = opened.await.map_err(|_| Fault::Gone("the task that attaches has ended".to_owned()));
+        let result = opened.await.map_err(|_| Fault::Gone("the attach task has stopped".to_owned()));
         drop(alive);
         result?
     }
@@ -248,7 +248,7 @@ async fn attach(
         attached = tokio::time::timeout(limit, receiver(&mut session, &name, path, &from)) => {
             attached.unwrap_or(Err(Fault::Timeout(limit)))
         }
-        _dropped = gone => Err(Fault::Gone("nobody waits for the link any more".to_owned())),
+        _dropped = gone => Err(Fault::Gone("the attach was cancelled".to_owned())),
     };
     let mut receiver = match attached {
         Ok(receiver) => receiver,
@@ -458,13 +458,13 @@ fn arrival(tag: &[u8], info: DeliveryInfo, mut message: Message<Body<RawValue>>)
     let mut bytes = serde_amqp::to_vec(&Serializable(message)).map_err(unwritten)?;
     if no_body {
         // The library writes a null in place of a body that is not there (A83).
-        bytes.truncate(bytes.strip_suffix(&NULL_BODY).ok_or("the library writes no null for no body")?.len());
+        bytes.truncate(bytes.strip_suffix(&NULL_BODY).ok_or("unexpected encoding of an empty body")?.len());
     }
     if let Some(footer) = footer {
         bytes.extend(serde_amqp::to_vec(&footer).map_err(unwritten)?);
     }
     let received = Received::read(Bytes::from(bytes)).map_err(|error| error.to_string())?;
-    let lock = lock_of(tag).ok_or("its tag is no lock token")?;
+    let lock = lock_of(tag).ok_or("its delivery tag is not a lock token")?;
     Ok(Arrival { received, lock, info, at })
 }
 
@@ -485,14 +485,14 @@ async fn say_goodbye(receiver: Option<Receiver>, mut session: SessionHandle<()>)
         if let Some(receiver) = receiver
             && let Err(error) = receiver.close().await
         {
-            debug!(%error, "a link for receiving was not closed in order");
+            debug!(%error, "a receiver link did not close cleanly");
         }
         if let Err(error) = session.end().await {
-            debug!(%error, "a session of the protocol was not ended in order");
+            debug!(%error, "an AMQP session did not close cleanly");
         }
     };
     if tokio::time::timeout(GOODBYE, goodbye).await.is_err() {
-        debug!("the broker does not answer to the end of a link");
+        debug!("the broker did not confirm a detach");
     }
 }
 

@@ -251,7 +251,7 @@ async fn end_from(
     let result = result.await;
     for arrival in aside {
         if let Err(fault) = settle::settle(&place, &hand(arrival), Settlement::Release).await {
-            debug!(%place, %fault, "a dead letter goes back when its lock has lapsed");
+            debug!(%place, %fault, "cannot release a dead letter; its lock will expire");
         }
     }
     link.close().await;

@@ -140,7 +140,7 @@ impl Management {
             Some((message, entry.get("lock-token")?.as_uuid()?))
         };
         let unread =
-            || Fault::Refused("a deferred message cannot be read; it is locked until its lock lapses".to_owned());
+            || Fault::Refused("a deferred message cannot be read; it is locked until its lock expires".to_owned());
         entries.iter().map(|entry| read(entry).ok_or_else(unread)).collect()
     }
 

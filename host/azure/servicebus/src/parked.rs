@@ -125,7 +125,7 @@ impl ParkedSide {
     pub(crate) async fn receive(&self, hands: &Hands) -> Result<Parked, Error> {
         let mut held = self.held.lock().await;
         if hands.holds(Origin::Parked) {
-            return Err(Error::Refused("a parked copy is in hand: it is settled before the next one".into()));
+            return Err(Error::Refused("the previous parked message is still unsettled".into()));
         }
         match self.find(&mut held).await {
             Ok(Found::Copy(mut arrival, link)) => {

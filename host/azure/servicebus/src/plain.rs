@@ -107,7 +107,7 @@ pub(crate) async fn receive(
     let receiver = shared.plain.receiver(source);
     receiver.demand.fetch_add(max, Relaxed);
     let _demand = Demand(&receiver, max);
-    let mut made_anew: Option<Instant> = None;
+    let mut reattached_at: Option<Instant> = None;
     let (link, first) = loop {
         let link = receiver.link(shared, source).await.map_err(|fault| fault.about(source))?;
         link.want(receiver.demand.load(Relaxed));
@@ -117,9 +117,9 @@ pub(crate) async fn receive(
             // The broker ends a link on which nothing has come for a while, and nobody has done anything wrong (A79).
             Err(fault)
                 if fault.is(condition::DETACH_FORCED)
-                    && made_anew.is_none_or(|last| last.elapsed() > IDLE_AT_LEAST) =>
+                    && reattached_at.is_none_or(|last| last.elapsed() > IDLE_AT_LEAST) =>
             {
-                made_anew = Some(Instant::now());
+                reattached_at = Some(Instant::now());
             }
             Err(fault) => return Err(failed(fault)),
         }

@@ -243,7 +243,7 @@ async fn read(mut receiver: Receiver, waiting: Arc<Waiting>, closed: impl Future
         }
         answered(&waiting, delivery.into_message());
     };
-    debug!(%why, "a link for answers is closed");
+    debug!(%why, "a response link closed");
     // Dropped, they tell who waits.
     *waiting.by_id.lock() = None;
 }
@@ -251,15 +251,15 @@ async fn read(mut receiver: Receiver, waiting: Arc<Waiting>, closed: impl Future
 fn answered(waiting: &Waiting, message: Message<Body<RawValue>>) {
     let id = match message.properties.as_ref().and_then(|properties| properties.correlation_id.as_ref()) {
         Some(MessageId::String(id)) => id.clone(),
-        other => return debug!(?other, "an answer to nobody"),
+        other => return debug!(?other, "ignoring a response without a matching request"),
     };
     let Some(give) = waiting.by_id.lock().as_mut().and_then(|all| all.remove(&id)) else {
-        return debug!(id, "an answer that nobody waits for any more");
+        return debug!(id, "ignoring a late response");
     };
     match read_answer(message) {
         Ok(answer) => drop(give.send(answer)),
         // Who waits hears that the link is closed, which it is not, but there is no answer.
-        Err(problem) => debug!(id, problem, "an answer cannot be read"),
+        Err(problem) => debug!(id, problem, "a response cannot be read"),
     }
 }
 

@@ -128,7 +128,7 @@ async fn write(mut sender: fe2o3_amqp::Sender, mut queue: mpsc::Receiver<Job>) {
         }
     }
     if let Err(error) = sender.close().await {
-        tracing::debug!(%error, "a link for sending was not closed in order");
+        tracing::debug!(%error, "a sender link did not close cleanly");
     }
 }
 
@@ -137,11 +137,12 @@ fn read(outcome: Result<Outcome, fe2o3_amqp::link::SendError>) -> Result<(), Fau
         Outcome::Accepted(_) => Ok(()),
         Outcome::Rejected(rejected) => Err(match rejected.error {
             Some(error) => error.into(),
-            None => Fault::Refused("the broker rejects the message and does not say why".to_owned()),
+            None => Fault::Refused("the broker rejected the message without a reason".to_owned()),
         }),
         // Not taken, and no fault of the message.
-        Outcome::Released(_) | Outcome::Modified(_) => {
-            Err(Fault::Broker { condition: "amqp:released".to_owned(), text: "the broker did not take it".to_owned() })
-        }
+        Outcome::Released(_) | Outcome::Modified(_) => Err(Fault::Broker {
+            condition: "amqp:released".to_owned(),
+            text: "the broker did not accept the message".to_owned(),
+        }),
     }
 }

@@ -200,7 +200,7 @@ impl Session for HeldSession {
     async fn park(&self, delivery: &Delivery, _sequence: u32, copy: &Message) -> Result<(), Error> {
         self.check()?;
         if delivery.origin == Origin::Parked {
-            return Err(Error::Refused("what is parked is not parked again".into()));
+            return Err(Error::Refused("the message is already parked".into()));
         }
         self.parked.park(copy).await
     }
@@ -248,7 +248,7 @@ impl Session for HeldSession {
                 }
                 let asked = Instant::now();
                 if let Err(fault) = management.renew_session(&id).await {
-                    debug!(session = %id, %fault, "a session that is held back is lost before its pause is over");
+                    debug!(session = %id, %fault, "a session lock was lost during its backoff delay");
                     break;
                 }
                 lock_until = asked + duration;

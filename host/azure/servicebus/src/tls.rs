@@ -66,9 +66,7 @@ fn advice(error: &io::Error) -> Option<&'static str> {
             | CertificateError::NotValidYetContext { .. },
         ) => Some("it is expired or not yet valid by this machine's clock"),
         // An authority of the same name is no better than none.
-        rustls::Error::InvalidCertificate(_) => {
-            Some("no authority of this machine's and none of the extra roots has signed it")
-        }
+        rustls::Error::InvalidCertificate(_) => Some("it is not signed by a system CA or a configured one"),
         _ => None,
     }
 }

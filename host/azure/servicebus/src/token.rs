@@ -50,10 +50,10 @@ impl TokenSource for Credential {
         match self {
             Self::Key { name, key } => Ok(signed(audience, name, key, clock::now().after(LIFE))),
             Self::Signature(text) => {
-                let expires_at = end_of(text)
-                    .ok_or_else(|| TokenError::Denied("the signature does not say when it ends (se)".to_owned()))?;
+                let expires_at =
+                    end_of(text).ok_or_else(|| TokenError::Denied("the signature has no expiry (se)".to_owned()))?;
                 if expires_at <= clock::now() {
-                    return Err(TokenError::Denied(format!("the signature ended at {expires_at}")));
+                    return Err(TokenError::Denied(format!("the signature expired at {expires_at}")));
                 }
                 Ok(Token { text: text.clone(), kind: SAS, expires_at })
             }

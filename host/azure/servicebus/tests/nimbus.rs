@@ -279,7 +279,7 @@ async fn a_dead_letter_goes_back_to_its_endpoint_only() {
     assert_eq!(world.elsewhere(), before);
 }
 
-/// P21, P19: `check`, and with it the start of a host, refuses a topic on which somebody else could take what is the endpoint's, or on which it
+/// P21, P19: `check`, and with it the start of a host, refuses a topic on which somebody else could match the messages is the endpoint's, or on which it
 /// expires; `apply` leaves what is not the endpoint's as it is.
 #[tokio::test]
 async fn who_else_could_take_it_is_named() {
@@ -315,7 +315,7 @@ async fn who_else_could_take_it_is_named() {
     );
     assert!(
         found[0].text.contains("parked messages expire")
-            && found[1].text.contains("could take what")
+            && found[1].text.contains("could match the messages")
             && found[2].text.contains("all-orders")
     );
 

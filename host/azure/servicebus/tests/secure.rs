@@ -65,7 +65,7 @@ async fn refusal(host: &str, roots: &[&str]) -> String {
 #[tokio::test]
 async fn another_authority_is_refused_and_named() {
     let text = refusal("localhost", &["tests/tls/other.pem"]).await;
-    assert!(text.contains("TLS handshake with localhost") && text.contains("extra roots"), "{text}");
+    assert!(text.contains("TLS handshake with localhost") && text.contains("not signed by a system CA"), "{text}");
 }
 
 #[tokio::test]

@@ -213,7 +213,7 @@ async fn with_a_conflict_nothing_is_changed() {
     assert_eq!(report.done, []);
     let text = error.to_string();
     for part in [
-        "queue billing: it has no sessions, and it needs them",
+        "queue billing: it must require sessions, and does not",
         "give the endpoint another name",
         "duplicate detection",
     ] {
@@ -337,7 +337,7 @@ async fn lists_are_read_to_their_end() {
     assert!(!client.exists(&Path::queue("shop")).await.expect("it is asked"), "a topic is no queue");
     assert!(!client.exists(&Path::subscription("shop", "none")).await.expect("it is asked"));
     let error = client.create(&Path::queue("q000"), &[], None).await.expect_err("it is there");
-    assert!(error.is_conflict() && error.to_string().contains("q000 is there already"), "{error}");
+    assert!(error.is_conflict() && error.to_string().contains("q000 already exists"), "{error}");
     let kind = engine.entity(&name("shop/s")).expect("it is there").spec.kind;
     assert!(matches!(kind, EntityKind::Subscription(_)));
 }
@@ -353,7 +353,7 @@ async fn a_wrong_key_is_told_from_a_right_that_is_missing() {
     let ApplyError::Administration { error: Error::Unauthorized { right, detail, .. }, .. } = &error else {
         panic!("{error:?}")
     };
-    assert!(right.contains("Manage") && detail.contains("signature does not fit the key"), "{error}");
+    assert!(right.contains("Manage") && detail.contains("signature does not match the key"), "{error}");
     let all = format!("{error} {error:?}");
     assert!(!all.contains("not-the-key") && !all.contains("sig="), "{all}");
 }
@@ -551,7 +551,7 @@ async fn tls_asks_for_an_authority_that_is_known() {
 async fn errors_keep_the_services_words_and_no_secret() {
     let rule = Rule::of("r", None);
     for (status, is) in [
-        ("400 Bad Request", "refuses it (status 400)"),
+        ("400 Bad Request", "rejected the request (status 400)"),
         ("401 Unauthorized", "Manage"),
         ("403 Forbidden", "Manage"),
         ("404 Not Found", "there is no rule r of subscription t/s"),
@@ -576,10 +576,10 @@ async fn listings_are_text_and_json() {
     let before = current(client, &wanted).await.expect("it is read");
     assert_eq!(
         view::show_text(&view::show(&wanted, &before)),
-        "queue         billing           not there\n\
-         queue         billing.deferred  not there\n\
-         topic         shop              not there\n\
-         subscription  shop/billing      not there\n"
+        "queue         billing           missing\n\
+         queue         billing.deferred  missing\n\
+         topic         shop              missing\n\
+         subscription  shop/billing      missing\n"
     );
     let steps = view::steps(&diff(&wanted, &before));
     let carrier = |deliveries: u32| {

@@ -77,9 +77,10 @@ impl Connection {
             match (timer, self.phase) {
                 (_, Phase::Finished) => {}
                 (Timer::Step, Phase::Closing) => self.finish(),
-                (Timer::Step, _) => self.fail(AmqpError::new(condition::RESOURCE_LIMIT_EXCEEDED, "no open in time")),
+                (Timer::Step, _) => self
+                    .fail(AmqpError::new(condition::RESOURCE_LIMIT_EXCEEDED, "timed out waiting for the open frame")),
                 (Timer::Silence, _) => {
-                    self.fail(AmqpError::new(condition::RESOURCE_LIMIT_EXCEEDED, "nothing was heard in time"));
+                    self.fail(AmqpError::new(condition::RESOURCE_LIMIT_EXCEEDED, "the idle timeout expired"));
                 }
                 (Timer::KeepAlive, _) => {
                     // With frames still waiting to be written, one more would say nothing new.
@@ -127,7 +128,7 @@ impl Connection {
         }
         // Only a peer that does not wait for the outcome of its login has sent more than that, and one frame is enough for it.
         if self.phase == Phase::SaslAsked && self.input.len() > self.config.max_frame_size as usize {
-            self.fail(AmqpError::new(condition::RESOURCE_LIMIT_EXCEEDED, "too much before the outcome of the login"));
+            self.fail(AmqpError::new(condition::RESOURCE_LIMIT_EXCEEDED, "too much data before the SASL outcome"));
         }
     }
 
@@ -149,7 +150,10 @@ impl Connection {
             (_, phase) => {
                 // The standard's answer to a header that does not do: the one that would, and the end.
                 self.output.header(if phase == Phase::Header { Layer::Sasl } else { Layer::Amqp });
-                self.closed(EndedBy::Us, Some(AmqpError::new(condition::NOT_IMPLEMENTED, "another protocol header")));
+                self.closed(
+                    EndedBy::Us,
+                    Some(AmqpError::new(condition::NOT_IMPLEMENTED, "unsupported protocol header")),
+                );
             }
         }
     }
@@ -164,7 +168,10 @@ impl Connection {
                 self.on_amqp(&frame)
             }
             (Phase::Closing, Kind::Sasl) => Ok(()),
-            _ => Err(Fault::Connection(AmqpError::new(condition::FRAMING_ERROR, "a frame of the other layer"))),
+            _ => Err(Fault::Connection(AmqpError::new(
+                condition::FRAMING_ERROR,
+                "the frame type does not match the protocol layer",
+            ))),
         }
     }
 
@@ -186,7 +193,7 @@ impl Connection {
                 self.events.push_back(Event::SaslResponse { response });
                 Ok(())
             }
-            _ => Err(not_allowed("a SASL frame out of turn")),
+            _ => Err(not_allowed("unexpected SASL frame")),
         }
     }
 
@@ -214,7 +221,7 @@ impl Connection {
                 Ok(())
             }
             (Phase::Open, other) => Err(not_allowed(format!("{} before open", other.name()))),
-            (_, Performative::Open(_)) => Err(not_allowed("open for the second time")),
+            (_, Performative::Open(_)) => Err(not_allowed("duplicate open frame")),
             (_, Performative::Begin(begin)) => self.on_begin(channel, &begin),
             (_, Performative::End(error)) => self.on_end(channel, error),
             (_, performative) => {

@@ -214,7 +214,7 @@ pub(super) fn answer(attach: &Attach) -> Attach {
 }
 
 pub(super) fn too_small() -> AmqpError {
-    AmqpError::new(condition::FRAME_SIZE_TOO_SMALL, "the answer to an attach does not fit into your frames")
+    AmqpError::new(condition::FRAME_SIZE_TOO_SMALL, "the attach response exceeds your max-frame-size")
 }
 
 /// What it means that a frame names a handle without a link.

@@ -32,10 +32,10 @@ impl Connection {
         }
         let fault = |condition, text: &str| Err(Fault::Link(link.key, AmqpError::new(condition, text)));
         if link.role == Role::Sender {
-            return fault(condition::NOT_ALLOWED, "a transfer on a link that is to be sent to");
+            return fault(condition::NOT_ALLOWED, "a transfer from the receiving end of a link");
         }
         if transfer.resume {
-            return fault(condition::NOT_IMPLEMENTED, "deliveries are not resumed here");
+            return fault(condition::NOT_IMPLEMENTED, "resuming deliveries is not supported");
         }
         let mut partial = match link.partial.take() {
             Some(partial) => {
@@ -125,7 +125,7 @@ impl Connection {
     fn refuse_too_long(&mut self, channel: u16, handle: u32, partial: &Partial) -> Result<(), Fault> {
         let session = self.sessions.get_mut(&channel).expect("looked up by the caller");
         let link = session.links.get_mut(&handle).expect("looked up by the caller");
-        let text = format!("the message is longer than the {} bytes that this link takes", link.max_message_size);
+        let text = format!("the message is longer than the {} bytes that this link allows", link.max_message_size);
         let error = AmqpError::new(condition::MESSAGE_SIZE_EXCEEDED, text);
         if partial.settled {
             return Err(Fault::Link(link.key, error));

@@ -66,7 +66,7 @@ async fn answer(administration: &Administration, request: Request<Body>) -> Resu
     let grant = authorized(administration, &parts.headers, path, now)?;
     administration.engine.meter().admit(Operation::Administration)?;
     let Query(asked) = Query::<Asked>::try_from_uri(&parts.uri).map_err(|error| Refusal::bad(error.to_string()))?;
-    let resource = Resource::of(path).ok_or_else(|| Refusal::NotFound(format!("{path:?} names nothing")))?;
+    let resource = Resource::of(path).ok_or_else(|| Refusal::NotFound(format!("{path:?} is not an entity path")))?;
     let host = text(&parts.headers, header::HOST.as_str()).unwrap_or("localhost");
     let frame = Frame { host, api_version: &asked.api_version };
     let call = Call { administration, frame, asked: &asked, headers: &parts.headers, path, grant, now };
@@ -257,7 +257,7 @@ impl Call<'_> {
             let grant = self.administration.access.check_at(token, self.frame.host, self.now);
             let grant = grant.map_err(|denied| Refusal::Unauthorized(format!("{proof}: {denied}")))?;
             if !grant.allows(target.as_str(), Right::Send, self.now) {
-                return Err(Refusal::Unauthorized(format!("{proof} does not allow to send to {target}.")));
+                return Err(Refusal::Unauthorized(format!("{proof} does not allow sending to {target}.")));
             }
         }
         Ok(())

@@ -154,7 +154,7 @@ impl Listener for Door {
                 Some(opened) = self.opening.join_next(), if !self.opening.is_empty() => match opened {
                     Ok(Some(stream)) => return (stream, ()),
                     Ok(None) => {}
-                    Err(error) => tracing::error!(%error, "the task of a connection has panicked"),
+                    Err(error) => tracing::error!(%error, "a connection task panicked"),
                 },
             }
         }
@@ -177,11 +177,11 @@ async fn open(stream: TcpStream, tls: Option<TlsAcceptor>, takes_plain: bool) ->
     match opened.await {
         Ok(Ok(stream)) => Some(stream),
         Ok(Err(error)) => {
-            tracing::debug!(%error, "an administration client and we do not agree on TLS");
+            tracing::debug!(%error, "the TLS handshake with an administration client failed");
             None
         }
         Err(_) => {
-            tracing::debug!("an administration client did not begin in time");
+            tracing::debug!("an administration client timed out before its first request");
             None
         }
     }
@@ -196,7 +196,7 @@ async fn only_by_its_names(State(names): State<Arc<[String]>>, request: Request,
         return next.run(request).await;
     }
     let text = format!(
-        "this API is not asked as {name:?}: ask it as 127.0.0.1 or localhost, or add the name to `administration_names` in [embedded]"
+        "the host name {name:?} is not allowed: use 127.0.0.1 or localhost, or add the name to `administration_names` in [embedded]"
     );
     (StatusCode::MISDIRECTED_REQUEST, text).into_response()
 }

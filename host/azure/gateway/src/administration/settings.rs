@@ -156,7 +156,7 @@ pub(super) fn read(
             }
             "IsAnonymousAccessible" | "FilteringMessagesBeforePublishing" | "EnableSubscriptionPartitioning" => {
                 if flag(field)? {
-                    return Err(Refusal::bad(format!("{name}: this broker does not have it; leave it out")));
+                    return Err(Refusal::bad(format!("{name}: not supported by this broker; leave it out")));
                 }
             }
             _ => {

@@ -86,7 +86,7 @@ pub enum BuildError {
     #[error("the gateway has no address to listen on: give one for plain AMQP or for TLS")]
     Nowhere,
     #[error(
-        "{0} can be reached from other machines, and plain AMQP shows keys and messages to whoever is between: \
+        "{0} can be reached from other machines, and plain AMQP exposes keys and messages to the network: \
          use TLS, listen on loopback, or allow plain AMQP beyond loopback"
     )]
     PlainBeyondLoopback(SocketAddr),
@@ -96,6 +96,6 @@ pub enum BuildError {
     Listen { address: SocketAddr, source: std::io::Error },
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random numbers from the system: {0}")]
     Random(getrandom::Error),
 }

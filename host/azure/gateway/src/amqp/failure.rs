@@ -66,7 +66,7 @@ impl Failure {
     }
 
     pub(crate) fn no_session_in_time() -> Self {
-        Self::new(408, named::TIMEOUT, "no session with messages came free within the time")
+        Self::new(408, named::TIMEOUT, "no session became available before the timeout")
     }
 
     pub(crate) fn too_many(text: impl Into<String>) -> Self {

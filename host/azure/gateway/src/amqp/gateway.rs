@@ -145,12 +145,12 @@ impl Gateway {
                 }
             };
             if connections.len() >= max_connections + MAX_TURNED_AWAY {
-                tracing::warn!(max_connections, "a connection was closed at once: there are far too many");
+                tracing::warn!(max_connections, "too many connections; closed one without a handshake");
                 continue;
             }
             let counted = Counted::new(&context, max_connections);
             if counted.is_none() {
-                tracing::warn!(max_connections, "a connection is turned away: there are too many");
+                tracing::warn!(max_connections, "too many connections; refusing a new one");
             }
             connections.spawn(serve(Arc::clone(&context), stream, acceptor, stopped.clone(), counted));
         }
@@ -209,21 +209,21 @@ async fn serve(
 ) {
     let is_welcome = counted.is_some();
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "a socket keeps small packets back");
+        tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
     // Boxed: the future of a connection is large, and a task's place is reserved for the largest of what it may become.
     match tls {
         None => Box::pin(websocket::serve(stream, false, Peer::new(context, is_welcome), stop)).await,
         Some(acceptor) => match tokio::time::timeout(TLS_HANDSHAKE, acceptor.accept(stream)).await {
             Ok(Ok(stream)) => Box::pin(websocket::serve(stream, true, Peer::new(context, is_welcome), stop)).await,
-            Ok(Err(error)) => tracing::debug!(%error, "a client and we do not agree on TLS"),
-            Err(_) => tracing::debug!("a client did not end its TLS handshake in time"),
+            Ok(Err(error)) => tracing::debug!(%error, "the TLS handshake with a client failed"),
+            Err(_) => tracing::debug!("TLS handshake with a client timed out"),
         },
     }
 }
 
 fn report(ended: Result<(), tokio::task::JoinError>) {
     if let Err(error) = ended {
-        tracing::error!(%error, "the task of a connection has panicked");
+        tracing::error!(%error, "a connection task panicked");
     }
 }

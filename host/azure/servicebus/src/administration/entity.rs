@@ -149,7 +149,7 @@ impl Entity {
             (QUEUE, None) => Path::queue(title),
             (TOPIC, None) => Path::topic(title),
             (SUBSCRIPTION, Some(topic)) => Path::subscription(topic.clone(), title),
-            (other, _) => return Err(format!("a {other} is not what was asked for")),
+            (other, _) => return Err(format!("unexpected element {other}")),
         };
         let it = Reader(&description);
         Ok(Self {

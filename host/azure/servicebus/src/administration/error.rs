@@ -17,13 +17,13 @@ pub enum Error {
     #[error("{what}: the namespace is busy (status {status}) after {tries} tries{}{}", wait(*retry_after), said(detail))]
     Busy { what: String, status: u16, tries: u32, retry_after: Option<Duration>, detail: String },
     /// The service does not take the request as it is.
-    #[error("{what}: the namespace refuses it (status {status}){}", said(detail))]
+    #[error("{what}: the namespace rejected the request (status {status}){}", said(detail))]
     Refused { what: String, status: u16, detail: String },
     #[error("cannot reach {address}: {problem}")]
     Unreachable { address: String, problem: String },
-    #[error("no answer from {address} within {limit:?}")]
+    #[error("no response from {address} within {limit:?}")]
     Timeout { address: String, limit: Duration },
-    #[error("{what}: the answer cannot be read: {problem}")]
+    #[error("{what}: the response cannot be read: {problem}")]
     Malformed { what: String, problem: String },
     #[error(transparent)]
     Token(#[from] TokenError),

@@ -41,7 +41,7 @@ const API_VERSION: &str = "2021-05";
 const PAGE: usize = 100;
 /// A token that ends sooner is not used any more.
 const TOKEN_MARGIN: Duration = Duration::from_secs(60);
-const MANAGE: &str = "the right Manage (a key with it, or the role \"Azure Service Bus Data Owner\")";
+const MANAGE: &str = "the Manage permission (a key with it, or the role \"Azure Service Bus Data Owner\")";
 const MANAGE_BOTH: &str =
     "the Manage permission on it and on its forwarding target (or the role \"Azure Service Bus Data Owner\")";
 
@@ -199,7 +199,7 @@ impl Administration {
     pub async fn update(&self, path: &Path, settings: &[Setting]) -> Result<Entity, Error> {
         let entity = self.get(path).await?;
         if !entity.path.is(path) {
-            return Err(Error::NotFound { what: path.to_string(), detail: format!("{} is there", entity.path) });
+            return Err(Error::NotFound { what: path.to_string(), detail: format!("{} already exists", entity.path) });
         }
         self.put(path, entity.changed(settings, self.host()), true).await
     }
@@ -249,7 +249,7 @@ impl Administration {
         let answer = self.carried_out(&call, right).await?;
         match atom::read(&answer.body).map_err(malformed)? {
             atom::Answer::Entry(entry) => read_entity(&what, topic_of(path), entry),
-            atom::Answer::List { .. } => Err(malformed("a list answers a change".to_owned())),
+            atom::Answer::List { .. } => Err(malformed("expected an entry, got a feed".to_owned())),
         }
     }
 
@@ -272,7 +272,7 @@ impl Administration {
             let answer = self.carried_out(&Call::get(what, addressed(path, &query)), MANAGE).await?;
             let malformed = |problem| Error::Malformed { what: what.to_owned(), problem };
             let atom::Answer::List { entries, more } = atom::read(&answer.body).map_err(malformed)? else {
-                return Err(malformed("an entry answers for a list".to_owned()));
+                return Err(malformed("expected a feed, got an entry".to_owned()));
             };
             let count = entries.len();
             skip += count;
@@ -338,7 +338,7 @@ impl Administration {
             Ok(answer) => Ok((answer?, shown)),
             Err(error) => {
                 let address = self.host().to_owned();
-                Err(Error::Unreachable { address, problem: format!("the request did not end: {error}") })
+                Err(Error::Unreachable { address, problem: format!("the request task failed: {error}") })
             }
         }
     }

@@ -61,7 +61,7 @@ impl Rule {
 
     pub(crate) fn read(title: &str, description: &Element) -> Result<Self, String> {
         if description.local() != DESCRIPTION {
-            return Err(format!("a {} is not what was asked for", description.name));
+            return Err(format!("unexpected element {}", description.name));
         }
         let filter = match description.child("Filter") {
             None => Filter::All,

@@ -39,7 +39,7 @@ pub(super) fn meant(error: &(impl std::fmt::Debug + std::fmt::Display + ?Sized))
         return broker(name);
     }
     if debug.contains("Elapsed") {
-        return Fault::Gone("the client `azservicebus` has given up a call after its time".to_owned());
+        return Fault::Gone("a call of the `azservicebus` client timed out".to_owned());
     }
     Fault::Gone(error.to_string())
 }

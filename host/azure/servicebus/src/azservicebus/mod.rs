@@ -50,17 +50,13 @@ pub enum Unsupported {
     #[error(transparent)]
     Build(#[from] BuildError),
     /// Its token credentials are `azure_core`'s, of a version of its own.
-    #[error(
-        "the client `azservicebus` takes a connection string only: tokens of an identity are for the client of our own"
-    )]
+    #[error("the client `azservicebus` takes a connection string only; use the default client with an identity")]
     Tokens,
     /// It trusts Mozilla's list, compiled in.
-    #[error("the client `azservicebus` cannot be given further authorities (extra_roots)")]
+    #[error("the client `azservicebus` does not support additional CA certificates; use the default client")]
     Roots,
     /// It sends where it is told, and knows no way round by a topic.
-    #[error(
-        "the client `azservicebus` does not serve endpoints on NimBus's topology: that is for the client of our own"
-    )]
+    #[error("the client `azservicebus` does not serve endpoints on NimBus's topology; use the default client")]
     Nimbus,
     #[error("`client = \"azservicebus\"` supports neither WebSockets nor a proxy; use the default client")]
     Tunnel,

@@ -233,7 +233,7 @@ impl Taking {
         let more = u32::try_from(first.max - 1).unwrap_or(u32::MAX);
         let since = Instant::now();
         let failed = |error| {
-            debug!(%error, "a link of the client `azservicebus` has ended under a receive");
+            debug!(%error, "a link of the client `azservicebus` closed during a receive");
             super::fault::meant(&error)
         };
         // Asked for several, it waits until it has all of them, or its time is over.
@@ -244,7 +244,7 @@ impl Taking {
         if more > 0 {
             match self.receiver.receive_messages_with_max_wait_time(more.min(1_000), NEXT).await {
                 Ok(rest) => came.extend(rest),
-                Err(error) => debug!(%error, "a link has ended under a receive: the next one finds out"),
+                Err(error) => debug!(%error, "a link closed during a receive; the next receive reports the cause"),
             }
         }
         self.forget_lapsed();
@@ -257,7 +257,7 @@ impl Taking {
                     self.hands.insert(lock, InHand { message, since });
                     deliveries.push(delivery(received, lock, &self.settings));
                 }
-                Err(fault) => debug!(source = %self.source, %fault, "a message comes again when its lock has lapsed"),
+                Err(fault) => debug!(source = %self.source, %fault, "the message is redelivered when its lock expires"),
             }
         }
         if let Err(Ok(unwanted)) = first.answer.send(Ok(deliveries)) {
@@ -279,7 +279,7 @@ impl Taking {
             let result = management.settle(None, [lock], &Settlement::Release).await;
             match (answer, result) {
                 (Some(answer), result) => drop(answer.send(result)),
-                (None, Err(fault)) => debug!(%source, %fault, "a message comes again when its lock has lapsed"),
+                (None, Err(fault)) => debug!(%source, %fault, "the message is redelivered when its lock expires"),
                 (None, Ok(())) => {}
             }
         });

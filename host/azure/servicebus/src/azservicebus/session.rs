@@ -200,7 +200,7 @@ async fn one(clients: &Clients, kept: Option<Client>, asked: Asked) -> Option<Cl
         false => match within(clients.limit, held.receiver.dispose()).await {
             Ok(()) => true,
             Err(fault) => {
-                debug!(%path, %fault, "a session is given back by the end of its connection");
+                debug!(%path, %fault, "releasing a session by closing its connection");
                 false
             }
         },
@@ -229,7 +229,7 @@ async fn accepted(
             match within(SHORTEST_WAIT.max(*wait), next).await {
                 // The client does not say how long to wait; so we end the wait by ending the client.
                 Err(Fault::Timeout(_)) => {
-                    let text = "no session has come".to_owned();
+                    let text = "no session is available".to_owned();
                     return Err(Fault::Broker { condition: condition::TIMEOUT.to_owned(), text });
                 }
                 result => result?,
@@ -431,7 +431,7 @@ impl Holding {
         while Instant::now() < at {
             if let Err(fault) = self.renew().await {
                 let session = self.receiver.session_id();
-                debug!(session, %fault, "a session that is held back is lost before its pause is over");
+                debug!(session, %fault, "a session lock was lost during its backoff delay");
                 return;
             }
             let renew_at = Instant::now() + (self.lock_duration - self.lock_duration / RENEW_AT);
@@ -587,7 +587,7 @@ impl Session for HeldSession {
     async fn park(&self, delivery: &Delivery, _sequence: u32, copy: &Message) -> Result<(), Error> {
         self.check()?;
         if delivery.origin == Origin::Parked {
-            return Err(Error::Refused("what is parked is not parked again".into()));
+            return Err(Error::Refused("the message is already parked".into()));
         }
         self.parked.park(copy).await
     }

@@ -51,8 +51,8 @@ impl HttpClient for Http {
         let failed = |text: String| Error::with_message(ErrorKind::Io, text);
         let (status, headers, body) = answered
             .await
-            .map_err(|error| failed(format!("the request for a token did not end: {error}")))?
-            .map_err(|error| failed(format!("no answer to the request for a token: {error}")))?;
+            .map_err(|error| failed(format!("the token request task failed: {error}")))?
+            .map_err(|error| failed(format!("no response to the token request: {error}")))?;
         let mut all = Headers::new();
         for (name, value) in &headers {
             // What is no text is of no use to a credential.
@@ -69,10 +69,10 @@ fn built(request: &Request) -> azure_core::Result<http::Request<Vec<u8>>> {
     let method = match request.method() {
         Method::Get => http::Method::GET,
         Method::Post => http::Method::POST,
-        _ => return Err(unwritten("tokens are asked for with GET and POST only")),
+        _ => return Err(unwritten("a token request must use GET or POST")),
     };
     let Body::Bytes(body) = request.body() else {
-        return Err(unwritten("a request for a token has a body of bytes"));
+        return Err(unwritten("token requests cannot have a streaming body"));
     };
     let mut built = http::Request::builder().method(method).uri(request.url().as_str());
     for (name, value) in request.headers().iter() {
@@ -80,5 +80,5 @@ fn built(request: &Request) -> azure_core::Result<http::Request<Vec<u8>>> {
     }
     // The library's error could repeat what it does not take, which may be a secret.
     let built = built.body(body.to_vec());
-    built.map_err(|_| unwritten("the request for a token has characters that HTTP does not take"))
+    built.map_err(|_| unwritten("the request for a token has characters that HTTP does not allow"))
 }

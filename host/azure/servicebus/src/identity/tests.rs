@@ -213,7 +213,7 @@ fn what_is_missing_is_named() {
         assert_eq!(error, format!("{missing} is not set, which the identity {name:?} needs"));
     }
     let error = Identity::described("password", with_secret, entra).expect_err("there is none").to_string();
-    assert_eq!(error, r#""password" is no identity; there are environment, workload-identity, managed-identity"#);
+    assert_eq!(error, r#"unknown identity "password"; use one of environment, workload-identity, managed-identity"#);
 }
 
 #[test]
@@ -257,5 +257,5 @@ async fn requests_go_out_as_they_are() {
 
     // Nobody listens there any more.
     let unanswered = http.execute_request(&request).await.expect_err("nobody answers").to_string();
-    assert!(unanswered.starts_with("no answer to the request for a token"), "{unanswered}");
+    assert!(unanswered.starts_with("no response to the token request"), "{unanswered}");
 }

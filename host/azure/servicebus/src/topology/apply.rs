@@ -44,12 +44,11 @@ pub enum ApplyError {
     #[error("{}{error}", change.as_ref().map_or_else(String::new, |change| format!("{change}: ")))]
     Administration { change: Option<Box<Change>>, error: Error, report: Box<Report> },
     #[error(
-        "{change}: the namespace took it, and shows again what was there before: either it does not know the setting, or another host \
-         is configured otherwise and applies its own"
+        "{change}: the namespace accepted the change but still reports the old value; either it does not support the setting, or another host applies a different configuration"
     )]
     NotKept { change: Box<Change>, report: Box<Report> },
     #[error(
-        "after {ROUNDS} rounds others still change the same entities, and {change} is left: run it again when they are done"
+        "another client is changing the same entities, and {change} remains after {ROUNDS} rounds; try again later"
     )]
     Unsettled { change: Box<Change>, report: Box<Report> },
 }

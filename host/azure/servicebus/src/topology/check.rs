@@ -66,20 +66,15 @@ fn of_change(change: Change, all: &mut Vec<Problem>) {
     match change {
         Change::Create { path, .. } => {
             let what_for = match &path {
-                path if is_parked(path) => ", and without it a blocked session has nowhere to put what waits",
-                Path::Subscription { .. } => ", and without it nothing that is published arrives",
+                path if is_parked(path) => ", so blocked sessions cannot park messages",
+                Path::Subscription { .. } => ", so published messages cannot be delivered",
                 _ => "",
             };
-            error(path, format!("it is not there{what_for}"));
+            error(path, format!("it does not exist{what_for}"));
         }
         Change::CreateRule { path, rule } => error(path, format!("it has no rule {} ({})", rule.name, rule.filter)),
         Change::UpdateRule { path, from, to } => {
-            error(
-                path,
-                format!(
-                    "its rule says \"{from}\", and it should say \"{to}\": other messages arrive than are meant to"
-                ),
-            );
+            error(path, format!("its rule is \"{from}\" instead of \"{to}\": it selects the wrong messages"));
         }
         Change::Update { path, settings } => {
             for changed in settings {
@@ -110,24 +105,26 @@ fn of_setting(path: &Path, is: &Setting, wanted: &Setting) -> Problem {
         // Whoever counts with more than the broker gives loses locks and deliveries that it still believes in.
         (Setting::LockDuration(is), Setting::LockDuration(wanted)) => {
             let severity = if is < wanted { Error } else { Warning };
-            (severity, format!("{differs}; locks are renewed by the configured one"), or_configure)
+            (severity, format!("{differs}; lock renewal uses the configured value"), or_configure)
         }
         (Setting::MaxDeliveryCount(is), Setting::MaxDeliveryCount(wanted)) => {
             let severity = if is < wanted { Error } else { Warning };
             let parked = *wanted == super::MOST_DELIVERIES;
             let remedy = if parked { APPLY.to_owned() } else { or_configure };
-            (severity, format!("{differs}; the last delivery is told by the configured one"), remedy)
+            (severity, format!("{differs}; Sprag uses the configured value to detect the last delivery"), remedy)
         }
         // A topic's own holds for whatever comes through it.
         (Setting::TimeToLive(_), _) if is_parked(path) || matches!(path, Path::Topic(_)) => {
             (Error, format!("{is}: parked messages expire before their session is resolved"), APPLY.to_owned())
         }
-        (Setting::TimeToLive(_), _) => (Warning, format!("{is}: what waits that long expires"), APPLY.to_owned()),
+        (Setting::TimeToLive(_), _) => {
+            (Warning, format!("{is}: messages that wait this long expire"), APPLY.to_owned())
+        }
         (Setting::DeadLetterOnExpiry(_), _) => {
             (Error, "expired messages are discarded; enable dead-lettering on expiration".to_owned(), APPLY.to_owned())
         }
         (Setting::AutoDeleteOnIdle(_), _) => {
-            (Error, format!("{is}: it is removed with all it holds when nobody uses it for so long"), APPLY.to_owned())
+            (Error, format!("{is}: it is deleted with its messages after being idle this long"), APPLY.to_owned())
         }
         _ => (Warning, differs, APPLY.to_owned()),
     };
@@ -157,7 +154,7 @@ fn check_ordering(wanted: &Wanted, current: &Current) -> Option<Problem> {
         severity: Severity::Warning,
         path: wanted.path.clone(),
         text: "SupportOrdering is off, so the messages of a session may arrive out of order".to_owned(),
-        remedy: "Enable SupportOrdering on the topic; `topology apply` leaves it.".to_owned(),
+        remedy: "Enable SupportOrdering on the topic; `topology apply` does not change it.".to_owned(),
     })
 }
 
@@ -165,17 +162,15 @@ fn of_status(path: &Path, current: &Current) -> Option<Problem> {
     let found = current.get(path).filter(|found| found.entity.path.is(path))?;
     let (severity, what) = match found.entity.status {
         Status::Active => return None,
-        Status::Changing => (Severity::Warning, "the namespace is making it or changing it at this moment"),
+        Status::Changing => (Severity::Warning, "the namespace is creating or updating it"),
         Status::Disabled => (Severity::Error, "it is disabled: nothing can be sent to it or received from it"),
         Status::SendDisabled => (Severity::Error, "nothing can be sent to it (its status is SendDisabled)"),
         Status::ReceiveDisabled => (Severity::Error, "nothing can be received from it (its status is ReceiveDisabled)"),
     };
     let remedy = match severity {
-        Severity::Warning => "Look again in a minute.",
+        Severity::Warning => "Try again in a minute.",
         // Somebody did that, and had a reason.
-        Severity::Error => {
-            "Set its status to Active in the portal when that is meant to end; `topology apply` leaves it."
-        }
+        Severity::Error => "Set its status to Active in the portal to enable it; `topology apply` does not change it.",
     };
     Some(Problem { severity, path: path.clone(), text: what.to_owned(), remedy: remedy.to_owned() })
 }
@@ -186,9 +181,11 @@ fn of_leftover(left: Leftover) -> Problem {
         Filter::All if is_parked(&left.path) => Severity::Error,
         _ => Severity::Warning,
     };
-    let text = format!("it has the rule \"{}\", which is not of this configuration and lets more in", left.rule);
-    let remedy =
-        format!("Remove the rule {} in the portal if nobody needs it; `topology apply` leaves it.", left.rule.name);
+    let text = format!("it has the rule \"{}\", which is not configured and admits additional messages", left.rule);
+    let remedy = format!(
+        "Remove the rule {} in the portal if it is not needed; `topology apply` does not change it.",
+        left.rule.name
+    );
     Problem { severity, path: left.path, text, remedy }
 }
 

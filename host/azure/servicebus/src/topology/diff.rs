@@ -189,7 +189,7 @@ fn compare(wanted: &Wanted, found: &Found, all: &[Wanted], difference: &mut Diff
 
 fn fixed(path: &Path, wanted: &Setting) -> Conflict {
     let reason = match wanted {
-        Setting::RequiresSession(true) => "it has no sessions, and it needs them",
+        Setting::RequiresSession(true) => "it must require sessions, and does not",
         Setting::RequiresSession(_) => "it requires sessions, and must not",
         Setting::DuplicateDetection(true) => "it has no duplicate detection, which `duplicate_window` requires",
         Setting::DuplicateDetection(false) => "it has duplicate detection, which would discard parked messages",

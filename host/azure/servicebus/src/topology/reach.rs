@@ -20,10 +20,10 @@ pub(super) fn reached(wanted: &[Wanted], current: &Current) -> Vec<Problem> {
                     continue;
                 }
                 let text = format!(
-                    "its rule \"{rule}\" could take what the endpoint of this topic sends to itself: retries, triggers and parked messages"
+                    "its rule \"{rule}\" could match the messages that this topic's endpoint sends to itself: retries, triggers and parked messages"
                 );
                 let remedy = format!(
-                    "Change the rule {} so that it asks for From IS NULL or for a To of its own, joined by AND only, or remove it; `topology apply` leaves it.",
+                    "Change the rule {} so that it asks for From IS NULL or for a To of its own, joined by AND only, or remove it; `topology apply` does not change it.",
                     rule.name
                 );
                 all.push(Problem { severity: Severity::Error, path: path.clone(), text, remedy });

@@ -279,7 +279,7 @@ pub fn show_text(entities: &[Entity]) -> String {
 
 fn described(it: &Entity) -> String {
     if !it.exists {
-        return "not there".to_owned();
+        return "missing".to_owned();
     }
     let flag = |name: &str| it.settings.get(name) == Some(&Value::Flag(true));
     let mut told: Vec<String> = Vec::new();
@@ -331,7 +331,7 @@ pub fn applied_text(applied: &Applied) -> String {
         applied
             .untouched
             .iter()
-            .map(|it| vec!["as it is".to_owned(), it.kind.to_owned(), it.entity.clone(), String::new()]),
+            .map(|it| vec!["existing".to_owned(), it.kind.to_owned(), it.entity.clone(), String::new()]),
     );
     rows.extend(applied.left.iter().map(left_row));
     aligned(&rows)
@@ -351,7 +351,7 @@ fn step_row(step: &Step) -> Vec<String> {
 }
 
 fn left_row(left: &Left) -> Vec<String> {
-    let text = format!("rule {} (not of this configuration; it stays)", left.rule);
+    let text = format!("rule {} (not configured; kept)", left.rule);
     vec!["left".to_owned(), left.kind.to_owned(), left.entity.clone(), text]
 }
 

@@ -50,7 +50,7 @@ pub enum Malformed {
     #[error("the account's endpoint is not https://HOST/ or https://HOST:PORT/")]
     Endpoint,
     #[error(
-        "the account's endpoint is http:, which is for an emulator on this machine only: its requests and answers are not encrypted"
+        "the account's endpoint is http:, which is for an emulator on this machine only: its traffic is not encrypted"
     )]
     Plain,
 }

@@ -131,14 +131,14 @@ impl Answer {
     pub(crate) fn refused(&self) -> Fault {
         // What the service says may hold names and statements; it is cut, and for the debug log only.
         let said = String::from_utf8_lossy(&self.body[..self.body.len().min(1_000)]).into_owned();
-        debug!(status = self.status, substatus = self.substatus, said, "the account of an inbox refused a request");
+        debug!(status = self.status, substatus = self.substatus, said, "Cosmos DB rejected a request");
         Fault::Refused { status: self.status, substatus: self.substatus }
     }
 
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Fault> {
         serde_json::from_slice(&self.body).map_err(|error| {
-            debug!(%error, "an answer of the account of an inbox cannot be read");
-            Fault::Unreadable("it is not the JSON that was asked for".to_owned())
+            debug!(%error, "cannot read a response from Cosmos DB");
+            Fault::Unreadable("unexpected JSON".to_owned())
         })
     }
 }
@@ -237,7 +237,7 @@ impl Client {
         let begun = Instant::now();
         let until = begun + self.time_limit;
         let mut tries = 0;
-        let mut because = Fault::NoAnswer("none within the time of a call".to_owned());
+        let mut because = Fault::NoAnswer("the request timed out".to_owned());
         // What is still on its way when the time is over may be carried out, as after any lost answer.
         while let Ok(next) = timeout_at(until, self.attempt(&request, tries)).await {
             let pause = match next? {
@@ -299,7 +299,7 @@ impl Client {
 
     async fn send(&self, login: &Login, request: &Request, tries: u32) -> Result<Next, Fault> {
         let sent = self.signed(&login.options.account, request).await?;
-        let closed = || Fault::NoAnswer("the host ends".to_owned());
+        let closed = || Fault::NoAnswer("the host is stopping".to_owned());
         let permit = Arc::clone(&self.room).acquire_owned().await.map_err(|_| closed())?;
         let http = login.http.clone();
         let received = tokio::task::spawn_blocking(move || {
@@ -364,7 +364,7 @@ impl Client {
         let region = self.region.lock().clone().filter(|_| request.on != On::Account);
         // The library's error could repeat what it does not take.
         let uri = format!("{}{path}", region.as_ref().unwrap_or(&self.place.at)).parse();
-        let uri = uri.map_err(|_| Fault::Invalid("the address of a document cannot be written".to_owned()))?;
+        let uri = uri.map_err(|_| Fault::Invalid("cannot build the document's URL".to_owned()))?;
         Ok(Sent { method: request.method.clone(), uri, headers, body: request.body.clone() })
     }
 

@@ -14,13 +14,13 @@ pub(crate) enum Fault {
     #[error("{}", refusal(*status, *substatus))]
     Refused { status: u16, substatus: u32 },
     /// 429 until the call's time was over (A59).
-    #[error("the inbox's account has taken too many requests for {0:?} (status 429): its request units are used up")]
+    #[error("Cosmos DB has throttled the inbox for {0:?} (status 429): its request units are used up")]
     Throttled(Duration),
     #[error("the inbox's account cannot be reached: {0}")]
     NoAnswer(String),
     #[error(transparent)]
     NoToken(crate::TokenError),
-    #[error("an answer of the inbox's account cannot be read: {0}")]
+    #[error("cannot read a response from Cosmos DB: {0}")]
     Unreadable(String),
 }
 
@@ -31,10 +31,10 @@ pub(crate) fn is_failover(status: u16, substatus: u32) -> bool {
 
 fn refusal(status: u16, substatus: u32) -> String {
     let what = match status {
-        401 => "the account does not take the key or the token",
+        401 => "the account rejected the key or token",
         403 if is_failover(status, substatus) => "the account is failing over to another region",
-        403 => "the account refuses: by its firewall, for want of rights, or because the container is full",
-        404 => "the database or the container is not there",
+        403 => "access denied; check the firewall, the permissions and whether the container is full",
+        404 => "the database or container does not exist",
         408 | 410 | 449 | 503 => "the account is not available at the moment",
         _ => "the account refused a request",
     };

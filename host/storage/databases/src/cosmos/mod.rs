@@ -125,7 +125,7 @@ impl Inbox for CosmosInbox {
         });
         match records.await {
             Ok(recorded) => Ok(recorded?),
-            Err(error) => Err(Error::Unavailable(format!("the record did not end: {error}"))),
+            Err(error) => Err(Error::Unavailable(format!("the inbox write was aborted: {error}"))),
         }
     }
 

@@ -49,10 +49,9 @@ pub(crate) async fn prepare(client: &Client, options: &Options) -> Result<(), Op
     create(client, On::Containers, json!({ "id": options.container, "partitionKey": partition_key })).await?;
     match find_container(client).await? {
         true => Ok(()),
-        false => Err(OpenError::Unavailable(format!(
-            "the container that was made in {} is not there yet",
-            client.place().at
-        ))),
+        false => {
+            Err(OpenError::Unavailable(format!("the container created in {} is not available yet", client.place().at)))
+        }
     }
 }
 

@@ -67,7 +67,7 @@ impl Options {
             return Err(OpenError::Options("an inbox needs at least one request at a time".to_owned()));
         }
         if self.request_timeout.is_zero() || self.time_limit < self.request_timeout {
-            let text = "a request's time-out is longer than nothing and at most as long as the call's";
+            let text = "the request timeout must be positive and no longer than the call timeout";
             return Err(OpenError::Options(text.to_owned()));
         }
         Ok(())
@@ -90,7 +90,7 @@ pub enum OpenError {
     Token(crate::TokenError),
     /// Case 130.
     #[error(
-        "the account {at} has the consistency {found}, and an inbox needs Strong: under less, a redelivery on another host may not see a record and runs again. \
+        "the account {at} has the consistency {found}, and an inbox needs Strong: otherwise a redelivery on another host may not see a record and runs again. \
          Use an account with Strong consistency, or set allow_relaxed_consistency = true to accept that"
     )]
     Consistency { at: String, found: String },

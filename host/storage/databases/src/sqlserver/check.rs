@@ -25,7 +25,7 @@ pub(crate) async fn check(connection: &mut Connection, asked: &[&Asked]) -> Resu
     let values = (0_i64..).zip(asked).map(|(n, it)| values![n, &it.own, &it.source, &it.event]).collect();
     let rows = connection.all_rows(for_rows(&names, ASK, QUESTION, values)).await?;
     if rows.len() != asked.len() {
-        return Err(Fault::Unreadable("a check has not as many answers as questions".to_owned()));
+        return Err(Fault::Unreadable("an inbox check returned the wrong number of rows".to_owned()));
     }
     let answer = |(asked, row): (&&Asked, &Row)| {
         let ids = [number(row, 1)?, number(row, 2)?, number(row, 3)?];

@@ -72,7 +72,7 @@ impl Connections {
         let peer = Peer {
             at: address.at(),
             user: if options.tokens.is_some() { "Entra ID identity".to_owned() } else { address.user.clone() },
-            database: address.database.clone().unwrap_or_else(|| "(the login's own)".to_owned()),
+            database: address.database.clone().unwrap_or_else(|| "(the login's default)".to_owned()),
         };
         Ok(Self(Arc::new(Inner {
             login: Rotating::new(login, Some(options.url.reveal()), options.url_source.clone()),

@@ -89,7 +89,7 @@ fn told(error: &tiberius::error::Error) -> Error {
 /// What a number means that may mean something else later.
 fn named(number: u32) -> Option<&'static str> {
     Some(match number {
-        LOCK_TIMEOUT => "another transaction held what was needed for too long",
+        LOCK_TIMEOUT => "timed out waiting for another transaction's lock",
         207 | 208 | 2812 => "a table or column of the store is missing",
         _ if NO_RIGHTS.contains(&number) => "the database user lacks a permission",
         _ if NO_LOGIN.contains(&number) => "the database rejected the login",

@@ -1,4 +1,4 @@
-//! Leases on messages in hand (spec 4, mode `lease`).
+//! Leases on messages in flight, for the inbox mode `lease`.
 //!
 //! Taking one is three statements in one round trip. The first takes over what has lapsed by the database's clock (P33), under the lock of the row that it
 //! changes, so of those who find it lapsed one does; the second takes what nobody has, where the key lets one insert win; the third says whose it is now.

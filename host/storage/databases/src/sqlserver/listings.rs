@@ -164,7 +164,7 @@ pub(crate) async fn alike(
 ) -> Result<Vec<Row>, Fault> {
     let long_prefix = filter.id_prefix.as_ref().filter(|prefix| prefix.len() > LONGEST_PREFIX);
     if long_prefix.is_some() {
-        return Err(Error::Invalid(format!("the start of an event id has at most {LONGEST_PREFIX} bytes here")).into());
+        return Err(Error::Invalid(format!("an event id prefix must not exceed {LONGEST_PREFIX} bytes")).into());
     }
     let names = connection.names();
     let mut script = Script::new(&names);
@@ -226,7 +226,7 @@ pub(crate) async fn inbox(
     Ok((leases, connection.rows(script).await?))
 }
 
-/// Leases are few: those in hand, those of handoffs, and what dead hosts left.
+/// Leases are few: those of running messages, handoffs and crashed hosts.
 const LEASES: &str = "SELECT TOP (?) hash, endpoint, message_id, taken_at, owner, expires_at FROM #lease WHERE taken_at <= ? \
      AND (taken_at < ? OR hash > CAST(? AS binary(32)))";
 
@@ -304,7 +304,7 @@ async fn part_of(
 ) -> Result<(u64, u64), Fault> {
     let values = vec![owned(endpoint.as_str()), owned(endpoint.as_str()), SAMPLE.cast_signed().into()];
     let row = connection.row(Script::of(names, sql, values)).await?;
-    let row = row.ok_or_else(|| Fault::Unreadable("a count has no answer".to_owned()))?;
+    let row = row.ok_or_else(|| Fault::Unreadable("a count query returned no row".to_owned()))?;
     let own = optional_number(&row, 1)?.unwrap_or_default();
     Ok((count(&row, 0)?.into(), u64::try_from(own).unwrap_or_default()))
 }
@@ -337,7 +337,7 @@ pub(crate) async fn audit(
     }
     if let Some(start) = filter.target.as_deref().filter(|start| !start.is_empty()) {
         if start.len() > LONGEST_PREFIX {
-            return Err(Error::Invalid(format!("the start of a target has at most {LONGEST_PREFIX} bytes here")).into());
+            return Err(Error::Invalid(format!("a target prefix must not exceed {LONGEST_PREFIX} bytes")).into());
         }
         let place = script.place(owned(start));
         script.add(&format!(" AND CHARINDEX({place}, target) = 1"), vec![]);

@@ -42,7 +42,7 @@ impl SqlServerStore {
         let (auto_create, role, as_store) = (options.auto_create_table, options.sql_role, options.sql_as_store);
         if role.is_some() && as_store {
             return Err(OpenError::Options(
-                "sql_role and sql_as_store are two ways to carry out handlers' SQL: use the first one wherever the server can".to_owned(),
+                "sql_role and sql_as_store cannot be combined; prefer sql_role if the server supports it".to_owned(),
             ));
         }
         let guard = connections

@@ -93,18 +93,18 @@ pub enum OpenError {
     )]
     NoDatabase { at: String, database: String, number: u32 },
     #[error(
-        "the database's tables are of version {found}; this binary knows versions up to {known}: use a newer sprag"
+        "the database's tables are of version {found}; this binary supports versions up to {known}: use a newer sprag"
     )]
     Newer { found: i32, known: i32 },
     #[error(
-        "the database's tables are of version {found} and this binary needs {known}: open it once with auto_create_table = true, or have an administrator run what `sprag schema` prints"
+        "the database's tables are of version {found} and this binary needs {known}: open it once with auto_create_table = true, or apply the SQL that `sprag schema` prints"
     )]
     Older { found: i32, known: i32 },
     /// What is not there or is otherwise than it must be, one entry each.
     #[error("the database's tables do not match the expected schema: {}", .0.join("; "))]
     Schema(Vec<String>),
     #[error(
-        "user {user:?} may not create the tables (error {number}): grant CREATE TABLE and CREATE SCHEMA, or have an administrator run what `sprag schema` prints and set auto_create_table = false"
+        "user {user:?} may not create the tables (error {number}): grant CREATE TABLE and CREATE SCHEMA, or apply the SQL that `sprag schema` prints and set auto_create_table = false"
     )]
     Rights { user: String, number: u32 },
     /// The user for handlers' SQL is not there, or could reach the host's tables.
@@ -113,7 +113,7 @@ pub enum OpenError {
     /// Handlers' SQL is not to be, or not safely, carried out as the store's own user.
     #[error("sql_as_store: {0}")]
     AsStore(String),
-    #[error("the database answered with error {number} while it was opened")]
+    #[error("opening the database failed with error {number}")]
     Sql { number: u32 },
     /// It may work later: the server starts up, has no connection left, did not answer in time.
     #[error("{0}")]

@@ -230,7 +230,7 @@ async fn version(connection: &mut Connection, names: &Names) -> Result<i32, Open
 async fn noted(connection: &mut Connection, names: &Names, sql: &'static str) -> Result<Option<i32>, Fault> {
     let Some(row) = connection.row(Script::of(names, sql, vec![])).await? else { return Ok(None) };
     let found = i32::try_from(number(&row, 0)?);
-    found.map(Some).map_err(|_| Fault::Unreadable("the version of the tables is none".to_owned()))
+    found.map(Some).map_err(|_| Fault::Unreadable("the schema version is invalid".to_owned()))
 }
 
 async fn has_table(connection: &mut Connection, names: &Names, schema: &str, table: &str) -> Result<bool, Fault> {
@@ -249,7 +249,7 @@ async fn make(connection: &mut Connection, names: &Names) -> Result<(), OpenFaul
         // Whoever made it has committed by now, or this is not ours.
         if tries == TRIES {
             let problem = format!(
-                "a table of the schema {} is there, but not the row in schema_version that tells its version: use another schema or remove it (error {})",
+                "a table of the schema {} exists, but schema_version has no version row: use another schema or remove it (error {})",
                 names.schema,
                 taken.number().unwrap_or_default()
             );

@@ -75,7 +75,7 @@ impl Names {
                 && !name.starts_with(|c: char| c.is_ascii_digit());
             if !plain {
                 return Err(OpenError::Options(format!(
-                    "{what} of a SQL Server database has 1 to 112 ASCII letters, digits and _, and begins with no digit: {name:?}"
+                    "{what} of a SQL Server database must have 1 to 112 ASCII letters, digits and _, and not begin with a digit: {name:?}"
                 )));
             }
         }

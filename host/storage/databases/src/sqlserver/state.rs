@@ -3,7 +3,7 @@
 //! Who reads or writes state stands in line first: each key belongs to one of some rows of `gate`, and a commit changes the rows of its keys, all in
 //! one statement, and so is alone with them until its transaction ends. Who has scanned changes all of them. That is ordinary locking of rows, which
 //! every engine has, where the server's hints about ranges of keys mean something on one and nothing on another. Statements after it see what
-//! whoever stood there before has committed.
+//! the previous holder has committed.
 //!
 //! SQL Server pads bytes with zeros to compare them, so `a` and `a\0` are one key to it. The bytes 0 and 1 of a key are therefore written as
 //! 1 1 and 1 2: no zero is left, the order stays, and so does the start of a key.

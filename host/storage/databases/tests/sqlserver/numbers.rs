@@ -67,7 +67,7 @@ async fn a_key_that_another_host_is_writing_is_waited_for() {
 async fn what_each_number_means() {
     let (store, fake) = fake().await;
     for (number, what) in [
-        (1222, "held what was needed"),
+        (1222, "another transaction's lock"),
         (9002, "full"),
         (3906, "read-only"),
         (208, "table or column of the store is missing"),

@@ -19,7 +19,7 @@ fn required<'a, T>(
 }
 
 pub(super) fn text<'a>(body: &'a Map, field: &str) -> Result<&'a str, Failure> {
-    required(body, field, "a text", Value::as_str)
+    required(body, field, "a string", Value::as_str)
 }
 
 pub(super) fn optional_text(body: &Map, field: &str) -> Option<String> {

@@ -36,7 +36,7 @@ fn source(context: &Context, request: &Request) -> Result<Source, Failure> {
 
 /// The session that the request is about, which the asking connection has to hold.
 pub(super) fn session(request: &Request) -> Result<&Arc<ClientSession>, Failure> {
-    let id = request.session.as_ref().ok_or_else(|| Failure::argument("session-id: a text is required"))?;
+    let id = request.session.as_ref().ok_or_else(|| Failure::argument("session-id: a string is required"))?;
     let held = request.held.first().filter(|session| session.id() == id);
     held.ok_or_else(|| Failure::session_lost(id.as_str()))
 }
@@ -230,7 +230,7 @@ fn disposition(body: &Map) -> Result<Settle, Failure> {
             modified: properties()?,
         },
         "released" | "unlocked" => Settle::Release,
-        other => return Err(Failure::argument(format!("disposition-status: {other:?} is none"))),
+        other => return Err(Failure::argument(format!("disposition-status: unknown value {other:?}"))),
     })
 }
 

@@ -107,7 +107,7 @@ impl Peer {
     /// A link that is taken after all. What the peer may have to say first (a detach) is heard as an event.
     fn take(&mut self, link: LinkKey, accept: Accept) {
         if let Err(error) = self.amqp.accept_attach(link, accept) {
-            tracing::debug!(%error, "a link went away before it was answered");
+            tracing::debug!(%error, "a link closed before its attach response");
             self.forget(link);
         }
     }
@@ -138,7 +138,7 @@ impl Peer {
         let name = &place.name;
         let source_only = name.as_str().ends_with(sprag_broker::DEAD_LETTER_SUFFIX);
         if source_only {
-            return Err(Failure::not_allowed("nothing is sent to dead letters"));
+            return Err(Failure::not_allowed("cannot send to a dead-letter queue"));
         }
         let target = self.context.engine.target(name)?;
         target.check()?;

@@ -18,7 +18,7 @@ impl Peer {
             _ => self.amqp.sasl_refuse(SaslCode::Auth),
         };
         if let Err(error) = answer {
-            tracing::debug!(%error, "a login went away before it was answered");
+            tracing::debug!(%error, "a client disconnected during login");
         }
     }
 

@@ -301,7 +301,7 @@ impl Peer {
         self.write(async move {
             if let Err(error) = session.release().await {
                 // Lost before: it is somebody else's already.
-                tracing::debug!(session = %session.id(), %error, "a session was not given back");
+                tracing::debug!(session = %session.id(), %error, "cannot release a session");
             }
             Done::Released
         });
@@ -354,7 +354,7 @@ impl Peer {
         let bare: Vec<LinkKey> =
             self.links.iter().filter(|(_, link)| !self.may_stay(link, now)).map(|(key, _)| *key).collect();
         for link in bare {
-            self.detach(link, &Failure::unauthorized("ExpiredToken: the token of this link has ended"));
+            self.detach(link, &Failure::unauthorized("ExpiredToken: the token of this link has expired"));
         }
     }
 

@@ -297,13 +297,13 @@ impl Peer {
             }
             (Ok(_), None) => self.used(key),
             (Err(error), lock) => {
-                tracing::debug!(%error, sequence = message.sequence.0, "a message could not be handed over");
+                tracing::debug!(%error, sequence = message.sequence.0, "cannot deliver a message");
                 if let (Some(lock), Some(receiver)) = (lock, self.receiver(key)) {
                     // The receiver's own limit, or a link that has just gone: for somebody else, and it counts.
                     let from = receiver.from.clone();
                     self.write(async move {
                         if let Err(error) = from.settle(lock, Settle::Abandon { modified: Vec::new() }).await {
-                            tracing::debug!(%error, "a message that could not be handed over was not given back");
+                            tracing::debug!(%error, "cannot release an undelivered message");
                         }
                         Done::Released
                     });
@@ -320,7 +320,7 @@ async fn deleted(from: &From, messages: Vec<ClientMessage>) -> Vec<ClientMessage
         match from.settle(lock, Settle::Complete).await {
             Ok(()) => Some(message),
             Err(error) => {
-                tracing::warn!(sequence = message.sequence.0, %error, "a message could not be deleted and is not handed over");
+                tracing::warn!(sequence = message.sequence.0, %error, "cannot delete a message, so it is not delivered");
                 None
             }
         }

@@ -120,7 +120,7 @@ impl Peer {
         let body = match sections.value()? {
             Some(Value::Map(body)) => body,
             None | Some(Value::Null) => Map::new(),
-            Some(_) => return Err(Failure::argument("the body of a request is a map")),
+            Some(_) => return Err(Failure::argument("the request body must be a map")),
         };
         let entity = place.name.as_str().to_ascii_lowercase();
         let session = body.get("session-id").and_then(Value::as_str);
@@ -174,13 +174,14 @@ impl Peer {
 
     fn answer(&mut self, to: &Return, answer: &Result<Answer, Failure>) {
         let Some(link) = self.way_back(to) else {
-            tracing::debug!(reply_to = ?to.reply_to, "an answer has nowhere to go");
+            tracing::debug!(reply_to = ?to.reply_to, "a response has no reply link");
             return;
         };
         let payload = encode(to, answer);
         if let Some(Link { kind: Kind::Replies(replies), .. }) = self.links.get_mut(&link) {
             if replies.waiting.len() == MAX_WAITING {
-                return self.detach(link, &Failure::too_many(format!("{MAX_WAITING} answers wait for credit")));
+                return self
+                    .detach(link, &Failure::too_many(format!("{MAX_WAITING} responses are waiting for link credit")));
             }
             replies.waiting.push_back(payload);
             self.send_replies(link);
@@ -227,7 +228,7 @@ impl Peer {
             replies.sent += 1;
             let tag = Bytes::copy_from_slice(&replies.sent.to_be_bytes());
             if let Err(error) = self.amqp.deliver(key, Outgoing { tag, payload, format: 0, settled: true }) {
-                tracing::debug!(%error, "an answer could not be sent");
+                tracing::debug!(%error, "cannot send a response");
             }
         }
     }

@@ -87,7 +87,7 @@ impl Peer {
         let Settled { delivery, lock, asked, result } = settled;
         self.forget_lock(lock);
         if let Err(error) = &result {
-            tracing::debug!(%error, "a settlement was not carried out");
+            tracing::debug!(%error, "a settlement failed");
         }
         let Some(asked) = asked else { return };
         let answer = match result {
@@ -156,7 +156,7 @@ fn dead_letter(error: Option<&AmqpError>) -> Result<Settle, Failure> {
 pub(crate) fn modified(map: &Map, without: &[&str]) -> Result<Modified, Failure> {
     let mut properties = Modified::new();
     for (key, value) in map.iter() {
-        let key = key.as_str().ok_or_else(|| Failure::argument("a property to modify has no text for its name"))?;
+        let key = key.as_str().ok_or_else(|| Failure::argument("the name of a property to modify must be a string"))?;
         if !without.contains(&key) {
             properties.push((Arc::from(key), from_wire(value.clone())?));
         }

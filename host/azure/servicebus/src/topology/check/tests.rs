@@ -49,10 +49,10 @@ fn each_problem_is_named_with_what_to_do() {
         (
             |it, _| it.path.name().as_str() != "billing.deferred",
             Error,
-            "queue billing.deferred: it is not there",
+            "queue billing.deferred: it does not exist",
             "topology apply",
         ),
-        (|it, _| it.path.kind() != "subscription", Error, "nothing that is published arrives", "topology apply"),
+        (|it, _| it.path.kind() != "subscription", Error, "published messages cannot be delivered", "topology apply"),
         (
             |it, _| {
                 it.forward_to = None;
@@ -101,7 +101,7 @@ fn each_problem_is_named_with_what_to_do() {
                 true
             },
             Error,
-            "it has no sessions, and it needs them",
+            "it must require sessions, and does not",
             "another name",
         ),
         (
@@ -178,7 +178,7 @@ fn each_problem_is_named_with_what_to_do() {
                 true
             },
             Error,
-            "its rule says \"$Default: a = 1\", and it should say \"$Default: all messages\"",
+            "its rule is \"$Default: a = 1\" instead of \"$Default: all messages\"",
             "topology apply",
         ),
         (

@@ -148,7 +148,7 @@ fn one_statement(tokens: &[Token]) -> Result<(), String> {
                 reading.pass(")")?;
                 reading.depth -= 1;
                 if reading.depth < 0 {
-                    return Err("a parenthesis is closed that is not open".to_owned());
+                    return Err("unmatched closing parenthesis".to_owned());
                 }
             }
             Token::Sign(';') => reading.ended = true,
@@ -158,7 +158,7 @@ fn one_statement(tokens: &[Token]) -> Result<(), String> {
     match reading {
         Reading { first: false, .. } => Err("the statement is empty".to_owned()),
         Reading { depth: 0, main: Some(_), .. } => Ok(()),
-        Reading { depth: 0, .. } => Err("the statement ends before it has begun".to_owned()),
+        Reading { depth: 0, .. } => Err("the statement is incomplete".to_owned()),
         _ => Err("a parenthesis is not closed".to_owned()),
     }
 }
@@ -195,7 +195,7 @@ impl Reading {
             self.first = true;
         }
         if REFUSED.contains(&word) {
-            return Err(format!("{:?} is not for handlers", word.to_uppercase()));
+            return Err(format!("{:?} is not allowed in handlers", word.to_uppercase()));
         }
         refuse_name(word)?;
         if self.depth == 0 {
@@ -239,7 +239,7 @@ impl Reading {
 fn begins_with(what: &str) -> String {
     let (last, others) = BEGINNINGS.split_last().expect("there are some");
     format!(
-        "a handler's statement begins with {} or {}; this one begins with {what:?}",
+        "a handler's statement must begin with {} or {}; this one begins with {what:?}",
         others.join(", ").to_uppercase(),
         last.to_uppercase()
     )
@@ -248,10 +248,10 @@ fn begins_with(what: &str) -> String {
 /// Names in lower case that are refused also in quotes.
 fn refuse_name(name: &str) -> Result<(), String> {
     if name.starts_with('#') {
-        return Err("temporary tables are not for handlers: they would outlive the transaction".to_owned());
+        return Err("temporary tables are not allowed in handlers: they would outlive the transaction".to_owned());
     }
     if PROCEDURES.iter().any(|start| name.starts_with(start)) {
-        return Err(format!("{name:?} is not for handlers: its effect would go beyond their transaction"));
+        return Err(format!("{name:?} is not allowed in handlers: its effect would go beyond their transaction"));
     }
     Ok(())
 }
@@ -294,12 +294,12 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token>, String> {
             '-' if rest.starts_with("--") => (Token::Space, rest.find(['\n', '\r']).unwrap_or(rest.len())),
             '/' if rest.starts_with("/*") => (Token::Space, comment(rest)?),
             '\'' => {
-                let length = quoted(rest, '\'').ok_or("a text in the statement does not end")?;
+                let length = quoted(rest, '\'').ok_or("a string in the statement is unterminated")?;
                 (Token::Quoted { written: rest[..length].to_owned(), name: None }, length)
             }
             '"' | '[' => {
                 let end = if first == '[' { ']' } else { '"' };
-                let length = quoted(rest, end).ok_or("a quoted name in the statement does not end")?;
+                let length = quoted(rest, end).ok_or("a quoted name in the statement is unterminated")?;
                 let written = rest[..length].to_owned();
                 (Token::Quoted { name: Some(written[1..length - 1].to_owned()), written }, length)
             }
@@ -314,7 +314,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token>, String> {
             c if is_start(c) => word(rest),
             '(' | ')' | ',' | '.' | ';' | '=' | '<' | '>' | '+' | '-' | '*' | '/' | '%' | '&' | '|' | '^' | '~'
             | '!' | ':' => (Token::Sign(first), 1),
-            other => return Err(format!("{other:?} stands in the statement outside of quotes")),
+            other => return Err(format!("unexpected character {other:?} outside of quotes")),
         };
         tokens.push(token);
         rest = &rest[length..];
@@ -365,7 +365,7 @@ fn comment(rest: &str) -> Result<usize, String> {
             depth -= 1;
             2
         } else {
-            let next = here.chars().next().ok_or("a comment in the statement does not end")?;
+            let next = here.chars().next().ok_or("a comment in the statement is unterminated")?;
             next.len_utf8()
         };
         at += used;

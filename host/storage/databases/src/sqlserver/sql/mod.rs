@@ -149,7 +149,7 @@ async fn behind_savepoint(
     cookie: &Cookie,
 ) -> Result<Rows, StatementError> {
     let time = statement.time.as_millis().clamp(2, i32::MAX as u128);
-    // Whoever waits for another's lock gives up a little before: that is a conflict, to be repeated, and no fault of the statement.
+    // The lock timeout comes first, so that waiting for a lock is retried as a conflict and does not fail the run.
     let lock_time = time - time.div_ceil(10);
     let locks = connection.bound_of_locks(Some(lock_time));
     connection.batch(&format!("{locks}SAVE TRANSACTION run")).await.map_err(unavailable)?;
@@ -261,11 +261,13 @@ impl Reading {
     }
 
     fn end(self, cookie: &Cookie) -> Result<Rows, StatementError> {
-        let end = self.end.ok_or_else(|| unavailable(Fault::Unreadable("a statement has no end".to_owned())))?;
+        let end = self
+            .end
+            .ok_or_else(|| unavailable(Fault::Unreadable("a statement's response is incomplete".to_owned())))?;
         // Should a statement have found a way to end the transaction or to become somebody else, it was the last one (P37).
         let Some(affected) = role::rows_of(&convert(end), cookie).map_err(unavailable)? else {
             return Err(StatementError::Over(
-                "a statement of the handler has left its transaction or its user".to_owned(),
+                "a handler's statement ended its transaction or changed its user".to_owned(),
             ));
         };
         match self.problem {

@@ -210,7 +210,7 @@ impl Reach {
         match connection.batch("EXECUTE AS CALLER").await {
             Ok(()) => {
                 return Err(refuse(
-                    "the server has EXECUTE AS, so handlers' SQL can have a user that has no rights on the host's tables: use sql_role".to_owned(),
+                    "the server has EXECUTE AS, so handlers' SQL can run as a user without privileges on the host's tables: use sql_role".to_owned(),
                 ));
             }
             Err(fault) if fault.number().is_some() && !fault.is_outage() => {}
@@ -227,7 +227,7 @@ impl Reach {
         let is_own = |schema: &str| schema.eq_ignore_ascii_case(own);
         if is_own(&names.schema) {
             return Err(format!(
-                "the host's tables are in {own}, the schema of tables that handlers name without one: give the host another (schema)"
+                "the host's tables are in {own}, the handlers' default schema; set `schema` to another one"
             ));
         }
         let mut schemas = BTreeSet::from([names.schema.to_ascii_lowercase()]);
@@ -246,10 +246,10 @@ impl Reach {
         let word = |at: Option<usize>| at.and_then(|at| name(tokens[at])).unwrap_or_default();
         for (at, token) in tokens.iter().enumerate() {
             if sign(at, ':') {
-                return Err("':' is not for handlers here".to_owned());
+                return Err("':' is not allowed in handlers with sql_as_store".to_owned());
             }
             if sign(at, '.') && (sign(at + 1, '.') || sign(at + 2, '.')) {
-                return Err("a name has two parts at most here: a table's schema, or a column's table".to_owned());
+                return Err("a name can have two parts at most: schema.table or table.column".to_owned());
             }
             let Some(name) = name(token) else { continue };
             self.refuse(&name)?;
@@ -261,7 +261,7 @@ impl Reach {
             // A table with its columns, a type, an alias.
             let is_named = ["as", "into", "insert", "with"].contains(&before.as_str());
             if is_called && !is_named && !is_known(&name) {
-                return Err(format!("the function {name:?} is not for handlers here"));
+                return Err(format!("the function {name:?} is not allowed in handlers with sql_as_store"));
             }
         }
         Ok(())
@@ -273,10 +273,10 @@ impl Reach {
             name == schema || name.strip_suffix(schema.as_str()).is_some_and(|rest| rest.ends_with('_'))
         };
         if self.schemas.iter().any(is_hosts) || self.tables.contains(name) {
-            return Err(format!("{name:?} is the host's and not for handlers"));
+            return Err(format!("{name:?} is reserved for the host and not allowed in handlers"));
         }
         if SERVERS.contains(&name) || name.starts_with(SERVERS_START) {
-            return Err(format!("{name:?} is the server's and not for handlers here"));
+            return Err(format!("{name:?} is a system object and not allowed in handlers"));
         }
         Ok(())
     }

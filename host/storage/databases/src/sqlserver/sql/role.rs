@@ -63,7 +63,7 @@ async fn take(connection: &mut Connection, role: &str, and: &str) -> Result<Cook
              EXECUTE AS USER = {role} WITH COOKIE INTO @cookie; {and}SELECT @cookie, USER_NAME()"
         ))
         .await?;
-    let row = row.ok_or_else(|| Fault::Unreadable("the server gives no cookie".to_owned()))?;
+    let row = row.ok_or_else(|| Fault::Unreadable("EXECUTE AS returned no cookie".to_owned()))?;
     let hexadecimal = bytes(&row, 0)?.iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(Cookie { hexadecimal: Some(hexadecimal), who: text(&row, 1)? })
 }
@@ -85,7 +85,7 @@ pub(crate) async fn give_back(connection: &mut Connection, cookie: &Cookie) -> R
             connection.is_itself();
             Ok(())
         }
-        _ => Err(Fault::Unreadable("the connection did not become the store's own again".to_owned())),
+        _ => Err(Fault::Unreadable("the connection did not revert to the store's user".to_owned())),
     }
 }
 
@@ -96,7 +96,7 @@ pub(crate) async fn check(connection: &mut Connection, role: &str) -> Result<(),
     let own = connection.row(Script::of(&names, "SELECT USER_NAME()", vec![])).await?;
     let own = own.map(|row| text(&row, 0)).transpose()?.unwrap_or_default();
     if own.eq_ignore_ascii_case(role) {
-        return refuse("it must be a user of its own: the store's has all rights on the host's tables".to_owned());
+        return refuse("it must be a separate user: the store's user can access the host's tables".to_owned());
     }
     let cookie = match take(connection, role, "").await {
         Err(fault) if fault.number().is_some_and(|number| NOT_TO_BE_TAKEN.contains(&number)) => {
@@ -124,7 +124,7 @@ pub(crate) async fn check(connection: &mut Connection, role: &str) -> Result<(),
         return Ok(());
     }
     refuse(format!(
-        "it has rights on the host's tables {}: revoke them, and let it be in no role that has them, as db_owner and db_datareader have",
+        "it has privileges on the host's tables {}: revoke them, and remove it from roles such as db_owner and db_datareader",
         reached.join(", ")
     ))
 }

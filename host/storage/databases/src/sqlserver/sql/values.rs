@@ -73,11 +73,11 @@ pub(crate) fn check(column: &Column) -> Result<(), String> {
     let what = match column.column_type() {
         ColumnType::Money | ColumnType::Money4 => "money",
         ColumnType::SSVariant => "sql_variant",
-        ColumnType::Udt => "a type of the user's",
+        ColumnType::Udt => "user-defined",
         _ => return Ok(()),
     };
     Err(format!(
-        "column {:?} is of type {what}, which handlers do not know: cast it, for instance to decimal(19, 4) or nvarchar",
+        "column {:?} is of type {what}, which handlers cannot read: cast it, for instance to decimal(19, 4) or nvarchar",
         column.name()
     ))
 }
