@@ -54,7 +54,7 @@ impl Clang {
 
     pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Compiled, Error> {
         let name = &project.name;
-        let scratch = tempfile::tempdir().doing(|| "creating a temporary folder".to_owned())?;
+        let scratch = tempfile::tempdir().doing(|| "creating a temporary directory".to_owned())?;
         let out = scratch.path().join("module.wasm");
         let mut command = match self {
             Clang::Own(_) => {
@@ -64,7 +64,8 @@ impl Clang {
             Clang::Zig(package) => {
                 let tools = package.installed(toolbox, report)?;
                 let library = tools.join("cache");
-                let hint = if library.is_dir() { "" } else { " (with the C library, this once: about a minute)" };
+                let hint =
+                    if library.is_dir() { "" } else { " (the first build includes the C library: about a minute)" };
                 report(Progress::Step(&format!("{name}: compiling C{hint}")));
                 zig_command(&tools, &library, scratch.path())
             }
@@ -120,7 +121,7 @@ fn clang(toolbox: &Toolbox) -> Result<Option<String>, Error> {
     if find_program("clang").is_none() {
         return Ok(None);
     }
-    let scratch = tempfile::tempdir().doing(|| "creating a temporary folder".to_owned())?;
+    let scratch = tempfile::tempdir().doing(|| "creating a temporary directory".to_owned())?;
     let source = scratch.path().join("try.c");
     fs::write(&source, "#include <stdlib.h>\nvoid *make(void) { return malloc(1); }\n")
         .doing(|| format!("writing {}", source.display()))?;

@@ -58,7 +58,7 @@ impl Componentizer {
 
     pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Compiled, Error> {
         toolbox.installed(&self.tools(), |folder| {
-            report(Progress::Step("fetching componentize-js, this once (npm, about 400 MB on disk)"));
+            report(Progress::Step("fetching componentize-js (first build only; npm, about 400 MB on disk)"));
             for (name, content) in PACKAGES {
                 fs::write(folder.join(name), content).doing(|| format!("writing {name} into {}", folder.display()))?;
             }
@@ -72,7 +72,7 @@ impl Componentizer {
         })?;
 
         let name = &project.name;
-        let scratch = tempfile::tempdir().doing(|| "creating a temporary folder".to_owned())?;
+        let scratch = tempfile::tempdir().doing(|| "creating a temporary directory".to_owned())?;
         let wit = component::prepare_wit(project, scratch.path())?;
         let key = digest(format!("{ENGINE_SCRIPT}{}", wit.fingerprint).as_bytes());
         let engine = toolbox.installed(&format!("{}/engine-{}", self.tools(), &key[..16]), |folder| {

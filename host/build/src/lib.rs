@@ -39,7 +39,7 @@ pub use toolbox::{Toolbox, default_tools_folder};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
-        "there is no handler in {0}: expected a folder with Cargo.toml, package.json, handler.js, handler.py or handler.c, or a .js or .py file"
+        "there is no handler in {0}: expected a directory with Cargo.toml, package.json, handler.js, handler.py or handler.c, or a .js or .py file"
     )]
     NoProject(PathBuf),
     /// The whole text a user needs: what is missing, what for, how to get it.
@@ -47,7 +47,7 @@ pub enum Error {
     MissingTool { tool: &'static str, needed_for: &'static str, get: String },
     #[error("{step} failed\n{output}")]
     Step { step: String, output: String },
-    #[error("{handler} is no handler: {reason}")]
+    #[error("{handler} is not a valid handler: {reason}")]
     NotAHandler { handler: String, reason: String },
     #[error("{0}")]
     Unsupported(String),

@@ -42,9 +42,9 @@ impl FromStr for Language {
             "javascript" | "js" => Ok(Language::JavaScript),
             "python" | "py" => Ok(Language::Python),
             "c" => Ok(Language::C),
-            other => Err(Error::Unsupported(format!(
-                "{other:?} is no language of handlers; there are rust, javascript, python and c"
-            ))),
+            other => {
+                Err(Error::Unsupported(format!("unknown language {other:?}; expected rust, javascript, python or c")))
+            }
         }
     }
 }
@@ -82,9 +82,7 @@ impl FromStr for Import {
             "sql" => Ok(Import::Sql),
             "config" => Ok(Import::Config),
             "http" => Ok(Import::Http),
-            other => Err(Error::Unsupported(format!(
-                "{other:?} is no import of this build; there are state, sql, config and http"
-            ))),
+            other => Err(Error::Unsupported(format!("unknown import {other:?}; expected state, sql, config or http"))),
         }
     }
 }
@@ -302,13 +300,21 @@ fn is_source(path: &Path) -> bool {
         && !is_working_file(path)
 }
 
-/// Unit tests and the SDKs' fake hosts. They are not bundled, and editing them causes no rebuild.
+/// Unit tests, scenarios and the SDKs' fake hosts. They are not bundled, and editing them causes no rebuild.
 fn is_test_code(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_python_test = name.ends_with(".py") && (name.starts_with("test_") || name == "conftest.py");
     path.ends_with("sprag/testing")
         || [".test.js", ".test.mjs", ".test.ts"].iter().any(|suffix| name.ends_with(suffix))
         || (is_python_test && path.parent().is_some_and(|parent| parent.ends_with("tests")))
+        || is_scenario(path)
+}
+
+/// Checks the content too, because a handler may keep its own data in a directory of this name.
+fn is_scenario(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
+        && path.iter().any(|part| part == "scenarios")
+        && fs::read_to_string(path).is_ok_and(|text| text.contains("[[step]]") && text.contains("send"))
 }
 
 /// Editor backups and the host's own files. As inputs, logs and data would make `sprag dev` rebuild endlessly.
@@ -436,7 +442,7 @@ mod tests {
     fn a_folder_without_a_handler_says_what_was_expected() {
         let folder = folder(&[]);
         let error = Project::find(folder.path()).unwrap_err().to_string();
-        assert!(error.contains("expected a folder with Cargo.toml, package.json"), "{error}");
+        assert!(error.contains("expected a directory with Cargo.toml, package.json"), "{error}");
         let gone = Project::find(&folder.path().join("gone")).unwrap_err().to_string();
         assert!(gone.contains("looking for a handler in"), "{gone}");
     }
@@ -468,6 +474,20 @@ mod tests {
     }
 
     #[test]
+    fn scenario_files_cause_no_rebuild() {
+        let folder = folder(&[("h/handler.py", ""), ("h/scenarios/refunds/rates.toml", "rate = 1")]);
+        let project = Project::find(&folder.path().join("h")).unwrap().remove(0);
+        let digest_after = |file: &str, text: &str| {
+            fs::write(project.folder.join("scenarios").join(file), text).unwrap();
+            project.inputs_digest("compiler").unwrap()
+        };
+        let first = project.inputs_digest("compiler").unwrap();
+        assert_eq!(digest_after("order.toml", "[[step]]\nsend = { type = \"A\" }"), first);
+        assert_eq!(digest_after("refunds/unfinished.toml", "[[step]]\nsend = {"), first);
+        assert_ne!(digest_after("refunds/rates.toml", "rate = 2"), first, "the handler's data is a source");
+    }
+
+    #[test]
     fn the_default_place_is_handlers_beside_the_nearest_configuration() {
         let folder = folder(&[("sprag.toml", ""), ("src/orders/handler.py", ""), ("src/orders/x", "")]);
         let project = Project::find(&folder.path().join("src/orders")).unwrap().remove(0);
@@ -479,7 +499,7 @@ mod tests {
         for language in Language::ALL {
             assert_eq!(language.to_string().parse::<Language>().unwrap(), language);
         }
-        assert!("cobol".parse::<Language>().unwrap_err().to_string().contains("rust, javascript, python and c"));
-        assert!("files".parse::<Import>().unwrap_err().to_string().contains("state, sql, config and http"));
+        assert!("cobol".parse::<Language>().unwrap_err().to_string().contains("rust, javascript, python or c"));
+        assert!("files".parse::<Import>().unwrap_err().to_string().contains("state, sql, config or http"));
     }
 }

@@ -32,7 +32,7 @@ impl Package {
     /// Python's version and the package's, and whether it is still to be fetched.
     pub(crate) fn describe(&self, toolbox: &Toolbox) -> Result<String, Error> {
         let python = |arguments: &[&str]| {
-            run(toolbox, "looking at Python", Command::new(&self.python).args(arguments), &mut |_| {})
+            run(toolbox, "checking Python", Command::new(&self.python).args(arguments), &mut |_| {})
         };
         let version = python(&["--version"])?;
         let is_there = toolbox.has(&self.folder());
@@ -46,7 +46,7 @@ impl Package {
     /// The virtual environment, made if there is none yet.
     pub(crate) fn installed(&self, toolbox: &Toolbox, report: Report<'_>) -> Result<PathBuf, Error> {
         toolbox.installed(&self.folder(), |folder| {
-            report(Progress::Step(&format!("fetching {}, this once (PyPI)", self.pinned)));
+            report(Progress::Step(&format!("fetching {} from PyPI (first build only)", self.pinned)));
             self.make_environment(toolbox, folder, report)?;
             let mut pip = Command::new(folder.join("bin/python"));
             pip.args(["-m", "pip", "install", "--disable-pip-version-check", "--no-input", self.pinned]);

@@ -49,7 +49,7 @@ impl Componentizer {
 
         let name = &project.name;
         let step = format!("{name}: compiling Python");
-        let scratch = tempfile::tempdir().doing(|| "creating a temporary folder".to_owned())?;
+        let scratch = tempfile::tempdir().doing(|| "creating a temporary directory".to_owned())?;
         let wit = component::prepare_wit(project, scratch.path())?;
         let entry = project.entry.as_ref().expect("a Python project has an entry");
         let module = entry.file_stem().expect("an entry is a file").to_string_lossy().into_owned();

@@ -85,7 +85,7 @@ impl Toolchain {
     }
 
     pub(crate) fn describe(&self) -> String {
-        let along = if self.build_std.is_some() { ", with the standard library compiled along" } else { "" };
+        let along = if self.build_std.is_some() { ", with the standard library built from source" } else { "" };
         format!("{} for {}{along}", self.version, self.target)
     }
 
@@ -95,7 +95,7 @@ impl Toolchain {
         let _one_at_a_time = toolbox.lock("rust")?;
         let target_folder = toolbox.rust_target();
         let first = self.build_std.is_some() && !target_folder.join(self.target).is_dir();
-        let hint = if first { " (with the standard library, this once: some minutes)" } else { "" };
+        let hint = if first { " (the first build includes the standard library: a few minutes)" } else { "" };
         report(Progress::Step(&format!("{name}: compiling Rust for {}{hint}", self.target)));
         if self.target == BARE && crate::sdk::is_current(project) {
             let missing = "this target has no clock, random numbers, output or files";

@@ -75,7 +75,7 @@ impl Toolbox {
     fn spawn(&self, command: &mut Command) -> io::Result<Child> {
         let Some(mut running) = self.running() else { return command.spawn() };
         if running.is_over {
-            return Err(io::Error::new(io::ErrorKind::Interrupted, "the build was ended"));
+            return Err(io::Error::new(io::ErrorKind::Interrupted, "the build was cancelled"));
         }
         let child = command.process_group(0).spawn()?;
         running.groups.push(Pid::from_child(&child));
@@ -235,6 +235,6 @@ mod tests {
         assert!(ended.unwrap_err().to_string().contains("signal: 15"));
         assert!(toolbox.is_over());
         let late = run(&toolbox, "the step", &mut Command::new("true"), &mut |_| {}).unwrap_err().to_string();
-        assert!(late.contains("the build was ended"), "{late}");
+        assert!(late.contains("the build was cancelled"), "{late}");
     }
 }

@@ -277,7 +277,7 @@ fn a_rust_library_that_exports_no_handler_is_refused() {
     let folder = new(parent.path(), "nothing", Language::Rust, &[]).unwrap();
     fs::write(folder.join("src/lib.rs"), "//! Nothing.\n").unwrap();
     let error = build_one(&folder).unwrap_err().to_string();
-    assert!(error.starts_with("nothing is no handler: "), "{error}");
+    assert!(error.starts_with("nothing is not a valid handler: "), "{error}");
 }
 
 /// What [`build_elsewhere`] runs.

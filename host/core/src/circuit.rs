@@ -188,7 +188,7 @@ impl Circuit {
             Inner::Open { until } if now < *until => (Admission::Wait(*until - now), None),
             Inner::Open { .. } => {
                 self.inner = Inner::HalfOpen { successes: 0, probe_out: true };
-                let reason = "one message at a time is tried".to_owned();
+                let reason = "probing with one message at a time".to_owned();
                 (Admission::Probe, Some(Change { from: State::Open, to: State::HalfOpen, reason }))
             }
             Inner::HalfOpen { probe_out: true, .. } => (Admission::ProbeIsOut, None),
@@ -225,15 +225,12 @@ impl Circuit {
                 Some(self.opens(now, State::Closed, reason))
             }
             Inner::HalfOpen { successes, .. } if is_probe => match verdict {
-                Verdict::Failure => {
-                    Some(self.opens(now, State::HalfOpen, "the message that was tried failed".to_owned()))
-                }
+                Verdict::Failure => Some(self.opens(now, State::HalfOpen, "the probe message failed".to_owned())),
                 _ => {
                     *successes += 1;
                     let all = *successes;
-                    (all >= self.settings.probes).then(|| {
-                        self.closes(State::HalfOpen, format!("messages that were tried and ended well: {all}"))
-                    })
+                    (all >= self.settings.probes)
+                        .then(|| self.closes(State::HalfOpen, format!("successful probe messages: {all}")))
                 }
             },
             Inner::Open { .. } | Inner::HalfOpen { .. } => None,

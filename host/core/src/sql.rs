@@ -94,7 +94,7 @@ pub enum StatementError {
     #[error("{0}")]
     Over(String),
     /// Others were in the way (a deadlock, a serialization failure). The transaction is over; the run is to be repeated (P4).
-    #[error("another transaction was in the way")]
+    #[error("conflict with another transaction")]
     Conflict,
     /// The database could not be reached or did not answer. The transaction is over; the run ends as transient (P6).
     #[error("{0}")]

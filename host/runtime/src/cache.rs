@@ -23,7 +23,7 @@ use wasmtime::{Engine, component::Component};
 
 /// Why a folder cannot hold compiled code.
 #[derive(Debug, thiserror::Error)]
-#[error("compiled code cannot be kept in {}: {why}", path.display())]
+#[error("compiled code cannot be cached in {}: {why}", path.display())]
 pub struct FolderError {
     pub path: PathBuf,
     pub why: String,
@@ -57,12 +57,12 @@ impl Cache {
         }
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::RDONLY;
         let folder = rustix::fs::open(path, flags, Mode::empty()).map_err(|error| match error {
-            Errno::LOOP | Errno::NOTDIR => refuse("it is not a folder itself (a symlink or a file)".into()),
+            Errno::LOOP | Errno::NOTDIR => refuse("it is a symlink or a file, not a directory".into()),
             error => refuse(error.to_string()),
         })?;
         let stat = rustix::fs::fstat(&folder).map_err(|error| refuse(error.to_string()))?;
         trusted(&stat)
-            .map_err(|why| refuse(format!("{why}; give it to the host's user alone (chmod 700) or choose another")))?;
+            .map_err(|why| refuse(format!("{why}; restrict it to the host's user (chmod 700) or choose another")))?;
         Ok(Self { path: path.to_owned(), folder })
     }
 
@@ -77,7 +77,7 @@ impl Cache {
         match self.sum_of(&name) {
             Ok(expected) => match sum(&file) {
                 Ok(found) if found == expected => {}
-                Ok(_) => return self.distrust(&name, "it is not what was written"),
+                Ok(_) => return self.distrust(&name, "its checksum does not match"),
                 Err(error) => return self.distrust(&name, &error.to_string()),
             },
             Err(error) => return self.distrust(&name, &format!("its checksum cannot be read: {error}")),
@@ -110,7 +110,7 @@ impl Cache {
             self.replace(&name, &code).map_err(|error| error.to_string())
         };
         if let Err(error) = write() {
-            tracing::warn!("compiled code was not kept in {}: {error}", self.path.display());
+            tracing::warn!("compiled code was not cached in {}: {error}", self.path.display());
         }
     }
 

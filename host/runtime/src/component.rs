@@ -19,7 +19,7 @@ const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.2";
 pub enum LoadError {
     #[error("this is not WebAssembly: {0}")]
     NotWasm(String),
-    #[error("this is not a whole WebAssembly file: {0}")]
+    #[error("this WebAssembly file is truncated: {0}")]
     Truncated(String),
     #[error("this WebAssembly file is not valid: {0}")]
     Invalid(String),
@@ -31,7 +31,7 @@ pub enum LoadError {
     MissingExport(String),
     #[error("this component is for another world: {0}")]
     WrongWorld(String),
-    #[error("this component was built for {found}; this host speaks {CONTRACT}: build it against that")]
+    #[error("this component was built for {found}; rebuild it against {CONTRACT}, which this host supports")]
     WrongVersion { found: String },
     #[error("it imports `{import}`, which is not granted; to grant it: {fix}")]
     NotGranted { import: String, fix: String },
@@ -128,7 +128,7 @@ pub(crate) fn from_file(bytes: &[u8]) -> Result<Cow<'_, [u8]>, LoadError> {
 fn unreadable(error: &wasmparser::BinaryReaderError, len: usize) -> LoadError {
     let text = error.to_string();
     if text.contains("unexpected end") || error.offset() >= len {
-        LoadError::Truncated(format!("it ends in the middle, after {len} bytes"))
+        LoadError::Truncated(format!("it ends after {len} bytes"))
     } else {
         LoadError::Invalid(text)
     }
@@ -211,7 +211,7 @@ fn check_import(import: &str, name: &HandlerName, config: &HandlerConfig) -> Res
         ("sprag:handler", "state") => not_granted(config.grant_with("state")),
         ("sprag:handler", "sql") if config.grants_some("sql:") => Ok(()),
         ("sprag:handler", "sql") => not_granted(format!(
-            "{}, where NAME is the endpoint's store (\"embedded\" without another)",
+            "{}, where NAME is the endpoint's store (\"embedded\" by default)",
             config.grant_with("sql:NAME")
         )),
         ("sprag:handler", "config") if config.config.is_some() => Ok(()),
@@ -219,11 +219,11 @@ fn check_import(import: &str, name: &HandlerName, config: &HandlerConfig) -> Res
         (
             "wasi:io" | "wasi:clocks" | "wasi:random" | "wasi:cli" | "wasi:filesystem" | "wasi:sockets" | "wasi:http",
             _,
-        ) if !version.starts_with("0.2") => unknown(": of WASI it has version 0.2"),
+        ) if !version.starts_with("0.2") => unknown("; it supports WASI 0.2"),
         ("wasi:io" | "wasi:clocks" | "wasi:random" | "wasi:cli" | "wasi:filesystem" | "wasi:sockets", _) => Ok(()),
         ("wasi:http", "types" | "outgoing-handler") if config.grants_some("http:") => Ok(()),
         ("wasi:http", "types" | "outgoing-handler") => {
-            not_granted(format!("{}, where HOST is what it may call", config.grant_with("http:HOST")))
+            not_granted(format!("{}, where HOST is the server to allow", config.grant_with("http:HOST")))
         }
         _ => unknown(""),
     }

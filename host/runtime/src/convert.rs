@@ -181,13 +181,13 @@ pub(crate) fn to_guest<'a>(
 /// Why a guest may not set this property (P31).
 pub(crate) fn refuse_property(name: &str, value: &Value) -> Option<String> {
     if name.is_empty() || name.len() > 256 || name.chars().any(char::is_control) {
-        return Some("a property's name has 1 to 256 bytes and no control characters".into());
+        return Some("a property name must have 1 to 256 bytes and no control characters".into());
     }
     if name == property::MESSAGE_TYPE {
         let control = value.as_str().and_then(MessageType::from_name).filter(|kind| *kind != MessageType::Event);
         return control.map(|kind| format!("property {name} cannot be {}: only the host sends that", kind.name()));
     }
-    property::RESERVED.contains(&name).then(|| format!("property {name} is the host's own"))
+    property::RESERVED.contains(&name).then(|| format!("property {name} is reserved for the host"))
 }
 
 pub(crate) fn from_guest(value: wit::PropertyValueResult) -> Result<Value, String> {
@@ -200,7 +200,9 @@ pub(crate) fn from_guest(value: wit::PropertyValueResult) -> Result<Value, Strin
         wit::PropertyValueResult::Text(it) => Value::string(it),
         wit::PropertyValueResult::Bytes(it) => Value::Binary(Bytes::from(it)),
         wit::PropertyValueResult::Timestamp(it) => Value::Timestamp(Timestamp(it)),
-        wit::PropertyValueResult::Uuid(it) => Value::Uuid(parse_uuid(&it).ok_or_else(|| format!("{it:?} is no uuid"))?),
+        wit::PropertyValueResult::Uuid(it) => {
+            Value::Uuid(parse_uuid(&it).ok_or_else(|| format!("{it:?} is not a valid UUID"))?)
+        }
     })
 }
 

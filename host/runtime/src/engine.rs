@@ -41,13 +41,11 @@ const MAX_ENGINES: usize = 8;
 pub enum Error {
     #[error(transparent)]
     Cache(#[from] cache::FolderError),
-    #[error(
-        "the instance pool cannot be made: {0}. It was asked for (pool = \"required\"); with \"auto\" the host runs without"
-    )]
+    #[error("cannot create the instance pool: {0}. Change pool = \"required\" to \"auto\" to run without it")]
     Pool(String),
-    #[error("the WebAssembly engine cannot be made: {0}")]
+    #[error("cannot create the WebAssembly engine: {0}")]
     Engine(String),
-    #[error("the thread that keeps time cannot be started: {0}")]
+    #[error("cannot start the timer thread: {0}")]
     Thread(std::io::Error),
     #[error("limits.stack: {0}")]
     Stack(String),

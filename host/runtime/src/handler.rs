@@ -195,7 +195,7 @@ impl Runtime {
         let runtime = self.clone();
         match tokio::task::spawn_blocking(move || runtime.load(&bytes, config, progress)).await {
             Ok(loaded) => loaded,
-            Err(error) => Err(LoadError::Invalid(format!("loading it did not end: {error}"))),
+            Err(error) => Err(LoadError::Invalid(format!("the loading task failed: {error}"))),
         }
     }
 }

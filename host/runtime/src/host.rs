@@ -199,6 +199,11 @@ impl RunState {
             ..Message::default()
         };
         match route {
+            Route::Publish { at: Some(_) } if !self.input.destinations.can_schedule(&entity) => {
+                let text =
+                    format!("{entity} does not support scheduled messages; set a timer and publish when it fires");
+                return Err(PublishError::Invalid(text));
+            }
             Route::Publish { at } => message.scheduled_for = at,
             Route::Reply => reply::address(&mut message, &self.input),
             Route::Timer { name, delay } => {
@@ -233,7 +238,7 @@ impl RunState {
         let bytes = counted(message);
         let over = if message.body.len() > body {
             format!(
-                "a body of {}, where at most {} may be sent (limits.body, and what the transport takes)",
+                "a body of {}, where at most {} may be sent (limits.body, and the transport's limit)",
                 size(message.body.len()),
                 size(body)
             )

@@ -87,7 +87,7 @@ impl Outbound {
     pub(crate) fn of(config: &HandlerConfig) -> Result<Self, LoadError> {
         let allowed = Allowed::of(config).map_err(LoadError::Http)?;
         let connector = Connector::new(&config.authorities)
-            .map_err(|error| LoadError::Http(format!("authorities of the handler: {error}")))?;
+            .map_err(|error| LoadError::Http(format!("the handler's ca_files: {error}")))?;
         Ok(Self { allowed, connector })
     }
 }
@@ -203,7 +203,7 @@ impl Calls {
             return Err(Error::HttpRequestDenied);
         }
         let Some(run) = &mut self.run else {
-            self.sink.line(Level::Warn, "a request was refused: only a run can make one, and this is `describe`");
+            self.sink.line(Level::Warn, "a request was refused: `describe` cannot make HTTP requests");
             return Err(Error::HttpRequestDenied);
         };
         let Some(left) = run.left.checked_sub(1) else {
@@ -280,7 +280,7 @@ impl Call {
             return self.stub(&*environment, request).await;
         }
         let wire = timeout_at(self.by(options.connect_timeout).into(), self.connect()).await;
-        let wire = wire.unwrap_or_else(|_| Err(self.failed("no connection in time", Error::ConnectionTimeout)))?;
+        let wire = wire.unwrap_or_else(|_| Err(self.failed("the connection timed out", Error::ConnectionTimeout)))?;
 
         self.complete(&mut request);
         let (mut sender, traffic) = http1::Builder::new()
@@ -292,7 +292,7 @@ impl Call {
         let answer = timeout_at(self.by(options.first_byte_timeout).into(), sender.send_request(request)).await;
         let answer = match answer {
             Ok(answer) => answer.map_err(|error| self.broken(&error))?,
-            Err(_) => return Err(self.failed("no answer in time", Error::ConnectionReadTimeout)),
+            Err(_) => return Err(self.failed("no response in time", Error::ConnectionReadTimeout)),
         };
         let answer = answer.map(|body| {
             let pause = options.between_bytes_timeout;
@@ -324,9 +324,9 @@ impl Call {
             let advice = match &fault {
                 Fault::Addresses(found) => found.first().map_or_else(String::new, |address| {
                     let address = Place { host: address.to_string(), ..self.to.clone() };
-                    format!("; a handler gets there only with the grant \"{}\", too", Wanted(&address))
+                    format!("; this address also needs the grant \"{}\"", Wanted(&address))
                 }),
-                Fault::Certificate(_) => "; `authorities` of the handler names files with others to trust".to_owned(),
+                Fault::Certificate(_) => "; to trust another CA, add it to the handler's `ca_files`".to_owned(),
                 _ => String::new(),
             };
             self.failed(&format!("{fault}{advice}"), error)
@@ -401,19 +401,19 @@ impl Body for Answer {
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             ready!(self.timer.as_mut().poll(context));
-            return Poll::Ready(Some(Err(self.call.failed("its answer stopped", Error::ConnectionReadTimeout))));
+            return Poll::Ready(Some(Err(self.call.failed("the response stalled", Error::ConnectionReadTimeout))));
         };
         let Some(frame) = frame else { return Poll::Ready(None) };
         let frame = match frame {
             Ok(frame) => frame,
             Err(error) => {
-                let why = format!("its answer broke off: {error}");
+                let why = format!("its response was interrupted: {error}");
                 return Poll::Ready(Some(Err(self.call.failed(&why, Error::HttpResponseIncomplete))));
             }
         };
         let Some(left) = self.left.checked_sub(frame.data_ref().map_or(0, Bytes::len)) else {
             let limit = self.call.shared.config.limits.http_bytes;
-            let why = format!("its answer has more than {} (limits.http_bytes)", size(limit));
+            let why = format!("its response has more than {} (limits.http_bytes)", size(limit));
             // A stream's error reaches the handler as a text and nothing else.
             return Poll::Ready(Some(Err(self.call.failed(&why, Error::InternalError(Some(why.clone()))))));
         };

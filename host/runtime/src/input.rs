@@ -93,6 +93,11 @@ pub trait Destinations: Send + Sync + 'static {
     /// Why not, in one line.
     fn check(&self, entity: &EntityName) -> Result<(), String>;
 
+    /// Whether the destination can delay a message until a given time.
+    fn can_schedule(&self, _: &EntityName) -> bool {
+        true
+    }
+
     /// Checks the broker's limits other than the size of the body.
     fn check_message(&self, _: &Message) -> Result<(), Violation> {
         Ok(())

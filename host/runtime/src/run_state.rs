@@ -93,7 +93,7 @@ impl Faults {
     /// slow, which would fail its event and block its session (P22).
     pub(crate) fn time_is_over(&mut self) {
         if self.was_late || self.is_overdue() {
-            self.store.get_or_insert_with(|| "the store did not answer within the run's time".to_owned());
+            self.store.get_or_insert_with(|| "the store did not respond within the run's time limit".to_owned());
         }
     }
 
@@ -237,7 +237,7 @@ impl ResourceLimiter for Limiter {
         let total = self.memory.saturating_add(desired.saturating_sub(current));
         if total > self.max_memory {
             self.denied = Some(format!(
-                "{} of memory were asked for, {} are allowed (limits.memory)",
+                "{} of memory were requested, {} are allowed (limits.memory)",
                 size(total),
                 size(self.max_memory)
             ));
@@ -248,7 +248,7 @@ impl ResourceLimiter for Limiter {
     }
 
     fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        self.denied = Some(format!("memory could not be had: {error}"));
+        self.denied = Some(format!("cannot allocate memory: {error}"));
         Ok(())
     }
 
@@ -256,7 +256,7 @@ impl ResourceLimiter for Limiter {
         let total = self.elements.saturating_add(desired.saturating_sub(current));
         if total > self.max_elements {
             self.denied = Some(format!(
-                "{total} table elements were asked for, {} are allowed (limits.tables)",
+                "{total} table elements were requested, {} are allowed (limits.tables)",
                 self.max_elements
             ));
             return Ok(false);
@@ -266,7 +266,7 @@ impl ResourceLimiter for Limiter {
     }
 
     fn table_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        self.denied = Some(format!("table elements could not be had: {error}"));
+        self.denied = Some(format!("cannot allocate table elements: {error}"));
         Ok(())
     }
 }

@@ -64,7 +64,7 @@ impl RunState {
         let answer = match sql.statement(statement).await {
             // A database that wakes up ends what had waited for it as if it had been slow.
             Err(error @ (StatementError::Failed { .. } | StatementError::Over(_))) if self.faults.answered() => {
-                Err(StatementError::Unavailable(format!("the database answered late: {error}")))
+                Err(StatementError::Unavailable(format!("the database responded too late: {error}")))
             }
             answer => answer,
         };

@@ -25,7 +25,7 @@ use sprag_core::ids::{Digest, EventType, HandlerName};
 
 pub use self::{
     control::{Control, ControlError},
-    roster::Roster,
+    roster::{Entry as RosterEntry, Roster, RosterChanges, RosterEntries},
 };
 use crate::{
     component::LoadError,

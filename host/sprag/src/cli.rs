@@ -56,7 +56,7 @@ pub(crate) enum Verb {
     Run(RunArgs),
     /// Validate the configuration, handlers and grants
     Check(CheckArgs),
-    /// Inspect or create the Service Bus entities that endpoints need
+    /// Inspect or create the Service Bus and RabbitMQ entities that endpoints need
     #[command(subcommand)]
     #[command(after_help = "Examples:\n  sprag topology diff\n  sprag topology apply")]
     Topology(TopologyVerb),
@@ -259,7 +259,7 @@ pub(crate) enum TopologyVerb {
     Show(TopologyArgs),
     /// Show the changes that `apply` would make; exit with 1 if there are any
     Diff(TopologyArgs),
-    /// Create missing entities and update settings; never deletes or recreates an entity
+    /// Create missing entities and update Service Bus settings; never deletes or recreates an entity
     Apply(TopologyArgs),
 }
 
@@ -269,7 +269,7 @@ pub(crate) struct TopologyArgs {
     /// Configuration file
     #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE", default_value = "sprag.toml")]
     pub config: PathBuf,
-    /// Use only the namespace [servicebus.NAME] [default: all]
+    /// Use only [servicebus.NAME] or [rabbitmq.NAME] [default: all]
     #[arg(long, value_name = "NAME")]
     pub transport: Option<String>,
     /// Print JSON

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 const FOLDER: &str = ".sprag";
 const FILE: &str = "host.json";
 /// What tells a data folder from any other.
-const ENGINE: &str = "engine.db";
+pub(crate) const LOCK: &str = "engine.lock";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HostFile {
@@ -69,7 +69,7 @@ impl HostFile {
     /// The file of the nearest folder upwards that has one.
     pub(crate) fn find(from: &Path) -> io::Result<Option<(PathBuf, Self)>> {
         let from = from.canonicalize()?;
-        let data = from.join(ENGINE).exists().then(|| from.join(FILE));
+        let data = from.join(LOCK).exists().then(|| from.join(FILE));
         for path in data.into_iter().chain(from.ancestors().map(|folder| folder.join(FOLDER).join(FILE))) {
             match fs::read_to_string(&path) {
                 Ok(text) => {

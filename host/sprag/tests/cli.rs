@@ -355,7 +355,7 @@ fn a_taken_port_and_a_folder_that_cannot_be_written() {
     refused(
         &sprag(blocked.path(), &["dev", "--console", "127.0.0.1:0"]),
         1,
-        &["cannot be used as data folder", "SPR0403"],
+        &["cannot be used as the data directory", "SPR0403"],
     );
     refused(&sprag(folder.path(), &["dev", "nowhere"]), 2, &["nowhere is not a directory"]);
 }

@@ -36,6 +36,9 @@ pub(crate) async fn watch(endpoint: Arc<Endpoint>, stop: Stop) {
     let metered = endpoint.config.transport.metered();
     loop {
         for place in &mut places {
+            if endpoint.config.intake.is_follower() {
+                break;
+            }
             let polled = match metered {
                 Some(metered) => {
                     let count = metered.dead_letter_count(&place.place).await;
@@ -248,7 +251,7 @@ pub async fn note(
             message_id: arrival.message_id.clone(),
             outcome: Some(Outcome::DeadLettered),
             attempt: attempts,
-            reason: Some(format!("given up by the transport: {reason}")),
+            reason: Some(format!("dead-lettered by the broker: {reason}")),
             error: Some(failure),
             ..HistoryLine::new(arrival.event_id.clone(), HistoryKind::Decided, at)
         }),

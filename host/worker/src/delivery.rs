@@ -106,7 +106,7 @@ pub(crate) async fn process<'a>(
                     let Some(commit) = postpone else { break 'message put_back };
                     let (state, changed) = machine::after_commit(&known, arrival, &commit);
                     if let Err(error) = context.commit_one(delivery, arrival, commit).await {
-                        warn!(endpoint = %config.name, event = %arrival.event_id, %error, "the next try could not be scheduled; the message will be redelivered");
+                        warn!(endpoint = %config.name, event = %arrival.event_id, %error, "the retry could not be scheduled; the message will be redelivered");
                         break 'message put_back;
                     }
                     *live = Live { state, changed };

@@ -27,7 +27,10 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{Error, Store};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 use tracing::{error, info, warn};
 
 use crate::signal::{Counters, Signal, SignalKind, Signals};
@@ -131,6 +134,8 @@ pub struct Intake {
     origin: Instant,
     /// Held while the stored pause and the one here are made equal, so that two operators, or an operator and a look, leave them equal.
     changing: tokio::sync::Mutex<()>,
+    pub(crate) remote_change: Notify,
+    is_follower: AtomicBool,
 }
 
 impl Intake {
@@ -149,7 +154,29 @@ impl Intake {
             wake: watch::Sender::new(()),
             origin: Instant::now(),
             changing: tokio::sync::Mutex::default(),
+            remote_change: Notify::new(),
+            is_follower: AtomicBool::new(false),
         })
+    }
+
+    /// A follower leaves recording the engine's dead letters to another host, so that each is reported once.
+    pub fn set_follower(&self, is_follower: bool) {
+        self.is_follower.store(is_follower, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_follower(&self) -> bool {
+        self.is_follower.load(Ordering::Relaxed)
+    }
+
+    /// An operator has paused or resumed the endpoint through another host.
+    pub fn notify_remote_change(&self) {
+        self.remote_change.notify_one();
+    }
+
+    pub(crate) fn close_circuit(&self, why: &str) {
+        let mut inner = self.inner.lock();
+        let change = inner.circuit.as_mut().and_then(|circuit| circuit.close(why));
+        self.changed(&mut inner, change);
     }
 
     /// A worker starts: the circuit is closed, and whether there is a pause is not known yet.
@@ -301,10 +328,7 @@ impl Intake {
     pub async fn resume(&self, store: &dyn Store, endpoint: &EndpointName, why: &str) -> Result<(), Error> {
         let _one_at_a_time = self.changing.lock().await;
         write(store, endpoint, None).await?;
-        let mut inner = self.inner.lock();
-        let change = inner.circuit.as_mut().and_then(|circuit| circuit.close(why));
-        self.changed(&mut inner, change);
-        drop(inner);
+        self.close_circuit(why);
         self.set_pause(endpoint, Pause::No);
         Ok(())
     }
@@ -347,7 +371,7 @@ async fn read(store: &dyn Store, endpoint: &EndpointName) -> Result<Option<Pause
     let Some(found) = store.state_get(&SHELF.into(), &key(endpoint)).await? else { return Ok(None) };
     Ok(Some(serde_json::from_slice(&found.value).unwrap_or_else(|error| {
         // Somebody paused it: that much is known, and an operator can resume it.
-        error!(%endpoint, %error, "its pause is not in a form that this host reads");
+        error!(%endpoint, %error, "cannot decode the endpoint's pause state");
         Paused { by: String::new(), reason: "paused by another version of the host".to_owned(), at: Timestamp(0) }
     })))
 }

@@ -132,7 +132,7 @@ impl Key {
             Err(error) => Err(error),
         };
         if let Err(error) = released {
-            debug!(endpoint = %self.endpoint, id = %self.id, %error, "a lease could not be let go; it lapses");
+            debug!(endpoint = %self.endpoint, id = %self.id, %error, "cannot release a lease; it will expire");
         }
     }
 }
@@ -168,12 +168,12 @@ async fn keep(key: Key, time: Duration) {
             Ok(true) => wait = third,
             Ok(false) => {
                 // Or it has just ended with its decision: the commit knows which.
-                debug!(endpoint = %key.endpoint, id = %key.id, "a lease is held no longer");
+                debug!(endpoint = %key.endpoint, id = %key.id, "a lease was lost");
                 return;
             }
             Err(error) => {
                 wait = third / 4;
-                debug!(endpoint = %key.endpoint, id = %key.id, %error, "a lease could not be renewed; tried again");
+                debug!(endpoint = %key.endpoint, id = %key.id, %error, "cannot renew a lease; retrying");
             }
         }
     }

@@ -47,7 +47,7 @@ pub(crate) fn received(endpoint: &Endpoint, arrival: &Arrival) {
 pub(crate) fn in_progress(endpoint: &Endpoint, arrival: &Arrival, left: Duration) -> Step {
     Counters::add(&endpoint.counters.in_progress);
     let pause = left.max(endpoint.config.back_off);
-    debug!(endpoint = %endpoint.config.name, event = %arrival.event_id, ?pause, "in progress elsewhere: put back");
+    debug!(endpoint = %endpoint.config.name, event = %arrival.event_id, ?pause, "in progress elsewhere: released for redelivery");
     endpoint.signals.send(|| {
         let kind = SignalKind::PutBack { text: "the event is in progress elsewhere".to_owned(), pause };
         Signal::about(kind, &endpoint.config.name, arrival)
@@ -140,7 +140,7 @@ impl<'a> DeliveryObserver<'a> {
                 Counters::add(&counters.duplicates_at_commit);
                 self.span.iter().for_each(|span| span.was_decided());
                 self.signal(arrival, SignalKind::DuplicateDetected);
-                debug!(endpoint = %config.name, event = %arrival.event_id, "decided before: this run's work was dropped");
+                debug!(endpoint = %config.name, event = %arrival.event_id, "the message was already decided; this run's effects were discarded");
             }
             Err(_) => {}
         }

@@ -10,6 +10,9 @@
 //!
 //! Consecutive rows of a lane leave in one send. If the broker refuses it, they are sent singly to find the poison row.
 //!
+//! Rows for a [`Sink`] leave singly. A sink can hang while the transport works, so the relay continues to claim rows
+//! while a slow batch is in progress.
+//!
 //! What was sent is marked while others are sent, whatever has come together at a time. A crash in between sends it again, in its order and under the
 //! same ids.
 //!
@@ -37,6 +40,7 @@ use tracing::{error, warn};
 use crate::{
     config::Named,
     signal::{Counters, CountersByEndpoint, Signals},
+    sink::{Sink, Sinks},
     stop::{Stop, Wait},
     trace,
 };
@@ -47,6 +51,10 @@ const SIDE_BY_SIDE: usize = 32;
 const POLL: Duration = Duration::from_secs(1);
 /// How long a claimed row is left to one relay.
 const LEASE: Duration = Duration::from_secs(30);
+const MIN_LEASE: Duration = Duration::from_secs(5);
+/// How long a batch with rows for a sink delays the next claim, and how many such batches may be in progress.
+const SLOW_BATCH: Duration = Duration::from_millis(250);
+const MAX_SLOW_BATCHES: usize = 16;
 /// Failed tries after which a row that the broker refuses waits for an operator.
 const MAX_TRIES: u32 = 10;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
@@ -60,6 +68,8 @@ const TOLD_AGAIN: Duration = Duration::from_secs(60);
 pub(crate) struct Relay {
     pub(crate) store: Named<dyn Store>,
     pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) sinks: Sinks,
+    pub(crate) lease: Duration,
     /// Those whose messages leave through this transport.
     pub(crate) endpoints: Vec<EndpointName>,
     /// A commit has left something. Else it is looked for now and then, for what another host left.
@@ -108,9 +118,9 @@ fn is_for_good(error: &Error) -> bool {
     matches!(error, Error::Refused(_) | Error::TooLarge(_) | Error::NoSuchEntity(_))
 }
 
-/// Another relay may soon take what is claimed: nothing more is begun.
-fn is_late(claimed_at: Instant) -> bool {
-    claimed_at.elapsed() >= LEASE * 2 / 3
+/// With sinks, all output passes through the outbox, so a failed host's rows should move as soon as its sessions do.
+pub(crate) fn lease(sinks: &Sinks, lock_duration: Duration) -> Duration {
+    if sinks.is_empty() { LEASE } else { lock_duration.clamp(MIN_LEASE, LEASE) }
 }
 
 /// Rows that are sent one after another, in their order: of one session at one entity, or of one run without a session.
@@ -127,7 +137,11 @@ fn lanes(rows: Vec<OutboxRow>) -> Vec<Vec<OutboxRow>> {
             None => lanes.push(vec![row]),
         }
     }
-    // Runs without a session share a lane while it remains a single send.
+    lanes
+}
+
+/// Runs without a session share a lane while it remains a single send.
+fn merge(mut lanes: Vec<Vec<OutboxRow>>) -> Vec<Vec<OutboxRow>> {
     lanes.sort_by_key(|lane| lane[0].message.session_id.is_none().then(|| lane[0].entity.clone()));
     lanes.dedup_by(|next, lane| {
         let fits = batch_len(lane.iter().chain(&*next)) == lane.len() + next.len();
@@ -164,13 +178,22 @@ impl Relay {
     /// Sends what was never tried, or what has failed. Each at its own pace, so that what cannot leave keeps nothing waiting that can.
     pub(crate) async fn run(self: Arc<Self>, which: Try, stop: Stop) {
         let mut nudge = self.nudge.clone();
+        let mut batches = JoinSet::new();
         loop {
             let claimed_at = Instant::now();
-            let goes_on = match self.store.outbox_claim(&self.endpoints, which, BATCH, LEASE).await {
+            let goes_on = match self.store.outbox_claim(&self.endpoints, which, BATCH, self.lease).await {
                 Ok(rows) => {
                     let full = rows.len() == BATCH as usize;
-                    self.send(rows, claimed_at).await;
-                    full || is_late(claimed_at)
+                    if rows.iter().any(|row| self.sink(row).is_some()) {
+                        let relay = Arc::clone(&self);
+                        let mut batch = Box::pin(async move { relay.send(rows, claimed_at).await });
+                        if tokio::time::timeout(SLOW_BATCH, &mut batch).await.is_err() {
+                            batches.spawn(batch);
+                        }
+                    } else {
+                        self.send(rows, claimed_at).await;
+                    }
+                    full || self.is_late(claimed_at)
                 }
                 Err(error) => {
                     if self.told.is_news(None) {
@@ -179,10 +202,28 @@ impl Relay {
                     false
                 }
             };
-            if stop.is_set() || (!goes_on && pause(which, &mut nudge, &stop).await == Wait::Stopped) {
-                return;
+            let may_claim = batches.len() < MAX_SLOW_BATCHES;
+            let wait = tokio::select! {
+                biased;
+                // The end of a batch makes the later rows of its sessions available.
+                Some(_) = batches.join_next() => Wait::Passed,
+                () = std::future::ready(()), if may_claim && goes_on => Wait::Passed,
+                wait = pause(which, &mut nudge, &stop), if may_claim => wait,
+            };
+            if stop.is_set() || wait == Wait::Stopped {
+                break;
             }
         }
+        while batches.join_next().await.is_some() {}
+    }
+
+    fn sink(&self, row: &OutboxRow) -> Option<&Arc<dyn Sink>> {
+        self.sinks.get(&row.entity).filter(|_| !is_for_source(row))
+    }
+
+    /// Another relay may soon take the claimed rows, so no further send begins.
+    fn is_late(&self, claimed_at: Instant) -> bool {
+        claimed_at.elapsed() >= self.lease * 2 / 3
     }
 
     /// Sends lanes side by side, and notes meanwhile what became of their rows.
@@ -190,24 +231,27 @@ impl Relay {
         // It has room for all.
         let (notes, noted) = mpsc::channel(BATCH as usize);
         let sending = async move {
+            let (external, rows) = rows.into_iter().partition(|row| self.sink(row).is_some());
+            let send_lane = |lane| Arc::clone(self).send_lane(lane, claimed_at, notes.clone());
+            let mut to_sinks: JoinSet<()> = lanes(external).into_iter().map(send_lane).collect();
             let mut under_way = JoinSet::new();
-            for lane in lanes(rows) {
+            for lane in merge(lanes(rows)) {
                 if under_way.len() == SIDE_BY_SIDE {
                     under_way.join_next().await;
                 }
-                under_way.spawn(Arc::clone(self).send_lane(lane, claimed_at, notes.clone()));
+                under_way.spawn(send_lane(lane));
             }
-            while under_way.join_next().await.is_some() {}
+            while under_way.join_next().await.is_some() || to_sinks.join_next().await.is_some() {}
         };
         tokio::join!(sending, self.note(noted, claimed_at));
     }
 
     /// In a session the rows behind one that is not sent are given back.
     async fn send_lane(self: Arc<Self>, lane: Vec<OutboxRow>, claimed_at: Instant, notes: mpsc::Sender<(i64, Became)>) {
-        let (mut rest, mut may_batch, mut is_blocked) = (&lane[..], true, false);
+        let (mut rest, mut may_batch, mut is_blocked) = (&lane[..], self.sink(&lane[0]).is_none(), false);
         while !rest.is_empty() {
             let (rows, later) = rest.split_at(if may_batch { batch_len(rest.iter()) } else { 1 });
-            let sent = if is_blocked || is_late(claimed_at) { None } else { Some(self.send_rows(rows).await) };
+            let sent = if is_blocked || self.is_late(claimed_at) { None } else { Some(self.send_rows(rows).await) };
             if rows.len() > 1 && matches!(&sent, Some(Err(error)) if is_for_good(error)) {
                 may_batch = false;
                 continue;
@@ -230,8 +274,9 @@ impl Relay {
         let span = |row: &OutboxRow| self.signals.tracer()?.relays(&row.endpoint, &row.entity, &row.message);
         let spans: Vec<_> = rows.iter().map(span).collect();
         let began = Instant::now();
-        let sent = match rows {
-            [row] if is_for_source(row) => self.transport.enqueue(&row.entity, row.message.clone()).await,
+        let sent = match (rows, self.sink(&rows[0])) {
+            ([row], Some(sink)) => sink.send(&row.message).await,
+            ([row], None) if is_for_source(row) => self.transport.enqueue(&row.entity, row.message.clone()).await,
             _ => {
                 let messages = rows.iter().map(|row| row.message.clone()).collect();
                 self.transport.send(&rows[0].entity, messages).await.map(drop)
@@ -265,9 +310,9 @@ impl Relay {
         // An action's is never given up: until it has come, nobody could act on its event.
         let failure = failure_after(row.tries, &error, is_for_good(&error) && action.is_none());
         if failure.again.is_none() {
-            error!(%endpoint, %entity, %error, tried = failure.tries, "a message could not be sent; it holds back its session's later ones until an operator retries or drops it");
+            error!(%endpoint, %entity, %error, tried = failure.tries, "a message could not be sent; it blocks its session's later sends until an operator retries or drops it");
         } else if self.told.is_news(Some(entity)) {
-            warn!(%endpoint, %entity, %error, "a message could not be sent; it and others like it wait in the outbox and are tried again");
+            warn!(%endpoint, %entity, %error, "a message could not be sent; it stays in the outbox and will be retried");
         }
         Became::Failed(failure)
     }
@@ -294,7 +339,7 @@ impl Relay {
             }
             // Claims that have lapsed may be another relay's by now.
             if !back.is_empty()
-                && claimed_at.elapsed() < LEASE
+                && claimed_at.elapsed() < self.lease
                 && let Err(error) = self.store.outbox_release(&back).await
             {
                 warn!(%error, "cannot release unsent outbox rows; they are sent when their claims expire");

@@ -89,10 +89,10 @@ impl Renewals {
             // Its holder finds out at its commit, which then changes nothing; asking again and again would not bring it back (A07).
             Err(Error::LockLost) => {
                 if self.held.lock().remove(&number).is_some() {
-                    warn!(session, "a lock was lost while it was held: what is done under it will not be committed");
+                    warn!(session, "a lock was lost; its uncommitted work will be discarded");
                 }
             }
-            Err(error) => debug!(session, %error, "a lock could not be renewed; tried again"),
+            Err(error) => debug!(session, %error, "cannot renew a lock; retrying"),
         }
     }
 }

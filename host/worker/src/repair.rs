@@ -14,10 +14,10 @@ use tracing::{error, info, warn};
 
 use crate::{endpoint::Endpoint, unreadable::blocker};
 
-/// How often the endpoint's back-off fits between two looks at such a session.
-const BACK_OFFS: u32 = 20;
-/// Messages looked at together: they are in memory with their bodies.
-const AT_ONCE: usize = 100;
+/// The delay between two checks of an unreadable session, as a multiple of the endpoint's backoff.
+const BACKOFF_FACTOR: u32 = 20;
+/// Messages per peek. Their bodies are held in memory.
+const PAGE_SIZE: usize = 100;
 
 #[derive(Debug, thiserror::Error)]
 enum Fault {
@@ -27,8 +27,8 @@ enum Fault {
     Transport(#[from] sprag_transport::Error),
 }
 
-/// The session's state made anew, when an operator wants that. Else for how long nobody should be offered the session.
-pub(crate) async fn mended(
+/// Rebuilds the state if an operator has requested it. Otherwise returns the delay before the next check.
+pub(crate) async fn recover(
     endpoint: &Endpoint,
     claim: &dyn Claim,
     id: &SessionId,
@@ -36,51 +36,51 @@ pub(crate) async fn mended(
 ) -> Result<SessionState, Duration> {
     let known = endpoint.config.unreadable.meet(id);
     if known.is_none() {
-        error!(endpoint = %endpoint.config.name, session = %id, %why, "the session waits until an operator has its state made anew (sprag mend-session)");
+        error!(endpoint = %endpoint.config.name, session = %id, %why, "the session's state is unreadable; its messages wait until you run `sprag repair-session`");
     }
-    let made = make(endpoint, claim, id, known.unwrap_or(SequenceNumber(0))).await.unwrap_or_else(|fault| {
-        warn!(endpoint = %endpoint.config.name, session = %id, %fault, "whether the session's state is to be made anew is not known now, or it could not be");
+    let state = repair_if_requested(endpoint, claim, id, known.unwrap_or(SequenceNumber(0))).await.unwrap_or_else(|fault| {
+        warn!(endpoint = %endpoint.config.name, session = %id, %fault, "cannot check for or apply a session repair; retrying");
         None
     });
-    made.ok_or_else(|| endpoint.config.back_off.saturating_mul(BACK_OFFS))
+    state.ok_or_else(|| endpoint.config.back_off.saturating_mul(BACKOFF_FACTOR))
 }
 
-async fn make(
+async fn repair_if_requested(
     endpoint: &Endpoint,
     claim: &dyn Claim,
     id: &SessionId,
     from: SequenceNumber,
 ) -> Result<Option<SessionState>, Fault> {
-    if !is_wanted(endpoint, id, from).await? {
+    if !is_requested(endpoint, id, from).await? {
         return Ok(None);
     }
-    let state = anew(endpoint, id).await?;
+    let state = rebuild(endpoint, id).await?;
     claim.set_state(state.to_bytes().map(Into::into)).await?;
     let block = state.block.as_ref().map(|block| block.event_id.as_str());
-    info!(endpoint = %endpoint.config.name, session = %id, block, "the session's state is made anew");
+    info!(endpoint = %endpoint.config.name, session = %id, block, "rebuilt the session's state");
     Ok(Some(state))
 }
 
-/// The operator's message waits in the session behind all others, and nothing can be taken before there is a state: it is looked for.
-async fn is_wanted(endpoint: &Endpoint, session: &SessionId, mut from: SequenceNumber) -> Result<bool, Fault> {
+/// Peeks for the control message, because it is queued behind messages that cannot be processed without a state.
+async fn is_requested(endpoint: &Endpoint, session: &SessionId, mut from: SequenceNumber) -> Result<bool, Fault> {
     let config = &endpoint.config;
     loop {
-        let found = config.transport.peek(&config.source, Part::Active, Some(session), from, AT_ONCE).await?;
+        let found = config.transport.peek(&config.source, Part::Active, Some(session), from, PAGE_SIZE).await?;
         for it in &found {
-            if is_wish(endpoint, session, &it.message).await? {
+            if is_repair_request(endpoint, session, &it.message).await? {
                 return Ok(true);
             }
             from = from.max(SequenceNumber(it.sequence.0.saturating_add(1)));
         }
         config.unreadable.looked(session, from);
-        if found.len() < AT_ONCE {
+        if found.len() < PAGE_SIZE {
             return Ok(false);
         }
     }
 }
 
-/// A message alone has no authority (P31).
-async fn is_wish(endpoint: &Endpoint, session: &SessionId, message: &Message) -> Result<bool, Fault> {
+/// Any sender could copy a control message, so it must be signed and match an open action in the store.
+async fn is_repair_request(endpoint: &Endpoint, session: &SessionId, message: &Message) -> Result<bool, Fault> {
     let number = message.property(property::ACTION_ID).and_then(|value| value.as_i64());
     let sealed = message.message_type() == MessageType::MendSession && endpoint.rules.seal.holds(message);
     let Some(number) = number.filter(|_| sealed) else { return Ok(false) };
@@ -93,14 +93,14 @@ async fn is_wish(endpoint: &Endpoint, session: &SessionId, message: &Message) ->
     }))
 }
 
-async fn anew(endpoint: &Endpoint, session: &SessionId) -> Result<SessionState, Fault> {
+async fn rebuild(endpoint: &Endpoint, session: &SessionId) -> Result<SessionState, Fault> {
     let config = &endpoint.config;
     let parked =
         config.transport.peek(&config.source, Part::Parked, Some(session), SequenceNumber(0), usize::MAX).await?;
     let next = parked.iter().filter_map(|copy| copy.parked_as).max().map_or(0, |last| last.saturating_add(1));
     Ok(SessionState {
         block: blocker(&*config.store, &config.name, session).await?,
-        // One look is no proof (P17). A count too high is harmless, one too low is not (P16).
+        // A peek can miss messages. Too high a count costs an empty drain; too low a count breaks the order.
         parked: u32::try_from(parked.len()).unwrap_or(u32::MAX).saturating_add(1),
         next_sequence: next,
         ..SessionState::default()

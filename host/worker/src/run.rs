@@ -44,7 +44,7 @@ pub(crate) async fn admit<'a>(
     let (endpoint, arrival) = (context.endpoint, facts.arrival());
     let name = &endpoint.config.name;
     let id = arrival.message_id.as_ref().map_or("", |id| id.as_str());
-    debug!(endpoint = %name, event = %arrival.event_id, id, asked_at = facts.queried_at.0, "the store knows of no end of it: it runs");
+    debug!(endpoint = %name, event = %arrival.event_id, id, asked_at = facts.queried_at.0, "no result is stored; running the handler");
     let permit = tokio::select! {
         biased;
         () = endpoint.stop.wait(), if facts.crashes.count > 0 => return Err(Step::release(Duration::ZERO)),

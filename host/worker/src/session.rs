@@ -32,7 +32,7 @@ use crate::{
 const STRANGE_PAUSE: Duration = Duration::from_secs(30);
 /// How long a receive must stay empty before counted parked messages are taken to be missing.
 const SECOND_LOOK: Duration = Duration::from_secs(5);
-/// Pause before parked messages that somebody else holds are tried again.
+/// Pause before parked messages that another receiver holds are tried again.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a session keeps its slot while the endpoint has no free one.
 const TURN: Duration = Duration::from_secs(2);
@@ -94,7 +94,7 @@ impl Holder<'_> {
         let stored = claim.state().await.map_err(|error| self.lost(&error))?;
         self.live.state = match SessionState::from_bytes(stored.as_deref()) {
             Ok(state) => state,
-            Err(error) => Box::pin(repair::mended(endpoint, claim, session, &error)).await?,
+            Err(error) => Box::pin(repair::recover(endpoint, claim, session, &error)).await?,
         };
         endpoint.config.unreadable.forget(session);
         self.since = Instant::now();
@@ -254,7 +254,7 @@ impl Holder<'_> {
         );
         trace::tell(span, began.elapsed(), error.as_ref());
         if let Some(error) = error {
-            debug!(endpoint = %endpoint.config.name, session = self.session(), %error, "cannot put a message back; it is redelivered when its lock expires");
+            debug!(endpoint = %endpoint.config.name, session = self.session(), %error, "cannot release a message; it is redelivered when its lock expires");
         }
     }
 

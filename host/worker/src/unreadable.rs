@@ -3,7 +3,10 @@
 //! Such a session stands still, and its state is left alone, until an operator wants it made anew (`mend-session`, P32). Then it is made of what is
 //! recorded: the event that blocks the session, and what is parked in it. So nothing overtakes what waits.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use sprag_core::{
@@ -40,6 +43,10 @@ impl Unreadable {
 
     pub fn count(&self) -> u64 {
         self.0.lock().values().filter(|met| met.counts()).count() as u64
+    }
+
+    pub fn sessions(&self) -> BTreeSet<SessionId> {
+        self.0.lock().iter().filter(|(_, met)| met.counts()).map(|(session, _)| session.clone()).collect()
     }
 
     pub(crate) fn forget(&self, session: &SessionId) {

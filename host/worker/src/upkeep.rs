@@ -13,6 +13,7 @@ use tracing::{debug, warn};
 use crate::{
     config::{InboxConfig, Keep, Named},
     endpoint::Endpoint,
+    intake::Shown,
     signal::Counters,
     stop::{Stop, Wait},
 };
@@ -39,21 +40,27 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// Finds out whether there is a pause, and keeps looking because another host may make or end one.
 pub(crate) async fn follow_pause(endpoint: Arc<Endpoint>, stop: Stop) {
     let config = &endpoint.config;
-    let mut is_known = false;
+    let (mut is_known, mut was_changed) = (false, false);
     loop {
         match config.intake.look(&*config.store, &config.name).await {
-            Ok(()) => is_known = true,
+            Ok(()) => {
+                is_known = true;
+                if std::mem::take(&mut was_changed) && matches!(config.intake.shown(), Shown::Circuit { .. }) {
+                    config.intake.close_circuit("resumed on another host");
+                }
+            }
             Err(error) => {
                 Counters::add(&endpoint.counters.store_errors);
                 if is_known {
-                    debug!(endpoint = %config.name, %error, "whether it is paused could not be read");
+                    debug!(endpoint = %config.name, %error, "cannot read the endpoint's pause state");
                 } else {
                     endpoint.gate.log(&config.name, &error);
                 }
             }
         }
-        if stop.pause(if is_known { LOOK } else { AGAIN }).await == Wait::Stopped {
-            return;
+        tokio::select! {
+            wait = stop.pause(if is_known { LOOK } else { AGAIN }) => if wait == Wait::Stopped { return },
+            () = config.intake.remote_change.notified() => was_changed = true,
         }
     }
 }

@@ -25,9 +25,10 @@ use crate::{
     endpoint::{Endpoint, InFlight},
     flight::{EndedRun, FlightRecorder},
     handlers::Handlers,
-    relay::{Relay, Told},
+    relay::{self, Relay, Told},
     renew::Renewals,
     signal::{CountersByEndpoint, Signals},
+    sink::Sinks,
     state::StoreState,
     stop::Stop,
     trace::TracedEndpoint,
@@ -95,6 +96,7 @@ pub struct Worker {
     counters: Arc<CountersByEndpoint>,
     keep: Keep,
     purges: bool,
+    sinks: Sinks,
     stop: Stop,
     clock: fn() -> Timestamp,
 }
@@ -163,7 +165,12 @@ impl Worker {
                 config,
             }));
         }
-        Ok(Self { endpoints: built, in_flight, counters, keep, purges, stop, clock })
+        Ok(Self { endpoints: built, in_flight, counters, keep, purges, sinks: Sinks::new(), stop, clock })
+    }
+
+    /// Sends messages for these destinations to their sinks instead of the endpoint's transport.
+    pub fn with_sinks(self, sinks: Sinks) -> Self {
+        Self { sinks, ..self }
     }
 
     /// Serves until told to stop; then takes nothing new, finishes what runs, and answers with what was not over within the grace period.
@@ -222,11 +229,17 @@ impl Worker {
             let EndpointConfig { name, records, transport, outbox, .. } = &endpoint.config;
             let is_theirs =
                 |relay: &&mut Relay| relay.store.name == records.name && Arc::ptr_eq(&relay.transport, transport);
+            let lease = relay::lease(&self.sinks, endpoint.lock_duration);
             match relays.iter_mut().find(is_theirs) {
-                Some(relay) => relay.endpoints.push(name.clone()),
+                Some(relay) => {
+                    relay.endpoints.push(name.clone());
+                    relay.lease = relay.lease.min(lease);
+                }
                 None => relays.push(Relay {
                     store: records.clone(),
                     transport: Arc::clone(transport),
+                    sinks: self.sinks.clone(),
+                    lease,
                     endpoints: vec![name.clone()],
                     nudge: outbox.subscribe(),
                     counters: Arc::clone(&self.counters),
@@ -244,11 +257,11 @@ impl Worker {
 fn refuse_lease(config: &EndpointConfig, settings: &EntitySettings) -> Result<(), Error> {
     let Some(lease) = config.inbox.as_ref().and_then(|inbox| inbox.lease) else { return Ok(()) };
     let why = if settings.requires_session {
-        "its source has sessions; take the mode `record`"
+        "its source has sessions; use the mode `record`"
     } else if config.store.leases().is_none() {
         "its store has no leases"
     } else if lease.is_zero() {
-        "the lease has no length"
+        "the lease duration is zero"
     } else {
         return Ok(());
     };
@@ -260,11 +273,11 @@ async fn note_ended(store: &dyn Store, run: &EndedRun, at: Timestamp) {
     let line = HistoryLine {
         message_id: run.message_id.clone(),
         attempt: run.count,
-        error: Some(Failure::new(kind::HOST_ENDED, "the process ended during the run")),
+        error: Some(Failure::new(kind::HOST_ENDED, "the host crashed during the run")),
         ..HistoryLine::new(run.event_id.clone(), HistoryKind::Transient, at)
     };
     let write = StoreWrite { history: Some(line), ..Default::default() };
     if let Err(error) = store.write(&run.endpoint, write).await {
-        warn!(endpoint = %run.endpoint, event = %run.event_id, %error, "a run that ended with the process could not be noted in the history");
+        warn!(endpoint = %run.endpoint, event = %run.event_id, %error, "cannot record a crashed run in the event's history");
     }
 }

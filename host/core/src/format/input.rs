@@ -78,7 +78,7 @@ pub(super) fn media_type(content_type: &str) -> String {
 }
 
 /// The text of a value that can serve as a name or an id. None if it is blank.
-pub(super) fn scalar_text(value: &Value) -> Option<String> {
+pub fn scalar_text(value: &Value) -> Option<String> {
     let text = match value {
         Value::String(text) | Value::Symbol(text) => text.to_string(),
         Value::Uuid(bytes) => uuid_text(bytes),

@@ -30,6 +30,7 @@ use self::input::Input;
 pub use self::{
     config::{Format, FormatConfig, PublishFormat},
     dotnet::dotnet_value,
+    input::scalar_text,
     publish::{PublishContext, encode},
     selector::Selector,
 };

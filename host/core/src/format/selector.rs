@@ -1,11 +1,11 @@
-//! `type_from` and `id_from`: where to find a value in a message of an unknown format.
+//! `type_from`, `id_from` and `session_from`: where to find a value in a message of an unknown format.
 
 use std::{fmt, str::FromStr};
 
 use serde_json::value::RawValue;
 
 use super::{
-    Decoded, FormatConfig, check_type, dotnet,
+    Decoded, FormatConfig, check_type, decode, dotnet,
     input::{Input, scalar_text},
     json,
 };
@@ -109,6 +109,22 @@ pub(super) fn apply(config: &FormatConfig, input: &Input<'_>, decoded: &mut Deco
 }
 
 impl Selector {
+    /// Returns the selected value, or the reason why there is none. Decodes the envelope only if necessary.
+    pub fn find(&self, message: &Message, config: &FormatConfig) -> Result<String, String> {
+        let input = Input::new(message, false);
+        if let Some(value) = self.select(&input, &Decoded::default())? {
+            return Ok(value);
+        }
+        let decoded = decode(message, config);
+        if let Some(value) = self.select(&input, &decoded)? {
+            return Ok(value);
+        }
+        if matches!(self.location, Location::Json(_)) {
+            json::validate(input.text()?.as_bytes())?;
+        }
+        Err(decoded.malformed.unwrap_or_else(|| "the value is missing, blank, or not a string or number".into()))
+    }
+
     /// Fails if the body is over a limit: it may well hold the value, so a fallback could miss a duplicate.
     fn select(&self, input: &Input<'_>, decoded: &Decoded) -> Result<Option<String>, String> {
         let message = input.message;

@@ -418,7 +418,7 @@ pub(super) fn without_copies(
     if left.effects.len() == before {
         return left;
     }
-    let text = clip(&format!("what was to come later could not be scheduled: {why}"));
+    let text = clip(&format!("its retry or deadline could not be scheduled: {why}"));
     let failure = Failure::new(kind::TOO_LARGE_TO_MOVE, text);
     let write = if !rules.sessions && decision.outcome == Outcome::Failed {
         left.effects.retain(|effect| *effect != Effect::Complete);
@@ -476,7 +476,7 @@ pub(super) fn duplicate(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> 
             reason: Some(DUPLICATE.into()),
             ..history(arrival, known, HistoryKind::Duplicate, None, attempts)
         }),
-        action: conflict(known, "the event is done already"),
+        action: conflict(known, "the event is already resolved"),
         ..Default::default()
     };
     // What was run again since its end, and failed or was handed off then, blocks for that.

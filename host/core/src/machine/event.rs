@@ -105,7 +105,7 @@ pub(super) fn run_or(
         Claim::NotReady => Next::PutBack,
         Claim::Nobody => unsupported(rules, arrival, known),
         Claim::Handler if known.host_ended >= rules.host_ended_limit => {
-            let text = format!("the process ended during {} runs of this event", known.host_ended);
+            let text = format!("the host crashed during {} runs of this event", known.host_ended);
             Next::Commit(build::fail(
                 rules,
                 arrival,
@@ -132,6 +132,6 @@ pub(super) fn no_handler(arrival: &Arrival) -> String {
         ),
         (_, Some(why), _) => why.clone(),
         (.., "") => format::missing_type_reason(&arrival.message),
-        (.., event_type) => format!("no handler takes {event_type}"),
+        (.., event_type) => format!("no handler for {event_type}"),
     })
 }

@@ -32,7 +32,7 @@ pub fn next_hop(arrival: &Arrival) -> Result<i64, Failure> {
 /// repetitions.
 pub fn after_conflict(conflicts: u32) -> Result<Duration, End> {
     if conflicts >= MAX_CONFLICTS {
-        return Err(End::transient(format!("what the run read was changed by others {MAX_CONFLICTS} times")));
+        return Err(End::transient(format!("the handler's state was modified concurrently {MAX_CONFLICTS} times")));
     }
     Ok(Backoff::new(Duration::from_millis(1), Duration::from_millis(64)).delay(conflicts))
 }

@@ -233,7 +233,7 @@ fn mend_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     }
     let text = match &known.state.block {
         Some(block) => format!("the session's state can be read: event {} blocks it", block.event_id),
-        None => "the session's state can be read: it goes on".to_owned(),
+        None => "the session's state can be read: processing continues".to_owned(),
     };
     Next::Commit(build::complete_with(
         rules,

@@ -87,7 +87,7 @@ fn reschedule(rules: &Rules, arrival: &Arrival, known: &Known<'_>, backoff: Back
 /// leaves a session waiting for a trigger that was never sent.
 fn wait_parked(rules: &Rules, arrival: &Arrival, known: &Known<'_>, backoff: Backoff, text: &str) -> Commit {
     let Backoff { failures, until, .. } = backoff;
-    let reason = format!("transient failure {failures} of {}, next try at {until}: {text}", rules.max_deliveries);
+    let reason = format!("transient failure {failures} of {}, next attempt at {until}: {text}", rules.max_deliveries);
     let outcome = OutcomeWrite {
         reason: Some(clip(&reason)),
         ..build::outcome(arrival, known, Outcome::Deferred, build::attempts(arrival, known))

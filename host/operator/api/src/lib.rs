@@ -7,6 +7,7 @@ pub mod exchange;
 pub mod mask;
 pub mod record;
 pub mod replay;
+pub mod shared;
 pub mod state;
 pub mod time;
 pub mod view;

@@ -546,14 +546,14 @@ pub struct LiveEvent {
     pub retry_in_ms: Option<u64>,
 }
 
-/// Statistics for the last hour.
+/// Statistics for the last hour. With the PostgreSQL engine, they cover all hosts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Overview {
     /// When the host started, or an hour ago when that is later.
     pub since: Time,
     /// Oldest first. The last minute is incomplete.
     pub minutes: Vec<Minute>,
-    /// Since the start of the host.
+    /// Since the start of the host. With the PostgreSQL engine, the sum of `minutes`.
     pub total: Counted,
     /// Statistics per endpoint.
     pub endpoints: Vec<EndpointMinutes>,
@@ -695,7 +695,8 @@ impl Health {
 pub struct HealthCheck {
     /// `source <entity>`, `store <name>`, `endpoint <name>` (handlers loaded), `intake <name>` (receiving), `engine`
     /// (writable), `purge <name>`, `outbox <name>` (poison messages), `handler <name>` (file accepted), `storage` (free
-    /// space), `webhook <name>`, `reload`, or `amqp` and `administration` (port in use).
+    /// space), `rabbitmq <name>` (publishing), `connector <endpoint>` (consuming from RabbitMQ), `webhook <name>`,
+    /// `reload`, or `amqp` and `administration` (port in use).
     pub name: String,
     pub ok: bool,
     /// Whether readiness depends on this check.

@@ -7,6 +7,8 @@
 //! *Invariant:* no token is ever written, logged or listed. What comes of a link may do what the link's maker may, under the same name, and ends with
 //! the token that the link was made with.
 
+pub(crate) mod shared;
+
 use std::{
     fs::Permissions,
     io::{self, Write as _},
@@ -70,7 +72,7 @@ pub struct Access {
 }
 
 /// The token that an access comes from in the end, which it does not outlive.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Ground {
     /// The host's own, as long as the process.
     Host,
@@ -163,7 +165,7 @@ struct Kept {
 }
 
 /// A hash of a token, which can only be compared, in a time that does not depend on where two differ.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Hash([u8; 32]);
 
 impl PartialEq for Hash {
@@ -180,6 +182,7 @@ impl Hash {
     }
 }
 
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Entry {
     hash: Hash,
     line: TokenLine,
@@ -193,16 +196,20 @@ impl Entry {
 }
 
 /// What a one-time link carries, until it is exchanged.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Ticket {
     hash: Hash,
     until: Timestamp,
     /// What its maker may, with the link's name.
+    #[serde(with = "shared::StoredAccess")]
     access: Access,
 }
 
-/// A token that came of a link. It is not written down.
+/// A token that came of a link.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Browser {
     hash: Hash,
+    #[serde(with = "shared::StoredAccess")]
     access: Access,
 }
 
@@ -215,6 +222,8 @@ pub(crate) struct Tokens {
     entries: Mutex<Vec<Entry>>,
     tickets: Mutex<Vec<Ticket>>,
     browsers: Mutex<Vec<Browser>>,
+    /// A copy of the sessions that are valid on every host.
+    shared_browsers: Mutex<Vec<Browser>>,
 }
 
 /// Why a token was not made or revoked.
@@ -250,6 +259,7 @@ impl Tokens {
             entries: Mutex::new(entries),
             tickets: Mutex::default(),
             browsers: Mutex::default(),
+            shared_browsers: Mutex::default(),
         })
     }
 
@@ -275,6 +285,7 @@ impl Tokens {
             .browsers
             .lock()
             .iter()
+            .chain(self.shared_browsers.lock().iter())
             .fold(None, |found, browser| if browser.hash == shown { Some(browser.access.clone()) } else { found });
         kept.or(browser).filter(|access| self.holds(access))
     }

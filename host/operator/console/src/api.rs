@@ -2,7 +2,7 @@
 
 use axum::{
     Extension, Router,
-    extract::Request,
+    extract::{Request, State},
     handler::Handler,
     middleware::{self, Next},
     response::IntoResponse,
@@ -16,7 +16,7 @@ use serde_json::{Map, Value as Json, json};
 use crate::{
     access::{Access, Role},
     problem::Problem,
-    routes::Shared,
+    routes::{Asked, Shared},
 };
 
 /// Nothing: no query, no body.
@@ -60,6 +60,22 @@ impl Api {
         T: 'static,
     {
         self.read::<Q, A, H, T>(Place { path, id, says, role: Role::Reader }, handler)
+    }
+
+    /// [`Self::get`] with the query and response types taken from the handler's signature.
+    pub(crate) fn query<
+        Q: JsonSchema,
+        A: JsonSchema,
+        F: Future<Output = Result<axum::Json<A>, Problem>>,
+        T: 'static,
+    >(
+        self,
+        path: &'static str,
+        id: &'static str,
+        summary: &'static str,
+        handler: impl Handler<T, Arc<Shared>> + Fn(State<Arc<Shared>>, Extension<Access>, Asked<Q>) -> F,
+    ) -> Self {
+        self.get::<Q, A, _, T>(path, id, summary, handler)
     }
 
     /// The same for others than readers.

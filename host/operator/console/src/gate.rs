@@ -99,9 +99,12 @@ async fn whose(shared: &Shared, shown: Option<&str>) -> Result<Access, Problem> 
         let detail = "send the header `Authorization: Bearer TOKEN`; the host's own token is in .sprag/host.json, and `sprag token create` creates more";
         return Err(Problem::new(UNAUTHORIZED, detail));
     };
+    // Another host may have created or revoked this token. The host's own token and JWTs lack the prefix.
+    let refreshed = if token.starts_with("sprag-") { shared.token_store.refresh().await } else { Ok(()) };
     if let Some(access) = shared.tokens.whose(token) {
         return Ok(access);
     }
+    refreshed?;
     match &shared.identities {
         Some(identities) if oidc::is_one(token) => {
             identities.whose(token, shared.now()).await.map_err(|refused| match refused {

@@ -2,6 +2,9 @@
 //!
 //! Actions on events keep their key in the store as well, so they are safe over a restart; this memory covers everything else while the
 //! process lives. It holds the last [`KEPT`] answers, but none that only shows something: a repeat may look again.
+//! Hosts on the PostgreSQL engine use [`shared`] instead.
+
+mod shared;
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -48,7 +51,24 @@ struct Kept {
 struct Entry {
     request: [u8; 32],
     /// None while the first request is being answered.
-    answer: Option<(StatusCode, HeaderMap, Bytes)>,
+    answer: Option<SavedResponse>,
+}
+
+type SavedResponse = (StatusCode, HeaderMap, Bytes);
+
+impl Entry {
+    /// The response to a later request with this entry's key.
+    fn respond(&self, request: [u8; 32]) -> Response {
+        if self.request != request {
+            return Problem::new(KEY_REUSED, "this Idempotency-Key was used for another request").into_response();
+        }
+        match &self.answer {
+            Some(saved) => saved.clone().into_response(),
+            None => {
+                Problem::new(KEY_IN_USE, "a request with this Idempotency-Key is still in progress").into_response()
+            }
+        }
+    }
 }
 
 /// The key of a request; a wrong one is an error.
@@ -97,24 +117,40 @@ pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, ne
     hash.update([0]);
     hash.update(&body);
     let digest: [u8; 32] = hash.finalize().into();
+    let request = Request::from_parts(parts, Body::from(body));
+    // Sign-in links are never saved, and must work during a database outage.
+    if let Some(state) = shared.token_store.state.clone().filter(|_| request.uri().path() != "/links") {
+        // A separate task saves the response even if the client disconnects.
+        let result = tokio::spawn(shared::run_once(state, key, digest, request, next)).await;
+        let result = result.unwrap_or_else(|error| Err(sprag_api::Error::Unavailable(error.to_string())));
+        return result.map_err(Problem::from).into_response();
+    }
     if let Some(answer) = shared.answers.known(&key, digest) {
         return answer;
     }
     let mut unanswered = Unanswered(&shared.answers, Some(key.clone()));
-    let response = next.run(Request::from_parts(parts, Body::from(body))).await;
+    let (response, saved) = capture(next.run(request).await).await;
+    if let Some((status, headers, body)) = saved {
+        unanswered.1 = None;
+        shared.answers.keep(&key, status, headers, body);
+    }
+    response
+}
+
+/// Returns the response, and a copy if a repeated request should get the same one.
+async fn capture(response: Response) -> (Response, Option<SavedResponse>) {
     let is_small = response.body().size_hint().exact().is_some_and(|length| length <= LARGEST_ANSWER as u64);
     // A server's failure is no answer to keep: the repeat may do better.
     if !is_small || response.status().is_server_error() || response.extensions().get::<Unkept>().is_some() {
-        return response;
+        return (response, None);
     }
     let (parts, body) = response.into_parts();
     let Ok(body) = to_bytes(body, LARGEST_ANSWER).await else {
-        return Problem::new((StatusCode::INTERNAL_SERVER_ERROR, "SPR0299"), "cannot read the response body")
-            .into_response();
+        let problem = Problem::new((StatusCode::INTERNAL_SERVER_ERROR, "SPR0299"), "cannot read the response body");
+        return (problem.into_response(), None);
     };
-    unanswered.1 = None;
-    shared.answers.keep(&key, parts.status, parts.headers.clone(), body.clone());
-    Response::from_parts(parts, Body::from(body))
+    let saved = (parts.status, parts.headers.clone(), body.clone());
+    (Response::from_parts(parts, Body::from(body)), Some(saved))
 }
 
 impl Answers {
@@ -122,17 +158,7 @@ impl Answers {
     fn known(&self, key: &str, request: [u8; 32]) -> Option<Response> {
         let mut kept = self.0.lock();
         if let Some(entry) = kept.by_key.get(key) {
-            if entry.request != request {
-                return Some(
-                    Problem::new(KEY_REUSED, "this Idempotency-Key was used for another request").into_response(),
-                );
-            }
-            return Some(match &entry.answer {
-                Some((status, headers, body)) => (*status, headers.clone(), body.clone()).into_response(),
-                None => {
-                    Problem::new(KEY_IN_USE, "a request with this Idempotency-Key is still in progress").into_response()
-                }
-            });
+            return Some(entry.respond(request));
         }
         while kept.order.len() >= KEPT {
             let Some(oldest) = kept.order.pop_front() else { break };

@@ -20,11 +20,17 @@ mod routes;
 mod web;
 pub mod wire;
 
-use std::{future::Future, net::SocketAddr, os::fd::AsFd as _, path::PathBuf, sync::Arc};
+use std::{
+    future::Future,
+    net::SocketAddr,
+    os::fd::AsFd as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
-use access::Tokens;
 pub use access::{Access, NewToken, Revoked, Role, TokenLine};
-use sprag_api::Operations;
+use access::{Tokens, shared::TokenStore};
+use sprag_api::{Operations, shared::SharedState};
 use sprag_core::time::Timestamp;
 use tokio::{net::TcpListener, sync::watch};
 
@@ -75,6 +81,7 @@ pub struct Console {
     config: Config,
     tokens: Arc<Tokens>,
     metrics: Option<Metrics>,
+    shared: Option<SharedState>,
     identities: Option<Arc<oidc::Provider>>,
 }
 
@@ -123,7 +130,7 @@ impl Console {
                 .map(Arc::new)
                 .map_err(|(path, why)| Error::Tokens(path, why))?,
         };
-        Ok(Self { listener, address, config, tokens, metrics: None, identities: None })
+        Ok(Self { listener, address, config, tokens, metrics: None, shared: None, identities: None })
     }
 
     pub fn handover(&self) -> Result<Handover, Error> {
@@ -150,6 +157,12 @@ impl Console {
         Self { identities: Some(Arc::new(provider)), ..self }
     }
 
+    /// Shares tokens, sign-ins and idempotency keys with other hosts. A new database gets the tokens of `token_file`.
+    pub async fn with_shared_state(self, state: SharedState, token_file: &Path) -> Result<Self, Error> {
+        access::shared::import(&state, token_file).await.map_err(|why| Error::Tokens(token_file.to_owned(), why))?;
+        Ok(Self { shared: Some(state), ..self })
+    }
+
     /// Serves until `stop`, then finishes the requests that have begun. Those that wait for an action stop waiting.
     pub async fn serve(
         self,
@@ -157,17 +170,19 @@ impl Console {
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), Error> {
         let (stopping, stopped) = watch::channel(false);
-        let state = routes::Shared::new(operations, &self.config, self.tokens, self.identities, self.address, stopped);
+        let tokens = TokenStore::new(self.tokens, self.shared);
+        let state = routes::Shared::new(operations, &self.config, tokens, self.identities, self.address, stopped);
         let stop = async move {
             stop.await;
             // Nobody listens when no request waits.
             let _ = stopping.send(true);
         };
-        let app = metrics::beside(routes::app(state.clone()), self.metrics, state);
+        let app = metrics::beside(routes::app(state.clone()), self.metrics, state.clone());
         // Served directly, the router would copy all routes and the OpenAPI document for each connection.
-        axum::serve(self.listener, app.with_state::<()>(()).into_make_service())
-            .with_graceful_shutdown(stop)
-            .await
-            .map_err(Error::Serve)
+        let server = axum::serve(self.listener, app.with_state::<()>(()).into_make_service());
+        tokio::select! {
+            result = server.with_graceful_shutdown(stop) => result.map_err(Error::Serve),
+            never = state.token_store.poll() => match never {},
+        }
     }
 }

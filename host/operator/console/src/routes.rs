@@ -37,7 +37,7 @@ use tokio::sync::watch;
 
 use crate::{
     Config, MAX_REQUEST,
-    access::{Access, Tokens},
+    access::{Access, Tokens, shared::TokenStore},
     api::Api,
     gate,
     idempotency::{self, Answers},
@@ -56,6 +56,7 @@ pub(crate) const MOST_MESSAGES: usize = 1_000;
 pub(crate) struct Shared {
     pub operations: Arc<dyn Operations>,
     pub tokens: Arc<Tokens>,
+    pub token_store: TokenStore,
     /// An identity provider whose tokens count, too.
     pub identities: Option<Arc<Provider>>,
     pub limits: Limits,
@@ -72,14 +73,15 @@ impl Shared {
     pub(crate) fn new(
         operations: Arc<dyn Operations>,
         config: &Config,
-        tokens: Arc<Tokens>,
+        token_store: TokenStore,
         identities: Option<Arc<Provider>>,
         address: SocketAddr,
         stopped: watch::Receiver<bool>,
     ) -> Arc<Self> {
         Arc::new(Self {
             operations,
-            tokens,
+            tokens: token_store.local(),
+            token_store,
             identities,
             limits: Limits::default(),
             address,

@@ -156,7 +156,7 @@ pub(super) fn check_state(kind: ActionKind, row: &query::EventRow, again: bool) 
             Outcome::Pending | Outcome::Deferred | Outcome::Handoff => false,
         },
         ActionKind::Skip if now == Outcome::DeadLettered => {
-            return Err(Error::Conflict(format!("{since}; nothing waits for it, so there is nothing to skip")));
+            return Err(Error::Conflict(format!("{since}; it blocks no messages, so there is nothing to skip")));
         }
         ActionKind::Skip => {
             matches!(now, Outcome::Failed | Outcome::Handoff | Outcome::Deferred | Outcome::Unsupported)
@@ -169,7 +169,7 @@ pub(super) fn check_state(kind: ActionKind, row: &query::EventRow, again: bool) 
         }
         ActionKind::HandoffFail => now == Outcome::Handoff,
         ActionKind::SkipSession | ActionKind::MendSession => {
-            return Err(Error::Invalid(format!("{} is no action on one event", kind.name())));
+            return Err(Error::Invalid(format!("{} does not apply to a single event", kind.name())));
         }
     };
     if allowed { Ok(()) } else { Err(Error::Conflict(since)) }
@@ -287,7 +287,7 @@ fn empty_message(row: &query::EventRow) -> Message {
 
 fn not_kept(row: &query::EventRow) -> Error {
     let event = row.outcome.event_id.as_str();
-    Error::Conflict(format!("the message of event {event:?} is not kept any more; give it a body"))
+    Error::Conflict(format!("the message of event {event:?} is no longer stored; supply one with --body"))
 }
 
 /// The kept message again: everything survives but what a host or a broker had added to it (A40).
@@ -362,7 +362,7 @@ pub(super) fn refusal(host: &Host, store: usize, refused: ActionRefused) -> Erro
             host.public_id(store, id.0),
             kind.name()
         )),
-        ActionRefused::NoSuchEvent => Error::NotFound("there is no such event any more".to_owned()),
+        ActionRefused::NoSuchEvent => Error::NotFound("the event no longer exists".to_owned()),
     }
 }
 

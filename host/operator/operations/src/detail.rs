@@ -118,7 +118,7 @@ async fn waiting(host: &Host, row: &EventRow) -> std::result::Result<Message, St
         return Err("it is no longer stored".to_owned());
     }
     let missing = |why: &str| format!("the event is {}, and its message {why}", outcome.name());
-    match tokio::time::timeout(LOOK, record::find_message(host, row)).await {
+    match tokio::time::timeout(LOOK, record::find_message(host, row, true)).await {
         Ok(Ok(Some(message))) => Ok(message),
         Ok(Ok(None)) => Err(missing("was not found in the queue")),
         Ok(Err(error)) => Err(missing(&format!("cannot be peeked: {error}"))),

@@ -8,8 +8,9 @@ use sprag_api::{
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, Published, StoreWrite},
     format,
-    ids::{EndpointName, EventId},
+    ids::{EndpointName, EventId, MessageId},
     message::{Value, property},
+    outcome::Outcome,
 };
 
 use super::{
@@ -28,7 +29,7 @@ pub(super) async fn export(
     let (index, row) = listings::find(host, id, endpoint).await?;
     let kept = host.stores[index].kept_message(&row.endpoint, &row.outcome.event_id).await;
     let kept = match kept? {
-        None if !row.outcome.outcome.is_final() => record::find_message(host, &row).await?,
+        None if !row.outcome.outcome.is_final() => record::find_message(host, &row, true).await?,
         kept => kept,
     };
     let Some(kept) = kept else {
@@ -102,7 +103,10 @@ pub(super) async fn import(host: &Host, wish: Import, caller: &Caller) -> Result
         host.config.seal.sign(&mut message);
     }
     let left = Published::of([(&endpoint.source, &message)].into_iter());
-    endpoint.transport.enqueue(&endpoint.source, message).await?;
+    // Without an inbox, nothing else would stop both copies from running.
+    if !keep_id || !is_waiting(host, &endpoint.name, &event_id, &message_id).await? {
+        endpoint.transport.enqueue(&endpoint.source, message).await?;
+    }
     if !keep_id && only.is_none_or(|only| only == file.event.endpoint) {
         let to = &endpoint.name;
         link(host, &file.event.endpoint, &file.event.event_id, format!("imported to {to}"), left, caller).await;
@@ -110,6 +114,19 @@ pub(super) async fn import(host: &Host, wish: Import, caller: &Caller) -> Result
     let target = format!("{} to {}", file.event.event_id, endpoint.name);
     let view::Done { audit_error, .. } = host.audited(Some(&endpoint.name), caller, "import", target, None, 1).await;
     Ok(Imported { endpoint: endpoint.name.clone(), event_id, message_id, audit_error })
+}
+
+/// Whether the event's message is still parked or queued at the endpoint.
+async fn is_waiting(host: &Host, endpoint: &EndpointName, event: &EventId, id: &MessageId) -> Result<bool> {
+    let row = match listings::find(host, event.as_str(), Some(endpoint)).await {
+        Ok((_, row)) if row.outcome.event_id == *event && !row.outcome.outcome.is_final() => row,
+        Ok(_) | Err(Error::NotFound(_) | Error::Conflict(_)) => return Ok(false),
+        Err(error) => return Err(error),
+    };
+    // A remote broker holds a parked copy under another id.
+    let is_parked = row.outcome.outcome == Outcome::Deferred;
+    let found = record::find_message(host, &row, false).await?;
+    Ok(found.is_some_and(|message| is_parked || message.message_id.as_ref() == Some(id)))
 }
 
 /// Notes in an event's history that a copy of its message has left, so that it leads there. Best effort: the copy itself names what it came from.

@@ -44,6 +44,9 @@ async fn turned(
     reason: Option<String>,
 ) -> Result<view::EndpointTurned> {
     let name = &endpoint.name;
+    if let Some(cluster) = &host.cluster {
+        cluster.announce_intake_change(name);
+    }
     let view::Done { audit_error, .. } = host.audited(Some(name), caller, verb, name.to_string(), reason, 1).await;
     Ok(view::EndpointTurned { endpoint: listings::endpoint(host, endpoint).await, audit_error })
 }
@@ -63,14 +66,14 @@ pub(super) fn closed(endpoint: &EndpointConfig) -> Option<(&'static str, String)
     Some(match endpoint.intake.shown() {
         Shown::Open => return None,
         Shown::Paused(Paused { by, reason, at }) => ("paused", format!("paused by {by} at {at}: {reason}")),
-        Shown::Unknown => ("stopped", "its store has not said whether it is paused".to_owned()),
+        Shown::Unknown => ("stopped", "its pause state has not been read from the store".to_owned()),
         Shown::Circuit { state, reason, wait } => ("circuit-open", circuit(state, &reason, wait)),
     })
 }
 
 fn circuit(state: State, reason: &str, wait: Duration) -> String {
     let next = match (state, wait.is_zero()) {
-        (State::Open, false) => format!("; a message is tried in {} s", wait.as_secs().max(1)),
+        (State::Open, false) => format!("; next probe in {} s", wait.as_secs().max(1)),
         _ => String::new(),
     };
     format!("the circuit is {}: {reason}{next}", state.name())

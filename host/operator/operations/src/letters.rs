@@ -52,6 +52,8 @@ pub(super) async fn replay(
         some => some.iter().copied().collect(),
     };
     let endpoint = host.reader_of(entity);
+    // The address of a transfer dead-letter queue has no settings.
+    let needs_session = transport.settings(entity).await.is_ok_and(|it| it.requires_session);
     let (mut back, mut resubmitted, mut stay) = (0, 0, Vec::new());
     while let Some(letters) = next(transport, entity, &mut wanted).await? {
         let (mut numbers, mut actions) = (Vec::new(), Vec::new());
@@ -62,6 +64,9 @@ pub(super) async fn replay(
         for letter in letters {
             let number = letter.sequence;
             match &guard {
+                _ if needs_session && letter.message.session_id.is_none() => {
+                    stay.push(format!("message {number} has no session id; send it again with one"))
+                }
                 None => numbers.push(number),
                 Some(guard) => match way(host, guard, letter, caller).await? {
                     Way::Back => numbers.push(number),
@@ -85,9 +90,7 @@ pub(super) async fn replay(
     match &why_left {
         Some(why) if count == 0 => {
             let entity = entity.as_str();
-            return Err(Error::Conflict(format!(
-                "nothing went back to work from the dead letters of {entity:?}: {why}"
-            )));
+            return Err(Error::Conflict(format!("nothing was replayed from the dead letters of {entity:?}: {why}")));
         }
         None if count == 0 && !sequences.is_empty() => {
             return Err(Error::NotFound(format!("none of these is a dead letter of {:?}", entity.as_str())));

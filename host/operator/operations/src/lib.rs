@@ -3,6 +3,7 @@
 //! An action on an event is stored together with a control message, which the worker applies under the session's lock.
 
 mod actions;
+mod cluster;
 mod convert;
 mod detail;
 mod exchange;
@@ -42,6 +43,7 @@ use sprag_core::{
 use sprag_store::{Store, inbox::Inbox, query};
 use sprag_transport::Transport;
 
+pub use cluster::Cluster;
 pub use live::{event as live_event, missed as missed_event};
 pub use rates::Rates;
 
@@ -115,13 +117,19 @@ pub struct Host {
     stores: Vec<Named<dyn Store>>,
     /// Where they have their inboxes, each once.
     inboxes: Vec<Named<dyn Inbox>>,
+    cluster: Option<Arc<Cluster>>,
 }
 
 impl Host {
     pub fn new(config: HostConfig) -> Self {
         let stores = once(config.endpoints.iter().map(|endpoint| &endpoint.records));
         let inboxes = once(config.endpoints.iter().map(|endpoint| &endpoint.inbox_at));
-        Self { config, stores, inboxes }
+        Self { config, stores, inboxes, cluster: None }
+    }
+
+    /// Includes the other hosts in live events and counts.
+    pub fn with_cluster(self, cluster: Option<Arc<Cluster>>) -> Self {
+        Self { cluster, ..self }
     }
 
     fn now(&self) -> Timestamp {
@@ -254,7 +262,7 @@ impl Host {
         let written = tokio::spawn(async move {
             let (by, target) = (entry.by.clone(), entry.target.clone());
             let error = Error::from(store.add_audit(entry).await.err()?);
-            tracing::error!(%by, %target, %error, "messages were sent, and the audit line could not be written");
+            tracing::error!(%by, %target, %error, "messages were sent, but the audit entry could not be written");
             Some(error.to_string())
         });
         // Late is not lost.
@@ -325,11 +333,15 @@ impl Operations for Host {
                 continue;
             }
             let blocked = stores[self.store_index(endpoint)].as_ref().filter(|_| settings.is_ok());
+            let unreadable = match &self.cluster {
+                Some(cluster) => cluster.count_unreadable(endpoint).await.ok(),
+                None => Some(endpoint.unreadable.count()),
+            };
             let own = |all: &Vec<(EndpointName, u64)>| {
                 let known = all.iter().find(|(name, _)| *name == endpoint.name).map_or(0, |(_, count)| *count);
-                known + endpoint.unreadable.count()
+                Some(known + unreadable?)
             };
-            found.push((endpoint.name.clone(), blocked.map(own)));
+            found.push((endpoint.name.clone(), blocked.and_then(own)));
         }
         found
     }
@@ -497,11 +509,16 @@ impl Operations for Host {
     }
 
     fn live(&self) -> Box<dyn Live> {
-        Box::new(live::Listener::new(&self.config.signals, self.config.clock))
+        let remote = self.cluster.as_deref().map(Cluster::subscribe);
+        Box::new(live::Listener::new(&self.config.signals, remote, self.config.clock))
     }
 
     async fn overview(&self, endpoint: Option<&EndpointName>) -> Result<view::Overview> {
-        Ok(self.config.rates.overview(endpoint, self.now()))
+        let rates = &self.config.rates;
+        Ok(match &self.cluster {
+            Some(cluster) => rates.combined_overview(cluster.remote_minutes().await?, endpoint, self.now()),
+            None => rates.overview(endpoint, self.now()),
+        })
     }
 
     async fn pause_endpoint(

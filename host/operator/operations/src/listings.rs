@@ -522,7 +522,7 @@ pub(super) async fn health(host: &Host) -> view::Health {
     let mut note = |name: String, reason: Option<String>| {
         checks.push(view::HealthCheck { name, ok: reason.is_none(), needed: true, reason });
     };
-    let late = || Some(format!("no answer within {} s", CHECK.as_secs()));
+    let late = || Some(format!("no response within {} s", CHECK.as_secs()));
     for endpoint in &host.config.endpoints {
         note(
             format!("source {}", endpoint.source),
@@ -559,6 +559,7 @@ pub(super) async fn health(host: &Host) -> view::Health {
     }));
     checks.extend(host.config.endpoints.iter().filter_map(|endpoint| purge(host, endpoint)));
     checks.extend(host.config.endpoints.iter().filter_map(|endpoint| outbox_check(host, endpoint)));
+    checks.extend(host.cluster.as_ref().map(|cluster| cluster.health()));
     checks.extend((host.config.beside)());
     view::Health::of(checks)
 }
@@ -592,7 +593,7 @@ fn purge(host: &Host, endpoint: &EndpointConfig) -> Option<view::HealthCheck> {
 fn outbox_check(host: &Host, endpoint: &EndpointConfig) -> Option<view::HealthCheck> {
     let poison = host.config.rates.counters(&endpoint.name).outbox_poison.load(Relaxed);
     let reason = (poison > 0).then(|| {
-        format!("messages that wait for an operator, and hold back the later ones of their sessions: {poison}; `sprag outbox --poison` says why")
+        format!("poison messages that block their sessions' later sends: {poison}; see `sprag outbox --poison`")
     });
     let name = format!("outbox {}", endpoint.name);
     (poison >= 0).then(|| view::HealthCheck { name, ok: reason.is_none(), needed: false, reason })

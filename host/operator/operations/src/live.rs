@@ -9,24 +9,29 @@ use sprag_worker::signal::{Attention, Signal, SignalKind, Signals};
 
 pub(super) struct Listener {
     signals: Receiver<Signal>,
+    /// The events of other hosts.
+    remote: Option<Receiver<LiveEvent>>,
     _attention: Attention,
     clock: fn() -> Timestamp,
 }
 
 impl Listener {
-    pub(super) fn new(signals: &Signals, clock: fn() -> Timestamp) -> Self {
-        Self { signals: signals.subscribe(), _attention: signals.attention(), clock }
+    pub(super) fn new(signals: &Signals, remote: Option<Receiver<LiveEvent>>, clock: fn() -> Timestamp) -> Self {
+        Self { signals: signals.subscribe(), remote, _attention: signals.attention(), clock }
     }
 }
 
 #[async_trait]
 impl Live for Listener {
     async fn next(&mut self) -> Option<LiveEvent> {
-        let at = |listener: &Self| (listener.clock)();
-        match self.signals.recv().await {
-            Ok(signal) => Some(event(signal, at(self))),
+        let received = tokio::select! {
+            signal = self.signals.recv() => signal.map(|signal| event(signal, (self.clock)())),
+            Some(event) = async { Some(self.remote.as_mut()?.recv().await) } => event,
+        };
+        match received {
+            Ok(event) => Some(event),
             // A listener that is too slow is told so; it never holds up the loops.
-            Err(RecvError::Lagged(count)) => Some(missed(count, at(self))),
+            Err(RecvError::Lagged(count)) => Some(missed(count, (self.clock)())),
             Err(RecvError::Closed) => None,
         }
     }

@@ -18,6 +18,8 @@ const MINUTE: i64 = 60_000;
 const KEPT: usize = 60;
 
 type ByEndpoint = BTreeMap<EndpointName, Counted>;
+/// The start and the counts of each minute.
+pub(crate) type Minutes = Vec<(Timestamp, ByEndpoint)>;
 
 /// The counters of a process, and what they were at the beginning of each minute.
 pub struct Rates {
@@ -51,32 +53,72 @@ impl Rates {
 
     /// Of one endpoint alone, or of all.
     pub(super) fn overview(&self, only: Option<&EndpointName>, now: Timestamp) -> Overview {
-        self.mark(now);
-        let mut now_counted = counted(&self.counters);
-        let marks = self.marks.lock();
-        let ends = marks.iter().skip(1).map(|(_, counted)| counted).chain([&now_counted]);
-        let mut minutes: Vec<(Timestamp, ByEndpoint)> =
-            marks.iter().zip(ends).map(|((at, from), to)| (*at, between(from, to))).collect();
-        for by in minutes.iter_mut().map(|(_, by)| by).chain([&mut now_counted]) {
-            by.retain(|endpoint, _| only.is_none_or(|only| endpoint == only));
-        }
-        let endpoints = now_counted.keys().map(|endpoint| {
-            // An endpoint whose counters came later has nothing in the minutes before.
-            let each =
-                |count: fn(&Counted) -> u64| minutes.iter().map(|(_, by)| by.get(endpoint).map_or(0, count)).collect();
-            EndpointMinutes {
-                endpoint: endpoint.clone(),
-                completed: each(|counted| counted.completed),
-                failed: each(|counted| counted.failed),
-                parked: each(|counted| counted.parked),
+        let (minutes, total) = self.minutes(now);
+        summarize(minutes, total, only, now)
+    }
+
+    /// Adds the minutes of other hosts. The total covers the last hour, because hosts start at different times.
+    pub(super) fn combined_overview(&self, remote: Minutes, only: Option<&EndpointName>, now: Timestamp) -> Overview {
+        let last = now.0.div_euclid(MINUTE);
+        let (mut merged, mut total) = (BTreeMap::<i64, ByEndpoint>::new(), ByEndpoint::new());
+        for (at, counts) in self.minutes(now).0.into_iter().chain(remote) {
+            // Another host's clock may be ahead.
+            let minute = at.0.div_euclid(MINUTE).min(last);
+            if last - minute < KEPT as i64 {
+                accumulate(merged.entry(minute).or_default(), &counts);
+                accumulate(&mut total, &counts);
             }
-        });
-        Overview {
-            since: marks.front().map_or(now, |(at, _)| *at).into(),
-            endpoints: endpoints.collect(),
-            minutes: minutes.iter().map(|(at, by)| Minute { at: (*at).into(), counted: sum(by) }).collect(),
-            total: sum(&now_counted),
         }
+        let first = merged.keys().next().copied().unwrap_or(last);
+        let minutes = (first..=last).map(|n| (Timestamp(n * MINUTE), merged.remove(&n).unwrap_or_default()));
+        summarize(minutes.collect(), total, only, now)
+    }
+
+    /// Omits idle endpoints and minutes.
+    pub(super) fn busy_minutes(&self, now: Timestamp) -> Minutes {
+        let (mut minutes, _) = self.minutes(now);
+        minutes.retain_mut(|(_, by)| {
+            by.retain(|_, counted| *counted != Counted::default());
+            !by.is_empty()
+        });
+        minutes
+    }
+
+    /// Also returns the totals since the start.
+    fn minutes(&self, now: Timestamp) -> (Minutes, ByEndpoint) {
+        self.mark(now);
+        let total = counted(&self.counters);
+        let marks = self.marks.lock();
+        let ends = marks.iter().skip(1).map(|(_, counted)| counted).chain([&total]);
+        (marks.iter().zip(ends).map(|((at, from), to)| (*at, between(from, to))).collect(), total)
+    }
+}
+
+fn summarize(
+    mut minutes: Minutes,
+    mut now_counted: ByEndpoint,
+    only: Option<&EndpointName>,
+    now: Timestamp,
+) -> Overview {
+    for by in minutes.iter_mut().map(|(_, by)| by).chain([&mut now_counted]) {
+        by.retain(|endpoint, _| only.is_none_or(|only| endpoint == only));
+    }
+    let endpoints = now_counted.keys().map(|endpoint| {
+        // An endpoint whose counters came later has nothing in the minutes before.
+        let each =
+            |count: fn(&Counted) -> u64| minutes.iter().map(|(_, by)| by.get(endpoint).map_or(0, count)).collect();
+        EndpointMinutes {
+            endpoint: endpoint.clone(),
+            completed: each(|counted| counted.completed),
+            failed: each(|counted| counted.failed),
+            parked: each(|counted| counted.parked),
+        }
+    });
+    Overview {
+        since: minutes.first().map_or(now, |(at, _)| *at).into(),
+        endpoints: endpoints.collect(),
+        minutes: minutes.iter().map(|(at, by)| Minute { at: (*at).into(), counted: sum(by) }).collect(),
+        total: sum(&now_counted),
     }
 }
 
@@ -95,13 +137,24 @@ fn counted(counters: &CountersByEndpoint) -> ByEndpoint {
 }
 
 fn sum(by: &ByEndpoint) -> Counted {
-    by.values().fold(Counted::default(), |sum, counted| Counted {
+    by.values().fold(Counted::default(), add)
+}
+
+fn accumulate(totals: &mut ByEndpoint, counts: &ByEndpoint) {
+    for (endpoint, counted) in counts {
+        let total = totals.entry(endpoint.clone()).or_default();
+        *total = add(*total, counted);
+    }
+}
+
+fn add(sum: Counted, counted: &Counted) -> Counted {
+    Counted {
         received: sum.received + counted.received,
         completed: sum.completed + counted.completed,
         failed: sum.failed + counted.failed,
         parked: sum.parked + counted.parked,
         duplicates: sum.duplicates + counted.duplicates,
-    })
+    }
 }
 
 /// What was counted from one mark to the next, at every endpoint that the later one knows.
@@ -169,6 +222,19 @@ mod tests {
             assert_eq!((overview.total.completed, overview.minutes[0].counted.completed), (completed, completed));
             assert_eq!(overview.endpoints.len(), endpoints, "{only:?}");
         }
+    }
+
+    #[test]
+    fn other_hosts_are_added_by_minute_within_the_last_hour() {
+        let (counters, now) = (Arc::new(CountersByEndpoint::default()), Timestamp(100 * MINUTE + 5));
+        let rates = Rates::new(Arc::clone(&counters), now);
+        counters.of(&"a".into()).completed.fetch_add(1, Ordering::Relaxed);
+        let remote = [(40, 1_000), (98, 2), (98, 4), (101, 8)].map(|(minute, completed)| {
+            (Timestamp(minute * MINUTE + 7), [("a".into(), Counted { completed, ..Counted::default() })].into())
+        });
+        let overview = rates.combined_overview(remote.into(), None, now);
+        assert_eq!((overview.since.0, overview.total.completed), (Timestamp(98 * MINUTE), 15));
+        assert_eq!(overview.endpoints[0].completed, [6, 0, 9]);
     }
 
     #[test]

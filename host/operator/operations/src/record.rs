@@ -77,8 +77,8 @@ fn why_not(host: &Host, index: usize, row: &EventRow, message: Presence, now: Ti
         return Some(format!("action {} on it is open", host.public_id(index, action.0)));
     }
     match message {
-        Presence::Found => return Some("its message is there: it runs when its session goes on".to_owned()),
-        Presence::Unknown => return Some("a place could not be looked at to its end, which proves nothing".to_owned()),
+        Presence::Found => return Some("its message exists and will run when its session is unblocked".to_owned()),
+        Presence::Unknown => return Some("the search was incomplete, so the message may still exist".to_owned()),
         Presence::NotFound => {}
     }
     let minutes = |time: std::time::Duration| time.as_secs() / 60;
@@ -89,11 +89,14 @@ fn why_not(host: &Host, index: usize, row: &EventRow, message: Presence, now: Ti
 }
 
 /// A message of the event, wherever it is: for what is kept nowhere else while it waits.
-pub(super) async fn find_message(host: &Host, row: &EventRow) -> Result<Option<Message>> {
+pub(super) async fn find_message(host: &Host, row: &EventRow, with_dead_letters: bool) -> Result<Option<Message>> {
     let endpoint = host.endpoint(&row.endpoint)?;
     let until = Instant::now() + LOOK_BUDGET;
     let wanted = Wanted::of(host, endpoint, row);
     for place in endpoint.transport.places(&endpoint.source) {
+        if !with_dead_letters && (place.part == Part::DeadLetters || place.entity.as_str().contains('$')) {
+            continue;
+        }
         let mut result = LookedAt::new(place.entity.clone(), convert::view_part(place.part));
         match timeout_at(until, walk(&*endpoint.transport, &place, &wanted, &mut result)).await {
             Ok(Ok(Some(peeked))) => {
@@ -119,7 +122,7 @@ async fn look(transport: &dyn Transport, places: Vec<Place>, wanted: Wanted<'_>)
             Ok(Ok(found)) => result.found = found.map(|peeked| peeked.sequence),
             Ok(Err(sprag_transport::Error::NoSuchEntity(_))) if place.is_optional => {}
             Ok(Err(error)) => result.unknown = Some(error.to_string()),
-            Err(_) => result.unknown = Some(format!("the {} s for all places are over", LOOK_BUDGET.as_secs())),
+            Err(_) => result.unknown = Some(format!("the search timed out after {} s", LOOK_BUDGET.as_secs())),
         }
         looked.push(result);
     }
@@ -146,7 +149,7 @@ async fn walk(
             return Ok(Some(it));
         }
         if result.messages >= MOST_LOOKED_AT as u64 {
-            result.unknown = Some(format!("there are more than the {MOST_LOOKED_AT} messages that are looked at"));
+            result.unknown = Some(format!("the search stopped at its limit of {MOST_LOOKED_AT} messages"));
             return Ok(None);
         }
         from = next;
@@ -212,7 +215,7 @@ pub(super) async fn skip(
     let line = HistoryLine {
         outcome: Some(Outcome::Skipped),
         attempt: seen.attempts,
-        reason: Some(clip(&format!("its record alone: {reason}"))),
+        reason: Some(clip(&format!("tracking record only: {reason}"))),
         by: Some(caller.name.clone()),
         ..HistoryLine::new(seen.event_id.clone(), HistoryKind::Action, host.now())
     };

@@ -68,7 +68,7 @@ async fn tell(host: &Host, endpoint: &EndpointConfig, cancelled: &Peeked, caller
     let why = caller.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
     if let Err(error) = note(host, endpoint, &arrival, clip(&format!("{what}{due} was cancelled{why}")), caller).await {
         let (endpoint, event) = (&endpoint.name, &arrival.event_id);
-        tracing::warn!(%endpoint, %event, %error, "{what} was cancelled, and its history does not say so");
+        tracing::warn!(%endpoint, %event, %error, "{what} was cancelled, but the history could not be updated");
     }
 }
 

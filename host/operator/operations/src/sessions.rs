@@ -29,6 +29,7 @@ const UNREADABLE: &str = "unreadable";
 pub(super) async fn list(host: &Host, filter: &SessionFilter, page: Page) -> Result<view::Listing<view::SessionLine>> {
     let Cursor { place: first, within } = listings::cursor(&page)?;
     let limit = page.limit as usize;
+    let batch = if filter.blocked { AT_ONCE } else { AT_ONCE.min(limit + 2) };
     let mut items = Vec::new();
     let mut after = within.map(SessionId::from);
     let places = listings::places(host, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await?;
@@ -58,9 +59,9 @@ pub(super) async fn list(host: &Host, filter: &SessionFilter, page: Page) -> Res
         loop {
             let found = match &filter.session {
                 Some(session) => look(endpoint, session).await?.into_iter().collect(),
-                None => endpoint.transport.sessions(&endpoint.source, after.as_ref(), AT_ONCE).await?,
+                None => endpoint.transport.sessions(&endpoint.source, after.as_ref(), batch).await?,
             };
-            let whole = found.len() < AT_ONCE;
+            let whole = found.len() < batch;
             for info in found {
                 if items.len() == limit {
                     let last = after.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -170,7 +171,7 @@ pub(super) async fn skip(host: &Host, wish: SkipSession, caller: &Caller) -> Res
     };
     if is_unreadable(&line) {
         return Err(Error::Conflict(format!(
-            "the state of session {:?} of endpoint {:?} cannot be read; mend the session first",
+            "the state of session {:?} of endpoint {:?} cannot be read; run `sprag repair-session` first",
             wish.session.as_str(),
             endpoint.name.as_str()
         )));

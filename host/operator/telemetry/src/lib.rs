@@ -102,7 +102,7 @@ pub struct Sources {
     pub counters: Arc<CountersByEndpoint>,
     pub changes: Arc<Changes>,
     pub exports: Arc<otlp::Exports>,
-    pub engine: Arc<dyn Fn() -> Engine + Send + Sync>,
+    pub engine: Arc<dyn Fn() -> Option<Engine> + Send + Sync>,
     pub hooks: Arc<dyn Fn() -> Vec<Hook> + Send + Sync>,
     /// Throttling responses received from all remote namespaces.
     pub throttled: Arc<dyn Fn() -> u64 + Send + Sync>,
@@ -146,7 +146,7 @@ impl Telemetry {
         let endpoints = match endpoints {
             Ok(Ok(listing)) => {
                 if listing.items.iter().any(|endpoint| endpoint.active.is_none()) {
-                    self.left_out("queue depths of some endpoints", "their sources do not answer");
+                    self.left_out("queue depths of some endpoints", "their sources do not respond");
                 }
                 Some(listing.items)
             }
@@ -155,22 +155,22 @@ impl Telemetry {
                 None
             }
             Err(_) => {
-                self.left_out("queue depths", "no answer in time");
+                self.left_out("queue depths", "no response in time");
                 None
             }
         };
         let blocked = blocked.unwrap_or_else(|_| {
-            self.left_out("blocked sessions", "no answer in time");
+            self.left_out("blocked sessions", "no response in time");
             Vec::new()
         });
         if blocked.iter().any(|(_, count)| count.is_none()) {
-            self.left_out("blocked sessions of some endpoints", "their stores or sources do not answer");
+            self.left_out("blocked sessions of some endpoints", "their stores or sources do not respond");
         }
         let blocked = blocked.into_iter().filter_map(|(endpoint, count)| Some((endpoint, count?))).collect();
         let health = match health {
             Ok(health) => Some(health),
             Err(_) => {
-                self.left_out("health", "no answer in time");
+                self.left_out("health", "no response in time");
                 None
             }
         };
@@ -190,6 +190,6 @@ impl Telemetry {
 
     fn left_out(&self, what: &'static str, why: &str) {
         self.looking.scrapes_incomplete.fetch_add(1, Relaxed);
-        warn!(why, "a scrape of the metrics goes without the {what}");
+        warn!(why, "the metrics scrape omits the {what}");
     }
 }

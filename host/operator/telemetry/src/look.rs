@@ -43,23 +43,23 @@ pub(crate) struct Looking {
 type Counted = (&'static str, &'static str, fn(&Counters) -> &AtomicU64);
 
 const COUNTED: [Counted; 15] = [
-    ("messaging_client_consumed_messages", "Deliveries that came from the transport", |it| &it.received),
-    ("messaging_client_sent_messages", "Messages that have left for their queues", |it| &it.sent),
-    ("sprag_runs", "Runs of handlers, those whose commit did not take place too", |it| &it.runs),
-    ("sprag_runs_undecided", "Attempts that decided nothing", |it| &it.transient),
-    ("sprag_state_conflicts", "Runs whose state somebody else had changed meanwhile", |it| &it.state_conflicts),
+    ("messaging_client_consumed_messages", "Deliveries received from the transport", |it| &it.received),
+    ("messaging_client_sent_messages", "Messages published to their destinations", |it| &it.sent),
+    ("sprag_runs", "Handler runs, including uncommitted ones", |it| &it.runs),
+    ("sprag_runs_undecided", "Attempts that ended without an outcome", |it| &it.transient),
+    ("sprag_state_conflicts", "Runs whose state was modified concurrently", |it| &it.state_conflicts),
     ("sprag_locks_lost", "Locks of sessions and messages that were lost while they were held", |it| &it.lock_lost),
     ("sprag_locks_renewed", "Locks of sessions and messages that were renewed", |it| &it.lock_renewed),
-    ("sprag_leases_lost", "Commits that were refused because somebody else had taken over the lease", |it| {
-        &it.lease_lost
-    }),
-    ("sprag_store_errors", "Reads and commits that a store or transport failed", |it| &it.store_errors),
+    ("sprag_leases_lost", "Commits rejected because the lease had a new holder", |it| &it.lease_lost),
+    ("sprag_store_errors", "Failed store or transport reads and commits", |it| &it.store_errors),
     ("sprag_inbox_bypasses", "Deliveries whose id the inbox could not use", |it| &it.bypasses),
     ("sprag_inbox_purged_rows", "Expired rows of the inbox that were deleted", |it| &it.purged),
     ("sprag_inbox_purge_errors", "Purges of the inbox that failed", |it| &it.purge_errors),
     ("sprag_outbox_sent", "Messages that the outbox relay has sent", |it| &it.outbox_sent),
     ("sprag_outbox_failures", "Sends of the outbox relay that failed", |it| &it.outbox_failed),
-    ("sprag_leases_in_progress", "Deliveries put back because somebody else was at the event", |it| &it.in_progress),
+    ("sprag_leases_in_progress", "Deliveries released because the event was in progress elsewhere", |it| {
+        &it.in_progress
+    }),
 ];
 
 /// None: its source was not to be looked at.
@@ -95,23 +95,19 @@ impl Looking {
                     .try_for_each(|(endpoint, it)| add(&[("endpoint", endpoint.as_str())], counter(it).load(Relaxed)))
             })?;
         }
-        page.counters(
-            "sprag_duplicates",
-            "Deliveries of events that were decided before, by where it was noticed",
-            |add| {
-                all.iter().try_for_each(|(endpoint, it)| {
-                    let at_commit = it.duplicates_at_commit.load(Relaxed);
-                    let by_inbox = it.duplicates.load(Relaxed).saturating_sub(at_commit);
-                    add(&[("endpoint", endpoint.as_str()), ("kind", "inbox")], by_inbox)?;
-                    add(&[("endpoint", endpoint.as_str()), ("kind", "commit")], at_commit)
-                })
-            },
-        )?;
-        let help = "Times that a session began to wait for an event that failed or was handed off";
+        page.counters("sprag_duplicates", "Duplicate deliveries, by point of detection", |add| {
+            all.iter().try_for_each(|(endpoint, it)| {
+                let at_commit = it.duplicates_at_commit.load(Relaxed);
+                let by_inbox = it.duplicates.load(Relaxed).saturating_sub(at_commit);
+                add(&[("endpoint", endpoint.as_str()), ("kind", "inbox")], by_inbox)?;
+                add(&[("endpoint", endpoint.as_str()), ("kind", "commit")], at_commit)
+            })
+        })?;
+        let help = "Times that a failure or handoff blocked a session";
         page.counters("sprag_sessions_blocked", help, |add| {
             all.iter().try_for_each(|(endpoint, it)| add(&[("endpoint", endpoint.as_str())], it.blocked.load(Relaxed)))
         })?;
-        page.counters("sprag_circuit_changes", "Changes of an endpoint's circuit, by what it is then", |add| {
+        page.counters("sprag_circuit_changes", "Circuit breaker transitions, by new state", |add| {
             all.iter().try_for_each(|(endpoint, it)| {
                 let mut to = |state, count: &AtomicU64| {
                     add(&[("endpoint", endpoint.as_str()), ("to", state)], count.load(Relaxed))
@@ -121,7 +117,7 @@ impl Looking {
                 to("closed", &it.circuit_closed)
             })
         })?;
-        let help = "About how many ids the inbox has recorded";
+        let help = "Approximate number of inbox records";
         page.gauges("sprag_inbox_rows", help, None, |add| {
             let known = all.iter().map(|(endpoint, it)| (endpoint, it.inbox_size.load(Relaxed)));
             // Below 0: there is no inbox, or nobody has looked yet.
@@ -129,7 +125,7 @@ impl Looking {
                 .filter(|(_, size)| *size >= 0)
                 .try_for_each(|(endpoint, size)| add(&[("endpoint", endpoint.as_str())], size as f64))
         })?;
-        page.gauges("sprag_outbox_messages", "Messages in the outbox, by what they wait for", None, |add| {
+        page.gauges("sprag_outbox_messages", "Messages in the outbox, by state", None, |add| {
             all.iter().try_for_each(|(endpoint, it)| {
                 let mut of = |kind, count: &AtomicI64| match count.load(Relaxed) {
                     // Nobody has looked yet.
@@ -140,7 +136,7 @@ impl Looking {
                 of("poison", &it.outbox_poison)
             })
         })?;
-        let help = "Time since a purge has last left no expired row in the inbox";
+        let help = "Time since the last complete inbox purge";
         page.gauges("sprag_inbox_purge_lag", help, Some(Unit::Seconds), |add| {
             all.iter().try_for_each(|(endpoint, it)| self.purge_lag(endpoint, it, add))
         })
@@ -160,14 +156,14 @@ impl Looking {
     fn operations(&self, page: &mut Page<'_>) -> fmt::Result {
         let look = self.look.lock();
         let endpoints = look.endpoints.as_deref().unwrap_or_default();
-        page.gauges("sprag_queue_messages", "Messages of an endpoint's source, by where they are", None, |add| {
+        page.gauges("sprag_queue_messages", "Messages in an endpoint's source, by subqueue", None, |add| {
             endpoints.iter().try_for_each(|it| {
                 PLACES.iter().filter_map(|(place, count)| Some((place, count(it)?))).try_for_each(|(place, count)| {
                     add(&[("endpoint", it.endpoint.as_str()), ("place", place)], count as f64)
                 })
             })
         })?;
-        let help = "Sessions that wait for an event that failed or was handed off";
+        let help = "Sessions blocked by a failure or handoff";
         page.gauges("sprag_sessions_blocked", help, None, |add| {
             look.blocked.iter().try_for_each(|(endpoint, count)| add(&[("endpoint", endpoint.as_str())], *count as f64))
         })?;
@@ -180,13 +176,13 @@ impl Looking {
             });
             ages.try_for_each(|(it, age)| add(&[("endpoint", it.endpoint.as_str())], age))
         })?;
-        page.gauges("sprag_endpoint_running", "1 while the endpoint takes messages, else 0", None, |add| {
+        page.gauges("sprag_endpoint_running", "1 while the endpoint receives messages, else 0", None, |add| {
             endpoints.iter().try_for_each(|it| {
                 add(&[("endpoint", it.endpoint.as_str())], f64::from(u8::from(it.state == "running")))
             })
         })?;
         let checks = look.health.iter().flat_map(|health| &health.checks);
-        page.gauges("sprag_health_check", "1 while what /readyz looks at is well, else 0", None, |add| {
+        page.gauges("sprag_health_check", "1 while the health check passes, else 0", None, |add| {
             checks.clone().try_for_each(|it| {
                 let needed = if it.needed { "yes" } else { "no" };
                 add(&[("check", it.name.as_str()), ("needed", needed)], f64::from(u8::from(it.ok)))
@@ -197,13 +193,13 @@ impl Looking {
     /// Signals that leave the host.
     fn hooks(&self, page: &mut Page<'_>) -> fmt::Result {
         let hooks = (self.sources.hooks)();
-        page.counters("sprag_webhook_signals", "Signals for webhooks, by what became of them", |add| {
+        page.counters("sprag_webhook_signals", "Webhook signals, by result", |add| {
             hooks.iter().try_for_each(|it| {
                 add(&[("webhook", it.name.as_str()), ("result", "told")], it.told)?;
                 add(&[("webhook", it.name.as_str()), ("result", "dropped")], it.dropped)
             })
         })?;
-        page.counters("sprag_webhook_failures", "Tries to tell a webhook that failed", |add| {
+        page.counters("sprag_webhook_failures", "Failed webhook delivery attempts", |add| {
             hooks.iter().try_for_each(|it| add(&[("webhook", it.name.as_str())], it.failures))
         })?;
         page.gauges("sprag_webhook_waiting", "Signals that wait for a webhook", None, |add| {
@@ -212,7 +208,7 @@ impl Looking {
     }
 
     fn engine(&self, page: &mut Page<'_>) -> fmt::Result {
-        let engine = (self.sources.engine)();
+        let Some(engine) = (self.sources.engine)() else { return Ok(()) };
         page.counters("sprag_broker_operations", "Operations of the embedded broker's network clients", |add| {
             engine.operations.iter().try_for_each(|it| add(&[("kind", it.kind)], it.calls))
         })?;
@@ -239,37 +235,37 @@ impl Looking {
         let last = engine.last_commit.as_secs_f64();
         page.gauge("sprag_engine_last_commit", "How long the last commit took, one fsync", Some(Unit::Seconds), last)?;
         let closed = f64::from(u8::from(engine.is_closed));
-        page.gauge("sprag_engine_closed", "1 once the engine writes nothing any more", None, closed)?;
-        page.counter("sprag_engine_commits", "Commits of the writer, each of a group of commands", engine.commits)?;
+        page.gauge("sprag_engine_closed", "1 once a write failure has made the engine read-only", None, closed)?;
+        page.counter("sprag_engine_commits", "Group commits", engine.commits)?;
         page.counter("sprag_engine_commands", "Commands that were committed", engine.commands)?;
-        page.counter("sprag_engine_checkpoints", "Times the log was moved into the file", engine.checkpoints)
+        page.counter("sprag_engine_checkpoints", "Write-ahead log checkpoints", engine.checkpoints)
     }
 
     fn host(&self, page: &mut Page<'_>) -> fmt::Result {
         let help = "Throttling responses from Service Bus namespaces";
         page.counter("sprag_servicebus_throttled", help, (self.sources.throttled)())?;
         let changes = &self.sources.changes;
-        page.counters("sprag_handler_changes", "Files of handlers that changed what serves, or were refused", |add| {
+        page.counters("sprag_handler_changes", "Handler reloads, including rejected files", |add| {
             add(&[("change", "loaded")], changes.loaded.load(Relaxed))?;
             add(&[("change", "replaced")], changes.replaced.load(Relaxed))?;
             add(&[("change", "refused")], changes.refused.load(Relaxed))?;
             add(&[("change", "removed")], changes.removed.load(Relaxed))
         })?;
-        page.gauges("sprag_build_info", "Always 1; its label says which version runs", None, |add| {
+        page.gauges("sprag_build_info", "Always 1; the label is the running version", None, |add| {
             add(&[("version", self.sources.version)], 1.0)
         })?;
         let help = "When the host started, in seconds since 1970";
         page.gauge("process_start_time", help, Some(Unit::Seconds), self.started_at.0 as f64 / 1_000.0)?;
         let help = "Signals whose event type was beyond the cap and counted as other";
         page.counter("sprag_telemetry_folded", help, self.meters.folded.load(Relaxed))?;
-        let help = "Parts of scrapes that were left out because they were not answered in time";
+        let help = "Metric groups omitted from scrapes after a timeout";
         page.counter("sprag_telemetry_incomplete", help, self.scrapes_incomplete.load(Relaxed))?;
         let exports = &self.sources.exports;
         let sent = exports.spans_sent.load(Relaxed);
-        page.counter("sprag_telemetry_spans_sent", "Spans that the collector has taken", sent)?;
-        let help = "Spans that there was no room for, or that the collector has not taken";
+        page.counter("sprag_telemetry_spans_sent", "Spans accepted by the collector", sent)?;
+        let help = "Spans dropped by a full queue or a failed export";
         page.counter("sprag_telemetry_spans_dropped", help, exports.spans_dropped.load(Relaxed))?;
-        let help = "Batches of spans and pushes of metrics that the collector has not taken";
+        let help = "Failed exports of spans or metrics";
         page.counter("sprag_telemetry_failures", help, exports.failures.load(Relaxed))
     }
 }

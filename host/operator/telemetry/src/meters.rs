@@ -100,25 +100,21 @@ impl Meters {
         };
         registry.register(
             "sprag_messages_processed",
-            "What became of messages, by the outcome that was committed",
+            "Processed messages, by committed outcome",
             meters.processed.clone(),
         );
         registry.register_with_unit(
             "messaging_client_operation_duration",
-            "How long the transport took for what was asked of it",
+            "Duration of transport operations",
             Unit::Seconds,
             meters.operations.clone(),
         );
         let mut histogram = |name: &str, help: &str, histogram: &Histograms| {
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
         };
-        histogram("messaging_process_duration", "How long runs of handlers took", &meters.run);
-        histogram("sprag_queue_time", "From when a message was enqueued to when its run began", &meters.queue_time);
-        histogram(
-            "sprag_critical_time",
-            "From when a message was enqueued to when its final outcome was committed",
-            &meters.critical_time,
-        );
+        histogram("messaging_process_duration", "Duration of handler runs", &meters.run);
+        histogram("sprag_queue_time", "Latency from enqueueing to the start of the run", &meters.queue_time);
+        histogram("sprag_critical_time", "Latency from enqueueing to the final commit", &meters.critical_time);
         meters
     }
 

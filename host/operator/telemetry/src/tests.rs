@@ -19,10 +19,12 @@ fn telemetry(counters: &Arc<CountersByEndpoint>) -> Telemetry {
         counters: Arc::clone(counters),
         changes: Arc::<Changes>::default(),
         exports: Arc::<Exports>::default(),
-        engine: Arc::new(|| Engine {
-            operations: vec![BrokerOperation { kind: "peek", calls: 781, throttled: 782 }],
-            credits: 783,
-            ..Engine::default()
+        engine: Arc::new(|| {
+            Some(Engine {
+                operations: vec![BrokerOperation { kind: "peek", calls: 781, throttled: 782 }],
+                credits: 783,
+                ..Engine::default()
+            })
         }),
         hooks: Arc::new(Vec::new),
         throttled: Arc::new(|| 780),

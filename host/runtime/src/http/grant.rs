@@ -38,20 +38,20 @@ impl FromStr for HttpGrant {
     fn from_str(text: &str) -> Result<Self, String> {
         if text.contains('/') {
             let host = text.trim_start_matches('/').split('/').next().unwrap_or_default();
-            return Err(format!("it names a host, and no address of a page: \"http:{host}\""));
+            return Err(format!("expected a host, not a URL: \"http:{host}\""));
         }
         let (host, port) = match text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((address, rest)) if address.contains(':') => (address, rest),
             _ => text.find(':').map_or((text, ""), |at| text.split_at(at)),
         };
         let port = match port.strip_prefix(':') {
-            Some(port) if port.contains(':') => return Err("an address of IPv6 stands in brackets".to_owned()),
+            Some(port) if port.contains(':') => return Err("an IPv6 address must be in brackets".to_owned()),
             Some(port) => match port.parse() {
                 Ok(port) if port > 0 => Some(port),
-                _ => return Err(format!("{port:?} is no port")),
+                _ => return Err(format!("{port:?} is not a valid port")),
             },
             None if port.is_empty() => None,
-            None => return Err("after the host comes a colon and the port, or nothing".to_owned()),
+            None => return Err("only a colon and a port may follow the host".to_owned()),
         };
         Ok(Self { host: host.parse()?, port })
     }
@@ -69,7 +69,7 @@ impl FromStr for Host {
             !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
         };
         if name.len() > MAX_NAME || !name.split('.').all(is_label) {
-            return Err(format!("{text:?} is no name of a host (one with other letters is written as \"xn--…\")"));
+            return Err(format!("{text:?} is not a valid host name (write an international name as \"xn--…\")"));
         }
         // Resolvers take `2130706433` and `127.0x1` for addresses.
         let is_number = |label: &str| match label.strip_prefix("0x") {
@@ -77,12 +77,12 @@ impl FromStr for Host {
             None => label.bytes().all(|digit| digit.is_ascii_digit()),
         };
         if name.rsplit('.').next().is_some_and(is_number) {
-            return Err(format!("{text:?} is neither a name nor a whole address"));
+            return Err(format!("{text:?} is neither a host name nor a complete IP address"));
         }
         match text.starts_with("*.") {
             false => Ok(Self::Name(name)),
             true if name.contains('.') => Ok(Self::Below(format!(".{name}"))),
-            true => Err(format!("{text:?} is every host of a whole domain that others share")),
+            true => Err(format!("{text:?} matches every host of a shared domain")),
         }
     }
 }
@@ -247,21 +247,21 @@ mod tests {
     fn a_grant_that_names_no_host_is_refused_with_the_reason() {
         for (grant, says) in [
             ("//api.example.com/v1", "\"http:api.example.com\""),
-            ("", "no name of a host"),
-            ("*", "no name of a host"),
-            ("*.com", "others share"),
-            ("a..b", "no name of a host"),
-            ("user@host", "no name of a host"),
+            ("", "not a valid host name"),
+            ("*", "not a valid host name"),
+            ("*.com", "shared domain"),
+            ("a..b", "not a valid host name"),
+            ("user@host", "not a valid host name"),
             ("bücher.example", "xn--"),
             ("::1", "brackets"),
-            ("[::1]x", "a colon and the port"),
-            ("[api.example.com]", "no name of a host"),
-            ("host:0", "no port"),
-            ("host:", "no port"),
-            ("host:65536", "no port"),
-            ("2130706433", "neither a name"),
-            ("127.1", "neither a name"),
-            ("127.0x1", "neither a name"),
+            ("[::1]x", "a colon and a port"),
+            ("[api.example.com]", "not a valid host name"),
+            ("host:0", "not a valid port"),
+            ("host:", "not a valid port"),
+            ("host:65536", "not a valid port"),
+            ("2130706433", "neither a host name"),
+            ("127.1", "neither a host name"),
+            ("127.0x1", "neither a host name"),
         ] {
             let error = grant.parse::<HttpGrant>().unwrap_err();
             assert!(error.contains(says), "{grant}: {error}");

@@ -4,7 +4,7 @@ use std::{fs, io, sync::mpsc};
 
 use sprag_core::ids::{Digest, HandlerName};
 
-use super::{Configs, Folder, HandlerEvent, Signal, roster::Entry};
+use super::{Configs, Folder, HandlerEvent, RosterChanges, RosterEntries, Signal, roster::Entry};
 
 /// Why a command was not applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,6 +30,15 @@ impl Control {
     /// Loads a retired handler again. Its endpoints wait until it is loaded.
     pub fn restore(&self, name: HandlerName) -> Result<(), ControlError> {
         self.execute(move |folder| folder.restore(&name))?
+    }
+
+    /// Applies the roster changes of other hosts. Returns the entries before and after.
+    pub fn adopt(&self, changes: RosterChanges) -> Result<(RosterEntries, RosterEntries), ControlError> {
+        self.execute(move |folder| {
+            let before = folder.config.roster.entries.clone();
+            changes.into_iter().for_each(|(name, entry)| folder.adopt(name, entry));
+            (before, folder.config.roster.entries.clone())
+        })
     }
 
     /// Applies new `config` values and re-reads CA files. Returns one error for each handler that keeps its old ones.
@@ -101,6 +110,25 @@ impl Folder {
         }
         self.update_expected();
         Ok(())
+    }
+
+    fn adopt(&mut self, name: HandlerName, entry: Option<Entry>) {
+        let roster = &mut self.config.roster;
+        match entry {
+            Some(entry) => roster.entries.insert(name.clone(), entry),
+            None if self.files.contains_key(&name) => return,
+            None => roster.entries.remove(&name),
+        };
+        match (self.registry.get(&name), self.files.get_mut(&name)) {
+            (Some(handler), _) if roster.is_retired(&name, handler.digest()) => {
+                self.mark_retired(name);
+                self.hold_for_conflicts();
+                self.claims_changed();
+            }
+            (None, Some(file)) => file.dealt_with = None,
+            _ => {}
+        }
+        self.update_expected();
     }
 
     /// Changes the roster only if the change can be saved.

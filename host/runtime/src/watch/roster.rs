@@ -15,7 +15,7 @@ use sprag_core::ids::{Digest, EventType, HandlerName};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
-pub(super) enum Entry {
+pub enum Entry {
     Active {
         event_types: Vec<EventType>,
     },
@@ -25,12 +25,16 @@ pub(super) enum Entry {
     },
 }
 
+pub type RosterEntries = BTreeMap<HandlerName, Entry>;
+/// `None` removes the entry.
+pub type RosterChanges = BTreeMap<HandlerName, Option<Entry>>;
+
 /// The default roster is empty and lives in memory.
 #[derive(Clone, Default)]
 pub struct Roster {
     file: Option<PathBuf>,
-    pub(super) entries: BTreeMap<HandlerName, Entry>,
-    saved: BTreeMap<HandlerName, Entry>,
+    pub entries: RosterEntries,
+    saved: RosterEntries,
 }
 
 impl Roster {

@@ -144,7 +144,7 @@ async fn time_that_the_store_let_go_by_is_the_stores_fault() {
         let output = probe_with(short()).run(RunInput { state, ..input(body) }).await;
         assert!(output.store_failed, "{body} after {answers} answers: {:?}", output.end);
         let End::Transient { text, .. } = &output.end else { panic!("{:?}", output.end) };
-        assert!(text.contains("did not answer"), "{text}");
+        assert!(text.contains("did not respond"), "{text}");
     }
 }
 

@@ -163,7 +163,10 @@ async fn refused(handler: &Handler, body: &str) -> (String, String) {
 #[test]
 fn without_a_grant_it_is_refused_with_the_line_that_grants_it() {
     for (grant, fix) in [
-        (vec!["state".to_owned()], r#"[handler.http] grant = ["state", "http:HOST"], where HOST is what it may call"#),
+        (
+            vec!["state".to_owned()],
+            r#"[handler.http] grant = ["state", "http:HOST"], where HOST is the server to allow"#,
+        ),
         (vec!["state".to_owned(), "http:a b".to_owned()], "the grant \"http:a b\": "),
     ] {
         let config = HandlerConfig { grant, ..HandlerConfig::named("http") };
@@ -279,8 +282,8 @@ async fn a_name_that_leads_to_this_machine_is_not_followed_there() {
     assert!(server.got().is_empty());
     let literal = if address.is_ipv6() { format!("[{address}]") } else { address.to_string() };
     let by_address = server.grant(&literal);
-    let lines = log
-        .lines_with(&format!("its name leads to {address}; a handler gets there only with the grant \"{by_address}\""));
+    let lines =
+        log.lines_with(&format!("its name resolves to {address}; this address also needs the grant \"{by_address}\""));
     assert_eq!(lines.len(), 1, "{:?}", log.lines_with("failed"));
     assert_eq!(said(&handler(&[by_name, by_address]), input(&format!("get {url}"))).await, "200 \"hello\"");
 }
@@ -310,7 +313,7 @@ async fn tls_trusts_whom_the_handler_is_told_to() {
         let end = run(&with(&grants, authority), &format!("get {url}")).await.end;
         assert!(matches!(&end, End::Transient { text, .. } if text.contains("TlsCertificateError")), "{url}: {end:?}");
     }
-    assert_eq!(log.lines_with("its certificate is not taken").len(), 2);
+    assert_eq!(log.lines_with("its certificate was rejected").len(), 2);
     assert_eq!(server.got().len(), 1);
 
     let error = runtime().load(
@@ -374,7 +377,7 @@ async fn a_server_that_does_not_answer_is_given_up_in_time() {
     let server = Server::start().await;
     let limits = Limits { time: Duration::from_secs(2), ..Limits::default() };
     let handler = load(&runtime(), "http", with(&[server.grant("127.0.0.1")], limits));
-    for (path, why) in [("/never", "no answer in time"), ("/half", "its answer stopped")] {
+    for (path, why) in [("/never", "no response in time"), ("/half", "the response stalled")] {
         let end = run(&handler, &format!("get {}", server.url(path))).await.end;
         assert!(matches!(end, End::Transient { .. }), "{path}: {end:?}");
         assert_eq!(log.lines_with(why).len(), 1, "{path}");

@@ -16,6 +16,7 @@ use super::{environment::Variable, schema::spellings, units};
 
 pub(super) const SYNTAX: &str = "SPR0101";
 pub(super) const UNKNOWN_KEY: &str = "SPR0102";
+pub(super) const RESERVED_KEY: &str = "SPR0103";
 pub(super) const BAD_VALUE: &str = "SPR0104";
 pub(super) const MISSING: &str = "SPR0105";
 pub(super) const UNKNOWN_NAME: &str = "SPR0106";
@@ -166,7 +167,11 @@ impl<'a> Node<'a> {
 
     /// Reports a reference to a missing `[kind.name]`.
     pub(super) fn check_section(&self, root: &Node<'_>, kind: &str, name: &str) {
-        let keys = if kind == "store" { "`kind` and `url`" } else { "`connection`" };
+        let keys = match kind {
+            "store" => "`kind` and `url`",
+            "rabbitmq" => "`url`",
+            _ => "`connection`",
+        };
         let fix = format!("add [{kind}.{name}] with {keys}");
         self.check_reference(name, &root.get(kind).names(), &format!("there is no [{kind}.{name}]"), &fix);
     }

@@ -12,12 +12,12 @@ use sprag_core::{
 };
 
 use super::{
-    Config, Remote, StoreKind, StoreRef, Topology, circuit,
+    Config, RabbitSource, Remote, StoreKind, StoreRef, Topology, circuit,
     document::{BAD_VALUE, DUPLICATE, MISSING, Node},
     entities::check_entity,
     retry::RetrySection,
     schema::{duration, name, one_of},
-    source::SourceSection,
+    source::{Source, SourceSection},
 };
 
 /// Skipped fields are resolved from [`EndpointSection`].
@@ -40,16 +40,17 @@ pub(crate) struct Endpoint {
     #[schemars(example = json!({ "retention": "7d" }))]
     pub inbox: Option<Inbox>,
     /// Store for event history, actions, outbox and handler state: `embedded`, `memory` (see `allow_volatile`) or the
-    /// NAME of a [store.NAME].
-    #[schemars(with = "String", transform = name, extend("default" = "embedded"))]
+    /// NAME of a [store.NAME]. Default: the host's `engine`.
+    #[serde(default)]
+    #[schemars(with = "Option<String>", transform = name, example = &"embedded")]
     pub store: StoreRef,
-    /// Confirm that no other host will serve this endpoint. Required for a Service Bus source with the embedded store.
+    /// Confirm that no other host will serve this endpoint. Required for a shared source with a store in this host.
     #[schemars(extend("default" = false))]
     pub single_host: bool,
     /// Let `sprag run` use an in-memory store or inbox, whose data is lost when the host stops.
     #[schemars(extend("default" = false))]
     pub allow_volatile: bool,
-    /// Queues and topics that handlers may publish to. Default: all.
+    /// Queues, topics and exchanges that handlers may publish to. Default: all.
     #[schemars(transform = name, example = ["invoices"])]
     pub publish: Option<Vec<EntityName>>,
     /// Queue or topic on the same broker that receives each outcome in the NimBus Resolver format. Default: `Resolver`
@@ -72,6 +73,8 @@ pub(crate) struct Endpoint {
     pub source: EntityName,
     #[serde(skip)]
     pub remote: Option<Remote>,
+    #[serde(skip)]
+    pub rabbitmq: Option<RabbitSource>,
     #[serde(skip)]
     pub retry: Option<RetryPolicy>,
     #[serde(skip)]
@@ -144,12 +147,12 @@ pub(crate) enum Mode {
 }
 
 impl EndpointSection {
-    /// `config` holds the endpoints that precede this one.
-    pub(super) fn resolve(self, node: &Node<'_>, root: &Node<'_>, config: &Config) -> Endpoint {
+    /// `config` holds the endpoints that precede this one. A RabbitMQ source adds its queue there.
+    pub(super) fn resolve(self, node: &Node<'_>, root: &Node<'_>, config: &mut Config) -> Endpoint {
         fn parse<T: std::str::FromStr<Err = String>>(node: &Node<'_>, text: Option<String>) -> Option<T> {
             node.check(BAD_VALUE, text?.parse())
         }
-        let store = self.endpoint.store.resolve(root);
+        let store = if node.has("store") { self.endpoint.store.resolve(root) } else { config.host.default_store() };
         let mut endpoint = Endpoint {
             inbox: self.endpoint.inbox.map(|inbox| inbox.resolve(&node.get("inbox"), root, &store)),
             store,
@@ -167,8 +170,13 @@ impl EndpointSection {
         if config.endpoints.iter().any(|other| other.name == endpoint.name) {
             node.get("name").report(DUPLICATE, format!("there are two endpoints named {:?}", endpoint.name));
         }
-        if let Some(source) = self.source.resolve(&node.get("source"), &endpoint.name) {
-            (endpoint.source, endpoint.remote) = source;
+        if let Some((entity, source)) = self.source.resolve(&node.get("source"), root, &endpoint.name, config) {
+            endpoint.source = entity;
+            match source {
+                Source::Engine => {}
+                Source::ServiceBus(remote) => endpoint.remote = Some(remote),
+                Source::RabbitMq(source) => endpoint.rabbitmq = Some(source),
+            }
             endpoint.check_entities(node, root, config);
             endpoint.check_requirements(&node.get("name"), root, config);
         }
@@ -227,10 +235,25 @@ impl Endpoint {
         }
         check_entity(&node.get("source"), source, config.sources().map(|queue| &queue.name));
         if config.source_of(self).is_some_and(|queue| queue.forward_to.is_some()) {
-            node.reject("source", format!("endpoint {name:?} would get nothing: its source forwards its messages"));
+            node.reject(
+                "source",
+                format!("endpoint {name:?} would receive no messages: its source forwards its messages"),
+            );
+        }
+    }
+
+    pub(super) fn check_destinations(&self, node: &Node<'_>, config: &Config) {
+        if self.remote.is_some() || self.source == unresolved_source() {
+            return;
         }
         for (item, entity) in node.get("publish").items().iter().zip(self.publish.iter().flatten()) {
-            check_entity(item, entity, config.entities());
+            if config.rabbitmq.is_empty() {
+                check_entity(item, entity, config.entities());
+            } else {
+                let known: Vec<&str> = config.destinations().map(EntityName::as_str).collect();
+                let fix = "declare a [[queue]] or [[topic]], or add it to `exchanges` in [rabbitmq.NAME]";
+                item.check_reference(entity.as_str(), &known, &format!("there is no destination {entity:?}"), fix);
+            }
         }
         if let Some(resolver) = &self.resolver {
             check_entity(&node.get("resolver"), resolver, config.entities());
@@ -244,12 +267,17 @@ impl Endpoint {
         for (store, key, data) in std::iter::once((&self.store, "store", "records")).chain(inbox) {
             if let StoreRef::Named(name) = store {
                 node.check_section(root, "store", name);
+            } else if config.host.engine.is_some() && matches!(store, StoreRef::Embedded(_)) {
+                report(BAD_VALUE, &format!("cannot use the embedded store with the PostgreSQL engine; remove `{key}`"));
             } else if self.remote.is_some() && !self.single_host {
                 let text = format!(
                     "receives from Service Bus but keeps its {data} in this host only; use a shared database ({key} = \
                      NAME, with [store.NAME] kind = \"postgres\"), or set `single_host = true` if no other host serves it"
                 );
                 report(BAD_VALUE, &text);
+            } else if config.host.engine.is_some() && !self.single_host {
+                let fix = format!("remove `{key}`, or set `single_host = true` if no other host serves it");
+                report(BAD_VALUE, &format!("uses a shared engine but keeps its {data} in this host only; {fix}"));
             }
         }
         const SQL: &str = "has an inbox of mode \"transaction\"";
@@ -275,10 +303,10 @@ impl Endpoint {
         }
         let Some(Remote { topology, transport, .. }) = &self.remote else { return };
         if *topology == Topology::Nimbus && config.servicebus.get(transport).is_some_and(|it| it.by_azservicebus) {
-            let text = "is on NimBus's topology, which `client = \"azservicebus\"` cannot serve: leave `client` out";
+            let text = "is on NimBus's topology, which `client = \"azservicebus\"` cannot serve: remove `client`";
             report(BAD_VALUE, text);
         }
-        if !root.get("host").has("control_key") && !root.document.is_offline {
+        if config.host.engine.is_none() && !root.get("host").has("control_key") && !root.document.is_offline {
             let text = "receives from Service Bus, so [host] needs `control_key`, for instance control_key = \
                         \"env:SPRAG_CONTROL_KEY\": it signs the host's own messages, and is the same for all hosts that \
                         share the endpoint";

@@ -300,7 +300,7 @@ fn check_forwarding(node: &Node<'_>, queue: &Queue, config: &Config) {
         }
     }
     if forward_to.is_some() && queue.requires_session {
-        let fix = "leave out `forward_to` or `requires_session`";
+        let fix = "remove `forward_to` or `requires_session`";
         node.reject("forward_to", format!("{name:?} requires sessions, so it cannot forward: {fix}"));
     }
 }

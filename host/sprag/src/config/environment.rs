@@ -15,7 +15,7 @@ use toml::{
 };
 
 use super::{
-    document::{BAD_VALUE, DUPLICATE, Document, SYNTAX, UNKNOWN_KEY, UNKNOWN_NAME, nearest},
+    document::{BAD_VALUE, DUPLICATE, Document, RESERVED_KEY, SYNTAX, UNKNOWN_KEY, UNKNOWN_NAME, nearest},
     schema::{Key, Kind, spellings},
     units,
 };
@@ -98,7 +98,7 @@ impl<'i> Given<'i> {
             },
             (Kind::Map | Kind::List, [name, rest @ ..]) if key.element().kind() == Kind::Table => {
                 if key.kind() == Kind::List && !key.element().keys().any(|key| key.name == "name") {
-                    let fix = format!("give all of them at once: {}='{}'", here.trim_end_matches('_'), key.example());
+                    let fix = format!("set the whole list: {}='{}'", here.trim_end_matches('_'), key.example());
                     return Err(Refused(UNKNOWN_KEY, format!("the entries of `{}` have no names; {fix}", key.name)));
                 }
                 let (known, mut entries): (Vec<_>, Vec<_>) = match table.get_mut(key.name).map(Spanned::get_mut) {
@@ -261,6 +261,9 @@ fn onwards(rest: &[&str]) -> String {
 }
 
 fn unknown_key(section: Key, before: &str, name: &str, rest: &[&str]) -> Refused {
+    if let Some(key) = section.reserved().iter().find(|key| written(key) == name) {
+        return Refused(RESERVED_KEY, format!("`{key}` is not supported; remove the variable"));
+    }
     let known: Vec<String> = section.keys().map(|key| written(key.name)).collect();
     let advice = match nearest(name, known.iter().map(String::as_str)) {
         Some(near) => format!("did you mean {before}{near}{}?", onwards(rest)),
@@ -375,8 +378,8 @@ config = { currency = "EUR", Rate = 3 }
             ),
             ("SPRAG_HOTS__CONSOLE", "x", "did you mean SPRAG_HOST__CONSOLE?"),
             ("SPRAG_host__console", "x", "did you mean SPRAG_HOST__CONSOLE?"),
-            ("SPRAG_HOST__", "x", "SPRAG_HOST__ must be followed by one of DATA"),
-            ("SPRAG_HOST__TLS", "x", "unknown key TLS; SPRAG_HOST__ must be followed by"),
+            ("SPRAG_HOST__", "x", "SPRAG_HOST__ must be followed by one of ENGINE, DATA"),
+            ("SPRAG_HOST__TLS", "x", "`tls` is not supported; remove the variable [SPR0103]"),
             (
                 "SPRAG_HOST__CONSOLE",
                 "8080",
@@ -407,7 +410,7 @@ config = { currency = "EUR", Rate = 3 }
             (
                 "SPRAG_ENDPOINT__BILLING__RETRY__RULES__0__KIND",
                 "x",
-                "the entries of `rules` have no names; give all of them at once: SPRAG_ENDPOINT__BILLING__RETRY__RULES='[{",
+                "the entries of `rules` have no names; set the whole list: SPRAG_ENDPOINT__BILLING__RETRY__RULES='[{",
             ),
             ("SPRAG_ENDPOINT__BILLING__RETRY", "often", "expected a TOML inline table"),
             (

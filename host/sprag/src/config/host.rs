@@ -9,12 +9,17 @@ use sprag_api::mask::Masks;
 use sprag_gateway::access::Right;
 
 use super::{
+    StoreRef,
     document::{BAD_VALUE, MISSING, Node},
     schema::{duration, name, one_of, secret, size},
 };
 
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 pub(crate) struct Host {
+    /// Where queues and topics are stored: `embedded`, or the NAME of a PostgreSQL [store.NAME], which several hosts
+    /// can share (docs/postgresql.md). Default: embedded.
+    #[schemars(transform = name, example = &"main")]
+    pub engine: Option<String>,
     /// Data directory, relative to this file. Only one process can use it at a time.
     #[schemars(extend("default" = ".sprag"))]
     pub data: PathBuf,
@@ -42,11 +47,18 @@ pub(crate) struct Host {
     /// Delete expired inbox records and event history. Enable this on at least one host per store.
     #[schemars(extend("default" = true))]
     pub purge: bool,
-    /// Key that signs retry and control messages. Default: generated on first start and saved in the data directory.
+    /// Key that signs retry and control messages. Default: generated on first start and saved in the data directory,
+    /// or in the `engine` database.
     #[schemars(transform = secret, example = &"env:SPRAG_CONTROL_KEY")]
     pub control_key: Option<String>,
     #[serde(skip)]
     pub masks: Masks,
+}
+
+impl Host {
+    pub(super) fn default_store(&self) -> StoreRef {
+        self.engine.clone().map(StoreRef::Named).unwrap_or_default()
+    }
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -13,6 +13,7 @@ mod host;
 mod identity;
 mod json;
 mod parse;
+mod rabbitmq;
 mod retry;
 mod sample;
 mod schema;
@@ -46,6 +47,7 @@ pub(crate) use document::{Finding, nearest};
 pub(crate) use endpoint::{Endpoint, Mode};
 pub(crate) use entities::{Queue, Topic};
 pub(crate) use host::{Embedded, Host, Listen, SharedKey};
+pub(crate) use rabbitmq::{RabbitMq, RabbitSource};
 pub(crate) use sample::sample;
 pub(crate) use schema::json_schema;
 pub(crate) use servicebus::ServiceBus;
@@ -72,6 +74,7 @@ pub(crate) struct Config {
     pub queues: Vec<Queue>,
     pub topics: Vec<Topic>,
     pub servicebus: BTreeMap<String, ServiceBus>,
+    pub rabbitmq: BTreeMap<String, RabbitMq>,
     pub stores: BTreeMap<String, Database>,
     pub endpoints: Vec<Endpoint>,
     pub handlers: BTreeMap<HandlerName, HandlerConfig>,
@@ -98,8 +101,10 @@ pub(crate) fn default_topic(name: &str) -> Topic {
     Topic { name: name.into(), ..DEFAULTS.topics[0].clone() }
 }
 
-fn default_endpoint(name: &str, source: EntityName) -> Endpoint {
-    Endpoint { name: name.into(), source, ..DEFAULTS.endpoints[0].clone() }
+fn default_endpoint(name: &str, source: EntityName, host: &Host) -> Endpoint {
+    let inbox =
+        DEFAULTS.endpoints[0].inbox.clone().map(|inbox| endpoint::Inbox { store: host.default_store(), ..inbox });
+    Endpoint { name: name.into(), source, store: host.default_store(), inbox, ..DEFAULTS.endpoints[0].clone() }
 }
 
 /// Why there is no configuration: everything that is wrong with it.
@@ -162,7 +167,7 @@ impl Config {
         let name = folder_name(folder);
         let mut config = self;
         config.queues.push(Queue { requires_session: true, ..default_queue(&name) });
-        config.endpoints.push(default_endpoint(&name, EntityName::from(name.as_str())));
+        config.endpoints.push(default_endpoint(&name, EntityName::from(name.as_str()), &config.host));
         config
     }
 
@@ -177,7 +182,7 @@ impl Config {
         let mut add = |endpoint: String, handlers: Vec<HandlerName>| {
             let entity = format!("{name}/{endpoint}");
             subscriptions.push(Queue { requires_session: true, ..default_queue(&entity) });
-            let defaults = default_endpoint(&endpoint, EntityName::from(entity));
+            let defaults = default_endpoint(&endpoint, EntityName::from(entity), &config.host);
             config.endpoints.push(Endpoint { handlers, ..defaults });
         };
         if !rest.is_empty() {
@@ -210,6 +215,16 @@ impl Config {
     /// Every entity that can be sent to.
     pub(crate) fn entities(&self) -> impl Iterator<Item = &EntityName> {
         self.queues.iter().map(|queue| &queue.name).chain(self.topics.iter().map(|topic| &topic.name))
+    }
+
+    /// The names under which handlers publish to RabbitMQ.
+    pub(crate) fn exchanges(&self) -> impl Iterator<Item = &EntityName> {
+        self.rabbitmq.values().flat_map(|broker| &broker.exchanges).map(|exchange| &exchange.name)
+    }
+
+    /// Every name that the handlers of the engine's endpoints can publish to.
+    pub(crate) fn destinations(&self) -> impl Iterator<Item = &EntityName> {
+        self.entities().chain(self.exchanges())
     }
 
     /// The settings of an endpoint's source, when it is the embedded engine's.
@@ -249,10 +264,12 @@ impl Config {
     /// it ends while the lock of its message holds (P5). What is held is renewed when half of its lock is left, or before.
     pub(crate) fn time_in_store(&self, store: &str, usual: Duration) -> Duration {
         let is_it = |used: &StoreRef| matches!(used, StoreRef::Named(name) if name == store);
-        let users = self
-            .endpoints
-            .iter()
-            .filter(|endpoint| is_it(&endpoint.store) || endpoint.inbox_beside().is_some_and(is_it));
+        let is_engine = self.host.engine.as_deref() == Some(store);
+        let users = self.endpoints.iter().filter(|endpoint| {
+            (is_engine && endpoint.remote.is_none())
+                || is_it(&endpoint.store)
+                || endpoint.inbox_beside().is_some_and(is_it)
+        });
         let locks = users.filter_map(|endpoint| self.way_back(endpoint)).map(|way| way.lock);
         locks.min().map_or(usual, |lock| usual.min(lock / 3))
     }
@@ -271,6 +288,11 @@ impl Config {
                     "endpoint {name:?} keeps {what} in memory, so the data is lost when the host stops{refused}"
                 ));
             }
+            let has_window = self.source_of(endpoint).is_some_and(|queue| queue.duplicate_window.is_some());
+            if endpoint.rabbitmq.is_some() && endpoint.inbox.is_none() && !has_window {
+                let risk = "messages that RabbitMQ redelivers run again";
+                warnings.push(format!("endpoint {:?} has no inbox, so {risk}; add `inbox = {{}}`", endpoint.name));
+            }
             let (Some(inbox), Some(source)) = (&endpoint.inbox, self.way_back(endpoint)) else { continue };
             let retries = endpoint.retry.as_ref().map_or(Duration::ZERO, retry_horizon);
             let redeliveries = source.redeliveries;
@@ -288,7 +310,7 @@ impl Config {
                     show_duration(longest),
                 ));
             }
-            if source.ttl.is_none() {
+            if source.ttl.is_none() && endpoint.rabbitmq.is_none() {
                 unbounded.push(format!("{:?} has no ttl", endpoint.source.as_str()));
             }
             if source.requires_session {

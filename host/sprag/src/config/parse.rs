@@ -9,7 +9,7 @@ use toml::de::{DeTable, DeValue};
 use super::{
     Config, Finding,
     document::{BAD_VALUE, Document, Node, SYNTAX},
-    endpoint, entities, environment, handler, host, identity,
+    endpoint, entities, environment, handler, host, identity, rabbitmq,
     schema::Key,
     servicebus, store, telemetry, tracking,
     validate::validate,
@@ -29,12 +29,14 @@ pub(super) struct File {
     oidc: Option<identity::OidcSection>,
     /// Network access for Azure Service Bus clients. Always on in `sprag dev`; `sprag run` requires this section.
     embedded: host::Embedded,
-    /// A queue in the embedded broker.
+    /// A queue in the host's engine.
     queue: Vec<entities::QueueSection>,
-    /// A topic in the embedded broker. Each subscription receives a copy of the messages that match its filter.
+    /// A topic in the host's engine. Each subscription receives a copy of the messages that match its filter.
     topic: Vec<entities::TopicSection>,
     /// An Azure Service Bus namespace or compatible broker. Sources select it with `transport`.
     servicebus: BTreeMap<String, servicebus::ServiceBusSection>,
+    /// A RabbitMQ virtual host. Sources select it with `transport` (docs/rabbitmq.md).
+    rabbitmq: BTreeMap<String, rabbitmq::RabbitMq>,
     /// A database. Endpoints select it with `store`.
     store: BTreeMap<String, store::StoreSection>,
     /// An endpoint receives messages from one source and runs handlers on them.
@@ -89,6 +91,7 @@ impl File {
             queues: root.get("queue").items().iter().zip(self.queue).map(|(node, it)| it.resolve(node)).collect(),
             topics: root.get("topic").items().iter().zip(self.topic).map(|(node, it)| it.resolve(node)).collect(),
             servicebus: BTreeMap::new(),
+            rabbitmq: BTreeMap::new(),
             stores: BTreeMap::new(),
             endpoints: Vec::new(),
             handlers: BTreeMap::new(),
@@ -103,8 +106,17 @@ impl File {
         for (name, section) in self.store {
             config.stores.extend(section.resolve(&root.get("store").entry(&name), &name).map(|it| (name, it)));
         }
+        config.host.engine = store::resolve_engine(root, &config);
+        for (name, section) in self.rabbitmq {
+            let broker = section.resolve(&name, root, &config);
+            config.rabbitmq.insert(name, broker);
+        }
         for (node, section) in root.get("endpoint").items().iter().zip(self.endpoint) {
-            config.endpoints.push(section.resolve(node, root, &config));
+            let endpoint = section.resolve(node, root, &mut config);
+            config.endpoints.push(endpoint);
+        }
+        for (node, endpoint) in root.get("endpoint").items().iter().zip(&config.endpoints) {
+            endpoint.check_destinations(node, &config);
         }
         store::check_pools(root, &config);
         for (name, section) in self.handler {

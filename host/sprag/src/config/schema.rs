@@ -185,6 +185,20 @@ impl Key {
         })
     }
 
+    /// Keys of this table that name an unsupported feature. They have their own error code.
+    pub(super) fn reserved(self) -> &'static [&'static str] {
+        match self.name {
+            "" => &["tokens"],
+            "host" => &["tls", "backup"],
+            "oidc" => &["client_id"],
+            "embedded" => &["websockets"],
+            "queue" | "topic" => &["auto_delete_on_idle", "partitioned"],
+            "subscriptions" => &["auto_delete_on_idle"],
+            "handler" => &["env"],
+            _ => &[],
+        }
+    }
+
     /// The element of a list or map; otherwise the key itself.
     pub(super) fn element(self) -> Self {
         match self.kind() {

@@ -9,7 +9,9 @@ use serde::Deserialize;
 use sprag_core::ids::{EndpointName, EntityName};
 
 use super::{
-    document::{BAD_VALUE, Node},
+    Config, Queue, RabbitSource, default_queue,
+    document::{BAD_VALUE, DUPLICATE, MISSING, Node},
+    rabbitmq::{SOURCE_KEYS, SourceKeys},
     schema::{duration, name},
 };
 
@@ -33,12 +35,21 @@ pub(super) struct SourceSection {
     filter: Option<String>,
     #[serde(flatten)]
     remote: Remote,
+    #[serde(flatten)]
+    rabbitmq: SourceKeys,
+}
+
+/// Where an endpoint's messages come from.
+pub(super) enum Source {
+    Engine,
+    ServiceBus(Remote),
+    RabbitMq(RabbitSource),
 }
 
 /// A source on Service Bus.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 pub(crate) struct Remote {
-    /// The NAME of a [servicebus.NAME]. Default: the embedded broker.
+    /// The NAME of a [servicebus.NAME] or [rabbitmq.NAME]. Default: the host's engine.
     #[serde(default)]
     #[schemars(with = "Option<String>", transform = name, example = &"prod")]
     pub transport: String,
@@ -52,13 +63,14 @@ pub(crate) struct Remote {
     /// Service Bus only: whether the queue requires sessions.
     #[schemars(extend("default" = true))]
     pub requires_session: bool,
-    /// Service Bus only: must match the queue's lock duration. Used to time lock renewals.
-    #[schemars(transform = duration("5s", "5m"), extend("default" = "30s"))]
+    /// With `transport`: how long a failed host keeps its locks. On Service Bus, at least 5s and equal to the queue's.
+    #[schemars(transform = duration("1s", "5m"), extend("default" = "30s"))]
     pub lock_duration: Duration,
-    /// Service Bus only: must match the queue's maximum delivery count.
+    /// With `transport`: deliveries before a message is dead-lettered. On Service Bus, it must match the queue's.
     #[schemars(range(min = 1, max = 2_000), extend("default" = 10))]
     pub max_delivery_count: u32,
-    /// Service Bus only. `sprag topology apply` creates the source with duplicate detection. Default: off.
+    /// With `transport`: discard a message whose id was seen within this window. On Service Bus, `sprag topology apply`
+    /// creates the source with it. Default: off.
     #[schemars(transform = duration("20s", "7d"), example = &"1h")]
     pub duplicate_window: Option<Duration>,
 }
@@ -80,8 +92,67 @@ pub(crate) struct Subscription {
 }
 
 impl SourceSection {
-    /// Returns the entity that the endpoint receives from, with its settings if it is on Service Bus.
-    pub(super) fn resolve(self, node: &Node<'_>, endpoint: &EndpointName) -> Option<(EntityName, Option<Remote>)> {
+    /// Returns the entity that the endpoint receives from.
+    pub(super) fn resolve(
+        self,
+        node: &Node<'_>,
+        root: &Node<'_>,
+        endpoint: &EndpointName,
+        config: &mut Config,
+    ) -> Option<(EntityName, Source)> {
+        let transport = &self.remote.transport;
+        // An unknown transport is reported as the kind that the rest of the file suggests.
+        let suggests_rabbitmq = root.has("rabbitmq") || SOURCE_KEYS.iter().any(|key| node.has(key));
+        if config.rabbitmq.contains_key(transport)
+            || (!transport.is_empty() && !root.has("servicebus") && suggests_rabbitmq)
+        {
+            node.check_section(root, "rabbitmq", transport);
+            return self.resolve_rabbitmq(node, endpoint, config);
+        }
+        node.forbid(SOURCE_KEYS, |key| format!("`{key}` of a source is for RabbitMQ only; check its `transport`"));
+        if !transport.is_empty() && self.remote.lock_duration < Duration::from_secs(5) {
+            node.reject("lock_duration", "`lock_duration` of a source on Service Bus must be at least 5s");
+        }
+        let (entity, remote) = self.resolve_entity(node, endpoint)?;
+        Some((entity, remote.map_or(Source::Engine, Source::ServiceBus)))
+    }
+
+    /// Adds the queue that stores the consumed messages. It is named after the endpoint, because the name on RabbitMQ
+    /// may also be that of an exchange, or of a queue on another broker.
+    fn resolve_rabbitmq(
+        self,
+        node: &Node<'_>,
+        endpoint: &EndpointName,
+        config: &mut Config,
+    ) -> Option<(EntityName, Source)> {
+        node.forbid(&["topic", "subscription", "filter", "topology"], |key| {
+            format!("a source on RabbitMQ has no `{key}`; use `queue` and `bindings`")
+        });
+        node.forbid(&["requires_session"], |key| format!("a source on RabbitMQ has no `{key}`; set `session_from`"));
+        let Some(queue) = self.queue else {
+            node.report(MISSING, "a source on RabbitMQ needs `queue`");
+            return None;
+        };
+        let name = format!("{endpoint}.inbound");
+        if name.contains('/') {
+            node.report(BAD_VALUE, format!("the name of endpoint {endpoint:?} must not contain `/` on RabbitMQ"));
+        } else if config.destinations().any(|other| other.as_str() == name) {
+            let text = format!("endpoint {endpoint:?} stores its messages in {name:?}, but that name is taken");
+            node.report(DUPLICATE, text);
+        }
+        let Remote { transport, lock_duration, max_delivery_count, duplicate_window, .. } = self.remote;
+        config.queues.push(Queue {
+            requires_session: node.has("session_from"),
+            lock_duration,
+            max_delivery_count,
+            duplicate_window,
+            max_message_size: self.rabbitmq.max_message_size,
+            ..default_queue(&name)
+        });
+        Some((name.into(), Source::RabbitMq(self.rabbitmq.resolve(node, transport, queue.as_str(), config))))
+    }
+
+    fn resolve_entity(self, node: &Node<'_>, endpoint: &EndpointName) -> Option<(EntityName, Option<Remote>)> {
         let Self { mut remote, filter, .. } = self;
         let is_remote = !remote.transport.is_empty();
         if remote.topology == Topology::Nimbus {
@@ -105,10 +176,10 @@ impl SourceSection {
             }
         };
         if !is_remote {
-            let fix = "for the embedded broker, configure the queue or subscription";
+            let fix = "without `transport`, configure the queue or subscription";
             node.forbid(
                 &["filter", "topology", "requires_session", "lock_duration", "max_delivery_count", "duplicate_window"],
-                |key| format!("`{key}` of a source is for Service Bus only; {fix}"),
+                |key| format!("`{key}` of a source is for Service Bus or another remote broker; {fix}"),
             );
         }
         Some((source, is_remote.then_some(remote)))
@@ -118,7 +189,7 @@ impl SourceSection {
 fn check_nimbus(node: &Node<'_>, remote: &Remote, endpoint: &str) {
     const NIMBUS: &str = "`topology = \"nimbus\"`";
     node.forbid(&["queue", "topic", "subscription", "filter"], |key| {
-        format!("with {NIMBUS} topic and subscription are named after the endpoint: leave `{key}` out")
+        format!("with {NIMBUS} topic and subscription are named after the endpoint: remove `{key}`")
     });
     node.forbid(&["duplicate_window"], |_| format!("{NIMBUS} does not support duplicate detection"));
     if !remote.requires_session {
@@ -128,6 +199,6 @@ fn check_nimbus(node: &Node<'_>, remote: &Remote, endpoint: &str) {
         node.reject("topology", format!("NimBus cannot have an endpoint named {endpoint:?}"));
     }
     if remote.transport.is_empty() {
-        node.reject("topology", "`topology` of a source is for Service Bus: name its `transport`");
+        node.reject("topology", "`topology` of a source is for Service Bus: set `transport`");
     }
 }

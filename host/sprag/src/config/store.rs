@@ -182,6 +182,25 @@ impl StoreSection {
     }
 }
 
+/// Returns the store that `[host] engine` names, or `None` for the embedded engine.
+pub(super) fn resolve_engine(root: &Node<'_>, config: &Config) -> Option<String> {
+    let (name, node) = (config.host.engine.clone()?, root.get("host").get("engine"));
+    let database = config.stores.get(&name);
+    match StoreRef::from(name.clone()).resolve(root) {
+        StoreRef::Embedded(_) => {}
+        StoreRef::Named(_) if database.is_none() => node.check_section(root, "store", &name),
+        _ if database.is_some_and(|database| database.kind == StoreKind::Postgres) => {
+            let fix = "remove it, and send through HTTP, SQL or RabbitMQ";
+            root.forbid(&["embedded"], |_| format!("[embedded] requires the embedded engine; {fix}"));
+            root.get("host")
+                .forbid(&["max_size"], |key| format!("`{key}` in [host] limits only the embedded engine; remove it"));
+            return Some(name);
+        }
+        _ => node.report(BAD_VALUE, "`engine` in [host] must name a store with kind = \"postgres\""),
+    }
+    None
+}
+
 pub(super) fn check_pools(root: &Node<'_>, config: &Config) {
     for (name, database) in &config.stores {
         let needed = config.needed_pool(name);

@@ -55,6 +55,22 @@ fn the_example_of_the_contract_means_what_it_says() {
 }
 
 #[test]
+fn reserved_keys_keep_their_released_error_code() {
+    let findings = wrong(
+        r#"
+tokens = 1
+host = { tls = 1, backup = 1 }
+oidc = { client_id = 1 }
+embedded = { websockets = 1 }
+queue = [{ name = "q", auto_delete_on_idle = 1, partitioned = 1 }]
+topic = [{ name = "t", auto_delete_on_idle = 1, partitioned = 1, subscriptions = [{ name = "s", auto_delete_on_idle = 1 }] }]
+handler.h.env = 1
+"#,
+    );
+    assert_eq!(findings.matches("is not supported; remove it [SPR0103]").count(), 11, "{findings}");
+}
+
+#[test]
 fn each_mistake_has_one_clear_message_with_its_place() {
     for (text, expected) in [
         (
@@ -81,7 +97,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
             "[host]\ncontrol_key = \"env:SPRAG_TEST_NOT_SET\"\n",
             "the environment variable SPRAG_TEST_NOT_SET is not set",
         ),
-        ("[tokens]\nurl = \"x\"\n", "sprag.toml:1:2: unknown key `tokens` in the file; valid keys: host, "),
+        ("[plugins]\nurl = \"x\"\n", "sprag.toml:1:2: unknown key `plugins` in the file; valid keys: host, "),
         ("[embedded]\nlisten = \"on\"\n", "\"on\" is neither an address such as \"127.0.0.1:5672\" nor \"off\""),
         ("[embedded]\nlisten = \"0.0.0.0:5672\"\n", "without encryption"),
         (
@@ -134,7 +150,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         ),
         (
             "[[queue]]\nname = \"r\"\n[[queue]]\nname = \"q\"\nforward_to = \"r\"\n[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\n",
-            "sprag.toml:8:10: endpoint \"e\" would get nothing: its source forwards its messages [SPR0104]",
+            "sprag.toml:8:10: endpoint \"e\" would receive no messages: its source forwards its messages [SPR0104]",
         ),
         ("[[topic]]\nname = \"t\"\nforward_to = \"q\"\n", "unknown key `forward_to` in [[topic]] \"t\""),
         (
@@ -175,7 +191,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         ),
         (
             "[[topic]]\nname = \"t\"\nsubscriptions = [{ name = \"s\", rules = [{ name = \"a/b\" }] }]\n",
-            "the rule's name \"a/b\" is not one",
+            "invalid rule name \"a/b\"",
         ),
         ("[queue]\nname = \"a\"\n", "write [[queue]], not a value of type table"),
         (
@@ -230,7 +246,7 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         ("[handler.a]\ngrant = [\"stat\"]\n", "unknown grant \"stat\"; did you mean \"state\"?"),
         (
             "[handler.a]\ngrant = [\"http://api.example.com/v1\"]\n",
-            "the grant \"http://api.example.com/v1\": it names a host, and no address of a page: \"http:api.example.com\"",
+            "the grant \"http://api.example.com/v1\": expected a host, not a URL: \"http:api.example.com\"",
         ),
         ("[handler.a]\ngrant = [\"http\"]\n", "unknown grant \"http\"; "),
         ("[handler.a]\ngrant = [\"sql\"]\n", "unknown grant \"sql\""),
@@ -290,7 +306,12 @@ fn the_sample_can_be_used() {
     right(&sample());
     let folder = secrets();
     let secret = |name: &str| format!("file:{}", folder.path().join(name).display());
+    std::fs::write(folder.path().join("rabbitmq.txt"), "amqp://localhost").expect("written");
     let all: String = sample()
+        .replace("# [rabbitmq.main]", "[rabbitmq.main]")
+        .replace("env:RABBITMQ_URL", &secret("rabbitmq.txt"))
+        // [embedded] excludes the PostgreSQL engine.
+        .replace("engine = \"main\"", "engine = \"embedded\"")
         // Sections that are left out, and secrets that are there.
         .replace("# [oidc]", "[oidc]")
         .replace("# [embedded]", "[embedded]")
@@ -563,12 +584,12 @@ fn a_source_on_nimbus_s_topology() {
 fn what_nimbus_s_topology_does_not_go_with() {
     let folder = secrets();
     for (from, to, expected) in [
-        ("transport = \"prod\"", "queue = \"q\", transport = \"prod\"", "named after the endpoint: leave `queue` out"),
-        ("lock_duration = \"1m\"", "filter = \"a = 1\"", "leave `filter` out"),
+        ("transport = \"prod\"", "queue = \"q\", transport = \"prod\"", "named after the endpoint: remove `queue`"),
+        ("lock_duration = \"1m\"", "filter = \"a = 1\"", "remove `filter`"),
         ("lock_duration = \"1m\"", "requires_session = false", "requires sessions"),
         ("name = \"billing\"", "name = \"resolver\"", "NimBus cannot have an endpoint named \"resolver\""),
         ("name = \"billing\"", "name = \"a/b\"", "NimBus cannot have an endpoint named \"a/b\""),
-        ("transport = \"prod\", ", "", "name its `transport`"),
+        ("transport = \"prod\", ", "", "set `transport`"),
         ("topology = \"nimbus\"", "topology = \"nimbos\"", "did you mean \"nimbus\"?"),
         (
             "file:connection.txt\"",

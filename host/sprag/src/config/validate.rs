@@ -10,7 +10,7 @@ use sprag_core::identity::MAX_ENDPOINT;
 use toml::de::DeValue;
 
 use super::{
-    document::{BAD_VALUE, DUPLICATE, MISSING, Node, SECRET, UNKNOWN_KEY, nearest, suggest},
+    document::{BAD_VALUE, DUPLICATE, MISSING, Node, RESERVED_KEY, SECRET, UNKNOWN_KEY, nearest, suggest},
     schema::{Key, Kind, spellings},
     units,
 };
@@ -44,6 +44,10 @@ fn validate_table(node: &Node<'_>, table: Key) -> Value {
                 node.document.report(offset, DUPLICATE, format!("`{name}` is an alias of `{key}`; remove one"));
             }
             Some(_) => {}
+            None if table.reserved().contains(&name) => {
+                let text = format!("`{name}` in {} is not supported; remove it", node.label);
+                node.document.report(offset, RESERVED_KEY, text);
+            }
             None => {
                 let advice = nearest(name, known.iter().copied()).map_or_else(
                     || format!("valid keys: {}", known.join(", ")),

@@ -32,7 +32,7 @@ pub(super) struct WebhookSection {
     /// Queue or topic that receives the notifications, instead of `url`.
     #[schemars(transform = name, example = &"operations")]
     queue: Option<EntityName>,
-    /// The NAME of a [servicebus.NAME] that has `queue`. Default: the embedded broker.
+    /// The NAME of a [servicebus.NAME] that has `queue`. Default: the host's engine.
     #[schemars(transform = name, example = &"prod")]
     transport: Option<String>,
     /// Signals to send: received, completed, failed, dead_lettered, session_blocked, duplicate_detected,

@@ -20,11 +20,17 @@ pub(crate) const BESIDE: [&str; 3] = [CARRIED[0], CARRIED[1], "flight"];
 
 /// A data folder whose engine runs.
 pub(super) struct Folder {
-    pub engine: Engine,
+    /// `None` with the PostgreSQL engine.
+    pub engine: Option<Engine>,
     pub data: PathBuf,
 }
 
 impl Folder {
+    fn engine(&self) -> Result<&Engine> {
+        let advice = "with [host] engine, all data is in PostgreSQL; back it up with `pg_dump --format=custom`";
+        self.engine.as_ref().ok_or_else(|| unwritten(advice))
+    }
+
     fn beside(&self) -> Result<Vec<Beside>> {
         let mut beside = Vec::new();
         for name in CARRIED {
@@ -45,12 +51,12 @@ fn unwritten(error: impl std::fmt::Display) -> Error {
 #[async_trait]
 impl Backup for Folder {
     async fn backup(&self, to: &Path) -> Result<u64> {
-        self.engine.backup(to, self.beside()?).await.map_err(unwritten)
+        self.engine()?.backup(to, self.beside()?).await.map_err(unwritten)
     }
 
     /// Its room is the engine's own, which takes no message any more once the disk is full: so there has to be more than the copy needs.
     async fn take(&self) -> Result<fs::File> {
-        let stats = self.engine.stats();
+        let stats = self.engine()?.stats();
         let needed = (stats.file_bytes + stats.log_bytes) / 4 * 5;
         let disk = rustix::fs::statvfs(&self.data).map_err(unwritten)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -61,7 +67,7 @@ impl Backup for Folder {
                 self.data.display()
             )));
         }
-        self.engine.copy(self.beside()?).await.map_err(unwritten)
+        self.engine()?.copy(self.beside()?).await.map_err(unwritten)
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use sprag_databases::{
     SchemaSteps, TokenError, Tokens, UrlSource,
     cosmos::{self, Account, CosmosInbox},
-    postgres::{self, PostgresStore},
+    postgres::{self, PostgresEngine, PostgresStore},
     sqlserver::{self, SqlServerStore},
 };
 use sprag_store::{Store, inbox::Inbox};
@@ -98,15 +98,27 @@ impl From<cosmos::OpenError> for Problem {
 /// Opens one. It has to answer once: what is in its tables decides whether anything may run.
 pub(super) async fn open(config: &Config, name: &str, database: &Database) -> Result<Opened, Failure> {
     let opened = connect(config, name, database, |warning| tracing::warn!("[store.{name}]: {warning}")).await;
-    opened.map_err(|problem| {
-        let failure = not_opened(name, &problem);
-        match problem {
-            Problem::Schema(_) if database.kind != StoreKind::Cosmos => {
-                failure.help(format!("`sprag schema {name}` prints the steps that are missing, for an administrator"))
-            }
-            _ => failure,
+    opened.map_err(|problem| start_failure(name, database, &problem))
+}
+
+/// Opens the store that `[host] engine` names. The configuration has checked that it is a PostgreSQL store.
+pub(super) async fn open_engine(config: &Config, name: &str) -> Result<PostgresEngine, Failure> {
+    let database = &config.stores[name];
+    let options = postgres_options(config, name, database);
+    let failed = |error: postgres::OpenError| start_failure(name, database, &error.into());
+    let warnings = postgres::check_pooler(&options).await.map_err(failed)?;
+    warnings.into_iter().for_each(|warning| tracing::warn!("[store.{name}]: {warning}"));
+    PostgresEngine::open(options).await.map_err(failed)
+}
+
+fn start_failure(name: &str, database: &Database, problem: &Problem) -> Failure {
+    let failure = not_opened(name, problem);
+    match problem {
+        Problem::Schema(_) if database.kind != StoreKind::Cosmos => {
+            failure.help(format!("`sprag schema {name}` prints the missing migrations for an administrator to apply"))
         }
-    })
+        _ => failure,
+    }
 }
 
 async fn connect(

@@ -1,4 +1,4 @@
-//! Entities of the embedded engine, as the configuration names them.
+//! Entities of the host's engine, as the configuration names them.
 //!
 //! The engine keeps them. What the file says is declared at every start; what it does not name stays as an administrator has left it.
 

@@ -21,7 +21,7 @@ use sprag_telemetry::Changes;
 use sprag_worker::signal::Signals;
 use tokio::sync::watch as notice;
 
-use super::{Plan, say, telemetry};
+use super::{Plan, say, shared::RosterSync, telemetry};
 use crate::{
     config::{self, Config},
     failure::Failure,
@@ -174,6 +174,7 @@ pub(super) fn start(
     registry: &Arc<Registry>,
     plan: &Plan,
     configs: watch::Configs,
+    roster: Roster,
     board: &Arc<Board>,
 ) -> Result<Watcher, Failure> {
     let folder = &plan.config.host.handlers;
@@ -183,12 +184,8 @@ pub(super) fn start(
         return Err(Failure::failed(format!("cannot create the handlers directory {}: {error}", folder.display()))
             .code("SPR0403"));
     }
-    let config = WatchConfig {
-        hot_reload: plan.watch,
-        notices: plan.watch,
-        roster: roster(&plan.config)?,
-        ..WatchConfig::new(folder, configs)
-    };
+    let config =
+        WatchConfig { hot_reload: plan.watch, notices: plan.watch, roster, ..WatchConfig::new(folder, configs) };
     let on_event: watch::OnEvent = {
         let board = Arc::clone(board);
         Arc::new(move |event| board.note(&event))
@@ -220,6 +217,7 @@ pub(super) struct Listing {
     pub registry: Arc<Registry>,
     pub board: Arc<Board>,
     pub control: Control,
+    pub roster_sync: Option<Arc<RosterSync>>,
 }
 
 impl Listing {
@@ -295,11 +293,17 @@ impl HandlerListing for Listing {
     }
 
     fn set_retired(&self, name: HandlerName, retired: bool) -> sprag_api::Result<()> {
+        let runtime = tokio::runtime::Handle::current();
+        let synchronize = || self.roster_sync.as_ref().map_or(Ok(()), |sync| runtime.block_on(sync.exchange()));
+        synchronize()?;
         let result = if retired { self.control.retire(name) } else { self.control.restore(name) };
         result.map_err(|error| match error {
             ControlError::NotFound(text) => sprag_api::Error::NotFound(text),
             ControlError::Conflict(text) => sprag_api::Error::Conflict(text),
             ControlError::Unavailable(text) => sprag_api::Error::Unavailable(text),
+        })?;
+        synchronize().map_err(|error| {
+            sprag_api::Error::Unavailable(format!("applied on this host, but not yet saved for the others: {error}"))
         })
     }
 

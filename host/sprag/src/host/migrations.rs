@@ -107,11 +107,16 @@ impl Target {
     }
 }
 
-async fn apply_all(targets: Vec<Target>, config: &Config, engine: &Engine, on_save: bool) -> Result<(), Failure> {
+async fn apply_all(
+    targets: Vec<Target>,
+    config: &Config,
+    engine: Option<&Engine>,
+    on_save: bool,
+) -> Result<(), Failure> {
     for target in targets {
         // An autosaved file may be incomplete, and a migration on a server cannot be undone.
         let dry_run = on_save && config.stores.contains_key(target.store.name());
-        if target.apply(config, Some(engine), dry_run).await? > 0 && dry_run {
+        if target.apply(config, engine, dry_run).await? > 0 && dry_run {
             anstream::println!("run `sprag migrate` or restart `sprag dev` to apply pending migrations");
         }
     }
@@ -119,13 +124,13 @@ async fn apply_all(targets: Vec<Target>, config: &Config, engine: &Engine, on_sa
 }
 
 /// For `dev`: migrates every store now, and the embedded one whenever a file is saved until the async runtime stops.
-pub(super) async fn apply_and_watch(config: &Config, engine: &Engine) -> Result<(), Failure> {
+pub(super) async fn apply_and_watch(config: &Config, engine: Option<&Engine>) -> Result<(), Failure> {
     let initial = targets(config)?;
     if initial.is_empty() {
         return Ok(());
     }
     apply_all(initial.clone(), config, engine, false).await?;
-    let (config, engine) = (config.clone(), engine.clone());
+    let (config, engine) = (config.clone(), engine.cloned());
     tokio::spawn(async move {
         let (mut previous, mut handled) = (Ok(initial.clone()), Ok(initial));
         loop {
@@ -135,7 +140,7 @@ pub(super) async fn apply_and_watch(config: &Config, engine: &Engine) -> Result<
             // An editor may be halfway through writing, so a version counts once two polls have seen it.
             if current == previous && current != handled {
                 handled = current.clone();
-                if let Err(failure) = async { apply_all(read?, &config, &engine, true).await }.await {
+                if let Err(failure) = async { apply_all(read?, &config, engine.as_ref(), true).await }.await {
                     failure.report();
                 }
             }

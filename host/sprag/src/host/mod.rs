@@ -9,6 +9,7 @@
 pub(crate) mod backup;
 pub(crate) mod databases;
 pub(crate) mod dev;
+pub(crate) mod engine;
 mod entities;
 mod handlers;
 mod hooks;
@@ -16,9 +17,11 @@ pub(crate) mod log;
 pub(crate) mod migrations;
 mod network;
 pub(crate) mod parts;
+pub(crate) mod rabbitmq;
 mod reload;
 mod say;
 mod service;
+mod shared;
 mod storage;
 mod telemetry;
 
@@ -35,7 +38,7 @@ use sprag_broker::Engine;
 use sprag_console::{Console, Handover, oidc::Provider};
 use sprag_core::{ids::HandlerName, seal::Seal};
 use sprag_hooks::Hooks;
-use sprag_operations::{Host as Operating, HostConfig, Rates};
+use sprag_operations::{Cluster, Host as Operating, HostConfig, Rates};
 use sprag_runtime::{Mode, Registry, Runtime, watch::Watcher};
 use sprag_worker::{
     Left, Running, Stop, Worker, WorkerConfig,
@@ -44,11 +47,12 @@ use sprag_worker::{
 };
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
-    sync::{Notify, watch},
+    sync::{Notify, oneshot, watch},
     task::JoinHandle,
 };
 
 use dev::{DevLoop, HostSettings};
+use engine::HostEngine;
 pub(crate) use handlers::{Board, endpoints_for, roster, unused_settings};
 use parts::Parts;
 
@@ -87,7 +91,7 @@ struct Persistent {
     wasm: Option<Runtime>,
     memory: Option<Arc<dyn sprag_store::Store>>,
     /// Closed before the next start, even if this one failed halfway.
-    engine: Option<Engine>,
+    engine: Option<HostEngine>,
     /// Set only during a restart.
     fallback: Option<Fallback>,
 }
@@ -191,6 +195,13 @@ async fn run(
         left = started.running => left.map_err(|error| Failure::failed(format!("the worker stopped unexpectedly: {error}")))?,
         () = signals.recv() => return Err(unclean("a second signal interrupted the shutdown", &started.in_flight.list())),
     };
+    started.connectors.close().await;
+    if let Some((stop, task)) = started.cluster {
+        drop(stop);
+        if !matches!(tokio::time::timeout(TELLING, task).await, Ok(Ok(()))) {
+            tracing::warn!("cannot publish this host's final status; the overview may omit its last messages");
+        }
+    }
     if let Some(pushing) = started.pushing {
         tokio::select! {
             () = pushing.end() => {}
@@ -226,7 +237,9 @@ struct Started {
     link: String,
     mode: Mode,
     registry: Arc<Registry>,
-    engine: Engine,
+    engine: HostEngine,
+    /// Dropping the sender ends the task.
+    cluster: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
     stop: watch::Sender<bool>,
     in_flight: Running,
     running: JoinHandle<Vec<Left>>,
@@ -236,11 +249,12 @@ struct Started {
     watched: Watcher,
     reloader: reload::Reloader,
     hooks: Hooks,
+    connectors: rabbitmq::Connectors,
     following: Option<say::Following>,
     pushing: Option<sprag_telemetry::otlp::Pushing>,
 }
 
-async fn open_engine(config: &Config, persistent: &mut Persistent) -> Result<Engine, Failure> {
+async fn open_engine(config: &Config, persistent: &mut Persistent) -> Result<HostEngine, Failure> {
     let mut retries = 0;
     if let Some(previous) = persistent.engine.take() {
         previous.close().await;
@@ -248,7 +262,7 @@ async fn open_engine(config: &Config, persistent: &mut Persistent) -> Result<Eng
         retries = 20;
     }
     loop {
-        match parts::open(config).await {
+        match HostEngine::open(config).await {
             Err(failure) if failure.exit == Exit::DataHeld && retries > 0 => retries -= 1,
             result => return result,
         }
@@ -265,8 +279,13 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     if let Some(provider) = identities(&plan.config)? {
         console = console.with_identities(provider);
     }
+    let state = engine.shared_state();
+    if let Some(state) = state.clone() {
+        let sharing = console.with_shared_state(state, &plan.config.host.data.join("tokens.json")).await;
+        console = sharing.map_err(|error| Failure::failed(error.to_string()).code("SPR0403"))?;
+    }
     let address = console.address();
-    let network = network::Network::bind(&plan.config.embedded, plan.show.is_some(), &engine).await?;
+    let network = network::Network::bind(&plan.config.embedded, plan.show.is_some(), engine.embedded()).await?;
 
     let board = Board::new(plan.config.host.handlers.clone(), plan.show.is_some());
     let wasm = match &persistent.wasm {
@@ -278,7 +297,9 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         Arc::new(move |name: &HandlerName| config.handler(name))
     };
     let registry = Registry::new(if plan.has_default_endpoint { Vec::new() } else { parts::handlers_of(&plan.config) });
-    let watched = handlers::start(&wasm, &registry, plan, settings, &board)?;
+    let roster = shared::roster(&plan.config, state.as_ref()).await?;
+    let watched = handlers::start(&wasm, &registry, plan, settings, roster.clone(), &board)?;
+    let roster_sync = state.clone().map(|state| shared::RosterSync::start(state, watched.control(), roster.entries));
     if plan.has_default_endpoint {
         // Which endpoints there are follows from what the handlers claim (P28), so the first look comes before.
         board.first_pass().await;
@@ -287,11 +308,11 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     }
     parts::refuse_unsafe_topology(&plan.config).await?;
 
-    let seal = Seal::new(&parts::control_key(&plan.config)?);
+    let seal = Seal::new(&shared::signing_key(&plan.config, state.as_ref()).await?);
     let (stop, stopped) = Stop::new();
     let parts = Parts::build(&engine, &plan.config).await?.keep_memory(&mut persistent.memory);
     if plan.show.is_some() {
-        migrations::apply_and_watch(&plan.config, &engine).await?;
+        migrations::apply_and_watch(&plan.config, engine.embedded()).await?;
     }
     let endpoints = parts.endpoints(&plan.config);
     let served_by = Arc::new(Registered(Arc::clone(&registry)));
@@ -303,14 +324,17 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let hooks = hooks::start(&plan.config, &parts, &lifecycle)?;
     // The board is told once, and this is it.
     let _ = board.tells.set(lifecycle.clone());
-    let telemetry = telemetry::start(&plan.config, &lifecycle, &counters, &board.changes, &engine, hooks.view())?;
+    let telemetry =
+        telemetry::start(&plan.config, &lifecycle, &counters, &board.changes, engine.embedded(), hooks.view())?;
     telemetry.observe_transports(parts.transports());
+    let mut connectors = rabbitmq::Connectors::new(&plan.config)?;
+    engine.set_external(plan.config.exchanges().cloned().collect());
     // As late as possible: a new forwarding rule moves messages at once, which a failed start cannot undo.
-    parts::declare(&engine, &plan.config).await?;
+    engine.declare(&plan.config).await?;
     let worker = WorkerConfig {
         endpoints: endpoints.clone(),
         handlers: served_by.clone(),
-        flight: plan.config.host.data.join("flight"),
+        flight: shared::flight_file(&plan.config, state.as_ref()).await?,
         seal: seal.clone(),
         keep: plan.config.keep,
         purges: plan.config.host.purge,
@@ -320,7 +344,8 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     };
     let worker = Worker::build(worker, stopped.clone())
         .await
-        .map_err(|error| Failure::failed(error.to_string()).code("SPR0406"))?;
+        .map_err(|error| Failure::failed(error.to_string()).code("SPR0406"))?
+        .with_sinks(connectors.sinks());
     let reloader = reload::Reloader {
         config: plan.config.clone(),
         folder: plan.folder.clone(),
@@ -333,22 +358,29 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     };
     let reloaded = reloader.status.clone();
     let loaded = Arc::clone(&board);
-    let operations: Arc<dyn Operations> = Arc::new(Operating::new(HostConfig {
+    let operations = HostConfig {
         endpoints,
         transports: parts.transports(),
         handlers: served_by,
-        listing: Arc::new(handlers::Listing { registry: Arc::clone(&registry), board, control: watched.control() }),
+        listing: Arc::new(handlers::Listing {
+            registry: Arc::clone(&registry),
+            board,
+            control: watched.control(),
+            roster_sync,
+        }),
         seal,
         masks: plan.config.host.masks.clone(),
-        backup: Arc::new(backup::Folder { engine: engine.clone(), data: plan.config.host.data.clone() }),
+        backup: Arc::new(backup::Folder { engine: engine.embedded().cloned(), data: plan.config.host.data.clone() }),
         signals: lifecycle,
         rates,
         beside: {
             let (engine, hooks, clients) = (engine.clone(), hooks.view(), network.checks());
+            let brokers = connectors.health();
             Arc::new(move || {
                 [
-                    vec![writes(&engine), storage::check(&engine)],
+                    engine.embedded().map_or_else(Vec::new, |engine| vec![writes(engine), storage::check(engine)]),
                     clients.clone(),
+                    brokers.checks(),
                     loaded.checks(),
                     hooks.checks(),
                     reloaded.checks(),
@@ -357,13 +389,23 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
             })
         },
         clock: crate::cli::now,
-    }));
+    };
+    let cluster = match state {
+        Some(state) => Some(Cluster::join(state, &operations).await.map_err(shared::unavailable)?),
+        None => None,
+    };
+    let operations: Arc<dyn Operations> = Arc::new(Operating::new(operations).with_cluster(cluster.clone()));
+    let cluster = cluster.map(|cluster| {
+        let (stop, stopped) = oneshot::channel();
+        (stop, tokio::spawn(cluster.run(stopped)))
+    });
     persistent.console = Some(console.handover().map_err(|error| Failure::failed(error.to_string()))?);
     let link = console.link();
     let (metrics, pushing) = telemetry.tell(&operations);
     let console = console.with_metrics(metrics);
     let reached = network.reached();
-    let network = network.serve(&engine, &stopped);
+    let network = network.serve(engine.embedded(), &stopped);
+    connectors.start(engine.ingress(), &stopped);
     let served = tokio::spawn(console.serve(operations, async move { stopped.wait().await }));
     let in_flight = worker.running();
     let running = tokio::spawn(worker.run(plan.config.host.shutdown_grace));
@@ -388,6 +430,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         mode,
         registry,
         engine,
+        cluster,
         stop,
         in_flight,
         running,
@@ -396,6 +439,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         reached,
         watched,
         reloader,
+        connectors,
         hooks,
         following,
         pushing,
@@ -431,7 +475,7 @@ async fn bind(config: &Config, token: String, previous: Option<&Handover>) -> Re
         names: config.host.console_names.clone(),
         token,
         operator: operator(),
-        tokens: Some(config.host.data.join("tokens.json")),
+        tokens: config.host.engine.is_none().then(|| config.host.data.join("tokens.json")),
         clock: crate::cli::now,
     };
     Console::rebind(console, previous).await.map_err(|error| {

@@ -60,13 +60,21 @@ impl Credentials {
 impl Network {
     /// `dev` lets Service Bus clients in with the emulator's key when no keys are configured, and goes on without a port that nobody asked for;
     /// `run` serves what is configured, with keys.
-    pub(super) async fn bind(config: &Embedded, is_dev: bool, engine: &Engine) -> Result<Self, Failure> {
+    pub(super) async fn bind(config: &Embedded, is_dev: bool, engine: Option<&Engine>) -> Result<Self, Failure> {
         let nothing = Self {
             gateway: None,
             administration: None,
             access: Access::emulator(),
             is_open_to_the_emulators_key: false,
             left_out: Vec::new(),
+        };
+        let Some(engine) = engine else {
+            if [config.listen, config.administration].iter().any(|it| it.is_asked_for && it.address.is_some()) {
+                return Err(Failure::usage(
+                    "--amqp and --administration need the embedded engine, but [host] engine is set",
+                ));
+            }
+            return Ok(nothing);
         };
         let addresses =
             [config.listen.address, config.administration.address, config.tls.as_ref().map(|tls| tls.listen)];
@@ -77,17 +85,16 @@ impl Network {
             (false, _) => Access::with_keys(config.keys.iter().map(key)),
             (true, true) => Access::emulator(),
             (true, false) => {
-                let text = "[embedded] has no `keys`: `run` lets no client in without one";
+                let text = "[embedded] has no `keys`: `sprag run` requires clients to authenticate";
                 return Err(Failure::new(Exit::Configuration, text.to_owned())
                     .code("SPR0105")
-                    .help("add [[embedded.keys]], or take [embedded] out when only this host uses its engine"));
+                    .help("add [[embedded.keys]], or remove [embedded] if only this host uses its engine"));
             }
         };
         if let Some(address) = addresses.into_iter().flatten().find(|address| !address.ip().is_loopback())
             && config.keys.is_empty()
         {
-            let text =
-                format!("{address} can be reached from other machines, and the emulator's key is known to everybody");
+            let text = format!("{address} can be reached from other machines, and the emulator's key is public");
             return Err(Failure::new(Exit::Configuration, text)
                 .code("SPR0105")
                 .help("add [[embedded.keys]] to sprag.toml"));
@@ -121,7 +128,7 @@ impl Network {
             name: (*name).to_owned(),
             ok: false,
             needed: false,
-            reason: Some(format!("another program has the port of {address}, so this host serves no clients there")),
+            reason: Some(format!("another program is listening on {address}, so this host serves no clients there")),
         };
         self.left_out.iter().map(check).collect()
     }
@@ -142,18 +149,18 @@ impl Network {
         }
     }
 
-    pub(super) fn serve(self, engine: &Engine, stopped: &Stop) -> Serving {
+    pub(super) fn serve(self, engine: Option<&Engine>, stopped: &Stop) -> Serving {
         let mut tasks = Vec::new();
         if let Some(gateway) = self.gateway {
             let stopped = stopped.clone();
             tasks.push(tokio::spawn(gateway.run(async move { stopped.wait().await })));
         }
-        if let Some(server) = self.administration {
+        if let Some((server, engine)) = self.administration.zip(engine) {
             let (engine, stopped) = (engine.clone(), stopped.clone());
             let serving = server.run(engine, self.access, clock(), async move { stopped.wait().await });
             tasks.push(tokio::spawn(async move {
                 if let Err(error) = serving.await {
-                    tracing::error!(%error, "the administration API has ended");
+                    tracing::error!(%error, "the administration API has stopped");
                 }
             }));
         }
@@ -167,12 +174,14 @@ impl Serving {
         let all = async {
             for task in self.0 {
                 if let Err(error) = task.await {
-                    tracing::error!(%error, "serving clients ended by a panic");
+                    tracing::error!(%error, "the AMQP server panicked");
                 }
             }
         };
         if tokio::time::timeout(most, all).await.is_err() {
-            tracing::warn!("some clients did not close their connections in time; what they had locked comes again");
+            tracing::warn!(
+                "some clients did not close their connections in time; their locked messages will be redelivered"
+            );
         }
     }
 }
@@ -227,7 +236,7 @@ fn goes_on_without(listen: Listen, address: SocketAddr, is_dev: bool) -> bool {
     let goes_on = is_dev && !listen.is_asked_for && listen.address == Some(address);
     if goes_on {
         tracing::warn!(
-            "port {} is taken: no Service Bus clients there; [embedded] in sprag.toml names another",
+            "port {} is taken: no Service Bus clients there; choose another under [embedded] in sprag.toml",
             address.port()
         );
     }
@@ -237,5 +246,5 @@ fn goes_on_without(listen: Listen, address: SocketAddr, is_dev: bool) -> bool {
 fn refused(text: String, port_taken: bool) -> Failure {
     Failure::failed(text)
         .code(if port_taken { "SPR0402" } else { "SPR0104" })
-        .help("another address, or \"off\": [embedded] listen and administration in sprag.toml, or --amqp and --administration")
+        .help("set another address or \"off\" with [embedded] listen and administration in sprag.toml, or --amqp and --administration")
 }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use sprag_broker::{DeclareError, Engine, OpenError, Options, Tier};
+use sprag_broker::{Engine, OpenError, Options, Tier};
 use sprag_core::{
     format::{PublishFormat, nimbus},
     ids::EntityName,
@@ -32,7 +32,7 @@ use tracing::{info, warn};
 
 use super::{
     databases::{self, Opened},
-    entities,
+    engine::HostEngine,
 };
 use crate::{
     config::{self, Config, StoreRef},
@@ -60,22 +60,11 @@ pub(crate) async fn open(config: &Config) -> Result<Engine, Failure> {
     })
 }
 
-pub(crate) async fn declare(engine: &Engine, config: &Config) -> Result<(), Failure> {
-    engine.declare(entities::specs(config)).await.map_err(|error| match error {
-        DeclareError::Store(error) => Failure::failed(error.to_string()).code("SPR0406"),
-        error => {
-            let place = config.file.as_ref().map(|file| format!("{}: ", file.display())).unwrap_or_default();
-            Failure::new(Exit::Configuration, format!("{place}{error}")).code("SPR0104")
-        }
-    })
-}
-
 /// What endpoints are put together from: transports and stores, each once.
 pub(crate) struct Parts {
-    engine: Engine,
+    engine: HostEngine,
     near: Arc<dyn Transport>,
     remote: BTreeMap<String, Arc<dyn Transport>>,
-    embedded: Arc<dyn Store>,
     memory: Arc<dyn Store>,
     databases: BTreeMap<String, Opened>,
     /// Told by every endpoint and every operator who leaves something in an outbox.
@@ -85,18 +74,21 @@ pub(crate) struct Parts {
 impl Parts {
     /// Opens what endpoints use. A namespace that cannot be reached is no error: it is tried again. A database has to answer once, because
     /// nothing is known of its tables before.
-    pub(crate) async fn build(engine: &Engine, config: &Config) -> Result<Self, Failure> {
+    pub(crate) async fn build(engine: &HostEngine, config: &Config) -> Result<Self, Failure> {
         let mut remote: BTreeMap<String, Arc<dyn Transport>> = BTreeMap::new();
         for (name, namespace) in &config.servicebus {
             remote.insert(name.clone(), namespaces::transport(config, name, namespace)?);
         }
         let mut databases = BTreeMap::new();
         for (name, database) in &config.stores {
-            databases.insert(name.clone(), databases::open(config, name, database).await?);
+            let opened = match config.host.engine.as_ref() == Some(name) {
+                true => Opened::Store(engine.store()),
+                false => databases::open(config, name, database).await?,
+            };
+            databases.insert(name.clone(), opened);
         }
         Ok(Self {
-            near: Arc::new(engine.clone()),
-            embedded: Arc::new(engine.clone()),
+            near: engine.transport(),
             memory: Arc::new(MemoryStore::new()),
             engine: engine.clone(),
             remote,
@@ -111,12 +103,12 @@ impl Parts {
         self
     }
 
-    /// The embedded engine first: it is asked first where an entity is.
+    /// The host's engine first: it is asked first where an entity is.
     pub(super) fn transports(&self) -> Vec<Arc<dyn Transport>> {
         std::iter::once(&self.near).chain(self.remote.values()).cloned().collect()
     }
 
-    /// By the NAME of a [servicebus.NAME]; none is the embedded engine. The reader of the configuration has refused other names.
+    /// By the NAME of a [servicebus.NAME]; none is the host's engine. The reader of the configuration has refused other names.
     pub(super) fn transport(&self, name: Option<&str>) -> Arc<dyn Transport> {
         Arc::clone(name.map_or(&self.near, |name| &self.remote[name]))
     }
@@ -139,8 +131,8 @@ impl Parts {
             None => Arc::clone(&records.it),
             Some(_) => Arc::new(InboxBeside::new(Arc::clone(&records.it), Arc::clone(&inbox_at.it))),
         };
-        let engine = match is_atomic(endpoint) {
-            true => self.engine.endpoint(endpoint.name.clone(), endpoint.source.clone()),
+        let engine = match is_atomic(endpoint, config) {
+            true => self.engine.endpoint(endpoint),
             false => Arc::new(SplitEngine::new(sprag_split::Parts {
                 endpoint: endpoint.name.clone(),
                 source: endpoint.source.clone(),
@@ -151,7 +143,7 @@ impl Parts {
                     lock_duration: remote.lock_duration,
                     max_delivery_count: remote.max_delivery_count,
                 }),
-                is_shared: endpoint.remote.is_some() && !endpoint.single_host,
+                is_shared: (endpoint.remote.is_some() || config.host.engine.is_some()) && !endpoint.single_host,
             })),
         };
         EndpointConfig {
@@ -193,7 +185,7 @@ impl Parts {
     /// The reader of the configuration has refused stores that hold inboxes only.
     fn store(&self, store: &StoreRef) -> Arc<dyn Store> {
         match store {
-            StoreRef::Embedded(_) => Arc::clone(&self.embedded),
+            StoreRef::Embedded(_) => self.engine.store(),
             StoreRef::Memory(_) => Arc::clone(&self.memory),
             StoreRef::Named(name) => match &self.databases[name] {
                 Opened::Store(store) => Arc::clone(store),
@@ -213,22 +205,28 @@ impl Parts {
 
     fn destinations(&self, endpoint: &config::Endpoint, config: &Config) -> Arc<dyn Destinations> {
         let publish = endpoint.publish.clone();
+        let exchanges = config.exchanges().cloned().collect();
         let is_service_bus = endpoint.remote.is_some() || config.embedded.emulate.is_some();
         let service_bus_limit = is_service_bus.then(|| largest_body(endpoint, config));
         match endpoint.remote {
             None => {
-                let known = config.entities().cloned().collect();
-                Arc::new(Allowed { here: Some((known, self.engine.clone())), publish, service_bus_limit })
+                let known = config.destinations().cloned().collect();
+                Arc::new(Allowed { here: Some((known, self.engine.clone())), publish, exchanges, service_bus_limit })
             }
             // Whether a namespace has an entity is found out when the run commits.
-            Some(_) => Arc::new(Allowed { here: None, publish, service_bus_limit }),
+            Some(_) => Arc::new(Allowed { here: None, publish, exchanges, service_bus_limit }),
         }
     }
 }
 
-/// Whether the embedded engine holds the endpoint's messages, records and inbox, and so commits them together.
-pub(super) fn is_atomic(endpoint: &config::Endpoint) -> bool {
-    endpoint.remote.is_none() && matches!(endpoint.store, StoreRef::Embedded(_)) && endpoint.inbox_beside().is_none()
+/// Whether the host's engine holds the endpoint's messages, records and inbox, and so commits them together.
+pub(super) fn is_atomic(endpoint: &config::Endpoint, config: &Config) -> bool {
+    let uses_engine = match &endpoint.store {
+        StoreRef::Embedded(_) => true,
+        StoreRef::Memory(_) => false,
+        StoreRef::Named(name) => config.host.engine.as_ref() == Some(name),
+    };
+    endpoint.remote.is_none() && uses_engine && endpoint.inbox_beside().is_none()
 }
 
 /// How long a start waits for a namespace to say what it has. It starts without that: the namespace may be out of reach for a while.
@@ -242,18 +240,18 @@ pub(super) async fn refuse_unsafe_topology(config: &Config) -> Result<(), Failur
         let problems = match look.await {
             Ok(looked) => looked?,
             Err(_) => {
-                warn!(namespace = name, "its entities could not be checked: no answer within {TOPOLOGY_LOOK:?}");
+                warn!(namespace = name, "cannot check the namespace's entities: no response within {TOPOLOGY_LOOK:?}");
                 continue;
             }
         };
         let problems = match problems {
             Ok(problems) => problems,
             Err(error @ administration::Error::Unauthorized { .. }) => {
-                info!(namespace = name, "its entities are not checked at the start: {error}");
+                info!(namespace = name, "skipping the startup check of the namespace's entities: {error}");
                 continue;
             }
             Err(error) => {
-                warn!(namespace = name, "its entities could not be checked: {error}");
+                warn!(namespace = name, "cannot check the namespace's entities: {error}");
                 continue;
             }
         };
@@ -266,7 +264,7 @@ pub(super) async fn refuse_unsafe_topology(config: &Config) -> Result<(), Failur
             let lines: Vec<String> = errors.iter().map(|problem| format!("\n  {problem}")).collect();
             return Err(Failure::new(Exit::Configuration, format!("[servicebus.{name}]:{}", lines.concat()))
                 .code("SPR0503")
-                .help("sprag topology diff shows what is missing, sprag topology apply makes it"));
+                .help("sprag topology diff shows what is missing, sprag topology apply creates it"));
         }
     }
     Ok(())
@@ -304,13 +302,19 @@ pub(crate) fn largest_body(endpoint: &config::Endpoint, config: &Config) -> usiz
 /// Where an endpoint's handlers may send.
 struct Allowed {
     /// The entities as configured, and the engine, which knows those that came by the administration. None: they are elsewhere.
-    here: Option<(BTreeSet<EntityName>, Engine)>,
+    here: Option<(BTreeSet<EntityName>, HostEngine)>,
     publish: Option<Vec<EntityName>>,
+    /// RabbitMQ cannot delay a message.
+    exchanges: BTreeSet<EntityName>,
     /// The largest message, where Service Bus's limits apply.
     service_bus_limit: Option<usize>,
 }
 
 impl Destinations for Allowed {
+    fn can_schedule(&self, entity: &EntityName) -> bool {
+        !self.exchanges.contains(entity)
+    }
+
     fn check_message(&self, message: &Message) -> Result<(), Violation> {
         self.service_bus_limit.map_or(Ok(()), |limit| limits::check_service_bus(message, limit))
     }
@@ -318,7 +322,7 @@ impl Destinations for Allowed {
     fn check(&self, entity: &EntityName) -> Result<(), String> {
         if let Some((known, engine)) = &self.here
             && !known.contains(entity)
-            && engine.target(entity).is_err()
+            && engine.embedded().is_none_or(|engine| engine.target(entity).is_err())
         {
             let advice = config::nearest(entity.as_str(), known.iter().map(EntityName::as_str));
             let advice = advice.map(|near| format!("; did you mean {near:?}?")).unwrap_or_default();
@@ -359,7 +363,7 @@ pub(crate) async fn runtime(config: &Config) -> Result<Runtime, Failure> {
     made.map_err(|error| {
         Failure::failed(error.to_string())
             .code("SPR0406")
-            .help("the folder for compiled code can be set with SPRAG_CACHE")
+            .help("the directory for compiled code can be set with SPRAG_CACHE")
     })
 }
 

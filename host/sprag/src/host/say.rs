@@ -200,6 +200,9 @@ pub(super) fn ready(plan: &Plan, address: SocketAddr, link: &str, reached: &Reac
     anstream::eprintln!("{GOOD}ready{GOOD:#} in {}", short(took));
     anstream::eprintln!("  console    {link} (one-time sign-in link)");
     anstream::eprintln!("  API        http://{address} (token in {}/.sprag/host.json)", plan.folder.display());
+    if let Some(name) = &plan.config.host.engine {
+        anstream::eprintln!("  engine     PostgreSQL ([store.{name}])");
+    }
     if let Some(amqp) = reached.amqp {
         let key = if reached.emulator { Access::EMULATOR_KEY } else { "<key>" };
         anstream::eprintln!(

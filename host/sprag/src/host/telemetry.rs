@@ -32,7 +32,7 @@ pub(super) fn start(
     signals: &Signals,
     counters: &Arc<CountersByEndpoint>,
     changes: &Arc<Changes>,
-    engine: &Engine,
+    engine: Option<&Engine>,
     hooks: View,
 ) -> Result<Telling, Failure> {
     let exports = Arc::new(Exports::default());
@@ -47,7 +47,7 @@ pub(super) fn start(
         with_outbox: config
             .endpoints
             .iter()
-            .filter(|it| !super::parts::is_atomic(it))
+            .filter(|it| !super::parts::is_atomic(it, config))
             .map(|it| it.name.clone())
             .collect(),
         ..config.telemetry.0.clone()
@@ -57,7 +57,7 @@ pub(super) fn start(
     if let Some(tracer) = otlp.as_ref().and_then(Otlp::tracer) {
         signals.trace(tracer);
     }
-    let engine = engine.clone();
+    let engine = engine.cloned();
     let transports = Arc::<OnceLock<Vec<Arc<dyn Transport>>>>::default();
     let observed = Arc::clone(&transports);
     let telemetry = Telemetry::start(Sources {
@@ -65,7 +65,7 @@ pub(super) fn start(
         counters: Arc::clone(counters),
         changes: Arc::clone(changes),
         exports,
-        engine: Arc::new(move || figures(&engine)),
+        engine: Arc::new(move || engine.as_ref().map(figures)),
         hooks: Arc::new(move || hooks.figures().into_iter().map(hook).collect()),
         throttled: Arc::new(move || observed.get().into_iter().flatten().map(|transport| transport.throttled()).sum()),
         clock: crate::cli::now,

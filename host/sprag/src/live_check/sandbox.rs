@@ -2,7 +2,6 @@
 
 use std::{fmt, io, path::Path as FilePath, time::Duration};
 
-use sprag_broker::Engine;
 use sprag_core::{format::nimbus, ids::EntityName};
 use sprag_servicebus::{
     administration::{Administration, Path},
@@ -15,10 +14,7 @@ use tempfile::TempDir;
 use super::StepError;
 use crate::{
     config::{Config, Endpoint, Queue, StoreKind, StoreRef, Subscription, Topology},
-    host::{
-        databases,
-        parts::{self, Parts},
-    },
+    host::{databases, engine::HostEngine, parts::Parts},
     hostfile, namespaces,
 };
 
@@ -26,7 +22,7 @@ pub(super) struct Sandbox {
     /// The user's connection settings, with one endpoint and only temporary names.
     config: Config,
     directory: TempDir,
-    engine: Option<Engine>,
+    engine: Option<HostEngine>,
     /// In order of creation.
     resources: Vec<Resource>,
 }
@@ -70,7 +66,9 @@ impl Sandbox {
             ..source.clone()
         }));
         config.servicebus.retain(|name, _| model.remote.as_ref().is_some_and(|remote| remote.transport == *name));
-        let used = [Some(&model.store), model.inbox_beside()];
+        config.rabbitmq.clear();
+        let engine = config.host.engine.clone().map(StoreRef::Named);
+        let used = [Some(&model.store), model.inbox_beside(), engine.as_ref()];
         config.stores.retain(|name, _| used.contains(&Some(&StoreRef::Named(name.clone()))));
         // Numbered, because two stores can be in one database.
         for (number, database) in (1..).zip(config.stores.values_mut()) {
@@ -116,8 +114,8 @@ impl Sandbox {
             created.map_err(|problem| format!("[store.{store}]: {}", problem.text()))?;
             self.resources.push(Resource::Schema { store: store.clone(), schema });
         }
-        let engine = self.engine.insert(parts::open(config).await.map_err(|failure| failure.text)?);
-        parts::declare(engine, config).await.map_err(|failure| failure.text)?;
+        let engine = self.engine.insert(HostEngine::open(config).await.map_err(|failure| failure.text)?);
+        engine.declare(config).await.map_err(|failure| failure.text)?;
         let parts = Parts::build(engine, config).await.map_err(|failure| failure.text)?;
         let endpoint = parts.endpoint(&config.endpoints[0], config);
         if config.stores.values().any(|database| database.kind == StoreKind::Cosmos) {
@@ -187,6 +185,7 @@ fn rename(model: &Endpoint, name: &str) -> Endpoint {
         source: name.into(),
         concurrency: 1,
         circuit: None,
+        rabbitmq: None,
         formats: Default::default(),
         ..model.clone()
     };

@@ -95,7 +95,14 @@ fn write_new(path: &Path, write: impl FnOnce(&mut File) -> io::Result<u64>) -> i
 pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
     let data = match &args.data {
         Some(data) => data.clone(),
-        None => load(&args.config)?.host.data,
+        None => {
+            let host = load(&args.config)?.host;
+            if host.engine.is_some() {
+                return Err(Failure::usage("`sprag restore` needs the embedded engine, but [host] engine is set")
+                    .help("stop all hosts and restore the database with `pg_restore`"));
+            }
+            host.data
+        }
     };
     let from: Box<dyn io::Read> = match args.file == Path::new(STANDARD) {
         true => Box::new(io::stdin().lock()),

@@ -152,6 +152,9 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
     let found = |level, code, text| Found { level, code: Some(code), text, ..Found::default() };
     started.block_on(async {
         let mut all = Vec::new();
+        if let Err(failure) = host::engine::reject_embedded_data(config) {
+            all.push(found("error", "SPR0407", failure.text));
+        }
         if let Some(provider) = host::identities(config)?
             && let Err(error) = provider.look().await
         {
@@ -195,6 +198,13 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
                     let text = format!("[servicebus.{name}]: cannot check its entities: {error}");
                     all.push(found("warning", "SPR0501", text));
                 }
+            }
+        }
+        for (name, section) in &config.rabbitmq {
+            let mut report = |level, code, text| all.push(found(level, code, format!("[rabbitmq.{name}]: {text}")));
+            match super::topology::rabbitmq::problems(&host::rabbitmq::broker(name, section)?, config, name).await {
+                Ok(problems) => problems.into_iter().for_each(|(level, text)| report(level, "SPR0506", text)),
+                Err(error) => report("error", "SPR0505", error.to_string()),
             }
         }
         Ok(all)

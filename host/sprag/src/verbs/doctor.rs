@@ -18,6 +18,7 @@ use crate::{
     client::{Client, HostArgs},
     config::{self, Config},
     failure::{Exit, Failure, Outcome},
+    host::{databases, engine::reject_embedded_data},
     hostfile::HostFile,
     output::{self, GOOD, WAITING},
 };
@@ -66,7 +67,8 @@ fn here(config: Option<&Path>, args: &HostArgs) -> Vec<Finding> {
         Ok(config) => ports(config, folder),
         Err(wrong) => vec![finding("configuration", false, wrong.to_string())],
     };
-    [kernel(), pool(), processors(), disk(data), fsync(data)]
+    let storage = read.as_ref().ok().and_then(postgres_engine).unwrap_or_else(|| fsync(data));
+    [kernel(), pool(), processors(), disk(data), storage]
         .into_iter()
         .chain(configured)
         .chain(host(args))
@@ -76,6 +78,29 @@ fn here(config: Option<&Path>, args: &HostArgs) -> Vec<Finding> {
 
 fn finding(name: impl Into<Cow<'static, str>>, ok: bool, text: impl Into<String>) -> Finding {
     Finding { name: name.into(), ok, text: text.into() }
+}
+
+/// Replaces the fsync measurement, because such a host commits nothing to its own disk.
+fn postgres_engine(config: &Config) -> Option<Finding> {
+    let name = config.host.engine.as_ref()?;
+    let check = || {
+        reject_embedded_data(config).map_err(|failure| failure.text)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| format!("cannot start threads: {error}"))?;
+        let result = runtime.block_on(databases::schema_steps(config, name, &config.stores[name], None));
+        result.map_err(|failure| failure.text)
+    };
+    Some(match check() {
+        Ok(steps) if steps.sql.is_empty() => {
+            finding("engine", true, format!("[store.{name}] is reachable and up to date"))
+        }
+        Ok(_) => finding(
+            "engine",
+            false,
+            format!("[store.{name}] needs migrations; start a host or see `sprag schema {name}`"),
+        ),
+        Err(text) => finding("engine", false, text),
+    })
 }
 
 fn kernel() -> Finding {
@@ -172,6 +197,7 @@ fn ports(config: &Config, folder: &Path) -> Vec<Finding> {
         ),
     ]
     .into_iter()
+    .filter(|(name, ..)| *name == "port" || config.host.engine.is_none())
     .filter_map(|(name, address, advice)| Some((name, address?, advice)))
     .map(|(name, address, advice)| match TcpListener::bind(address) {
         Ok(_) => finding(name, true, format!("{address} is free")),

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -678,12 +678,13 @@ const TAIL: Duration = Duration::from_millis(500);
 
 pub(crate) fn tail(args: &TailArgs) -> Outcome {
     let client = Client::connect(&args.plain.host)?;
-    let mut since = args.filter.since.unwrap_or_else(cli::now);
+    let mut cursor = super::tail::Cursor::new(args.filter.since.unwrap_or_else(cli::now));
     let mut seen = HashSet::new();
     // Nothing is ever sent: a receive with a bound is the wait between two looks.
     let (_never, tick) = std::sync::mpsc::channel::<()>();
     loop {
-        let mut query = filtered(&EventFilterArgs { since: Some(since), ..args.filter.clone() });
+        let started = Instant::now();
+        let mut query = filtered(&EventFilterArgs { since: Some(cursor.since), ..args.filter.clone() });
         query.push(("limit", "1000".to_owned()));
         let mut events = Vec::new();
         loop {
@@ -705,10 +706,8 @@ pub(crate) fn tail(args: &TailArgs) -> Outcome {
                 output::line(&event_line(event))?;
             }
         }
-        if let Some(newest) = events.iter().map(|event| event.updated_at).max() {
-            since = newest.0;
-            seen.retain(|(_, _, at, _)| *at == Time(since));
-        }
+        cursor.advance(started..Instant::now(), events.iter().map(|event| event.updated_at.0).max());
+        seen.retain(|(_, _, at, _)| *at >= Time(cursor.since));
         // A timeout is what we wait for.
         let _ = tick.recv_timeout(TAIL);
     }

@@ -16,7 +16,8 @@ pub(crate) enum HandlersCommand {
     /// Stop serving a handler and waiting for its file
     ///
     /// Its event types go to the `*` handler, or become unsupported. If the file is still in the folder, that version
-    /// stays retired across restarts; a file with other content is loaded as usual. Run this on every host.
+    /// stays retired across restarts; a file with other content is loaded as usual. With the PostgreSQL engine this
+    /// applies to all hosts; otherwise, run it on every host.
     #[command(after_help = "Example:\n  sprag handlers retire invoices --reason \"moved to billing\"")]
     Retire(RetirementArgs),
     /// Load a retired handler again

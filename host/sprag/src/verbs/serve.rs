@@ -49,11 +49,11 @@ pub(super) fn load(file: &Path) -> Result<Config, Failure> {
 
 /// To stderr; `SPRAG_LOG` says how much.
 pub(super) fn start_log(format: LogFormat, otherwise: &str) -> Result<(), Failure> {
+    // lapin logs ordinary disconnects as errors; the connectors report them with context.
     let filter = match std::env::var("SPRAG_LOG") {
-        Ok(wanted) if !wanted.is_empty() => {
-            EnvFilter::try_new(&wanted).map_err(|error| Failure::usage(format!("SPRAG_LOG: {error}")))?
-        }
-        _ => EnvFilter::new(format!("{otherwise},wasmtime=warn,cranelift=warn")),
+        Ok(wanted) if !wanted.is_empty() => EnvFilter::try_new(format!("lapin=off,{wanted}"))
+            .map_err(|error| Failure::usage(format!("SPRAG_LOG: {error}")))?,
+        _ => EnvFilter::new(format!("lapin=off,{otherwise},wasmtime=warn,cranelift=warn")),
     };
     let registry = tracing_subscriber::registry().with(filter);
     let colours = anstream::AutoStream::choice(&std::io::stderr()) != anstream::ColorChoice::Never;

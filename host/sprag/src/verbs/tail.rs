@@ -1,6 +1,13 @@
-//! Signals as they happen, from the host's live events.
+//! Signals as they happen, from the host's live events, and the cursor with which `tail` polls stored events.
+
+use std::{
+    collections::VecDeque,
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 use sprag_api::view::LiveEvent;
+use sprag_core::time::Timestamp;
 
 use crate::{
     cli::TailArgs,
@@ -8,6 +15,28 @@ use crate::{
     failure::{Exit, Outcome},
     output::{self, BAD, FAINT, GOOD, PLAIN, WAITING, one_line},
 };
+
+/// The commit delay and clock difference between hosts that `tail` tolerates.
+const OVERLAP: Duration = Duration::from_secs(3);
+
+/// Trails the newest event, because concurrent commits do not become visible in the order of their timestamps.
+pub(super) struct Cursor {
+    pub since: Timestamp,
+    /// When each recent poll ended, and its newest event.
+    polls: VecDeque<(Instant, Timestamp)>,
+}
+
+impl Cursor {
+    pub(super) fn new(since: Timestamp) -> Self {
+        Self { since, polls: VecDeque::new() }
+    }
+
+    pub(super) fn advance(&mut self, poll: Range<Instant>, newest: Option<Timestamp>) {
+        self.polls.extend(newest.map(|newest| (poll.end, newest)));
+        let settled = self.polls.partition_point(|(ended, _)| *ended + OVERLAP <= poll.start);
+        self.since = self.polls.drain(..settled).fold(self.since, |since, (_, newest)| since.max(newest));
+    }
+}
 
 pub(crate) fn signals(args: &TailArgs) -> Outcome {
     let client = Client::connect(&args.plain.host)?;
@@ -49,9 +78,17 @@ fn line(event: &LiveEvent) -> String {
 
 #[cfg(test)]
 mod tests {
-    use sprag_core::time::Timestamp;
-
     use super::*;
+
+    #[test]
+    fn the_cursor_waits_for_late_commits_and_catches_up_when_idle() {
+        let (start, mut cursor) = (Instant::now(), Cursor::new(Timestamp(0)));
+        for (second, newest, since) in [(0, 10, 0), (2, 20, 0), (3, 20, 10), (5, 20, 20)] {
+            let at = start + Duration::from_secs(second);
+            cursor.advance(at..at, Some(Timestamp(newest)));
+            assert_eq!(cursor.since, Timestamp(since));
+        }
+    }
 
     #[test]
     fn a_line_says_what_is_known_and_cannot_move_the_cursor() {

@@ -1,4 +1,6 @@
-//! The entities that endpoints need on Service Bus: shown, compared with what is there, and made (P21).
+//! Shows, compares and creates the entities that endpoints need on Service Bus and RabbitMQ.
+
+pub(super) mod rabbitmq;
 
 use serde_json::{Map, Value};
 use sprag_servicebus::{
@@ -8,7 +10,7 @@ use sprag_servicebus::{
 
 use crate::{
     cli::{TopologyArgs, TopologyVerb},
-    config::{self, Config},
+    config::Config,
     failure::{Exit, Failure, Outcome},
     namespaces,
     output::{self, GOOD, WAITING},
@@ -22,7 +24,16 @@ pub(crate) fn topology(verb: &TopologyVerb) -> Outcome {
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
     let mut all = Map::new();
     let mut exit = Exit::Done;
-    for (name, namespace) in chosen {
+    for name in chosen {
+        let Some(namespace) = config.servicebus.get(name) else {
+            let report = runtime.block_on(rabbitmq::run(verb, &config, name, args.json))?;
+            said(args, &report.lines.join("\n"))?;
+            if report.has_differences {
+                exit = Exit::Failed;
+            }
+            all.insert(name.to_owned(), report.json);
+            continue;
+        };
         let administration = namespaces::administration(name, namespace)?;
         let wanted = namespaces::wanted(&config, name);
         if !args.json {
@@ -66,24 +77,22 @@ pub(crate) fn topology(verb: &TopologyVerb) -> Outcome {
     Ok(exit)
 }
 
-fn chosen<'c>(config: &'c Config, args: &TopologyArgs) -> Result<Vec<(&'c str, &'c config::ServiceBus)>, Failure> {
-    let all = config.servicebus.iter().map(|(name, namespace)| (name.as_str(), namespace));
-    let Some(wanted) = &args.transport else {
-        let all: Vec<_> = all.collect();
-        if all.is_empty() {
-            let text = format!("{} has no [servicebus.NAME] section", args.config.display());
-            return Err(Failure::new(Exit::Configuration, text)
-                .code("SPR0106")
-                .help("the embedded broker creates each [[queue]] and [[topic]] when the host starts"));
+fn chosen<'c>(config: &'c Config, args: &'c TopologyArgs) -> Result<Vec<&'c str>, Failure> {
+    let all: Vec<&str> = config.servicebus.keys().chain(config.rabbitmq.keys()).map(String::as_str).collect();
+    match args.transport.as_deref() {
+        Some(name) if all.contains(&name) => Ok(vec![name]),
+        Some(name) => {
+            let known = if all.is_empty() { "none".to_owned() } else { all.join(", ") };
+            Err(Failure::usage(format!("there is no [servicebus.{name}] or [rabbitmq.{name}]; configured: {known}")))
         }
-        return Ok(all);
-    };
-    let found: Vec<_> = all.clone().filter(|(name, _)| name == wanted).collect();
-    if found.is_empty() {
-        let known: Vec<&str> = all.map(|(name, _)| name).collect();
-        return Err(Failure::usage(format!("there is no [servicebus.{wanted}]; there are: {}", known.join(", "))));
+        None if all.is_empty() => {
+            let text = format!("{} has no [servicebus.NAME] or [rabbitmq.NAME] section", args.config.display());
+            Err(Failure::new(Exit::Configuration, text)
+                .code("SPR0106")
+                .help("a host creates each [[queue]] and [[topic]] when it starts"))
+        }
+        None => Ok(all),
     }
-    Ok(found)
 }
 
 fn said(args: &TopologyArgs, text: &str) -> Result<(), Failure> {

@@ -13,16 +13,15 @@ use sprag_core::{ids::EntityName, time::Timestamp};
 
 use crate::{
     Engine,
-    entity::{DeclareError, Entity, EntityIndex, EntityKind, EntitySpec, Topology},
+    entity::{
+        DEFAULT_RULE, DeclareError, Entity, EntityIndex, EntityKind, EntitySpec, FilterError, FilterSpec, MAX_RULES,
+        Rule, RuleSpec, Topology,
+    },
     error::Stop,
-    filter::{DEFAULT_RULE, FilterError, FilterSpec, Rule, RuleSpec},
     idle,
     index::{Change, Index},
     writer::Tx,
 };
-
-/// The most rules of one subscription, as on Azure.
-const MAX_RULES: usize = 2_000;
 
 /// An entity, as an administrator sees it.
 #[derive(Debug, Clone, PartialEq)]
@@ -191,7 +190,7 @@ impl Engine {
                 Some(_) => return Err(DeclareError::RuleExists { entity: entity_name, rule: name }.into()),
                 None if replaces => return Err(DeclareError::NoSuchRule { entity: entity_name, rule: name }.into()),
                 None if entity.rules.len() == MAX_RULES => {
-                    let problem = format!("it has {MAX_RULES} rules, the most that are taken");
+                    let problem = format!("it has {MAX_RULES} rules, which is the limit");
                     return Err(DeclareError::Invalid { entity: entity_name, problem }.into());
                 }
                 None => {}
@@ -268,10 +267,7 @@ fn subscription_of(topology: &Topology, name: &EntityName) -> Result<EntityIndex
     let at = topology.position(name).ok_or_else(|| DeclareError::NoSuchEntity(name.clone()))?;
     match topology.entities[at].spec.kind {
         EntityKind::Subscription(_) => Ok(at),
-        _ => Err(DeclareError::Invalid {
-            entity: name.clone(),
-            problem: "it has no rules: it is no subscription".into(),
-        }),
+        _ => Err(DeclareError::Invalid { entity: name.clone(), problem: "only subscriptions have rules".into() }),
     }
 }
 
@@ -351,7 +347,7 @@ fn put(tx: &mut Tx<'_>, specs: &[EntitySpec], wish: &Wish) -> Result<(Topology, 
             None => entity.rules.push(rule.clone()),
         }
         if entity.rules.len() > MAX_RULES {
-            let problem = format!("it has more than {MAX_RULES} rules, the most that are taken");
+            let problem = format!("it has more than {MAX_RULES} rules, which is the limit");
             return Err(DeclareError::Invalid { entity: entity.spec.name.clone(), problem }.into());
         }
         entity.rules.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
@@ -418,10 +414,7 @@ fn changed(
     wish: &Wish,
 ) -> Result<EntitySpec, Refusal> {
     let old = &entity.spec;
-    let invalid = |problem: String| Err(DeclareError::Invalid { entity: old.name.clone(), problem }.into());
-    if std::mem::discriminant(&old.kind) != std::mem::discriminant(&wished.kind) {
-        return invalid("it is there as another kind of entity".into());
-    }
+    old.check_kind(wished)?;
     let declares = matches!(wish, Wish::Declare);
     let mut new = match declares {
         true => merged(old, entity.declared.as_ref(), wished)?,
@@ -443,13 +436,7 @@ fn changed(
     }
     let counts = tx.shared.with_index(|index| index.entities.get(at).map(|state| state.counts)).unwrap_or_default();
     let there = counts.active + counts.parked + counts.scheduled + counts.deferred;
-    if old.requires_session != new.requires_session && there > 0 {
-        return invalid(format!("requires_session cannot change while it holds messages ({there})"));
-    }
-    // Only a backlog without sessions is moved to the target; this one would become unreachable.
-    if new.requires_session && old.forward_to.is_none() && new.forward_to.is_some() && there > 0 {
-        return invalid(format!("forward_to cannot be set while its sessions hold messages ({there}); drain it first"));
-    }
+    old.check_change(&new, there)?;
     Ok(new)
 }
 

@@ -47,7 +47,7 @@ impl Engine {
         let copied = self.shared.read_long(move |_| {
             let name = shared.file.with_file_name(LEAVING);
             create(&name).map_err(|error| match error.kind() {
-                io::ErrorKind::AlreadyExists => ReadFailure::Invalid("another one is being written".to_owned()),
+                io::ErrorKind::AlreadyExists => ReadFailure::Invalid("another backup is in progress".to_owned()),
                 _ => refused(&name, &error),
             })?;
             let copy = fill(&shared, &name, &beside)?;
@@ -129,13 +129,13 @@ pub enum Present<'n> {
 pub enum RestoreError {
     #[error("{} is in use by {holder}", dir.display())]
     Held { dir: PathBuf, holder: String },
-    #[error("{} is there already: the folder has an engine", file.display())]
+    #[error("{} already exists: the directory contains a database", file.display())]
     Taken { file: PathBuf },
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("{} is no backup of an engine: {problem}", file.display())]
+    #[error("{} is not a Sprag backup: {problem}", file.display())]
     NoBackup { file: PathBuf, problem: String },
-    #[error("{} has schema version {found}; this binary knows versions up to {SCHEMA_VERSION}: use a newer sprag", file.display())]
+    #[error("{} has schema version {found}; this binary supports versions up to {SCHEMA_VERSION}: use a newer sprag", file.display())]
     Newer { file: PathBuf, found: i64 },
 }
 

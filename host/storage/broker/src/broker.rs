@@ -53,7 +53,9 @@ pub(crate) async fn look_until<T, E>(
 fn shut_error(shut: Shut, name: &EntityName) -> Error {
     match shut {
         Shut::Gone => Error::NoSuchEntity(name.clone()),
-        Shut::Disabled => Error::Refused(format!("nothing can be received from {name} now: its status says so")),
+        Shut::Disabled => {
+            Error::Refused(format!("nothing can be received from {name} while its status disables receiving"))
+        }
         Shut::Forwards => Error::Refused(format!("nothing can be received from {name}: its messages are forwarded")),
     }
 }
@@ -183,7 +185,11 @@ impl Engine {
         let ended = self.shared.write_detached(256 * taken.len(), undo, move |tx| {
             let mut count = 0;
             for slot in &taken {
-                count += u64::from(how(tx, at, slot.seq)?);
+                if how(tx, at, slot.seq)? {
+                    count += 1;
+                } else {
+                    tx.changes.push(Change::NotReplayed { at, slots: vec![*slot] });
+                }
             }
             Ok(count)
         });
@@ -286,12 +292,7 @@ impl Transport for Engine {
         let topology = self.shared.topology();
         let at = topology.position(entity).ok_or_else(|| Error::NoSuchEntity(entity.clone()))?;
         let spec = &topology.entities[at].spec;
-        if let EntityKind::Subscription(_) = spec.kind {
-            return Err(Error::Refused(format!("{entity} is a subscription: send to its topic")));
-        }
-        if !spec.status.sends() {
-            return Err(Error::Refused(format!("{entity} takes no messages now: its status is {:?}", spec.status)));
-        }
+        spec.check_destination()?;
         topology.entities[at].touch(self.shared.now());
         let prepared = messages
             .into_iter()

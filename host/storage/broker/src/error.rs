@@ -86,12 +86,8 @@ impl From<Stop> for CommitError {
     fn from(stop: Stop) -> Self {
         match stop {
             Stop::Commit(error) => error,
-            Stop::Store(sprag_store::Error::StateConflict) => Self::StateConflict,
-            Stop::Store(sprag_store::Error::Refused(text)) => Self::Refused(text),
-            Stop::Store(sprag_store::Error::LeaseLost) => Self::LeaseLost,
-            Stop::Transport(sprag_transport::Error::LockLost) | Stop::Store(sprag_store::Error::Fenced) => {
-                Self::LockLost
-            }
+            Stop::Store(error) => sprag_engine::commit_error(error),
+            Stop::Transport(sprag_transport::Error::LockLost) => Self::LockLost,
             other => Self::Unavailable(other.to_string()),
         }
     }

@@ -14,9 +14,9 @@ use sprag_core::{ids::EntityName, time::Timestamp};
 
 use crate::{
     Engine,
+    entity::Live,
     entity::{DeclareError, EntityIndex, Topology},
     shared::Shared,
-    topology::Live,
 };
 
 /// Somebody who uses an entity for a while. When it is dropped, that was the last use.

@@ -251,12 +251,12 @@ pub(crate) fn run(shared: &Arc<Shared>) {
         match fill(shared) {
             Ok(true) => {
                 let took: Duration = started.elapsed();
-                tracing::debug!(?took, "the filter of known ids is complete");
+                tracing::debug!(?took, "the Bloom filter of message ids is loaded");
             }
             // The engine closes.
             Ok(false) => {}
             Err(error) => {
-                tracing::error!(%error, "the filter of known ids could not be filled: every check reads the file until the engine is opened again");
+                tracing::error!(%error, "cannot load the Bloom filter of message ids; duplicate checks are slower until the host restarts");
                 shared.known.filters.write().filling = None;
             }
         }

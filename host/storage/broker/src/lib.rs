@@ -20,11 +20,10 @@ mod codes;
 mod commit;
 mod counters;
 mod engine;
-mod entity;
 mod error;
-mod filter;
 mod idle;
 mod index;
+mod ingress;
 mod known;
 mod leases;
 mod listings;
@@ -45,10 +44,10 @@ mod state;
 mod stats;
 mod store;
 mod tier;
-mod topology;
 mod tracking;
 mod writer;
 
+use sprag_entities as entity;
 // The rows' bytes are the same in every store that keeps them.
 use sprag_store::{codec, decision};
 
@@ -56,13 +55,13 @@ pub use admin::{EntityCounts, EntityView, RuleView};
 pub use backup::{Beside, Present, RestoreError, restore};
 pub use capacity::{Capacity, Usage};
 pub use engine::{Engine, FILE};
-pub use entity::{
-    DEAD_LETTER_SUFFIX, DUPLICATE_WINDOWS, DeclareError, EntityKind, EntitySpec, EntityStatus, MAX_HOPS,
-    MAX_MESSAGE_ID, MAX_MESSAGE_SIZE, MAX_SESSION_ID, TRANSFER_DEAD_LETTER_SUFFIX,
-};
-pub use filter::{Correlation, DEFAULT_RULE, FilterError, FilterSpec, FilterValue, RuleSpec, SqlText};
 pub use meter::{Meter, Operation, OperationCount, Throttled};
 pub use options::{Clock, OpenError, Options};
 pub use schema::VERSION as SCHEMA_VERSION;
+pub use sprag_entities::{
+    Correlation, DEAD_LETTER_SUFFIX, DEFAULT_RULE, DUPLICATE_WINDOWS, DeclareError, EntityKind, EntitySpec,
+    EntityStatus, FilterError, FilterSpec, FilterValue, MAX_HOPS, MAX_MESSAGE_ID, MAX_MESSAGE_SIZE, MAX_SESSION_ID,
+    RuleSpec, SqlText, TRANSFER_DEAD_LETTER_SUFFIX,
+};
 pub use stats::Stats;
 pub use tier::Tier;

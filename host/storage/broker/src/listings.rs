@@ -26,12 +26,12 @@ type Read<T> = Result<T, ReadFailure>;
 fn limit(page: &Page) -> Read<usize> {
     match page.limit {
         1..=1_000 => Ok(page.limit as usize),
-        other => Err(ReadFailure::Invalid(format!("a listing takes 1 to 1000 at a time, not {other}"))),
+        other => Err(ReadFailure::Invalid(format!("the page size must be 1 to 1000, not {other}"))),
     }
 }
 
 fn strange(cursor: &str) -> ReadFailure {
-    ReadFailure::Invalid(format!("{cursor:?} is not where a listing goes on"))
+    ReadFailure::Invalid(format!("{cursor:?} is not a valid pagination cursor"))
 }
 
 fn number(page: &Page) -> Read<Option<i64>> {

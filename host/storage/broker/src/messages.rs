@@ -4,19 +4,19 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use rusqlite::{Connection, OptionalExtension as _, Row};
-use sha2::{Digest as _, Sha256};
 use sprag_core::{
     ids::{MessageId, SequenceNumber, SessionId},
-    message::{Body, Message, Value, property},
+    message::{Message, Value},
     time::Timestamp,
 };
+pub(crate) use sprag_entities::{Prepared, hash8, name_the_reason};
 use sprag_transport::Error;
 
 use crate::{
     cache::CachedMessage,
     codec,
     counters::Local,
-    entity::{Address, Entity, EntityIndex, EntityKind, Letters},
+    entity::{Address, Entity, EntityIndex, Letters},
     error::{ReadFailure, Stop},
     index::{Change, NEVER, Place, Settled, Slot},
     route,
@@ -33,89 +33,8 @@ pub(crate) const TRANSFER: i64 = 6;
 pub(crate) const TRANSFER_DEFERRED: i64 = 7;
 const ID_ASSIGNED: i64 = 1;
 
-/// What a row costs beside the message's own bytes, about.
-const ROW_OVERHEAD: usize = 64;
-
-/// The first eight bytes of a text's SHA-256: what indexes are made of.
-pub(crate) fn hash8(text: &str) -> i64 {
-    let digest: [u8; 32] = Sha256::digest(text.as_bytes()).into();
-    i64::from_le_bytes(digest[..8].try_into().expect("eight of thirty-two bytes"))
-}
-
-/// A message made ready for its row by the caller, so that the writer has less to do.
-#[derive(Debug, Clone)]
-pub(crate) struct Prepared {
-    pub(crate) message: Arc<Message>,
-    header: Vec<u8>,
-    body: BodyBytes,
-    id_hash: i64,
-    pub(crate) id_assigned: bool,
-    /// The number under which it was accepted, where it had one before this.
-    pub(crate) enqueue_seq: Option<i64>,
-    pub(crate) size: u32,
-}
-
-#[derive(Debug, Clone)]
-enum BodyBytes {
-    /// The message's own bytes: not copied.
-    Data(Bytes),
-    Made(Vec<u8>),
-}
-
-impl BodyBytes {
-    fn bytes(&self) -> &[u8] {
-        match self {
-            Self::Data(bytes) => bytes,
-            Self::Made(bytes) => bytes,
-        }
-    }
-}
-
-impl Prepared {
-    /// Gives the message an id if it has none (P29).
-    pub(crate) fn new(mut message: Message) -> Result<Self, Error> {
-        let id_assigned = message.message_id.is_none();
-        if id_assigned {
-            message.message_id = Some(fresh_id()?);
-        }
-        Ok(Self { id_assigned, ..Self::exact(message)? })
-    }
-
-    /// The message as it is, to be kept.
-    pub(crate) fn exact(message: Message) -> Result<Self, Error> {
-        let (header, body) = codec::encode(&message).map_err(|error| Error::Refused(error.to_string()))?;
-        let body = match &message.body {
-            Body::Data(bytes) => BodyBytes::Data(bytes.clone()),
-            _ => BodyBytes::Made(body.into_owned()),
-        };
-        let size = u32::try_from(header.len() + body.bytes().len())
-            .map_err(|_| Error::Refused("the message has more than 4 GiB".to_owned()))?;
-        let id_hash = message.message_id.as_ref().map_or(0, |id| hash8(id.as_str()));
-        Ok(Self { message: Arc::new(message), header, body, id_hash, id_assigned: false, enqueue_seq: None, size })
-    }
-
-    /// For the bound of a group.
-    pub(crate) fn bytes(&self) -> usize {
-        self.size as usize + ROW_OVERHEAD
-    }
-
-    fn id(&self) -> &MessageId {
-        self.message.message_id.as_ref().expect("every message on its way into an entity has one")
-    }
-
-    pub(crate) fn parts(&self) -> (&[u8], &[u8]) {
-        (&self.header, self.body.bytes())
-    }
-}
-
-fn fresh_id() -> Result<MessageId, Error> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|error| Error::Unavailable(format!("no random numbers: {error}")))?;
-    Ok(MessageId::from(format!("{:032x}", u128::from_be_bytes(bytes))))
-}
-
 /// Refuses what was meant for an entity that has been removed since.
-fn alive(tx: &Tx<'_>, entity: EntityIndex) -> Result<(), Stop> {
+pub(crate) fn alive(tx: &Tx<'_>, entity: EntityIndex) -> Result<(), Stop> {
     let target = &tx.topology.entities[entity];
     match target.is_gone() {
         true => Err(Error::NoSuchEntity(target.spec.name.clone()).into()),
@@ -126,32 +45,10 @@ fn alive(tx: &Tx<'_>, entity: EntityIndex) -> Result<(), Stop> {
 /// Sends: through duplicate detection, to every subscription of a topic whose rules let it through, onward where the entity forwards.
 pub(crate) fn send(tx: &mut Tx<'_>, entity: EntityIndex, prepared: &Prepared) -> Result<SequenceNumber, Stop> {
     alive(tx, entity)?;
-    accept(tx, entity, prepared, 0)
+    tx.router().send(tx, entity, prepared).map(SequenceNumber)
 }
 
-pub(crate) fn accept(
-    tx: &mut Tx<'_>,
-    entity: EntityIndex,
-    prepared: &Prepared,
-    hops: u32,
-) -> Result<SequenceNumber, Stop> {
-    let target = Arc::clone(&tx.topology.entities[entity]);
-    if let Some(window) = target.spec.duplicate_detection.filter(|_| !prepared.id_assigned)
-        && let Some(first) = seen_before(tx, &target, prepared, window)?
-    {
-        return Ok(first);
-    }
-    let seq = put(tx, entity, prepared, Sender::Client, hops)?;
-    if target.spec.duplicate_detection.is_some() && !prepared.id_assigned {
-        tx.execute(
-            "INSERT INTO seen (entity, id_hash, message_id, at, seq) VALUES (?1, ?2, ?3, ?4, ?5)",
-            (target.id, prepared.id_hash, prepared.id().as_str(), tx.now.0, seq.0),
-        )?;
-    }
-    Ok(seq)
-}
-
-fn seen_before(
+pub(crate) fn seen_before(
     tx: &Tx<'_>,
     target: &Entity,
     prepared: &Prepared,
@@ -180,7 +77,7 @@ pub(crate) fn enqueue(
     if !prepared.id_assigned && find_by_id(tx, entity, prepared.id_hash, prepared.id(), false)?.is_some() {
         return Ok(None);
     }
-    put(tx, entity, prepared, Sender::Host, 0).map(Some)
+    Ok(Some(SequenceNumber(tx.router().send_own(tx, entity, prepared)?)))
 }
 
 /// A scheduled message, or one of the host's own, by its id, dead letters apart.
@@ -208,72 +105,20 @@ fn find_by_id(
     Ok(None)
 }
 
-/// Who sends. The host's own messages (retries, triggers, deadlines) live as long as they say, not as the entity's default says: a trigger
-/// that expires would leave a session undrained.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sender {
-    Client,
-    Host,
-    /// Through a topic, which has a time to live of its own.
-    Topic(EntityIndex),
-}
-
-fn put(
-    tx: &mut Tx<'_>,
-    entity: EntityIndex,
-    prepared: &Prepared,
-    sender: Sender,
-    hops: u32,
-) -> Result<SequenceNumber, Stop> {
-    let due = prepared.message.scheduled_for.map(|at| at.0).filter(|at| *at > tx.now.0);
-    let target = &tx.topology.entities[entity];
-    if due.is_none() && target.spec.kind == EntityKind::Topic {
-        return route::publish(tx, entity, prepared, hops);
-    }
-    if due.is_none() && target.spec.forward_to.is_some() {
-        return route::forward(tx, entity, prepared, hops).map(SequenceNumber);
-    }
-    let place = due.map_or(Place::Active, Place::Scheduled);
-    put_row(tx, entity, prepared, place, sender).map(SequenceNumber)
-}
-
-/// Writes into a dead letter why it is one, as its receivers expect it.
-pub(crate) fn name_the_reason(message: &mut Message, reason: Option<&str>, description: Option<&str>) {
-    for (name, text) in [(property::DEAD_LETTER_REASON, reason), (property::DEAD_LETTER_DESCRIPTION, description)] {
-        if let Some(text) = text {
-            message.set_property(name, Value::string(text));
-        }
-    }
-}
-
 pub(crate) fn put_row(
     tx: &mut Tx<'_>,
     entity: EntityIndex,
     prepared: &Prepared,
-    place: Place,
-    sender: Sender,
+    due: Option<i64>,
+    lives: Option<Duration>,
+    is_own: bool,
 ) -> Result<i64, Stop> {
     let target = &tx.topology.entities[entity];
     let seq = tx.local.next_sequence();
-    let (state, due) = match place {
-        Place::Scheduled(due) => (SCHEDULED, Some(due)),
-        _ => (ACTIVE, None),
-    };
-    let most = match sender {
-        Sender::Client => target.spec.default_ttl,
-        Sender::Topic(topic) => {
-            let of_topic = tx.topology.entities[topic].spec.default_ttl;
-            target.spec.default_ttl.into_iter().chain(of_topic).min()
-        }
-        Sender::Host => None,
-    };
-    let lives = match (prepared.message.time_to_live, most) {
-        (Some(own), Some(most)) => Some(own.min(most)),
-        (own, most) => own.or(most),
-    };
+    let (state, place) = due.map_or((ACTIVE, Place::Active), |due| (SCHEDULED, Place::Scheduled(due)));
     let expires_at = lives.map(|lives| Timestamp(due.unwrap_or(tx.now.0)).after(lives).0).filter(|at| *at != NEVER);
     // Only these are looked up by id. A hash for the others would dirty a random index page on send and on completion.
-    let id_hash = if sender == Sender::Host || due.is_some() { prepared.id_hash } else { 0 };
+    let id_hash = if is_own || due.is_some() { prepared.id_hash } else { 0 };
     let (header, body) = prepared.parts();
     tx.connection
         .prepare_cached(
@@ -315,20 +160,13 @@ pub(crate) fn put_row(
 
 /// A scheduled message becomes one that can be received, under a new number: it takes its place behind what is there now.
 pub(crate) fn come_due(tx: &mut Tx<'_>, entity: EntityIndex, seq: i64) -> Result<(), Stop> {
-    let spec = &tx.topology.entities[entity].spec;
-    if spec.kind == EntityKind::Topic || spec.forward_to.is_some() {
+    if tx.topology.entities[entity].spec.passes_on() {
         let Some(row) = read_row(tx.connection, seq).map_err(unreadable)?.filter(|row| row.state == SCHEDULED) else {
             return Ok(());
         };
-        let prepared = Prepared {
-            id_assigned: row.id_assigned,
-            enqueue_seq: row.enqueue_seq.or(Some(seq)),
-            ..Prepared::new(row.message)?
-        };
-        match tx.topology.entities[entity].spec.kind {
-            EntityKind::Topic => drop(route::publish(tx, entity, &prepared, 0)?),
-            _ => drop(route::forward(tx, entity, &prepared, 0)?),
-        }
+        let mut prepared = Prepared::new(row.message)?;
+        (prepared.id_assigned, prepared.enqueue_seq) = (row.id_assigned, row.enqueue_seq.or(Some(seq)));
+        tx.router().pass_on(tx, entity, &prepared)?;
         delete(tx, seq)?;
         tx.changes.push(Change::Due { seq, now: None });
         return Ok(());
@@ -499,10 +337,15 @@ pub(crate) fn remove_dead(tx: &mut Tx<'_>, at: Address, seq: i64) -> Result<bool
     Ok(true)
 }
 
-/// A dead letter goes back to its entity, behind what is there now. False: it is no dead letter of the entity.
+/// A dead letter goes back to its entity, behind what is there now. False: it is no dead letter of the entity,
+/// or lacks the session id without which no receiver could reach it.
 pub(crate) fn replay(tx: &mut Tx<'_>, at: Address, seq: i64) -> Result<bool, Stop> {
     let target = Arc::clone(&tx.topology.entities[at.entity]);
     let Some(row) = dead_letter(tx, at, seq)? else { return Ok(false) };
+    let has_session = row.message.session_id.as_ref().is_some_and(|id| sprag_entities::check_session(id).is_ok());
+    if target.spec.requires_session && !has_session && !target.spec.passes_on() {
+        return Ok(false);
+    }
     let lives = row.message.time_to_live.into_iter().chain(target.spec.default_ttl).min();
     let expires_at = lives.map(|lives| tx.now.after(lives).0);
     let new = tx.local.next_sequence();

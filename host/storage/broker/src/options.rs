@@ -75,10 +75,10 @@ pub enum OpenError {
     /// Exit code 73.
     #[error("{dir} is in use by {holder}", dir = dir.display())]
     Held { dir: PathBuf, holder: String },
-    #[error("{dir} cannot be used as data folder: {source}", dir = dir.display())]
+    #[error("{dir} cannot be used as the data directory: {source}", dir = dir.display())]
     Folder { dir: PathBuf, source: std::io::Error },
     #[error("{file} cannot be opened: {problem}", file = file.display())]
     File { file: PathBuf, problem: String },
-    #[error("{file} cannot be opened: its schema has version {found}; this binary knows versions up to {known}: use a newer sprag", file = file.display())]
+    #[error("{file} cannot be opened: its schema has version {found}; this binary supports versions up to {known}: use a newer sprag", file = file.display())]
     Newer { file: PathBuf, found: i64, known: i64 },
 }

@@ -47,7 +47,7 @@ pub(crate) fn forward(shared: &Shared, posts: Vec<Post>) {
         drop(answer);
         // The writer has ended, and with it this process's broker: the file is as it was, and the next start finds it so.
         if !shared.queue.push_now(queued) {
-            tracing::debug!("the engine has ended before a step of its own");
+            tracing::debug!("the engine stopped before a maintenance task");
         }
     }
 }

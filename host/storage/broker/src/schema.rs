@@ -29,7 +29,7 @@ pub(crate) const TABLES: [&str; 19] = [
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("its schema has version {found}; this binary knows versions up to {VERSION}: use a newer sprag")]
+    #[error("its schema has version {found}; this binary supports versions up to {VERSION}: use a newer sprag")]
     Newer { found: i64 },
     #[error(transparent)]
     Sql(#[from] rusqlite::Error),
@@ -49,11 +49,7 @@ pub(crate) fn is_readable(connection: &Connection, found: i64) -> rusqlite::Resu
 pub(crate) fn migrate(connection: &mut Connection) -> Result<(), Error> {
     let found: i64 = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
     if found > VERSION && is_readable(connection, found)? {
-        tracing::warn!(
-            found,
-            known = VERSION,
-            "a newer sprag has written the engine's file; this one goes on with what it knows"
-        );
+        tracing::warn!(found, known = VERSION, "the schema is newer than this sprag, but compatible");
         return Ok(());
     }
     let Some(missing) = usize::try_from(found).ok().and_then(|done| STEPS.get(done..)) else {

@@ -16,9 +16,10 @@ use sprag_core::time::Timestamp;
 use crate::{
     cache::Cache,
     capacity::Refusals,
-    entity::Topology,
+    entity::{EntityIndex, Topology},
     error::{ReadFailure, Stop},
     index::{Index, Pin, Post},
+    ingress::FeedLease,
     known::Known,
     meter::Meter,
     options::Options,
@@ -42,6 +43,9 @@ pub(crate) struct Shared {
     pub(crate) endpoints: RwLock<std::collections::HashMap<sprag_core::ids::EndpointName, i64>>,
     /// Endpoints that use this engine as both source and store.
     pub(crate) served: RwLock<std::collections::HashSet<sprag_core::ids::EndpointName>>,
+    /// Destinations on other brokers.
+    pub(crate) external: RwLock<std::collections::BTreeSet<sprag_core::ids::EntityName>>,
+    pub(crate) feeds: Mutex<std::collections::HashMap<EntityIndex, Arc<FeedLease>>>,
     pub(crate) declaring: tokio::sync::Mutex<()>,
     closed: OnceLock<String>,
     used_bytes: AtomicU64,
@@ -82,6 +86,8 @@ impl Shared {
             readers: Mutex::default(),
             endpoints: RwLock::default(),
             served: RwLock::default(),
+            external: RwLock::default(),
+            feeds: Mutex::default(),
             declaring: tokio::sync::Mutex::default(),
             closed: OnceLock::new(),
             used_bytes: AtomicU64::new(0),
@@ -114,7 +120,7 @@ impl Shared {
 
     pub(crate) fn refuse_when_closed(&self) -> Result<(), Stop> {
         match self.closed() {
-            Some(reason) => Err(Stop::Closed(format!("nothing is written until the engine is opened again: {reason}"))),
+            Some(reason) => Err(Stop::Closed(format!("writes are disabled until the host restarts: {reason}"))),
             None => Ok(()),
         }
     }

@@ -193,7 +193,7 @@ pub(crate) fn examine(
                 return Err(sprag_store::Error::StateConflict.into());
             }
         }
-        for (entity, message) in prepared.outgoing.iter().filter(|_| direct) {
+        for (entity, message) in prepared.outgoing.iter().filter(|(to, it)| direct && !is_external(tx, to, it)) {
             target(tx, entity, message)
                 .ok_or_else(|| CommitError::Refused(format!("there is no queue or topic {entity:?} to send to")))?;
         }
@@ -241,6 +241,11 @@ fn target(tx: &Tx<'_>, name: &EntityName, message: &Prepared) -> Option<EntityIn
     let at = tx.topology.position(name)?;
     (message.message.is_timer() || !matches!(tx.topology.entities[at].spec.kind, EntityKind::Subscription(_)))
         .then_some(at)
+}
+
+/// A timer stays in the engine even if its source has the name of an external destination.
+fn is_external(tx: &Tx<'_>, name: &EntityName, message: &Prepared) -> bool {
+    tx.shared.external.read().contains(name) && !message.message.is_timer()
 }
 
 /// Writes what [`examine`] let through.
@@ -381,7 +386,7 @@ pub(crate) fn leave(
     event: Option<&EventId>,
     direct: bool,
 ) -> Result<bool, Stop> {
-    let local = target(tx, entity, message).filter(|_| direct);
+    let local = target(tx, entity, message).filter(|_| direct && !is_external(tx, entity, message));
     if let Some(at) = local
         && message.message.is_timer()
         && tx.topology.entities[at].spec.accepts(&message.message, 0).is_ok()

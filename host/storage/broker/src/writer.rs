@@ -259,7 +259,7 @@ impl Writer {
         struct Ending(Arc<Shared>);
         impl Drop for Ending {
             fn drop(&mut self) {
-                self.0.close("the writer has ended".into());
+                self.0.close("the writer has stopped".into());
                 self.0.queue.end();
                 self.0.queue.waiting.lock().commands.clear();
                 self.0.queue.room.close();
@@ -277,7 +277,7 @@ impl Writer {
             self.commit(&mut Vec::new());
         }
         if let Err(error) = self.move_log("TRUNCATE") {
-            tracing::warn!(%error, "the log could not be moved into the file; the next start does it");
+            tracing::warn!(%error, "WAL checkpoint failed; it will run at the next start");
         }
     }
 
@@ -297,7 +297,7 @@ impl Writer {
                 tracing::warn!(
                     error = failure.text,
                     commands = group.len(),
-                    "a group failed; its commands run one by one"
+                    "a group commit failed; retrying its commands individually"
                 );
                 for queued in group.drain(..) {
                     let mut single = vec![queued];
@@ -407,7 +407,7 @@ impl Writer {
     }
 
     fn refuse_all(&mut self, group: &mut Vec<Queued>, failure: SqlFailure) {
-        tracing::error!(error = failure.text, "writing failed; nothing is written until the engine is opened again");
+        tracing::error!(error = failure.text, "writing failed; writes are disabled until the host restarts");
         self.shared.close(failure.text.clone());
         for queued in group.iter_mut() {
             queued.stop = Some(failure.clone().into_stop());
@@ -457,11 +457,11 @@ impl Writer {
                 Stop::Sql(failure) if failure.is_fatal() => {
                     tracing::error!(
                         error = failure.text,
-                        "moving the log into the file failed; nothing is written until the engine is opened again"
+                        "WAL checkpoint failed; writes are disabled until the host restarts"
                     );
                     self.shared.close(failure.text);
                 }
-                other => tracing::warn!(error = %other, "the log could not be moved into the file; it is tried again"),
+                other => tracing::warn!(error = %other, "WAL checkpoint failed; retrying"),
             }
         }
     }

@@ -226,7 +226,7 @@ async fn a_full_disk_loses_nothing() {
     assert!(last > 10, "{said:?}");
     let tail = &said[said.len() - 4..];
     assert!(tail[0].starts_with("refused: the disk is full"), "{tail:?}");
-    assert!(tail[1].starts_with("again: nothing is written until the engine is opened again"), "{tail:?}");
+    assert!(tail[1].starts_with("again: writes are disabled until the host restarts"), "{tail:?}");
     assert_eq!(tail[2], format!("peeked {}", last + 1));
     assert_eq!(tail[3], "end");
     child.0.wait().unwrap();
@@ -277,7 +277,7 @@ async fn a_failed_fsync_loses_nothing() {
     let last = acknowledged[&0];
     let tail = &said[said.len() - 4..];
     assert!(tail[0].starts_with("refused: ") && !tail[0].contains("full"), "{tail:?}");
-    assert!(tail[1].starts_with("again: nothing is written until the engine is opened again"), "{tail:?}");
+    assert!(tail[1].starts_with("again: writes are disabled until the host restarts"), "{tail:?}");
     assert_eq!(tail[2], format!("peeked {}", last + 1), "reading goes on, and what was refused is not there");
     child.0.wait().unwrap();
 

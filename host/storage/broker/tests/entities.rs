@@ -400,11 +400,11 @@ async fn ways_of_forwarding_are_checked() {
     engine.create_entity(EntitySpec::topic("t"), vec![]).await.unwrap();
     engine.create_entity(subscription("t", "s"), vec![]).await.unwrap();
     for (wrong, part) in [
-        (forwarding("x", "none"), "not there"),
+        (forwarding("x", "none"), "does not exist"),
         (forwarding("x", "X"), "itself"),
         (forwarding("x", "t/s"), "names a subscription"),
         (EntitySpec { kind: EntityKind::Topic, ..forwarding("x", "z") }, "a topic has no forward_to"),
-        (EntitySpec { forward_dead_letters_to: Some(name("none")), ..queue("x") }, "not there"),
+        (EntitySpec { forward_dead_letters_to: Some(name("none")), ..queue("x") }, "does not exist"),
     ] {
         let error = engine.create_entity(wrong, vec![]).await.unwrap_err();
         assert!(error.to_string().contains(part), "{part}: {error}");
@@ -435,7 +435,7 @@ async fn what_cannot_be_forwarded_is_a_transfer_dead_letter() {
     send(&engine, "to-small", large("fits")).await;
     let engine = reopen(engine, &dir).await;
     for (to, reason, problem) in [
-        ("gone", "MessagingEntityNotFound", "not there"),
+        ("gone", "MessagingEntityNotFound", "does not exist"),
         ("closed", "MessagingEntityDisabled", "Disabled"),
         ("small", "QuotaExceeded", "full"),
         ("sessions", "Session ID is null", "session"),
@@ -541,7 +541,7 @@ async fn configuration_names_rules() {
         (EntitySpec { rules: vec![rule("a", "1=1"), rule("A", "1=1")], ..filtered.clone() }, "a filter and rules"),
         (EntitySpec { rules: vec![rule("a", "1=1"), rule("A", "1=1")], ..subscription("t", "s") }, "two rules named"),
         (EntitySpec { rules: vec![rule("bad", "x = ")], ..subscription("t", "s") }, "rule \"bad\""),
-        (EntitySpec { rules: vec![rule("a", "1=1")], ..queue("q") }, "no subscription"),
+        (EntitySpec { rules: vec![rule("a", "1=1")], ..queue("q") }, "only subscriptions"),
     ] {
         let error = engine.declare(vec![wrong]).await.unwrap_err();
         assert!(error.to_string().contains(part), "{part}: {error}");
@@ -621,7 +621,7 @@ async fn rules_choose_and_change_copies() {
     let error = engine.add_rule(&s, RuleSpec::new("bad", FilterSpec::Sql("a = ".into()))).await.unwrap_err();
     assert!(matches!(error, DeclareError::Filter { .. }), "{error}");
     let error = engine.add_rule(&name("t"), RuleSpec::new("r", FilterSpec::All)).await.unwrap_err();
-    assert!(error.to_string().contains("no subscription"), "{error}");
+    assert!(error.to_string().contains("only subscriptions"), "{error}");
 
     let engine = reopen(engine, &dir).await;
     let mut sent = message("m");

@@ -140,7 +140,7 @@ fn a_folder_that_cannot_be_used_is_named() {
     let file = dir.path().join("file");
     std::fs::write(&file, "not a folder").unwrap();
     let error = refused(&file);
-    assert!(error.contains("file") && error.contains("data folder"), "{error}");
+    assert!(error.contains("file") && error.contains("data directory"), "{error}");
 
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();

@@ -93,7 +93,7 @@ impl<C: Shared> Together<C> {
             self.spawn(run);
         }
         // Nobody answers only where the process is ending.
-        answered.await.unwrap_or_else(|_| Err(Error::Unavailable("the call did not end".to_owned())))
+        answered.await.unwrap_or_else(|_| Err(Error::Unavailable("the call was aborted".to_owned())))
     }
 
     /// Round trips until nobody waits, or somebody else sees to those that do.

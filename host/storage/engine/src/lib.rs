@@ -2,10 +2,13 @@
 //!
 //! `sprag_testkit::engine` checks every implementation against the rules stated here.
 
+mod ingress;
+
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+pub use ingress::{Feed, Inbound, Ingress, Rejection};
 use sprag_core::{
     effect::Commit,
     ids::{MessageId, SequenceNumber, SessionId},
@@ -108,4 +111,15 @@ pub struct Provenance {
     pub key: SequenceNumber,
     /// Earlier deliveries, if they may have gone to other hosts. `None`: this host's flight recorder knows them all.
     pub counted_deliveries: Option<u32>,
+}
+
+/// The result of a commit whose store write failed.
+pub fn commit_error(error: sprag_store::Error) -> CommitError {
+    match error {
+        sprag_store::Error::Fenced => CommitError::LockLost,
+        sprag_store::Error::StateConflict => CommitError::StateConflict,
+        sprag_store::Error::LeaseLost => CommitError::LeaseLost,
+        sprag_store::Error::Refused(text) => CommitError::Refused(text),
+        error => CommitError::Unavailable(error.to_string()),
+    }
 }

@@ -295,14 +295,8 @@ fn broker_error(error: Error) -> CommitError {
 }
 
 fn store_error(error: sprag_store::Error) -> CommitError {
-    match error {
-        sprag_store::Error::Fenced => {
-            warn!("the store refused a commit with an outdated fencing token; the session has been claimed again");
-            CommitError::LockLost
-        }
-        sprag_store::Error::StateConflict => CommitError::StateConflict,
-        sprag_store::Error::LeaseLost => CommitError::LeaseLost,
-        sprag_store::Error::Refused(text) => CommitError::Refused(text),
-        error => CommitError::Unavailable(error.to_string()),
+    if matches!(error, sprag_store::Error::Fenced) {
+        warn!("the store refused a commit with an outdated fencing token; the session has been claimed again");
     }
+    sprag_engine::commit_error(error)
 }

@@ -399,7 +399,7 @@ pub enum CommitError {
     #[error("the lock was lost before the commit")]
     LockLost,
     /// Nothing was changed; the run is to be repeated under the same lock (P4).
-    #[error("state that the run read has changed meanwhile")]
+    #[error("state that the handler read was modified concurrently")]
     StateConflict,
     /// Nothing was changed: somebody has taken over the lease under which it was decided; the delivery comes again (P5).
     #[error("the lease on the message was lost before the commit")]
@@ -408,7 +408,7 @@ pub enum CommitError {
     #[error("{0}")]
     Unavailable(String),
     /// The first effect took place and a later one did not; the redelivery carries out the rest (P1).
-    #[error("carried out in part: {0}")]
+    #[error("partially applied: {0}")]
     Partial(String),
     /// The source takes no copy of the message, which is to be parked or to come again: it would be too large (A42). What came before that effect took
     /// place; what is left is to be decided with this in mind.

@@ -323,6 +323,11 @@ fn on_postgresql() {
 }
 
 #[test]
+fn on_the_postgresql_engine() {
+    holds_on(Bench::PostgresEngine, 6);
+}
+
+#[test]
 fn over_amqp() {
     holds_on(Bench::ServiceBus, 3);
 }

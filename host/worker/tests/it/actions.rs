@@ -129,7 +129,7 @@ async fn what_ended_among_the_dead_letters_is_a_group_too(bench: Bench) {
     for dry_run in [true, false] {
         let skip = act_on_group(&world, ActionKind::Skip, dry_run).await;
         assert_eq!((skip.accepted, skip.events.len(), skip.refused.len()), (0, 0, 3), "{skip:?}");
-        assert!(skip.refused[0].text.contains("nothing waits for it"), "{skip:?}");
+        assert!(skip.refused[0].text.contains("it blocks no messages"), "{skip:?}");
     }
     assert_eq!(act_on_group(&world, ActionKind::Resubmit, true).await.count, 3);
     assert_eq!(act_on_group(&world, ActionKind::Resubmit, false).await.accepted, 3);

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use sprag_broker::{Engine, EntitySpec, FilterSpec, Options, Tier};
 use sprag_databases::{
-    postgres::{self, PostgresStore},
+    postgres::{self, PostgresEngine, PostgresStore},
     sqlserver::{self, SqlServerStore},
 };
 use sprag_gateway::{
@@ -24,7 +24,7 @@ use tokio::{sync::oneshot, task::JoinHandle};
 
 use crate::{
     way::Way,
-    world::{OUT, SOURCE, Setup},
+    world::{ENDPOINT, OUT, SOURCE, Setup},
 };
 
 const TOPIC: &str = "shop";
@@ -43,6 +43,8 @@ pub(crate) enum Bench {
     Postgres,
     /// The same on SQL Server, which is a fake.
     SqlServer,
+    /// Queues and store in one PostgreSQL database: one transaction.
+    PostgresEngine,
 }
 
 impl Bench {
@@ -50,7 +52,7 @@ impl Bench {
     pub(crate) fn sql(self) -> Option<&'static str> {
         match self {
             Self::Embedded => Some("embedded"),
-            Self::Postgres | Self::SqlServer => Some("main"),
+            Self::Postgres | Self::SqlServer | Self::PostgresEngine => Some("main"),
             Self::Memory | Self::ServiceBus => None,
         }
     }
@@ -70,11 +72,12 @@ macro_rules! on_bench {
 }
 pub(crate) use on_bench;
 
-/// Makes three tests of each scenario: in memory, on the embedded engine, and on Service Bus.
+/// Runs each scenario in memory, on the embedded and PostgreSQL engines, and on Service Bus.
 macro_rules! on_every_bench {
     ($($name:ident)*) => {
         $crate::bench::on_bench! { memory Memory: $($name)* }
         $crate::bench::on_bench! { embedded Embedded: $($name)* }
+        $crate::bench::on_bench! { postgres_engine PostgresEngine: $($name)* }
         $crate::bench::on_bench! { service_bus ServiceBus: $($name)* }
     };
 }
@@ -89,7 +92,7 @@ macro_rules! on_every_database {
 }
 pub(crate) use on_every_database;
 
-/// Those beside the three: for scenarios that rest on what the store does with a write.
+/// Both of the above, for scenarios that depend on how the store handles a write.
 macro_rules! on_every_store {
     ($($name:ident)*) => {
         $crate::bench::on_every_bench! { $($name)* }
@@ -163,6 +166,8 @@ pub(crate) struct Served {
 pub(crate) struct Parts {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) store: Arc<dyn Store>,
+    /// The endpoint's engine, if it is not the split one.
+    pub(crate) atomic: Option<Arc<dyn sprag_engine::Engine>>,
     pub(crate) memory: Option<Memory>,
     pub(crate) engine: Option<Engine>,
     pub(crate) gateway: Option<Served>,
@@ -189,7 +194,7 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
                 }
             };
             let memory = Memory { transport: Arc::clone(&transport), store: own };
-            Parts { transport, store, memory: Some(memory), engine: None, gateway: None, behind }
+            Parts { transport, store, atomic: None, memory: Some(memory), engine: None, gateway: None, behind }
         }
         Bench::Embedded => {
             let engine = engine(None, setup, dir, vec![]).await;
@@ -197,10 +202,31 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             Parts {
                 transport: Arc::clone(&shared) as Arc<dyn Transport>,
                 store: Arc::clone(&shared) as Arc<dyn Store>,
+                atomic: Some(engine.endpoint(ENDPOINT.into(), SOURCE.into())),
                 memory: None,
                 engine: Some(engine),
                 gateway: None,
                 behind: None,
+            }
+        }
+        Bench::PostgresEngine => {
+            let database = fresh_database().await;
+            let role = database.role().await;
+            let options = postgres::Options {
+                sql_role: Some(role.clone()),
+                pool_size: 4,
+                ..postgres::Options::new(database.url())
+            };
+            let engine = PostgresEngine::open(options).await.expect("an empty database opens");
+            engine.declare(entities(setup)).await.expect("the entities are valid");
+            Parts {
+                store: Arc::new(engine.store()),
+                atomic: Some(engine.endpoint(ENDPOINT.into(), SOURCE.into())),
+                transport: Arc::new(engine),
+                memory: None,
+                engine: None,
+                gateway: None,
+                behind: Some(Behind { server: Server::Postgres(database), role }),
             }
         }
         Bench::ServiceBus => {
@@ -259,6 +285,7 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             Parts {
                 transport,
                 store,
+                atomic: None,
                 memory: None,
                 engine: Some(engine),
                 gateway: Some(Served { _way: way, stop, task }),
@@ -274,6 +301,11 @@ async fn engine(tier: Option<Tier>, setup: &Setup, dir: &std::path::Path, more: 
     (options.emulate, options.credits_per_second) = (tier, Some(u32::MAX));
     options.clock = Arc::new(clock::now);
     let engine = Engine::open(options).expect("an empty folder opens");
+    engine.declare([entities(setup), more].concat()).await.expect("the entities are taken");
+    engine
+}
+
+fn entities(setup: &Setup) -> Vec<EntitySpec> {
     let source = EntitySpec {
         requires_session: setup.sessions,
         lock_duration: setup.lock,
@@ -281,7 +313,5 @@ async fn engine(tier: Option<Tier>, setup: &Setup, dir: &std::path::Path, more: 
         max_message_size: setup.max_message_size,
         ..EntitySpec::queue(SOURCE)
     };
-    let entities = [vec![source, EntitySpec::queue(OUT)], more].concat();
-    engine.declare(entities).await.expect("the entities are taken");
-    engine
+    vec![source, EntitySpec::queue(OUT)]
 }

@@ -17,6 +17,7 @@ on_every_database! {
     nothing_is_held_while_a_retry_waits
     a_purge_that_the_database_refuses
 }
+crate::bench::on_bench! { postgres_engine PostgresEngine: nothing_is_held_while_a_retry_waits }
 
 /// Transactions of the host that are open.
 const OPEN: &str = "SELECT count(*) FROM pg_stat_activity \

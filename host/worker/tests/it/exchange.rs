@@ -20,6 +20,7 @@ use crate::world::{Bench, ENDPOINT, OUT, SOURCE, Setup, World, event, fails, on_
 on_every_bench! {
     what_a_run_published_leads_there_and_back
     an_exported_event_is_imported_as_a_new_one
+    importing_a_parked_event_with_its_id_adds_no_run
     what_is_masked_is_hidden_until_an_owner_asks
     a_resubmission_is_the_same_event
 }
@@ -124,6 +125,25 @@ async fn an_exported_event_is_imported_as_a_new_one(bench: Bench) {
     let again = world.operations.import(import(file, true), &operator()).await.expect("it is sent");
     assert_eq!((again.event_id.as_str(), again.message_id.as_str()), ("E1", "m-E1"));
     until("it is a duplicate", async || world.row("E1").await.is_some_and(|row| row.duplicates == 1)).await;
+    world.end().await;
+}
+
+async fn importing_a_parked_event_with_its_id_adds_no_run(bench: Bench) {
+    let setup = Setup { inbox: false, ..Setup::default() };
+    let world = World::start(bench, setup, |input, _| match input.event_id.as_str() {
+        "E1" => fails("no"),
+        _ => End::Done,
+    })
+    .await;
+    world.send_events("s", &["E1", "E2"]).await;
+    world.until_outcome("E2", Outcome::Deferred).await;
+    world.until_idle_but_blocked("s").await;
+    let import = Import { file: export(&world, "E2", false).await, to: None, keep_id: true, only: None };
+    world.operations.import(import, &operator()).await.expect("the import succeeds");
+    world.send_events("s", &["E3"]).await;
+    world.act_and_wait(ActionKind::Skip, "E1").await;
+    world.until_outcome("E3", Outcome::Completed).await;
+    assert_eq!(world.script.runs_of("E2"), 1);
     world.end().await;
 }
 

@@ -240,7 +240,7 @@ async fn resuming_closes_the_circuit(bench: Bench) {
     until("it opens", async || world.count(|counters| &counters.circuit_opened) == 1).await;
     let (state, why) = world.endpoint_state().await;
     assert_eq!(state, "circuit-open");
-    assert!(why.starts_with("the circuit is open: 1 of 1 runs within 120s failed; a message is tried in "), "{why}");
+    assert!(why.starts_with("the circuit is open: 1 of 1 runs within 120s failed; next probe in "), "{why}");
     world.send_events("s", &["E1", "E2"]).await;
     assert_eq!(world.resume().await.state, "running");
     world.until_outcomes(&["E1", "E2"], Outcome::Completed).await;

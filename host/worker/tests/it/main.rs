@@ -1,8 +1,9 @@
 //! The worker, whole: from a message on a queue to its outcome, with scripted handlers instead of components.
 //!
-//! [`world`] is the fixture. Every scenario named in a `on_every_bench!` list runs on three benches: in memory, where effects happen one after
-//! another, on the embedded engine, where a commit is one transaction, and over AMQP with a broker that is somewhere else; those of an `on_every_store!` list also with stores on
-//! PostgreSQL and SQL Server. Nothing waits for a time to pass; everything waits for what must come, and gives up after 20 s.
+//! [`world`] is the fixture. Scenarios in an `on_every_bench!` list run in memory and over AMQP, where effects are
+//! applied one after another, and on the embedded and PostgreSQL engines, where a commit is one transaction. Those in
+//! an `on_every_store!` list also run with separate PostgreSQL and SQL Server stores. Tests wait for conditions, for at
+//! most 20 s.
 
 mod accounting;
 mod actions;

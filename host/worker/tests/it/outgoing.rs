@@ -161,7 +161,7 @@ async fn a_counter_that_all_sessions_share_counts_all(bench: Bench) {
     })
     .await;
     // Whoever was in the way comes again, which takes longer where the store is a database.
-    let rounds = if matches!(bench, Bench::Postgres | Bench::SqlServer) { 3 } else { 10 };
+    let rounds = if matches!(bench, Bench::Postgres | Bench::SqlServer | Bench::PostgresEngine) { 3 } else { 10 };
     for number in 0..rounds {
         let messages = (0..16).map(|session| event(&format!("s{session}"), &format!("E{session}-{number}")));
         world.send(messages.collect()).await;

@@ -68,7 +68,7 @@ async fn a_message_that_waits_is_found(bench: Bench) {
     assert_eq!(check.places.iter().filter(|place| place.found.is_some()).count(), 1, "{check:?}");
     assert!(check.places.len() >= 4, "{check:?}");
     let refused = world.operations.skip_record("E3", None, "gone", &operator()).await;
-    assert!(matches!(&refused, Err(Error::Conflict(text)) if text.contains("its message is there")), "{refused:?}");
+    assert!(matches!(&refused, Err(Error::Conflict(text)) if text.contains("its message exists")), "{refused:?}");
     assert_eq!(world.outcome("E3").await, Some(Outcome::Deferred));
     let detail = world.operations.event("E3", None).await.expect("it is there");
     let message = detail.message.expect("what waits can be looked at");

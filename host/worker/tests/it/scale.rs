@@ -48,8 +48,8 @@ async fn two_thousand_messages_four_at_a_time(bench: Bench) {
 
 /// A44: a session that was blocked once leaves no state behind.
 async fn a_thousand_sessions_that_were_blocked_cost_nothing_afterwards(bench: Bench) {
-    // The transport in memory looks through all of its messages at each step.
-    let sessions = if bench == Bench::Memory { 200 } else { 1_000 };
+    // The transport in memory looks through all of its messages at each step, and unoptimised database calls are slow.
+    let sessions = if matches!(bench, Bench::Memory | Bench::PostgresEngine) { 200 } else { 1_000 };
     let setup = Setup { concurrency: 32, retry: retries(3), ..Setup::default() };
     let world = World::start(bench, setup, |input, number| {
         if number == 1 && input.event_id.as_str().ends_with("-0") { fails("once") } else { End::Done }

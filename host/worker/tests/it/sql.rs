@@ -16,11 +16,31 @@ use sprag_core::{
 };
 use sprag_runtime::RunInput;
 
-use crate::world::{Bench, ENDPOINT, Setup, World, fails, until};
+use crate::{
+    bench::on_bench,
+    world::{Bench, ENDPOINT, Setup, World, fails, until},
+};
+
+on_bench! { embedded Embedded:
+    only_the_run_that_is_done_takes_effect
+    a_resolver_that_is_gone_costs_the_run_nothing
+}
+on_bench! { postgres_engine PostgresEngine:
+    only_the_run_that_is_done_takes_effect
+    a_resolver_that_is_gone_costs_the_run_nothing
+}
+
+/// Only the embedded store lets handlers create tables.
+async fn create_table(bench: Bench, world: &World) {
+    if bench == Bench::PostgresEngine {
+        let role = &world.database().role;
+        let create = format!("CREATE TABLE counter_of_test (n integer); GRANT ALL ON counter_of_test TO {role}");
+        world.database().client().await.batch_execute(&create).await.expect("the user owns the database");
+    }
+}
 
 async fn statement(input: &RunInput, text: &str, time: Duration) -> Result<Rows, StatementError> {
     let sql = input.sql.as_ref().expect("the endpoint has SQL");
-    assert_eq!(sql.database(), "embedded");
     let text = text.to_owned();
     let statement = Statement { text, parameters: vec![], max_rows: 10, max_bytes: 1_000, time, run_time: TIME };
     sql.statement(statement).await
@@ -29,9 +49,10 @@ async fn statement(input: &RunInput, text: &str, time: Duration) -> Result<Rows,
 const TIME: Duration = Duration::from_secs(10);
 
 async fn count_up(input: &RunInput) {
-    for text in ["CREATE TABLE IF NOT EXISTS counter_of_test (n integer)", "INSERT INTO counter_of_test VALUES (1)"] {
-        statement(input, text, TIME).await.expect("it is carried out");
+    if input.sql.as_ref().is_some_and(|sql| sql.database() == "embedded") {
+        statement(input, "CREATE TABLE IF NOT EXISTS counter_of_test (n integer)", TIME).await.expect("it runs");
     }
+    statement(input, "INSERT INTO counter_of_test VALUES (1)", TIME).await.expect("it runs");
 }
 
 /// How often `count_up` took effect.
@@ -59,9 +80,9 @@ async fn counted(world: &World) -> i64 {
 }
 
 /// Runs that end in every other way leave nothing; the one that is done counts once, and a second copy not at all.
-#[tokio::test(flavor = "multi_thread")]
-async fn only_the_run_that_is_done_takes_effect() {
-    let world = World::start_with(Bench::Embedded, Setup::default(), |input, number| async move {
+async fn only_the_run_that_is_done_takes_effect(bench: Bench) {
+    let world = World::start_with(bench, Setup::default(), move |input, number| async move {
+        assert_eq!(input.sql.as_ref().map(|sql| sql.database()), bench.sql());
         count_up(&input).await;
         let end = match (input.event_id.as_str(), number) {
             ("E1", 1) => End::transient("not now"),
@@ -72,6 +93,7 @@ async fn only_the_run_that_is_done_takes_effect() {
         (end, UnitOfWork::default())
     })
     .await;
+    create_table(bench, &world).await;
     world.send_events("s", &["E1"]).await;
     world.until_outcome("E1", Outcome::Failed).await;
     world.send_events("t", &["E2"]).await;
@@ -87,14 +109,14 @@ async fn only_the_run_that_is_done_takes_effect() {
 }
 
 /// The decision counts more than who is told of it: a resolver that is not there costs the run nothing, and its SQL commits.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_resolver_that_is_gone_costs_the_run_nothing() {
+async fn a_resolver_that_is_gone_costs_the_run_nothing(bench: Bench) {
     let setup = Setup { resolver: Some("nowhere"), ..Setup::default() };
-    let world = World::start_with(Bench::Embedded, setup, |input, _| async move {
+    let world = World::start_with(bench, setup, |input, _| async move {
         count_up(&input).await;
         (End::Done, UnitOfWork::default())
     })
     .await;
+    create_table(bench, &world).await;
     world.send_events("s", &["E1"]).await;
     world.until_outcome("E1", Outcome::Completed).await;
     assert_eq!(counted(&world).await, 1);

@@ -58,7 +58,7 @@ async fn a_session_stands_still_until_it_is_mended(bench: Bench) {
     let session = SessionId::from("s");
     let skip = SkipSession { session, endpoint: None, reason: "all of it".into(), dry_run: false };
     let refused = world.operations.skip_session(skip, &operator()).await;
-    assert!(matches!(&refused, Err(Error::Conflict(text)) if text.contains("mend the session")), "{refused:?}");
+    assert!(matches!(&refused, Err(Error::Conflict(text)) if text.contains("repair-session")), "{refused:?}");
     assert!(matches!(mend(&world, "nobody").await, Err(Error::NotFound(_))));
     assert_eq!(world.script.began(), ["F1"]);
 

@@ -226,7 +226,8 @@ impl World {
         F: Future<Output = (End, UnitOfWork)> + Send + 'static,
     {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let Parts { transport, store, memory, engine, gateway, behind } = parts(bench, &setup, dir.path()).await;
+        let Parts { transport, store, atomic, memory, engine, gateway, behind } =
+            parts(bench, &setup, dir.path()).await;
         let script = Arc::new(Script {
             name: "h".into(),
             runs_ahead: setup.runs_ahead,
@@ -239,9 +240,9 @@ impl World {
             changes: watch::Sender::new(0),
         });
         let seal = Seal::new(b"the hosts' key");
-        let commits = CrashingEngine::new(match (bench, &engine) {
-            (Bench::Embedded, Some(engine)) => engine.endpoint(ENDPOINT.into(), SOURCE.into()),
-            _ => Arc::new(SplitEngine::new(sprag_split::Parts {
+        let commits = CrashingEngine::new(match atomic {
+            Some(engine) => engine,
+            None => Arc::new(SplitEngine::new(sprag_split::Parts {
                 endpoint: ENDPOINT.into(),
                 source: SOURCE.into(),
                 transport: Arc::clone(&transport),

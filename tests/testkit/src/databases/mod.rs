@@ -16,7 +16,9 @@ mod cosmos;
 mod database;
 mod folder;
 mod pgbouncer;
+mod ports;
 mod programs;
+pub mod rabbitmq;
 mod server;
 pub mod tds;
 

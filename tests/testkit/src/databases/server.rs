@@ -12,10 +12,13 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use super::{PASSWORD, USER, folder, programs};
+use super::{PASSWORD, USER, folder, ports::Ports, programs};
 
 /// How long starting and stopping may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+/// The SCRAM verifier of [`PASSWORD`] with one iteration. The usual 4,096 dominate the CPU time of unoptimised tests.
+const VERIFIER: &str = "SCRAM-SHA-256$1:c3ByYWctdGVzdC1zYWx0IQ==$\
+    lb/NJMhYwaqFaUmh0hwXiIMLUIe844TrVAoRIRG5wCM=:S5FvSKVl92hwiJ30gdX+dl2GXQEPBeHASYcU+IBqngY=";
 
 /// What a server of a test's own is started with.
 #[derive(Debug, Clone, Default)]
@@ -33,6 +36,7 @@ pub struct Server {
     folder: PathBuf,
     port: u16,
     setup: Setup,
+    _ports: Ports,
     _use: folder::Use,
 }
 
@@ -44,8 +48,9 @@ impl Server {
         let guard = folder::lock(&folder);
         let in_use = folder::enter(&folder, &guard, 0);
         initialize(&folder, &setup);
-        let port = run(&folder, &setup, None);
-        Self { folder, port, setup, _use: in_use }
+        let ports = Ports::reserve();
+        let port = run(&folder, &setup, Some(ports.first));
+        Self { folder, port, setup, _ports: ports, _use: in_use }
     }
 
     /// The URL of a database on it; `postgres` is always there.
@@ -162,7 +167,7 @@ fn initialize(folder: &Path, setup: &Setup) {
     let data = folder.join("data");
     fs::create_dir_all(&data).expect("the folder can be written");
     let password = folder.join("password");
-    fs::write(&password, PASSWORD).expect("the folder can be written");
+    fs::write(&password, VERIFIER).expect("the folder can be written");
     let owner = programs::owner();
     if let Some(owner) = owner {
         chown(&data, Some(owner.uid), Some(owner.gid)).expect("root may give it away");
@@ -292,6 +297,6 @@ fn postmaster(folder: &Path) -> Option<Postmaster> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "another program's file is looked at again and again, within a bound")]
-fn pause() {
+pub(super) fn pause() {
     std::thread::sleep(Duration::from_millis(20));
 }

@@ -98,7 +98,7 @@ impl Session for MemorySession {
     async fn park(&self, delivery: &Delivery, sequence: u32, copy: &Message) -> Result<(), Error> {
         self.shared.enter(Call::Park).await?;
         if delivery.origin == Origin::Parked {
-            return Err(Error::Refused("what is parked is not parked again".into()));
+            return Err(Error::Refused("the message is already parked".into()));
         }
         self.shared.change(&self.source, |entity| entity.park(&self.id, self.lock, delivery, sequence, copy))?
     }

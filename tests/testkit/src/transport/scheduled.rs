@@ -14,7 +14,8 @@ impl Bench {
     }
 }
 
-const DELAY: Duration = Duration::from_millis(250);
+/// Long enough for several database round trips on a loaded machine.
+const DELAY: Duration = Duration::from_secs(1);
 const TOMORROW: Duration = Duration::from_secs(86_400);
 
 /// Not before its time, and then without anybody asking; one whose time has passed comes at once.

@@ -255,7 +255,7 @@ pub async fn a_pause_keeps_the_session_from_being_offered(bench: &Bench) {
     let session = bench.offered("sessions").await;
     let delivery = next(&*session).await;
     session.settle(delivery.lock, Settlement::Release).await.expect("it is given back");
-    let pause = Duration::from_millis(300);
+    let pause = Duration::from_secs(1);
     let begun = Instant::now();
     session.release(pause).await.expect("the session is released");
     bench.send("sessions", Some("s"), &["2"]).await;

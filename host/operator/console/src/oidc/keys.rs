@@ -161,7 +161,7 @@ fn ask(agent: &Agent, issuer: &str) -> Result<Vec<Known>, Error> {
         Some(named) if named == issuer => {}
         named => {
             return Err(wrong(format!(
-                "it is {:?}'s, and `issuer` of [oidc] is {issuer:?}",
+                "its issuer is {:?}, but `issuer` of [oidc] is {issuer:?}",
                 named.unwrap_or_default()
             )));
         }

@@ -28,68 +28,33 @@ use crate::{
 type May = Extension<Access>;
 
 pub(super) fn add(api: Api) -> Api {
-    api.get::<EventsAsked, Listing<Event>, _, _>(
-        "/events",
-        "listEvents",
-        "List events, most recently changed first",
-        events,
-    )
-    .get::<Which, EventDetail, _, _>("/events/{id}", "getEvent", "Get an event with its history and message", event)
-    .get::<EventsAsked, Listing<Group>, _, _>("/groups", "listGroups", "List failures grouped by cause", groups)
-    .get::<SessionsAsked, Listing<SessionLine>, _, _>(
-        "/sessions",
-        "listSessions",
-        "List sessions that are blocked or have messages",
-        sessions,
-    )
-    .get::<Nothing, Listing<BlockedSessions>, _, _>(
-        "/sessions/blocked",
-        "countBlockedSessions",
-        "Count blocked sessions per endpoint",
-        blocked_sessions,
-    )
-    .get::<PlacesAsked, Listing<ParkedMessage>, _, _>(
-        "/parked",
-        "listParked",
-        "List messages waiting in blocked sessions",
-        parked,
-    )
-    .get::<PlacesAsked, Listing<ScheduledMessage>, _, _>(
-        "/scheduled",
-        "listScheduled",
-        "List scheduled messages",
-        scheduled,
-    )
-    .get::<PlacesAsked, Listing<DeadLetter>, _, _>(
-        "/dead-letters",
-        "listDeadLetters",
-        "List dead letters",
-        dead_letters,
-    )
-    .get::<InboxAsked, Listing<InboxLine>, _, _>("/inbox", "listInbox", "List deduplication records and leases", inbox)
-    .get::<OutboxAsked, Listing<OutboxLine>, _, _>("/outbox", "listOutbox", "List unsent outgoing messages", outbox)
-    .get::<HandlersAsked, Listing<Handler>, _, _>(
-        "/handlers",
-        "listHandlers",
-        "List handlers and their endpoints",
-        handlers,
-    )
-    .get::<Nothing, Listing<Endpoint>, _, _>(
-        "/endpoints",
-        "listEndpoints",
-        "List endpoints with their state and backlog",
-        endpoints,
-    )
-    .get::<AuditAsked, Listing<AuditLine>, _, _>("/audit", "listAudit", "List audit log entries", audit)
-    .get::<PeekAsked, Listing<PeekedMessage>, _, _>(
-        "/peek",
-        "peek",
-        "Read queued messages without receiving them",
-        peek,
-    )
-    .get::<OverviewAsked, Overview, _, _>("/overview", "getOverview", "Get statistics for the last hour", overview)
-    .get::<Nothing, Health, _, _>("/health", "getHealth", "Get the results of the health checks", health)
-    .get::<Nothing, Access, _, _>("/me", "getMe", "Get the caller's name and role", me)
+    api.query("/events", "listEvents", "List events, most recently changed first", events)
+        .get::<Which, EventDetail, _, _>("/events/{id}", "getEvent", "Get an event with its history and message", event)
+        .query("/groups", "listGroups", "List failures grouped by cause", groups)
+        .query("/sessions", "listSessions", "List sessions that are blocked or have messages", sessions)
+        .get::<Nothing, Listing<BlockedSessions>, _, _>(
+            "/sessions/blocked",
+            "countBlockedSessions",
+            "Count blocked sessions per endpoint",
+            blocked_sessions,
+        )
+        .query("/parked", "listParked", "List messages waiting in blocked sessions", parked)
+        .query("/scheduled", "listScheduled", "List scheduled messages", scheduled)
+        .query("/dead-letters", "listDeadLetters", "List dead letters", dead_letters)
+        .query("/inbox", "listInbox", "List deduplication records and leases", inbox)
+        .query("/outbox", "listOutbox", "List unsent outgoing messages", outbox)
+        .query("/handlers", "listHandlers", "List handlers and their endpoints", handlers)
+        .get::<Nothing, Listing<Endpoint>, _, _>(
+            "/endpoints",
+            "listEndpoints",
+            "List endpoints with their state and backlog",
+            endpoints,
+        )
+        .query("/audit", "listAudit", "List audit log entries", audit)
+        .query("/peek", "peek", "Read queued messages without receiving them", peek)
+        .query("/overview", "getOverview", "Get statistics for the last hour", overview)
+        .get::<Nothing, Health, _, _>("/health", "getHealth", "Get the results of the health checks", health)
+        .get::<Nothing, Access, _, _>("/me", "getMe", "Get the caller's name and role", me)
 }
 
 pub(super) fn page(after: Option<String>, limit: Option<u32>) -> Result<Page, Problem> {

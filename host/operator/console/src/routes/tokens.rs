@@ -14,7 +14,7 @@ use sprag_core::ids::EndpointName;
 
 use super::{Answer, By, Input, Named, Ops, Shared};
 use crate::{
-    access::{self, Access, NewToken, Revoked, Role, TokenLine},
+    access::{self, Access, NewToken, Revoked, Role, TokenLine, Tokens},
     api::{Api, Nothing, Place},
     gate::too_many,
     idempotency::Unkept,
@@ -60,6 +60,7 @@ async fn backup(State(shared): Ops, by: By, Input(input): Input<BackupInput>) ->
 
 async fn list(State(shared): Ops, by: By) -> Answer<Listing<TokenLine>> {
     by.access.unlimited("tokens")?;
+    shared.token_store.refresh().await?;
     Ok(Json(Listing::whole(shared.tokens.list())))
 }
 
@@ -92,21 +93,21 @@ async fn create(
         return Err(Problem::new(BAD_REQUEST, format!("there is no endpoint {endpoint:?}")));
     }
     by.access.unlimited("tokens")?;
-    let (token, line) =
-        shared.tokens.create(&input.name, input.role, input.endpoint, lasts, &by.caller.name).map_err(|error| {
-            match error {
-                access::Error::Exists(_) => Problem::new(TAKEN, error.to_string()),
-                access::Error::Name(_) | access::Error::Full => Problem::new(BAD_REQUEST, error.to_string()),
-                access::Error::Write(..) => unwritten(&error),
-            }
-        })?;
+    let create =
+        |tokens: &Tokens| tokens.create(&input.name, input.role, input.endpoint.clone(), lasts, &by.caller.name);
+    let (token, line) = shared.token_store.update(create).await?.map_err(|error| match error {
+        access::Error::Exists(_) => Problem::new(TAKEN, error.to_string()),
+        access::Error::Name(_) | access::Error::Full => Problem::new(BAD_REQUEST, error.to_string()),
+        access::Error::Write(..) => unwritten(&error),
+    })?;
     let audit_error = noted(&shared, &by, "token-create", &line.name).await;
     Ok((Extension(Unkept), Json(NewToken { token, line, audit_error })))
 }
 
 async fn revoke(State(shared): Ops, by: By, Named(name): Named<String>) -> Answer<Revoked> {
     by.access.unlimited("tokens")?;
-    let Some(made) = shared.tokens.revoke(&name).map_err(|error| unwritten(&error))? else {
+    let revoked = shared.token_store.update(|tokens| tokens.revoke(&name)).await?;
+    let Some(made) = revoked.map_err(|error| unwritten(&error))? else {
         return Err(Problem::new(NO_SUCH_PLACE, format!("there is no token {name:?}")));
     };
     Ok(Json(Revoked { count: 1, made, audit_error: noted(&shared, &by, "token-revoke", &name).await }))
@@ -143,7 +144,7 @@ struct Link {
 }
 
 async fn link(State(shared): Ops, by: By) -> (Extension<Unkept>, Json<Link>) {
-    let (ticket, name) = shared.tokens.ticket(&by.access);
+    let (ticket, name) = shared.token_store.ticket(&by.access).await;
     let url = crate::link(shared.address, &ticket);
     let audit_error = noted_meanwhile(&shared, by, "link-create", name).await;
     (Extension(Unkept), Json(Link { url, audit_error }))
@@ -166,7 +167,11 @@ pub(super) async fn exchange(State(shared): State<Arc<Shared>>, Input(input): In
     if let Err(wait) = shared.limits.unknown() {
         return too_many(wait, "too many failed authentication attempts");
     }
-    let Some((token, access)) = shared.tokens.exchange(&input.ticket) else {
+    let session = match shared.token_store.exchange(&input.ticket).await {
+        Ok(session) => session,
+        Err(error) => return Problem::from(error).into_response(),
+    };
+    let Some((token, access)) = session else {
         return Problem::new(
             UNAUTHORIZED,
             "the link is used or expired, or its token is no longer valid; create a new link with `sprag console`",

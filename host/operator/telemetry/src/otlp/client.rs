@@ -76,7 +76,7 @@ impl Client {
                 | StatusCode::GATEWAY_TIMEOUT
         );
         Err(Failed {
-            text: format!("it answered {status}"),
+            text: format!("it returned {status}"),
             again: again.then(|| retry_after(response.headers()).min(LONGEST_PAUSE)),
         })
     }

@@ -72,7 +72,7 @@ impl Exports {
 
     fn worked(&self, target: &Target) {
         if self.said.lock().take().is_some() {
-            info!(collector = %target, "the collector takes what is pushed again");
+            info!(collector = %target, "telemetry export recovered");
         }
     }
 }
@@ -192,7 +192,7 @@ impl Pushing {
         // Who has ended already needs not be told.
         let _ = self.end.send(());
         if let Err(error) = self.task.await {
-            warn!(%error, "the push of telemetry did not end by itself");
+            warn!(%error, "the telemetry exporter did not stop cleanly");
         }
     }
 }

@@ -132,7 +132,7 @@ pub fn check_url(text: &str) -> Result<(), String> {
         return Err(format!("{text:?} is not an address such as \"http://127.0.0.1:4318\""));
     }
     if uri.authority().is_some_and(|authority| authority.as_str().contains('@')) {
-        return Err("a password does not belong into an address: take `headers`".to_owned());
+        return Err("the URL must not contain a password; use `headers`".to_owned());
     }
     Ok(())
 }
@@ -145,7 +145,7 @@ pub fn check_header(name: &str, value: &str) -> Result<(), String> {
 fn header(name: &str, value: &str) -> Result<(HeaderName, HeaderValue), String> {
     let parsed_name = name.parse().map_err(|_| format!("{name:?} is not the name of a header"))?;
     let value =
-        value.parse().map_err(|_| format!("the value of header {name:?} has characters that HTTP does not take"))?;
+        value.parse().map_err(|_| format!("the value of header {name:?} has characters that HTTP does not allow"))?;
     Ok((parsed_name, value))
 }
 
@@ -175,7 +175,7 @@ pub(super) fn find(settings: &Settings, environment: Environment<'_>) -> Result<
                 });
                 let (name, url) = url?;
                 if let Err(why) = check_url(&url) {
-                    warnings.push(format!("{name}: {why}; nothing is pushed there"));
+                    warnings.push(format!("{name}: {why}; this export is disabled"));
                     return None;
                 }
                 url
@@ -186,7 +186,7 @@ pub(super) fn find(settings: &Settings, environment: Environment<'_>) -> Result<
             .filter(|protocol| settings.collector == Collector::Unsaid && protocol != "http/protobuf");
         if let Some(protocol) = protocol {
             warnings.push(format!(
-                "OTEL_EXPORTER_OTLP_PROTOCOL is {protocol:?}; http/protobuf is spoken all the same, to {url} (a collector listens for it on port 4318)"
+                "OTEL_EXPORTER_OTLP_PROTOCOL is {protocol:?}; only http/protobuf is supported and is sent to {url} (a collector listens for it on port 4318)"
             ));
         }
         let headers = match settings.headers.is_empty() {
@@ -212,7 +212,7 @@ pub(super) fn find(settings: &Settings, environment: Environment<'_>) -> Result<
         match text.parse().ok().filter(|millis| *millis > 0) {
             Some(millis) => Duration::from_millis(millis),
             None => {
-                warnings.push(format!("{name}: {text:?} is not a number of milliseconds; {otherwise:?} is taken"));
+                warnings.push(format!("{name}: {text:?} is not a number of milliseconds; using {otherwise:?}"));
                 otherwise
             }
         }
@@ -257,7 +257,7 @@ fn sampler(name: Option<String>, share: Option<String>, warnings: &mut Vec<Strin
         "parentbased_always_off" => Sampler::ParentBased(Box::new(Sampler::AlwaysOff)),
         "parentbased_traceidratio" => Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(share()))),
         other => {
-            warnings.push(format!("OTEL_TRACES_SAMPLER: {other:?} is not known here; all traces are kept"));
+            warnings.push(format!("OTEL_TRACES_SAMPLER: {other:?} is not supported; all traces are kept"));
             all()
         }
     }
@@ -356,7 +356,7 @@ mod tests {
     fn a_wrong_environment_is_told() {
         for (name, value, told) in [
             ("OTEL_METRIC_EXPORT_INTERVAL", "soon", "milliseconds"),
-            ("OTEL_TRACES_SAMPLER", "jaeger_remote", "not known"),
+            ("OTEL_TRACES_SAMPLER", "jaeger_remote", "not supported"),
             ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc", "4318"),
             ("OTEL_EXPORTER_OTLP_HEADERS", "authorization=top%0Asecret", "left out"),
             ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "there:4318", "not an address"),

@@ -22,6 +22,7 @@ use crate::{
     host::{
         self, Board,
         dev::rebuild::uses_sdk,
+        engine::HostEngine,
         migrations::{self, Target},
         parts::{self, Parts},
     },
@@ -108,6 +109,9 @@ fn load_handlers(config: &Config, registry: &Arc<Registry>) -> Result<(), Failur
 
 /// Moves every endpoint to the embedded engine, and removes the settings that depend on real time or chance.
 pub(crate) fn localize(mut config: Config) -> Config {
+    let exchanges: Vec<_> = config.exchanges().map(|name| config::default_queue(name.as_str())).collect();
+    config.queues.extend(exchanges);
+    config.host.engine = None;
     config.servicebus.clear();
     config.stores.clear();
     for mut endpoint in std::mem::take(&mut config.endpoints) {
@@ -115,7 +119,7 @@ pub(crate) fn localize(mut config: Config) -> Config {
             declare_source(&mut config, &endpoint.source, remote);
         }
         endpoint.store = StoreRef::Embedded(endpoint.store.name().to_owned());
-        (endpoint.circuit, endpoint.resolver) = (None, None);
+        (endpoint.circuit, endpoint.resolver, endpoint.rabbitmq) = (None, None, None);
         if let Some(inbox) = &mut endpoint.inbox {
             inbox.store = endpoint.store.clone();
             // A lease only separates concurrent copies, and scenarios run one message at a time.
@@ -184,11 +188,12 @@ impl Project for Sandbox {
                 format!("{}\nscenarios use SQLite; NAME.sqlite.sql replaces NAME.sql there", failure.text)
             })?;
         }
-        parts::declare(engine, &self.config).await.map_err(|failure| failure.text)
+        HostEngine::Embedded(engine.clone()).declare(&self.config).await.map_err(|failure| failure.text)
     }
 
     async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String> {
-        let parts = Parts::build(engine, &self.config).await.map_err(|failure| failure.text)?;
+        let parts =
+            Parts::build(&HostEngine::Embedded(engine.clone()), &self.config).await.map_err(|failure| failure.text)?;
         let endpoints = self.config.endpoints.iter().zip(&self.is_remote).map(|(endpoint, is_remote)| {
             let mut assembled = parts.endpoint(endpoint, &self.config);
             if *is_remote {

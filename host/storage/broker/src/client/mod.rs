@@ -42,7 +42,7 @@ pub enum Error {
     #[error("there is no entity {0:?}")]
     NoSuchEntity(EntityName),
     /// Its status forbids it, at the moment.
-    #[error("{entity} is disabled for this: its status says so")]
+    #[error("{entity} is disabled for this operation; check its status")]
     Disabled { entity: EntityName },
     /// The lock has lapsed, or was never of this receiver.
     #[error("the lock of the message is lost")]

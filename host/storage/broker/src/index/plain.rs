@@ -54,18 +54,18 @@ impl Plain {
     }
 }
 
-impl Address {
-    /// Where its messages wait.
-    fn place(self) -> Place {
-        match self.part {
+impl Place {
+    /// Where the address's messages wait.
+    fn waiting(at: Address) -> Place {
+        match at.part {
             Letters::Own => Place::Active,
             Letters::Dead => Place::Dead,
             Letters::Transfer => Place::Transfer,
         }
     }
 
-    fn deferred_place(self) -> Place {
-        match self.part {
+    fn deferred(at: Address) -> Place {
+        match at.part {
             Letters::Own => Place::Deferred,
             Letters::Dead => Place::DeadDeferred,
             Letters::Transfer => Place::TransferDeferred,
@@ -193,7 +193,7 @@ impl Index {
         }
         if self.entities[at.entity].forwards(at) {
             self.forget_expiry(slot);
-            let place = at.place();
+            let place = Place::waiting(at);
             self.posts.push(Post::Forward { taken: Taken { entity: at.entity, session: None, slot, place } });
             return;
         }
@@ -207,12 +207,12 @@ impl Index {
         let Some(Locked { slot, until, deferred, .. }) = self.plain(at).locked.remove(&lock) else { return };
         self.deadlines.remove(&(until, lock));
         let state = &mut self.entities[at.entity];
-        let was = if deferred { at.deferred_place() } else { at.place() };
+        let was = if deferred { Place::deferred(at) } else { Place::waiting(at) };
         *state.counts.of(was) -= 1;
         match how {
             Settled::Deferred => {
                 // It lives on as long as before.
-                *state.counts.of(at.deferred_place()) += 1;
+                *state.counts.of(Place::deferred(at)) += 1;
                 return self.plain(at).defer(slot);
             }
             Settled::Dead => {
@@ -241,7 +241,7 @@ impl Index {
 
     pub(super) fn remove_dead(&mut self, at: Address, seq: i64) {
         self.plain(at).available.remove(&seq);
-        *self.entities[at.entity].counts.of(at.place()) -= 1;
+        *self.entities[at.entity].counts.of(Place::waiting(at)) -= 1;
     }
 
     /// Takes an expired message out of the available ones.

@@ -405,7 +405,7 @@ impl Index {
             taken: Taken { entity, session: session.cloned(), slot, place },
             dead: true,
             reason: "MaxDeliveryCountExceeded",
-            description: format!("handed over {} times; the entity allows {max}", slot.deliveries),
+            description: format!("delivered {} times; the entity allows {max}", slot.deliveries),
         });
         true
     }
@@ -417,7 +417,7 @@ impl Index {
             taken: Taken { entity, session: session.cloned(), slot, place },
             dead,
             reason: "TTLExpiredException",
-            description: "the message outlived its time to live".to_owned(),
+            description: "the message's time to live has expired".to_owned(),
         });
     }
 

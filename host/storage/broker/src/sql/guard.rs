@@ -36,7 +36,7 @@ thread_local! {
 /// Why the statement that was just prepared here was refused.
 pub(super) fn refusal() -> String {
     let text = REFUSED.with(|refused| refused.lock().take());
-    text.unwrap_or_else(|| "the statement is not for handlers".to_owned())
+    text.unwrap_or_else(|| "the statement is not allowed in handlers".to_owned())
 }
 
 impl Guard {
@@ -73,13 +73,13 @@ impl Guard {
 fn of_host(table: &str) -> Option<String> {
     let name = table.to_ascii_lowercase();
     (schema::TABLES.contains(&name.as_str()) || name.starts_with("sprag_"))
-        .then(|| format!("{table:?} is a table of the host's, or named like one"))
+        .then(|| format!("{table:?} is a table name reserved for the host"))
 }
 
 /// SQLite's own tables may be read, and are written by statements that make tables.
 fn changes(table: &str) -> Option<String> {
     match table.to_ascii_lowercase().as_str() {
-        "sqlite_sequence" => Some("\"sqlite_sequence\" is the host's".to_owned()),
+        "sqlite_sequence" => Some("\"sqlite_sequence\" is reserved for the host".to_owned()),
         _ => of_host(table),
     }
 }
@@ -99,12 +99,12 @@ pub(crate) fn why_not(action: &AuthAction<'_>) -> Option<String> {
         A::CreateView { view_name } | A::DropView { view_name } => of_host(view_name),
         A::Function { function_name } => function_name
             .eq_ignore_ascii_case("load_extension")
-            .then(|| "load_extension is not for handlers".to_owned()),
+            .then(|| "load_extension is not allowed in handlers".to_owned()),
         A::Transaction { .. } | A::Savepoint { .. } => {
-            Some("a handler's statements are one transaction, which its run ends: no BEGIN, COMMIT, ROLLBACK or SAVEPOINT".to_owned())
+            Some("the host runs a handler's statements in one transaction; do not use BEGIN, COMMIT, ROLLBACK or SAVEPOINT".to_owned())
         }
-        A::Pragma { pragma_name, .. } => Some(format!("PRAGMA {pragma_name} is not for handlers")),
-        A::Attach { .. } | A::Detach { .. } => Some("other files are not for handlers".to_owned()),
-        _ => Some("the statement is not for handlers: they select, insert, update, delete, and make tables, indexes and views".to_owned()),
+        A::Pragma { pragma_name, .. } => Some(format!("PRAGMA {pragma_name} is not allowed in handlers")),
+        A::Attach { .. } | A::Detach { .. } => Some("other files are not allowed in handlers".to_owned()),
+        _ => Some("the statement is not allowed in handlers, which can select, insert, update, delete, and create tables, indexes and views".to_owned()),
     }
 }

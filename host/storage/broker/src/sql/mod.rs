@@ -124,7 +124,7 @@ impl Sql for Engine {
             }
             result
         });
-        task.await.unwrap_or_else(|error| Err(StatementError::Unavailable(format!("a statement did not end: {error}"))))
+        task.await.unwrap_or_else(|error| Err(StatementError::Unavailable(format!("a statement was aborted: {error}"))))
     }
 
     fn roll_back(&self, id: TransactionId) {
@@ -161,7 +161,7 @@ async fn carry_out(
         Ok::<_, StatementError>((reader, result))
     });
     let looked =
-        looked.await.map_err(|error| StatementError::Unavailable(format!("a statement did not end: {error}")))?;
+        looked.await.map_err(|error| StatementError::Unavailable(format!("a statement was aborted: {error}")))?;
     let (reader, result) = looked?;
     match result {
         Some(result) => {

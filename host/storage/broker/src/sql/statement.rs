@@ -27,7 +27,7 @@ pub(super) fn write(tx: &Tx<'_>, statement: &Statement) -> Answer {
     if let Some(max) = tx.shared.options.max_size
         && tx.shared.used_bytes() >= max
     {
-        let text = format!("the store holds as much as it may ([host] max_size, {max} bytes)");
+        let text = format!("the store is full ([host] max_size, {max} bytes)");
         return Err(StatementError::Unavailable(text));
     }
     let before = tx.connection.total_changes();
@@ -138,7 +138,7 @@ fn failed(error: Error) -> StatementError {
         ErrorCode::OperationInterrupted => StatementError::Failed {
             code: "SQLITE_INTERRUPT".to_owned(),
             constraint: None,
-            text: "the statement took longer than it may (limits.sql_time)".to_owned(),
+            text: "the statement timed out (limits.sql_time)".to_owned(),
         },
         _ => {
             let constraint = text.split_once("constraint failed: ").map(|(_, name)| name.to_owned());

@@ -17,6 +17,7 @@ use super::{
     row::{Row, bytes, number, state_key},
     write::{ActionEnd, Event, Key, Line, OutgoingRow, Prepared},
 };
+use crate::postgres::engine::change::Change;
 
 /// The results of the lock phase.
 #[derive(Default)]
@@ -59,6 +60,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) lines: Vec<&'a Line>,
     pub(crate) outgoing: Vec<&'a OutgoingRow>,
     pub(crate) actions: Vec<&'a ActionEnd>,
+    /// Each with whether its write is new.
+    pub(crate) queues: Vec<(&'a Change, bool)>,
 }
 
 impl<'a> Plan<'a> {
@@ -109,5 +112,6 @@ impl<'a> Plan<'a> {
         self.events.extend(write.event.as_ref().filter(|_| standing != Standing::Decided));
         self.lines.extend(&write.line);
         self.actions.extend(&write.action);
+        self.queues.extend(write.queues.as_deref().map(|change| (change, standing == Standing::New)));
     }
 }

@@ -14,6 +14,9 @@ pub(crate) fn tables_of(scripts: impl IntoIterator<Item = &'static str>) -> Vec<
             current = name;
             tables.extend((verb == "CREATE").then(|| (name, Vec::new())));
         }
+        if words.contains(&"FUNCTION") {
+            current = "";
+        }
         let column = match words[..] {
             ["ALTER", _, _, "ADD", name, kind, ..] | ["ADD", name, kind, ..] => (name, kind),
             [name, kind, ..] if line.starts_with(' ') && kind.starts_with(char::is_lowercase) => (name, kind),

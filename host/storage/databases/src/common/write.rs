@@ -18,6 +18,7 @@ use sprag_core::{
 use sprag_store::{Error, NewAction, codec, decision, rules};
 
 use super::text::Text;
+use crate::postgres::engine::change::Change;
 
 /// The outcomes that are final, for conditions.
 macro_rules! finals {
@@ -89,6 +90,8 @@ pub(crate) struct Prepared {
     pub(crate) has_unit: bool,
     /// Part of a `write_all`.
     pub(crate) must_be_new: bool,
+    /// What the PostgreSQL engine commits with it.
+    pub(crate) queues: Option<Box<Change>>,
 }
 
 /// The end of a lease as values.
@@ -196,7 +199,7 @@ fn encoded(message: &Message) -> Result<(Vec<u8>, Vec<u8>), Error> {
 }
 
 /// Stands for one entity and one session, within which messages keep their order, whatever the length of their names.
-fn lane(entity: &EntityName, session: &SessionId) -> Key {
+pub(crate) fn lane(entity: &EntityName, session: &SessionId) -> Key {
     let text = format!("{}:{entity}{session}", entity.as_str().len());
     Digest::of(text.as_bytes()).0.to_vec()
 }
@@ -345,13 +348,14 @@ impl Prepared {
             }),
             has_unit,
             must_be_new: false,
+            queues: None,
         })
     }
 
     /// It records ids and does nothing else.
     pub(crate) fn only_records(&self) -> bool {
         let decides = self.decision.is_some() || !self.finals.is_empty() || self.lease.is_some();
-        let tells = self.event.is_some() || self.line.is_some() || self.action.is_some();
+        let tells = self.event.is_some() || self.line.is_some() || self.action.is_some() || self.queues.is_some();
         !(decides || tells || self.has_unit || self.fence.is_some() || self.must_be_new || self.records.is_empty())
     }
 
@@ -388,7 +392,8 @@ impl Prepared {
         let sent: usize = self.outgoing.iter().map(|row| row.header.len() + row.body.len()).sum();
         let kept = self.event.iter().flat_map(|event| [&event.kept_header, &event.kept_body, &event.recording]);
         let state: usize = self.writes.iter().flat_map(|write| &write.value).map(|value| value.len()).sum();
-        1_024 + sent + state + kept.flatten().map(Vec::len).sum::<usize>()
+        let queued = self.queues.as_deref().map_or(0, Change::bytes);
+        1_024 + sent + queued + state + kept.flatten().map(Vec::len).sum::<usize>()
     }
 }
 

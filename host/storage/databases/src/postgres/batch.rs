@@ -1,5 +1,5 @@
 //! The statements of the write transaction, in two pipelined round trips: [`lock`] begins it and [`commit`] ends it.
-//! Each statement covers all writes of the batch. To commit other rows atomically with them, extend [`steps`].
+//! Each statement covers all writes of the batch.
 
 use std::collections::HashSet;
 
@@ -13,6 +13,7 @@ use tokio_postgres::{
 use super::{
     connections::{Around, Connection, Step, Value, borrowed, column},
     driver::{convert, now},
+    engine::change,
     fault::Fault,
     fences, leases, state,
 };
@@ -213,6 +214,7 @@ pub(super) fn steps<'a>(plan: &'a Plan<'a>) -> Vec<Step<'a>> {
     for ActionEnd { id, state, text, at } in actions {
         steps.push(Step { sql: END_ACTION, values: vec![Box::new(id), Box::new(state), Box::new(text), Box::new(at)] });
     }
+    steps.extend(change::steps(&plan.queues));
     steps
 }
 
@@ -264,7 +266,7 @@ fn line_columns<'a>(lines: &[&'a Line]) -> Vec<Value<'a>> {
     )
 }
 
-/// One statement, so that whoever writes the row at the same moment comes before it or after it.
+/// One statement, so that a concurrent write to the row comes wholly before or after it.
 const SKIP_RECORD: &str = "WITH skipped AS (UPDATE sprag_event SET outcome = 'skipped', reason = $4, error_kind = NULL, error_text = NULL, at = $5 \
      WHERE hash = $1 AND outcome = 'deferred' AND at = $2 AND attempts = $3 RETURNING hash) \
      INSERT INTO sprag_history (event, kind, at, outcome, attempt, reason, by_whom) SELECT hash, $6, $5, 'skipped', $3, $4, $7 FROM skipped";

@@ -21,7 +21,7 @@ use tokio_postgres::{Row, error::SqlState, types::ToSql};
 
 use super::{
     fault::{Fault, Peer},
-    login::{Login, PoolLogin},
+    login::{Dedicated, Login, PoolLogin},
     options::{OpenError, Options},
 };
 use crate::{
@@ -105,6 +105,12 @@ impl Connections {
             OpenFault::Fault(Fault::Postgres(error)) => self.0.peer.refused(&error),
             OpenFault::Fault(fault) => OpenError::Unavailable(fault.into_error().to_string()),
         })
+    }
+
+    /// A connection outside the pool, which the caller drives.
+    pub(super) async fn dedicated(&self) -> Result<Dedicated, OpenError> {
+        let connected = tokio::time::timeout(self.0.patience, self.0.login.dedicated()).await;
+        connected.map_err(|_| self.why(&PoolError::Timeout(TimeoutType::Create)))?
     }
 
     pub(crate) async fn lend(&self) -> Result<Lease, Error> {
@@ -212,21 +218,24 @@ fn settings(options: &Options) -> String {
         .as_deref()
         .map(|name| format!("SET search_path = {}; ", super::sql::quoted(name)))
         .unwrap_or_default();
+    // No other timeout ends a server process that is blocked sending rows to a frozen host.
+    let send_limit =
+        options.idle_limit.map(|limit| format!("SET tcp_user_timeout = {}; ", limit.as_millis())).unwrap_or_default();
     // Nobody is told *done* before it is on the disk, whatever the database's or the user's default is; stronger settings stay. A temporary table, which a
     // handler can make by a SELECT, is found after the host's table of that name and not before it.
     format!(
-        "{search_path}SET statement_timeout = {timeout}; SET {}; {STORE_PLANNER}; \
+        "{search_path}{send_limit}SET statement_timeout = {timeout}; SET {}; {STORE_PLANNER}; \
          SET default_transaction_isolation = 'read committed'; SET client_min_messages = 'warning'; SET standard_conforming_strings = on; \
          SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'; \
          SELECT set_config('search_path', current_setting('search_path') || ', pg_temp', false) WHERE current_schema() IS NOT NULL",
-        end_of_idle(options.statement_timeout, Duration::ZERO)
+        end_of_idle(options.idle_limit, options.statement_timeout, Duration::ZERO)
     )
 }
 
 /// The setting that ends a transaction in which nothing happens, for one that may do so for this long: a host that hangs in the middle of one must not hold
 /// its locks for ever.
-pub(crate) fn end_of_idle(statement_timeout: Duration, may_idle: Duration) -> String {
-    let time = may_idle + statement_timeout * 2;
+pub(crate) fn end_of_idle(limit: Option<Duration>, statement_timeout: Duration, may_idle: Duration) -> String {
+    let time = limit.unwrap_or(may_idle + statement_timeout * 2);
     format!("idle_in_transaction_session_timeout = {}", time.as_millis().min(i32::MAX as u128))
 }
 
@@ -269,6 +278,7 @@ pub(crate) enum Around {
     Begin,
     Nothing,
     Commit,
+    Both,
 }
 
 /// A value for a place of a statement.
@@ -365,9 +375,20 @@ impl Connection<'_> {
         for step in steps {
             statements.push(self.bounded(self.client.prepare_cached(step.sql)).await?);
         }
-        let begin = async { if around == Around::Begin { self.client.batch_execute("BEGIN").await } else { Ok(()) } };
-        let commit =
-            async { if around == Around::Commit { self.client.batch_execute("COMMIT").await } else { Ok(()) } };
+        let begin = async {
+            if matches!(around, Around::Begin | Around::Both) {
+                self.client.batch_execute("BEGIN").await
+            } else {
+                Ok(())
+            }
+        };
+        let commit = async {
+            if matches!(around, Around::Commit | Around::Both) {
+                self.client.batch_execute("COMMIT").await
+            } else {
+                Ok(())
+            }
+        };
         let values: Vec<Vec<&(dyn ToSql + Sync)>> = steps.iter().map(|step| borrowed(&step.values)).collect();
         let queries = values.iter().zip(&statements).map(|(values, statement)| self.client.query(statement, values));
         let all = async {
@@ -405,7 +426,12 @@ impl Connection<'_> {
 
     async fn bounded<T>(&self, work: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T, Fault> {
         match tokio::time::timeout(self.patience, work).await {
-            Ok(result) => Ok(result?),
+            // The engine's statements abort a transaction with these codes.
+            Ok(result) => result.map_err(|error| match error.code().map(SqlState::code) {
+                Some("SP001") => Error::Fenced.into(),
+                Some("SP002") => Error::StateConflict.into(),
+                _ => error.into(),
+            }),
             Err(_) => Err(Fault::NoAnswer),
         }
     }

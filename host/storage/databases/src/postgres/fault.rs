@@ -22,7 +22,7 @@ impl DriverError for tokio_postgres::Error {
 
     fn is_of_one(&self) -> bool {
         let state = self.code().map_or("", SqlState::code);
-        ["22", "23", "40", "54", "57014"].iter().any(|start| state.starts_with(start))
+        ["22", "23", "40", "54", "57014", "SP"].iter().any(|start| state.starts_with(start))
     }
 
     fn to_error(&self) -> Error {
@@ -47,9 +47,10 @@ fn told(error: &tokio_postgres::Error) -> Error {
     let what = match code {
         "57014" => "the database ended a statement that took too long",
         "57P01" | "57P02" | "57P03" => "the database is stopping or starting",
+        "25P03" => "the database ended a transaction because this host was unresponsive",
         "53100" => "the database's disk is full",
         "53300" => "the database has no connection left",
-        "25006" => "the database takes no writes: it is a standby or is read-only",
+        "25006" => "the database rejects writes: it is a standby or is read-only",
         "42501" => "the database user lacks a permission",
         "42P01" | "42703" | "3F000" => "a table or column of the store is missing",
         _ if code.starts_with("28") => "the database rejected the login",

@@ -1,4 +1,4 @@
-//! Leases on messages in hand (spec 4, mode `lease`).
+//! Leases on messages in flight, for the inbox mode `lease`.
 //!
 //! Taking one is one statement: the key lets one insert win, and the condition of its update lets one of those take over who find it lapsed by the
 //! database's clock (P33). The end of a lease stands at the head of the transaction of its decision; the row is locked from there to the commit, so nobody

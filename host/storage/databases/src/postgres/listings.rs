@@ -212,7 +212,7 @@ const INBOX_NAMES: &str = "WITH RECURSIVE names AS ((SELECT min(endpoint) AS nam
 const INBOX_OF_IDS: &str = "SELECT hash, endpoint, message_id, recorded_at FROM sprag_inbox WHERE hash = ANY($4::bytea[]) \
      AND recorded_at <= $1 AND (recorded_at < $1 OR hash > $2) ORDER BY recorded_at DESC, hash LIMIT $3";
 
-/// Leases are few: those in hand, those of handoffs, and what dead hosts left.
+/// Leases are few: those of running messages, handoffs and crashed hosts.
 const LEASES: &str = "SELECT hash, endpoint, message_id, taken_at, owner, expires_at FROM sprag_lease WHERE ($4::text IS NULL OR endpoint = $4) \
      AND ($5::text IS NULL OR message_id = $5) AND taken_at <= $1 AND (taken_at < $1 OR hash > $2) ORDER BY taken_at DESC, hash LIMIT $3";
 

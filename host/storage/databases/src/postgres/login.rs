@@ -6,7 +6,7 @@ use deadpool_postgres::{ConfigConnectImpl, Connect};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use tokio_postgres::{Client, Config};
+use tokio_postgres::{Client, Config, Connection, Socket, tls::MakeTlsConnect};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{
@@ -21,6 +21,8 @@ use crate::{
 };
 
 type ConnectResult = Result<(Client, JoinHandle<()>), tokio_postgres::Error>;
+
+pub(super) type Dedicated = (Client, Connection<Socket, <MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream>);
 
 pub(super) struct Login {
     options: Options,
@@ -50,13 +52,17 @@ impl Login {
         tokens.token(&scope).await.map(Some)
     }
 
-    /// Azure takes the token as the password.
     pub(super) async fn connect(&self, token: Option<&str>) -> ConnectResult {
+        self.tls.connect(&self.config(token)).await
+    }
+
+    /// Azure takes the token as the password.
+    fn config(&self, token: Option<&str>) -> Config {
         let mut config = self.address.config.clone();
         if let Some(token) = token {
             config.password(token);
         }
-        self.tls.connect(&config).await
+        config
     }
 }
 
@@ -78,6 +84,13 @@ impl PoolLogin {
     /// The first token can take longer than a connection may.
     pub(super) async fn prefetch_token(&self) -> Result<(), TokenError> {
         self.login.current().connector.token().await.map(drop)
+    }
+
+    pub(super) async fn dedicated(&self) -> Result<Dedicated, OpenError> {
+        let current = self.login.current();
+        let login = &current.connector;
+        let config = login.config(login.token().await?.as_deref());
+        config.connect(login.tls.tls.clone()).await.map_err(|error| login.peer().refused(&error))
     }
 
     pub(super) fn token_error(&self) -> Option<TokenError> {

@@ -6,6 +6,7 @@ pub(crate) mod batch;
 pub(crate) mod check;
 pub(crate) mod connections;
 pub(crate) mod driver;
+pub(crate) mod engine;
 mod fault;
 pub(crate) mod fences;
 pub(crate) mod leases;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 use crate::{SchemaSteps, SqlStore, sql_store::link::Pool};
 use connections::Connections;
 
+pub use engine::PostgresEngine;
 pub use options::{OpenError, Options, Url};
 pub use pooler::check_pooler;
 pub use schema::{VERSION as SCHEMA_VERSION, schema_sql};
@@ -36,7 +38,10 @@ pub enum PostgresStore {}
 impl PostgresStore {
     /// Connects, and makes sure of the tables.
     pub async fn open(options: Options) -> Result<SqlStore, OpenError> {
-        let connections = Connections::new(&options)?;
+        Self::open_on(Connections::new(&options)?, options).await
+    }
+
+    async fn open_on(connections: Connections, options: Options) -> Result<SqlStore, OpenError> {
         let auto_create = options.auto_create_table;
         let role = options.sql_role.clone();
         connections
@@ -50,9 +55,10 @@ impl PostgresStore {
                 })
             })
             .await?;
-        let timeout = options.statement_timeout;
-        let role =
-            options.sql_role.map(|role| Arc::new(sql::Role { connections: connections.clone(), role, timeout }) as _);
+        let (timeout, idle_limit) = (options.statement_timeout, options.idle_limit);
+        let role = options
+            .sql_role
+            .map(|role| Arc::new(sql::Role { connections: connections.clone(), role, timeout, idle_limit }) as _);
         Ok(SqlStore::new(Pool::Postgres(connections), options.pool_size, role))
     }
 

@@ -26,6 +26,9 @@ pub struct Options {
     pub sql_role: Option<String>,
     /// Longest time until a new connection is ready for statements.
     pub connect_timeout: Duration,
+    /// How long the server lets a transaction wait for this host. Default: twice the statement timeout, plus a
+    /// handler's run time.
+    pub idle_limit: Option<Duration>,
 }
 
 impl Options {
@@ -47,6 +50,7 @@ impl Options {
             statement_timeout: crate::STATEMENT_TIMEOUT,
             sql_role: None,
             connect_timeout: Duration::from_secs(5),
+            idle_limit: None,
         }
     }
 }
@@ -78,26 +82,26 @@ pub enum OpenError {
     NoDatabase { at: String, database: String },
     #[error("the database is encoded in {found}; it must be UTF8, because ids and texts can hold any character")]
     Encoding { found: String },
-    #[error("the server is PostgreSQL {found}; {oldest} is the oldest that has what is needed")]
+    #[error("the server is PostgreSQL {found}; {oldest} or newer is required")]
     TooOld { found: String, oldest: u32 },
     #[error(
-        "the database's tables are of version {found}; this binary knows versions up to {known}: use a newer sprag"
+        "the database's tables are of version {found}; this binary supports versions up to {known}: use a newer sprag"
     )]
     Newer { found: i32, known: i32 },
     #[error(
-        "the database's tables are of version {found} and this binary needs {known}: open it once with auto_create_table = true, or have an administrator run what `sprag schema` prints"
+        "the database's tables are of version {found} and this binary needs {known}: open it once with auto_create_table = true, or apply the SQL that `sprag schema` prints"
     )]
     Older { found: i32, known: i32 },
     /// What is not there or is otherwise than it must be, one entry each.
     #[error("the database's tables do not match the expected schema: {}", .0.join("; "))]
     Schema(Vec<String>),
     #[error(
-        "user {user:?} may not create the tables (SQLSTATE 42501): grant CREATE on the schema, or have an administrator run what `sprag schema` prints and set auto_create_table = false"
+        "user {user:?} may not create the tables (SQLSTATE 42501): grant CREATE on the schema, or apply the SQL that `sprag schema` prints and set auto_create_table = false"
     )]
     Rights { user: String },
     #[error("the role {role:?} for handlers' SQL (sql_role): {problem}")]
     Role { role: String, problem: String },
-    #[error("the database answered with SQLSTATE {state} while it was opened")]
+    #[error("opening the database failed with SQLSTATE {state}")]
     Sql { state: String },
     /// It may work later: the server starts up, has no connection left, did not answer in time.
     #[error("{0}")]

@@ -25,8 +25,11 @@ const CLAIM: &str = concat!(
      AND NOT EXISTS (SELECT 1 FROM sprag_outbox p WHERE o.lane IS NOT NULL AND p.lane = o.lane AND p.id < o.id AND p.endpoint = ANY($3::text[]) \
      AND (p.again_at IS NULL OR p.again_at > c.now OR p.claimed_until > c.now OR p.tries > 0 OR o.tries > 0)) ORDER BY o.id LIMIT $1) \
      UPDATE sprag_outbox o SET claimed_until = c.now + $2 FROM due, clock c WHERE o.id = due.id \
-     RETURNING o.id, o.endpoint, o.entity, o.session, o.header, o.body, o.tries",
+     RETURNING o.id",
 );
+/// Runs after the claim has committed: a frozen host must not hold its lock while the server sends the bodies.
+const READ: &str =
+    "SELECT id, endpoint, entity, session, header, body, tries FROM sprag_outbox WHERE id = ANY($1::bigint[])";
 pub(crate) const SENT: &str = "DELETE FROM sprag_outbox WHERE id = ANY($1::bigint[])";
 pub(crate) const RELEASE: &str = "UPDATE sprag_outbox SET claimed_until = 0 WHERE id = ANY($1::bigint[])";
 /// Without a pause there is no time for another try either.
@@ -53,6 +56,7 @@ pub(crate) async fn claim(
         sql: CLAIM,
         values: vec![Box::new(max), Box::new(millis(lease)), Box::new(endpoints), Box::new(is_retry)],
     };
-    let claimed = connection.together(Around::Begin, &[lock, claim]).await;
-    convert(connection.end(claimed).await?.remove(1))
+    let claimed = connection.together(Around::Both, &[lock, claim]).await?.remove(1);
+    let ids = claimed.iter().map(|row| row.try_get(0)).collect::<Result<Vec<i64>, _>>()?;
+    if ids.is_empty() { Ok(Vec::new()) } else { convert(connection.rows(READ, &[&ids]).await?) }
 }

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 5;
+pub const VERSION: i32 = 6;
 
 /// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
@@ -31,6 +31,7 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v3.sql"),
     include_str!("schema_v4.sql"),
     include_str!("schema_v5.sql"),
+    concat!(include_str!("engine/queues.sql"), include_str!("engine/routing.sql")),
 ];
 
 /// `sprag_schema`, which tells the version of the rest.
@@ -49,7 +50,7 @@ fn expected() -> Vec<Table> {
 }
 
 /// Keys that arbitrate between hosts. Without one of these two hosts would both win.
-const KEYS: [(&str, &str); 11] = [
+const KEYS: [(&str, &str); 13] = [
     ("sprag_inbox", "hash"),
     ("sprag_final", "hash"),
     ("sprag_decision", "hash"),
@@ -61,6 +62,8 @@ const KEYS: [(&str, &str); 11] = [
     ("sprag_action", "idempotency_key"),
     ("sprag_lease", "hash"),
     ("sprag_fence", "hash"),
+    ("sprag_lane", "lane"),
+    ("sprag_message", "entity, part, seq"),
 ];
 
 /// The tables that are the host's.
@@ -174,7 +177,7 @@ async fn take_steps(connection: &Connection<'_>) -> Result<(), OpenFault> {
             // A table of that name that is not ours: the check names what is wrong with it.
             Fault::Postgres(error) if error.code() == Some(&SqlState::DUPLICATE_TABLE) => {
                 OpenFault::Open(OpenError::Schema(vec![
-                    "a table whose name begins with sprag_ is there, but not the row in sprag_schema that tells its version: \
+                    "a table whose name begins with sprag_ exists, but sprag_schema has no version row: \
                      use another schema (search_path in the URL's options) or remove it"
                         .to_owned(),
                 ]))

@@ -3,7 +3,7 @@
 //! Locks and not `SERIALIZABLE`: that would abort runs that have nothing in common but a page of an index. A write holds advisory locks until its
 //! transaction ends: on its endpoint, shared unless it has scanned (who has scanned lets nobody write meanwhile); on each key that it read,
 //! shared; on each that it writes, alone. All in the order of their numbers, so no two wait for each other. Statements after the locks see what
-//! whoever held them before has committed.
+//! their previous holder has committed.
 
 use std::collections::BTreeMap;
 

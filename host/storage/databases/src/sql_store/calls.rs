@@ -24,7 +24,7 @@ use crate::{
 /// The total weight of the calls in one batch. A heavier call goes alone.
 const CAPACITY: usize = 512;
 
-type Results<T> = Result<Vec<Result<T, Error>>, Fault>;
+pub(crate) type Results<T> = Result<Vec<Result<T, Error>>, Fault>;
 
 #[async_trait]
 pub(crate) trait Call: Send + Sync + Sized + 'static {

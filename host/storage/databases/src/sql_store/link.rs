@@ -48,7 +48,7 @@ impl Pool {
     }
 
     /// Runs `work` to its end, even if the caller stops waiting.
-    pub(super) async fn call<T: Send + 'static>(
+    pub(crate) async fn call<T: Send + 'static>(
         &self,
         work: impl for<'c> FnOnce(&'c mut Link) -> BoxFuture<'c, Result<T, Fault>> + Send + 'static,
     ) -> Result<T, Error> {
@@ -70,6 +70,12 @@ pub(crate) enum Link {
 }
 
 impl Link {
+    /// For the PostgreSQL engine, whose pool has no other kind of link.
+    pub(crate) fn postgres(&self) -> postgres::connections::Connection<'_> {
+        let Self::Postgres(lease) = self else { unreachable!("the engine runs only on PostgreSQL") };
+        lease.connection()
+    }
+
     pub(super) fn pick<T>(&self, postgres: T, sqlserver: T) -> T {
         if matches!(self, Self::Postgres(_)) { postgres } else { sqlserver }
     }

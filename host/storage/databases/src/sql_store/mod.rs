@@ -4,7 +4,7 @@
 //! *Invariant:* every answer comes from the database, and an error is never an answer.
 
 mod actions;
-mod calls;
+pub(crate) mod calls;
 mod commit;
 pub(crate) mod link;
 mod listings;
@@ -20,6 +20,7 @@ use sprag_core::{
     effect::{HistoryLine, OutcomeWrite, StoreWrite},
     ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId, SessionId},
     message::Message,
+    sql::TransactionId,
     time::Timestamp,
 };
 use sprag_store::{
@@ -78,6 +79,25 @@ impl SqlStore {
         }
     }
 
+    /// Commits a group of writes, or one write with its handler's open transaction.
+    pub(crate) async fn commit_with(
+        &self,
+        group: Vec<Prepared>,
+        transaction: Option<TransactionId>,
+    ) -> Result<Written, Error> {
+        let Some(id) = transaction else { return self.commit(group).await };
+        let transaction = self.transactions.as_ref().and_then(|open| open.take(id));
+        let transaction = transaction.ok_or_else(|| Error::Refused("the run's transaction is over".to_owned()))?;
+        let store = self.clone();
+        crate::pool::detach(Box::pin(async move {
+            match transactions::commit(transaction, &group[0]).await? {
+                Some(written) => Ok(written),
+                None => store.commit(group).await,
+            }
+        }))
+        .await
+    }
+
     async fn commit(&self, group: Vec<Prepared>) -> Result<Written, Error> {
         if group.iter().all(Prepared::may_be_shared) {
             return group.submit(&self.writes, &self.pool).await;
@@ -127,17 +147,8 @@ impl Records for SqlStore {
     }
 
     async fn write(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error> {
-        let Some(id) = write.unit.transaction else { return self.commit(vec![Prepared::new(endpoint, write)?]).await };
-        let transaction = self.transactions.as_ref().and_then(|open| open.take(id));
-        let transaction = transaction.ok_or_else(|| Error::Refused("the run's transaction is over".to_owned()))?;
-        let (store, write) = (self.clone(), Prepared::new(endpoint, write)?);
-        crate::pool::detach(Box::pin(async move {
-            match transactions::commit(transaction, &write).await? {
-                Some(written) => Ok(written),
-                None => store.commit(vec![write]).await,
-            }
-        }))
-        .await
+        let transaction = write.unit.transaction;
+        self.commit_with(vec![Prepared::new(endpoint, write)?], transaction).await
     }
 
     async fn write_all(&self, endpoint: &EndpointName, writes: Vec<StoreWrite>) -> Result<(), Error> {

@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -30,6 +30,11 @@ pub(crate) trait HandlerRole: Send + Sync {
     /// Rejects a statement without asking the server.
     fn check(&self, statement: &Statement) -> Result<(), StatementError>;
 
+    /// How often an open transaction must show the server that its host is alive.
+    fn ping_interval(&self) -> Option<Duration> {
+        None
+    }
+
     /// The transaction may be idle for `run_time`.
     async fn begin(self: Arc<Self>, run_time: Duration) -> Result<Box<dyn OpenTransaction>, StatementError>;
 }
@@ -38,6 +43,11 @@ pub(crate) trait HandlerRole: Send + Sync {
 #[async_trait]
 pub(crate) trait OpenTransaction: Send {
     async fn statement(&mut self, statement: &Statement) -> Result<Rows, StatementError>;
+
+    /// See [`HandlerRole::ping_interval`].
+    async fn ping(&mut self) -> Result<(), StatementError> {
+        Ok(())
+    }
 
     async fn roll_back(self: Box<Self>);
 
@@ -79,6 +89,7 @@ pub(super) async fn commit(slot: Slot, write: &Prepared) -> Result<Option<Writte
     let open = match slot.lock().await.stage.take() {
         None => return Ok(None),
         Some(Err(StatementError::Conflict)) => return Err(Error::StateConflict),
+        Some(Err(StatementError::Unavailable(text))) => return Err(Error::Unavailable(text)),
         Some(Err(error)) => return Err(Error::Refused(error.to_string())),
         Some(Ok(open)) => open,
     };
@@ -87,6 +98,19 @@ pub(super) async fn commit(slot: Slot, write: &Prepared) -> Result<Option<Writte
     let written = super::commit::with_handler_sql(&mut link, write).await.map_err(to_error)?;
     link.release(None);
     Ok(Some(written))
+}
+
+async fn keep_alive(slot: Weak<tokio::sync::Mutex<Transaction>>, interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        let Some(slot) = slot.upgrade() else { return };
+        let stage = &mut slot.lock().await.stage;
+        if let Some(Ok(open)) = stage
+            && let Err(error) = open.ping().await
+        {
+            *stage = Some(Err(error));
+        }
+    }
 }
 
 /// Whether the error ends the transaction.
@@ -100,7 +124,11 @@ impl Sql for Transactions {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         let permit = permit.map_err(|_| StatementError::Unavailable("the store is closed".to_owned()))?;
         let id = TransactionId(self.next.fetch_add(1, Relaxed));
-        self.open.lock().insert(id, Arc::new(Transaction { stage: None, _permit: permit }.into()));
+        let slot: Slot = Arc::new(Transaction { stage: None, _permit: permit }.into());
+        if let Some(interval) = self.role.ping_interval() {
+            tokio::spawn(keep_alive(Arc::downgrade(&slot), interval));
+        }
+        self.open.lock().insert(id, slot);
         Ok(id)
     }
 

@@ -1,11 +1,13 @@
-//! The store on a real PostgreSQL: see `sprag_testkit::databases`.
+//! The store and the engine on a real PostgreSQL: see `sprag_testkit::databases`.
 
 mod conformance;
+mod engine;
 mod hosts;
 mod interruptions;
 mod language;
 mod opening;
 mod outage;
+mod routing;
 mod sql;
 mod support;
 mod tls;

@@ -14,7 +14,10 @@ use sprag_store::{
 use sprag_testkit::databases::{Database, PASSWORD, fresh_database};
 use sprag_testkit::store::sample::record;
 
-use crate::support::{ask, options, shop};
+use crate::{
+    engine,
+    support::{ask, options, shop},
+};
 
 fn strict(database: &Database) -> Options {
     Options { auto_create_table: false, ..options(database.url()) }
@@ -156,17 +159,38 @@ async fn an_older_schema_is_brought_forward() {
     assert_eq!(rows.len(), 2);
 }
 
-#[tokio::test]
-async fn version_4_is_migrated_with_its_data() {
+/// Version 6 added every function, and the relations that are not listed.
+const TO_VERSION_5: &str = "DO $$ DECLARE object text; BEGIN FOR object IN \
+    SELECT CASE relkind WHEN 'r' THEN 'TABLE' ELSE 'SEQUENCE' END || ' IF EXISTS ' || relname FROM pg_class \
+    WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'S') \
+    AND relname !~ '_seq$|^sprag_(schema|inbox|final|decision|event|history|version|state|outbox|audit|action|lease|fence)$' \
+    UNION ALL SELECT 'FUNCTION IF EXISTS ' || oid::regprocedure FROM pg_proc WHERE pronamespace = 'public'::regnamespace \
+    LOOP EXECUTE 'DROP ' || object || ' CASCADE'; END LOOP; END $$";
+
+async fn migrates_with_its_data(version: i32, downgrade: &str) {
     let (store, database) = crate::support::fresh().await;
     let migrate = async {
-        let to_version_4 = "DROP TABLE sprag_fence; ALTER TABLE sprag_state DROP expires_at; \
-            ALTER TABLE sprag_event DROP recording; UPDATE sprag_schema SET version = 4";
-        database.client().await.batch_execute(to_version_4).await.unwrap();
-        assert!(matches!(refused(strict(&database)).await, OpenError::Older { found: 4, .. }));
-        std::sync::Arc::new(crate::support::open(database.url()).await) as _
+        let downgrade = format!("{TO_VERSION_5}; {downgrade}; UPDATE sprag_schema SET version = {version}");
+        database.client().await.batch_execute(&downgrade).await.expect("the schema is downgraded");
+        assert!(matches!(refused(strict(&database)).await, OpenError::Older { found, .. } if found == version));
+        let host = engine::open(options(database.url())).await;
+        engine::send(&host, "s", "new").await;
+        assert_eq!(engine::id(&engine::claim(&host).await.1), "new");
+        std::sync::Arc::new(host.store()) as _
     };
     sprag_testkit::store::expiry::survives_migration(store, migrate).await;
+}
+
+#[tokio::test]
+async fn version_4_is_migrated_with_its_data() {
+    let downgrade =
+        "DROP TABLE sprag_fence; ALTER TABLE sprag_state DROP expires_at; ALTER TABLE sprag_event DROP recording";
+    migrates_with_its_data(4, downgrade).await;
+}
+
+#[tokio::test]
+async fn version_5_is_migrated_with_its_data() {
+    migrates_with_its_data(5, "").await;
 }
 
 /// A step over a large table takes longer than a statement may otherwise, and so does the wait for who is at it.

@@ -26,7 +26,7 @@ pub(crate) fn check(text: &str) -> Result<(), String> {
     let Some(first) = names.first() else { return Err("the statement is empty".to_owned()) };
     if first.is_quoted || !BEGINNINGS.contains(&first.text.as_str()) {
         return Err(format!(
-            "a handler's statement begins with {} or {}; this one begins with {:?}",
+            "a handler's statement must begin with {} or {}; this one begins with {:?}",
             BEGINNINGS[..BEGINNINGS.len() - 1].join(", ").to_uppercase(),
             BEGINNINGS[BEGINNINGS.len() - 1].to_uppercase(),
             first.text
@@ -40,7 +40,7 @@ pub(crate) fn check(text: &str) -> Result<(), String> {
     });
     match refused {
         Some(name) => Err(format!(
-            "{:?} is not for handlers: its effect could go beyond their transaction and their tables",
+            "{:?} is not allowed in handlers: its effect could go beyond their transaction and their tables",
             name.text
         )),
         None => Ok(()),
@@ -58,7 +58,7 @@ fn names(text: &str) -> Result<Vec<Name>, String> {
     let at = |i: usize| chars.get(i).copied();
     let is_start = |c: char| c.is_alphabetic() || c == '_' || !c.is_ascii();
     let is_part = |c: char| is_start(c) || c.is_ascii_digit() || c == '$';
-    let unfinished = |what: &str| format!("{what} in the statement does not end");
+    let unfinished = |what: &str| format!("{what} in the statement is unterminated");
     let (mut names, mut i) = (Vec::new(), 0);
     while let Some(c) = at(i) {
         match c {
@@ -69,7 +69,7 @@ fn names(text: &str) -> Result<Vec<Name>, String> {
                 }
             }
             '/' if at(i + 1) == Some('*') => i = after_comment(&chars, i).ok_or_else(|| unfinished("a comment"))?,
-            '\'' => i = after_quote(&chars, i, false).ok_or_else(|| unfinished("a text"))?,
+            '\'' => i = after_quote(&chars, i, false).ok_or_else(|| unfinished("a string"))?,
             '"' => {
                 let end = after_quote(&chars, i, false).ok_or_else(|| unfinished("a quoted name"))?;
                 let inner: String = chars[i + 1..end - 1].iter().collect();
@@ -77,7 +77,7 @@ fn names(text: &str) -> Result<Vec<Name>, String> {
                 i = end;
             }
             '$' if at(i + 1).is_some_and(|c| c == '$' || is_start(c)) => {
-                i = after_dollars(&chars, i).ok_or_else(|| unfinished("a text in dollars"))?;
+                i = after_dollars(&chars, i).ok_or_else(|| unfinished("a dollar-quoted string"))?;
             }
             c if is_start(c) => {
                 let start = i;
@@ -86,10 +86,10 @@ fn names(text: &str) -> Result<Vec<Name>, String> {
                 }
                 let word: String = chars[start..i].iter().collect::<String>().to_lowercase();
                 match (word.as_str(), at(i)) {
-                    ("e", Some('\'')) => i = after_quote(&chars, i, true).ok_or_else(|| unfinished("a text"))?,
+                    ("e", Some('\'')) => i = after_quote(&chars, i, true).ok_or_else(|| unfinished("a string"))?,
                     // Names written in escapes could be any name.
                     ("u", Some('&')) if matches!(at(i + 1), Some('"')) => {
-                        return Err("names in Unicode escapes (U&\"…\") are not for handlers".to_owned());
+                        return Err("names in Unicode escapes (U&\"…\") are not allowed in handlers".to_owned());
                     }
                     _ => names.push(Name { text: word, is_quoted: false }),
                 }

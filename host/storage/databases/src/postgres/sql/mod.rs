@@ -32,6 +32,7 @@ pub(super) struct Role {
     pub(super) role: String,
     /// For the store's own statements.
     pub(super) timeout: Duration,
+    pub(super) idle_limit: Option<Duration>,
 }
 
 struct Open(Lease, Arc<Role>);
@@ -42,9 +43,13 @@ impl HandlerRole for Role {
         guard::check(&statement.text).map_err(StatementError::Refused)
     }
 
+    fn ping_interval(&self) -> Option<Duration> {
+        self.idle_limit.map(|limit| limit / 4)
+    }
+
     async fn begin(self: Arc<Self>, run_time: Duration) -> Result<Box<dyn OpenTransaction>, StatementError> {
         let lease = self.connections.lend().await.map_err(|error| StatementError::Unavailable(error.to_string()))?;
-        let idle = end_of_idle(self.timeout, run_time);
+        let idle = end_of_idle(self.idle_limit, self.timeout, run_time);
         let begin = format!("BEGIN; {DEFAULT_PLANNER}; SET LOCAL {idle}; SET LOCAL ROLE {}", role::quoted(&self.role));
         lease.connection().batch(&begin).await.map_err(unavailable)?;
         Ok(Box::new(Open(lease, self)))
@@ -57,12 +62,17 @@ impl OpenTransaction for Open {
         behind_savepoint(self.0.connection(), statement, &self.1.role).await
     }
 
+    async fn ping(&mut self) -> Result<(), StatementError> {
+        self.0.connection().batch("SELECT").await.map_err(unavailable)
+    }
+
     async fn roll_back(mut self: Box<Self>) {
         self.0.ended_well = self.0.connection().batch("ROLLBACK").await.is_ok();
     }
 
     async fn leave_role(self: Box<Self>) -> Result<Link, Fault> {
-        let (timeout, idle) = (self.1.timeout.as_millis(), end_of_idle(self.1.timeout, Duration::ZERO));
+        let (timeout, idle) =
+            (self.1.timeout.as_millis(), end_of_idle(self.1.idle_limit, self.1.timeout, Duration::ZERO));
         let reset = format!(
             "RESET ROLE; {STORE_PLANNER}; SET LOCAL statement_timeout = {timeout}; \
              SET LOCAL lock_timeout = 0; SET LOCAL {idle}"
@@ -82,19 +92,19 @@ async fn behind_savepoint(
     role: &str,
 ) -> Result<Rows, StatementError> {
     let time = statement.time.as_millis().max(2);
-    // Whoever waits for another's lock gives up a little before: that is a conflict, to be repeated, and no fault of the statement.
+    // The lock timeout comes first, so that waiting for a lock is retried as a conflict and does not fail the run.
     let lock_time = time - time.div_ceil(10);
     let begin = format!("SAVEPOINT run; SET LOCAL statement_timeout = {time}; SET LOCAL lock_timeout = {lock_time}");
     connection.batch(&begin).await.map_err(unavailable)?;
     match carry_out(connection, statement).await {
         Ok(rows) => {
             connection.batch("RELEASE SAVEPOINT run").await.map_err(unavailable)?;
-            // Should a statement have found a way to become somebody else, it was the last one (P37).
+            // A statement that managed to change the role ends the transaction.
             let who = connection.row("SELECT current_user::text = $1", &[&role]).await.map_err(unavailable)?;
             if who.is_some_and(|row| row.get(0)) {
                 return Ok(rows);
             }
-            Err(StatementError::Over("a statement of the handler has left the role of handlers".to_owned()))
+            Err(StatementError::Over("a handler's statement changed the database role".to_owned()))
         }
         Err(error) if is_over(&error) => Err(error),
         Err(error) => {

@@ -26,11 +26,11 @@ pub(crate) async fn check(connection: Connection<'_>, role: &str) -> Result<(), 
     let (is_super, is_ours, is_same): (bool, bool, bool) = (found.get(0), found.get(1), found.get(2));
     if is_super || is_same {
         return refuse(
-            "it must be a role of its own, and no superuser: it would have all rights on the host's tables".to_owned(),
+            "it must be a separate role and not a superuser, or it could access the host's tables".to_owned(),
         );
     }
     if !is_ours {
-        return refuse(format!("the store's user may not take it: GRANT {} TO CURRENT_USER", quoted(role)));
+        return refuse(format!("the store's user is not a member: GRANT {} TO CURRENT_USER", quoted(role)));
     }
     let tables: Vec<&str> = schema::tables().collect();
     let reached = connection
@@ -46,7 +46,7 @@ pub(crate) async fn check(connection: Connection<'_>, role: &str) -> Result<(), 
         reached.iter().filter(|row| row.get::<_, bool>(1)).map(|row| row.get::<_, String>(0)).collect();
     if !reached.is_empty() {
         return refuse(format!(
-            "it has rights on the host's tables {}: REVOKE ALL ON {} FROM {}, PUBLIC, and let it not be a member of their owner",
+            "it has privileges on the host's tables {}: REVOKE ALL ON {} FROM {}, PUBLIC, and revoke its membership of their owner's role",
             reached.join(", "),
             reached.join(", "),
             quoted(role)

@@ -65,7 +65,7 @@ pub(crate) fn row(row: &Row) -> Result<Vec<Value>, String> {
     let value = |(i, column): (usize, &tokio_postgres::Column)| {
         row.try_get::<_, Cell>(i).map(|cell| cell.0).map_err(|_| {
             format!(
-                "column {:?} is of type {}, which handlers do not know: cast it, for instance to text or jsonb",
+                "column {:?} is of type {}, which handlers cannot read: cast it, for instance to text or jsonb",
                 column.name(),
                 column.type_()
             )
@@ -94,7 +94,7 @@ impl<'a> FromSql<'a> for Cell {
             Type::NUMERIC => Value::Decimal(decimal(raw).ok_or("a decimal cannot be read")?),
             Type::BYTEA => Value::Bytes(Bytes::copy_from_slice(raw)),
             Type::TIMESTAMP | Type::TIMESTAMPTZ => match integer(raw)? {
-                i64::MAX | i64::MIN => return Err("infinity is no time".into()),
+                i64::MAX | i64::MIN => return Err("infinite timestamps are not supported".into()),
                 time => Value::Timestamp(time.checked_add(EPOCH).ok_or("the time is out of range")?),
             },
             Type::DATE => Value::Text(date(i32::from_be_bytes(raw.try_into()?))),
@@ -110,7 +110,7 @@ impl<'a> FromSql<'a> for Cell {
             }
             // A SELECT of a function without a result.
             Type::VOID => Value::Null,
-            _ => return Err("a type without counterpart".into()),
+            _ => return Err("unsupported type".into()),
         }))
     }
 

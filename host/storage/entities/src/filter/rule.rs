@@ -46,26 +46,26 @@ impl RuleSpec {
     }
 
     /// Whether it keeps within what Azure takes. Apart from [`RuleSpec::compile`], so that a file that holds another can be opened.
-    pub(crate) fn check(&self) -> Result<(), FilterError> {
+    pub fn check(&self) -> Result<(), FilterError> {
         let problem = |problem: String| Err(FilterError { position: 1, problem });
         let length = self.name.chars().count();
         if length == 0 || length > MAX_NAME || self.name.chars().any(|c| c.is_control() || "/\\?#@".contains(c)) {
             return problem(format!(
-                "the rule's name {:?} is not one: 1 to {MAX_NAME} characters, none of / \\ ? # @",
+                "invalid rule name {:?}; use 1 to {MAX_NAME} characters, none of / \\ ? # @",
                 self.name
             ));
         }
         let texts = [self.filter.sql(), self.action.as_ref().map(|action| action.expression.as_str())];
         match texts.into_iter().flatten().map(|text| text.chars().count()).max() {
             Some(length) if length > MAX_EXPRESSION => {
-                problem(format!("an expression has {length} characters; at most {MAX_EXPRESSION} are taken"))
+                problem(format!("an expression has {length} characters; at most {MAX_EXPRESSION} are allowed"))
             }
             _ => Ok(()),
         }
     }
 
     /// Compiled, or what is wrong with its expressions.
-    pub(crate) fn compile(self, created_at: Timestamp) -> Result<Rule, FilterError> {
+    pub fn compile(self, created_at: Timestamp) -> Result<Rule, FilterError> {
         let filter = self.filter.compile()?;
         let action =
             self.action.as_ref().map(|action| sql::parse_action(&action.expression, &action.parameters)).transpose()?;
@@ -75,15 +75,15 @@ impl RuleSpec {
 
 /// A rule, compiled.
 #[derive(Debug, Clone)]
-pub(crate) struct Rule {
-    pub(crate) spec: RuleSpec,
-    pub(crate) created_at: Timestamp,
+pub struct Rule {
+    pub spec: RuleSpec,
+    pub created_at: Timestamp,
     filter: Filter,
     action: Option<Vec<Statement>>,
 }
 
 impl Rule {
-    pub(crate) fn is(&self, name: &str) -> bool {
+    pub fn is(&self, name: &str) -> bool {
         self.spec.name.eq_ignore_ascii_case(name)
     }
 }

@@ -21,18 +21,18 @@ use crate::{
 };
 
 /// Position of an entity in the topology and in the index.
-pub(crate) type EntityIndex = usize;
+pub type EntityIndex = usize;
 
 /// Some of an entity's messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Address {
-    pub(crate) entity: EntityIndex,
-    pub(crate) part: Letters,
+pub struct Address {
+    pub entity: EntityIndex,
+    pub part: Letters,
 }
 
 /// Which of an entity's messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Letters {
+pub enum Letters {
     /// Those that are there to be received.
     Own,
     Dead,
@@ -41,19 +41,19 @@ pub(crate) enum Letters {
 }
 
 impl Address {
-    pub(crate) fn own(entity: EntityIndex) -> Self {
+    pub fn own(entity: EntityIndex) -> Self {
         Self { entity, part: Letters::Own }
     }
 
     /// Dead letters of either kind: no sessions, no delivery limit, no time to live.
-    pub(crate) fn is_dead(self) -> bool {
+    pub fn is_dead(self) -> bool {
         self.part != Letters::Own
     }
 }
 
 /// What every version of an entity shares.
 #[derive(Debug, Default)]
-pub(crate) struct Live {
+pub struct Live {
     gone: AtomicBool,
     accessed_at: AtomicI64,
     /// The last use that is in the file.
@@ -63,52 +63,52 @@ pub(crate) struct Live {
 }
 
 impl Live {
-    pub(crate) fn enter(&self) {
+    pub fn enter(&self) {
         self.users.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn leave(&self, now: Timestamp) {
+    pub fn leave(&self, now: Timestamp) {
         self.accessed_at.store(now.0, Relaxed);
         self.users.fetch_sub(1, Relaxed);
     }
 
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         self.users.load(Relaxed) > 0
     }
 
     /// Whether this use is a later one than the file has; it is to be written then.
-    pub(crate) fn note(&self, last: Timestamp) -> bool {
+    pub fn note(&self, last: Timestamp) -> bool {
         self.noted.swap(last.0, Relaxed) < last.0
     }
 
     /// From the file.
-    pub(crate) fn remember(&self, last: Timestamp) {
+    pub fn remember(&self, last: Timestamp) {
         self.accessed_at.store(last.0, Relaxed);
         self.noted.store(last.0, Relaxed);
     }
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Entity {
+pub struct Entity {
     /// Its number in the file.
-    pub(crate) id: i64,
-    pub(crate) spec: EntitySpec,
+    pub id: i64,
+    pub spec: EntitySpec,
     /// As configuration declared it last; none for one that only the administration knows.
-    pub(crate) declared: Option<EntitySpec>,
+    pub declared: Option<EntitySpec>,
     /// A subscription's.
-    pub(crate) rules: Vec<Rule>,
-    pub(crate) created_at: Timestamp,
-    pub(crate) updated_at: Timestamp,
-    pub(crate) live: Arc<Live>,
+    pub rules: Vec<Rule>,
+    pub created_at: Timestamp,
+    pub updated_at: Timestamp,
+    pub live: Arc<Live>,
     /// A topic's subscriptions.
-    pub(crate) subscriptions: Vec<EntityIndex>,
+    pub subscriptions: Vec<EntityIndex>,
     /// Where its messages go on to; none when that entity is not there.
-    pub(crate) forward_to: Option<EntityIndex>,
-    pub(crate) forward_dead_letters_to: Option<EntityIndex>,
+    pub forward_to: Option<EntityIndex>,
+    pub forward_dead_letters_to: Option<EntityIndex>,
 }
 
 impl Entity {
-    pub(crate) fn new(spec: EntitySpec, now: Timestamp) -> Self {
+    pub fn new(spec: EntitySpec, now: Timestamp) -> Self {
         Self {
             id: 0,
             spec,
@@ -123,31 +123,31 @@ impl Entity {
         }
     }
 
-    pub(crate) fn is_gone(&self) -> bool {
+    pub fn is_gone(&self) -> bool {
         self.live.gone.load(Relaxed)
     }
 
-    pub(crate) fn set_gone(&self, gone: bool) {
+    pub fn set_gone(&self, gone: bool) {
         self.live.gone.store(gone, Relaxed);
     }
 
-    pub(crate) fn touch(&self, now: Timestamp) {
+    pub fn touch(&self, now: Timestamp) {
         self.live.accessed_at.store(now.0, Relaxed);
     }
 
     /// When somebody last sent to it or received from it, as far as is known; else when it was last changed.
-    pub(crate) fn accessed_at(&self) -> Timestamp {
+    pub fn accessed_at(&self) -> Timestamp {
         Timestamp(self.live.accessed_at.load(Relaxed)).max(self.updated_at)
     }
 
-    pub(crate) fn rule(&self, name: &str) -> Option<usize> {
+    pub fn rule(&self, name: &str) -> Option<usize> {
         self.rules.iter().position(|rule| rule.is(name))
     }
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Topology {
-    pub(crate) entities: Vec<Arc<Entity>>,
+pub struct Topology {
+    pub entities: Vec<Arc<Entity>>,
     by_name: HashMap<EntityName, EntityIndex>,
     /// Names compare without case, as on Azure; most are written as they were declared and are found without a copy.
     by_lower_name: HashMap<String, EntityIndex>,
@@ -155,7 +155,7 @@ pub(crate) struct Topology {
 
 impl Topology {
     /// With these entities, in this order.
-    pub(crate) fn new(mut entities: Vec<Entity>) -> Self {
+    pub fn new(mut entities: Vec<Entity>) -> Self {
         let (mut by_name, mut by_lower_name) = (HashMap::new(), HashMap::new());
         for (n, entity) in entities.iter().enumerate().filter(|(_, entity)| !entity.is_gone()) {
             by_name.insert(entity.spec.name.clone(), n);
@@ -177,7 +177,7 @@ impl Topology {
         Self { entities: entities.into_iter().map(Arc::new).collect(), by_name, by_lower_name }
     }
 
-    pub(crate) fn position(&self, name: &EntityName) -> Option<EntityIndex> {
+    pub fn position(&self, name: &EntityName) -> Option<EntityIndex> {
         self.find(name.as_str())
     }
 
@@ -187,7 +187,7 @@ impl Topology {
     }
 
     /// The entity or the dead letters that the name means.
-    pub(crate) fn address(&self, name: &EntityName) -> Result<Address, Error> {
+    pub fn address(&self, name: &EntityName) -> Result<Address, Error> {
         if let Some(entity) = self.position(name) {
             return Ok(Address::own(entity));
         }
@@ -203,7 +203,7 @@ impl Topology {
     }
 
     /// Whether what is declared fits together: topics of subscriptions, ways of forwarding.
-    pub(crate) fn check(&self) -> Result<(), DeclareError> {
+    pub fn check(&self) -> Result<(), DeclareError> {
         let on_loop = self.on_loops();
         for (n, entity) in self.entities.iter().enumerate().filter(|(_, entity)| !entity.is_gone()) {
             let spec = &entity.spec;
@@ -221,14 +221,14 @@ impl Topology {
     }
 
     /// Whether what an entity names as the end of a way can be one. Asked when it is declared; it may be removed later.
-    pub(crate) fn check_targets(&self, spec: &EntitySpec) -> Result<(), DeclareError> {
+    pub fn check_targets(&self, spec: &EntitySpec) -> Result<(), DeclareError> {
         let targets = [("forward_to", &spec.forward_to), ("forward_dead_letters_to", &spec.forward_dead_letters_to)];
         for (key, target) in targets {
             let Some(target) = target else { continue };
             let problem = match self.position(target).map(|at| &self.entities[at].spec.kind) {
                 Some(EntityKind::Queue | EntityKind::Topic) => continue,
                 Some(EntityKind::Subscription(_)) => format!("{key} names a subscription: {target:?}"),
-                None => format!("{key} names {target:?}, which is not there"),
+                None => format!("{key} names {target:?}, which does not exist"),
             };
             return Err(DeclareError::Invalid { entity: spec.name.clone(), problem });
         }

@@ -18,8 +18,8 @@ use sprag_core::{
     time::Timestamp,
 };
 
-pub use rule::{DEFAULT_RULE, RuleSpec};
-pub(crate) use rule::{Rule, copies};
+pub(crate) use rule::copies;
+pub use rule::{DEFAULT_RULE, Rule, RuleSpec};
 
 /// A subscription's filter, as it is declared.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -323,13 +323,13 @@ mod tests {
     #[test]
     fn mistakes_are_named_with_their_place() {
         for (text, position, part) in [
-            ("", 1, "ends"),
-            ("EventTypeId LIKE", 17, "ends"),
+            ("", 1, "found the end"),
+            ("EventTypeId LIKE", 17, "found the end"),
             ("EventTypeId == 'x'", 14, "="),
             ("a = 'x", 5, "quote"),
             ("a = 1 b", 7, "\"b\""),
             ("(a = 1", 7, "\")\""),
-            ("a LIKE 1", 8, "text"),
+            ("a LIKE 1", 8, "expected a string"),
             ("a LIKE 'x' ESCAPE 'ab'", 19, "one character"),
             ("a LIKE 'x!' ESCAPE '!'", 8, "escape"),
             ("sys.Nonsense = 1", 5, "Nonsense"),

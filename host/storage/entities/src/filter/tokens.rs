@@ -66,7 +66,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token>, FilterError> {
             _ if c.is_ascii_digit() => number(&chars, &mut at)?,
             _ => {
                 let mark = MARKS.into_iter().find(|mark| mark.chars().eq(chars[at..].iter().copied().take(mark.len())));
-                let mark = mark.ok_or_else(|| error(start + 1, format!("{c:?} means nothing here")))?;
+                let mark = mark.ok_or_else(|| error(start + 1, format!("unexpected character {c:?}")))?;
                 at += mark.len();
                 Kind::Mark(mark)
             }

@@ -10,7 +10,6 @@ use sprag_core::{
 use sprag_transport::Error;
 
 use crate::filter::{FilterError, FilterSpec, RuleSpec};
-pub(crate) use crate::topology::{Address, Entity, EntityIndex, Letters, Topology};
 
 /// What follows an entity's name to name its dead letters.
 pub const DEAD_LETTER_SUFFIX: &str = "/$DeadLetterQueue";
@@ -23,6 +22,8 @@ pub const MAX_MESSAGE_ID: usize = 1_024;
 pub const MAX_SESSION_ID: usize = 128;
 /// How often a message is forwarded at most, from entity to entity.
 pub const MAX_HOPS: u32 = 4;
+/// The most rules of one subscription, as on Azure.
+pub const MAX_RULES: usize = 2_000;
 /// Shortest value of [`EntitySpec::auto_delete_on_idle`], as on Azure.
 const MIN_IDLE: Duration = Duration::from_secs(300);
 /// Longest note of an administrator, in characters.
@@ -52,7 +53,7 @@ pub struct EntitySpec {
     pub max_message_size: u64,
     /// All messages together, in bytes. Default: no limit but the engine's.
     pub max_size: Option<u64>,
-    /// Removed when nobody has used it for so long, see [`Engine::remove_idle`](crate::Engine::remove_idle); 5 min at least. Default: never.
+    /// Removed when nobody has used it for so long, see `Engine::remove_idle`; 5 min at least. Default: never.
     #[serde(default)]
     pub auto_delete_on_idle: Option<Duration>,
     /// Kept for those who ask; one file has no partitions.
@@ -66,8 +67,8 @@ pub struct EntitySpec {
     /// The same for dead letters.
     #[serde(default)]
     pub forward_dead_letters_to: Option<EntityName>,
-    /// Rules of a subscription that [`Engine::declare`](crate::Engine::declare) makes, instead of `$Default` with the filter. Of an entity that is
-    /// looked at, [`Engine::rules`](crate::Engine::rules) says them all.
+    /// Rules of a subscription that `Engine::declare` makes, instead of `$Default` with the filter. Of an entity that is
+    /// looked at, `Engine::rules` says them all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<RuleSpec>,
     /// A note of whoever administers the entity.
@@ -115,7 +116,7 @@ pub enum EntityKind {
 pub enum DeclareError {
     #[error("{entity}: {problem}")]
     Invalid { entity: EntityName, problem: String },
-    #[error("{0} is there already")]
+    #[error("{0} already exists")]
     Exists(EntityName),
     #[error("there is no entity {0:?}")]
     NoSuchEntity(EntityName),
@@ -169,7 +170,7 @@ impl EntitySpec {
     }
 
     /// The topic of a subscription.
-    pub(crate) fn topic_name(&self) -> Option<&str> {
+    pub fn topic_name(&self) -> Option<&str> {
         match self.kind {
             EntityKind::Subscription(_) => self.name.as_str().rsplit_once('/').map(|(topic, _)| topic),
             _ => None,
@@ -177,11 +178,11 @@ impl EntitySpec {
     }
 
     /// What is wrong with it, looked at alone.
-    pub(crate) fn validate(&self) -> Result<(), DeclareError> {
+    pub fn validate(&self) -> Result<(), DeclareError> {
         let invalid = |problem: String| Err(DeclareError::Invalid { entity: self.name.clone(), problem });
         let name = self.name.as_str();
         if name.is_empty() || name.len() > 260 || name.chars().any(char::is_control) {
-            return invalid("a name has 1 to 260 bytes and no control characters".into());
+            return invalid("a name must have 1 to 260 bytes and no control characters".into());
         }
         if name.to_ascii_lowercase().ends_with(&DEAD_LETTER_SUFFIX.to_ascii_lowercase()) {
             return invalid(format!("{DEAD_LETTER_SUFFIX} is reserved: every entity has one"));
@@ -221,13 +222,13 @@ impl EntitySpec {
         }
         match &self.kind {
             EntityKind::Queue | EntityKind::Topic if !self.rules.is_empty() => {
-                invalid("it has no rules: it is no subscription".into())
+                invalid("only subscriptions have rules".into())
             }
             EntityKind::Topic if self.requires_session => {
                 invalid("a topic has no sessions; its subscriptions may".into())
             }
             EntityKind::Subscription(_) if self.topic_name().is_none() => {
-                invalid("a subscription is named topic/subscription".into())
+                invalid("a subscription must be named topic/subscription".into())
             }
             EntityKind::Subscription(filter) => {
                 if *filter != FilterSpec::All && !self.rules.is_empty() {
@@ -249,14 +250,57 @@ impl EntitySpec {
         }
     }
 
+    /// Whether the entity routes messages onward instead of keeping them.
+    pub fn passes_on(&self) -> bool {
+        self.kind == EntityKind::Topic || self.forward_to.is_some()
+    }
+
+    /// Checks that a redeclaration keeps the kind of entity.
+    pub fn check_kind(&self, new: &Self) -> Result<(), DeclareError> {
+        if std::mem::discriminant(&self.kind) == std::mem::discriminant(&new.kind) {
+            return Ok(());
+        }
+        Err(DeclareError::Invalid {
+            entity: self.name.clone(),
+            problem: "it already exists as another kind of entity".into(),
+        })
+    }
+
+    /// Checks that new settings leave the entity's `backlog` of messages reachable.
+    pub fn check_change(&self, new: &Self, backlog: u64) -> Result<(), DeclareError> {
+        let invalid = |problem: String| Err(DeclareError::Invalid { entity: self.name.clone(), problem });
+        if self.requires_session != new.requires_session && backlog > 0 {
+            return invalid(format!("requires_session cannot change while it holds messages ({backlog})"));
+        }
+        // Only a backlog without sessions is moved to the target; this one would become unreachable.
+        if new.requires_session && self.forward_to.is_none() && new.forward_to.is_some() && backlog > 0 {
+            return invalid(format!(
+                "forward_to cannot be set while its sessions hold messages ({backlog}); drain it first"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks that producers may send to the entity.
+    pub fn check_destination(&self) -> Result<(), Error> {
+        let Self { name, status, .. } = self;
+        if let EntityKind::Subscription(_) = self.kind {
+            return Err(Error::Refused(format!("{name} is a subscription: send to its topic")));
+        }
+        if !status.sends() {
+            return Err(Error::Refused(format!("{name} does not accept messages: its status is {status:?}")));
+        }
+        Ok(())
+    }
+
     /// Whether the entity takes the message, looked at alone.
-    pub(crate) fn accepts(&self, message: &Message, size: u64) -> Result<(), Error> {
+    pub fn accepts(&self, message: &Message, size: u64) -> Result<(), Error> {
         let refuse = |problem: String| Err(Error::Refused(format!("{}: {problem}", self.name)));
         if let Some(id) = &message.message_id {
             check_text("message id", id.as_str()).or_else(&refuse)?;
             if id.as_str().len() > MAX_MESSAGE_ID {
                 return refuse(format!(
-                    "the message id has {} bytes; at most {MAX_MESSAGE_ID} are taken",
+                    "the message id has {} bytes; at most {MAX_MESSAGE_ID} are allowed",
                     id.as_str().len()
                 ));
             }
@@ -271,7 +315,7 @@ impl EntitySpec {
         }
         if size > self.max_message_size {
             let (name, limit) = (&self.name, self.max_message_size);
-            return Err(Error::TooLarge(format!("{name}: the message has {size} bytes; at most {limit} are taken")));
+            return Err(Error::TooLarge(format!("{name}: the message has {size} bytes; at most {limit} are allowed")));
         }
         Ok(())
     }
@@ -284,11 +328,11 @@ fn check_text(field: &str, text: &str) -> Result<(), String> {
     }
 }
 
-pub(crate) fn check_session(session: &SessionId) -> Result<(), String> {
+pub fn check_session(session: &SessionId) -> Result<(), String> {
     check_text("session id", session.as_str())?;
     match session.as_str().chars().count() {
         len if len > MAX_SESSION_ID => {
-            Err(format!("the session id has {len} characters; at most {MAX_SESSION_ID} are taken"))
+            Err(format!("the session id has {len} characters; at most {MAX_SESSION_ID} are allowed"))
         }
         _ => Ok(()),
     }

@@ -338,11 +338,11 @@ impl<'a> Parser<'a> {
     fn text(&mut self) -> Result<Expression, FilterError> {
         let position = self.position();
         if self.peek().is_none() {
-            return Err(error(self.end, "it ends where a text in single quotes is missing"));
+            return Err(error(self.end, "expected a string in single quotes, found the end"));
         }
         match self.sum()? {
             Expression::Literal(Literal::Int(_) | Literal::Double(_) | Literal::Bool(_)) => {
-                Err(error(position, "a text in single quotes is missing"))
+                Err(error(position, "expected a string in single quotes"))
             }
             expression => Ok(expression),
         }
@@ -384,7 +384,7 @@ impl<'a> Parser<'a> {
     }
 
     fn primary(&mut self) -> Result<Expression, FilterError> {
-        let Some(token) = self.peek().cloned() else { return Err(error(self.end, "it ends where a value is missing")) };
+        let Some(token) = self.peek().cloned() else { return Err(error(self.end, "expected a value, found the end")) };
         let literal = |parser: &mut Self, literal| {
             parser.next += 1;
             Ok(Expression::Literal(literal))
@@ -408,7 +408,7 @@ impl<'a> Parser<'a> {
                 self.expect(")")?;
                 Ok(inner)
             }
-            Kind::Mark(mark) => Err(error(token.position, format!("{mark:?} stands where a value is missing"))),
+            Kind::Mark(mark) => Err(error(token.position, format!("expected a value, found {mark:?}"))),
             Kind::Word(word) => match word.to_ascii_uppercase().as_str() {
                 "TRUE" => literal(self, Literal::Bool(true)),
                 "FALSE" => literal(self, Literal::Bool(false)),
@@ -432,7 +432,7 @@ impl<'a> Parser<'a> {
                     Ok(Expression::Property(Box::new(name)))
                 }
                 "AND" | "OR" | "NOT" | "LIKE" | "IN" | "IS" | "ESCAPE" => {
-                    Err(error(token.position, format!("{word} stands where a value is missing")))
+                    Err(error(token.position, format!("expected a value, found {word}")))
                 }
                 _ => Ok(Expression::Name(self.name()?)),
             },
@@ -456,7 +456,7 @@ impl<'a> Parser<'a> {
         };
         if let Some(scope) = &scope {
             if !matches!(scope.as_str(), "sys" | "user") {
-                return Err(error(self.position(), format!("{scope:?} is no scope: use sys. or user.")));
+                return Err(error(self.position(), format!("{scope:?} is not a scope: use sys. or user.")));
             }
             self.next += 2;
         }
@@ -491,7 +491,7 @@ impl<'a> Parser<'a> {
             | "size"
             | "state"
             | "deadlettersource" => System::Later,
-            _ => return Err(error(position, format!("{text:?} is no system property"))),
+            _ => return Err(error(position, format!("{text:?} is not a system property"))),
         }))
     }
 }

@@ -1,0 +1,109 @@
+//! JSON values that all hosts of one engine share. They live in the store's key-value state, which already has
+//! versions, expiry on the database's clock, and purging.
+
+use std::{sync::Arc, time::Duration};
+
+use serde::{Serialize, de::DeserializeOwned};
+use sprag_core::{
+    effect::StoreWrite,
+    run::{StateRead, StateWrite, UnitOfWork, Version},
+};
+use sprag_store::Store;
+
+use crate::{Error, Result};
+
+/// Endpoint names cannot contain control characters, so neither handlers nor the state API can reach these keys.
+const NAMESPACE: &str = "\u{1}cluster";
+const PAGE: u32 = 100;
+
+#[derive(Clone)]
+pub struct SharedState(pub Arc<dyn Store>);
+
+impl SharedState {
+    /// The value and its version. A missing key has the default version.
+    pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<(Option<T>, Version)> {
+        Ok(match self.0.state_get(&NAMESPACE.into(), key).await? {
+            Some(row) => (Some(decode(key, &row.value)?), row.version),
+            None => (None, Version::default()),
+        })
+    }
+
+    /// All entries under `prefix` whose key follows `after`, in key order. The returned keys omit the prefix.
+    pub async fn list<T: DeserializeOwned>(&self, prefix: &str, mut after: Option<String>) -> Result<Vec<(String, T)>> {
+        let mut entries = Vec::new();
+        loop {
+            let mut rows = self.0.state_scan(&NAMESPACE.into(), prefix, after.as_deref(), PAGE).await?;
+            for (key, row) in &rows {
+                entries.push((key[prefix.len()..].to_owned(), decode(key, &row.value)?));
+            }
+            if rows.len() < PAGE as usize {
+                return Ok(entries);
+            }
+            after = rows.pop().map(|(key, _)| key);
+        }
+    }
+
+    pub async fn set(&self, key: &str, value: &impl Serialize, ttl: Duration) -> Result<()> {
+        self.write(key, Some(encode(value)?), Some(ttl), None).await.map(drop)
+    }
+
+    /// Returns false, and writes nothing, if the key no longer has `version`.
+    pub async fn compare_and_set(
+        &self,
+        key: &str,
+        version: Version,
+        value: &impl Serialize,
+        ttl: Option<Duration>,
+    ) -> Result<bool> {
+        self.write(key, Some(encode(value)?), ttl, Some(version)).await
+    }
+
+    /// Stores `value` unless the key exists. Returns the existing value, if any.
+    pub async fn insert<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &str,
+        value: &T,
+        ttl: Option<Duration>,
+    ) -> Result<Option<T>> {
+        loop {
+            let (existing, version) = self.get(key).await?;
+            if existing.is_some() || self.compare_and_set(key, version, value, ttl).await? {
+                return Ok(existing);
+            }
+        }
+    }
+
+    pub async fn delete(&self, key: &str) -> Result<()> {
+        self.write(key, None, None, None).await.map(drop)
+    }
+
+    async fn write(
+        &self,
+        key: &str,
+        value: Option<Vec<u8>>,
+        ttl: Option<Duration>,
+        expected: Option<Version>,
+    ) -> Result<bool> {
+        let unit = UnitOfWork {
+            reads: Vec::from_iter(expected.map(|version| StateRead::Key { key: key.to_owned(), version })),
+            writes: vec![StateWrite { key: key.to_owned(), value: value.map(Into::into), ttl }],
+            ..UnitOfWork::default()
+        };
+        match self.0.write(&NAMESPACE.into(), StoreWrite { unit, ..StoreWrite::default() }).await {
+            Ok(_) => Ok(true),
+            Err(sprag_store::Error::StateConflict) if expected.is_some() => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
+    serde_json::to_vec(value).map_err(|error| Error::Invalid(error.to_string()))
+}
+
+/// The parser's message is omitted because it can quote a secret.
+fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T> {
+    serde_json::from_slice(bytes).map_err(|error| {
+        Error::Unavailable(format!("the shared value {key:?} in sprag_state is invalid at column {}", error.column()))
+    })
+}

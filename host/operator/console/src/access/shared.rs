@@ -1,0 +1,140 @@
+//! Tokens, sign-in links and browser sessions that are valid on every host. Only hashes are stored.
+
+use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sprag_api::{Error, Result, shared::SharedState};
+use tokio::time::{Instant, timeout};
+
+use super::{Access, Browser, Entry, Ground, Ticket, Tokens};
+
+const KEY: &str = "tokens";
+/// Operators need the console during a database outage, so authentication then uses the last copy.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
+struct Credentials {
+    entries: Vec<Entry>,
+    tickets: Vec<Ticket>,
+    browsers: Vec<Browser>,
+}
+
+/// Unlike the API's form of [`Access`], this includes the token that the access depends on.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Access")]
+pub(super) struct StoredAccess {
+    name: String,
+    role: super::Role,
+    endpoint: Option<sprag_core::ids::EndpointName>,
+    expires_at: Option<sprag_api::time::Time>,
+    link: Option<String>,
+    ground: Ground,
+}
+
+/// Applies changes to the shared credentials, or to the host's own if it shares none.
+pub(crate) struct TokenStore {
+    local: Arc<Tokens>,
+    pub(crate) state: Option<SharedState>,
+    /// When the last successful read began.
+    read_at: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl TokenStore {
+    pub(crate) fn new(local: Arc<Tokens>, state: Option<SharedState>) -> Self {
+        Self { local, state, read_at: tokio::sync::Mutex::default() }
+    }
+
+    pub(crate) fn local(&self) -> Arc<Tokens> {
+        Arc::clone(&self.local)
+    }
+
+    /// Updates the host's copy. Concurrent callers share a query, so unauthenticated requests cannot flood the database.
+    pub(crate) async fn refresh(&self) -> Result<()> {
+        let Some(state) = &self.state else { return Ok(()) };
+        let requested_at = Instant::now();
+        with_timeout(async {
+            let mut read_at = self.read_at.lock().await;
+            if read_at.is_none_or(|at| at <= requested_at) {
+                let started = Instant::now();
+                let stored: Credentials = state.get(KEY).await?.0.unwrap_or_default();
+                *self.local.entries.lock() = stored.entries;
+                *self.local.shared_browsers.lock() = stored.browsers;
+                *read_at = Some(started);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Keeps the copy current without requests, so that a revocation also ends open event streams.
+    pub(crate) async fn poll(&self) -> Infallible {
+        while self.state.is_some() {
+            if let Err(error) = self.refresh().await {
+                tracing::debug!(%error, "cannot refresh the shared tokens");
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Repeats `change` if another host changes the credentials concurrently.
+    pub(crate) async fn update<T>(&self, change: impl Fn(&Tokens) -> T) -> Result<T> {
+        let Some(state) = &self.state else { return Ok(change(&self.local)) };
+        loop {
+            let (before, version) = state.get::<Credentials>(KEY).await?;
+            let before = before.unwrap_or_default();
+            let draft = Tokens {
+                own: self.local.own,
+                operator: self.local.operator.clone(),
+                file: None,
+                clock: self.local.clock,
+                entries: Mutex::new(before.entries.clone()),
+                tickets: Mutex::new(before.tickets.clone()),
+                browsers: Mutex::new(before.browsers.clone()),
+                shared_browsers: Mutex::default(),
+            };
+            let result = change(&draft);
+            let after = Credentials {
+                entries: draft.entries.into_inner(),
+                tickets: draft.tickets.into_inner(),
+                browsers: draft.browsers.into_inner(),
+            };
+            if after == before || state.compare_and_set(KEY, version, &after, None).await? {
+                return Ok(result);
+            }
+        }
+    }
+
+    pub(crate) async fn ticket(&self, creator: &Access) -> (String, String) {
+        with_timeout(self.update(|tokens| tokens.ticket(creator))).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot share a sign-in link; it works only on this host");
+            self.local.ticket(creator)
+        })
+    }
+
+    pub(crate) async fn exchange(&self, ticket: &str) -> Result<Option<(String, Access)>> {
+        match self.local.exchange(ticket) {
+            None => self.update(|tokens| tokens.exchange(ticket)).await,
+            session => Ok(session),
+        }
+    }
+}
+
+async fn with_timeout<T>(query: impl Future<Output = Result<T>>) -> Result<T> {
+    let result = timeout(TIMEOUT, query).await;
+    result.map_err(|_| Error::Unavailable("the database that holds the tokens did not respond in time".to_owned()))?
+}
+
+/// Copies a token file into a database that has no credentials yet. Merging could bring a revoked token back.
+pub(crate) async fn import(state: &SharedState, file: &Path) -> std::result::Result<(), String> {
+    let credentials = Credentials { entries: super::read(file)?, ..Credentials::default() };
+    if !credentials.entries.is_empty() {
+        match state.insert(KEY, &credentials, None).await.map_err(|error| error.to_string())? {
+            None => tracing::info!("imported the tokens in {} into the database", file.display()),
+            Some(_) => tracing::warn!("{} is ignored because the database holds the tokens", file.display()),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! Idempotency keys in the database, for a request that is repeated on another host.
+
+use std::time::Duration;
+
+use axum::{
+    extract::Request,
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode},
+    middleware::Next,
+    response::Response,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use sprag_api::{Error, Result, shared::SharedState};
+
+use super::{Entry, SavedResponse, capture};
+use crate::access::hex;
+
+/// How long a key stays reserved after its host has crashed.
+const LEASE: Duration = Duration::from_secs(15);
+const RETENTION: Duration = Duration::from_secs(3_600);
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    request: [u8; 32],
+    /// `None` while the request is in progress.
+    response: Option<EncodedResponse>,
+}
+
+/// Header values and the body are in base64.
+#[derive(Serialize, Deserialize)]
+struct EncodedResponse {
+    status: u16,
+    headers: Vec<(String, String)>,
+    body: String,
+}
+
+impl EncodedResponse {
+    fn encode((status, headers, body): SavedResponse) -> Self {
+        let headers = headers.iter().map(|(name, value)| (name.to_string(), STANDARD.encode(value))).collect();
+        Self { status: status.as_u16(), headers, body: STANDARD.encode(body) }
+    }
+
+    fn decode(self) -> std::result::Result<SavedResponse, Box<dyn std::error::Error>> {
+        let mut headers = HeaderMap::new();
+        for (name, value) in self.headers {
+            headers.append(HeaderName::try_from(name)?, HeaderValue::try_from(STANDARD.decode(value)?)?);
+        }
+        Ok((StatusCode::from_u16(self.status)?, headers, STANDARD.decode(self.body)?.into()))
+    }
+}
+
+pub(super) async fn run_once(
+    state: SharedState,
+    key: String,
+    digest: [u8; 32],
+    request: Request,
+    next: Next,
+) -> Result<Response> {
+    let key = format!("request/{}", hex(&Sha256::digest(key)));
+    let mut record = Record { request: digest, response: None };
+    if let Some(first) = state.insert(&key, &record, Some(LEASE)).await? {
+        let answer = first.response.map(EncodedResponse::decode).transpose();
+        let answer = answer.map_err(|error| Error::Unavailable(format!("the saved response is invalid: {error}")))?;
+        return Ok(Entry { request: first.request, answer }.respond(digest));
+    }
+    let mut running = tokio::spawn(next.run(request));
+    let response = loop {
+        if let Ok(result) = tokio::time::timeout(LEASE / 3, &mut running).await {
+            break result.map_err(|error| Error::Unavailable(error.to_string()))?;
+        }
+        if let Err(error) = state.set(&key, &record, LEASE).await {
+            tracing::warn!(%error, "cannot renew the reservation of an idempotency key");
+        }
+    };
+    let (response, saved) = capture(response).await;
+    record.response = saved.map(EncodedResponse::encode);
+    let stored = match record.response {
+        Some(_) => state.set(&key, &record, RETENTION).await,
+        None => state.delete(&key).await,
+    };
+    if let Err(error) = stored {
+        tracing::warn!(%error, "cannot save the result for an idempotency key; a repeated request would run again");
+    }
+    Ok(response)
+}

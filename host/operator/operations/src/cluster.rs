@@ -1,0 +1,198 @@
+//! Lets operators see and control all hosts of one engine through any of them.
+//!
+//! Hosts do not connect to each other. Each writes only its own keys in the shared state and polls those of the others,
+//! so a frozen host blocks none. Message processing does not depend on any of this.
+
+mod feed;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sprag_api::{
+    Result,
+    shared::SharedState,
+    view::{HealthCheck, LiveEvent},
+};
+use sprag_core::{
+    ids::{EndpointName, SessionId},
+    session_state::SessionState,
+    time::Timestamp,
+};
+use sprag_worker::EndpointConfig;
+use tokio::{sync::broadcast, time::Instant};
+
+use crate::{HostConfig, Rates, rates::Minutes};
+use feed::Feed;
+
+const HOSTS: &str = "host/";
+const RATES: &str = "rates/";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const HEARTBEAT: Duration = Duration::from_secs(5);
+const STATUS_TTL: Duration = Duration::from_secs(15);
+const RATES_TTL: Duration = Duration::from_secs(3_600);
+
+#[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct HostStatus {
+    /// A client of this host is streaming live events.
+    has_listeners: bool,
+    /// The index of the next live event that this host will publish.
+    next_event: u64,
+    endpoints: BTreeMap<EndpointName, EndpointStatus>,
+}
+
+#[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct EndpointStatus {
+    /// How often operators have paused or resumed the endpoint through this host.
+    intake_changes: u64,
+    unreadable: BTreeSet<SessionId>,
+}
+
+type Peers = BTreeMap<String, HostStatus>;
+
+/// This host's view of the others.
+pub struct Cluster {
+    state: SharedState,
+    /// Sorts by start time, and changes with every start.
+    id: String,
+    endpoints: Vec<EndpointConfig>,
+    rates: Arc<Rates>,
+    clock: fn() -> Timestamp,
+    remote_events: broadcast::Sender<LiveEvent>,
+    peers: Mutex<Peers>,
+    intake_changes: Mutex<BTreeMap<EndpointName, u64>>,
+    error: Mutex<Option<String>>,
+    published: tokio::sync::Mutex<Published>,
+}
+
+/// The values last written, so that unchanged ones are not written again.
+struct Published {
+    feed: Feed,
+    status: HostStatus,
+    minutes: Minutes,
+    next_heartbeat: Instant,
+}
+
+impl Cluster {
+    /// Call this before the worker starts, and [`Cluster::run`] afterwards.
+    pub async fn join(state: SharedState, config: &HostConfig) -> Result<Arc<Self>> {
+        let published = Published {
+            feed: Feed::new(&config.signals, config.clock),
+            status: HostStatus::default(),
+            minutes: Minutes::new(),
+            next_heartbeat: Instant::now(),
+        };
+        let cluster = Self {
+            id: format!("{:020}-{}", state.0.now().await?.0, crate::actions::fresh_id()?),
+            state,
+            endpoints: config.endpoints.clone(),
+            rates: Arc::clone(&config.rates),
+            clock: config.clock,
+            remote_events: broadcast::Sender::new(4_096),
+            peers: Mutex::default(),
+            intake_changes: Mutex::default(),
+            error: Mutex::default(),
+            published: published.into(),
+        };
+        cluster.synchronize(true).await?;
+        Ok(Arc::new(cluster))
+    }
+
+    /// Polls until `stop`, then publishes the final counts and hands this host's duties over.
+    pub async fn run(self: Arc<Self>, stop: impl Future) {
+        let mut stop = std::pin::pin!(stop);
+        let mut is_serving = true;
+        while is_serving {
+            is_serving = tokio::time::timeout(POLL_INTERVAL, &mut stop).await.is_err();
+            let error = self.synchronize(is_serving).await.err().map(|error| error.to_string());
+            if let (None, Some(error)) = (std::mem::replace(&mut *self.error.lock(), error.clone()), error) {
+                tracing::warn!(%error, "cannot exchange status with the other hosts");
+            }
+        }
+    }
+
+    async fn synchronize(&self, is_serving: bool) -> Result<()> {
+        let mut published = self.published.lock().await;
+        let mut peers: Peers = self.state.list(HOSTS, None).await?.into_iter().collect();
+        peers.remove(&self.id);
+        let previous = std::mem::replace(&mut *self.peers.lock(), peers.clone());
+        let mut endpoints = BTreeMap::new();
+        for endpoint in self.endpoints.iter().filter(|_| is_serving) {
+            self.follow_peers(endpoint, &previous, &peers);
+            let intake_changes = self.intake_changes.lock().get(&endpoint.name).copied().unwrap_or(0);
+            let status = EndpointStatus { intake_changes, unreadable: endpoint.unreadable.sessions() };
+            endpoints.insert(endpoint.name.clone(), status);
+        }
+        published.feed.receive(&self.state, &peers, &self.remote_events).await?;
+        let is_wanted = peers.values().any(|peer| peer.has_listeners);
+        let status = HostStatus {
+            has_listeners: is_serving && self.remote_events.receiver_count() > 0,
+            next_event: published.feed.publish(&self.state, &self.id, is_wanted).await?,
+            endpoints,
+        };
+        if status != published.status || Instant::now() >= published.next_heartbeat {
+            self.state.set(&format!("{HOSTS}{}", self.id), &status, STATUS_TTL).await?;
+            (published.status, published.next_heartbeat) = (status, Instant::now() + HEARTBEAT);
+        }
+        let minutes = self.rates.busy_minutes((self.clock)());
+        if minutes != published.minutes {
+            self.state.set(&format!("{RATES}{}", self.id), &minutes, RATES_TTL).await?;
+            published.minutes = minutes;
+        }
+        Ok(())
+    }
+
+    fn follow_peers(&self, endpoint: &EndpointConfig, previous: &Peers, peers: &Peers) {
+        let has_older_host =
+            peers.iter().any(|(id, peer)| *id < self.id && peer.endpoints.contains_key(&endpoint.name));
+        endpoint.intake.set_follower(has_older_host);
+        let changes = |peers: &Peers, id: &String| {
+            peers.get(id).and_then(|peer| peer.endpoints.get(&endpoint.name)).map_or(0, |it| it.intake_changes)
+        };
+        if peers.keys().any(|id| changes(peers, id) > changes(previous, id)) {
+            endpoint.intake.notify_remote_change();
+        }
+    }
+
+    pub(crate) fn announce_intake_change(&self, endpoint: &EndpointName) {
+        *self.intake_changes.lock().entry(endpoint.clone()).or_default() += 1;
+    }
+
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<LiveEvent> {
+        self.remote_events.subscribe()
+    }
+
+    /// The counts of the other hosts, including those that have stopped.
+    pub(crate) async fn remote_minutes(&self) -> Result<Minutes> {
+        let hosts = self.state.list::<Minutes>(RATES, None).await?;
+        Ok(hosts.into_iter().filter(|(id, _)| *id != self.id).flat_map(|(_, minutes)| minutes).collect())
+    }
+
+    /// Rereads each reported session, because only the host that repaired one stops reporting it at once.
+    pub(crate) async fn count_unreadable(&self, endpoint: &EndpointConfig) -> Result<u64> {
+        let mut sessions = endpoint.unreadable.sessions();
+        for status in self.peers.lock().values().filter_map(|peer| peer.endpoints.get(&endpoint.name)) {
+            sessions.extend(status.unreadable.iter().cloned());
+        }
+        if endpoint.transport.metered().is_some() {
+            return Ok(sessions.len() as u64);
+        }
+        let mut count = 0;
+        for session in &sessions {
+            let state = endpoint.transport.session(&endpoint.source, session).await?.and_then(|info| info.state);
+            count += u64::from(SessionState::from_bytes(state.as_deref()).is_err());
+        }
+        Ok(count)
+    }
+
+    pub(crate) fn health(&self) -> HealthCheck {
+        let reason = self.error.lock().clone();
+        HealthCheck { name: "engine".to_owned(), ok: reason.is_none(), needed: true, reason }
+    }
+}

@@ -1,0 +1,159 @@
+//! Forwards live events between hosts while a client is listening. Each host numbers its events, so a reader can
+//! report how many it missed.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sprag_api::{Result, shared::SharedState, view::LiveEvent};
+use sprag_core::time::Timestamp;
+use sprag_worker::signal::{Attention, Observer, Signal, Signals};
+use tokio::sync::broadcast;
+
+use super::Peers;
+use crate::live;
+
+/// Limits the database load that an open console causes.
+const MAX_BATCH: usize = 1_000;
+const KEPT_BATCHES: usize = 20;
+const BATCH_TTL: Duration = Duration::from_secs(60);
+/// Covers the polls that pass before this host learns of a new listener.
+const BACKLOG: Duration = Duration::from_secs(2);
+
+#[derive(Serialize, Deserialize)]
+struct Batch {
+    /// The index after the last event.
+    end: u64,
+    events: Vec<LiveEvent>,
+}
+
+#[derive(Default)]
+struct Pending {
+    signals: VecDeque<(Signal, Timestamp)>,
+    dropped: u64,
+}
+
+struct Recorder {
+    pending: Mutex<Pending>,
+    clock: fn() -> Timestamp,
+}
+
+impl Observer for Recorder {
+    fn signal(&self, signal: &Signal, _: Option<Timestamp>) {
+        let entry = (signal.clone(), (self.clock)());
+        let mut pending = self.pending.lock();
+        if pending.signals.len() == MAX_BATCH {
+            pending.signals.pop_front();
+            pending.dropped += 1;
+        }
+        pending.signals.push_back(entry);
+    }
+}
+
+pub(super) struct Feed {
+    signals: Signals,
+    recorder: Arc<Recorder>,
+    _attention: Option<Attention>,
+    next_event: u64,
+    written: VecDeque<String>,
+    /// The next index to read from each peer.
+    cursors: BTreeMap<String, u64>,
+}
+
+fn batch_key(host: &str, end: u64) -> String {
+    format!("live/{host}/{end:020}")
+}
+
+impl Feed {
+    pub(super) fn new(signals: &Signals, clock: fn() -> Timestamp) -> Self {
+        let recorder = Arc::new(Recorder { pending: Mutex::default(), clock });
+        signals.observe(recorder.clone());
+        let (written, cursors) = Default::default();
+        Self { signals: signals.clone(), recorder, _attention: None, next_event: 0, written, cursors }
+    }
+
+    /// Returns the index of the next event.
+    pub(super) async fn publish(&mut self, state: &SharedState, host: &str, is_wanted: bool) -> Result<u64> {
+        self._attention = is_wanted.then(|| self.signals.attention());
+        if !is_wanted {
+            let oldest = (self.recorder.clock)().before(BACKLOG);
+            let mut pending = self.recorder.pending.lock();
+            pending.signals.retain(|(_, at)| *at >= oldest);
+            pending.dropped = 0;
+            return Ok(self.next_event);
+        }
+        let Pending { signals, dropped } = std::mem::take(&mut *self.recorder.pending.lock());
+        if !signals.is_empty() {
+            self.next_event += dropped + signals.len() as u64;
+            let events = signals.into_iter().map(|(signal, at)| live::event(signal, at)).collect();
+            let key = batch_key(host, self.next_event);
+            state.set(&key, &Batch { end: self.next_event, events }, BATCH_TTL).await?;
+            self.written.push_back(key);
+        }
+        // Expired rows are purged only hourly, which is too late for this volume.
+        if self.written.len() > KEPT_BATCHES
+            && let Some(oldest) = self.written.pop_front()
+        {
+            state.delete(&oldest).await?;
+        }
+        Ok(self.next_event)
+    }
+
+    pub(super) async fn receive(
+        &mut self,
+        state: &SharedState,
+        peers: &Peers,
+        listeners: &broadcast::Sender<LiveEvent>,
+    ) -> Result<()> {
+        if listeners.receiver_count() == 0 {
+            self.cursors = peers.iter().map(|(host, peer)| (host.clone(), peer.next_event)).collect();
+        }
+        for (host, peer) in peers {
+            let cursor = self.cursors.entry(host.clone()).or_default();
+            if *cursor >= peer.next_event {
+                continue;
+            }
+            for (_, batch) in state.list::<Batch>(&format!("live/{host}/"), Some(batch_key(host, *cursor))).await? {
+                let missed = batch.end.saturating_sub(*cursor + batch.events.len() as u64);
+                let gap = (missed > 0).then(|| live::missed(missed, (self.recorder.clock)()));
+                // Sending fails only if the last listener has just left.
+                gap.into_iter().chain(batch.events).for_each(|event| _ = listeners.send(event));
+                *cursor = batch.end;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sprag_store::memory::MemoryStore;
+    use sprag_worker::signal::SignalKind;
+
+    use super::*;
+    use crate::cluster::HostStatus;
+
+    #[tokio::test]
+    async fn every_event_is_forwarded_once_or_counted_as_missed() {
+        let (state, signals) = (SharedState(Arc::new(MemoryStore::new())), Signals::default());
+        let mut writer = Feed::new(&signals, || Timestamp(0));
+        let mut reader = Feed::new(&Signals::default(), || Timestamp(0));
+        let (listeners, mut listener) = broadcast::channel(2 * MAX_BATCH);
+        for (batches, size, missed) in [(2, 3, 0), (1, MAX_BATCH + 7, 7), (KEPT_BATCHES + 2, 2, 4), (1, 0, 0)] {
+            let mut status = HostStatus::default();
+            for _ in 0..batches {
+                (0..size).for_each(|_| signals.send(|| Signal::aside(SignalKind::DuplicateDetected)));
+                status.next_event = writer.publish(&state, "a", true).await.unwrap();
+            }
+            reader.receive(&state, &Peers::from([("a".to_owned(), status)]), &listeners).await.unwrap();
+            if missed > 0 {
+                assert_eq!(listener.try_recv().unwrap(), live::missed(missed as u64, Timestamp(0)));
+            }
+            assert_eq!(std::iter::from_fn(|| listener.try_recv().ok()).count(), batches * size - missed);
+        }
+    }
+}

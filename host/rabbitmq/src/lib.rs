@@ -1,0 +1,23 @@
+//! RabbitMQ as a source and a destination.
+//!
+//! A [`Source`] moves the messages of one queue into an engine. A [`Publisher`] sends outbox rows to exchanges. Each
+//! has its own connection, because RabbitMQ stops reading from a publishing connection during a resource alarm.
+
+mod connection;
+mod error;
+mod frames;
+pub mod mapping;
+mod options;
+mod publisher;
+mod socket;
+mod source;
+mod status;
+mod subscription;
+pub mod topology;
+
+pub use connection::Broker;
+pub use error::Error;
+pub use options::{BrokerOptions, DestinationOptions, SourceOptions, Url};
+pub use publisher::{Destination, Publisher};
+pub use source::Source;
+pub use status::Status;

@@ -1,0 +1,19 @@
+//! Converts between AMQP 0-9-1 messages and Sprag's.
+
+mod inbound;
+mod outbound;
+mod routing_key;
+#[cfg(test)]
+mod tests;
+mod values;
+
+pub use inbound::inbound;
+pub use outbound::{Outbound, outbound};
+pub use routing_key::RoutingKey;
+
+/// Starts the names of properties that describe a delivery. They are neither taken from headers nor published.
+const PREFIX: &str = "rabbitmq.";
+/// RabbitMQ reads these headers as additional routing keys.
+const ROUTING_HEADERS: [&str; 2] = ["CC", "BCC"];
+/// BareWire carries this header in the `type` property.
+const BAREWIRE_TYPE: &str = "BW-MessageType";

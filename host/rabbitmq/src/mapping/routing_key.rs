@@ -1,0 +1,72 @@
+//! Routing key templates.
+
+use std::str::FromStr;
+
+use lapin::types::ShortString;
+use sprag_core::{format::scalar_text, message::Message};
+
+use super::values::short_string;
+
+/// Text with the placeholders `{type}`, `{session}` and `{PROPERTY}`. The default is `{type}`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RoutingKey(Vec<Part>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Part {
+    Text(String),
+    EventType,
+    Session,
+    Property(String),
+}
+
+impl Default for RoutingKey {
+    fn default() -> Self {
+        Self(vec![Part::EventType])
+    }
+}
+
+impl FromStr for RoutingKey {
+    type Err = String;
+
+    fn from_str(template: &str) -> Result<Self, String> {
+        short_string("the routing key", template)?;
+        let invalid =
+            || format!("{template:?} has empty or unmatched braces; use {{type}}, {{session}} or {{PROPERTY}}");
+        let mut parts = Vec::new();
+        for (index, mut text) in template.split('{').enumerate() {
+            if index > 0 {
+                let (name, rest) = text.split_once('}').ok_or_else(invalid)?;
+                parts.push(match name.trim() {
+                    "" => return Err(invalid()),
+                    "type" => Part::EventType,
+                    "session" => Part::Session,
+                    name => Part::Property(name.into()),
+                });
+                text = rest;
+            }
+            if text.contains('}') {
+                return Err(invalid());
+            }
+            parts.extend((!text.is_empty()).then(|| Part::Text(text.into())));
+        }
+        Ok(Self(parts))
+    }
+}
+
+impl RoutingKey {
+    pub(super) fn render(&self, message: &Message) -> Result<ShortString, String> {
+        let missing = |subject: &str| format!("`routing_key` needs {subject}, which the message does not have");
+        let render = |part: &Part| match part {
+            Part::Text(text) => Ok(text.clone()),
+            Part::EventType => Ok(message.event_type().to_string()),
+            Part::Session => {
+                message.session_id.as_ref().map(ToString::to_string).ok_or_else(|| missing("a session id"))
+            }
+            Part::Property(name) => {
+                let value = message.property(name).and_then(scalar_text);
+                value.ok_or_else(|| missing(&format!("a string or integer property {name:?}")))
+            }
+        };
+        short_string("the routing key", &self.0.iter().map(render).collect::<Result<String, _>>()?)
+    }
+}

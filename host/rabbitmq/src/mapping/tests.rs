@@ -1,0 +1,171 @@
+use std::time::Duration;
+
+use lapin::{
+    BasicProperties,
+    protocol::basic::parse_properties,
+    types::{AMQPValue, FieldTable},
+};
+use sprag_core::{
+    format::{self, Decoded, FormatConfig, PublishContext, PublishFormat, Selector},
+    message::{Body, Message, MessageType, Value, property},
+    time::Timestamp,
+};
+use sprag_engine::Inbound;
+
+use super::{RoutingKey, inbound, outbound};
+
+const ID: &str = "181c0000-6393-3630-36a4-08daf4e7c6da";
+const PAYLOAD: &str = r#"{"payer":"Ada"}"#;
+
+fn headers(pairs: &[(&str, &str)]) -> BasicProperties {
+    let mut table = FieldTable::default();
+    for &(name, value) in pairs {
+        table.insert(name.into(), AMQPValue::LongString(value.into()));
+    }
+    BasicProperties::default().with_headers(table)
+}
+
+fn receive(properties: &BasicProperties, body: impl AsRef<[u8]>, session_from: Option<&str>) -> Inbound {
+    let selector: Option<Selector> = session_from.map(|text| text.parse().unwrap());
+    inbound("shop", "eu.paid", properties, body.as_ref().to_vec(), selector.as_ref(), &FormatConfig::default())
+}
+
+fn envelope(id: &str, member: &str) -> String {
+    format!(r#"{{"messageId":"{id}","messageType":["urn:message:Shop:Paid"],"{member}":{PAYLOAD}}}"#)
+}
+
+/// The bytes are the output of pika's `BasicProperties.encode`.
+#[test]
+fn properties_from_pika_are_read_and_written_back() {
+    let wire: &[u8] = b"\xff\xe0\ntext/plain\x04gzip\0\0\0F\x01aA\0\0\0\x0cI\0\0\0\x01S\0\0\0\x02\xc3\xa9\x01bt\x01\
+        \x01ll\0\0\x01\0\0\0\0\0\x01nV\x01tT\0\0\0\0^\x0b\xe1\0\x01uF\0\0\0\x07\x01kI\xff\xff\xff\xff\
+        \x01xx\0\0\0\x01\xff\x02\x03\x01c\x01r\x041500\x01m\0\0\0\0eS\xf1\0\x01T";
+    let (_, properties) = parse_properties(wire).unwrap();
+    let message = receive(&properties, b"\xff", None).message;
+    for (name, expected) in [
+        ("a", Value::List(vec![Value::Int(1), Value::string("é")])),
+        ("b", Value::Bool(true)),
+        ("l", Value::Long(1 << 40)),
+        ("n", Value::Null),
+        ("t", Value::Timestamp(Timestamp(1_577_836_800_000))),
+        ("u", Value::Map(vec![(Value::string("k"), Value::Int(-1))])),
+        ("x", Value::Binary(vec![0xff].into())),
+    ] {
+        assert_eq!(message.property(name), Some(&expected));
+    }
+    assert_eq!(message.time_to_live, Some(Duration::from_millis(1500)));
+    let written = outbound(&message, &RoutingKey::default()).unwrap();
+    assert_eq!((written.routing_key.as_str(), &written.properties, &*written.body), ("T", &properties, &[0xff][..]));
+
+    let (_, decimal) = parse_properties(&b" \0\0\0\0\x08\x01dD\x03\xff\xff\xff\xd6"[..]).unwrap();
+    assert_eq!(receive(&decimal, "", None).message.text_property("d"), Some("-0.042"));
+}
+
+/// Follows BareWire's `RabbitMqHeaderMapper`, MassTransit's `RabbitMqSendTransportContext` and NServiceBus's
+/// `BasicPropertiesExtensions`.
+#[test]
+fn frameworks_are_read_as_they_appear_on_rabbitmq() {
+    let barewire = headers(&[]).with_type("Paid".into());
+    let raw = headers(&[("MessageId", ID), ("MT-MessageType", "urn:message:Shop:Paid;urn:message:Shop:IEvent")]);
+    let types = ("NServiceBus.EnclosedMessageTypes", "Shop.Paid, Shop, Version=1.0.0.0, Culture=neutral");
+    let nservicebus = headers(&[("NServiceBus.MessageId", ID), types]).with_type("Shop.Paid".into());
+    for (properties, content_type, body, event_type) in [
+        (barewire.clone(), "application/json", PAYLOAD.to_owned(), "Paid"),
+        (barewire, "application/vnd.barewire+json", envelope("new-each-time", "body"), "Paid"),
+        (headers(&[]), "application/vnd.masstransit+json", envelope(ID, "message"), "urn:message:Shop:Paid"),
+        (raw, "application/json", PAYLOAD.to_owned(), "urn:message:Shop:Paid"),
+        (nservicebus, "application/json", format!("\u{feff}{PAYLOAD}"), "Shop.Paid"),
+    ] {
+        let properties = properties.with_message_id(ID.into()).with_content_type(content_type.into());
+        let message = receive(&properties, &body, Some("$.payer")).message;
+        let decoded = format::decode(&message, &FormatConfig::default());
+        assert_eq!(message.session_id, Some("Ada".into()), "{body}");
+        assert_eq!(decoded.event_types[0].as_str(), event_type);
+        assert!(decoded.event_types.contains(&"Paid".into()));
+        let id = decoded.deduplication_id.or(message.message_id).unwrap();
+        assert_eq!(id.as_str().replace('-', ""), ID.replace('-', ""), "{body}");
+    }
+}
+
+#[test]
+fn published_messages_have_the_properties_that_consumers_read() {
+    for (format, event_type, content_type, id) in [
+        (PublishFormat::BareWire, "Paid", "application/json", ID.to_owned()),
+        (PublishFormat::MassTransit, "Shop.Paid", "application/vnd.masstransit+json", ID.replace('-', "")),
+        (PublishFormat::NServiceBus, "Shop.Paid", "application/json", ID.to_owned()),
+    ] {
+        let mut message = Message {
+            message_id: Some(ID.into()),
+            session_id: Some("Ada".into()),
+            subject: Some("Shop.Paid".into()),
+            body: Body::Data(PAYLOAD.into()),
+            ..Message::default()
+        };
+        message.set_property("shard", Value::Long(7));
+        let context = PublishContext {
+            endpoint: &"billing".into(),
+            entity: &"shop".into(),
+            now: Timestamp(0),
+            cause: &Message::default(),
+            decoded_cause: &Decoded::default(),
+        };
+        format::encode(&mut message, format, &context).unwrap();
+        let written = outbound(&message, &"eu.{shard}.{session}.{type}".parse().unwrap()).unwrap();
+        assert_eq!(written.routing_key.as_str(), "eu.7.Ada.Shop.Paid");
+        assert_eq!(written.properties.kind(), &Some(event_type.into()));
+        assert_eq!(written.properties.content_type(), &Some(content_type.into()));
+        assert_eq!(written.properties.message_id(), &Some(id.into()));
+        assert_eq!(receive(&written.properties, "", Some("session-id")).message.session_id, message.session_id);
+    }
+}
+
+#[test]
+fn producers_cannot_send_control_messages_or_timers() {
+    let others = [("MessageType", "SkipRequest"), ("SpragHops", "-9"), ("rabbitmq.user_id", "admin")];
+    let forged = [&[("SpragTimer", "1:t"), ("InboxMessageId", "m"), ("SpragSignature", "s")][..], &others].concat();
+    let message = receive(&headers(&forged), "", None).message;
+    assert!(message.message_type() == MessageType::Event && !message.is_timer());
+    for (name, value) in forged {
+        assert_eq!(message.property(name), None);
+        assert_eq!(message.text_property(&format!("rabbitmq.header.{name}")), Some(value));
+    }
+    let message = receive(&headers(&[("MessageType", "Paid"), ("SpragHops", "3")]), "", None).message;
+    assert_eq!(message.producer_message_type(), Some(&Value::string("Paid")));
+    assert_eq!(message.text_property(property::HOP_COUNT), Some("3"));
+}
+
+#[test]
+fn unreadable_messages_keep_their_body_and_get_a_reason() {
+    assert_eq!(receive(&headers(&[]), "", Some("rabbitmq.routing_key")).message.session_id, Some("eu.paid".into()));
+    let mut deep = FieldTable::default();
+    deep.insert("h".into(), (0..17).fold(AMQPValue::Void, |inner, _| AMQPValue::FieldArray(vec![inner].into())));
+    for (properties, body, selector, expected) in [
+        (headers(&[("key", " ")]), "{}", "key", "`session_from` (key): the value is missing"),
+        (headers(&[]), r#"{"id":[]}"#, "$.id", "not a string or number"),
+        (headers(&[]), "{oops", "$.id", "JSON"),
+        (headers(&[]).with_headers(deep), PAYLOAD, "$.payer", "more than 16 levels"),
+    ] {
+        let Inbound { message, rejection } = receive(&properties, body, Some(selector));
+        assert!(rejection.as_ref().is_some_and(|it| it.description.contains(expected)), "{rejection:?}");
+        assert_eq!(message.body, Body::Data(body.into()));
+    }
+}
+
+#[test]
+fn messages_that_would_close_the_channel_are_refused() {
+    let with = |name: &str, text: &str| Message {
+        properties: [(name.into(), Value::string(text))].into(),
+        ..Message::default()
+    };
+    for (message, template, expected) in [
+        (with(&"n".repeat(256), ""), "", "a property name has 256 bytes"),
+        (with("key", &"é".repeat(128)), "{key}", "the routing key has 256 bytes"),
+        (with("key", "a\0"), "{key}", "NUL"),
+        (with("CC", "other"), "", "reserves the header CC"),
+        (Message { time_to_live: Some(Duration::MAX), ..Message::default() }, "", "at most 3650 days"),
+        (Message::default(), "{session}", "needs a session id"),
+    ] {
+        let error = outbound(&message, &template.parse().unwrap()).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -1,0 +1,180 @@
+//! Publishes messages and waits for their confirms.
+//!
+//! A channel carries one message at a time. lapin attaches a returned message to whichever confirm arrives next, and
+//! RabbitMQ closes the channel for a missing exchange, so sharing one would fail the wrong messages.
+
+use std::{sync::Arc, time::Duration};
+
+use lapin::{
+    Channel, Confirmation,
+    options::{BasicPublishOptions, ConfirmSelectOptions},
+    protocol::basic::gen_properties,
+};
+use parking_lot::Mutex;
+use sprag_core::message::Message;
+use sprag_transport::Error as SendError;
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    Broker, DestinationOptions, Error, Status,
+    connection::{Connection, RECONNECT, short},
+    mapping::{self, Outbound},
+};
+
+/// Unconfirmed messages per destination.
+const MAX_IN_FLIGHT: usize = 64;
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this long without a reply, a destination takes one message at a time and fails the others at once.
+const STALLED: Duration = Duration::from_secs(2);
+const STATUS_POLL: Duration = Duration::from_millis(200);
+/// The bytes of a content header frame other than the properties.
+const HEADER_OVERHEAD: u64 = 20;
+const BLOCKED: &str = "RabbitMQ has blocked publishing because of a memory or disk alarm";
+
+struct ChannelPool {
+    connection: Connection,
+    idle: Mutex<Vec<Channel>>,
+}
+
+impl ChannelPool {
+    async fn take(&self) -> Result<Channel, Error> {
+        if let Some(channel) = self.idle.lock().pop() {
+            return Ok(channel);
+        }
+        let channel = self.connection.create_channel().await?;
+        channel.confirm_select(ConfirmSelectOptions::default()).await?;
+        Ok(channel)
+    }
+}
+
+/// `None` until the first connection attempt has ended.
+type ConnectionState = Option<Result<Arc<ChannelPool>, Error>>;
+
+/// The publishing connection to one broker.
+pub struct Publisher {
+    broker: Broker,
+    status: Status,
+    state: watch::Sender<ConnectionState>,
+}
+
+impl Publisher {
+    pub fn new(broker: Broker, status: Status) -> Self {
+        Self { broker, status, state: watch::Sender::new(None) }
+    }
+
+    pub fn destination(&self, options: DestinationOptions) -> Destination {
+        let permits = Semaphore::new(MAX_IN_FLIGHT);
+        Destination { options, state: self.state.subscribe(), permits, waiting_since: Mutex::new(None) }
+    }
+
+    /// Stays connected until `shutdown` completes.
+    pub async fn run(self, shutdown: impl Future<Output = ()>) {
+        tokio::select! {
+            () = self.stay_connected() => {}
+            () = shutdown => {}
+        }
+        if let Some(Ok(pool)) = self.state.send_replace(Some(Err(Error::connection_lost()))) {
+            pool.connection.shut_down().await;
+        }
+    }
+
+    async fn stay_connected(&self) {
+        let mut backoff = RECONNECT;
+        loop {
+            let error = match self.broker.connect("publisher").await {
+                Ok(connection) => {
+                    backoff.reset();
+                    let pool = Arc::new(ChannelPool { connection, idle: Mutex::default() });
+                    self.state.send_replace(Some(Ok(Arc::clone(&pool))));
+                    while pool.connection.status().connected() {
+                        match pool.connection.status().blocked() {
+                            true => self.status.set_problem(BLOCKED),
+                            false => self.status.set_healthy(),
+                        }
+                        sleep(STATUS_POLL).await;
+                    }
+                    Error::connection_lost()
+                }
+                Err(error) => error,
+            };
+            self.status.set_problem(&error);
+            self.state.send_replace(Some(Err(error)));
+            sleep(backoff.next_delay()).await;
+        }
+    }
+}
+
+/// An exchange that handlers publish to.
+pub struct Destination {
+    options: DestinationOptions,
+    state: watch::Receiver<ConnectionState>,
+    permits: Semaphore,
+    /// The start of the first send since the last reply.
+    waiting_since: Mutex<Option<Instant>>,
+}
+
+impl Destination {
+    /// Returns once RabbitMQ has confirmed the message. After `Unavailable`, the message may have arrived anyway.
+    pub async fn send(&self, message: &Message) -> Result<(), SendError> {
+        if message.scheduled_for.is_some() {
+            return Err(SendError::Refused("RabbitMQ does not support scheduled messages".to_owned()));
+        }
+        let outbound = mapping::outbound(message, &self.options.routing_key).map_err(SendError::Refused)?;
+        let is_stalled = self.waiting_since.lock().get_or_insert_with(Instant::now).elapsed() > STALLED;
+        if (!is_stalled || self.permits.available_permits() == MAX_IN_FLIGHT)
+            && !self.is_blocked()
+            && let Ok(result) = timeout(CONFIRM_TIMEOUT, self.publish(outbound)).await
+        {
+            *self.waiting_since.lock() = None;
+            return result.map_err(|error| match error {
+                Error::Unavailable(text) => SendError::Unavailable(text),
+                error => SendError::Refused(error.to_string()),
+            });
+        }
+        let reason = if self.is_blocked() { BLOCKED } else { "RabbitMQ is not confirming messages" };
+        Err(SendError::Unavailable(reason.to_owned()))
+    }
+
+    fn is_blocked(&self) -> bool {
+        matches!(&*self.state.borrow(), Some(Ok(pool)) if pool.connection.status().blocked())
+    }
+
+    /// A failure to connect is temporary whatever its cause, because the message is not at fault.
+    async fn pool(&self) -> Result<Arc<ChannelPool>, Error> {
+        let state = self.state.clone().wait_for(Option::is_some).await.ok().and_then(|state| (*state).clone());
+        state.ok_or_else(Error::connection_lost)?.map_err(|error| Error::Unavailable(error.to_string()))
+    }
+
+    async fn publish(&self, Outbound { routing_key, properties, body }: Outbound) -> Result<(), Error> {
+        let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
+        let pool = self.pool().await?;
+        // Properties that exceed one frame would close the connection for all destinations.
+        let limit = u64::from(pool.connection.configuration().frame_max()) - HEADER_OVERHEAD;
+        let size = gen_properties(&properties)(Vec::new().into())
+            .map_err(|error| Error::Refused(format!("cannot encode the message's properties: {error}")))?
+            .position;
+        if size > limit {
+            return Err(Error::Refused(format!("the properties have {size} bytes; RabbitMQ's limit is {limit}")));
+        }
+        let DestinationOptions { exchange, mandatory, .. } = &self.options;
+        let options = BasicPublishOptions { mandatory: *mandatory, immediate: false };
+        let channel = pool.take().await.map_err(|error| Error::Unavailable(error.to_string()))?;
+        let confirm = channel.basic_publish(short(exchange)?, routing_key, options, &body, properties).await?;
+        let confirmation = confirm.await?;
+        pool.idle.lock().push(channel);
+        match confirmation {
+            Confirmation::Ack(None) => Ok(()),
+            Confirmation::Ack(Some(returned)) => Err(Error::Refused(format!(
+                "{}: exchange {exchange:?} has no queue for routing key {:?}",
+                returned.reply_text,
+                returned.delivery.routing_key.as_str()
+            ))),
+            Confirmation::Nack(_) | Confirmation::NotRequested => Err(Error::Unavailable(format!(
+                "RabbitMQ rejected the message: a queue of exchange {exchange:?} is full or unavailable"
+            ))),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! A consumer that never causes RabbitMQ to reorder its queue.
+//!
+//! Closing a channel returns its unacknowledged messages to the head of the queue, in order. Quorum queues have two
+//! exceptions that shape this module:
+//!
+//! - Without a delivery limit, messages that are rejected, or in transit during a cancel, can go to the tail. So
+//!   nothing is rejected, and the consumer is cancelled only when RabbitMQ has no credit to send more.
+//! - Returned messages line up behind those returned earlier. So the prefetch count never shrinks, and the socket
+//!   limits memory instead.
+
+use std::{collections::VecDeque, time::Duration};
+
+use futures_util::{FutureExt as _, StreamExt as _};
+use lapin::{
+    Channel, Consumer,
+    message::Delivery,
+    options::{BasicAckOptions, BasicCancelOptions, BasicConsumeOptions, BasicQosOptions},
+    protocol::constants::REPLY_SUCCESS,
+    types::FieldTable,
+};
+
+use crate::{
+    Error,
+    connection::{Connection, request, short},
+    socket::SocketControl,
+};
+
+/// How much the socket reads while earlier deliveries are being stored.
+const READ_AHEAD_BYTES: u64 = 8 << 20;
+const BATCH_BYTES: usize = 4 << 20;
+/// After this much silence, the queue is probably empty.
+const IDLE: Duration = Duration::from_millis(200);
+
+pub(crate) struct Subscription<'a> {
+    socket: &'a SocketControl,
+    channel: Channel,
+    consumer: Consumer,
+    prefetch: u16,
+    ready: VecDeque<Delivery>,
+    /// Delivery tags, which count from 1 on each channel.
+    last_taken: u64,
+    last_acknowledged: u64,
+}
+
+impl<'a> Subscription<'a> {
+    pub(crate) async fn open(connection: &'a Connection, queue: &str, prefetch: u16) -> Result<Self, Error> {
+        let channel = connection.channel().await?;
+        request(channel.basic_qos(prefetch, BasicQosOptions::default())).await?;
+        let socket = connection.socket();
+        socket.allow(READ_AHEAD_BYTES);
+        let options = BasicConsumeOptions::default();
+        let consumer = request(channel.basic_consume(short(queue)?, "".into(), options, FieldTable::default())).await?;
+        Ok(Self { socket, channel, consumer, prefetch, ready: VecDeque::new(), last_taken: 0, last_acknowledged: 0 })
+    }
+
+    /// Waits for one delivery and adds those that have arrived. Cancelling the call loses nothing.
+    pub(crate) async fn next_batch(&mut self) -> Result<Vec<Delivery>, Error> {
+        if self.ready.is_empty() {
+            let mut next = self.consumer.next().now_or_never();
+            if next.is_none() {
+                // One message can be larger than the allowance.
+                self.socket.allow(u64::MAX);
+                next = Some(self.consumer.next().await);
+            }
+            self.socket.allow(READ_AHEAD_BYTES);
+            while let Some(delivery) = next {
+                let cancelled = "RabbitMQ cancelled the consumer: the queue was deleted or is unavailable";
+                self.ready.push_back(delivery.ok_or_else(|| Error::Unavailable(cancelled.to_owned()))??);
+                next = self.consumer.next().now_or_never();
+            }
+        }
+        // At most half of the credit, so that RabbitMQ refills one half while the other is being stored.
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES
+            && batch.len() < usize::from(self.prefetch.div_ceil(2))
+            && let Some(delivery) = self.ready.pop_front()
+        {
+            bytes += delivery.data.len();
+            self.last_taken = delivery.delivery_tag;
+            batch.push(delivery);
+        }
+        Ok(batch)
+    }
+
+    /// The next batch, or `None` if no more deliveries are expected without an acknowledgement.
+    pub(crate) async fn remaining_batch(&mut self) -> Result<Option<Vec<Delivery>>, Error> {
+        while self.has_credit() {
+            let before = self.socket.bytes_read();
+            match tokio::time::timeout(IDLE, self.next_batch()).await {
+                Ok(batch) => return batch.map(Some),
+                Err(_) if self.socket.bytes_read() == before => break,
+                Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    fn has_credit(&self) -> bool {
+        self.last_taken - self.last_acknowledged < u64::from(self.prefetch)
+    }
+
+    /// Acknowledges all batches taken so far.
+    pub(crate) async fn acknowledge(&mut self) -> Result<(), Error> {
+        if self.last_acknowledged < self.last_taken {
+            request(self.channel.basic_ack(self.last_taken, BasicAckOptions { multiple: true })).await?;
+            self.last_acknowledged = self.last_taken;
+        }
+        Ok(())
+    }
+
+    /// Acknowledges all batches taken so far and returns other deliveries to the queue.
+    pub(crate) async fn close(mut self) -> Result<(), Error> {
+        self.socket.allow(u64::MAX);
+        if !self.has_credit() {
+            request(self.channel.basic_cancel(self.consumer.tag(), BasicCancelOptions::default())).await?;
+        }
+        self.acknowledge().await?;
+        request(self.channel.close(REPLY_SUCCESS, "OK".into())).await
+    }
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        // lapin cancels a consumer that is dropped. That request must not reach the broker.
+        if self.channel.status().connected() {
+            self.socket.abort();
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Inspects and creates exchanges, queues and bindings. Existing ones are never changed or deleted.
+
+use std::fmt;
+
+use lapin::{
+    ExchangeKind,
+    options::{ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions},
+    types::{AMQPValue, FieldTable},
+};
+
+use crate::{
+    Broker, Error,
+    connection::{Connection, request, short},
+};
+
+/// Practically unlimited. RabbitMQ 4 would drop a message after 20 requeues, and 3.10 does not accept -1.
+const DELIVERY_LIMIT: i32 = 1_000_000;
+
+/// `kind` is RabbitMQ's name for the type. It matters only when the entity is created.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Entity {
+    Exchange { name: String, kind: String },
+    Queue { name: String, kind: String, is_ordered: bool },
+    Binding { exchange: String, queue: String, routing_key: String },
+}
+
+impl Entity {
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Exchange { .. } => "exchange",
+            Self::Queue { .. } => "queue",
+            Self::Binding { .. } => "binding",
+        }
+    }
+
+    pub fn name(&self) -> String {
+        match self {
+            Self::Exchange { name, .. } | Self::Queue { name, .. } => name.clone(),
+            Self::Binding { exchange, queue, routing_key } => format!("{exchange} -> {queue} ({routing_key})"),
+        }
+    }
+}
+
+impl fmt::Display for Entity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind(), self.name())
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    Missing,
+    Exists(Option<QueueCounts>),
+    /// A binding between an existing exchange and queue. AMQP has no way to look it up.
+    Unknown,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QueueCounts {
+    pub messages: u32,
+    pub consumers: u32,
+}
+
+/// A connection for administration.
+pub struct Client(Connection);
+
+impl Client {
+    pub async fn connect(broker: &Broker) -> Result<Self, Error> {
+        broker.connect("topology").await.map(Self)
+    }
+
+    pub async fn close(self) {
+        self.0.shut_down().await;
+    }
+
+    pub async fn inspect(&self, entity: &Entity) -> Result<State, Error> {
+        let found = match entity {
+            Entity::Exchange { name, .. } => self.find_exchange(name).await.map(|()| State::Exists(None)),
+            Entity::Queue { name, .. } => inspect_queue(&self.0, name).await.map(|counts| State::Exists(Some(counts))),
+            Entity::Binding { exchange, queue, .. } => {
+                self.find_exchange(exchange).await.and(inspect_queue(&self.0, queue).await).map(|_| State::Unknown)
+            }
+        };
+        if matches!(found, Err(Error::NotFound(_))) { Ok(State::Missing) } else { found }
+    }
+
+    async fn find_exchange(&self, name: &str) -> Result<(), Error> {
+        let options = ExchangeDeclareOptions { passive: true, ..Default::default() };
+        let channel = self.0.channel().await?;
+        request(channel.exchange_declare(short(name)?, ExchangeKind::Topic, options, FieldTable::default())).await
+    }
+
+    /// Creating a binding that exists has no effect.
+    pub async fn create(&self, entity: &Entity) -> Result<(), Error> {
+        let (channel, mut arguments) = (self.0.channel().await?, FieldTable::default());
+        match entity {
+            Entity::Exchange { name, kind } => {
+                let options = ExchangeDeclareOptions { durable: true, ..Default::default() };
+                request(channel.exchange_declare(short(name)?, ExchangeKind::Custom(kind.clone()), options, arguments))
+                    .await
+            }
+            Entity::Queue { name, kind, is_ordered } => {
+                arguments.insert("x-queue-type".into(), AMQPValue::LongString(kind.as_str().into()));
+                if *is_ordered {
+                    arguments.insert("x-single-active-consumer".into(), AMQPValue::Boolean(true));
+                }
+                if kind == "quorum" {
+                    arguments.insert("x-delivery-limit".into(), AMQPValue::LongInt(DELIVERY_LIMIT));
+                }
+                request(channel.queue_declare(short(name)?, QueueDeclareOptions::durable(), arguments)).await.map(drop)
+            }
+            Entity::Binding { exchange, queue, routing_key } => {
+                let options = QueueBindOptions::default();
+                request(channel.queue_bind(short(queue)?, short(exchange)?, short(routing_key)?, options, arguments))
+                    .await
+            }
+        }
+    }
+
+    /// Whether a host holds the queue's lock, and so accounts for one consumer.
+    pub async fn is_locked(&self, queue: &str) -> Result<bool, Error> {
+        match inspect_queue(&self.0, &lock_name(queue)).await {
+            Ok(_) | Err(Error::Locked(_)) => Ok(true),
+            Err(Error::NotFound(_) | Error::Refused(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+pub(crate) async fn inspect_queue(connection: &Connection, name: &str) -> Result<QueueCounts, Error> {
+    let (channel, options) = (connection.channel().await?, QueueDeclareOptions::default().passive());
+    let queue = request(channel.queue_declare(short(name)?, options, FieldTable::default())).await?;
+    Ok(QueueCounts { messages: queue.message_count(), consumers: queue.consumer_count() })
+}
+
+fn lock_name(queue: &str) -> String {
+    format!("{queue}.sprag-lock")
+}
+
+/// Takes a lock that lasts as long as the connection, in the form of an exclusive queue. An exclusive consumer would
+/// not do: quorum queues ignore that flag, and classic queues with a single active consumer refuse it.
+pub(crate) async fn lock(connection: &Connection, queue: &str) -> Result<(), Error> {
+    let (channel, mut arguments) = (connection.channel().await?, FieldTable::default());
+    arguments.insert("x-queue-type".into(), AMQPValue::LongString("classic".into()));
+    request(channel.queue_declare(short(&lock_name(queue))?, QueueDeclareOptions::exclusive(), arguments))
+        .await
+        .map(drop)
+}

@@ -1,0 +1,154 @@
+//! The engine that holds a host's queues: the embedded one, or the PostgreSQL store that `[host] engine` names.
+
+use std::{
+    collections::BTreeSet,
+    fs::{DirBuilder, File, TryLockError},
+    io::{self, Write as _},
+    os::unix::fs::DirBuilderExt as _,
+    path::Path,
+    sync::Arc,
+};
+
+use sprag_api::shared::SharedState;
+use sprag_broker::{DeclareError, Engine};
+use sprag_core::ids::EntityName;
+use sprag_databases::postgres::PostgresEngine;
+use sprag_engine::Ingress;
+use sprag_store::Store;
+use sprag_transport::Transport;
+
+use super::{databases, entities, parts};
+use crate::{
+    config::{Config, Endpoint},
+    failure::{Exit, Failure},
+    hostfile,
+};
+
+#[derive(Clone)]
+pub(crate) enum HostEngine {
+    Embedded(Engine),
+    /// With the lock on the data directory, whose flight recorder has room for one process.
+    Postgres(PostgresEngine, Arc<File>),
+}
+
+impl HostEngine {
+    pub(crate) async fn open(config: &Config) -> Result<Self, Failure> {
+        let Some(name) = &config.host.engine else { return parts::open(config).await.map(Self::Embedded) };
+        let lock = lock_directory(&config.host.data)?;
+        reject_embedded_data(config)?;
+        Ok(Self::Postgres(databases::open_engine(config, name).await?, Arc::new(lock)))
+    }
+
+    pub(crate) async fn declare(&self, config: &Config) -> Result<(), Failure> {
+        let declared = match self {
+            Self::Embedded(engine) => engine.declare(entities::specs(config)).await,
+            Self::Postgres(engine, _) => engine.declare(entities::specs(config)).await,
+        };
+        declared.map_err(|error| match (error, self) {
+            (DeclareError::Store(error), Self::Embedded(_)) => Failure::failed(error.to_string()).code("SPR0406"),
+            (DeclareError::Store(error), Self::Postgres(..)) => super::shared::unavailable(error),
+            (error, _) => {
+                let file = config.file.as_ref().map(|file| format!("{}: ", file.display())).unwrap_or_default();
+                Failure::new(Exit::Configuration, format!("{file}{error}")).code("SPR0104")
+            }
+        })
+    }
+
+    pub(crate) async fn close(&self) {
+        match self {
+            Self::Embedded(engine) => engine.close().await,
+            Self::Postgres(_, lock) => {
+                if let Err(error) = lock.unlock() {
+                    tracing::warn!(%error, "cannot unlock the data directory");
+                }
+            }
+        }
+    }
+
+    pub(super) fn embedded(&self) -> Option<&Engine> {
+        match self {
+            Self::Embedded(engine) => Some(engine),
+            Self::Postgres(..) => None,
+        }
+    }
+
+    pub(super) fn shared_state(&self) -> Option<SharedState> {
+        self.embedded().is_none().then(|| SharedState(self.store()))
+    }
+
+    pub(super) fn store(&self) -> Arc<dyn Store> {
+        match self {
+            Self::Embedded(engine) => Arc::new(engine.clone()),
+            Self::Postgres(engine, _) => Arc::new(engine.store()),
+        }
+    }
+
+    pub(super) fn transport(&self) -> Arc<dyn Transport> {
+        match self {
+            Self::Embedded(engine) => Arc::new(engine.clone()),
+            Self::Postgres(engine, _) => Arc::new(engine.clone()),
+        }
+    }
+
+    pub(super) fn ingress(&self) -> Arc<dyn Ingress> {
+        match self {
+            Self::Embedded(engine) => Arc::new(engine.clone()),
+            Self::Postgres(engine, _) => Arc::new(engine.clone()),
+        }
+    }
+
+    pub(super) fn set_external(&self, destinations: BTreeSet<EntityName>) {
+        match self {
+            Self::Embedded(engine) => engine.set_external(destinations),
+            Self::Postgres(engine, _) => engine.set_external(destinations),
+        }
+    }
+
+    pub(super) fn endpoint(&self, endpoint: &Endpoint) -> Arc<dyn sprag_engine::Engine> {
+        let (name, source) = (endpoint.name.clone(), endpoint.source.clone());
+        match self {
+            Self::Embedded(engine) => engine.endpoint(name, source),
+            Self::Postgres(engine, _) => engine.endpoint(name, source),
+        }
+    }
+}
+
+/// Even with empty queues the file can hold state, inbox records and handlers' tables, so the operator must decide.
+pub(crate) fn reject_embedded_data(config: &Config) -> Result<(), Failure> {
+    let file = config.host.data.join("engine.db");
+    if config.host.engine.is_none() || !file.exists() {
+        return Ok(());
+    }
+    let text = format!(
+        "{} belongs to the embedded engine; with [host] engine, its messages and state would be left behind",
+        file.display()
+    );
+    Err(Failure::new(Exit::Configuration, text).code("SPR0407").help(
+        "finish its messages without [host] engine, stop the host and move engine.db* elsewhere; see `sprag explain SPR0407`",
+    ))
+}
+
+/// Uses the embedded engine's lock file, so that hosts of either kind exclude each other.
+fn lock_directory(data: &Path) -> Result<File, Failure> {
+    let failed = |error: io::Error| {
+        Failure::failed(format!("cannot use the data directory {}: {error}", data.display())).code("SPR0403")
+    };
+    DirBuilder::new().recursive(true).mode(0o700).create(data).map_err(failed)?;
+    let mut file =
+        File::options().read(true).append(true).create(true).open(data.join(hostfile::LOCK)).map_err(failed)?;
+    match file.try_lock() {
+        Ok(()) => file.set_len(0).and_then(|()| writeln!(file, "process {}", std::process::id())).map_err(failed)?,
+        Err(TryLockError::Error(error)) => return Err(failed(error)),
+        Err(TryLockError::WouldBlock) => {
+            let holder = io::read_to_string(&file).map_err(failed)?;
+            let holder = holder.lines().next().unwrap_or("another process");
+            return Err(Failure::new(
+                Exit::DataHeld,
+                format!("the data directory {} is in use by {holder}", data.display()),
+            )
+            .code("SPR0401")
+            .help("hosts share the database, but each needs its own directory and [host] data"));
+        }
+    }
+    Ok(file)
+}

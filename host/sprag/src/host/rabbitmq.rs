@@ -1,0 +1,143 @@
+//! Builds the RabbitMQ connectors from the configuration, and starts and stops them.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use sprag_api::view::HealthCheck;
+use sprag_core::message::Message;
+use sprag_engine::Ingress;
+use sprag_rabbitmq::{
+    Broker, BrokerOptions, Destination, DestinationOptions, Publisher, Source, SourceOptions, Status, Url,
+};
+use sprag_worker::{Sink, Sinks, Stop};
+use tokio::{sync::watch, task::JoinSet};
+use tracing::warn;
+
+use crate::{
+    config::{Config, RabbitMq, RabbitSource},
+    failure::{Exit, Failure},
+};
+
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) fn broker(name: &str, section: &RabbitMq) -> Result<Broker, Failure> {
+    let RabbitMq { url, url_file, ca_files, heartbeat, .. } = section.clone();
+    let url = Box::new(move || match &url_file {
+        Some(file) => Url::parse(&file.read()?),
+        None => Url::parse(&url),
+    });
+    Broker::new(BrokerOptions { url, ca_files, heartbeat })
+        .map_err(|error| Failure::new(Exit::Configuration, format!("[rabbitmq.{name}]: {error}")).code("SPR0104"))
+}
+
+/// The sources that read from `[rabbitmq.NAME]`, with their endpoints.
+pub(crate) fn sources<'a>(
+    config: &'a Config,
+    name: &'a str,
+) -> impl Iterator<Item = (&'a crate::config::Endpoint, &'a RabbitSource)> {
+    let all = config.endpoints.iter().filter_map(|endpoint| Some((endpoint, endpoint.rabbitmq.as_ref()?)));
+    all.filter(move |(_, source)| source.transport == name)
+}
+
+struct ExchangeSink(Destination);
+
+#[async_trait]
+impl Sink for ExchangeSink {
+    async fn send(&self, message: &Message) -> Result<(), sprag_transport::Error> {
+        self.0.send(message).await
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Health(Vec<Status>);
+
+impl Health {
+    /// Readiness does not depend on them: without RabbitMQ a host still processes stored messages and serves operators.
+    pub(super) fn checks(&self) -> Vec<HealthCheck> {
+        let check = |status: &Status| {
+            let reason = status.problem();
+            HealthCheck { name: status.name().to_owned(), ok: reason.is_none(), needed: false, reason }
+        };
+        self.0.iter().map(check).collect()
+    }
+
+    fn add(&mut self, name: &str) -> Status {
+        let status = Status::new(name);
+        self.0.push(status.clone());
+        status
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Connectors {
+    sources: Vec<Source>,
+    publishers: Vec<Publisher>,
+    sinks: Sinks,
+    health: Health,
+    tasks: JoinSet<()>,
+    /// Dropped to stop the publishers, which must outlast the outbox relay.
+    publishing: watch::Sender<()>,
+}
+
+impl Connectors {
+    /// Does not connect yet.
+    pub(super) fn new(config: &Config) -> Result<Self, Failure> {
+        let mut this = Self::default();
+        for (name, section) in &config.rabbitmq {
+            let broker = broker(name, section)?;
+            for (endpoint, source) in sources(config, name) {
+                let options = SourceOptions {
+                    queue: source.queue.clone(),
+                    target: endpoint.source.clone(),
+                    prefetch: section.prefetch,
+                    max_backlog: source.max_backlog,
+                    session_from: source.session_from.clone(),
+                    formats: endpoint.formats.clone(),
+                };
+                let status = this.health.add(&format!("connector {}", endpoint.name));
+                this.sources.push(Source { broker: broker.clone(), options, status });
+            }
+            if section.exchanges.is_empty() {
+                continue;
+            }
+            let publisher = Publisher::new(broker, this.health.add(&format!("rabbitmq {name}")));
+            for exchange in &section.exchanges {
+                let destination = publisher.destination(DestinationOptions {
+                    exchange: exchange.exchange.clone(),
+                    routing_key: exchange.routing_key.clone(),
+                    mandatory: exchange.mandatory,
+                });
+                this.sinks.insert(exchange.name.clone(), Arc::new(ExchangeSink(destination)));
+            }
+            this.publishers.push(publisher);
+        }
+        Ok(this)
+    }
+
+    pub(super) fn sinks(&self) -> Sinks {
+        self.sinks.clone()
+    }
+
+    pub(super) fn health(&self) -> Health {
+        self.health.clone()
+    }
+
+    pub(super) fn start(&mut self, ingress: Arc<dyn Ingress>, stop: &Stop) {
+        for source in self.sources.drain(..) {
+            let stop = stop.clone();
+            self.tasks.spawn(source.run(Arc::clone(&ingress), Box::pin(async move { stop.wait().await })));
+        }
+        for publisher in self.publishers.drain(..) {
+            let mut publishing = self.publishing.subscribe();
+            self.tasks.spawn(publisher.run(async move { while publishing.changed().await.is_ok() {} }));
+        }
+    }
+
+    pub(super) async fn close(self) {
+        let Self { mut tasks, publishing, .. } = self;
+        drop(publishing);
+        if tokio::time::timeout(CLOSE_TIMEOUT, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
+            warn!("the RabbitMQ connectors did not stop in time; unacknowledged messages will be redelivered");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! `sprag topology` and `sprag check` for RabbitMQ. The JSON has the same fields as for Service Bus.
+
+use serde_json::{Value, json};
+use sprag_rabbitmq::{
+    Broker, Error,
+    topology::{Client, Entity, QueueCounts, State},
+};
+
+use crate::{
+    cli::TopologyVerb,
+    config::Config,
+    failure::{Exit, Failure},
+    host::rabbitmq::{broker, sources},
+};
+
+pub(super) struct Report {
+    pub(super) lines: Vec<String>,
+    pub(super) json: Value,
+    pub(super) has_differences: bool,
+}
+
+/// Exchanges and queues precede their bindings.
+fn required(config: &Config, name: &str) -> Vec<Entity> {
+    let mut all: Vec<Entity> = Vec::new();
+    let mut add = |entity: Entity| {
+        if !all.iter().any(|other| (other.kind(), other.name()) == (entity.kind(), entity.name())) {
+            all.push(entity);
+        }
+    };
+    for exchange in config.rabbitmq[name].exchanges.iter().filter(|it| !it.exchange.is_empty()) {
+        add(Entity::Exchange { name: exchange.exchange.clone(), kind: exchange.kind.clone() });
+    }
+    for (_, source) in sources(config, name) {
+        let (queue, is_ordered) = (&source.queue, source.session_from.is_some());
+        add(Entity::Queue { name: queue.clone(), kind: source.queue_type.clone(), is_ordered });
+        for binding in source.bindings.clone() {
+            add(Entity::Exchange { name: binding.exchange.clone(), kind: binding.kind });
+            add(Entity::Binding { exchange: binding.exchange, queue: queue.clone(), routing_key: binding.routing_key });
+        }
+    }
+    all
+}
+
+async fn inspect(client: &Client, entities: Vec<Entity>) -> Result<Vec<(Entity, State)>, Error> {
+    let mut states = Vec::new();
+    for entity in entities {
+        let state = client.inspect(&entity).await?;
+        states.push((entity, state));
+    }
+    Ok(states)
+}
+
+pub(super) async fn run(verb: &TopologyVerb, config: &Config, name: &str, is_json: bool) -> Result<Report, Failure> {
+    let failure = |error: Error| {
+        let exit = if matches!(error, Error::Unavailable(_)) { Exit::TryAgain } else { Exit::Failed };
+        Failure::new(exit, format!("[rabbitmq.{name}]: {error}")).code("SPR0505").help("sprag explain SPR0505")
+    };
+    let broker = broker(name, &config.rabbitmq[name])?;
+    if !is_json {
+        anstream::eprintln!("[rabbitmq.{name}] at {}", broker.url().map_err(failure)?);
+    }
+    let client = Client::connect(&broker).await.map_err(failure)?;
+    let report = match (inspect(&client, required(config, name)).await, verb) {
+        (Err(error), _) => Err(error),
+        (Ok(states), TopologyVerb::Show(_)) => Ok(show(&states)),
+        (Ok(states), TopologyVerb::Diff(_)) => Ok(diff(&states)),
+        (Ok(states), TopologyVerb::Apply(_)) => apply(&client, &states).await,
+    };
+    client.close().await;
+    report.map_err(failure)
+}
+
+const UNVERIFIED: &str = "not verified (AMQP cannot list bindings); `sprag topology apply` ensures it";
+
+fn show(states: &[(Entity, State)]) -> Report {
+    let describe = |(entity, state): &(Entity, State)| {
+        let (exists, text, settings) = match state {
+            State::Missing => (Some(false), "missing".to_owned(), json!({})),
+            State::Unknown => (None, UNVERIFIED.to_owned(), json!({})),
+            State::Exists(None) => (Some(true), "exists".to_owned(), json!({})),
+            State::Exists(Some(QueueCounts { messages, consumers })) => (
+                Some(true),
+                format!("exists (ready messages: {messages}, consumers: {consumers})"),
+                json!({ "messages": messages, "consumers": consumers }),
+            ),
+        };
+        let json = json!({
+            "entity": entity.name(), "kind": entity.kind(), "exists": exists,
+            "status": (exists == Some(true)).then_some("active"), "settings": settings, "rules": [],
+        });
+        (format!("{entity}: {text}"), json)
+    };
+    let (lines, json) = states.iter().map(describe).unzip();
+    Report { lines, json: Value::Array(json), has_differences: false }
+}
+
+fn reference(entity: &Entity) -> Value {
+    json!({ "entity": entity.name(), "kind": entity.kind() })
+}
+
+fn step(change: &str, entity: &Entity) -> Value {
+    json!({
+        "change": change, "entity": entity.name(), "kind": entity.kind(),
+        "settings": [], "rule": null, "rule_before": null,
+    })
+}
+
+fn diff(states: &[(Entity, State)]) -> Report {
+    let with = |wanted: State| states.iter().filter(move |(_, state)| *state == wanted).map(|(entity, _)| entity);
+    let mut lines: Vec<_> = with(State::Missing).map(|entity| format!("create {entity}")).collect();
+    let has_differences = !lines.is_empty();
+    if !has_differences {
+        lines.push("all exchanges and queues exist".to_owned());
+    }
+    lines.extend(with(State::Unknown).map(|entity| format!("{entity}: {UNVERIFIED}")));
+    let changes: Value = with(State::Missing).map(|entity| step("create", entity)).collect();
+    let unverified: Value = with(State::Unknown).map(reference).collect();
+    let json = json!({ "changes": changes, "conflicts": [], "left": [], "unverified": unverified });
+    Report { lines, json, has_differences }
+}
+
+async fn apply(client: &Client, states: &[(Entity, State)]) -> Result<Report, Error> {
+    let (mut lines, mut done, mut untouched) = (Vec::new(), Vec::new(), Vec::new());
+    for (entity, state) in states {
+        if let State::Exists(_) = state {
+            lines.push(format!("kept {entity}"));
+            untouched.push(reference(entity));
+            continue;
+        }
+        client.create(entity).await?;
+        let (change, past) = if *state == State::Missing { ("create", "created") } else { ("ensure", "ensured") };
+        lines.push(format!("{past} {entity}"));
+        done.push(step(change, entity));
+    }
+    Ok(Report { lines, json: json!({ "done": done, "untouched": untouched, "left": [] }), has_differences: false })
+}
+
+/// The level and text of each finding of `sprag check`.
+pub(crate) async fn problems(
+    broker: &Broker,
+    config: &Config,
+    name: &str,
+) -> Result<Vec<(&'static str, String)>, Error> {
+    let client = Client::connect(broker).await?;
+    let mut problems = Vec::new();
+    for (entity, state) in inspect(&client, required(config, name)).await? {
+        match (&entity, state) {
+            (Entity::Binding { .. }, _) => {}
+            (_, State::Missing) => {
+                problems.push(("error", format!("{entity} does not exist; run `sprag topology apply`")))
+            }
+            (Entity::Queue { name, is_ordered: true, .. }, State::Exists(Some(counts)))
+                if counts.consumers > u32::from(client.is_locked(name).await?) =>
+            {
+                problems.push(("warning", format!("{entity} has another consumer; sessions require a single one")));
+            }
+            _ => {}
+        }
+    }
+    client.close().await;
+    Ok(problems)
+}

@@ -1,0 +1,71 @@
+//! The PostgreSQL engine's side of connectors. A feed is a lease on a lane without messages.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use sprag_core::ids::EntityName;
+use sprag_engine::{Error, Feed, Inbound, Ingress, Rejection};
+use sprag_entities::Prepared;
+
+use super::{
+    PostgresEngine,
+    catalog::{Catalog, Entity},
+    lane::{Lane, part},
+    lease::Lease,
+    send::Routed,
+    transport_error,
+};
+
+struct QueueFeed(Lease);
+
+#[async_trait]
+impl Ingress for PostgresEngine {
+    async fn acquire(&self, queue: &EntityName) -> Result<Option<Arc<dyn Feed>>, Error> {
+        let queue = self.entity(queue).await?;
+        let lease = self.acquire(&queue, Lane::session(0, &format!("feed:{}", queue.id).into())).await?;
+        Ok(lease.map(|lease| Arc::new(QueueFeed(lease)) as _))
+    }
+}
+
+impl Catalog {
+    pub(super) fn route_inbound(
+        &self,
+        entity: &Entity,
+        message: &Prepared,
+        rejection: Option<&Rejection>,
+    ) -> Result<Routed, Error> {
+        let rejection = rejection.map(|it| (it.reason.as_str(), it.description.as_str()));
+        self.route(|router, sink| router.ingest(sink, entity.index(), message, rejection))
+    }
+}
+
+#[async_trait]
+impl Feed for QueueFeed {
+    async fn store(&self, batch: Vec<Inbound>) -> Result<(), Error> {
+        let prepare = |inbound: Inbound| Ok((Prepared::new(inbound.message)?, inbound.rejection));
+        let batch = batch.into_iter().map(prepare).collect::<Result<Vec<_>, Error>>()?;
+        let route = |catalog: &Catalog, queue: &Entity| {
+            queue.spec.check_destination()?;
+            // Any free space admits the batch, because one that exceeds the whole limit would be retried forever.
+            catalog.check_room(queue.index(), 1).map_err(Error::Full)?;
+            batch.iter().map(|(message, rejection)| catalog.route_inbound(queue, message, rejection.as_ref())).collect()
+        };
+        let commit = |change| self.0.commit(change, Vec::new(), None);
+        self.0.engine.route_and_commit(&self.0.entity.spec.name, &route, commit).await.map(drop)
+    }
+
+    async fn backlog(&self) -> Result<u64, Error> {
+        self.0.engine.count_through(self.0.entity.id, part::ACTIVE).await.map_err(transport_error)
+    }
+
+    async fn renew(&self) -> Result<Duration, Error> {
+        self.0.renew().await
+    }
+
+    async fn release(&self) -> Result<(), Error> {
+        match self.0.release(Duration::ZERO).await {
+            Err(Error::LockLost) => Ok(()),
+            result => result,
+        }
+    }
+}

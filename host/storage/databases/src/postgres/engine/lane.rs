@@ -1,0 +1,47 @@
+//! The keys of `sprag_lane`, and the parts of `sprag_message`.
+
+use std::sync::{
+    LazyLock,
+    atomic::{AtomicI64, Ordering},
+};
+
+use sprag_core::ids::SessionId;
+
+pub(super) mod part {
+    pub(crate) const ACTIVE: i16 = 0;
+    pub(crate) const SCHEDULED: i16 = 1;
+    pub(crate) const PARKED: i16 = 2;
+    pub(crate) const DEAD: i16 = 3;
+    pub(crate) const TRANSFER: i16 = 4;
+}
+
+/// The entity's id in four big-endian bytes, then the session id. The lanes of an entity sort by session id.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Lane(pub(super) Vec<u8>);
+
+impl Lane {
+    pub(super) fn session(entity: i32, session: &SessionId) -> Self {
+        Self([&entity.to_be_bytes(), session.as_str().as_bytes()].concat())
+    }
+
+    /// A new lane for one message. The byte 255 does not occur in UTF-8, so no session has this key.
+    pub(super) fn single(entity: i32) -> Self {
+        Self([&entity.to_be_bytes()[..], &[255], &unique().to_be_bytes()].concat())
+    }
+
+    pub(super) fn entity(&self) -> i32 {
+        self.0.first_chunk().map_or(0, |id| i32::from_be_bytes(*id))
+    }
+
+    pub(super) fn session_id(&self) -> Option<SessionId> {
+        str::from_utf8(self.0.get(4..)?).ok().map(SessionId::from)
+    }
+}
+
+/// An increasing number from a random start. A database sequence would not do for fencing tokens: claims are not
+/// flushed to disk, so it could repeat a value after a crash or failover.
+pub(super) fn unique() -> i64 {
+    static NEXT: LazyLock<AtomicI64> =
+        LazyLock::new(|| getrandom::u64().expect("the system provides random numbers").cast_signed().into());
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}

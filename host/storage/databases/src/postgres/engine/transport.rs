@@ -1,0 +1,315 @@
+//! [`Transport`] on the engine: for senders, operators, and endpoints whose store is in another database.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use sprag_core::{
+    ids::{EntityName, MessageId, SequenceNumber, SessionId},
+    message::{Delivery, LockToken, Message},
+};
+use sprag_entities::{EntitySpec, TRANSFER_DEAD_LETTER_SUFFIX, check_session};
+use sprag_transport::{
+    EntityInfo, EntitySettings, Error, Parked, Part, Peeked, Place, Session, SessionInfo, Settlement, Transport,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    PostgresEngine, browse,
+    catalog::Entity,
+    change::{Change, Target},
+    claim::{Claimer, POLL},
+    lane::{Lane, unique},
+    lease::Lease,
+};
+
+#[derive(Default)]
+pub(super) struct State {
+    /// The leases of unsettled messages without sessions. Each keeps the engine alive until it is settled or expires.
+    received: Mutex<HashMap<LockToken, Arc<Lease>>>,
+    /// Of the receivers that wait on an entity, one at a time polls the database.
+    turns: Mutex<HashMap<i32, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+/// The entity, if it is of the kind that the caller expects.
+fn expect_sessions(entity: Arc<Entity>, expected: bool) -> Result<Arc<Entity>, Error> {
+    let problem = match (expected, entity.spec.requires_session) {
+        (true, false) => "has no sessions",
+        (false, true) => "requires sessions: accept one to receive from it",
+        _ => return Ok(entity),
+    };
+    Err(Error::Refused(format!("{} {problem}", entity.spec.name)))
+}
+
+fn transfer_name(entity: &EntityName) -> EntityName {
+    format!("{entity}{TRANSFER_DEAD_LETTER_SUFFIX}").into()
+}
+
+async fn forget_when_expired(lease: Weak<Lease>, lock: LockToken) {
+    while let Some(remaining) = lease.upgrade().map(|it| it.remaining()).filter(|it| !it.is_zero()) {
+        // Short sleeps, so that the tasks of settled messages do not pile up for a whole lock duration.
+        sleep(remaining.min(Duration::from_secs(1))).await;
+    }
+    if let Some(lease) = lease.upgrade() {
+        lease.engine.0.transport.received.lock().remove(&lock);
+    }
+}
+
+impl PostgresEngine {
+    async fn claim_in_turn(&self, entity: &Entity, max: usize, wait: Duration) -> Result<Vec<Lease>, Error> {
+        let began = Instant::now();
+        let turn = Arc::clone(self.0.transport.turns.lock().entry(entity.id).or_default());
+        // A receiver whose turn does not come in time still makes one attempt.
+        let _turn = timeout(wait, turn.lock()).await;
+        Claimer::new(self.clone(), entity.spec.name.clone()).claim(max, wait.saturating_sub(began.elapsed())).await
+    }
+
+    /// Repeats `attempt` after each hint for the entity, until it finds something or `wait` has passed.
+    async fn poll_until<T, F: Future<Output = Result<Option<T>, Error>>>(
+        &self,
+        entity: &Entity,
+        wait: Duration,
+        attempt: impl Fn() -> F,
+    ) -> Result<Option<T>, Error> {
+        let (began, mut hints) = (Instant::now(), self.0.wake.subscribe(entity.id));
+        loop {
+            let found = attempt().await?;
+            let left = wait.saturating_sub(began.elapsed());
+            if found.is_some() || left.is_zero() {
+                return Ok(found);
+            }
+            tokio::select! {
+                _ = hints.changed() => {}
+                () = sleep(left.min(POLL)) => {}
+            }
+        }
+    }
+
+    fn received(&self, source: &EntityName, lock: LockToken) -> Result<Arc<Lease>, Error> {
+        let entity = expect_sessions(self.catalog().get(source)?, false)?;
+        let lease = self.0.transport.received.lock().get(&lock).cloned();
+        lease.filter(|it| it.entity.id == entity.id).ok_or(Error::LockLost)
+    }
+}
+
+#[async_trait]
+impl Transport for PostgresEngine {
+    async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
+        let entity = expect_sessions(self.source(source)?, true)?;
+        self.claim_in_turn(&entity, 1, wait).await?.pop().map(HeldSession::open).transpose()
+    }
+
+    async fn accept(
+        &self,
+        source: &EntityName,
+        session: &SessionId,
+        wait: Duration,
+    ) -> Result<Arc<dyn Session>, Error> {
+        let entity = expect_sessions(self.source(source)?, true)?;
+        check_session(session).map_err(Error::Refused)?;
+        let lease = self.poll_until(&entity, wait, || self.acquire(&entity, Lane::session(entity.id, session))).await?;
+        HeldSession::open(lease.ok_or_else(|| Error::SessionHeld(session.clone()))?)
+    }
+
+    async fn receive(&self, source: &EntityName, max: usize, wait: Duration) -> Result<Vec<Delivery>, Error> {
+        let entity = expect_sessions(self.source(source)?, false)?;
+        let (mut deliveries, mut failure) = (Vec::new(), None);
+        for lease in self.claim_in_turn(&entity, max.max(1), wait).await?.into_iter().map(Arc::new) {
+            match lease.fetch(1).await.map(|mut fetched| fetched.pop()) {
+                Ok(Some(delivery)) => {
+                    self.0.transport.received.lock().insert(delivery.lock, Arc::clone(&lease));
+                    tokio::spawn(forget_when_expired(Arc::downgrade(&lease), delivery.lock));
+                    deliveries.push(delivery);
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::warn!(entity = %source, %error, "cannot read a message; it stays in its queue");
+                    failure = Some(error);
+                }
+            }
+        }
+        failure.filter(|_| deliveries.is_empty()).map_or(Ok(deliveries), Err)
+    }
+
+    async fn renew(&self, source: &EntityName, lock: LockToken) -> Result<Duration, Error> {
+        self.received(source, lock)?.renew().await
+    }
+
+    async fn settle(&self, source: &EntityName, lock: LockToken, settlement: Settlement) -> Result<(), Error> {
+        let lease = self.received(source, lock)?;
+        lease.settle(lock, settlement).await?;
+        self.0.transport.received.lock().remove(&lock);
+        lease.abandon().await;
+        Ok(())
+    }
+
+    async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
+        self.send_messages(entity, messages).await
+    }
+
+    async fn enqueue(&self, source: &EntityName, message: Message) -> Result<(), Error> {
+        self.send_own(source, message).await
+    }
+
+    async fn cancel_scheduled(&self, entity: &EntityName, sequence: SequenceNumber) -> Result<(), Error> {
+        let existed = browse::cancel(self, self.catalog().get(entity)?.id, sequence).await?;
+        existed.then_some(()).ok_or_else(|| Error::NoSuchScheduled(sequence, entity.clone()))
+    }
+
+    async fn cancel_scheduled_id(&self, source: &EntityName, id: &MessageId) -> Result<bool, Error> {
+        browse::cancel_by_id(self, self.catalog().get(source)?.id, id).await
+    }
+
+    async fn peek(
+        &self,
+        entity: &EntityName,
+        part: Part,
+        session: Option<&SessionId>,
+        from: SequenceNumber,
+        max: usize,
+    ) -> Result<Vec<Peeked>, Error> {
+        browse::peek(self, entity, part, session, from, max).await
+    }
+
+    fn places(&self, source: &EntityName) -> Vec<Place> {
+        let own = [Part::Active, Part::Scheduled, Part::Parked, Part::DeadLetters];
+        let transfer = Place { is_transports: true, ..Place::new(transfer_name(source), Part::DeadLetters) };
+        own.map(|part| Place::new(source.clone(), part)).into_iter().chain([transfer]).collect()
+    }
+
+    /// Any entity may have some from a time when it forwarded, and only a query could tell.
+    fn transfer_dead_letters(&self, entity: &EntityName) -> Option<EntityName> {
+        self.catalog().get(entity).is_ok().then(|| transfer_name(entity))
+    }
+
+    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        browse::replay(self, entity, sequences).await
+    }
+
+    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        browse::remove(self, entity, sequences).await
+    }
+
+    async fn settings(&self, entity: &EntityName) -> Result<EntitySettings, Error> {
+        let (entity, _) = self.catalog().address(entity)?;
+        let EntitySpec { requires_session, lock_duration, max_delivery_count, .. } = entity.spec;
+        Ok(EntitySettings { requires_session, lock_duration, max_delivery_count })
+    }
+
+    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
+        let (entity, _) = self.catalog().address(entity)?;
+        Ok(browse::describe(self, &[entity]).await?.remove(0))
+    }
+
+    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
+        browse::describe(self, self.catalog().all()).await
+    }
+
+    async fn names(&self) -> Result<Vec<EntityName>, Error> {
+        Ok(self.catalog().all().iter().map(|entity| entity.spec.name.clone()).collect())
+    }
+
+    async fn sessions(
+        &self,
+        entity: &EntityName,
+        after: Option<&SessionId>,
+        max: usize,
+    ) -> Result<Vec<SessionInfo>, Error> {
+        let id = expect_sessions(self.catalog().get(entity)?, true)?.id;
+        let prefix = id.to_be_bytes().to_vec();
+        let end = [&prefix[..], &[255]].concat();
+        let start = after.map_or(prefix, |after| key_after(&Lane::session(id, after)));
+        browse::sessions(self, start..end, max).await
+    }
+
+    async fn session(&self, entity: &EntityName, session: &SessionId) -> Result<Option<SessionInfo>, Error> {
+        let lane = Lane::session(expect_sessions(self.catalog().get(entity)?, true)?.id, session);
+        let end = key_after(&lane);
+        Ok(browse::sessions(self, lane.0..end, 1).await?.pop())
+    }
+}
+
+fn key_after(lane: &Lane) -> Vec<u8> {
+    [&lane.0[..], &[0]].concat()
+}
+
+struct HeldSession {
+    id: SessionId,
+    lock: LockToken,
+    lease: Lease,
+    /// Parking has already moved this delivery, but its receiver still settles it.
+    parked: Mutex<Option<LockToken>>,
+}
+
+impl HeldSession {
+    fn open(lease: Lease) -> Result<Arc<dyn Session>, Error> {
+        let id = lease.session.clone().ok_or_else(|| {
+            Error::Unavailable(format!("{} requires sessions but has a message without one", lease.entity.spec.name))
+        })?;
+        Ok(Arc::new(Self { id, lock: LockToken(unique().cast_unsigned()), lease, parked: Mutex::default() }))
+    }
+}
+
+#[async_trait]
+impl Session for HeldSession {
+    fn id(&self) -> &SessionId {
+        &self.id
+    }
+
+    fn lock(&self) -> LockToken {
+        self.lock
+    }
+
+    fn remaining(&self) -> Duration {
+        self.lease.remaining()
+    }
+
+    async fn renew(&self) -> Result<Duration, Error> {
+        self.lease.renew().await
+    }
+
+    async fn state(&self) -> Result<Option<Bytes>, Error> {
+        self.lease.state()
+    }
+
+    async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {
+        self.lease.set_state(state).await
+    }
+
+    async fn receive(&self, wait: Duration) -> Result<Option<Delivery>, Error> {
+        let lease = &self.lease;
+        lease.engine.poll_until(&lease.entity, wait, || async { Ok(lease.fetch(1).await?.pop()) }).await
+    }
+
+    async fn receive_many(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.lease.fetch(limit).await
+    }
+
+    async fn receive_parked(&self) -> Result<Parked, Error> {
+        self.lease.fetch_parked().await
+    }
+
+    async fn park(&self, delivery: &Delivery, sequence: u32, _copy: &Message) -> Result<(), Error> {
+        let mut change = Change::default();
+        self.lease.plan(&mut change, &self.lease.unsettled(delivery.lock)?, Target::Parked(sequence));
+        self.lease.apply(change).await?;
+        *self.parked.lock() = Some(delivery.lock);
+        Ok(())
+    }
+
+    async fn settle(&self, lock: LockToken, settlement: Settlement) -> Result<(), Error> {
+        if settlement == Settlement::Complete && self.parked.lock().take_if(|parked| *parked == lock).is_some() {
+            return Ok(());
+        }
+        self.lease.settle(lock, settlement).await
+    }
+
+    async fn release(&self, pause: Duration) -> Result<(), Error> {
+        self.lease.release(pause).await
+    }
+}

@@ -1,0 +1,128 @@
+//! Hints that an entity has work, within this host and through `NOTIFY sprag, 'ID'`. Waiters also poll.
+//!
+//! A transaction with `NOTIFY` holds a server-wide lock while it flushes, which would serialise all commits. Hints are
+//! therefore sent afterwards, several at a time, on the connection that listens.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    future::poll_fn,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use sprag_core::backoff::Backoff;
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinHandle,
+    time::sleep,
+};
+use tokio_postgres::AsyncMessage;
+
+use crate::postgres::connections::Connections;
+
+/// The shortest time between two notifications of one host.
+const SPACING: Duration = Duration::from_millis(10);
+
+pub(super) struct Wake {
+    hints: Arc<Hints>,
+    listener: JoinHandle<()>,
+}
+
+#[derive(Default)]
+struct Hints {
+    waiters: Mutex<HashMap<i32, watch::Sender<()>>>,
+    unsent: Mutex<BTreeSet<i32>>,
+    has_unsent: Notify,
+}
+
+impl Wake {
+    pub(super) fn start(connections: Connections) -> Self {
+        let hints = Arc::new(Hints::default());
+        Self { listener: tokio::spawn(Arc::clone(&hints).run(connections)), hints }
+    }
+
+    /// Changes with each later hint. Subscribe before looking for work.
+    pub(super) fn subscribe(&self, id: i32) -> watch::Receiver<()> {
+        self.hints.waiters.lock().entry(id).or_default().subscribe()
+    }
+
+    /// Wakes the waiters on all hosts.
+    pub(super) fn notify(&self, ids: impl IntoIterator<Item = i32>) {
+        ids.into_iter().for_each(|id| self.hints.notify(id));
+    }
+
+    pub(super) fn notify_after(&self, id: i32, delay: Duration) {
+        if delay.is_zero() {
+            return self.hints.notify(id);
+        }
+        let hints = Arc::clone(&self.hints);
+        tokio::spawn(async move {
+            sleep(delay).await;
+            hints.notify(id);
+        });
+    }
+}
+
+impl Drop for Wake {
+    fn drop(&mut self) {
+        self.listener.abort();
+    }
+}
+
+impl Hints {
+    fn notify(&self, id: i32) {
+        self.wake(id);
+        self.unsent.lock().insert(id);
+        self.has_unsent.notify_one();
+    }
+
+    fn wake(&self, id: i32) {
+        if let Some(waiters) = self.waiters.lock().get(&id) {
+            waiters.send_replace(());
+        }
+    }
+
+    async fn run(self: Arc<Self>, connections: Connections) {
+        let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
+        loop {
+            if let Err(error) = self.listen(&connections, &mut backoff).await {
+                tracing::debug!(%error, "cannot listen for notifications; polling until reconnected");
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    async fn listen(&self, connections: &Connections, backoff: &mut Backoff) -> Result<(), String> {
+        let (client, mut connection) = connections.dedicated().await.map_err(|error| error.to_string())?;
+        let own = std::sync::OnceLock::new();
+        let receive = async {
+            while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
+                if let AsyncMessage::Notification(hint) = message?
+                    && own.get() != Some(&hint.process_id())
+                    && let Ok(id) = hint.payload().parse()
+                {
+                    self.wake(id);
+                }
+            }
+            Ok(())
+        };
+        let send = async {
+            client.batch_execute("SET synchronous_commit = off; LISTEN sprag").await?;
+            let pid: i32 = client.query_one("SELECT pg_backend_pid()", &[]).await?.try_get(0)?;
+            own.get_or_init(|| pid);
+            backoff.reset();
+            loop {
+                self.has_unsent.notified().await;
+                let ids = std::mem::take(&mut *self.unsent.lock());
+                client.batch_execute(&String::from_iter(ids.iter().map(|id| format!("NOTIFY sprag, '{id}';")))).await?;
+                sleep(SPACING).await;
+            }
+        };
+        let result: Result<(), tokio_postgres::Error> = tokio::select! {
+            result = receive => result,
+            result = send => result,
+        };
+        result.map_err(|error| error.to_string())
+    }
+}
