@@ -168,6 +168,7 @@ install_test_tools() {
       rust)
         have cargo-nextest || cargo install --locked cargo-nextest
         [ -n "${SPRAG_TEST_POSTGRES:-}" ] || install_postgresql
+        install_rabbitmq
         install_collector
         have pgbouncer || [ -x /usr/sbin/pgbouncer ] || apt pgbouncer || die "PgBouncer is missing: install pgbouncer"
         have tinyproxy || apt tinyproxy-bin || die "Tinyproxy is missing: install tinyproxy"
@@ -207,6 +208,16 @@ install_postgresql() {
     die "the PostgreSQL server is missing: install postgresql, or (for tests) set SPRAG_TEST_POSTGRES to a server's URL"
 }
 
+# Tests and benchmarks start their own node with samples/rabbitmq/local-rabbitmq.
+install_rabbitmq() {
+  if [ ! -x "${RABBITMQ_BIN:-/usr/lib/rabbitmq/bin}/rabbitmq-server" ]; then
+    apt rabbitmq-server ||
+      die "RabbitMQ is missing: install rabbitmq-server, or set RABBITMQ_BIN to its script directory"
+    log "  The package's service listens on all interfaces and is not needed: systemctl disable --now rabbitmq-server"
+  fi
+  /usr/bin/python3 -c 'import pika' 2>/dev/null || apt python3-pika || die "pika is missing: install python3-pika"
+}
+
 install_chromium() {
   [ -n "${SPRAG_CHROMIUM:-}" ] || have chromium || have chromium-browser || have google-chrome || apt chromium ||
     die "Chromium is missing: install chromium, or set SPRAG_CHROMIUM to a compatible browser"
@@ -230,6 +241,7 @@ build_guests() {
   build_handlers samples/bank/handlers samples/bank/src
   build_handlers samples/payment/handlers samples/payment/src
   build_handlers samples/interop/handlers samples/interop/src
+  build_handlers samples/rabbitmq/handlers samples/rabbitmq/src
 }
 
 # Cargo derives the features of dependencies from the selected packages and targets.
@@ -366,9 +378,10 @@ run_bench() {
   build_all --release
   # The first benchmark creates the JSON file and the others add to it.
   local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate'
-  local shapes='servicebus|backlog|recording'
+  local shapes='servicebus|backlog|recording|rabbitmq|scale-out|million|steady'
   local bench=(cargo bench --workspace --bench)
   [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || step 'Install PostgreSQL' install_postgresql
+  [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || step 'Install RabbitMQ' install_rabbitmq
   [[ ! $part =~ ^(|restate)$ ]] || have wrk || apt wrk || die "wrk is missing: install wrk"
   [[ $part =~ ^($amqp|$inbox|$languages|$shapes)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
   [[ ! $part =~ ^(|$amqp)$ ]] || step 'Benchmark: AMQP broker' "${bench[@]}" amqp -- "${options[@]}"

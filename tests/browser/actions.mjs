@@ -176,7 +176,7 @@ export function actions(world) {
     await host.outcome("z2", "deferred");
     const page = await event(world, "z2");
     await page.getByRole("button", { name: "Check deferred message" }).click();
-    await page.getByText("its message is there").waitFor();
+    await page.getByText("its message exists").waitFor();
     await page.getByRole("table", { name: "Searched queues" }).getByText(/found as \d+/).waitFor();
     assert.equal(await page.getByRole("button", { name: "Skip tracking record" }).count(), 0);
     await close(page);

@@ -92,7 +92,7 @@ fn a_record_whose_message_is_gone_is_skipped() {
     let check = place.sprag(&["parked", "check", "b2", "--json"]).done().json();
     assert_eq!((&check["message"], &check["can_skip"]), (&json!("found"), &json!(false)), "{check}");
     let refused = place.sprag(&["parked", "skip-record", "b2", "--reason", "r"]);
-    assert!(refused.code != Some(0) && refused.stderr.contains("its message is there"), "{refused:?}");
+    assert!(refused.code != Some(0) && refused.stderr.contains("its message exists"), "{refused:?}");
     assert_eq!(host.stop(), Some(0));
 
     // Somebody's hand in the file.

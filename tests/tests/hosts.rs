@@ -27,6 +27,8 @@ use sprag_tests::{
 /// As the queues have it.
 const LOCK: Duration = Duration::from_secs(5);
 const SESSIONS: usize = 6;
+/// Senders pause at this backlog. Hosts that are killed every second cannot keep up with them.
+const MAX_BACKLOG: usize = 400;
 const KEY: &str = "the key of all hosts";
 /// Always there.
 const DATABASE: &str = "postgres";
@@ -242,7 +244,9 @@ fn two_hosts_share_sessions_and_are_killed_in_turn() {
         let operator = scope.spawn(move || operate(shared));
         let mut hosts = [Some(world.run(0)), Some(world.run(1))];
         for turn in 0..turns {
-            shared.quota.fetch_add(8, SeqCst);
+            if waiting(&world.broker) < MAX_BACKLOG {
+                shared.quota.fetch_add(8, SeqCst);
+            }
             let (victim, other) = (turn % 2, 1 - turn % 2);
             *shared.api.write() = hosts[other].as_ref().map(Host::api);
             pass(Duration::from_millis(100 + random.below(900)));
@@ -323,7 +327,7 @@ fn parked(host: &Host) -> usize {
 /// Messages at the broker that somebody still has to do something about.
 fn waiting(broker: &Host) -> usize {
     let of =
-        |entity: &str, part: &str| broker.items(&format!("/api/peek?entity={entity}&part={part}&limit=1000")).len();
+        |entity: &str, part: &str| broker.all_items(&format!("/api/peek?entity={entity}&part={part}&limit=1000")).len();
     ["work", "work.deferred", "tally", "tally.deferred"]
         .iter()
         .map(|entity| of(entity, "active") + of(entity, "scheduled"))
@@ -334,8 +338,8 @@ fn waiting(broker: &Host) -> usize {
 fn open(host: &Host) -> usize {
     let open = ["failed", "pending", "deferred"]
         .iter()
-        .map(|outcome| host.items(&format!("/api/events?outcome={outcome}&limit=1000")).len());
-    open.sum::<usize>() + host.items("/api/outbox").len()
+        .map(|outcome| host.all_items(&format!("/api/events?outcome={outcome}&limit=1000")).len());
+    open.sum::<usize>() + host.all_items("/api/outbox?limit=1000").len()
 }
 
 /// What the database holds, read by a store of the test's own.
@@ -374,7 +378,7 @@ fn books(world: &World, inbox: BTreeSet<String>) -> Books {
         books
     });
     books.left = waiting(&world.broker);
-    books.dead = world.broker.items("/api/dead-letters?limit=1000").len();
+    books.dead = world.broker.all_items("/api/dead-letters?limit=1000").len();
     books
 }
 

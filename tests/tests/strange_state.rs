@@ -55,7 +55,7 @@ fn a_session_with_a_strange_state_is_mended() {
     let shown = place.sprag(&["sessions"]).done();
     assert!(shown.stdout.contains("unreadable") && shown.stderr.contains("sprag repair-session"), "{shown:?}");
     let refused = place.sprag(&["skip-session", "s", "--reason", "r"]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("mend the session first"), "{refused:?}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("run `sprag repair-session` first"), "{refused:?}");
 
     place.sprag(&["mend-session", "s", "--reason", "left by the old consumer"]).done();
     host.outcome("second", "completed");

@@ -16,7 +16,7 @@ use crate::{
 /// What it should reach: with the inbox, so much of without.
 const GOAL: f64 = 0.8;
 
-/// As in `host/storage/databases/benches/inbox`: what makes a commit last is on, and the server has the room that whoever runs one gives it.
+/// As in `host/storage/databases/benches/inbox`: commits are durable, and the server has production-sized buffers.
 const SETTINGS: [(&str, &str); 5] = [
     ("fsync", "on"),
     ("synchronous_commit", "on"),

@@ -160,7 +160,7 @@ fn a_shared_access_key_is_rotated_on_the_broker_and_its_client() {
     wait_for_log(&host, "Service Bus credentials reloaded");
 
     set_key("wrong-secret");
-    wait_for_log(&host, "does not fit the key");
+    wait_for_log(&host, "does not match the key");
     process(&host, "1");
     write(&place, "control", "the second control key");
     reload(&host, "changing host.control_key requires a restart");

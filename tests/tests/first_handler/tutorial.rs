@@ -1,7 +1,8 @@
-//! Runs the code and the commands of `docs/getting-started.md`, and checks the balances that the page predicts.
+//! Runs the code and the commands of the two tutorials, and checks the balances that they predict.
 
 use std::{fs, path::Path};
 
+use sprag_testkit::databases::{Server, Setup};
 use sprag_tests::host::{PATIENCE, Place, until};
 
 use super::{BUILD, PORTS, tools, typed};
@@ -35,6 +36,10 @@ fn the_tutorial_works_as_written() {
     typed(directory.path(), create);
     let project = Place::of(&directory.path().join("wallet"));
     fs::write(project.path().join("handler.ts"), handler[0]).expect("the project is writable");
+    fs::create_dir_all(project.path().join("scenarios")).expect("the project is writable");
+    fs::write(project.path().join("scenarios/deposit.toml"), code_blocks(&page, "toml")[0])
+        .expect("the project is writable");
+    typed(project.path(), "sprag test");
     assert_eq!(start, "sprag dev\n");
     let tools = tools().display().to_string();
     let variables = PORTS.into_iter().chain([("SPRAG_TOOLS", tools.as_str())]);
@@ -57,4 +62,29 @@ fn the_tutorial_works_as_written() {
         assert_eq!(balances(&host.log(), session), balances(&page, session), "{}", host.log());
     }
     assert_eq!(host.stop(), Some(0));
+
+    run_on_two_hosts(project.path());
+}
+
+fn run_on_two_hosts(project: &Path) {
+    let page = read_page("docs/multiple-hosts.md");
+    let [_create_database, prepare, start, send, send_after_crash] = code_blocks(&page, "sh")[..] else {
+        panic!("the tutorial's steps have changed; update this test");
+    };
+    let server = Server::start(Setup::default());
+    fs::write(project.join("shared.toml"), code_blocks(&page, "toml")[0]).expect("the project is writable");
+    typed(project, prepare);
+    let places = ["host-a", "host-b"].map(|name| {
+        assert!(start.contains(&format!("sprag run --config ../{name}/sprag.toml")), "{start}");
+        Place::of(&project.with_file_name(name))
+    });
+    let [mut first, mut second] =
+        places.each_ref().map(|place| place.spawn_with(&["run"], [("DATABASE_URL", server.url("postgres"))]));
+    first.ready();
+    second.ready();
+
+    assert_eq!(typed(project, send).stdout.lines().last(), Some("500"));
+    first.kill();
+    assert_eq!(typed(project, send_after_crash).stdout.lines().last(), Some("600"));
+    assert_eq!(second.stop(), Some(0));
 }

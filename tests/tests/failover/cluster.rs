@@ -1,0 +1,138 @@
+//! The servers and hosts, and the faults that they suffer.
+
+use std::{fs, net::TcpListener, time::Duration};
+
+use sprag_testkit::databases::{
+    Client, Server, Setup,
+    rabbitmq::{self, RabbitMq},
+};
+use sprag_tests::host::{Host, Place};
+use tokio::runtime::{Builder, Runtime};
+
+use super::HostFault;
+
+pub(super) const HOSTS: usize = 3;
+const DATABASE: &str = "postgres";
+
+pub(super) struct Cluster {
+    /// `None` while killed.
+    hosts: [Option<Host>; HOSTS],
+    directories: [Place; HOSTS],
+    client: Client,
+    runtime: Runtime,
+    postgres: Server,
+    pub(super) rabbitmq: RabbitMq,
+    /// The HTTP server that the probe handler may call.
+    pub(super) probe_listener: TcpListener,
+}
+
+impl Cluster {
+    pub(super) fn start(lease: Duration) -> Self {
+        // Killed processes do not lose the page cache, and a busy disk would distort the takeover times.
+        let postgres = Server::start(Setup { settings: vec![("fsync".into(), "off".into())], ..Setup::default() });
+        let rabbitmq = RabbitMq::start(rabbitmq::Setup::default());
+        let probe_listener = TcpListener::bind("127.0.0.1:0").expect("bind a port");
+        probe_listener.set_nonblocking(true).expect("configure the listener");
+        let config = include_str!("sprag.toml")
+            .replace("LEASE", &format!("{}s", lease.as_secs()))
+            .replace("PROBE", &probe_listener.local_addr().expect("the listener is bound").to_string());
+        let directories = [(); HOSTS].map(|()| {
+            let directory = Place::new(&config, &[("test-counter", "counter"), ("conformance-rust", "probe")]);
+            for (name, url) in [("database.txt", postgres.url(DATABASE)), ("rabbitmq.txt", rabbitmq.url())] {
+                fs::write(directory.path().join(name), url).expect("write the URL");
+            }
+            directory
+        });
+        directories[0].sprag(&["topology", "apply"]).done();
+        rabbitmq.pika("channel.queue_declare('out', durable=True); channel.queue_bind('out', 'out')");
+        let hosts = directories.each_ref().map(|directory| Some(directory.run()));
+        let runtime = Builder::new_current_thread().enable_all().build().expect("create a runtime");
+        let client = runtime.block_on(postgres.client(DATABASE));
+        Self { hosts, directories, client, runtime, postgres, rabbitmq, probe_listener }
+    }
+
+    pub(super) fn host(&self, index: usize) -> &Host {
+        self.hosts[index].as_ref().expect("the host is running")
+    }
+
+    /// Runs a query that returns one text column.
+    pub(super) fn query(&self, sql: &str) -> Vec<String> {
+        let rows = self.runtime.block_on(self.client.query(sql, &[])).expect(sql);
+        rows.iter().map(|row| row.get(0)).collect()
+    }
+
+    pub(super) fn count(&self, from: &str) -> usize {
+        self.query(&format!("SELECT count(*)::text FROM {from}"))[0].parse().expect("a count")
+    }
+
+    pub(super) fn fail(&mut self, victim: usize, fault: HostFault) {
+        match fault {
+            HostFault::Freeze => self.host(victim).signal(libc::SIGSTOP).expect("freeze the host"),
+            HostFault::Kill | HostFault::Wipe => self.hosts[victim].take().expect("the host is running").kill(),
+        }
+        if matches!(fault, HostFault::Wipe) {
+            fs::remove_dir_all(self.directories[victim].path().join(".sprag")).expect("delete the data directory");
+        }
+    }
+
+    pub(super) fn recover(&mut self, victim: usize) {
+        match &self.hosts[victim] {
+            Some(frozen) => frozen.signal(libc::SIGCONT).expect("resume the host"),
+            None => self.hosts[victim] = Some(self.directories[victim].run()),
+        }
+    }
+
+    pub(super) fn restart_postgres(&mut self, crash: bool) {
+        match crash {
+            true => self.postgres.kill(),
+            false => self.postgres.stop_in_order(),
+        }
+        self.postgres.start_again();
+        self.client = self.runtime.block_on(self.postgres.client(DATABASE));
+    }
+
+    pub(super) fn restart_rabbitmq(&self, crash: bool) {
+        match crash {
+            true => self.rabbitmq.kill(),
+            false => self.rabbitmq.stop(),
+        }
+        self.rabbitmq.start_again();
+    }
+
+    /// The engine's unfinished work, for a failure message.
+    pub(super) fn describe(&self) -> String {
+        let queries = [
+            "entity, token, ready_at - extract(epoch FROM now()) * 1000 AS ready_in, head, \
+             encode(state, 'escape') AS state FROM sprag_lane",
+            "entity, part, session, reason, min(seq), count(*) FROM sprag_message GROUP BY 1, 2, 3, 4",
+            "session, error, count(*) FROM sprag_outbox GROUP BY 1, 2",
+            "state, wait_event, left(query, 200) FROM pg_stat_activity WHERE state <> 'idle'",
+        ];
+        queries.map(|query| self.query(&format!("SELECT to_json(r)::text FROM (SELECT {query}) r"))).concat().join("\n")
+    }
+
+    pub(super) fn stop(mut self) {
+        for host in self.hosts.iter_mut().filter_map(Option::take) {
+            assert_eq!(host.log().lines().find(|line| line.contains("panicked")), None);
+            assert_eq!(host.stop(), Some(0));
+        }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for (index, directory) in self.directories.iter().enumerate() {
+                let log = fs::read_to_string(directory.path().join("host.log"));
+                print_tail(&format!("host {index}"), &log.unwrap_or_else(|error| error.to_string()));
+            }
+            print_tail("PostgreSQL", &self.postgres.log());
+            print_tail("RabbitMQ", &self.rabbitmq.log());
+        }
+    }
+}
+
+fn print_tail(name: &str, log: &str) {
+    let lines: Vec<&str> = log.lines().collect();
+    eprintln!("--- {name} ---\n{}", lines[lines.len().saturating_sub(40)..].join("\n"));
+}

@@ -1,0 +1,269 @@
+//! The RabbitMQ connector against a real server, with `pika` as producer and consumer.
+//!
+//! Starting a server is expensive, so each test runs several scenarios on one.
+
+use std::{collections::BTreeMap, fs, ops::Range, path::Path};
+
+use serde_json::{Value, json};
+use sprag_testkit::databases::{
+    PASSWORD, fresh_database,
+    rabbitmq::{RabbitMq, Setup},
+};
+use sprag_tests::{
+    flow,
+    host::{Host, PATIENCE, Place, until},
+};
+
+const EMBEDDED: &str = "[embedded]\nlisten = 'off'\nadministration = 'off'";
+const POSTGRES: &str = "engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'";
+const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/storage/databases/tests/tls");
+const PREFETCH: usize = 8;
+const MAX_BACKLOG: usize = 10;
+
+/// One endpoint per queue. The body `publish-id X` makes the handler publish a message with the id X to `out`.
+fn project(engine: &str, url: &str, broker_keys: &str, source_keys: &str, queues: &[&str]) -> Place {
+    let mut config = format!(
+        "[host]\nconsole = '127.0.0.1:0'\n{engine}\n[handler.probe]\ngrant = ['state', 'config']\n\
+         [rabbitmq.main]\nurl = 'file:url.txt'\nprefetch = {PREFETCH}\n{broker_keys}\n\
+         exchanges = [{{ name = 'out' }}, {{ name = 'unbound' }}, {{ name = 'deleted' }}, \
+         {{ name = 'optional', mandatory = false }}, {{ name = 'full', exchange = '' }}]\n"
+    );
+    for queue in queues {
+        config += &format!(
+            "[[endpoint]]\nname = '{queue}'\ninbox = {{}}\nsource = {{ queue = '{queue}', transport = 'main', \
+             session_from = 'key', max_backlog = {MAX_BACKLOG}, {source_keys} bindings = [{{ exchange = 'in', \
+             routing_key = '{queue}.#' }}] }}\n"
+        );
+    }
+    let place = Place::new(&config, &[("test-probe", "probe")]);
+    fs::write(place.path().join("url.txt"), url).expect("write the URL");
+    place
+}
+
+/// Runs Python code that can call `send`.
+#[track_caller]
+fn produce(server: &RabbitMq, code: &str) -> String {
+    server.pika(&format!(
+        "def send(id, key, body, to='work', **more): channel.basic_publish('in', to, body, pika.BasicProperties(\
+         message_id=id, type='probe', headers={{'key': key}} if key else None, delivery_mode=2, **more), True)\n{code}"
+    ))
+}
+
+fn apply_topology(server: &RabbitMq, place: &Place) {
+    place.sprag(&["topology", "apply"]).done();
+    server.pika("channel.queue_declare('results', durable=True); channel.queue_bind('results', 'out', '#')");
+}
+
+/// Sends the numbers to each queue, alternating between two sessions.
+fn send_numbers(server: &RabbitMq, queues: &[&str], Range { start, end }: Range<usize>) {
+    let send = "send(f'{q}-{n}', f'{q}-{n % 2}', f'publish-id {q}-{n}', q)";
+    produce(server, &format!("for q in {queues:?}:\n for n in range({start}, {end}): {send}"));
+}
+
+/// Consumes `results` until every number has arrived, and checks each session's order. Delivery is at least once.
+#[track_caller]
+fn expect_numbers(server: &RabbitMq, queues: &[&str], numbers: Range<usize>) {
+    let mut expected = BTreeMap::<String, Vec<String>>::new();
+    for queue in queues {
+        for number in numbers.clone() {
+            expected.entry(format!("{queue}-{}", number % 2)).or_default().push(format!("{queue}-{number}"));
+        }
+    }
+    let ids: Vec<_> = expected.values().flatten().collect();
+    let received = server.pika(&format!(
+        "
+        missing, sessions = set({ids:?}), {{}}
+        for _, properties, _ in channel.consume('results', auto_ack=True, inactivity_timeout=60):
+            if properties and properties.message_id in missing:
+                assert properties.delivery_mode == 2
+                missing.remove(properties.message_id)
+                sessions.setdefault(properties.headers['session-id'], []).append(properties.message_id)
+            if not properties or not missing: break
+        print(json.dumps(sessions))"
+    ));
+    assert_eq!(serde_json::from_str::<Value>(&received).expect("JSON"), json!(expected));
+}
+
+fn round_trip(server: &RabbitMq, numbers: Range<usize>) {
+    send_numbers(server, &["work"], numbers.clone());
+    expect_numbers(server, &["work"], numbers);
+}
+
+/// Ready messages and consumers.
+fn counts(server: &RabbitMq, queue: &str) -> (usize, usize) {
+    let code = format!("q = channel.queue_declare('{queue}', True).method; print([q.message_count, q.consumer_count])");
+    serde_json::from_str(&server.pika(&code)).expect("two counts")
+}
+
+fn contains(value: &Value, text: &str) -> bool {
+    value.as_str().is_some_and(|value| value.contains(text))
+}
+
+fn await_health(host: &Host, name: &str, problem: Option<&str>) {
+    until(&format!("{name} reports {problem:?}"), PATIENCE, || {
+        let health = host.get("/api/health");
+        let check = health["checks"].as_array()?.iter().find(|check| check["name"] == name)?;
+        problem.map_or(check["ok"] == true, |text| contains(&check["reason"], text)).then_some(())
+    });
+}
+
+fn await_outbox_error(host: &Host, entity: &str, text: &str) -> Value {
+    until(&format!("a message to {entity} fails with {text}"), PATIENCE, || {
+        host.items("/api/outbox").into_iter().find(|row| row["entity"] == entity && contains(&row["error"], text))
+    })
+}
+
+/// `work` is a quorum queue without a delivery limit, where a careless pause reorders messages.
+fn backlog_limit_pauses_consuming(server: &RabbitMq, place: &Place, host: &Host) {
+    flow::settle(host);
+    place.sprag(&["endpoints", "pause", "work", "--reason", "test"]).done();
+    send_numbers(server, &["work"], 100..200);
+    let (stored, ready) = until("the consumer has left", PATIENCE, || {
+        let ((ready, consumers), stored) = (counts(server, "work"), flow::waiting(&host.api())?);
+        (consumers == 0 && stored >= MAX_BACKLOG).then_some((stored, ready))
+    });
+    assert!(stored < MAX_BACKLOG + PREFETCH && ready > 50, "{stored} stored, {ready} on RabbitMQ");
+    place.sprag(&["endpoints", "resume", "work"]).done();
+    expect_numbers(server, &["work"], 100..200);
+}
+
+fn unreadable_messages_become_dead_letters(server: &RabbitMq, host: &Host) {
+    produce(
+        server,
+        "send('keyless', None, 'ok')\nsend('binary', 'a', 'ok', correlation_id=b'\\xff\\xfe')\n\
+         send('odd-route', 'a', 'ok', b'work.\\xff')\nsend('scheduled', 'b', 'schedule')",
+    );
+    host.outcome("odd-route", "completed");
+    let mut reasons: Vec<_> = host.items("/api/dead-letters").iter().map(|it| it["reason"].to_string()).collect();
+    reasons.sort();
+    reasons.dedup();
+    assert_eq!(reasons, ["\"NoSessionId\"", "\"UnreadableProperties\""]);
+    assert!(host.outcome("scheduled", "failed").to_string().contains("does not support scheduled messages"));
+}
+
+fn undeliverable_messages_wait_in_the_outbox(server: &RabbitMq, place: &Place, host: &Host) {
+    produce(
+        server,
+        "channel.exchange_delete('deleted')\n\
+         channel.queue_declare('full', durable=True, arguments={'x-max-length': 1, 'x-overflow': 'reject-publish'})\n\
+         send('fan-out', 'work-0', 'publish-done unbound deleted optional full full')",
+    );
+    round_trip(server, 200..210);
+    let unroutable = await_outbox_error(host, "unbound", "NO_ROUTE");
+    await_outbox_error(host, "deleted", "no exchange 'deleted'");
+    await_outbox_error(host, "full", "is full");
+    place.sprag(&["topology", "apply"]).done();
+    server.pika(
+        "channel.queue_declare('late', durable=True); channel.queue_bind('late', 'unbound', '#')\n\
+         channel.queue_bind('results', 'deleted', '#'); channel.queue_purge('full')",
+    );
+    until("the outbox is empty", PATIENCE, || host.items("/api/outbox").is_empty().then_some(()));
+    assert_eq!(unroutable["message_id"], server.pika("print(channel.basic_get('late')[1].message_id)").trim());
+}
+
+fn an_alarm_blocks_only_publishing(server: &RabbitMq, place: &Place, host: &Host) {
+    place.sprag(&["endpoints", "pause", "work", "--reason", "test"]).done();
+    send_numbers(server, &["work"], 300..340);
+    produce(server, "send('declined', 'c', 'failed no')");
+    server.ctl(&["set_disk_free_limit", "1000000GB"]);
+    place.sprag(&["endpoints", "resume", "work"]).done();
+    await_health(host, "rabbitmq main", Some("alarm"));
+    host.outcome("declined", "failed");
+    place.sprag(&["skip", "declined", "--reason", "test"]).done();
+    host.outcome("declined", "skipped");
+    server.ctl(&["set_disk_free_limit", "1MB"]);
+    expect_numbers(server, &["work"], 300..340);
+    await_health(host, "rabbitmq main", None);
+}
+
+#[test]
+fn the_embedded_engine_consumes_and_publishes_over_tls() {
+    let pem = |name: &str| Path::new(CERTIFICATES).join(format!("{name}.pem"));
+    let server = RabbitMq::start(Setup { tls: Some((pem("server"), pem("server-key"))), ..Setup::default() });
+    let trusting = |ca, url: &str| project(EMBEDDED, url, &format!("ca_files = [{:?}]", pem(ca)), "", &["work"]);
+    let url = server.tls_url();
+    let wrong_password = url.replace(PASSWORD, &format!("{PASSWORD}x"));
+    for (ca, url, expected) in [("other-root", &url, "certificate"), ("root", &wrong_password, "ACCESS_REFUSED")] {
+        let ended = trusting(ca, url).sprag(&["topology", "show"]);
+        assert!(ended.code == Some(1) && ended.stderr.contains(expected), "{ended:?}");
+        assert!(!format!("{ended:?}").contains(PASSWORD));
+    }
+
+    let place = trusting("root", &url);
+    let check = place.sprag(&["check"]);
+    assert!(check.code == Some(1) && check.stderr.contains("queue work does not exist"), "{check:?}");
+    server.pika(
+        "channel.queue_declare('work', durable=True, arguments={'x-queue-type': 'quorum', 'x-max-length': 9999})\n\
+         channel.exchange_declare('out', 'fanout', durable=True)",
+    );
+    let diff = place.sprag(&["topology", "diff", "--json"]);
+    let missing: Value =
+        diff.json()["main"]["changes"].as_array().unwrap().iter().map(|it| it["entity"].clone()).collect();
+    assert_eq!((diff.code, missing), (Some(1), json!(["unbound", "deleted", "optional", "in", "in -> work (work.#)"])));
+    apply_topology(&server, &place);
+    place.sprag(&["topology", "diff"]).done();
+    assert!(place.sprag(&["topology", "show"]).done().stdout.contains("queue work: exists"));
+
+    // The host starts with a wrong password and picks up the right one.
+    fs::write(place.path().join("url.txt"), &wrong_password).unwrap();
+    let mut host = place.spawn_with(&["run"], [("SPRAG_LOG", "debug")]);
+    host.ready();
+    await_health(&host, "connector work", Some("ACCESS_REFUSED"));
+    fs::write(place.path().join("url.txt"), &url).unwrap();
+    await_health(&host, "connector work", None);
+    assert!(!place.sprag(&["check"]).done().stderr.contains("SPR0506"));
+
+    backlog_limit_pauses_consuming(&server, &place, &host);
+    unreadable_messages_become_dead_letters(&server, &host);
+    undeliverable_messages_wait_in_the_outbox(&server, &place, &host);
+    produce(&server, "send('large', 'a', 'ok ' + 'x' * 9_000_000)");
+    host.outcome("large", "completed");
+
+    server.pika("channel.queue_delete('work')");
+    await_health(&host, "connector work", Some("no queue 'work'"));
+    place.sprag(&["topology", "apply"]).done();
+    round_trip(&server, 0..10);
+    server.ctl(&["close_all_connections", "test"]);
+    round_trip(&server, 10..20);
+
+    assert!(!host.log().contains(PASSWORD));
+    assert_eq!(host.stop(), Some(0));
+    until("all messages are acknowledged", PATIENCE, || (counts(&server, "work") == (0, 0)).then_some(()));
+}
+
+#[test]
+fn order_survives_a_frozen_connector_on_postgresql() {
+    const QUEUES: &[&str] = &["work", "quorum-single", "classic", "classic-single"];
+    let server = RabbitMq::start(Setup::default());
+    let runtime = flow::runtime();
+    let database = runtime.block_on(fresh_database());
+    // The first host's lease expires well before RabbitMQ disconnects it.
+    let [first, second] = [("heartbeat = '2s'", "lock_duration = '2s',"), ("", "")].map(|(broker, source)| {
+        let place = project(POSTGRES, &server.url(), broker, source, QUEUES);
+        flow::set_url(&place, database.url());
+        place
+    });
+    server.pika(&format!(
+        "for q in {QUEUES:?}: channel.queue_declare(q, durable=True, arguments={{\
+         'x-queue-type': 'classic' if 'classic' in q else 'quorum', 'x-single-active-consumer': 'single' in q}})"
+    ));
+    apply_topology(&server, &first);
+    let frozen = first.run();
+    for queue in QUEUES {
+        await_health(&frozen, &format!("connector {queue}"), None);
+    }
+    frozen.signal(libc::SIGSTOP).unwrap();
+    let mut host = second.spawn(&["run"]);
+    send_numbers(&server, QUEUES, 0..24);
+    host.ready();
+    expect_numbers(&server, QUEUES, 0..24);
+    frozen.signal(libc::SIGCONT).unwrap();
+    send_numbers(&server, QUEUES, 24..32);
+    expect_numbers(&server, QUEUES, 24..32);
+    assert_eq!(frozen.stop(), Some(0));
+
+    backlog_limit_pauses_consuming(&server, &second, &host);
+    unreadable_messages_become_dead_letters(&server, &host);
+    an_alarm_blocks_only_publishing(&server, &second, &host);
+    assert_eq!(host.stop(), Some(0));
+}
