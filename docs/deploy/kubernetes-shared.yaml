@@ -1,4 +1,7 @@
-# Multiple hosts that share Azure Service Bus and PostgreSQL. See docs/multiple-hosts.md.
+# Multiple hosts that share Azure Service Bus and PostgreSQL. See docs/run-on-service-bus.md.
+#
+# For PostgreSQL alone (docs/postgresql.md): add `[host] engine = "main"` and a [[queue]] named orders, and remove
+# [servicebus.prod], the source's `transport`, and the variables for the Service Bus connection and the control key.
 #
 #   kubectl create secret generic sprag --from-literal=control-key="$(openssl rand -hex 32)" \
 #     --from-literal=servicebus='Endpoint=sb://…' --from-literal=database='postgres://…?sslmode=verify-full'
