@@ -111,7 +111,7 @@ pub(crate) fn check(name: &str, component: &[u8]) -> Result<Vec<String>, Error> 
     let not_a_handler = |reason: String| Error::NotAHandler { handler: name.to_owned(), reason };
     let decoded = wit_component::decode(component).map_err(|error| not_a_handler(format!("{error:#}")))?;
     let DecodedWasm::Component(resolve, world) = decoded else {
-        return Err(not_a_handler("the compiler made a WIT package".to_owned()));
+        return Err(not_a_handler("the compiler produced a WIT package, not a component".to_owned()));
     };
     let world = &resolve.worlds[world];
     for export in ["describe", "handle"] {

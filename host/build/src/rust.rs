@@ -127,7 +127,7 @@ impl Toolchain {
         let Some(artifact) = wasm_artifact(&messages, &project.folder) else {
             return Err(Error::NotAHandler {
                 handler: name.clone(),
-                reason: "Cargo made no .wasm file: Cargo.toml needs `[lib]` with `crate-type = [\"cdylib\"]`"
+                reason: "Cargo produced no .wasm file: Cargo.toml needs `[lib]` with `crate-type = [\"cdylib\"]`"
                     .to_owned(),
             });
         };

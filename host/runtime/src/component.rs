@@ -146,7 +146,7 @@ fn wrap(module: &[u8], preview1: bool) -> Result<Vec<u8>, LoadError> {
         encoder.encode()
     };
     encode().map_err(|error| {
-        LoadError::WrongWorld(format!("the module cannot be made a component: {error:#}").replace('\n', " "))
+        LoadError::WrongWorld(format!("cannot convert the module to a component: {error:#}").replace('\n', " "))
     })
 }
 

@@ -49,7 +49,7 @@ impl Connection {
         match self.phase {
             Phase::SaslAsked => Ok(()),
             Phase::Finished => Err(CommandError::Gone),
-            _ => Err(CommandError::State("no login waits for an answer")),
+            _ => Err(CommandError::State("no login is in progress")),
         }
     }
 

@@ -117,13 +117,13 @@ pub struct Outgoing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     /// Usual: the peer may end anything at any time.
-    #[error("what the key names is gone")]
+    #[error("the session, link or delivery no longer exists")]
     Gone,
     /// A mistake of the caller.
     #[error("not possible now: {0}")]
     State(&'static str),
     /// The link has been refused in its place.
-    #[error("the answer does not fit into the peer's max-frame-size")]
+    #[error("the response exceeds the peer's max-frame-size")]
     FrameTooLarge,
 }
 

@@ -297,7 +297,7 @@ impl Connection {
             return Err(Fault::Connection(AmqpError::new(condition::FRAMING_ERROR, text)));
         }
         if begin.remote_channel.is_some() {
-            return Err(not_allowed("an answer to a begin that was not sent"));
+            return Err(not_allowed("a response to a begin that was not sent"));
         }
         if self.sessions.contains_key(&channel) {
             return Err(not_allowed(format!("begin on channel {channel}, which has a session")));

@@ -111,7 +111,7 @@ impl Sql for Engine {
 
     async fn statement(&self, id: TransactionId, statement: Statement) -> Result<Rows, StatementError> {
         let Some(slot) = self.shared.transactions.open.lock().get(&id).cloned() else {
-            return Err(StatementError::Over("the transaction is over".to_owned()));
+            return Err(StatementError::Over("the transaction has ended".to_owned()));
         };
         let shared = Arc::clone(&self.shared);
         let task = tokio::spawn(async move {
@@ -298,7 +298,7 @@ impl Shared {
         let slot = self.transactions.open.lock().remove(&id);
         let Some(slot) = slot else {
             unpin(pin);
-            return Err(over("the run's transaction is over"));
+            return Err(over("the run's transaction has ended"));
         };
         let mut transaction = slot.lock_owned().await;
         let writing = match std::mem::replace(&mut transaction.stage, Stage::New) {

@@ -12,7 +12,7 @@ pub(crate) enum Fault {
     #[error(transparent)]
     SqlServer(#[from] tiberius::error::Error),
     /// The statement may or may not have taken effect.
-    #[error("the database did not answer in time")]
+    #[error("the database request timed out")]
     NoAnswer,
     /// Detected by the store, not by the server.
     #[error(transparent)]

@@ -180,7 +180,7 @@ impl Connections {
                 self.0.login.token_error().map_or_else(|| self.0.peer.refused(error), OpenError::Token)
             }
             PoolError::Timeout(_) => {
-                OpenError::Unreachable { at: self.0.peer.at.clone(), problem: "it did not answer in time".to_owned() }
+                OpenError::Unreachable { at: self.0.peer.at.clone(), problem: "the connection timed out".to_owned() }
             }
             other => OpenError::Unavailable(other.to_string()),
         }

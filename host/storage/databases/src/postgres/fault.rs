@@ -36,7 +36,7 @@ fn told(error: &tokio_postgres::Error) -> Error {
         return Error::Unavailable(if error.is_closed() || io_in(error).is_some() {
             "the connection to the database was lost".to_owned()
         } else {
-            "the database's answer could not be read".to_owned()
+            "cannot read the database's response".to_owned()
         });
     };
     let code = state.code();

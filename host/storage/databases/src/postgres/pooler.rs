@@ -16,7 +16,7 @@ pub async fn check_pooler(options: &Options) -> Result<Option<String>, OpenError
         // Only the server itself reports this, and the store waits for a free connection.
         Ok(Err(error)) if error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS) => return Ok(None),
         Ok(Err(error)) => return Err(peer.refused(&error)),
-        Err(_) => return Err(OpenError::Unreachable { at: peer.at, problem: "it did not answer in time".to_owned() }),
+        Err(_) => return Err(OpenError::Unreachable { at: peer.at, problem: "the connection timed out".to_owned() }),
     };
     let probe = async { shares_backends(&first, &login.connect(token.as_deref()).await?.0).await };
     let shared = timeout(options.statement_timeout, probe).await;

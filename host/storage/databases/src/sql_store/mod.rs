@@ -87,7 +87,7 @@ impl SqlStore {
     ) -> Result<Written, Error> {
         let Some(id) = transaction else { return self.commit(group).await };
         let transaction = self.transactions.as_ref().and_then(|open| open.take(id));
-        let transaction = transaction.ok_or_else(|| Error::Refused("the run's transaction is over".to_owned()))?;
+        let transaction = transaction.ok_or_else(|| Error::Refused("the run's transaction has ended".to_owned()))?;
         let store = self.clone();
         crate::pool::detach(Box::pin(async move {
             match transactions::commit(transaction, &group[0]).await? {

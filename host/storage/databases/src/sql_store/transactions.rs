@@ -135,7 +135,7 @@ impl Sql for Transactions {
     async fn statement(&self, id: TransactionId, statement: Statement) -> Result<Rows, StatementError> {
         self.role.check(&statement)?;
         let slot = self.open.lock().get(&id).cloned();
-        let slot = slot.ok_or_else(|| StatementError::Over("the transaction is over".to_owned()))?;
+        let slot = slot.ok_or_else(|| StatementError::Over("the transaction has ended".to_owned()))?;
         let role = Arc::clone(&self.role);
         // A separate task finishes the statement even if the run is stopped.
         let task = tokio::spawn(async move {

@@ -76,7 +76,7 @@ fn told(error: &tiberius::error::Error) -> Error {
     let Some(number) = error.code() else {
         return Error::Unavailable(match error {
             tiberius::error::Error::Io { .. } => "the connection to the database was lost".to_owned(),
-            _ => "the database's answer could not be read".to_owned(),
+            _ => "cannot read the database's response".to_owned(),
         });
     };
     if CANNOT_HOLD.contains(&number) {
@@ -123,7 +123,7 @@ pub(crate) enum NoConnection {
     Login(#[from] tiberius::error::Error),
     #[error(transparent)]
     Token(#[from] crate::TokenError),
-    #[error("it did not answer in time")]
+    #[error("the connection timed out")]
     TimedOut,
     #[error("too many redirects")]
     SentOn,
