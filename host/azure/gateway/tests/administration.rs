@@ -338,7 +338,7 @@ fn only_who_may_manage_is_let_in() {
     ask("$namespaceinfo", "Bearer abc").is(401, "malformed");
     ask("$namespaceinfo", &token("https://h", "root", "other", soon)).is(401, "signature");
     ask("$namespaceinfo", &token("https://h", "nobody", "secret", soon)).is(401, "no key");
-    ask("$namespaceinfo", &token("https://h", "root", "secret", NOW)).is(401, "ended");
+    ask("$namespaceinfo", &token("https://h", "root", "secret", NOW)).is(401, "expired");
     ask("$namespaceinfo", &token("https://h", "sender", "secret", soon)).is(401, "Manage,EntityRead claims");
     ask("$namespaceinfo", &token("https://h", "one", "secret", soon)).is(401, "no key");
     ask("$namespaceinfo", &token("https://h", "root", "secret", soon)).is(200, "NamespaceInfo");

@@ -232,7 +232,7 @@ async fn a_connection_that_breaks_ends_the_run() {
                 }
                 Err(error) => {
                     assert!(matches!(error, StatementError::Unavailable(_)), "{step} {trouble:?}: {error:?}");
-                    assert!(matches!(commit(&store, id, &message).await, Err(Error::Refused(_))), "{step}");
+                    assert!(matches!(commit(&store, id, &message).await, Err(Error::Unavailable(_))), "{step}");
                 }
             }
             assert_eq!(balance(&fake).await, 100, "{step} {trouble:?}");
