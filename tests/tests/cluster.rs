@@ -7,7 +7,11 @@ use std::{
 
 use serde_json::{Value, json};
 use sprag_testkit::databases::{Server, Setup};
-use sprag_tests::host::{Api, Host, PATIENCE, Place, until};
+use sprag_tests::{
+    flow,
+    host::{Api, Host, PATIENCE, Place, until},
+    proxy::{Proxy, Slowness},
+};
 
 const CONFIG: &str = r#"
 [host]
@@ -219,4 +223,33 @@ fn moving_from_the_embedded_engine_strands_nothing_and_keeps_tokens() {
         a.api().get("/api/peek?entity=added").ok().filter(|it| it.status == 200)
     });
     assert_eq!(status(&a, &token), 401, "the old token file is not imported again");
+}
+
+/// Each upload takes longer than the engine lets a transaction be idle.
+#[test]
+fn a_large_message_is_stored_and_recorded_over_a_slow_link() {
+    let (runtime, (server, [place, _])) = (flow::runtime(), cluster());
+    let url = server.url("postgres");
+    let address = url.rsplit('@').next().and_then(|rest| rest.split('/').next()).unwrap();
+    let slowness = Slowness { bytes_per_second: 80_000, ..Slowness::default() };
+    let proxy = Proxy::start(&runtime, address.parse().unwrap(), slowness);
+    fs::write(place.path().join("database.txt"), url.replace(address, &proxy.address().to_string())).unwrap();
+    fs::write(place.path().join("sprag.toml"), CONFIG.replace("15s", "1m")).unwrap();
+    let host = place.run();
+    // The handler cannot parse this body, so the commit stores it with the failure.
+    host.api().send("work", &[event("large", &"x".repeat(240_000))]).unwrap().ok();
+    host.outcome("large", "failed");
+    assert!(!host.log().contains("unresponsive"), "{}", host.log());
+}
+
+#[test]
+fn all_poison_messages_are_retried_with_one_command() {
+    let (runtime, (server, [place, _])) = (flow::runtime(), cluster());
+    let (host, client) = (place.run(), runtime.block_on(server.client("postgres")));
+    host.api().send("tally", &[event("template", "")]).unwrap().ok();
+    let poison = "INSERT INTO sprag_outbox (endpoint, entity, created_at, again_at, header, body) \
+        SELECT 'work', 'tally', 0, NULL, header, body FROM sprag_message, generate_series(1, 120)";
+    runtime.block_on(client.batch_execute(poison)).unwrap();
+    assert!(place.sprag(&["outbox", "retry", "--all"]).done().stderr.contains("120"));
+    until("they are sent", PATIENCE, || (host.items("/api/peek?entity=tally&limit=1000").len() == 121).then_some(()));
 }

@@ -62,6 +62,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) actions: Vec<&'a ActionEnd>,
     /// Each with whether its write is new.
     pub(crate) queues: Vec<(&'a Change, bool)>,
+    /// The approximate size of all values.
+    pub(crate) bytes: usize,
 }
 
 impl<'a> Plan<'a> {
@@ -101,6 +103,7 @@ impl<'a> Plan<'a> {
     }
 
     fn add(&mut self, write: &'a Prepared, standing: Standing, locked: &Locked) {
+        self.bytes += write.bytes();
         if standing == Standing::New {
             self.state.extend(write.writes.iter().map(|change| ((&write.endpoint, change.key.as_str()), change)));
             self.outgoing.extend(&write.outgoing);

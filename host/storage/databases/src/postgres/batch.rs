@@ -184,10 +184,11 @@ pub(crate) async fn commit(connection: Connection<'_>, plan: &Plan<'_>) -> Resul
     }
 }
 
-/// The statements of the write phase. None returns rows, so COMMIT can be pipelined behind them.
+/// The statements of the write phase. No result is needed, so COMMIT can be pipelined behind them.
 pub(super) fn steps<'a>(plan: &'a Plan<'a>) -> Vec<Step<'a>> {
     let Plan { events, lines, outgoing, actions, .. } = plan;
-    let mut steps = state::apply(plan);
+    let mut steps = Vec::from_iter(Step::allow_upload(plan.bytes));
+    steps.extend(state::apply(plan));
     for (sql, keys) in [(leases::OVER, &plan.leases_over), (leases::HANDED_OFF, &plan.leases_handed_off)] {
         steps.extend((!keys.is_empty()).then(|| Step { sql, values: vec![Box::new(keys)] }));
     }

@@ -290,6 +290,17 @@ pub(crate) struct Step<'a> {
     pub(crate) values: Vec<Value<'a>>,
 }
 
+impl Step<'_> {
+    /// Precedes statements with this many bytes of values. The server counts the time in which it receives them as
+    /// idle, so a large upload gets as long as a statement.
+    pub(crate) fn allow_upload(bytes: usize) -> Option<Self> {
+        const SQL: &str = "SELECT set_config(name, (extract(epoch FROM greatest(current_setting(name)::interval, \
+             current_setting('statement_timeout')::interval)) * 1000)::bigint::text, true) \
+             FROM (VALUES ('idle_in_transaction_session_timeout')) AS s(name)";
+        (bytes > 128 << 10).then(|| Self { sql: SQL, values: Vec::new() })
+    }
+}
+
 /// One column of some rows, as an array parameter.
 pub(crate) fn column<'a, R: Copy, T: ToSql + Sync + Send + 'a>(rows: &[R], get: impl Fn(R) -> T) -> Value<'a> {
     Box::new(rows.iter().copied().map(get).collect::<Vec<T>>())

@@ -118,6 +118,7 @@ pub(crate) fn steps<'a>(changes: &[(&'a Change, bool)]) -> Vec<Step<'a>> {
 
     let by_keys = |sql, keys: Vec<&'a Key>| (!keys.is_empty()).then(|| Step { sql, values: vec![Box::new(keys)] });
     let steps = [
+        Step::allow_upload(all().map(Change::bytes).sum()),
         by_keys(FORGET, all().flat_map(|it| &it.decisions).collect()),
         by_keys(CANCEL, all().flat_map(|it| &it.cancels).collect()),
         lock(holds.iter().map(|it| &it.0).chain(sent.iter().flat_map(|it| it.lanes()))),

@@ -286,7 +286,8 @@ impl Lease {
                 self.engine.0.wake.notify(destinations);
             }
             Err(sprag_store::Error::Fenced) => held.deadline = None,
-            Err(sprag_store::Error::Unavailable(_)) => held.in_doubt = true,
+            // A feed's lane has no messages or state to be in doubt about, and a repeated batch is only a redelivery.
+            Err(sprag_store::Error::Unavailable(_)) => held.in_doubt = self.lane.entity() == self.entity.id,
             Err(_) => {}
         }
         result

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use sprag_core::effect::StoreWrite;
 use sprag_databases::postgres::{Options, PostgresEngine};
-use sprag_engine::{CommitError, Parked, Written};
+use sprag_engine::{CommitError, Inbound, Ingress, Parked, Written};
 use sprag_store::Records as _;
 use sprag_testkit::{
     databases::{Client, Database, Server, Setup, fresh_database},
@@ -240,4 +240,22 @@ async fn hosts_continue_after_a_server_crash() {
     assert_eq!(id(&delivery), "3");
     assert_eq!(ids(&peek(&first, PAYMENTS, Part::Active).await), ["out-1", "out-2"]);
     assert_consistent(&client).await;
+}
+
+/// A connector that loses its lease requeues its messages, which uses up a quorum queue's delivery limit.
+#[tokio::test]
+async fn a_feed_keeps_its_lease_while_the_database_rejects_messages() {
+    let (host, _other, database) = two_hosts().await;
+    let (client, feed) = (database.client().await, Ingress::acquire(&host, &ORDERS.into()).await.unwrap().unwrap());
+    let reject = "CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END'; \
+        CREATE TRIGGER reject BEFORE INSERT ON sprag_message EXECUTE FUNCTION reject()";
+    client.batch_execute(reject).await.unwrap();
+    let store = || feed.store(vec![Inbound { message: message("s", "m"), rejection: None }]);
+    for _ in 0..3 {
+        let result = store().await;
+        assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
+    }
+    client.batch_execute("DROP FUNCTION reject CASCADE").await.unwrap();
+    store().await.unwrap();
+    assert_eq!(ids(&peek(&host, ORDERS, Part::Active).await), ["m"]);
 }
