@@ -127,17 +127,22 @@ fn backlog_limit_pauses_consuming(server: &RabbitMq, place: &Place, host: &Host)
     expect_numbers(server, &["work"], 100..200);
 }
 
-fn unreadable_messages_become_dead_letters(server: &RabbitMq, host: &Host) {
+fn unreadable_messages_become_dead_letters(server: &RabbitMq, place: &Place, host: &Host) {
     produce(
         server,
         "send('keyless', None, 'ok')\nsend('binary', 'a', 'ok', correlation_id=b'\\xff\\xfe')\n\
-         send('odd-route', 'a', 'ok', b'work.\\xff')\nsend('scheduled', 'b', 'schedule')",
+         send('long-key', 'k' * 129, 'ok')\nsend('odd-route', 'a', 'ok', b'work.\\xff')\nsend('scheduled', 'b', 'schedule')",
     );
     host.outcome("odd-route", "completed");
     let mut reasons: Vec<_> = host.items("/api/dead-letters").iter().map(|it| it["reason"].to_string()).collect();
     reasons.sort();
     reasons.dedup();
-    assert_eq!(reasons, ["\"NoSessionId\"", "\"UnreadableProperties\""]);
+    assert_eq!(reasons, ["\"InvalidMessage\"", "\"NoSessionId\"", "\"UnreadableProperties\""]);
+    let letters = host.items("/api/dead-letters");
+    let number =
+        letters.iter().find(|it| it["message_id"] == "long-key").expect("it is listed")["sequence_number"].clone();
+    let replayed = place.sprag(&["dead-letters", "replay", "work.inbound", &number.to_string()]);
+    assert!(replayed.stderr.contains("has no valid session id"), "{replayed:?}");
     assert!(host.outcome("scheduled", "failed").to_string().contains("does not support scheduled messages"));
 }
 
@@ -204,6 +209,16 @@ fn the_embedded_engine_consumes_and_publishes_over_tls() {
     place.sprag(&["topology", "diff"]).done();
     assert!(place.sprag(&["topology", "show"]).done().stdout.contains("queue work: exists"));
 
+    server.pika("channel.exchange_declare('legacy', 'direct')");
+    let unmatched = trusting("root", &url);
+    let file = unmatched.path().join("sprag.toml");
+    let config = fs::read_to_string(&file).unwrap().replace("bindings = [", "bindings = [{ exchange = 'legacy' }, ");
+    fs::write(&file, config).unwrap();
+    for command in [&["check"][..], &["topology", "apply"]] {
+        let ended = unmatched.sprag(command);
+        assert!(ended.code == Some(1) && ended.stderr.contains("exchange legacy is direct"), "{ended:?}");
+    }
+
     // The host starts with a wrong password and picks up the right one.
     fs::write(place.path().join("url.txt"), &wrong_password).unwrap();
     let mut host = place.spawn_with(&["run"], [("SPRAG_LOG", "debug")]);
@@ -214,7 +229,7 @@ fn the_embedded_engine_consumes_and_publishes_over_tls() {
     assert!(!place.sprag(&["check"]).done().stderr.contains("SPR0506"));
 
     backlog_limit_pauses_consuming(&server, &place, &host);
-    unreadable_messages_become_dead_letters(&server, &host);
+    unreadable_messages_become_dead_letters(&server, &place, &host);
     undeliverable_messages_wait_in_the_outbox(&server, &place, &host);
     produce(&server, "send('large', 'a', 'ok ' + 'x' * 9_000_000)");
     host.outcome("large", "completed");
@@ -263,7 +278,7 @@ fn order_survives_a_frozen_connector_on_postgresql() {
     assert_eq!(frozen.stop(), Some(0));
 
     backlog_limit_pauses_consuming(&server, &second, &host);
-    unreadable_messages_become_dead_letters(&server, &host);
+    unreadable_messages_become_dead_letters(&server, &second, &host);
     an_alarm_blocks_only_publishing(&server, &second, &host);
     assert_eq!(host.stop(), Some(0));
 }

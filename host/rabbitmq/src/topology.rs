@@ -90,6 +90,16 @@ impl Client {
         request(channel.exchange_declare(short(name)?, ExchangeKind::Topic, options, FieldTable::default())).await
     }
 
+    /// Whether an existing exchange is direct although another type is expected. AMQP reveals the type only in the
+    /// refusal of a declaration, and not to a user without the configure permission.
+    pub async fn is_unexpectedly_direct(&self, exchange: &Entity) -> Result<bool, Error> {
+        match self.create(exchange).await {
+            Ok(()) => Ok(false),
+            Err(Error::Refused(text)) => Ok(text.contains("but current is 'direct'")),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Creating a binding that exists has no effect.
     pub async fn create(&self, entity: &Entity) -> Result<(), Error> {
         let (channel, mut arguments) = (self.0.channel().await?, FieldTable::default());

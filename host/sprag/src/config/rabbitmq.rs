@@ -56,7 +56,7 @@ pub(crate) struct Exchange {
     #[serde(default)]
     #[schemars(with = "Option<String>", length(min = 0), example = &"Shop:PaymentReceived")]
     pub exchange: String,
-    /// Type with which `sprag topology apply` creates the exchange.
+    /// Type with which `sprag topology apply` creates the exchange. A name with a colon defaults to "fanout".
     #[serde(rename = "type")]
     #[schemars(transform = one_of(EXCHANGE_TYPES), extend("default" = "topic"))]
     pub kind: String,
@@ -95,7 +95,7 @@ pub(crate) struct Binding {
     /// Name of the exchange on RabbitMQ.
     #[schemars(transform = name, example = &"payments")]
     pub exchange: String,
-    /// Type with which a missing exchange is created, unless it is listed in `exchanges`.
+    /// Type with which a missing exchange is created, unless it is listed in `exchanges`. The default is as there.
     #[serde(rename = "type")]
     #[schemars(transform = one_of(EXCHANGE_TYPES), extend("default" = "topic"))]
     pub kind: String,
@@ -149,6 +149,7 @@ impl Exchange {
             self.exchange = self.name.to_string();
         }
         check_short_string(&node.get("exchange"), &self.exchange);
+        infer_type(node, &self.exchange, &mut self.kind);
         if let Some(template) = self.template.as_deref().or(self.exchange.is_empty().then_some(self.name.as_str())) {
             self.routing_key = node.get("routing_key").check(BAD_VALUE, template.parse()).unwrap_or_default();
         }
@@ -177,6 +178,7 @@ impl Binding {
     fn resolve(&mut self, node: &Node<'_>, exchanges: &[Exchange]) {
         check_short_string(&node.get("exchange"), &self.exchange);
         check_short_string(&node.get("routing_key"), &self.routing_key);
+        infer_type(node, &self.exchange, &mut self.kind);
         if let Some(Exchange { exchange, kind, .. }) = exchanges.iter().find(|it| it.exchange == self.exchange) {
             if node.has("type") && *kind != self.kind {
                 node.reject(
@@ -192,6 +194,13 @@ impl Binding {
                 format!("a binding to the direct exchange {:?} needs `routing_key`", self.exchange),
             );
         }
+    }
+}
+
+/// MassTransit and NServiceBus declare a fanout exchange `Namespace:Type`, and fail if it exists with another type.
+fn infer_type(node: &Node<'_>, exchange: &str, kind: &mut String) {
+    if !node.has("type") && exchange.contains(':') {
+        "fanout".clone_into(kind);
     }
 }
 
@@ -251,6 +260,18 @@ source = { queue = 'log', transport = 'main', lock_duration = '2s' }
             let implicit = config.with_folder("shop".as_ref()).endpoints.remove(2);
             assert!(implicit.store.name() == "db" && implicit.inbox_beside().is_none());
         }
+    }
+
+    #[test]
+    fn an_exchange_named_after_a_dotnet_type_is_a_fanout() {
+        let bindings =
+            "{ exchange = 'Shop:Placed' }, { exchange = 'Shop:Paid', type = 'topic' }, { exchange = 'shop' }";
+        let text =
+            TEXT.replace("{ exchange = 'orders' }", bindings).replace("exchange = ''", "exchange = 'Shop:Reply'");
+        let config = parse(&text, false).unwrap();
+        let kinds = config.endpoints[0].rabbitmq.as_ref().unwrap().bindings.iter().map(|it| &it.kind);
+        assert_eq!(Vec::from_iter(kinds), ["fanout", "topic", "topic"]);
+        assert_eq!(config.rabbitmq["main"].exchanges[1].kind, "fanout");
     }
 
     #[test]

@@ -119,7 +119,26 @@ fn diff(states: &[(Entity, State)]) -> Report {
     Report { lines, json, has_differences }
 }
 
+/// A direct exchange compares keys literally, so a binding with the default key `#` would receive nothing.
+async fn unmatched_bindings(client: &Client, states: &[(Entity, State)]) -> Result<Vec<String>, Error> {
+    let mut problems = Vec::new();
+    for (entity, state) in states {
+        let (Entity::Exchange { name, .. }, State::Exists(_)) = (entity, state) else { continue };
+        let has_default_key = states.iter().any(
+            |(it, _)| matches!(it, Entity::Binding { exchange, routing_key, .. } if exchange == name && routing_key == "#"),
+        );
+        if has_default_key && client.is_unexpectedly_direct(entity).await? {
+            problems
+                .push(format!("{entity} is direct, so the key \"#\" matches nothing; set the binding's `routing_key`"));
+        }
+    }
+    Ok(problems)
+}
+
 async fn apply(client: &Client, states: &[(Entity, State)]) -> Result<Report, Error> {
+    if let Some(problem) = unmatched_bindings(client, states).await?.pop() {
+        return Err(Error::Refused(problem));
+    }
     let (mut lines, mut done, mut untouched) = (Vec::new(), Vec::new(), Vec::new());
     for (entity, state) in states {
         if let State::Exists(_) = state {
@@ -142,8 +161,9 @@ pub(crate) async fn problems(
     name: &str,
 ) -> Result<Vec<(&'static str, String)>, Error> {
     let client = Client::connect(broker).await?;
-    let mut problems = Vec::new();
-    for (entity, state) in inspect(&client, required(config, name)).await? {
+    let states = inspect(&client, required(config, name)).await?;
+    let mut problems = Vec::from_iter(unmatched_bindings(&client, &states).await?.into_iter().map(|it| ("error", it)));
+    for (entity, state) in states {
         match (&entity, state) {
             (Entity::Binding { .. }, _) => {}
             (_, State::Missing) => {
