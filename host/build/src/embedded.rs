@@ -53,13 +53,16 @@ pub(crate) const C: &[File] = files!("c/sprag":
     "sprag.h", "sprag.c", "json.h", "json.c", "sql.h", "sql.c", "internal.h", "bindings.h", "bindings.c",
 );
 
+pub(crate) fn import_line(import: crate::Import, version: &str) -> String {
+    match import {
+        crate::Import::Http => "import wasi:http/outgoing-handler@0.2.0;".to_owned(),
+        own => format!("import sprag:handler/{own}{version};"),
+    }
+}
+
 /// A world of its own: the handler's, and these imports.
 pub(crate) fn world(world: &str, package: &str, imports: &[crate::Import]) -> String {
-    let import = |import: &crate::Import| match import {
-        crate::Import::Http => "  import wasi:http/outgoing-handler@0.2.0;\n".to_owned(),
-        own => format!("  import sprag:handler/{own}{VERSION};\n"),
-    };
-    let imports: String = imports.iter().map(import).collect();
+    let imports: String = imports.iter().map(|import| format!("  {}\n", import_line(*import, VERSION))).collect();
     format!(
         "package handlers:{};\n\nworld {world} {{\n  include sprag:handler/handler{VERSION};\n{imports}}}\n",
         wit_name(package)

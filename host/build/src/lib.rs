@@ -150,7 +150,8 @@ pub fn build_project(
     }
 
     let compile_started = SystemTime::now();
-    let Compiled { component, files_read } = compiler.compile(project, toolbox, report)?;
+    let Compiled { component, files_read } =
+        compiler.compile(project, toolbox, report).map_err(|error| sdk::explain_missing_import(project, error))?;
     let external = ExternalInputs::record(files_read, project, toolbox, compile_started)?;
     let imports = component::check(&project.name, &component)?;
     let out = file.parent().expect("the file was joined to a directory");

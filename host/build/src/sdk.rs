@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use crate::component::write;
-use crate::embedded::{self, CONTRACTS, Contract, FIRST_VERSION};
+use crate::embedded::{self, CONTRACTS, Contract, FIRST_VERSION, import_line};
 use crate::project::{read, source_files};
-use crate::{Error, Language, Project};
+use crate::{Error, Import, Language, Project};
 
 fn layout(language: Language) -> (&'static str, &'static [embedded::File]) {
     match language {
@@ -88,6 +88,24 @@ pub(crate) fn contract(project: &Project) -> Contract {
         None if project.language == Language::Rust => newest,
         None => first,
     }
+}
+
+/// Adds the fix to a JavaScript or Python build error about an interface that the project's world does not import.
+pub(crate) fn explain_missing_import(project: &Project, mut error: Error) -> Error {
+    let Error::Step { output, .. } = &mut error else { return error };
+    let is_missing = |import: &Import| {
+        let (javascript, python) = match import {
+            Import::Http => ("wasi:http/".to_owned(), "outgoing_handler".to_owned()),
+            own => (format!("sprag:handler/{own}@"), own.to_string()),
+        };
+        output.contains(&format!("Error loading module \"{javascript}"))
+            || output.contains(&format!("cannot import name '{python}' from 'wit_world.imports'"))
+    };
+    if let Some(import) = Import::ALL.into_iter().find(is_missing) {
+        let line = import_line(import, contract(project).0);
+        output.push_str(&format!("\nTo use {import}, add `{line}` to the world in wit/world.wit."));
+    }
+    error
 }
 
 /// Moves the worlds in a WIT directory, and its copy of the contract, to this version.

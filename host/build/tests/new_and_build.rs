@@ -109,10 +109,12 @@ fn an_edited_script_reuses_the_interpreters_native_code() {
     let parent = tempfile::tempdir().unwrap();
     let cache_dir = sprag_runtime::default_cache_dir();
     let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() });
-    let grant = ["state", "sql:main", "http:localhost"].map(String::from).into();
+    let grant = ["state", "http:localhost"].map(String::from).into();
     let config = HandlerConfig { grant, config: Some([].into()), ..HandlerConfig::default() };
     for (language, file) in [(Language::JavaScript, "handler.js"), (Language::Python, "handler.py")] {
-        let folder = new(parent.path(), &format!("edited-{language}"), language, &Import::ALL).unwrap();
+        // The imports of the conformance handlers, whose interpreters are prepared already.
+        let imports = [Import::State, Import::Config, Import::Http];
+        let folder = new(parent.path(), &format!("edited-{language}"), language, &imports).unwrap();
         let load = || {
             let bytes = fs::read(build_one(&folder).unwrap().0.file).unwrap();
             runtime.as_ref().unwrap().load(&bytes, config.clone(), |_| {}).unwrap()
@@ -131,6 +133,10 @@ fn mistakes_in_script_projects_are_explained() {
     for (language, file, text, expected) in [
         (Language::JavaScript, "handler.js", "export const other = 1;", "must export describe and handle"),
         (Language::JavaScript, "handler.js", "throw new Error('too early');", "too early"),
+        (Language::JavaScript, "handler.js", "import './sprag/sql.js';", "add `import sprag:handler/sql@0.1.2;`"),
+        (Language::JavaScript, "handler.js", "import './sprag/http.js';", "add `import wasi:http/outgoing-handler@"),
+        (Language::Python, "handler.py", "from sprag import state", "add `import sprag:handler/state@0.1.2;`"),
+        (Language::Python, "handler.py", "from sprag import http", "add `import wasi:http/outgoing-handler@"),
         (Language::Python, "handler.py", "from sprag import config\nconfig.get('a')", "cannot call the host"),
         (Language::Python, "pyproject.toml", poetry, "cannot install attrs from [tool.poetry.dependencies]"),
     ] {
