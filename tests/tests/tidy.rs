@@ -76,7 +76,7 @@ fn crates_know_only_what_the_architecture_says() {
         ("replay", "core runtime"),
         ("scenarios", "broker core engine replay runtime store transport worker"),
         ("api", "core store transport"),
-        ("operations", "api core engine replay runtime store transport worker"),
+        ("operations", "api core engine entities replay runtime store transport worker"),
         ("console", "api core http"),
         ("telemetry", "api core http worker"),
         ("hooks", "api core http operations transport worker"),
@@ -185,6 +185,15 @@ fn links(text: &str) -> Vec<&str> {
     text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).collect()
 }
 
+/// Whether GitHub derives this anchor from one of the page's headings.
+fn has_anchor(page: &Path, anchor: &str) -> bool {
+    let text = fs::read_to_string(page).expect("readable");
+    text.lines().filter(|line| line.starts_with('#')).any(|line| {
+        let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "") == anchor
+    })
+}
+
 #[test]
 fn every_link_of_the_documents_leads_somewhere() {
     let mut documents = files("docs");
@@ -194,10 +203,11 @@ fn every_link_of_the_documents_leads_somewhere() {
     let mut checked = 0;
     for path in documents.iter().filter(|path| ends_with(path, &["md"])) {
         let text = fs::read_to_string(path).expect("readable");
-        for link in links(&text).into_iter().filter(|link| !link.contains("://") && !link.starts_with('#')) {
-            let target =
-                path.parent().expect("a file has a folder").join(link.split('#').next().expect("split gives one"));
+        for link in links(&text).into_iter().filter(|link| !link.contains("://")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
             assert!(target.exists(), "{} links to {link}, which is not there", named(path));
+            assert!(anchor.is_empty() || has_anchor(&target, anchor), "{}: {link} names no heading", named(path));
             checked += 1;
         }
     }

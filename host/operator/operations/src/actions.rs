@@ -141,7 +141,7 @@ pub(super) fn check_state(kind: ActionKind, row: &query::EventRow, again: bool) 
     let event = row.outcome.event_id.as_str();
     let now = row.outcome.outcome;
     let since = format!(
-        "event {event:?} is {} since {}{}",
+        "event {event:?} has been {} since {}{}",
         now.name(),
         row.outcome.at,
         row.outcome.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default()

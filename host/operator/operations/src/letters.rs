@@ -63,9 +63,11 @@ pub(super) async fn replay(
         };
         for letter in letters {
             let number = letter.sequence;
+            let has_session =
+                letter.message.session_id.as_ref().is_some_and(|id| sprag_entities::check_session(id).is_ok());
             match &guard {
-                _ if needs_session && letter.message.session_id.is_none() => {
-                    stay.push(format!("message {number} has no session id; send it again with one"))
+                _ if needs_session && !has_session => {
+                    stay.push(format!("message {number} has no valid session id; send it again with one"))
                 }
                 None => numbers.push(number),
                 Some(guard) => match way(host, guard, letter, caller).await? {

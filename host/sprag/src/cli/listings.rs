@@ -352,7 +352,14 @@ pub(crate) enum OutboxVerb {
     /// Retry a poison message
     Retry {
         /// Id from `sprag outbox`
-        id: i64,
+        #[arg(required_unless_present = "all")]
+        id: Option<i64>,
+        /// Retry all poison messages
+        #[arg(long, conflicts_with = "id")]
+        all: bool,
+        /// With --all, only those of this endpoint
+        #[arg(long, conflicts_with = "id")]
+        endpoint: Option<String>,
         /// Reason for the audit log
         #[arg(long)]
         reason: Option<String>,

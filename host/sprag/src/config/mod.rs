@@ -322,7 +322,8 @@ impl Config {
         }
         if !unbounded.is_empty() {
             warnings.push(format!(
-                "messages can outlast the inbox retention, after which duplicates are not detected: {}",
+                "messages can outlast the inbox retention, after which duplicates are not detected: {}. \
+                 Choose an inbox.retention longer than any backlog or block that you expect",
                 unbounded.join("; ")
             ));
         }

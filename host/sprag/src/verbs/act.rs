@@ -182,11 +182,11 @@ fn told(action: &Action, as_json: bool) -> Outcome {
     let text = action.text.as_deref().map(output::safe).unwrap_or_default();
     match action.state.as_str() {
         "applied" => {
-            anstream::eprintln!("{GOOD}applied{GOOD:#} {text}");
+            anstream::eprintln!("{GOOD}applied:{GOOD:#} {text}");
             Ok(Exit::Done)
         }
         "conflict" => {
-            anstream::eprintln!("{BAD}conflict{BAD:#} {text}");
+            anstream::eprintln!("{BAD}conflict:{BAD:#} {text}");
             Ok(Exit::Failed)
         }
         _ => {

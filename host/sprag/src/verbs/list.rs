@@ -368,7 +368,7 @@ pub(crate) fn sessions(args: &SessionsArgs) -> Outcome {
     output::listing(
         &listing,
         plain.json,
-        "no sessions",
+        if args.blocked { "no blocked sessions" } else { "no sessions" },
         &["SESSION", "ENDPOINT", "BLOCKED BY", "KIND", "SINCE", "PARKED", "OLDEST"],
         |session: &SessionLine| {
             let block = session.blocked_by.as_ref();
@@ -603,18 +603,46 @@ pub(crate) fn audit(args: &AuditArgs) -> Outcome {
     )
 }
 
+fn resolve_poison(client: &Client, id: i64, verb: &str, reason: Option<&str>) -> Result<(), Failure> {
+    let done: Done = client.post(&format!("outbox/{id}/{verb}"), &[], &json!({ "reason": reason }))?;
+    output::unaudited(done.audit_error.as_deref());
+    Ok(())
+}
+
+fn retry_all_poison(client: &Client, endpoint: Option<&String>, reason: Option<&str>) -> Outcome {
+    let (mut after, mut count) = (None, 0);
+    loop {
+        let mut query = vec![("poison", "true".to_owned())];
+        add(&mut query, "endpoint", endpoint);
+        add(&mut query, "after", after);
+        let page: Listing<OutboxLine> = client.get("outbox", &query)?;
+        for row in &page.items {
+            resolve_poison(client, row.id, "retry", reason)?;
+            count += 1;
+            // Stays below the rate limit of a named token.
+            std::thread::sleep(std::time::Duration::from_millis(5));
+        }
+        after = page.next;
+        if after.is_none() {
+            anstream::eprintln!("poison messages queued for another try: {count}");
+            return Ok(Exit::Done);
+        }
+    }
+}
+
 pub(crate) fn outbox(args: OutboxArgs) -> Outcome {
     let resolve = |id: i64, verb: &str, reason: Option<String>, host: &HostArgs| {
-        let body = json!({ "reason": reason });
-        let done: Done = Client::connect(host)?.post(&format!("outbox/{id}/{verb}"), &[], &body)?;
-        output::unaudited(done.audit_error.as_deref());
+        resolve_poison(&Client::connect(host)?, id, verb, reason.as_deref())?;
         anstream::eprintln!("done");
         Ok(Exit::Done)
     };
     let args = match args.verb {
         None => args.list,
         Some(OutboxVerb::List(list)) => list,
-        Some(OutboxVerb::Retry { id, reason, host }) => return resolve(id, "retry", reason, &host),
+        Some(OutboxVerb::Retry { id: Some(id), reason, host, .. }) => return resolve(id, "retry", reason, &host),
+        Some(OutboxVerb::Retry { endpoint, reason, host, .. }) => {
+            return retry_all_poison(&Client::connect(&host)?, endpoint.as_ref(), reason.as_deref());
+        }
         Some(OutboxVerb::Drop { id, reason, host }) => return resolve(id, "drop", reason, &host),
     };
     let mut query = paged(&args.page);
