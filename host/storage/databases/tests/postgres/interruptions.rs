@@ -72,7 +72,7 @@ async fn a_connection_with_an_open_call_is_not_lent_again() {
     server.freeze();
     let result = ask(&store, "there").await;
     server.thaw();
-    assert!(matches!(&result, Err(Error::Unavailable(text)) if text.contains("in time")), "{result:?}");
+    assert!(matches!(&result, Err(Error::Unavailable(text)) if text.contains("timed out")), "{result:?}");
     assert!(!ask(&store, "m").await.unwrap().own_recorded, "not the first call's answer");
     assert!(ask(&store, "there").await.unwrap().own_recorded);
     until("the first connection is closed", async || {

@@ -43,7 +43,7 @@ async fn a_connection_with_an_open_call_is_not_lent_again() {
     fake.plan("LEFT JOIN", 0, Trouble::Silence);
     let connections = fake.connections();
     let result = ask(&store, "there").await;
-    assert!(matches!(&result, Err(Error::Unavailable(text)) if text.contains("in time")), "{result:?}");
+    assert!(matches!(&result, Err(Error::Unavailable(text)) if text.contains("timed out")), "{result:?}");
     assert!(!ask(&store, "m").await.unwrap().own_recorded, "not the first call's answer");
     assert!(ask(&store, "there").await.unwrap().own_recorded);
     assert_eq!(fake.connections() - connections, 1, "the first one was closed");
