@@ -142,7 +142,7 @@ async fn a_run_that_holds_the_engine_too_long_fails() {
     world.until_outcome("E1", Outcome::Failed).await;
     let error = world.row("E1").await.expect("it is known").outcome.error.expect("an error");
     assert_eq!(error.kind, kind::COMPONENT_ERROR, "{}", error.text);
-    assert!(error.text.contains("over") || error.text.contains("sql_time"), "{}", error.text);
+    assert!(error.text.contains("has ended") || error.text.contains("sql_time"), "{}", error.text);
     assert_eq!(counted(&world).await, 0);
     world.end().await;
 }
