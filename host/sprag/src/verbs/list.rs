@@ -609,6 +609,7 @@ fn resolve_poison(client: &Client, id: i64, verb: &str, reason: Option<&str>) ->
     Ok(())
 }
 
+#[expect(clippy::disallowed_methods, reason = "the pause keeps requests below the rate limit of a named token")]
 fn retry_all_poison(client: &Client, endpoint: Option<&String>, reason: Option<&str>) -> Outcome {
     let (mut after, mut count) = (None, 0);
     loop {
@@ -619,7 +620,6 @@ fn retry_all_poison(client: &Client, endpoint: Option<&String>, reason: Option<&
         for row in &page.items {
             resolve_poison(client, row.id, "retry", reason)?;
             count += 1;
-            // Stays below the rate limit of a named token.
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
         after = page.next;
