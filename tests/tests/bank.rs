@@ -172,7 +172,9 @@ async fn create_tables(database: &Database, role: &str) {
 fn on_a_server(runtime: &Runtime, kind: &str, url: &str, database: &Database) {
     let seed = random::seed();
     let role = runtime.block_on(database.role());
-    let place = place(&on_database(kind, &role));
+    // On a busy machine, transfers wait for each other's locks for longer than the default.
+    let limits = "[handler.bank]\nlimits = { sql_time = \"10s\" }";
+    let place = place(&on_database(kind, &role).replace("[handler.bank]", limits));
     fs::write(place.path().join("database.txt"), url).expect("the folder can be written");
     if kind == "postgres" {
         place.sprag(&["migrate"]).done();

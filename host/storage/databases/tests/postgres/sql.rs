@@ -250,6 +250,24 @@ async fn a_lock_that_is_waited_for_too_long_is_a_conflict() {
     assert_eq!(store.write(&sample::endpoint(), write).await.unwrap(), Written::Done);
 }
 
+/// PostgreSQL applies `lock_timeout` to each lock separately, so neither wait reaches it.
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_waits_that_add_up_to_the_time_limit_are_a_conflict() {
+    let (store, database) = fresh().await;
+    let (first, second) = (database.client().await, database.client().await);
+    first.batch_execute("BEGIN; UPDATE account SET balance = 1 WHERE name = 'ada'").await.unwrap();
+    second.batch_execute("BEGIN; UPDATE account SET balance = 1 WHERE name = 'bob'").await.unwrap();
+    let sql = store.sql().unwrap();
+    let id = sql.begin(&sample::endpoint()).await.unwrap();
+    let both = statement("SELECT name FROM account ORDER BY name FOR UPDATE", vec![]);
+    let (waited, released) = tokio::join!(
+        sql.statement(id, Statement { time: Duration::from_secs(2), ..both }),
+        first.batch_execute("SELECT pg_sleep(1); COMMIT")
+    );
+    released.unwrap();
+    assert_eq!(waited, Err(StatementError::Conflict));
+}
+
 /// P22: a run may do something else for as long as it lasts, though the server ends idle transactions. A commit that found its transaction gone would be
 /// an outage, and the run would begin again and again.
 #[tokio::test(flavor = "multi_thread")]

@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use futures_util::TryStreamExt as _;
 use sprag_core::sql::{Rows, Statement, StatementError};
 use sprag_store::Error;
+use tokio_postgres::error::SqlState;
 
 use super::{
     connections::{Connection, Connections, DEFAULT_PLANNER, Lease, STORE_PLANNER, end_of_idle},
@@ -59,7 +60,17 @@ impl HandlerRole for Role {
 #[async_trait]
 impl OpenTransaction for Open {
     async fn statement(&mut self, statement: &Statement) -> Result<Rows, StatementError> {
-        behind_savepoint(self.0.connection(), statement, &self.1.role).await
+        let (connection, role) = (self.0.connection(), &self.1.role);
+        let time = statement.time.as_millis().max(2);
+        let margin = time.div_ceil(10);
+        // The lock timeout comes first, so that waiting for a lock is retried as a conflict and does not fail the run.
+        match behind_savepoint(connection, statement, role, time, time - margin).await {
+            // It bounds each wait, but not their sum. A short attempt that does not wait shows whether locks took the time.
+            Err(StatementError::Failed { code, .. }) if code == SqlState::QUERY_CANCELED.code() => {
+                behind_savepoint(connection, statement, role, margin + 1, 1).await
+            }
+            result => result,
+        }
     }
 
     async fn ping(&mut self) -> Result<(), StatementError> {
@@ -90,10 +101,9 @@ async fn behind_savepoint(
     connection: Connection<'_>,
     statement: &Statement,
     role: &str,
+    time: u128,
+    lock_time: u128,
 ) -> Result<Rows, StatementError> {
-    let time = statement.time.as_millis().max(2);
-    // The lock timeout comes first, so that waiting for a lock is retried as a conflict and does not fail the run.
-    let lock_time = time - time.div_ceil(10);
     let begin = format!("SAVEPOINT run; SET LOCAL statement_timeout = {time}; SET LOCAL lock_timeout = {lock_time}");
     connection.batch(&begin).await.map_err(unavailable)?;
     match carry_out(connection, statement).await {
@@ -161,7 +171,7 @@ fn unavailable(fault: Fault) -> StatementError {
     }
 }
 
-fn is_conflict(state: &tokio_postgres::error::SqlState) -> bool {
+fn is_conflict(state: &SqlState) -> bool {
     ["40001", "40P01", "55P03"].contains(&state.code())
 }
 
