@@ -13,9 +13,8 @@ use crate::common::fault::DriverError;
 pub(crate) use crate::common::fault::Fault;
 
 impl DriverError for tokio_postgres::Error {
-    /// A foreign key fails if the event was purged between two statements.
     fn may_be_repeated(&self) -> bool {
-        [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::FOREIGN_KEY_VIOLATION]
+        [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED]
             .iter()
             .any(|state| self.code() == Some(state))
     }

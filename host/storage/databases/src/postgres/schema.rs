@@ -31,7 +31,7 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v3.sql"),
     include_str!("schema_v4.sql"),
     include_str!("schema_v5.sql"),
-    concat!(include_str!("engine/queues.sql"), include_str!("engine/routing.sql")),
+    concat!(include_str!("schema_v6.sql"), include_str!("engine/queues.sql"), include_str!("engine/routing.sql")),
 ];
 
 /// `sprag_schema`, which tells the version of the rest.
