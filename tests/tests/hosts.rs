@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::RwLock;
 use serde_json::{Value, json};
-use sprag_core::effect::HistoryKind;
+use sprag_core::{effect::HistoryKind, outcome::Outcome};
 use sprag_databases::postgres::{Options, PostgresStore};
 use sprag_store::{Queries as _, Records as _, query};
 use sprag_testkit::databases::{Server, Setup};
@@ -378,7 +378,14 @@ fn books(world: &World, inbox: BTreeSet<String>) -> Books {
         books
     });
     books.left = waiting(&world.broker);
-    books.dead = world.broker.all_items("/api/dead-letters?limit=1000").len();
+    // Copies count once. If a host dies between dead-lettering a message and deleting its decision, the next host cannot
+    // tell a duplicate from a redelivery, and dead-letters it too (P1).
+    let letters = world.broker.all_items("/api/dead-letters?limit=1000");
+    for letter in &letters {
+        let event = ("work".to_owned(), letter["message_id"].as_str().expect("an id").to_owned());
+        assert_eq!(books.outcomes.get(&event), Some(&vec![Outcome::DeadLettered]), "{letter}");
+    }
+    books.dead = BTreeSet::from_iter(letters.iter().map(|letter| letter["message_id"].as_str())).len();
     books
 }
 
