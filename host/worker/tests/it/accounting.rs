@@ -182,6 +182,10 @@ async fn play(bench: Bench, has_retries: bool, steps: Vec<(Step, bool)>) {
             // Only the transport in memory frees a dead host's locks at once.
             Step::Crash if matches!(bench, Bench::Memory | Bench::Postgres) => {
                 world.kill().await;
+                // The dead relay's claims would hold up actions for 30 s, which is longer than the test waits.
+                let outbox = world.store.outbox(&Default::default()).await.expect("the store answers");
+                let ids = Vec::from_iter(outbox.items.iter().map(|row| row.id));
+                world.store.outbox_release(&ids).await.expect("the store answers");
                 world.go().await;
             }
             Step::Restart | Step::Crash => {
