@@ -245,7 +245,7 @@ fn each_bad_message_has_one_clear_error_and_nothing_is_sent() {
             &["send", queue, "--session", "s", "--header", "MessageType=RetryRequest"][..],
             &["reserved for the host"][..],
         ),
-        (&["send", queue][..], &["session"][..]),
+        (&["send", queue][..], &["no session id", "--session"][..]),
     ] {
         refused(&host.run(args), 2, parts);
     }

@@ -70,7 +70,9 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
     let waiter = args.wait.then(|| Waiter::new(&client, &args)).transpose()?;
     let tracked = waiter.as_ref().map(|waiter| waiter.track(&message)).transpose()?;
     let input = SendRequest { entity: &args.entity, messages: vec![&message], reason: args.reason.as_deref() };
-    let sent: AllSent = client.post("send", &[], &input)?;
+    let sent: AllSent = client.post("send", &[], &input).map_err(|failure| {
+        if failure.text.contains("has no session id") { failure.help("add --session ID") } else { failure }
+    })?;
     output::unaudited(sent.audit_error.as_deref());
     let Some(sent) = sent.messages.items.first() else {
         return Err(Failure::failed("the host did not confirm the message"));
