@@ -4,7 +4,7 @@
 //! a round trip is under way those that come after it wait, and go together when it is back. So an idle store costs one round trip a call, and a busy one
 //! a round trip for as many as have come meanwhile.
 //!
-//! One at a time, because what a round trip and its commit cost is shared by all that are in it (docs/performance.md). But nobody waits for long behind others: a round trip that takes longer than [`SLOW`], to a server far away or for a lock, lets the next one go beside it, and so
+//! One at a time, because what a round trip and its commit cost is shared by all that are in it. But nobody waits for long behind others: a round trip that takes longer than [`SLOW`], to a server far away or for a lock, lets the next one go beside it, and so
 //! does a crowd.
 
 use std::{collections::VecDeque, pin::pin, sync::Arc, time::Duration};

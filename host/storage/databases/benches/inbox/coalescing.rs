@@ -28,7 +28,7 @@ use crate::{
     report::{Report, Spread, verdict},
 };
 
-/// What it should reach (docs/performance.md): so many times row by row, and so much of the bulk limit.
+/// What it should reach: so many times row by row, and so much of the bulk limit.
 const ROWS_GOAL: f64 = 8.0;
 const BULK_GOAL: f64 = 0.5;
 

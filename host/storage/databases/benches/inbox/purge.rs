@@ -17,7 +17,7 @@ use crate::{
     report::{Report, Spread, verdict},
 };
 
-/// What it should reach (docs/performance.md).
+/// What it should reach.
 const WORST_GOAL: f64 = 5.0;
 pub(crate) const RETENTION: Duration = Duration::from_secs(7 * 86_400);
 /// As `host/worker/src/upkeep.rs` has them.

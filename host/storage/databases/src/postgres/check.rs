@@ -15,7 +15,7 @@ use crate::common::{
 //
 // A look-up with `LIMIT 1` for each id, and neither a plain join nor `= ANY`: where the server takes the table for small it answers those by reading the
 // table whole, with a plan that is kept while the table grows. On tables that are new, until they are analysed for the first time, that made a check as slow
-// as the table is long (measured: docs/performance.md).
+// as the table is long.
 const CHECK: &str = "SELECT 0::bigint, q.hash, NULL::bytea, NULL::text, NULL::bigint, NULL::text, NULL::text, NULL::text \
      FROM unnest($1::bytea[]) AS q(hash), \
      LATERAL (SELECT 1 FROM sprag_inbox WHERE hash = q.hash LIMIT 1) i \
