@@ -11,6 +11,9 @@ from pathlib import Path
 
 from processes import free_port, serve
 
+# See "Server settings" in docs/postgresql.md. Baselines run on the same server.
+SIZING = ["-c", "shared_buffers=2GB", "-c", "max_wal_size=8GB"]
+
 
 @contextmanager
 def start_postgres() -> Iterator[str]:
@@ -28,7 +31,7 @@ def start_postgres() -> Iterator[str]:
         options = ["--auth=trust", "--username=postgres", "--encoding=UTF8", "--no-sync"]
         subprocess.run([*as_user, programs / "initdb", *options, data], cwd=name, check=True, stdout=subprocess.DEVNULL)
         address = ["-h", "127.0.0.1", "-p", port]
-        command = [*as_user, programs / "postgres", "-D", data, "-k", name, *address]
+        command = [*as_user, programs / "postgres", "-D", data, "-k", name, *address, *SIZING]
         with serve(command, Path(name, "log"), {}, signal.SIGQUIT) as server:
             server.wait_until(lambda: subprocess.run([programs / "pg_isready", "-q", *address]).returncode == 0)
             yield f"postgres://postgres@127.0.0.1:{port}/postgres?sslmode=disable"
