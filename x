@@ -393,14 +393,17 @@ run_bench() {
 
 # --- Packages ---
 
-install_dpkg() { have dpkg-shlibdeps || apt dpkg-dev || die "dpkg-shlibdeps is missing: install dpkg-dev"; }
+install_packaging_tools() {
+  have dpkg-shlibdeps || apt dpkg-dev || die "dpkg-shlibdeps is missing: install dpkg-dev"
+  have libdeflate-gzip || apt libdeflate-tools || die "libdeflate-gzip is missing: install libdeflate-tools"
+}
 
 run_package() {
   [ $# -eq 0 ] || [[ $# -eq 2 && $1 == --profile ]] || die "usage: ./x package [--profile NAME]"
   local profile=${2:-release}
   [ "$profile" = dev ] || sprag="$target/$profile/sprag"
   step 'Install compilers' install_compilers
-  step 'Install packaging tools' install_dpkg
+  step 'Install packaging tools' install_packaging_tools
   step 'Compile sprag' cargo build --locked --profile "$profile" --package sprag --bin sprag
   rm -rf dist
   step 'Write packages to dist/' host/sprag/package/build "$sprag" dist
