@@ -105,7 +105,14 @@ pub(crate) async fn identify(
         let reservation = reservations.reserve(&arrival).await;
         let answer = check(config, &arrival).await?;
         let ownership = arrival.ownership(&answer);
-        if arrival.kind != MessageType::Event || blocker.is_some() || ownership == Ownership::Own {
+        let keeps_id = arrival.kind != MessageType::Event || blocker.is_some();
+        if keeps_id || ownership == Ownership::Own {
+            // A duplicate joins the row of a copy in another session, unless it already has a row to resolve.
+            let is_shared = !keeps_id && answer.owner.as_ref().is_some_and(|owner| owner.session != arrival.session);
+            if is_shared && was_renamed(config, &arrival).await? {
+                arrival = arrival.renamed();
+                continue;
+            }
             return Ok(Identified { arrival, answer, _reservation: reservation });
         }
         if arrival.has_decoded_ids

@@ -20,6 +20,7 @@ on_every_store! {
     deliveries_that_do_not_run_leave_a_trace
     a_transport_id_does_not_make_a_cloud_event_a_duplicate
     two_failed_copies_are_handled_once
+    a_redelivery_resolves_its_own_row_when_a_copy_is_skipped
 }
 
 pub(crate) fn message(session: &str, id: Option<&str>, body: &str, properties: &[(&str, &str)]) -> Message {
@@ -189,5 +190,29 @@ async fn two_failed_copies_are_handled_once(bench: Bench) {
     }
     until_rows(&world, Outcome::Completed, 2).await;
     assert_eq!(world.script.attempts("k"), [1, 1, 2]);
+    world.end().await;
+}
+
+async fn a_redelivery_resolves_its_own_row_when_a_copy_is_skipped(bench: Bench) {
+    let gate = Gate::new();
+    let held = gate.clone();
+    let world = World::start_with(bench, Setup { deliveries: 4, ..Setup::default() }, move |input, _| {
+        let (gate, is_held) = (held.clone(), text(&input.message) == "held");
+        async move {
+            if is_held {
+                gate.pass().await;
+            }
+            (if is_held { End::transient("later") } else { fails("no") }, UnitOfWork::default())
+        }
+    })
+    .await;
+    world.send(vec![message("s", Some("m"), "fails", &[])]).await;
+    until_rows(&world, Outcome::Failed, 1).await;
+    world.until_released("s").await;
+    world.send(vec![message("t", Some("m"), "held", &[])]).await;
+    world.until_began("m", 2).await;
+    world.act_and_wait(ActionKind::Skip, "m").await;
+    gate.open();
+    until_rows(&world, Outcome::Skipped, 2).await;
     world.end().await;
 }
