@@ -42,6 +42,14 @@ fn group_keys(host: &Host, query: &str) -> String {
     groups.iter().map(|group| group["key"].as_str().expect("a key")).collect::<Vec<_>>().join(",")
 }
 
+/// Waits until the event blocks the session of the same name. An external store shows the outcome before the engine has
+/// stored the block.
+fn until_blocked(host: &Host, id: &str, outcome: &str) -> Value {
+    let is_blocked = || host.items("/api/sessions?blocked=true").iter().any(|row| row["session"] == id);
+    until("the session is blocked", PATIENCE, || is_blocked().then_some(()));
+    host.outcome(id, outcome)
+}
+
 /// Sends the requests at once. Exactly one must be accepted, and every other response must name it.
 fn race(host: &Host, paths: &[String]) {
     let start = Barrier::new(paths.len());
@@ -79,7 +87,7 @@ fn repair_scenario(store: Option<(&str, &str)>) {
     for round in 0..3 {
         let id = format!("job-{round}");
         host.send("work", &[command(&id, &id, &json!({ "as": "handoff", "reason": "external" }))]);
-        host.outcome(&id, "handoff");
+        until_blocked(&host, &id, "handoff");
         let mut paths = ["events/#/handoff/complete", "events/#/skip", "sessions/#/skip"].repeat(2);
         paths.rotate_left(round);
         race(&host, &paths.iter().map(|path| format!("/api/{}", path.replace('#', &id))).collect::<Vec<_>>());
@@ -106,7 +114,7 @@ fn repair_scenario(store: Option<(&str, &str)>) {
     for round in 0..8 {
         let id = format!("race-{round}");
         host.send("work", &[json!({ "id": id, "session": id, "type": id, "body": "once" })]);
-        let event = host.outcome(&id, "failed");
+        let event = until_blocked(&host, &id, "failed");
         let mut paths = [
             format!("/api/events/{id}/resubmit"),
             format!("/api/groups/{}/resubmit", event["group"].as_str().expect("a group")),
