@@ -60,6 +60,13 @@ struct Open {
     idle: Vec<(Instant, Connection)>,
 }
 
+impl Open {
+    /// An idle connection counts too: a call may end while a new connection is being refused.
+    fn has_reusable(&self) -> bool {
+        self.in_calls > 0 || !self.idle.is_empty()
+    }
+}
+
 pub(crate) const BEGIN: &str = "BEGIN TRANSACTION";
 
 impl Connections {
@@ -145,7 +152,7 @@ impl Connections {
                 },
             };
             // One that a call has will be free soon, however it is with new ones.
-            if self.0.open.lock().in_calls == 0 || Instant::now() >= until {
+            if !self.0.open.lock().has_reusable() || Instant::now() >= until {
                 return Err(told);
             }
             let _either_way = timeout(pool::MIN_BACKOFF, self.0.freed.notified()).await;

@@ -127,6 +127,15 @@ async fn waiting_callers_that_go_away_cost_no_connection() {
 /// A52: where the server takes no more connections, callers wait for one that is lent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_comes_back_is_waited_for() {
+    reuses_a_returned_connection(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_returned_during_a_failing_connect_is_used() {
+    reuses_a_returned_connection(true).await;
+}
+
+async fn reuses_a_returned_connection(during_connect: bool) {
     let (_, fake) = fake().await;
     let store = Arc::new(open(Options { pool_size: 2, ..options(&fake.url()) }).await);
     let client = fake.database().client().await;
@@ -141,11 +150,13 @@ async fn a_connection_that_comes_back_is_waited_for() {
     let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted";
     until("the write waits", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
     fake.let_nobody_in();
+    let delay = during_connect.then_some(fake.delay_refusals().await);
     let connections = fake.connections();
     let waits = call("m", false);
     until("a connection was tried", async || fake.connections() > connections).await;
     client.batch_execute("ROLLBACK").await.unwrap();
     busy.await.unwrap().unwrap();
+    drop(delay);
     waits.await.unwrap().expect("it has the connection that came back");
 }
 

@@ -97,6 +97,7 @@ struct Shared {
     connections: AtomicU64,
     sessions: Mutex<Vec<JoinHandle<()>>>,
     down: AtomicBool,
+    refusals: tokio::sync::Mutex<()>,
     duplicates: AtomicU64,
 }
 
@@ -146,6 +147,7 @@ impl Fake {
             connections: AtomicU64::new(0),
             sessions: Mutex::default(),
             down: AtomicBool::new(false),
+            refusals: tokio::sync::Mutex::default(),
             duplicates: AtomicU64::new(0),
         });
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("there is a free port");
@@ -227,6 +229,11 @@ impl Fake {
         self.shared.down.store(true, Ordering::Relaxed);
     }
 
+    /// A refused connection gets no answer until the guard is dropped.
+    pub async fn delay_refusals(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.shared.refusals.lock().await
+    }
+
     /// Ends all sessions and refuses new ones, until it is up again.
     pub fn go_down(&self) {
         self.let_nobody_in();
@@ -249,6 +256,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     while let Ok((tcp, _)) = listener.accept().await {
         shared.connections.fetch_add(1, Ordering::Relaxed);
         if shared.down.load(Ordering::Relaxed) {
+            drop(shared.refusals.lock().await);
             continue;
         }
         let session = tokio::spawn(session::serve(tcp, Arc::clone(&shared)));
