@@ -62,6 +62,7 @@ struct Watched {
     seen: BTreeSet<SequenceNumber>,
     /// When to look at all of them: a letter keeps the number of its message, so one that dies late may stand before those that are known.
     whole_at: Instant,
+    last_full_scan: Duration,
     /// On a remote broker that search is spread over many polls, and continues here.
     sweep_from: SequenceNumber,
     swept_last: bool,
@@ -75,7 +76,8 @@ fn after(number: &SequenceNumber) -> SequenceNumber {
 
 impl Watched {
     fn new(place: Place) -> Self {
-        Self { place, seen: BTreeSet::new(), whole_at: Instant::now(), sweep_from: START, swept_last: false }
+        let (whole_at, last_full_scan) = (Instant::now(), Duration::ZERO);
+        Self { place, seen: BTreeSet::new(), whole_at, last_full_scan, sweep_from: START, swept_last: false }
     }
 
     fn tail(&self) -> SequenceNumber {
@@ -87,7 +89,9 @@ impl Watched {
         let is_whole = began >= self.whole_at;
         self.scan(endpoint, if is_whole { START } else { self.tail() }, usize::MAX).await?;
         if is_whole {
-            self.whole_at = Instant::now() + began.elapsed() * WHOLE_LOOKS;
+            // The faster of two scans, so that one stall of the store does not postpone the next.
+            let previous = std::mem::replace(&mut self.last_full_scan, began.elapsed());
+            self.whole_at = Instant::now() + previous.min(self.last_full_scan) * WHOLE_LOOKS;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use sprag_api::Operations as _;
 use sprag_core::{
     action::ActionKind,
+    message::Delivery,
     outcome::Outcome,
     run::{End, UnitOfWork},
 };
@@ -121,9 +122,7 @@ async fn a_letter_whose_event_is_in_hand_stays(bench: Bench) {
     world.end().await;
 }
 
-/// P24: a letter keeps its message's number, so that it may stand before those that were seen already.
-async fn a_letter_that_dies_late_is_seen(bench: Bench) {
-    let world = World::start(bench, Setup { ready: false, ..plain() }, |_, _| End::Done).await;
+async fn receive_two(world: &World) -> Vec<Delivery> {
     world.send(vec![event("", "E1"), event("", "E2")]).await;
     let source = SOURCE.into();
     let mut taken = Vec::new();
@@ -131,10 +130,33 @@ async fn a_letter_that_dies_late_is_seen(bench: Bench) {
         taken
             .extend(world.transport.receive(&source, 2, std::time::Duration::from_secs(10)).await.expect("it answers"));
     }
-    for (delivery, event) in taken.iter().zip(["E1", "E2"]).rev() {
-        world.transport.settle(&source, delivery.lock, expired()).await.expect("it is held");
+    taken
+}
+
+/// P24: a letter keeps its message's number, so that it may stand before those that were seen already.
+async fn a_letter_that_dies_late_is_seen(bench: Bench) {
+    let world = World::start(bench, Setup { ready: false, ..plain() }, |_, _| End::Done).await;
+    for (delivery, event) in receive_two(&world).await.iter().zip(["E1", "E2"]).rev() {
+        world.transport.settle(&SOURCE.into(), delivery.lock, expired()).await.expect("it is held");
         world.until_outcome(event, Outcome::DeadLettered).await;
     }
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_store_does_not_postpone_the_next_scan() {
+    let world = World::start(Bench::Postgres, Setup { ready: false, ..plain() }, |_, _| End::Done).await;
+    let taken = receive_two(&world).await;
+    let client = world.database().client().await;
+    client.batch_execute("BEGIN; LOCK TABLE sprag_history IN EXCLUSIVE MODE").await.unwrap();
+    world.transport.settle(&SOURCE.into(), taken[1].lock, expired()).await.unwrap();
+    let stalled = "SELECT 1 FROM pg_locks WHERE relation = 'sprag_history'::regclass AND NOT granted \
+                   AND waitstart < clock_timestamp() - interval '1 second'";
+    until("the scan has waited for a second", async || !client.query(stalled, &[]).await.unwrap().is_empty()).await;
+    client.batch_execute("ROLLBACK").await.unwrap();
+    world.until_outcome("E2", Outcome::DeadLettered).await;
+    world.transport.settle(&SOURCE.into(), taken[0].lock, expired()).await.unwrap();
+    world.until_outcome("E1", Outcome::DeadLettered).await;
     world.end().await;
 }
 
