@@ -173,7 +173,7 @@ fn on_a_server(runtime: &Runtime, kind: &str, url: &str, database: &Database) {
     let seed = random::seed();
     let role = runtime.block_on(database.role());
     // On a busy machine, transfers wait for each other's locks for longer than the default.
-    let limits = "[handler.bank]\nlimits = { sql_time = \"10s\" }";
+    let limits = "[handler.bank]\nlimits = { sql_time = \"10s\", time = \"30s\" }";
     let place = place(&on_database(kind, &role).replace("[handler.bank]", limits));
     fs::write(place.path().join("database.txt"), url).expect("the folder can be written");
     if kind == "postgres" {

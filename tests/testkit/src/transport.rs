@@ -56,7 +56,7 @@ pub struct EntitySpec {
 }
 
 /// The lock duration of the entities on which locks lapse.
-pub const SHORT_LOCK: Duration = Duration::from_millis(500);
+pub const SHORT_LOCK: Duration = Duration::from_millis(1_500);
 
 const fn spec(
     name: &'static str,

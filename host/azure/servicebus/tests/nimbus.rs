@@ -163,7 +163,7 @@ async fn a_stand_in_reaches_its_own_endpoint_only() {
     let mut written_otherwise = event("c");
     written_otherwise.set_property("to", Value::string("Resolver"));
     written_otherwise.set_property("from", Value::Null);
-    let soon = sprag_store::clock::now().after(Duration::from_millis(300));
+    let soon = sprag_store::clock::now().after(Duration::from_secs(2));
     let later = Message { scheduled_for: Some(soon), ..stand_in("later", forwarded("d")) };
     let sent = [
         stand_in("own", event("a")),

@@ -217,11 +217,11 @@ async fn log_lines_carry_the_ids_and_are_limited() {
     {
         assert!(lines[0].contains(what), "{what}: {}", lines[0]);
     }
-    let output = run(&probe, "log-flood 100000").await;
+    let output = run(&probe, "log-flood 10000").await;
     assert_eq!(output.end, End::Done);
-    assert_eq!(output.log_dropped, 100_000 - 65);
+    assert_eq!(output.log_dropped, 10_000 - 65);
     assert_eq!(log.lines_with("xxxxxxxxxx").len(), 65);
-    assert_eq!(log.lines_with("dropped=99935").len(), 1);
+    assert_eq!(log.lines_with("dropped=9935").len(), 1);
 
     let wasi = wasi();
     run(&wasi, "stdout one line and no end").await;

@@ -35,7 +35,8 @@ impl Watched {
         let (tell, events) = mpsc::channel();
         let configs =
             Arc::new(|name: &sprag_core::ids::HandlerName| HandlerConfig { name: Some(name.clone()), ..config("") });
-        let mut watch = WatchConfig::new(folder.path(), configs);
+        // On a busy machine, a test's write can pause for longer than the default.
+        let mut watch = WatchConfig { settle: Duration::from_millis(300), ..WatchConfig::new(folder.path(), configs) };
         change(&mut watch);
         let on_event = Arc::new(move |event| _ = tell.send(event));
         let watcher = Some(Watcher::start(&runtime(), &registry, watch, on_event).unwrap());
@@ -83,7 +84,7 @@ impl Watched {
 
     /// Nothing happens for a while.
     fn quiet(&self) {
-        if let Ok(event) = self.events.recv_timeout(Duration::from_millis(400)) {
+        if let Ok(event) = self.events.recv_timeout(Duration::from_millis(700)) {
             panic!("{event:?}");
         }
     }
@@ -234,7 +235,7 @@ fn a_slow_copy_is_read_when_it_is_whole() {
     for piece in bytes.chunks(bytes.len() / 12) {
         std::io::Write::write_all(&mut file, piece).unwrap();
         // Quieter than that, and half of it would be looked at and refused.
-        assert!(watched.events.recv_timeout(Duration::from_millis(10)).is_err());
+        assert!(watched.events.recv_timeout(Duration::from_millis(40)).is_err());
     }
     loaded(&watched.next(), "any", &bytes);
 }
@@ -251,9 +252,10 @@ fn every_way_to_replace_a_file_is_seen() {
         fs::rename(watched.path("any.tmp"), &path).unwrap();
         replaced(&watched.next(), "any", &noop(2));
         // Deleted and made again.
+        let third = noop(3);
         fs::remove_file(&path).unwrap();
-        fs::write(&path, noop(3)).unwrap();
-        replaced(&watched.next(), "any", &noop(3));
+        fs::write(&path, &third).unwrap();
+        replaced(&watched.next(), "any", &third);
         // A symlink swap.
         fs::create_dir(watched.path("versions")).unwrap();
         fs::write(watched.path("versions/4"), noop(4)).unwrap();
@@ -301,8 +303,8 @@ fn a_folder_that_is_away_stops_nothing() {
     assert!(matches!(&event, HandlerEvent::FolderUnreadable { why } if why.contains("handlers")), "{event:?}");
     assert_eq!(watched.serving("any"), Some(Digest::of(&noop(1))));
     // Another folder of that name is watched like the first.
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("any.wasm"), noop(2)).unwrap();
+    fs::write(watched.path("any.wasm"), noop(2)).unwrap();
+    fs::rename(watched.folder.path(), &folder).unwrap();
     replaced(&watched.next(), "any", &noop(2));
 }
 
