@@ -1,7 +1,6 @@
 //! Finds the modified pages of a private file mapping with `PAGEMAP_SCAN` (Linux 6.7).
 //!
-//! Wasmtime's pool uses the same call, but stops after 32 ranges and discards the remaining pages. An interpreter's
-//! writes are more scattered than that, so each run would take hundreds of page faults.
+//! Wasmtime's pool uses the same call to reset a slot, but does not expose it for an instance that stays alive.
 
 use std::{fs::File, future::poll_fn, mem::MaybeUninit, ops::Range, pin::pin, sync::LazyLock};
 
