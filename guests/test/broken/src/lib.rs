@@ -46,8 +46,9 @@ extern "C" fn handle(message: *const u8) -> *const u8 {
     let result = Box::leak(Box::new(Result([0; 256])));
     match body {
         b"ok" => {
+            let mut random = [0; 8];
             // SAFETY: the buffer has that many bytes.
-            let code = unsafe { random_get(result.0.as_mut_ptr().wrapping_add(128), 8) };
+            let code = unsafe { random_get(random.as_mut_ptr(), random.len()) };
             assert_eq!(code, 0);
         }
         b"case" => result.0[0] = 7,
