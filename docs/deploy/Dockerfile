@@ -11,7 +11,6 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo build --release --locked --workspace --bin sprag \
     && install -D target/release/sprag /out/sprag \
-    && strip --strip-debug /out/sprag \
     && mkdir /out/data
 
 FROM gcr.io/distroless/cc-debian12:nonroot

@@ -143,6 +143,14 @@ fn every_file_of_tests_is_compiled() {
     assert!(checked > 30, "the files were looked at: {checked}");
 }
 
+/// `cargo install --git` reads every `Cargo.toml` of the repository and prints an error for an invalid one.
+#[test]
+fn no_manifest_is_a_template() {
+    for path in files(".").into_iter().filter(|path| path.ends_with("Cargo.toml")) {
+        assert!(!fs::read_to_string(&path).expect("readable").contains("{{"), "rename {}", path.display());
+    }
+}
+
 #[test]
 fn nothing_is_left_for_later() {
     // Written in two parts, so that this file does not find itself.
