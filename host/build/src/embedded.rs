@@ -39,6 +39,9 @@ pub(crate) const RUST: &[File] = files!("rust":
     "src/state.rs", "src/content.rs", "wit/handler.wit",
 );
 
+/// A new Rust project starts from the dependency versions that the SDK is tested with. Cargo adds the project itself.
+pub(crate) const RUST_LOCK: &str = include_str!("../../../guests/rust/Cargo.lock");
+
 pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
     "index.js", "index.d.ts", "http.js", "http.d.ts", "sql.js", "sql.d.ts", "state.js", "state.d.ts", "config.js", "config.d.ts",
     "arguments.js", "json.js",

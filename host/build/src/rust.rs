@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::toolbox::{find_program, run};
-use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component};
+use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded};
 
 /// A Rust toolchain that can compile for WebAssembly.
 pub(crate) struct Toolchain {
@@ -72,7 +72,7 @@ impl Toolchain {
 
     /// Lets Cargo write the lock file that the first build would write: it is one of the inputs.
     pub(crate) fn lock_versions(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<(), Error> {
-        if project.folder.join("Cargo.lock").is_file() {
+        if fs::read_to_string(project.folder.join("Cargo.lock")).is_ok_and(|lock| lock != embedded::RUST_LOCK) {
             return Ok(());
         }
         let mut command = self.cargo(&project.folder);

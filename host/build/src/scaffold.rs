@@ -42,7 +42,8 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
 
     match language {
         Language::Rust => {
-            write("Cargo.toml", &fill(include_str!("../templates/rust/Cargo.toml")))?;
+            write("Cargo.toml", &fill(include_str!("../templates/rust/Cargo.toml.in")))?;
+            write("Cargo.lock", embedded::RUST_LOCK)?;
             write("src/lib.rs", &fill(include_str!("../templates/rust/lib.rs")))?;
         }
         Language::JavaScript => {
@@ -112,7 +113,8 @@ fn sdk_text(language: Language) -> &'static str {
     match language {
         Language::Rust => {
             "Run the unit tests with `cargo test`.\n\n\
-             `sprag-handler/` is the SDK. Enable its features `state`, `sql`, `config` and `http` in `Cargo.toml`."
+             `sprag-handler/` is the SDK. Enable its features `state`, `sql`, `config` and `http` in `Cargo.toml`.\n\
+             `Cargo.lock` starts with the versions that the SDK was tested with; `cargo update` upgrades them."
         }
         Language::JavaScript => {
             "Run the unit tests with `npm test`.\n\n\
