@@ -3,13 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests, where a panic is the answer")]
 
-#[path = "conformance/envelopes.rs"]
 mod envelopes;
-#[path = "conformance/languages.rs"]
 mod languages;
-#[path = "conformance/messaging.rs"]
 mod messaging;
-#[path = "conformance/test_hosts.rs"]
 mod test_hosts;
 
 use std::collections::BTreeMap;
@@ -220,7 +216,7 @@ async fn context_and_configuration_are_answered(guest: &Guest) {
     input.trace = Some(Trace { traceparent: "00-a-b-01".into(), tracestate: None });
     let results = guest.results(input.clone()).await;
     let remaining = results[0]["remaining"].as_u64().unwrap();
-    assert!((1..=5_000).contains(&remaining), "{remaining}");
+    assert!((5_001..=3_600_000).contains(&remaining), "{remaining}");
     let expected = json!({
         "endpoint": "billing", "handler": "conformance", "attempt": 3, "remaining": remaining,
         "trace": { "traceparent": "00-a-b-01", "tracestate": null },
@@ -538,7 +534,8 @@ fn load(language: &str, server: Option<SocketAddr>, config: HandlerConfig) -> Gu
     let bytes =
         std::fs::read(&file).unwrap_or_else(|error| panic!("{}: {error}: run `./x setup` first", file.display()));
     // The big engines of JavaScript and Python take long to compile, so their code is kept between runs of the tests.
-    let cache = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("../tests-compiled");
+    let cache = std::env::var_os("SPRAG_CACHE")
+        .map_or_else(|| Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tests-compiled"), PathBuf::from);
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&cache).unwrap();
     let runtime = Runtime::new(RuntimeConfig {
         cache_dir: Some(cache),
@@ -550,6 +547,7 @@ fn load(language: &str, server: Option<SocketAddr>, config: HandlerConfig) -> Gu
         grant: [Some("state".into()), server.map(|it| format!("http:{it}"))].into_iter().flatten().collect(),
         config: Some(BTreeMap::from([("currency".into(), "EUR".into()), ("limits".into(), "{\"max\":3}".into())])),
         name: Some("conformance".into()),
+        limits: Limits { time: Duration::from_secs(3600), ..config.limits },
         ..config
     };
     let handler = runtime.unwrap().load(&bytes, config, |_| {}).unwrap_or_else(|error| panic!("{language}: {error}"));

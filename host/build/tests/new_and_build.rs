@@ -93,6 +93,18 @@ fn sample_imports(language: Language) -> &'static [Import] {
 }
 
 #[test]
+fn a_new_rust_project_keeps_the_sdks_dependency_versions() {
+    let parent = tempfile::tempdir().unwrap();
+    let folder = new(parent.path(), "locked", Language::Rust, &[]).unwrap();
+    build_one(&folder).unwrap();
+    let lock = fs::read_to_string(folder.join("Cargo.lock")).unwrap();
+    let sdk_lock = include_str!("../../../guests/rust/Cargo.lock");
+    let checksums: Vec<_> = lock.lines().filter(|line| line.starts_with("checksum")).collect();
+    assert!(lock.contains("name = \"locked\"") && !checksums.is_empty(), "{lock}");
+    assert!(checksums.iter().all(|line| sdk_lock.contains(line)), "{lock}");
+}
+
+#[test]
 fn javascript() {
     let with = new_builds("greeter-js", Language::JavaScript, sample_imports(Language::JavaScript));
     assert_eq!(with, interfaces(&["config", "context", "envelope", "log", "outgoing", "state", "types"]));
@@ -300,7 +312,7 @@ fn elsewhere_child() {
 /// Builds in a process of its own, with this `PATH` and these tools. Answers its steps, or the first line of the error.
 fn build_elsewhere(folder: &Path, path: &str, tools: &Path) -> String {
     let child = Command::new(env::current_exe().unwrap())
-        .args(["--ignored", "--exact", "elsewhere_child", "--nocapture"])
+        .args(["--ignored", "--exact", "new_and_build::elsewhere_child", "--nocapture"])
         .env("SPRAG_BUILD_ELSEWHERE", folder)
         .env("SPRAG_TOOLS", tools)
         .env("PATH", path)

@@ -18,8 +18,7 @@ const OUTGOING_BYTES: usize = MIB + 1000;
 fn the_test_hosts_behave_as_the_runtime_does() {
     let tokio = super::runtime();
     let server = tokio.block_on(super::server());
-    let limits =
-        Limits { outgoing_bytes: OUTGOING_BYTES, time: std::time::Duration::from_secs(120), ..Limits::default() };
+    let limits = Limits { outgoing_bytes: OUTGOING_BYTES, ..Limits::default() };
     let guest = super::load("rust", Some(server), HandlerConfig { limits, ..HandlerConfig::default() });
     let steps = [state_steps(), publish_steps(), messaging_steps(), http_steps(server)].into_iter().flatten();
     let commands = steps.map(|steps| json!({ "steps": steps, "report": "reports" })).chain(result_commands());
