@@ -1,92 +1,79 @@
-//! Data, components and names of the released version still work. `tests/compatibility/generate` recorded them.
+//! Data, components and names of earlier releases still work. `tests/compatibility/generate` recorded them.
 
+mod effects;
+mod fixtures;
 mod interface;
-
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+mod operator;
+mod sessions;
 
 use serde_json::json;
-use sprag_testkit::databases::fresh_database;
 use sprag_tests::host::{Host, Place};
 
-/// Each session has four messages: the first is completed, the second blocks the session, and two are parked.
-const SESSIONS: [&str; 5] = ["plain", "cloudevent", "nservicebus", "handoff", "retry"];
+use fixtures::{Postgres, Release};
 
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("compatibility").join(name)
-}
-
-/// A directory with the released configuration, data and components for one kind of store.
-fn unpack(store: &str) -> Place {
-    let place = Place::new("", &[]);
-    for name in [store, "handlers"] {
-        let archive = fixture(&format!("0.1.0/{name}.tar.gz"));
-        let status = Command::new("tar").arg("-xzf").arg(&archive).current_dir(place.path()).status();
-        assert!(status.expect("tar runs").success(), "cannot unpack {}", archive.display());
-    }
-    place
-}
-
-/// Checks the recorded outcomes, then resolves every block.
-fn drain(place: &Place, host: &Host) {
-    // The retry is overdue, so its session drains without an operator.
-    for session in SESSIONS.into_iter().filter(|session| *session != "retry") {
-        let blocker = format!("{session}-2");
-        let (blocked, command) = match session {
-            "handoff" => ("handoff", vec!["handoff", "complete", &blocker]),
-            _ => ("failed", vec!["resubmit", &blocker]),
-        };
-        let outcomes = [1, 2, 3, 4].map(|n| host.get(&format!("/api/events/{session}-{n}"))["outcome"].clone());
-        assert_eq!(outcomes, ["completed", blocked, "deferred", "deferred"], "{session}");
-        place.sprag(&command).done();
-    }
-    for session in SESSIONS {
-        for n in 2..=4 {
-            host.outcome(&format!("{session}-{n}"), "completed");
-        }
-    }
-    assert_eq!(host.get("/api/events/retry-2")["attempts"], 2);
-    assert_eq!(host.get("/api/parked")["items"], json!([]));
-    assert_eq!(host.get("/api/sessions?blocked=true")["items"], json!([]));
-}
-
-fn resume_released_work(place: &Place) {
+fn resume_0_1_0(place: &Place) {
     let host = place.run();
-    drain(place, &host);
-    assert_eq!(host.get("/api/events/unsupported-1")["outcome"], "unsupported");
+    sessions::drain(Release::V0_1, place, &host);
     host.send("greetings", &[json!({ "id": "greeting", "type": "Greeting", "body": { "name": "world" } })]);
     host.outcome("greeting", "completed");
     assert_eq!(host.stop(), Some(0));
+    sessions::check_duplicates_and_state(Release::V0_1, place, &place.run());
+}
 
-    // After a restart on the migrated data, every message is a duplicate, whichever version completed it.
+/// `store` names the database of the handler's table. Returns the host after a restart.
+fn resume_0_2_0(place: &Place, store: &str) -> Host {
+    effects::apply_another_migration(place);
     let host = place.run();
-    place.sprag(&["send", "orders", "--lines", fixture("messages.jsonl").to_str().expect("a UTF-8 path")]).done();
-    for session in SESSIONS {
-        let (id, body) = (format!("{session}-report"), json!({ "label": "", "action": "report" }));
-        host.send("orders", &[json!({ "id": id, "session": session, "type": "Order", "body": body })]);
-        assert_eq!(host.outcome(&id, "failed")["error"]["text"], "1 2 3 4", "the state of session {session}");
-        assert_eq!(host.get(&format!("/api/events/{session}-1"))["duplicates"], 1, "{session}");
-    }
+    operator::check_recorded_responses(place, &host);
+    operator::import_recorded_export(place, &host);
+    effects::check_overdue_timers(place, &host);
+    effects::check_expiry_and_rows(&host, store);
+    effects::replay_recorded_failure(place);
+    sessions::drain(Release::V0_2, place, &host);
     assert_eq!(host.stop(), Some(0));
+    let host = place.run();
+    sessions::check_duplicates_and_state(Release::V0_2, place, &host);
+    host
 }
 
 #[test]
 fn work_resumes_from_a_released_data_directory() {
-    resume_released_work(&unpack("embedded"));
+    resume_0_1_0(&Release::V0_1.unpack("embedded"));
 }
 
 #[test]
 fn work_resumes_from_released_postgresql_tables() {
-    let place = unpack("postgres");
-    let dump = fs::read_to_string(place.path().join("dump.sql")).unwrap();
-    let database = tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let database = fresh_database().await;
-        database.client().await.batch_execute(&dump).await.unwrap();
-        database
-    });
-    fs::write(place.path().join("database.txt"), database.url()).unwrap();
-    resume_released_work(&place);
+    let place = Release::V0_1.unpack("postgres");
+    let _postgres = Postgres::restore(&place);
+    resume_0_1_0(&place);
+}
+
+#[test]
+fn work_resumes_from_a_0_2_0_data_directory() {
+    resume_0_2_0(&Release::V0_2.unpack("embedded"), "embedded");
+}
+
+#[test]
+fn work_resumes_from_a_0_2_0_backup() {
+    let place = Release::V0_2.unpack("backup");
+    place.sprag(&["restore", "backup.db"]).done();
+    resume_0_2_0(&place, "embedded");
+}
+
+#[test]
+fn work_resumes_from_a_0_2_0_postgresql_engine() {
+    let place = Release::V0_2.unpack("postgres");
+    let postgres = Postgres::restore(&place);
+    let host = resume_0_2_0(&place, "main");
+
+    // The release's `sprag_send` staged the first message. The second call names all of its arguments.
+    host.outcome("sql-1", "completed");
+    postgres.execute(
+        r#"SELECT sprag_send(
+            destination => 'orders', body => '{"label": "2"}'::jsonb, type => 'Order', session => 'sql', id => 'sql-2',
+            properties => '{"tenant": "a"}', scheduled_for => now(), ttl => '1 day', content_type => 'application/json',
+            subject => 'Order', correlation_id => 'c', reply_to => 'alerts', reply_to_session => 'r'
+        )"#,
+    );
+    sessions::wait_for_labels(&host, "sql", &["1", "2"]);
 }

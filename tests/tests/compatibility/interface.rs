@@ -1,31 +1,44 @@
-//! Every released name is tried on the binary rather than looked up in its help, so that hidden aliases count.
+//! The interface lists of every release. A name that the help omits is tried on the binary, so hidden aliases count.
 
-use std::fs;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+};
 
 use serde_json::{Value, json};
 use sprag_tests::host::{PATIENCE, Place, until};
 
-use super::{fixture, unpack};
+use super::fixtures::Release;
 
-fn released(list: &str) -> Vec<String> {
-    let text = fs::read_to_string(fixture(&format!("0.1.0/{list}.txt"))).expect("the list exists");
-    assert!(!text.is_empty(), "{list} is empty");
-    text.lines().map(str::to_owned).collect()
+/// The distinct lines of a list in all releases.
+fn released(list: &str) -> BTreeSet<String> {
+    Release::ALL.into_iter().flat_map(|release| release.list(list)).collect()
+}
+
+/// The flags at the start of a help page's lines, as in `  -q, --quiet  Text`.
+fn listed_flags(help: &str) -> BTreeSet<&str> {
+    let lines = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
+    let words = lines.flat_map(|line| line.split_whitespace().take_while(|word| word.starts_with('-')));
+    words.map(|word| word.trim_end_matches(',')).collect()
 }
 
 #[test]
 fn released_commands_and_flags_are_accepted() {
-    let place = Place::new("", &[]);
+    let (place, lines) = (Place::new("", &[]), released("commands"));
+    let mut commands: BTreeMap<Vec<&str>, BTreeSet<&str>> = BTreeMap::new();
+    for line in &lines {
+        let (flags, command): (Vec<_>, Vec<_>) = line.split(' ').skip(1).partition(|word| word.starts_with('-'));
+        commands.entry(command).or_default().extend(flags);
+    }
     // A flag may take the first `--help` as its value; the second still keeps the command from running.
     let is_known = |command: &[&str], flag: &str| {
         !place.sprag(&[command, &[flag, "--help", "--help"]].concat()).stderr.contains("unexpected argument")
     };
-    for line in released("commands") {
-        let (flags, command): (Vec<_>, Vec<_>) = line.split(' ').skip(1).partition(|word| word.starts_with('-'));
-        place.sprag(&[&["help"], &command[..]].concat()).done();
-        assert!(!is_known(&command, "--no-such-flag"), "{command:?} does not report unknown flags");
-        for flag in flags {
-            assert!(is_known(&command, flag), "{command:?} has lost {flag}");
+    for (command, flags) in &commands {
+        let help = place.sprag(&[&["help"], &command[..]].concat()).done().stdout;
+        assert!(!is_known(command, "--no-such-flag"), "{command:?} does not report unknown flags");
+        for flag in flags.difference(&listed_flags(&help)) {
+            assert!(is_known(command, flag), "{command:?} has lost {flag}");
         }
     }
 }
@@ -56,7 +69,7 @@ fn released_configuration_keys_are_accepted() {
 
 #[test]
 fn released_routes_are_served() {
-    let place = unpack("embedded");
+    let place = Release::V0_2.unpack("embedded");
     let host = place.run();
     let file: Value = serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).unwrap()).unwrap();
     let authorization = format!("Bearer {}", file["token"].as_str().unwrap());
@@ -73,7 +86,7 @@ fn released_routes_are_served() {
 
 #[test]
 fn released_metrics_keep_their_names_and_types() {
-    let place = unpack("embedded");
+    let place = Release::V0_2.unpack("embedded");
     let host = place.run();
     // Some metrics appear only after a message has been processed.
     host.send("orders", &[json!({ "id": "new", "session": "new", "type": "Order", "body": { "label": "1" } })]);

@@ -1,0 +1,77 @@
+"""Runs the released binary in the current directory, on a chosen date."""
+
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+from urllib.request import Request, urlopen
+
+
+def run(*command: str | Path) -> str:
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def psql(statements: str) -> None:
+    run("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--command", statements)
+
+
+def wait_until(description: str, condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 120
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit(f"timed out waiting for {description}")
+        time.sleep(0.2)
+
+
+@dataclass
+class Host:
+    address: str
+    token: str
+
+    def get_text(self, path: str) -> str:
+        with urlopen(Request(self.address + path, headers={"Authorization": f"Bearer {self.token}"})) as response:
+            return response.read().decode()
+
+    def get(self, path: str) -> Any:
+        return json.loads(self.get_text(path))
+
+
+@contextmanager
+def shifted_database_clock(seconds: int) -> Iterator[None]:
+    """Replaces the function from which Sprag reads a PostgreSQL server's time, in this database only."""
+    psql(f"""
+        ALTER FUNCTION clock_timestamp RENAME TO real_clock;
+        CREATE FUNCTION pg_catalog.clock_timestamp() RETURNS timestamptz
+            RETURN real_clock() + make_interval(secs => {seconds})""")
+    yield
+    psql("DROP FUNCTION clock_timestamp; ALTER FUNCTION real_clock RENAME TO clock_timestamp")
+
+
+@contextmanager
+def running_host(sprag: Path, year: int) -> Iterator[Host]:
+    """Runs a host whose clock, like the database's, starts on 1 January of `year`. Its handler has an outage."""
+    shift = int(datetime(year, 1, 1, tzinfo=UTC).timestamp() - time.time())
+    run("cc", "-shared", "-fPIC", "-o", "shifted_clock.so", Path(__file__).with_name("shifted_clock.c"))
+    variables = {
+        "LD_PRELOAD": "./shifted_clock.so",
+        "CLOCK_SHIFT": str(shift),
+        "SPRAG_HANDLER__ORDERS__CONFIG__OUTAGE": "yes",
+    }
+    host_file = Path(".sprag/host.json")
+    with shifted_database_clock(shift), subprocess.Popen([sprag, "run"], env=os.environ | variables) as process:
+        try:
+            wait_until("the host to start", host_file.exists)
+            details = json.loads(host_file.read_text())
+            yield Host(details["address"], details["token"])
+            process.terminate()
+            if process.wait(120) != 0:
+                sys.exit("the host did not stop cleanly")
+        finally:
+            process.kill()

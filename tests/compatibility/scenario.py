@@ -1,0 +1,65 @@
+"""Leaves unfinished work of every kind in a released host's engine."""
+
+import json
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from release import Host, run, running_host, wait_until
+
+# Timers, retries and quotes last an hour. Those of the past are overdue whenever the tests run, and those of the future
+# are never due. The future is recorded first, because its host would run the overdue work.
+PAST, FUTURE = 2020, 2100
+
+# The tests compare these responses with the current version's, so they must not change when overdue work runs.
+RESPONSES = [
+    *(f"/api/events/{event}" for event in ("plain-1", "plain-2", "plain-3", "handoff-2", "inspected-3")),
+    "/api/parked?session=plain",
+    "/api/sessions?session=plain",
+    "/api/scheduled?session=future",
+    "/api/state?prefix=quote/valid",
+    "/api/tokens",
+    "/api/audit?verb=token-create",
+]
+
+
+def send_session(sprag: Path, database: str, session: str, *steps: tuple[str, str]) -> None:
+    for number, (action, label) in enumerate(steps, 1):
+        body = json.dumps({"label": label, "action": action, "database": database})
+        identity = ("--id", f"{session}-{number}", "--session", session)
+        run(sprag, "send", "orders", *identity, "--type", "Order", "--body", body)
+
+
+def wait_for_outcomes(host: Host, **expected: int) -> None:
+    def outcomes() -> Counter[str]:
+        return Counter(event["outcome"] for event in host.get("/api/events")["items"])
+
+    wait_until(f"the outcomes {expected}", lambda: outcomes() == Counter(expected))
+
+
+@contextmanager
+def populated_host(sprag: Path, database: str) -> Iterator[Host]:
+    """Yields an idle host. Also writes migrations/, token.txt, export.json and responses.json."""
+    Path("migrations").mkdir()
+    Path("migrations/001_booking.sql").write_text("CREATE TABLE booking (label text PRIMARY KEY);\n")
+    run(sprag, "migrate")
+
+    with running_host(sprag, FUTURE) as host:
+        send_session(sprag, database, "future", ("remind", "1"), ("quote", "valid"))
+        wait_for_outcomes(host, completed=2)
+
+    with running_host(sprag, PAST) as host:
+        run(sprag, "send", "orders", "--file", Path(__file__).with_name("messages.jsonl"))
+        run(sprag, "send", "orders", "--id", "unsupported-1", "--session", "other", "--type", "Farewell")
+        send_session(sprag, database, "overdue", ("remind", "1"))
+        send_session(sprag, database, "cancelled", ("remind", "1"), ("fail", "2"), ("cancel", "3"))
+        send_session(sprag, database, "inspected", ("quote", "expired"), ("book", "first"), ("inspect", ""))
+        send_session(sprag, database, "exported", ("fail", "1"))
+        wait_for_outcomes(host, completed=11, failed=7, handoff=1, deferred=11, unsupported=1)
+
+        token = json.loads(run(sprag, "token", "create", "on-call", "--role", "operator", "--json"))
+        Path("token.txt").write_text(token["token"])
+        run(sprag, "export", "exported-1", "--out", "export.json")
+        Path("responses.json").write_text(json.dumps({path: host.get(path) for path in RESPONSES}, indent=1))
+        yield host

@@ -1,0 +1,81 @@
+//! Unpacks the recordings in `tests/compatibility`.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use sprag_testkit::databases::{Database, fresh_database};
+use sprag_tests::host::Place;
+use tokio::runtime::Runtime;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Release {
+    V0_1,
+    V0_2,
+}
+
+pub(super) fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("compatibility").join(name)
+}
+
+pub(super) fn read(path: &Path) -> String {
+    fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
+}
+
+impl Release {
+    pub(super) const ALL: [Self; 2] = [Self::V0_1, Self::V0_2];
+
+    fn file(self, name: &str) -> PathBuf {
+        let version = match self {
+            Self::V0_1 => "0.1.0",
+            Self::V0_2 => "0.2.0",
+        };
+        fixture(version).join(name)
+    }
+
+    /// The lines of one of the release's interface lists.
+    pub(super) fn list(self, name: &str) -> Vec<String> {
+        let text = read(&self.file(&format!("{name}.txt")));
+        assert!(!text.is_empty(), "{name} of {self:?} is empty");
+        text.lines().map(str::to_owned).collect()
+    }
+
+    /// A directory with the release's components, and the configuration and data in `archive`.
+    pub(super) fn unpack(self, archive: &str) -> Place {
+        let place = Place::new("", &[]);
+        for name in [archive, "handlers"] {
+            let file = self.file(&format!("{name}.tar.gz"));
+            let status = Command::new("tar").arg("-xzf").arg(&file).current_dir(place.path()).status();
+            assert!(status.expect("tar runs").success(), "cannot unpack {}", file.display());
+        }
+        place
+    }
+}
+
+pub(super) struct Postgres {
+    database: Database,
+    runtime: Runtime,
+}
+
+impl Postgres {
+    /// Loads the directory's dump into a new database, and configures the directory to use it.
+    pub(super) fn restore(place: &Place) -> Self {
+        let runtime = Runtime::new().expect("a runtime");
+        let database = runtime.block_on(fresh_database());
+        // Roles belong to the server, which tests share, so the recorded role gets a name of this database's own.
+        let role = runtime.block_on(database.role());
+        let with_role = |name: &str| read(&place.path().join(name)).replace("fixture_handlers", &role);
+        fs::write(place.path().join("sprag.toml"), with_role("sprag.toml")).expect("a writable directory");
+        fs::write(place.path().join("database.txt"), database.url()).expect("a writable directory");
+        let postgres = Self { database, runtime };
+        postgres.execute(&with_role("dump.sql"));
+        postgres
+    }
+
+    pub(super) fn execute(&self, statements: &str) {
+        let result = self.runtime.block_on(async { self.database.client().await.batch_execute(statements).await });
+        result.expect("the statements succeed");
+    }
+}

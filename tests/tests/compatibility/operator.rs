@@ -1,0 +1,54 @@
+//! The token, API responses and export that an operator saved from 0.2.0.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use sprag_tests::host::{Host, Place};
+
+use super::{fixtures::read, sessions::wait_for_labels};
+
+/// Fields may be added, and the explanations in `why_…` fields may be reworded.
+fn assert_includes(current: &Value, recorded: &Value, path: &str) {
+    match (current, recorded) {
+        (Value::Object(current), Value::Object(recorded)) => {
+            for (name, recorded) in recorded {
+                let current = current.get(name).unwrap_or_else(|| panic!("{path} has lost the field {name}"));
+                if !name.starts_with("why_") {
+                    assert_includes(current, recorded, &format!("{path}.{name}"));
+                }
+            }
+        }
+        (Value::Array(current), Value::Array(recorded)) if current.len() == recorded.len() => {
+            for (index, (current, recorded)) in current.iter().zip(recorded).enumerate() {
+                assert_includes(current, recorded, &format!("{path}[{index}]"));
+            }
+        }
+        _ => assert_eq!(current, recorded, "{path}"),
+    }
+}
+
+/// Repeats the recorded requests with the recorded token. They cover a timer that is not due yet.
+pub(super) fn check_recorded_responses(place: &Place, host: &Host) {
+    let api = host.api().with_token(&read(&place.path().join("token.txt")));
+    let responses: BTreeMap<String, Value> =
+        serde_json::from_str(&read(&place.path().join("responses.json"))).expect("a JSON object");
+    assert!(!responses.is_empty());
+    for (path, recorded) in responses {
+        let response = api.get(&path).expect("the host responds");
+        // The token is an operator's, and only owners may list tokens.
+        let current = if path == "/api/tokens" {
+            assert_eq!(response.status, 403);
+            host.get(&path)
+        } else {
+            response.ok()
+        };
+        assert_includes(&current, &recorded, &path);
+    }
+}
+
+pub(super) fn import_recorded_export(place: &Place, host: &Host) {
+    place.sprag(&["skip", "exported-1", "--reason", "replaced by its export", "--no-wait"]).done();
+    host.outcome("exported-1", "skipped");
+    place.sprag(&["import", "export.json"]).done();
+    wait_for_labels(host, "exported", &["1"]);
+}
