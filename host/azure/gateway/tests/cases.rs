@@ -71,6 +71,7 @@ async fn a_session_of_deferred_messages() {
         client.settle(got.id, deferred()).await;
     }
     drop(client);
+    support::until("the session is released", || broker.handle.counts().sessions == 0).await;
     let mut client = broker.client().await;
     let error = client.attach(of_session(None, 50)).await.unwrap_err();
     assert_eq!(error.condition, "com.microsoft:timeout");
@@ -160,9 +161,7 @@ async fn tokens_of_deferred_messages() {
 #[tokio::test]
 async fn one_message_in_hand_holds_nobody_up() {
     const MESSAGES: u32 = 6_000;
-    let specs = vec![EntitySpec::queue("held"), EntitySpec::queue("q")];
-    let specs = specs.into_iter().map(|it| EntitySpec { lock_duration: Duration::from_secs(300), ..it }).collect();
-    let broker = Broker::start(specs).await;
+    let broker = Broker::start(vec![EntitySpec::queue("held"), EntitySpec::queue("q")]).await;
     let mut client = broker.client().await;
     let to_held = client.sender("held").await.unwrap();
     client.send(to_held, &message("slow")).await;

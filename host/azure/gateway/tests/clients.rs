@@ -8,6 +8,7 @@ use sprag_amqp::{
     value::{Described, Symbol, Value},
 };
 use sprag_broker::EntitySpec;
+use sprag_gateway::amqp::Config;
 use support::{Broker, Client, SESSION_FILTER, in_session, message, until};
 use tokio::net::TcpStream;
 
@@ -58,7 +59,9 @@ async fn session_filters_of_every_form() {
 /// The time for which a session is awaited, as any whole number; other properties of a link are nobody's business.
 #[tokio::test]
 async fn link_properties_of_every_type() {
-    let broker = Broker::start(vec![EntitySpec::queue("s").with_sessions()]).await;
+    // The attach hangs if the property is ignored.
+    let config = Config { session_wait: Duration::from_secs(3_600), ..Config::default() };
+    let broker = Broker::with(vec![EntitySpec::queue("s").with_sessions()], config).await;
     let mut client = broker.client().await;
     for wait in
         [Value::Uint(10), Value::Ulong(10), Value::Int(10), Value::Long(10), Value::Ushort(10), Value::Ubyte(10)]
@@ -72,10 +75,7 @@ async fn link_properties_of_every_type() {
         ] {
             attach.properties.set(Symbol::from_static(key), value);
         }
-        let begun = std::time::Instant::now();
         assert_eq!(client.attach(attach).await.unwrap_err().condition, "com.microsoft:timeout", "{wait:?}");
-        // A minute is what it is without the property.
-        assert!(begun.elapsed() < Duration::from_secs(30), "{wait:?}");
     }
 }
 
@@ -243,7 +243,6 @@ async fn dispositions_over_ranges() {
 #[tokio::test]
 async fn messages_are_deleted_by_request() {
     let specs = vec![EntitySpec::queue("q"), EntitySpec::queue("s").with_sessions()];
-    let specs = specs.into_iter().map(|it| EntitySpec { lock_duration: Duration::from_secs(300), ..it }).collect();
     let broker = Broker::start(specs).await;
     let mut client = broker.client().await;
     let sender = client.sender("q").await.unwrap();

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use crate::support;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -33,7 +33,7 @@ fn allow_many_files() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_connections_with_ten_thousand_sessions() {
     allow_many_files();
-    let spec = EntitySpec { lock_duration: Duration::from_secs(300), ..EntitySpec::queue("s").with_sessions() };
+    let spec = EntitySpec::queue("s").with_sessions();
     let config = Config { max_receivers: SESSIONS, ..Config::default() };
     let broker = Arc::new(Broker::with(vec![spec], config).await);
     let target = broker.engine.target(&"s".into()).unwrap();

@@ -9,8 +9,11 @@ use sprag_amqp::{
 };
 use sprag_broker::EntitySpec;
 use sprag_gateway::amqp::Config;
-use support::{Broker, Client, in_session, map, message};
-use tokio::net::TcpStream;
+use support::{Broker, Client, ManualClock, in_session, map, message};
+use tokio::{net::TcpStream, time::advance};
+
+/// Longer than the limits of [`limited`].
+const PAST_THE_LIMIT: Duration = Duration::from_secs(4);
 
 fn limited() -> Config {
     let limit = Some(Duration::from_secs(3));
@@ -19,11 +22,11 @@ fn limited() -> Config {
 
 /// A receiver that waits with credit is idle, a sender too. One that is sent on, one whose message is renewed and one whose session is renewed
 /// are not.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_links_are_detached_and_used_ones_stay() {
+    let _clock = ManualClock::start();
     let specs = ["used", "slow", "idle"].map(EntitySpec::queue).into_iter();
     let specs = specs.chain([EntitySpec::queue("s").with_sessions()]).collect();
-    // Long enough that a busy machine does not leave a link alone for it by mistake.
     let config = Config { link_idle: Some(Duration::from_secs(10)), connection_idle: None, ..Config::default() };
     let broker = Broker::with(specs, config).await;
     let mut client = broker.client().await;
@@ -39,26 +42,18 @@ async fn idle_links_are_detached_and_used_ones_stay() {
     let of_s = client.requests("s/$management").await.unwrap();
     let idle = [client.receiver("idle", 10).await.unwrap(), client.sender("idle").await.unwrap()];
 
-    let (mut waiting, mut ended) = (idle.to_vec(), Vec::new());
-    while !waiting.is_empty() {
+    // The idle links are then 12 s old, and none of the others has been unused for more than 6 s.
+    for _ in 0..2 {
+        advance(Duration::from_secs(6)).await;
         assert_eq!(client.send(used, &message("x")).await, DeliveryState::Accepted);
         let Value::Uuid(token) = in_hand.lock_token() else { panic!("no token") };
         let renew = map([("lock-tokens", Array::uuids([token]))]);
         assert_eq!(client.manage(&of_slow, "renew-lock", renew).await.0, 200);
         let renew = map([("session-id", Value::from("a"))]);
         assert_eq!(client.manage(&of_s, "renew-session-lock", renew).await.0, 200);
-        waiting.retain(|handle| match client.has_detached(*handle) {
-            Some(error) => {
-                ended.push(error.expect("it says why"));
-                false
-            }
-            None => true,
-        });
-        // So that the credit for answers lasts.
-        tokio::time::sleep(Duration::from_millis(250)).await;
     }
-    assert_eq!(ended.len(), 2);
-    for error in &ended {
+    for handle in idle {
+        let error = client.detached(handle).await.expect("it says why");
         assert_eq!(error.condition, "amqp:link:detach-forced");
         let text = error.description.as_deref().unwrap();
         assert!(text.contains("IdleTimerExpired: Idle timeout: 00:00:10"), "{text}");
@@ -75,9 +70,10 @@ async fn idle_links_are_detached_and_used_ones_stay() {
 }
 
 /// A session is given back when its link is detached: the next one may have it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_session_is_free_again() {
-    let specs = vec![EntitySpec { lock_duration: Duration::from_secs(300), ..EntitySpec::queue("s").with_sessions() }];
+    let _clock = ManualClock::start();
+    let specs = vec![EntitySpec::queue("s").with_sessions()];
     let broker = Broker::with(specs, Config { connection_idle: None, ..limited() }).await;
     let mut first = broker.client().await;
     let of_session = Client::<TcpStream>::of_session("s", Some("a"), None);
@@ -85,13 +81,15 @@ async fn an_idle_session_is_free_again() {
     let mut second = broker.client().await;
     let held = second.attach(of_session.clone()).await.unwrap_err();
     assert_eq!(held.condition, "com.microsoft:session-cannot-be-locked");
+    advance(PAST_THE_LIMIT).await;
     assert_eq!(first.detached(idle).await.unwrap().condition, "amqp:link:detach-forced");
     second.attach(of_session).await.expect("nobody holds it");
 }
 
 /// A connection that has had no link, and one whose links have gone, are closed; so is one on which there are only links for requests.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connections_without_links_are_closed() {
+    let _clock = ManualClock::start();
     let broker = Broker::with(vec![EntitySpec::queue("q")], limited()).await;
     let mut none = broker.client().await;
     let mut gone = broker.client().await;
@@ -99,11 +97,14 @@ async fn connections_without_links_are_closed() {
     assert_eq!(gone.send(sender, &message("x")).await, DeliveryState::Accepted);
     let mut requests = broker.client().await;
     requests.requests("q/$management").await.unwrap();
+    advance(PAST_THE_LIMIT).await;
     assert_eq!(gone.detached(sender).await.unwrap().condition, "amqp:link:detach-forced");
+    advance(PAST_THE_LIMIT).await;
     for client in [&mut none, &mut gone, &mut requests] {
         let error = client.closed().await.expect("it says why");
         assert_eq!(error.condition, "amqp:connection:forced");
         assert!(error.description.unwrap().contains("active links in the past 3000 milliseconds"));
     }
+    tokio::time::resume();
     support::until("nothing is left", || broker.handle.counts().connections == 0).await;
 }

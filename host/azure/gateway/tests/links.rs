@@ -12,11 +12,7 @@ use sprag_amqp::{
 };
 use sprag_broker::{EntitySpec, EntityStatus, FilterSpec};
 use sprag_gateway::amqp::Config;
-use support::{Broker, Client, condition, in_session, map, message, until};
-
-fn brief(spec: EntitySpec) -> EntitySpec {
-    EntitySpec { lock_duration: Duration::from_secs(1), ..spec }
-}
+use support::{Broker, Client, LONG_LOCK, SHORT_LOCK, condition, in_session, map, message, until};
 
 #[tokio::test]
 async fn a_message_goes_through_with_the_answers_of_azure() {
@@ -265,12 +261,15 @@ async fn credit_that_is_taken_back_is_gone() {
 /// Case A30: a settlement after the lock has lapsed is refused, and says so.
 #[tokio::test]
 async fn a_lock_that_lapsed_settles_nothing() {
-    let broker = Broker::start(vec![brief(EntitySpec::queue("q"))]).await;
+    let broker = Broker::start(vec![EntitySpec::queue("q")]).await;
     let mut client = broker.client().await;
     let sender = client.sender("q").await.unwrap();
     client.send(sender, &message("x")).await;
-    let receiver = client.receiver("q", 2).await.unwrap();
+    broker.set_lock_duration("q", SHORT_LOCK).await;
+    let receiver = client.receiver("q", 1).await.unwrap();
     let first = client.receive(receiver).await;
+    broker.set_lock_duration("q", LONG_LOCK).await;
+    client.give(receiver, 1, 1, false).await;
     let again = client.receive(receiver).await;
     assert_eq!(again.sections.header().unwrap().unwrap().delivery_count, 1);
     let lost = client.settle(first.id, DeliveryState::Accepted).await;
@@ -293,8 +292,9 @@ async fn a_transactional_settlement_is_refused_by_name() {
 /// A connection that breaks gives its sessions back at once; messages without a session stay locked until their locks lapse.
 #[tokio::test]
 async fn a_cut_in_the_middle() {
-    let specs = vec![brief(EntitySpec::queue("q")), EntitySpec::queue("s").with_sessions()];
+    let specs = vec![EntitySpec::queue("q"), EntitySpec::queue("s").with_sessions()];
     let broker = Broker::start(specs).await;
+    broker.set_lock_duration("q", SHORT_LOCK).await;
     let mut one = broker.client().await;
     let (to_q, to_s) = (one.sender("q").await.unwrap(), one.sender("s").await.unwrap());
     one.send(to_q, &message("x")).await;
@@ -321,7 +321,7 @@ async fn a_cut_in_the_middle() {
 
 #[tokio::test]
 async fn sessions_are_held_awaited_lost_and_given_back() {
-    let broker = Broker::start(vec![brief(EntitySpec::queue("s").with_sessions())]).await;
+    let broker = Broker::start(vec![EntitySpec::queue("s").with_sessions()]).await;
     let (mut one, mut other) = (broker.client().await, broker.client().await);
     let of = Client::<tokio::net::TcpStream>::of_session;
 
@@ -339,7 +339,13 @@ async fn sessions_are_held_awaited_lost_and_given_back() {
     assert_eq!(none.condition, "com.microsoft:timeout");
 
     // Nobody renews it: its holder is told, by a detach.
+    one.detach(session).await;
+    broker.set_lock_duration("s", SHORT_LOCK).await;
+    let (session, _) = one.attach(of("s", Some("a"), None)).await.unwrap();
     assert_eq!(one.detached(session).await.unwrap().condition, "com.microsoft:session-lock-lost");
+    broker.set_lock_duration("s", LONG_LOCK).await;
+    // The detach can precede the broker's timer, which frees the session.
+    broker.engine.tick().await.unwrap();
     let (session, _) = other.attach(of("s", Some("a"), None)).await.unwrap();
     other.detach(session).await;
     one.attach(of("s", Some("a"), None)).await.unwrap();
@@ -349,7 +355,7 @@ async fn sessions_are_held_awaited_lost_and_given_back() {
 /// lapses that is the same session, and its new holder may ask about it.
 #[tokio::test]
 async fn a_session_that_changes_links_is_the_new_ones() {
-    let broker = Broker::start(vec![brief(EntitySpec::queue("s").with_sessions())]).await;
+    let broker = Broker::start(vec![EntitySpec::queue("s").with_sessions()]).await;
     let mut client = broker.client().await;
     let of = Client::<tokio::net::TcpStream>::of_session;
     let sender = client.sender("s").await.unwrap();
@@ -358,6 +364,11 @@ async fn a_session_that_changes_links_is_the_new_ones() {
     let (first, _) = client.attach(of("s", Some("a"), None)).await.unwrap();
     client.give(first, 0, 5, false).await;
     client.receive(first).await;
+    // A renewal shortens the first link's lock. The next holder gets a long one.
+    let named = || ("session-id", Value::from("a"));
+    broker.set_lock_duration("s", SHORT_LOCK).await;
+    assert_eq!(client.manage(&requests, "renew-session-lock", map([named()])).await.0, 200);
+    broker.set_lock_duration("s", LONG_LOCK).await;
     let next = Attach { name: "next".into(), handle: 9, ..of("s", None, None) };
     client.say(Performative::Attach(Box::new(next))).await;
     let granted = client.wanted(|said, _| match said {
@@ -368,7 +379,6 @@ async fn a_session_that_changes_links_is_the_new_ones() {
     assert_eq!(client.detached(first).await.unwrap().condition, "com.microsoft:session-lock-lost");
     client.give(9, 0, 5, false).await;
     let Value::Uuid(token) = client.receive(9).await.lock_token() else { panic!("a UUID") };
-    let named = || ("session-id", Value::from("a"));
     let settle =
         map([("disposition-status", Value::from("completed")), ("lock-tokens", Array::uuids([token])), named()]);
     for (operation, body) in
@@ -383,16 +393,18 @@ async fn a_session_that_changes_links_is_the_new_ones() {
 #[tokio::test]
 async fn lapsed_locks_do_not_use_up_a_link() {
     let config = Config { max_unsettled: 3, ..Config::default() };
-    let broker = Broker::with(vec![brief(EntitySpec::queue("q"))], config).await;
+    let broker = Broker::with(vec![EntitySpec::queue("q")], config).await;
     let mut client = broker.client().await;
     let sender = client.sender("q").await.unwrap();
     for n in 0..3 {
         client.send(sender, &message(&n.to_string())).await;
     }
+    broker.set_lock_duration("q", SHORT_LOCK).await;
     let receiver = client.receiver("q", 3).await.unwrap();
     for _ in 0..3 {
         client.receive(receiver).await;
     }
+    broker.set_lock_duration("q", LONG_LOCK).await;
     // Somebody else gets one when the locks have lapsed.
     let mut other = broker.client().await;
     let elsewhere = other.receiver("q", 1).await.unwrap();
@@ -448,7 +460,7 @@ async fn a_wait_for_a_session_ends_with_its_link() {
     until("the connection is gone", || broker.handle.counts().connections == 1).await;
     let sender = other.sender("s").await.unwrap();
     other.send(sender, &in_session("a", "x")).await;
-    let of = Client::<tokio::net::TcpStream>::of_session("s", None, Some(Duration::from_secs(5)));
+    let of = Client::<tokio::net::TcpStream>::of_session("s", None, None);
     other.attach(of).await.unwrap();
     assert_eq!(broker.handle.counts().sessions, 1);
 }
@@ -603,7 +615,8 @@ async fn a_stop_closes_connections_after_their_writes() {
 
 #[tokio::test]
 async fn a_receive_and_delete_link_outlives_its_session_lock() {
-    let broker = Broker::start(vec![brief(EntitySpec::queue("q").with_sessions())]).await;
+    let broker = Broker::start(vec![EntitySpec::queue("q").with_sessions()]).await;
+    broker.set_lock_duration("q", SHORT_LOCK).await;
     let mut client = broker.client().await;
     let attach = Client::<tokio::net::TcpStream>::of_session("q", Some("s"), None);
     let start = std::time::Instant::now();

@@ -245,8 +245,9 @@ async fn what_a_gateway_is_not_opened_with() {
 async fn who_says_nothing_is_gone() {
     let config = Config { idle_time_out: Duration::from_millis(200), ..Config::default() };
     let broker = Broker::with(entities(), config).await;
-    let mut client = broker.client().await;
-    client.receiver("q", 1).await.unwrap();
+    let mut client = broker.connect().await;
+    client.log_in("ANONYMOUS", None).await.unwrap();
+    client.open_with_link(Client::<tokio::net::TcpStream>::receiving("q")).await;
     let error = client.closed().await.expect("it says why");
     assert_eq!(error.condition, "amqp:resource-limit-exceeded");
     support::until("the connection is gone", || broker.handle.counts().connections == 0).await;

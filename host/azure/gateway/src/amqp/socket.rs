@@ -91,7 +91,7 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
                 } else {
                     peer.amqp.handle_timeout(now);
                     peer.expire();
-                    peer.close_idle(now);
+                    peer.close_idle();
                 }
             }
             changed = stop.changed(), if !stopping => {

@@ -45,8 +45,12 @@ use tokio_rustls::{
     },
 };
 
-/// As long as anything may take on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// The hang guard of every wait for a condition.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// The longest lock that the broker allows. Every entity starts with it, so no lock expires by accident.
+pub(crate) const LONG_LOCK: Duration = Duration::from_secs(300);
+/// The shortest lock that the broker allows, for a lock whose expiry the test waits for.
+pub(crate) const SHORT_LOCK: Duration = Duration::from_secs(1);
 pub(crate) const SESSION_FILTER: Symbol = Symbol::from_static("com.microsoft:session-filter");
 
 pub(crate) struct Broker {
@@ -73,7 +77,8 @@ impl Broker {
     async fn open(specs: Vec<EntitySpec>, config: Config, emulate: Option<Tier>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(Options { emulate, ..Options::new(dir.path()) }).unwrap();
-        engine.declare(specs).await.unwrap();
+        let specs = specs.into_iter().map(|spec| EntitySpec { lock_duration: LONG_LOCK, ..spec });
+        engine.declare(specs.collect()).await.unwrap();
         let config = Config { listen: Some(([127, 0, 0, 1], 0).into()), ..config };
         let gateway = Gateway::build(config, engine.clone()).await.unwrap();
         let handle = gateway.handle();
@@ -82,6 +87,12 @@ impl Broker {
             let _ = stopped.await;
         }));
         Self { engine, handle, dir, stop: Some(stop), running: Some(running) }
+    }
+
+    /// Applies to locks that are taken or renewed from now on.
+    pub(crate) async fn set_lock_duration(&self, entity: &str, lock_duration: Duration) {
+        let spec = self.engine.entity(&entity.into()).unwrap().spec;
+        self.engine.update_entity(EntitySpec { lock_duration, ..spec }).await.unwrap();
     }
 
     pub(crate) fn begin_stop(&mut self) {
@@ -233,6 +244,22 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Client<S> {
         self.header().await;
         assert!(matches!(self.next().await, Performative::Open(_)));
         assert!(matches!(self.next().await, Performative::Begin(_)));
+    }
+
+    /// Opens the connection, a session and a link in one write, so that no idle timeout can expire between them.
+    pub(crate) async fn open_with_link(&mut self, attach: Attach) {
+        let mut out = Layer::Amqp.header().to_vec();
+        for performative in [
+            Performative::Open(Box::new(Open { container_id: "test".into(), ..Open::default() })),
+            Performative::Begin(Begin { incoming_window: 5_000, outgoing_window: 5_000, ..Begin::default() }),
+            Performative::Attach(Box::new(Attach { name: "link".into(), ..attach })),
+        ] {
+            frame::write_amqp(&mut out, 0, &performative, b"");
+        }
+        self.write(&out).await;
+        self.header().await;
+        self.wanted(|frame, _| matches!(frame, Performative::Attach(link) if link.source.is_some()).then_some(()))
+            .await;
     }
 
     /// Opens a connection that is closed at once, and gives the reason.
@@ -636,13 +663,11 @@ pub(crate) async fn through_tls(address: SocketAddr) -> TlsStream<TcpStream> {
 
 /// Waits for what happens by itself.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    for _ in 0..4_000 {
-        if holds() {
-            return;
-        }
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    while !holds() {
+        assert!(tokio::time::Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    panic!("{what}: not within twenty seconds");
 }
 
 pub(crate) fn condition(state: &DeliveryState) -> String {
@@ -657,4 +682,22 @@ pub(crate) fn clock() -> (Arc<std::sync::atomic::AtomicI64>, sprag_broker::Clock
     let shown = Arc::new(std::sync::atomic::AtomicI64::new(1_796_000_000));
     let read = Arc::clone(&shown);
     (shown, Arc::new(move || sprag_core::time::Timestamp(read.load(Relaxed) * 1_000)))
+}
+
+/// Keeps Tokio's paused clock from advancing by itself while the test waits for a socket, so that only
+/// `tokio::time::advance` moves it. Tokio's timeouts cannot end a hung test then, so this aborts the process.
+pub(crate) struct ManualClock(std::sync::mpsc::Sender<()>);
+
+impl ManualClock {
+    pub(crate) fn start() -> Self {
+        let (sender, dropped) = std::sync::mpsc::channel();
+        // Tokio does not advance the clock while a blocking task runs.
+        tokio::task::spawn_blocking(move || {
+            if dropped.recv_timeout(PATIENCE) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+                eprintln!("the test did not finish within {PATIENCE:?}");
+                std::process::abort();
+            }
+        });
+        Self(sender)
+    }
 }

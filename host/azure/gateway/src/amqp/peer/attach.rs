@@ -1,9 +1,6 @@
 //! Links that are asked for: what they lead to, whether they may, and how they are answered.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use sprag_amqp::{
     connection::{Accept, LinkKey},
@@ -99,7 +96,7 @@ impl Peer {
     fn put(&mut self, key: LinkKey, place: Option<Place>, right: Option<Right>, seat: Option<Seat>, kind: Kind) {
         self.context.counters.links(1);
         if !matches!(kind, Kind::Requests | Kind::Replies(_)) {
-            self.idle.attached(key, Instant::now());
+            self.idle.attached(key, super::idle::now());
         }
         self.links.insert(key, Link { place, right, _seat: seat, kind });
     }
@@ -261,7 +258,7 @@ impl Peer {
     fn give_up(&mut self, key: LinkKey, failure: &Failure) {
         self.refuse(key, failure);
         if self.links.remove(&key).is_some() {
-            self.idle.gone(key, Instant::now());
+            self.idle.gone(key, super::idle::now());
             self.context.counters.links(-1);
         }
     }

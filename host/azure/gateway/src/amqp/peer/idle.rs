@@ -22,6 +22,11 @@ use crate::amqp::{failure::Failure, management};
 /// How long a connection may be without its first link, at most; as on Azure.
 const FIRST_LINK: Duration = Duration::from_secs(60);
 
+/// Idle time is measured on Tokio's clock, which tests can advance.
+pub(super) fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}
+
 /// How long something may be left alone. None: for ever.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::amqp) struct Limits {
@@ -102,7 +107,8 @@ impl Peer {
     }
 
     /// Closes what has been left alone for too long.
-    pub(in crate::amqp) fn close_idle(&mut self, now: Instant) {
+    pub(in crate::amqp) fn close_idle(&mut self) {
+        let now = now();
         for link in self.idle.due_links(now) {
             let who = match self.links.get(&link).map(|link| &link.kind) {
                 Some(Kind::Sender(_)) => ("publisher", "AmqpMessagePublisher"),
@@ -135,12 +141,12 @@ impl Peer {
     }
 
     pub(super) fn used(&mut self, link: LinkKey) {
-        self.idle.used(link, Instant::now());
+        self.idle.used(link, now());
     }
 
     /// A request about messages or sessions that came by links of this connection.
     pub(super) fn used_by_request(&mut self, request: &management::Request) {
-        let now = Instant::now();
+        let now = now();
         self.idle.asked(now);
         if let Some(tokens) = request.body.get("lock-tokens").and_then(Value::as_items) {
             let bytes = |token: &Value| match token {

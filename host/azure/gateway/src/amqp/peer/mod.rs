@@ -127,10 +127,9 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn new(context: Arc<Context>, is_welcome: bool) -> Self {
-        let now = Instant::now();
         Self {
-            amqp: Connection::new(Arc::clone(&context.protocol), now),
-            idle: Idle::new(context.settings.idle, now),
+            amqp: Connection::new(Arc::clone(&context.protocol), Instant::now()),
+            idle: Idle::new(context.settings.idle, idle::now()),
             permissions: Permissions::new(context.access.clone()),
             context,
             jobs: FuturesUnordered::new(),
@@ -275,7 +274,7 @@ impl Peer {
     /// A link is gone: its waits end, its session is given back. Messages that it had without a session stay locked until their locks lapse.
     fn forget(&mut self, key: LinkKey) {
         let Some(link) = self.links.remove(&key) else { return };
-        self.idle.gone(key, Instant::now());
+        self.idle.gone(key, idle::now());
         self.context.counters.links(-1);
         match link.kind {
             Kind::Asking { cancel, .. } => cancel.cancel(),

@@ -1,10 +1,6 @@
 //! Requests and their answers: with tokens (`$cbs`), and to entities (`$management`).
 
-use std::{
-    collections::VecDeque,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use sprag_amqp::{
@@ -88,7 +84,7 @@ impl Peer {
             correlation: properties.message_id.or(properties.correlation_id),
         };
         let Some(place) = place else {
-            self.idle.asked(Instant::now());
+            self.idle.asked(super::idle::now());
             let answer = self.put_token(&sections);
             return self.answer(&to, &answer);
         };
