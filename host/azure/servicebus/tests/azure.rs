@@ -13,14 +13,14 @@ use sprag_transport::{Metered as _, Parked, Part, SCAN_LIMIT, Settlement, Transp
 
 use crate::{
     namespace::Namespace,
-    support::{Broker, EVENTUALLY, config, message, transport, way::Way, with_sessions},
+    support::{Broker, EVENTUALLY, config, message, queue, transport, way::Way, with_sessions},
 };
 
 const START: SequenceNumber = SequenceNumber(0);
 
 fn specs() -> Vec<EntitySpec> {
-    let mails = EntitySpec { duplicate_detection: Some(Duration::from_secs(600)), ..EntitySpec::queue("mails") };
-    vec![with_sessions("orders", 60), with_sessions("orders.deferred", 60), mails]
+    let mails = EntitySpec { duplicate_detection: Some(Duration::from_secs(600)), ..queue("mails") };
+    vec![with_sessions("orders"), with_sessions("orders.deferred"), mails]
 }
 
 async fn start() -> (Namespace, ServiceBus) {
@@ -121,7 +121,7 @@ async fn a_stored_copy_loses_its_expiry_and_its_binary_signature() {
 #[tokio::test]
 async fn a_single_message_may_exceed_the_batch_limit() {
     let dir = tempfile::tempdir().unwrap();
-    let specs = vec![EntitySpec { max_message_size: 4 << 20, ..EntitySpec::queue("large") }];
+    let specs = vec![EntitySpec { max_message_size: 4 << 20, ..queue("large") }];
     let broker = Broker::emulating(Some(Tier::Premium), dir.path(), specs.clone()).await;
     let (client, large) = (transport(broker.address(), &specs), "large".into());
     let sent = Message { body: Body::Data(vec![7; 2 << 20].into()), ..message(None, "1") };

@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use sprag_broker::EntitySpec;
 use sprag_core::{
     ids::SequenceNumber,
     message::{Delivery, Message, Value, property},
@@ -14,13 +13,13 @@ use sprag_transport::{Error, Parked, Part, Session, Settlement, Transport};
 use tokio::task::JoinSet;
 
 use crate::support;
-use support::{Broker, EVENTUALLY, any_port, message, transport, until, with_sessions};
+use support::{
+    Broker, EVENTUALLY, HOUR, LONG_LOCK, SHORT_LOCK, any_port, message, queue, transport, until, with_sessions,
+};
 
 async fn bench() -> (Broker, tempfile::TempDir, ServiceBus) {
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let mails = EntitySpec { lock_duration: Duration::from_secs(120), ..EntitySpec::queue("mails") };
-    let brief = EntitySpec { lock_duration: Duration::from_secs(3), ..EntitySpec::queue("brief") };
-    let specs = vec![with_sessions("orders", 120), with_sessions("orders.deferred", 120), mails, brief];
+    let specs = vec![with_sessions("orders"), with_sessions("orders.deferred"), queue("mails")];
     let broker = Broker::start(dir.path(), specs.clone(), any_port()).await;
     let transport = transport(broker.address(), &specs);
     (broker, dir, transport)
@@ -198,31 +197,29 @@ async fn complete_all(transport: &ServiceBus, entity: &str, all: &[Delivery]) ->
 /// A30: of concurrent completions, each hears of its own: a lock that was lost is its owner's alone.
 #[tokio::test]
 async fn a_lost_lock_is_its_owners_alone() {
-    let (_broker, _dir, transport) = bench().await;
-    let brief = "brief".into();
-    send(&transport, "brief", vec![message(None, "lost")]).await;
-    let lost = take(&transport, "brief", 1).await.remove(0);
+    let (broker, _dir, transport) = bench().await;
+    let mails = "mails".into();
+    send(&transport, "mails", vec![message(None, "lost")]).await;
+    broker.set_lock_duration("mails", SHORT_LOCK).await;
+    let lost = take(&transport, "mails", 1).await.remove(0);
+    broker.set_lock_duration("mails", LONG_LOCK).await;
     // Lapsed when somebody else is handed the message.
-    let again = take(&transport, "brief", 1).await.remove(0);
+    let again = take(&transport, "mails", 1).await.remove(0);
     assert_eq!((id_of(&again), again.delivery_count), ("lost", 2));
-    transport.renew(&brief, again.lock).await.expect("the second holder has it");
-    send(&transport, "brief", (0..20).map(|n| message(None, &format!("m{n}"))).collect()).await;
-    let mut all = take(&transport, "brief", 20).await;
+    transport.renew(&mails, again.lock).await.expect("the second holder has it");
+    send(&transport, "mails", (0..20).map(|n| message(None, &format!("m{n}"))).collect()).await;
+    let mut all = take(&transport, "mails", 20).await;
     all.insert(10, lost);
-    let results = complete_all(&transport, "brief", &all).await;
+    let results = complete_all(&transport, "mails", &all).await;
     for (delivery, result) in all.iter().zip(results) {
         match id_of(delivery) {
             "lost" => support::is_lost(result),
             id => result.unwrap_or_else(|error| panic!("{id}: {error}")),
         }
     }
-    let left = transport.peek(&brief, Part::Active, None, SequenceNumber(0), 10).await.expect("peeking works");
+    let left = transport.peek(&mails, Part::Active, None, SequenceNumber(0), 10).await.expect("peeking works");
     assert_eq!(left.len(), 1, "what was lost is there, and nothing else: {left:?}");
-    // And is still the second holder's to complete, if its lock holds until then.
-    match transport.settle(&brief, again.lock, Settlement::Complete).await {
-        Ok(()) | Err(Error::LockLost) => {}
-        Err(other) => panic!("{other}"),
-    }
+    transport.settle(&mails, again.lock, Settlement::Complete).await.expect("the second holder still has it");
 }
 
 /// A86: a message that comes in the moment in which its receiver stops waiting is not left locked for nobody.
@@ -239,7 +236,7 @@ async fn what_comes_too_late_is_not_stuck() {
         })
     };
     let mut seen = BTreeSet::new();
-    let until = tokio::time::Instant::now() + 3 * EVENTUALLY;
+    let until = tokio::time::Instant::now() + EVENTUALLY;
     let (mails, wait) = ("mails".into(), Duration::from_millis(1));
     while seen.len() < MANY {
         assert!(tokio::time::Instant::now() < until, "{} of {MANY} came", seen.len());
@@ -296,7 +293,7 @@ async fn a_session_that_is_held_for_a_backoff_keeps_no_message_locked() {
     while received < 3 {
         received += session.receive_many(20).await.expect("receiving works").len();
     }
-    session.release(Duration::from_secs(100)).await.expect("it is released");
+    session.release(HOUR).await.expect("it is released");
     until("all are released", || broker.engine.meter().count(sprag_broker::Operation::Settle) == 3).await;
     let held = transport.accept(&"orders".into(), &"s".into(), Duration::ZERO).await.map(drop);
     assert!(matches!(held, Err(Error::SessionHeld(_))), "{held:?}");

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprag_broker::{
-    EntitySpec,
-    client::{Mode, Settle},
-};
+use sprag_broker::client::{Mode, Settle};
 use sprag_core::{
     ids::{EntityName, SessionId},
     message::{IdKind, Message},
@@ -15,16 +12,16 @@ use sprag_servicebus::ServiceBus;
 use sprag_transport::{Error, Settlement, Transport};
 
 use crate::support;
-use support::{Broker, EVENTUALLY, any_port, is_lost, message, transport, with_sessions};
+use support::{Broker, EVENTUALLY, any_port, is_lost, message, queue, transport, with_sessions};
 
 async fn bench() -> (Broker, tempfile::TempDir, ServiceBus) {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let specs = vec![
-        with_sessions("orders", 30),
-        with_sessions("orders.deferred", 30),
-        with_sessions("others", 30),
-        with_sessions("others.deferred", 30),
-        EntitySpec::queue("mails"),
+        with_sessions("orders"),
+        with_sessions("orders.deferred"),
+        with_sessions("others"),
+        with_sessions("others.deferred"),
+        queue("mails"),
     ];
     let broker = Broker::start(dir.path(), specs.clone(), any_port()).await;
     let transport = transport(broker.address(), &specs);

@@ -7,23 +7,19 @@ use sprag_broker::EntitySpec;
 use sprag_core::{ids::EntityName, message::Message};
 use sprag_servicebus::{Config, ServiceBus, Settle};
 use sprag_transport::{Error, Part, Session, Settlement, Transport};
-use tokio::time::Instant;
+use tokio::time::{self, Instant};
 
 use crate::support::{
-    self, Access, Broker, EVENTUALLY, GatewayConfig, any_port, config, eventually, is_lost, message, way::Way,
-    with_sessions,
+    self, Access, Broker, EVENTUALLY, GatewayConfig, HOUR, LONG_LOCK, ManualClock, REAL_TIME, SHORT_LOCK, any_port,
+    config, eventually, is_lost, message, queue, way::Way, with_sessions,
 };
 
-const SOON: Duration = Duration::from_millis(30);
+/// The latency of a remote broker, in each direction.
+const LATENCY: Duration = Duration::from_millis(10);
 
 fn specs() -> Vec<EntitySpec> {
-    vec![
-        with_sessions("orders", 30),
-        with_sessions("orders.deferred", 30),
-        with_sessions("short", 1),
-        EntitySpec::queue("mails"),
-        EntitySpec { lock_duration: Duration::from_secs(1), ..EntitySpec::queue("brief") },
-    ]
+    let mails = EntitySpec { max_delivery_count: 2_000, ..queue("mails") };
+    vec![with_sessions("orders"), with_sessions("orders.deferred"), mails]
 }
 
 struct Bench {
@@ -36,6 +32,18 @@ struct Bench {
 async fn bench(change: impl FnOnce(&mut Config)) -> Bench {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let broker = Broker::start(dir.path(), specs(), any_port()).await;
+    connect(broker, dir, change).await
+}
+
+/// For a test that skips far ahead on Tokio's clock. The broker's timers need real time.
+async fn bench_with_real_time_broker(change: impl FnOnce(&mut Config)) -> Bench {
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let path = dir.path().to_owned();
+    let broker = REAL_TIME.spawn(async move { Broker::start(&path, specs(), any_port()).await });
+    connect(broker.await.expect("no panic"), dir, change).await
+}
+
+async fn connect(broker: Broker, dir: tempfile::TempDir, change: impl FnOnce(&mut Config)) -> Bench {
     let way = Way::to(broker.address()).await;
     let mut config = config(way.address, &specs());
     config.backoff = (Duration::from_millis(20), Duration::from_millis(200));
@@ -51,19 +59,17 @@ async fn session(transport: &ServiceBus) -> Arc<dyn Session> {
 /// A86, A27: who holds a session over a connection that is cut learns of it at the next call, and the session comes anew.
 #[tokio::test]
 async fn a_session_is_lost_with_its_connection() {
-    let bench = bench(|_| {}).await;
+    let bench = bench(|config| config.idle_timeout = HOUR).await;
     let orders = "orders".into();
     bench.transport.send(&orders, vec![message(Some("s"), "1"), message(Some("s"), "2")]).await.expect("it is taken");
     let held = session(&bench.transport).await;
     let delivery = held.receive(EVENTUALLY).await.expect("receiving works").expect("a message comes");
     let waiting = {
         let held = Arc::clone(&held);
-        tokio::spawn(async move { held.receive(EVENTUALLY).await })
+        tokio::spawn(async move { held.receive(HOUR).await })
     };
     bench.way.cut();
-    let begun = Instant::now();
-    is_lost(waiting.await.expect("no panic"));
-    assert!(begun.elapsed() < Duration::from_secs(5), "it was told after {:?}", begun.elapsed());
+    is_lost(time::timeout(EVENTUALLY, waiting).await.expect("the receive ends").expect("no panic"));
     is_lost(held.settle(delivery.lock, Settlement::Complete).await);
     is_lost(held.set_state(Some(Bytes::from_static(b"late"))).await);
     is_lost(held.renew().await);
@@ -83,10 +89,9 @@ async fn a_session_is_lost_with_its_connection() {
 async fn what_is_there_is_received_from_afar() {
     let bench = bench(|_| {}).await;
     let orders = "orders".into();
-    let way = Way::far(bench.broker.address(), Duration::from_millis(40)).await;
+    let way = Way::far(bench.broker.address(), LATENCY).await;
     let transport = support::transport(way.address, &specs());
-    let later =
-        Message { scheduled_for: Some(sprag_store::clock::now().after(3 * EVENTUALLY)), ..message(Some("s"), "later") };
+    let later = Message { scheduled_for: Some(sprag_store::clock::now().after(HOUR)), ..message(Some("s"), "later") };
     bench.transport.send(&orders, vec![later]).await.expect("it is taken");
     for id in ["1", "2", "3"] {
         bench.transport.send(&orders, vec![message(Some("s"), id)]).await.expect("it is taken");
@@ -108,7 +113,7 @@ async fn what_is_there_is_received_from_afar() {
 async fn what_waits_comes_together_from_afar() {
     let bench = bench(|_| {}).await;
     let mails = "mails".into();
-    let way = Way::far(bench.broker.address(), Duration::from_millis(100)).await;
+    let way = Way::far(bench.broker.address(), LATENCY).await;
     let transport = support::transport(way.address, &specs());
     bench
         .transport
@@ -123,18 +128,23 @@ async fn what_waits_comes_together_from_afar() {
 /// A27: who waits for a session and is frozen is granted none that comes later: the broker knows of no question that is older than a part of a lock.
 #[tokio::test]
 async fn a_frozen_host_is_granted_nothing() {
-    let bench = bench(|_| {}).await;
-    let short = "short".into();
+    let bench = bench(|config| {
+        config.idle_timeout = HOUR;
+        config.entities.iter_mut().for_each(|entity| entity.lock_duration = SHORT_LOCK);
+    })
+    .await;
+    let (orders, links) = ("orders".into(), || bench.broker.handle.counts().links);
+    bench.transport.send(&"mails".into(), vec![message(None, "opens the connection")]).await.expect("it is taken");
+    let before = links();
     let frozen = bench.transport.clone();
-    let waiting = tokio::spawn(async move { frozen.accept_next(&"short".into(), 10 * EVENTUALLY).await.map(drop) });
-    support::until("it waits", || bench.broker.handle.counts().connections == 1).await;
+    let waiting = tokio::spawn(async move { frozen.accept_next(&"orders".into(), HOUR).await.map(drop) });
+    support::until("the broker has the request", || links() > before).await;
     bench.way.stop(true);
-    // A lock: the point of the test is that this time passes.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    support::until("the request expires, although its caller waits for an hour", || links() == before).await;
     let other = support::transport(bench.broker.address(), &specs());
-    other.send(&short, vec![message(Some("s"), "1")]).await.expect("it is taken");
-    let session = other.accept(&short, &"s".into(), Duration::ZERO).await.expect("nobody has it");
-    assert!(session.receive(Duration::ZERO).await.expect("receiving works").is_some());
+    other.send(&orders, vec![message(Some("s"), "1")]).await.expect("it is taken");
+    let session = other.accept(&orders, &"s".into(), Duration::ZERO).await.expect("nobody has it");
+    assert!(session.receive(EVENTUALLY).await.expect("receiving works").is_some());
     waiting.abort();
 }
 
@@ -154,7 +164,7 @@ async fn connections_are_made_again() {
         bench.way.cut();
         // The lock is the entity's, so it outlives the connection.
         eventually(|| bench.transport.settle(&mails, got.lock, Settlement::Complete)).await;
-        assert!(bench.broker.handle.counts().connections <= 2);
+        support::until("the old connection is gone", || bench.broker.handle.counts().connections <= 1).await;
     }
     let left =
         eventually(|| bench.transport.peek(&mails, Part::Active, None, sprag_core::ids::SequenceNumber(0), 100)).await;
@@ -200,23 +210,23 @@ async fn a_broker_that_was_away_is_found_again() {
 /// A12: a way that lets nothing through and closes nothing is noticed by the broker's silence, and calls end.
 #[tokio::test]
 async fn a_broken_way_is_noticed() {
-    let bench = bench(|config| {
-        config.idle_timeout = Duration::from_secs(1);
-        config.operation_timeout = Duration::from_secs(2);
-    })
-    .await;
+    let (idle, operation) = (Duration::from_secs(30), Duration::from_secs(60));
+    let bench =
+        bench_with_real_time_broker(|config| (config.idle_timeout, config.operation_timeout) = (idle, operation)).await;
     let orders = "orders".into();
     bench.transport.send(&orders, vec![message(Some("s"), "1")]).await.expect("it is taken");
     let held = session(&bench.transport).await;
     bench.way.stop(true);
+    // Only timers can end these calls, so they run on virtual time.
+    time::pause();
     let begun = Instant::now();
-    let waited = held.receive(EVENTUALLY).await;
-    assert!(begun.elapsed() < Duration::from_secs(10), "noticed after {:?}", begun.elapsed());
-    is_lost(waited);
+    is_lost(held.receive(HOUR).await);
+    assert!(begun.elapsed() < 5 * idle, "noticed after {:?}", begun.elapsed());
     let begun = Instant::now();
-    let accepted = bench.transport.accept_next(&orders, SOON).await.map(|it| it.is_some());
+    let accepted = bench.transport.accept_next(&orders, Duration::from_millis(30)).await.map(|it| it.is_some());
     assert!(matches!(accepted, Err(Error::Unavailable(_))), "{accepted:?}");
-    assert!(begun.elapsed() < Duration::from_secs(10), "given up after {:?}", begun.elapsed());
+    assert!(begun.elapsed() < 5 * operation, "given up after {:?}", begun.elapsed());
+    time::resume();
     bench.way.stop(false);
     bench.way.cut();
     eventually(|| bench.transport.send(&orders, vec![message(Some("s"), "2")])).await;
@@ -248,14 +258,20 @@ async fn a_dropped_request_is_nobodys() {
 /// A07, A30: a session whose lock has lapsed says so once, at every call, and the next holder is not disturbed.
 #[tokio::test]
 async fn a_lapsed_lock_is_seen() {
-    let bench = bench(|_| {}).await;
-    let short = "short".into();
-    bench.transport.send(&short, vec![message(Some("s"), "1")]).await.expect("it is taken");
-    let held = bench.transport.accept_next(&short, EVENTUALLY).await.expect("accepting works").expect("one is offered");
+    let bench = bench_with_real_time_broker(|config| config.idle_timeout = HOUR).await;
+    let orders = "orders".into();
+    bench.transport.send(&orders, vec![message(Some("s"), "1")]).await.expect("it is taken");
+    let held = session(&bench.transport).await;
     let delivery = held.receive(EVENTUALLY).await.expect("receiving works").expect("a message comes");
-    tokio::time::sleep(Duration::from_millis(1_100)).await;
+    // A renewal shortens the lock at the broker. The client's count of it runs out on virtual time.
+    bench.broker.set_lock_duration("orders", SHORT_LOCK).await;
+    held.renew().await.expect("the lock is renewed");
+    bench.broker.set_lock_duration("orders", LONG_LOCK).await;
+    time::pause();
+    time::advance(LONG_LOCK).await;
+    time::resume();
     is_lost(held.settle(delivery.lock, Settlement::Complete).await);
-    let next = bench.transport.accept_next(&short, EVENTUALLY).await.expect("accepting works").expect("one is offered");
+    let next = session(&bench.transport).await;
     let again = next.receive(EVENTUALLY).await.expect("receiving works").expect("a message comes");
     drop(held);
     next.settle(again.lock, Settlement::Complete).await.expect("it is the next one's");
@@ -292,15 +308,17 @@ async fn settling_by_request() {
 #[tokio::test]
 async fn a_refusal_on_a_link_is_heard() {
     let bench = bench(|config| config.settle = Settle::Link).await;
-    let brief = "brief".into();
-    bench.transport.send(&brief, vec![message(None, "1")]).await.expect("it is taken");
-    let take = async || bench.transport.receive(&brief, 1, EVENTUALLY).await.expect("receiving works").remove(0);
+    let mails = "mails".into();
+    bench.transport.send(&mails, vec![message(None, "1")]).await.expect("it is taken");
+    let take = async || bench.transport.receive(&mails, 1, EVENTUALLY).await.expect("receiving works").remove(0);
+    bench.broker.set_lock_duration("mails", SHORT_LOCK).await;
     let lost = take().await;
+    bench.broker.set_lock_duration("mails", LONG_LOCK).await;
     // When it comes again, its first lock has lapsed.
     let again = take().await;
     assert_eq!(again.delivery_count, 2);
-    is_lost(bench.transport.settle(&brief, lost.lock, Settlement::Complete).await);
-    bench.transport.settle(&brief, again.lock, Settlement::Complete).await.expect("it is the second one's");
+    is_lost(bench.transport.settle(&mails, lost.lock, Settlement::Complete).await);
+    bench.transport.settle(&mails, again.lock, Settlement::Complete).await.expect("it is the second one's");
 }
 
 /// A wrong key is no reason to hang, and says what is wrong.
@@ -319,21 +337,20 @@ async fn a_wrong_key_is_named() {
 /// soon as the way does. Nobody tells the transport that it does.
 #[tokio::test]
 async fn what_was_being_opened_heals() {
-    let idle = Duration::from_secs(1);
-    let bench = bench(|config| {
-        config.idle_timeout = idle;
-        config.operation_timeout = Duration::from_secs(10);
-    })
-    .await;
+    let (idle, operation) = (Duration::from_secs(30), Duration::from_secs(300));
+    let bench =
+        bench_with_real_time_broker(|config| (config.idle_timeout, config.operation_timeout) = (idle, operation)).await;
     let orders = "orders".into();
     bench.transport.send(&orders, vec![message(Some("s"), "1")]).await.expect("it is taken");
     let held = session(&bench.transport).await;
     bench.way.stop(true);
+    // Only timers can end these calls, so they run on virtual time.
+    time::pause();
     let begun = Instant::now();
     // A session that is waited for, one that is asked for, a request, a send: all under way when nothing comes any more.
     let named = "another".into();
     let (next, named, state, sent) = tokio::join!(
-        bench.transport.accept_next(&orders, EVENTUALLY),
+        bench.transport.accept_next(&orders, HOUR),
         bench.transport.accept(&orders, &named, Duration::ZERO),
         held.state(),
         bench.transport.send(&orders, vec![message(Some("s"), "lost")]),
@@ -346,8 +363,9 @@ async fn what_was_being_opened_heals() {
     gone("state", state.err());
     gone("send", sent.err());
     // Long before the time that an operation may take: what tells is the silence, and then nobody waits for an answer. Opening anew then takes its own.
-    assert!(begun.elapsed() < Duration::from_secs(10) + 5 * idle, "given up after {:?}", begun.elapsed());
+    assert!(begun.elapsed() < operation + 5 * idle, "given up after {:?}", begun.elapsed());
     is_lost(held.renew().await);
+    time::resume();
     bench.way.stop(false);
     let again = eventually(|| async {
         bench.transport.accept_next(&orders, Duration::from_secs(2)).await?.ok_or(Error::Unavailable("none yet".into()))
@@ -360,9 +378,11 @@ async fn what_was_being_opened_heals() {
 
 /// A79: a broker that is there and has nothing to say is not taken for one that is gone, and a link that was idle for longer than the idle
 /// timeout hands over what comes then.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_is_not_gone() {
-    let bench = bench(|config| config.idle_timeout = Duration::from_millis(500)).await;
+    let _clock = ManualClock::start();
+    let idle = Duration::from_millis(400);
+    let mut bench = bench_with_real_time_broker(|config| config.idle_timeout = idle).await;
     let (orders, mails) = ("orders".into(), "mails".into());
     bench.transport.send(&orders, vec![message(Some("s"), "1")]).await.expect("it is taken");
     let held = session(&bench.transport).await;
@@ -371,8 +391,12 @@ async fn idle_is_not_gone() {
         let transport = bench.transport.clone();
         tokio::spawn(async move { transport.receive(&"mails".into(), 1, EVENTUALLY).await })
     };
-    // Several idle timeouts: the point of the test is that this time passes.
-    tokio::time::sleep(Duration::from_millis(2_500)).await;
+    // Three idle timeouts pass on the client's clock, a quarter of one for each of the broker's heartbeats.
+    for _ in 0..12 {
+        bench.way.broker_traffic.mark_unchanged();
+        bench.way.broker_traffic.changed().await.expect("the relay runs");
+        time::advance(idle / 4).await;
+    }
     held.settle(first.lock, Settlement::Complete).await.expect("it is held still");
     bench.transport.send(&orders, vec![message(Some("s"), "2")]).await.expect("it is taken");
     let second = held.receive(EVENTUALLY).await.expect("receiving works").expect("the idle link hands it over");
@@ -384,8 +408,9 @@ async fn idle_is_not_gone() {
 
 /// A79: the broker detaches links on which nothing happens, and keeps the connection. Whoever waits on one goes on waiting, and the next send and the next
 /// receive work at the first try.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn links_that_were_idle_are_made_again() {
+    let _clock = ManualClock::start();
     let dir = tempfile::tempdir().expect("a temporary folder");
     let config = GatewayConfig {
         listen: Some(any_port()),
@@ -399,12 +424,17 @@ async fn links_that_were_idle_are_made_again() {
     transport.send(&mails, vec![message(None, "1")]).await.expect("it is taken");
     let first = transport.receive(&mails, 1, EVENTUALLY).await.expect("receiving works").remove(0);
     transport.settle(&mails, first.lock, Settlement::Complete).await.expect("it is completed");
+    // The receiver is attached again after each detach. A sender is attached only by the next send.
+    let without_senders = broker.handle.counts().links - 1;
     let waiting = {
         let (transport, mails) = (transport.clone(), mails.clone());
         tokio::spawn(async move { transport.receive(&mails, 1, EVENTUALLY).await })
     };
-    // Longer than links may be idle: the point of the test is that this time passes.
-    tokio::time::sleep(Duration::from_millis(2_500)).await;
+    for _ in 0..2 {
+        transport.send(&"orders".into(), vec![message(Some("s"), "m")]).await.expect("it is taken at the first try");
+        time::advance(Duration::from_secs(2)).await;
+        support::until("only the receiver is attached again", || broker.handle.counts().links == without_senders).await;
+    }
     transport.send(&mails, vec![message(None, "2")]).await.expect("it is taken at the first try");
     let second = waiting.await.expect("no panic").expect("receiving works").remove(0);
     transport.settle(&mails, second.lock, Settlement::Complete).await.expect("it is completed");
@@ -414,14 +444,17 @@ async fn links_that_were_idle_are_made_again() {
 /// A87: cut again and again under load. What was accepted comes, no session is mixed up, and nothing is kept of the connections that were.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_again_and_again_under_load() {
-    const MANY: usize = 200;
+    let rounds = if std::env::var_os("SPRAG_SOAK").is_some() { 25 } else { 8 };
+    let many = 8 * rounds;
     let bench = bench(|_| {}).await;
+    // A message that is in flight at a cut is redelivered only when its lock expires.
+    bench.broker.set_lock_duration("mails", SHORT_LOCK).await;
     let mails = EntityName::from("mails");
     let sending = {
         let transport = bench.transport.clone();
         let mails = mails.clone();
         tokio::spawn(async move {
-            for n in 0..MANY {
+            for n in 0..many {
                 let id = format!("m{n}");
                 // Not known to have been taken is sent again, so it may come twice.
                 eventually(|| transport.send(&mails, vec![message(None, &id)])).await;
@@ -430,18 +463,18 @@ async fn cut_again_and_again_under_load() {
     };
     let mut seen = std::collections::BTreeSet::new();
     let mut cuts = 0;
-    let until = Instant::now() + 3 * EVENTUALLY;
-    while seen.len() < MANY {
-        assert!(Instant::now() < until, "{} of {MANY} came, {cuts} cuts", seen.len());
+    let until = Instant::now() + EVENTUALLY;
+    while seen.len() < many {
+        assert!(Instant::now() < until, "{} of {many} came, {cuts} cuts", seen.len());
         let Ok(got) = bench.transport.receive(&mails, 4, Duration::from_millis(500)).await else { continue };
-        if cuts < 25 && !got.is_empty() {
+        if cuts < rounds && !got.is_empty() {
             cuts += 1;
             bench.way.cut();
         }
         for delivery in got {
             eventually(|| async {
                 match bench.transport.settle(&mails, delivery.lock, Settlement::Complete).await {
-                    // Completed, and the answer was cut off.
+                    // The lock expired, or the message was completed and the answer was cut off.
                     Err(Error::LockLost) => Ok(()),
                     other => other,
                 }
@@ -451,6 +484,6 @@ async fn cut_again_and_again_under_load() {
         }
     }
     sending.await.expect("no panic");
-    assert_eq!(cuts, 25);
+    assert_eq!(cuts, rounds);
     support::until("the old connections are gone", || bench.broker.handle.counts().connections <= 2).await;
 }

@@ -21,7 +21,7 @@ use crate::{namespace, nimbus_place as nimbus, prefixed, support};
 use namespace::Namespace;
 use nimbus::EVENT_TYPE;
 use prefixed::Prefixed;
-use support::{Broker, EVENTUALLY, any_port, config, connection_string, message, until};
+use support::{Broker, EVENTUALLY, HOUR, LONG_LOCK, any_port, config, connection_string, message, until};
 
 /// Each entity of the suite that has sessions is an endpoint; the others are queues that endpoints send to.
 async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
@@ -72,7 +72,7 @@ struct World {
 
 impl World {
     async fn start() -> Self {
-        let endpoint = nimbus::endpoint("billing", Duration::from_secs(30), 10);
+        let endpoint = nimbus::endpoint("billing", LONG_LOCK, 10);
         let dir = tempfile::tempdir().expect("a temporary folder");
         let endpoints = [endpoint];
         let broker = Broker::start(dir.path(), nimbus::specs(&endpoints), any_port()).await;
@@ -163,8 +163,8 @@ async fn a_stand_in_reaches_its_own_endpoint_only() {
     let mut written_otherwise = event("c");
     written_otherwise.set_property("to", Value::string("Resolver"));
     written_otherwise.set_property("from", Value::Null);
-    let soon = sprag_store::clock::now().after(Duration::from_secs(2));
-    let later = Message { scheduled_for: Some(soon), ..stand_in("later", forwarded("d")) };
+    let due = sprag_store::clock::now().after(HOUR);
+    let later = Message { scheduled_for: Some(due), ..stand_in("later", forwarded("d")) };
     let sent = [
         stand_in("own", event("a")),
         stand_in("forwarded", forwarded("b")),
@@ -177,6 +177,7 @@ async fn a_stand_in_reaches_its_own_endpoint_only() {
     world.transport.send(&world.source, vec![forwarded("operator")]).await.expect("it is taken");
     let waiting = world.peek(Part::Scheduled).await;
     assert_eq!(waiting.iter().map(|it| &it.message).collect::<Vec<_>>(), [&later], "seen where it waits, as it was");
+    world.broker.advance_clock(HOUR).await;
     until("the later one has come", || world.active("billing/billing") == 5).await;
     assert_eq!(world.elsewhere(), []);
     assert_eq!(world.active("billing/Deferred"), 0);
@@ -210,7 +211,7 @@ async fn what_waits_on_the_topic_is_taken_back() {
     let ids =
         |seen: &[sprag_transport::Peeked]| seen.iter().map(|it| id_of(&it.message).to_owned()).collect::<Vec<_>>();
     assert_eq!(ids(&world.peek(Part::Scheduled).await), ["mine", "theirs"]);
-    let other = transport(&world.broker, &[nimbus::endpoint("billing", Duration::from_secs(30), 10)], &[]);
+    let other = transport(&world.broker, &[nimbus::endpoint("billing", LONG_LOCK, 10)], &[]);
     assert!(other.cancel_scheduled_id(&world.source, &"theirs".into()).await.expect("an answer"));
     assert!(!other.cancel_scheduled_id(&world.source, &"published".into()).await.expect("an answer"));
     assert!(world.transport.cancel_scheduled_id(&world.source, &"mine".into()).await.expect("an answer"));
@@ -329,7 +330,7 @@ async fn who_else_could_take_it_is_named() {
 #[tokio::test]
 async fn what_is_applied_carries_an_endpoint() {
     let namespace = Namespace::start().await;
-    let endpoint = nimbus::endpoint("billing", Duration::from_secs(30), 10);
+    let endpoint = nimbus::endpoint("billing", LONG_LOCK, 10);
     topology::apply(&namespace.administration, &wanted_nimbus(&endpoint), &mut |_| {}).await.expect("it is applied");
     let transport = ServiceBus::new(Config {
         entities: vec![nimbus::settings(&endpoint)],

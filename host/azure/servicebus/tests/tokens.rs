@@ -1,9 +1,10 @@
 //! Tokens that end (A16): shown anew in time, and seen when they are not.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicI64, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -12,48 +13,67 @@ use async_trait::async_trait;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use sprag_broker::EntitySpec;
 use sprag_core::time::Timestamp;
 use sprag_servicebus::{ServiceBus, Token, TokenError, TokenSource};
+use sprag_store::clock;
 use sprag_transport::{Error, Settlement, Transport};
 use tokio::time::Instant;
 
 use crate::support;
-use support::{Access, Broker, EVENTUALLY, any_port, config, eventually, message, until, with_sessions};
+use support::{
+    Access, Broker, EVENTUALLY, GatewayConfig, ManualClock, any_port, config, eventually, message, queue, until,
+    with_sessions,
+};
 
-/// Makes tokens that live so long, until it is told to deny them.
+/// Seconds for which the broker accepts a token, on a clock that only the test moves.
+const VALID_FOR: i64 = 1_000;
+/// A lifetime that makes the client renew its tokens continually.
+const BRIEF: Duration = Duration::from_millis(100);
+
+/// Issues tokens until it is told to deny them.
 struct ShortLived {
-    seconds: i64,
-    asked: AtomicUsize,
+    /// The lifetime that the client is told.
+    lifetime: Duration,
+    broker_seconds: AtomicI64,
+    /// Requests by audience.
+    asked: Mutex<BTreeMap<String, usize>>,
     denies: AtomicBool,
 }
 
 #[async_trait]
 impl TokenSource for ShortLived {
     async fn token(&self, audience: &str) -> Result<Token, TokenError> {
-        self.asked.fetch_add(1, SeqCst);
+        *self.asked.lock().entry(audience.to_owned()).or_default() += 1;
         if self.denies.load(SeqCst) {
             return Err(TokenError::Denied("the identity was switched off".to_owned()));
         }
         let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-        // To whole seconds, upwards.
-        let end = (sprag_store::clock::now().0 + 999) / 1_000 + self.seconds;
+        let end = self.broker_seconds.load(SeqCst) + VALID_FOR;
         let resource = encoded(audience);
         let mut mac = Hmac::<sha2::Sha256>::new_from_slice(Access::EMULATOR_KEY.as_bytes()).expect("a key");
         mac.update(format!("{resource}\n{end}").as_bytes());
         let signature = encoded(&STANDARD.encode(mac.finalize().into_bytes()));
         let name = Access::EMULATOR_NAME;
         let text = format!("SharedAccessSignature sr={resource}&sig={signature}&se={end}&skn={name}");
-        Ok(Token { text, kind: "servicebus.windows.net:sastoken", expires_at: Timestamp(end * 1_000) })
+        Ok(Token { text, kind: "servicebus.windows.net:sastoken", expires_at: clock::now().after(self.lifetime) })
     }
 }
 
-async fn bench(seconds: i64) -> (Broker, tempfile::TempDir, Arc<ShortLived>, ServiceBus) {
+async fn bench(lifetime: Duration) -> (Broker, tempfile::TempDir, Arc<ShortLived>, ServiceBus) {
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let specs = vec![with_sessions("orders", 30), with_sessions("orders.deferred", 30), EntitySpec::queue("mails")];
-    let broker = Broker::start(dir.path(), specs.clone(), any_port()).await;
-    let source = Arc::new(ShortLived { seconds, asked: AtomicUsize::new(0), denies: AtomicBool::new(false) });
+    let specs = vec![with_sessions("orders"), with_sessions("orders.deferred"), queue("mails")];
+    let broker_seconds = AtomicI64::new(1_796_000_000);
+    let source = Arc::new(ShortLived { lifetime, broker_seconds, asked: Mutex::default(), denies: false.into() });
+    let shared = Arc::clone(&source);
+    let gateway = GatewayConfig {
+        listen: Some(any_port()),
+        access: Access::emulator(),
+        clock: Arc::new(move || Timestamp(shared.broker_seconds.load(SeqCst) * 1_000)),
+        ..GatewayConfig::default()
+    };
+    let broker = Broker::with(dir.path(), specs.clone(), gateway).await;
     let mut config = config(broker.address(), &specs);
     config.tokens = Some(source.clone());
     let transport = ServiceBus::new(config).expect("it needs nothing");
@@ -63,41 +83,55 @@ async fn bench(seconds: i64) -> (Broker, tempfile::TempDir, Arc<ShortLived>, Ser
 /// A16: links for receiving, sending and asking live on over several ends of their tokens. The broker lets none go on without one.
 #[tokio::test]
 async fn links_outlive_their_tokens() {
-    const SECONDS: i64 = 2;
-    let (broker, _dir, source, transport) = bench(SECONDS).await;
+    let (broker, _dir, source, transport) = bench(BRIEF).await;
     let (orders, mails) = ("orders".into(), "mails".into());
     transport.send(&orders, vec![message(Some("s"), "1"), message(Some("s"), "2")]).await.expect("they are taken");
     let held = transport.accept_next(&orders, EVENTUALLY).await.expect("accepting works").expect("one is offered");
     let first = held.receive(EVENTUALLY).await.expect("receiving works").expect("a message comes");
     let links = broker.handle.counts().links;
-    let begun = Instant::now();
-    let mut rounds = 0;
     // Nothing is made anew: whatever a token's end takes away fails at once.
-    while begun.elapsed() < Duration::from_secs(4 * SECONDS as u64) {
+    for round in 0..5 {
+        // A token survives one such step, but not two.
+        source.broker_seconds.fetch_add(VALID_FOR * 3 / 5, SeqCst);
+        source.asked.lock().values_mut().for_each(|count| *count = 0);
+        // Renewals are sequential, so a second request means that the broker has accepted the first token.
+        until("every token is renewed", || source.asked.lock().values().all(|count| *count >= 2)).await;
         held.renew().await.expect("the lock is renewed");
-        held.set_state(Some(Bytes::from(format!("{rounds}")))).await.expect("state is written");
-        transport.send(&mails, vec![message(None, &format!("m{rounds}"))]).await.expect("it is taken");
+        held.set_state(Some(Bytes::from(format!("{round}")))).await.expect("state is written");
+        transport.send(&mails, vec![message(None, &format!("m{round}"))]).await.expect("it is taken");
         let got = transport.receive(&mails, 1, EVENTUALLY).await.expect("receiving works");
         transport.settle(&mails, got[0].lock, Settlement::Complete).await.expect("it is completed");
-        rounds += 1;
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
     held.settle(first.lock, Settlement::Complete).await.expect("it is completed");
     let second = held.receive(EVENTUALLY).await.expect("receiving works").expect("the link hands over the next one");
     held.settle(second.lock, Settlement::Complete).await.expect("it is completed");
     assert!(broker.handle.counts().links >= links, "no link was closed");
     assert_eq!(transport.counts().await.connections, 1);
-    assert!(source.asked.load(SeqCst) >= 8, "tokens of {SECONDS} s were asked for {:?} times", source.asked);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_is_renewed_before_it_expires() {
+    let _clock = ManualClock::start();
+    let lifetime = Duration::from_secs(5);
+    let (_broker, _dir, source, transport) = bench(lifetime).await;
+    transport.send(&"mails".into(), vec![message(None, "1")]).await.expect("it is taken");
+    tokio::time::advance(lifetime * 9 / 10).await;
+    until("the token is renewed", || source.asked.lock().values().any(|count| *count >= 2)).await;
 }
 
 /// A refresh that is denied is no secret: what was held is lost with its link, and every call says why, until tokens are made again.
 #[tokio::test]
 async fn a_denied_refresh_surfaces() {
-    let (broker, _dir, source, transport) = bench(1).await;
+    let (broker, _dir, source, transport) = bench(BRIEF).await;
     let orders = "orders".into();
     transport.send(&orders, vec![message(Some("s"), "1")]).await.expect("it is taken");
     let held = transport.accept_next(&orders, EVENTUALLY).await.expect("accepting works").expect("one is offered");
+    // With the management link open, the renewals below reach the broker, which then reads its clock.
+    held.renew().await.expect("the lock is renewed");
     source.denies.store(true, SeqCst);
+    let expiry = clock::now().after(BRIEF);
+    until("the client's last token has expired", || clock::now() > expiry).await;
+    source.broker_seconds.fetch_add(2 * VALID_FOR, SeqCst);
     support::is_lost(until_lost(&*held).await);
     until("the session is free again", || broker.handle.counts().sessions == 0).await;
     let refused = transport.send(&orders, vec![message(Some("s"), "2")]).await;

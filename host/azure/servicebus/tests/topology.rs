@@ -27,9 +27,7 @@ use sprag_transport::{Parked, Settlement, Transport as _};
 
 use crate::{namespace, support};
 use namespace::{Fake, Namespace};
-use support::connection_string;
-
-const EVENTUALLY: Duration = Duration::from_secs(20);
+use support::{EVENTUALLY, connection_string};
 
 fn billing(filter: Option<&str>) -> Vec<Wanted> {
     wanted(&Endpoint {

@@ -34,7 +34,7 @@ struct Host {
 impl Host {
     async fn with(sent: Vec<Message>) -> Self {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let specs = vec![with_sessions(QUEUE, 30), with_sessions("orders.deferred", 30)];
+        let specs = vec![with_sessions(QUEUE), with_sessions("orders.deferred")];
         let broker = Broker::start(dir.path(), specs.clone(), any_port()).await;
         let transport = Arc::new(transport(broker.address(), &specs));
         transport.send(&QUEUE.into(), sent).await.expect("they are taken");

@@ -4,7 +4,15 @@
 
 pub mod way;
 
-use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    path::Path,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use sprag_broker::{Engine, EntitySpec, Options, Tier};
@@ -14,12 +22,14 @@ pub use sprag_gateway::{access::Access, amqp::Config as GatewayConfig};
 use sprag_servicebus::{Config, ConnectionString, EntitySettings, ServiceBus};
 use sprag_testkit::transport as conformance;
 use sprag_transport::Error;
-use tokio::{sync::oneshot, task::JoinHandle, time::Instant};
+use tokio::{runtime::Runtime, sync::oneshot, task::JoinHandle};
 
 /// A broker that is served. Dropped, it stops some time later; [`Broker::stop`] waits for that.
 pub struct Broker {
     pub engine: Engine,
     pub handle: Handle,
+    /// Seconds by which the engine's wall clock is ahead.
+    clock_offset: Arc<AtomicU64>,
     stop: Option<oneshot::Sender<()>>,
     served: Option<JoinHandle<()>>,
 }
@@ -80,7 +90,9 @@ impl Broker {
     async fn open(tier: Option<Tier>, folder: &Path, specs: Vec<EntitySpec>, config: GatewayConfig) -> Self {
         let mut options = Options::new(folder);
         (options.emulate, options.credits_per_second) = (tier, Some(u32::MAX));
-        options.clock = Arc::new(sprag_store::clock::now);
+        let clock_offset = Arc::new(AtomicU64::new(0));
+        let offset = Arc::clone(&clock_offset);
+        options.clock = Arc::new(move || sprag_store::clock::now().after(Duration::from_secs(offset.load(SeqCst))));
         let engine = Engine::open(options).expect("the folder opens");
         engine.declare(specs).await.expect("the entities are taken");
         let gateway = Gateway::build(config, engine.clone()).await.expect("the port is free");
@@ -93,11 +105,23 @@ impl Broker {
                 })
                 .await;
         });
-        Self { engine, handle, stop: Some(stop), served: Some(served) }
+        Self { engine, handle, clock_offset, stop: Some(stop), served: Some(served) }
     }
 
     pub fn address(&self) -> SocketAddr {
         self.handle.address().expect("it listens")
+    }
+
+    /// Applies to locks that are taken or renewed from now on. Clients keep their configured duration.
+    pub async fn set_lock_duration(&self, entity: &str, lock_duration: Duration) {
+        let spec = self.engine.entity(&entity.into()).expect("the entity exists").spec;
+        self.engine.update_entity(EntitySpec { lock_duration, ..spec }).await.expect("the duration is valid");
+    }
+
+    /// Moves the engine's wall clock forward, and activates the scheduled messages that are due.
+    pub async fn advance_clock(&self, by: Duration) {
+        self.clock_offset.fetch_add(by.as_secs(), SeqCst);
+        self.engine.tick().await.expect("the engine is open");
     }
 
     pub async fn stop(mut self) {
@@ -134,8 +158,23 @@ pub fn any_port() -> SocketAddr {
     ([127, 0, 0, 1], 0).into()
 }
 
-pub const EVENTUALLY: Duration = Duration::from_secs(20);
-const SOON: Duration = Duration::from_millis(30);
+/// The hang guard of every wait for a condition.
+pub const EVENTUALLY: Duration = Duration::from_secs(60);
+/// Longer than any test runs.
+pub const HOUR: Duration = Duration::from_secs(3_600);
+/// The longest lock that the broker allows. It does not expire during a test.
+pub const LONG_LOCK: Duration = Duration::from_secs(300);
+/// The shortest lock that the broker allows, for a lock whose expiry the test waits for.
+pub const SHORT_LOCK: Duration = Duration::from_secs(1);
+
+/// A second runtime, which stays on real time when a test pauses its own clock.
+pub static REAL_TIME: LazyLock<Runtime> = LazyLock::new(|| {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+});
+
+async fn poll_interval() {
+    REAL_TIME.spawn(async { tokio::time::sleep(Duration::from_millis(10)).await }).await.expect("no panic");
+}
 
 /// Tries until it works: how a loop of the host behaves.
 pub async fn eventually<T, F: Future<Output = Result<T, Error>>>(mut work: impl FnMut() -> F) -> T {
@@ -145,7 +184,7 @@ pub async fn eventually<T, F: Future<Output = Result<T, Error>>>(mut work: impl 
             Ok(done) => return done,
             Err(error) => assert!(Instant::now() < until, "{error:?}"),
         }
-        tokio::time::sleep(SOON).await;
+        poll_interval().await;
     }
 }
 
@@ -154,7 +193,7 @@ pub async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let until = Instant::now() + EVENTUALLY;
     while !is_so() {
         assert!(Instant::now() < until, "{what}");
-        tokio::time::sleep(SOON).await;
+        poll_interval().await;
     }
 }
 
@@ -171,7 +210,28 @@ pub fn is_lost<T: std::fmt::Debug>(result: Result<T, Error>) {
     assert!(matches!(result, Err(Error::LockLost)), "{result:?}");
 }
 
-/// A queue with sessions, with locks of so many seconds.
-pub fn with_sessions(name: &str, seconds: u64) -> EntitySpec {
-    EntitySpec { requires_session: true, lock_duration: Duration::from_secs(seconds), ..EntitySpec::queue(name) }
+pub fn queue(name: &str) -> EntitySpec {
+    EntitySpec { lock_duration: LONG_LOCK, ..EntitySpec::queue(name) }
+}
+
+pub fn with_sessions(name: &str) -> EntitySpec {
+    queue(name).with_sessions()
+}
+
+/// Keeps Tokio's paused clock from advancing by itself while the test waits for a socket, so that only
+/// `tokio::time::advance` moves it. Tokio's timeouts cannot end a hung test then, so this aborts the process.
+pub struct ManualClock(std::sync::mpsc::Sender<()>);
+
+impl ManualClock {
+    pub fn start() -> Self {
+        let (sender, dropped) = std::sync::mpsc::channel();
+        // Tokio does not advance the clock while a blocking task runs.
+        tokio::task::spawn_blocking(move || {
+            if dropped.recv_timeout(EVENTUALLY) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+                eprintln!("the test did not finish within {EVENTUALLY:?}");
+                std::process::abort();
+            }
+        });
+        Self(sender)
+    }
 }

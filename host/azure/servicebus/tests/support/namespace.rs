@@ -29,7 +29,7 @@ use tokio_rustls::{
     },
 };
 
-use super::support::{Broker, any_port, connection_string};
+use super::support::{Broker, EVENTUALLY, any_port, connection_string};
 
 pub struct Namespace {
     pub broker: Broker,
@@ -71,7 +71,7 @@ impl Namespace {
 pub fn config(port: u16) -> Config {
     Config {
         port: Some(port),
-        request_timeout: Duration::from_secs(20),
+        request_timeout: EVENTUALLY,
         tries: NonZeroU32::new(4).expect("not zero"),
         backoff: (Duration::from_millis(1), Duration::from_millis(5)),
         ..Config::new(connection_string(([127, 0, 0, 1], port).into()))

@@ -20,6 +20,8 @@ pub struct Way {
     pub address: SocketAddr,
     cut: watch::Sender<u32>,
     stopped: Arc<AtomicBool>,
+    /// Changes whenever bytes from the broker have been written to a client.
+    pub broker_traffic: watch::Receiver<()>,
 }
 
 impl Way {
@@ -34,9 +36,10 @@ impl Way {
         let (cut, cuts) = watch::channel(0);
         let stopped = Arc::new(AtomicBool::new(false));
         let stops = Arc::clone(&stopped);
+        let (traffic, broker_traffic) = watch::channel(());
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                let (mut cuts, stops) = (cuts.clone(), Arc::clone(&stops));
+                let (mut cuts, stops, traffic) = (cuts.clone(), Arc::clone(&stops), traffic.clone());
                 cuts.mark_unchanged();
                 tokio::spawn(async move {
                     let Ok(server) = TcpStream::connect(broker).await else { return };
@@ -46,14 +49,14 @@ impl Way {
                     let (client_in, client_out) = client.into_split();
                     let (server_in, server_out) = server.into_split();
                     tokio::select! {
-                        () = pass(client_in, server_out, &stops, delay) => {}
-                        () = pass(server_in, client_out, &stops, delay) => {}
+                        () = pass(client_in, server_out, &stops, delay, || ()) => {}
+                        () = pass(server_in, client_out, &stops, delay, || traffic.send_replace(())) => {}
                         _cut = cuts.changed() => {}
                     }
                 });
             }
         });
-        Self { address, cut, stopped }
+        Self { address, cut, stopped, broker_traffic }
     }
 
     /// Every connection ends.
@@ -72,6 +75,7 @@ async fn pass(
     mut to: impl tokio::io::AsyncWrite + Unpin,
     stopped: &AtomicBool,
     delay: Duration,
+    on_write: impl Fn(),
 ) {
     let mut buffer = vec![0; 16 << 10];
     loop {
@@ -86,6 +90,7 @@ async fn pass(
                 if to.write_all(&buffer[..len]).await.is_err() {
                     return;
                 }
+                on_write();
             }
         }
     }
