@@ -27,7 +27,7 @@ async fn context_and_config() {
     assert!(text.starts_with("endpoint=billing handler=probe attempt=3 remaining="), "{text}");
     assert!(text.ends_with("trace=None"), "{text}");
     let left: u64 = text.split("remaining=").nth(1).unwrap().split(' ').next().unwrap().parse().unwrap();
-    assert!((1..=5_000).contains(&left), "{left}");
+    assert!((HOUR / 2..=HOUR).contains(&std::time::Duration::from_millis(left)), "{left}");
     let trace = Some(Trace { traceparent: "00-ab-cd-01".into(), tracestate: Some("x=y".into()) });
     let text = said(&probe, RunInput { trace, ..input("context") }).await;
     assert!(text.ends_with(r#"trace=Some(("00-ab-cd-01", Some("x=y")))"#), "{text}");

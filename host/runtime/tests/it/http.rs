@@ -12,7 +12,7 @@ use sprag_core::run::End;
 use sprag_runtime::{Handler, HandlerConfig, Isolation, Limits, LoadError, RunInput, Trace};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    net::TcpListener,
+    net::{TcpListener, TcpSocket},
     sync::Notify,
 };
 use tokio_rustls::{
@@ -324,15 +324,17 @@ async fn tls_trusts_whom_the_handler_is_told_to() {
     assert!(matches!(error.err(), Some(LoadError::Http(text)) if text.contains("/nowhere.pem")));
 }
 
-/// A port that nobody listens at.
-async fn closed() -> SocketAddr {
-    TcpListener::bind((LOCAL, 0)).await.unwrap().local_addr().unwrap()
+/// A port that refuses connections. The socket keeps other processes from taking it.
+fn closed() -> (SocketAddr, TcpSocket) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((LOCAL, 0).into()).unwrap();
+    (socket.local_addr().unwrap(), socket)
 }
 
 /// What may pass ends the run as transient, so that the message comes again; what will not, as a failure. Neither says more of an address than its host.
 #[tokio::test]
 async fn trouble_ends_the_run_by_its_kind() {
-    let (server, closed) = (Server::start().await, closed().await);
+    let (server, (closed, _socket)) = (Server::start().await, closed());
     let handler = handler(&[server.grant("127.0.0.1"), format!("http:{closed}")]);
     let end = run(&handler, &format!("success {}", server.url("/busy?secret"))).await.end;
     let End::Transient { text, retry_after } = end else { panic!("{end:?}") };
@@ -371,25 +373,33 @@ async fn requests_go_beside_each_other() {
 }
 
 /// A little before the run's time is over, so that the handler can still say what becomes of its message.
-#[tokio::test]
-async fn a_server_that_does_not_answer_is_given_up_in_time() {
+#[test]
+fn a_server_that_does_not_answer_is_given_up_in_time() {
     let log = log();
-    let server = Server::start().await;
-    let limits = Limits { time: Duration::from_secs(2), ..Limits::default() };
-    let handler = load(&runtime(), "http", with(&[server.grant("127.0.0.1")], limits));
-    for (path, why) in [("/never", "no response in time"), ("/half", "the response stalled")] {
-        let end = run(&handler, &format!("get {}", server.url(path))).await.end;
-        assert!(matches!(end, End::Transient { .. }), "{path}: {end:?}");
-        assert_eq!(log.lines_with(why).len(), 1, "{path}");
+    for (mode, path, why) in [
+        ("get", "/never", "no response in time"),
+        ("get", "/half", "the response stalled"),
+        // The handler may want to wait for less.
+        ("hurry", "/never", ""),
+    ] {
+        // A new executor for each, because the runtime derives request deadlines from the real clock.
+        let executor = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let end = executor.block_on(async {
+            let server = Server::start().await;
+            let (handler, body) = (handler(&[server.grant("127.0.0.1")]), format!("{mode} {}", server.url(path)));
+            let skip_the_wait = async {
+                if mode == "get" {
+                    until("the server has the request", || !server.got().is_empty()).await;
+                    tokio::time::pause();
+                    // The clock skips to this timer first, which lets the client read what the server has sent.
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+            };
+            tokio::join!(run(&handler, &body), skip_the_wait).0.end
+        });
+        assert!(matches!(end, End::Transient { .. }), "{mode} {path}: {end:?}");
+        assert!(why.is_empty() || log.lines_with(why).len() == 1, "{path}: {:?}", log.lines_with(""));
     }
-    // The handler may want to wait for less.
-    let patient = load(
-        &runtime(),
-        "http",
-        with(&[server.grant("127.0.0.1")], Limits { time: Duration::from_secs(3_600), ..Limits::default() }),
-    );
-    let end = run(&patient, &format!("hurry {}", server.url("/never"))).await.end;
-    assert!(matches!(end, End::Transient { .. }), "{end:?}");
 }
 
 /// Also where the instance is kept for the next message.
@@ -401,7 +411,7 @@ async fn what_is_under_way_ends_with_the_run() {
     let handler = load(&runtime(), "http", config);
     for _ in 0..2 {
         assert_eq!(said(&handler, input(&format!("leave {}", server.url("/half")))).await, "left");
-        tokio::time::timeout(Duration::from_secs(60), server.left.notified()).await.expect("its connection is closed");
+        tokio::time::timeout(HANG_GUARD, server.left.notified()).await.expect("its connection is closed");
     }
     assert_eq!(said(&handler, input(&format!("get {}", server.url("/text")))).await, "200 \"hello\"");
 }

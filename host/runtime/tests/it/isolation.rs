@@ -61,12 +61,11 @@ async fn a_trapped_instance_is_never_entered_again() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stopped_instance_is_never_entered_again() {
-    let limits = sprag_runtime::Limits { time: std::time::Duration::from_millis(100), ..Default::default() };
-    let probe = load(&runtime(), "probe", HandlerConfig { isolation: Isolation::Pooled, limits, ..config("probe") });
+    let probe = probe_with_isolation(Isolation::Pooled);
     assert_eq!(runs(&probe, None, "e").await, "1");
-    assert_eq!(failure(run(&probe, "spin").await.end).0, kind::TIMEOUT);
+    assert_eq!(failure(run_and_expire(&probe, "spin").await.end).0, kind::TIMEOUT);
     assert_eq!(runs(&probe, None, "e").await, "1");
 }
 
@@ -92,9 +91,8 @@ async fn run_with(handler: &sprag_runtime::Handler, body: &str, map: Map) {
 /// More runs than instances: they wait for their turn, and their time counts from then.
 #[tokio::test]
 async fn runs_beyond_the_pool_wait_for_their_turn() {
-    let runtime =
-        sprag_runtime::Runtime::new(RuntimeConfig { max_instances: 2, max_kept: 0, ..RuntimeConfig::default() })
-            .unwrap();
+    let config = RuntimeConfig { cache_dir: shared_cache(), max_instances: 2, max_kept: 0, ..RuntimeConfig::default() };
+    let runtime = sprag_runtime::Runtime::new(config).unwrap();
     let wasi = load(&runtime, "wasi", HandlerConfig::named("wasi"));
     let napping: Vec<_> = (0..20)
         .map(|_| {

@@ -1,6 +1,6 @@
 //! What is loaded, and what is refused in one clear line.
 
-use sprag_runtime::{Compile, HandlerConfig, LoadError, Runtime};
+use sprag_runtime::{Compile, HandlerConfig, LoadError, Runtime, RuntimeConfig};
 
 use crate::support::*;
 
@@ -14,7 +14,8 @@ fn refused(bytes: &[u8], config: HandlerConfig) -> LoadError {
 #[test]
 fn a_core_module_is_wrapped_and_a_component_taken_as_it_is() {
     let steps = parking_lot::Mutex::new(Vec::new());
-    let handler = runtime().load(&guest("probe"), config("payment"), |step| steps.lock().push(step)).unwrap();
+    let uncached = Runtime::new(RuntimeConfig { max_instances: 1, max_kept: 0, ..RuntimeConfig::default() }).unwrap();
+    let handler = uncached.load(&guest("probe"), config("payment"), |step| steps.lock().push(step)).unwrap();
     assert_eq!(handler.name().as_str(), "payment");
     let types: Vec<_> = handler.info().event_types.iter().map(|it| it.as_str()).collect();
     assert_eq!(types, ["probe", "probe.other"]);
@@ -29,7 +30,7 @@ fn a_core_module_is_wrapped_and_a_component_taken_as_it_is() {
 #[tokio::test]
 async fn loading_from_a_task_blocks_nobody() {
     let runtime = runtime();
-    let handler = runtime.load_async(guest("noop"), HandlerConfig::default(), |_| {}).await.unwrap();
+    let handler = runtime.load_async(guest("noop"), untimed(HandlerConfig::default()), |_| {}).await.unwrap();
     assert_eq!(run(&handler, "").await.end, sprag_core::run::End::Done);
     // And by mistake on the task's own thread: slow, but no panic.
     runtime.load(&guest("noop"), HandlerConfig::default(), |_| {}).unwrap();

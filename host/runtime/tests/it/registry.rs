@@ -95,11 +95,11 @@ fn two_claims_are_refused_with_the_way_out() {
 }
 
 /// A run ends on the version it began with.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_keeps_its_version() {
     let runtime = runtime();
     let component = crate::support::component("wasi");
-    let first = runtime.load(&component, HandlerConfig::named("wasi"), |_| {}).unwrap();
+    let first = runtime.load(&component, untimed(HandlerConfig::named("wasi")), |_| {}).unwrap();
     let registry = Registry::new(vec![endpoint("all", None)]);
     registry.insert(first.clone()).unwrap();
     let Resolution::Handler(running) = registry.resolve(&"all".into(), &"wasi".into()) else { panic!("a handler") };

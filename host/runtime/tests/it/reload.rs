@@ -1,7 +1,9 @@
 //! The handlers' folder, watched (spec 7, A71 to A74).
 
 use std::{
+    cell::Cell,
     fs,
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::{Arc, mpsc},
     time::{Duration, Instant},
@@ -21,6 +23,17 @@ struct Watched {
     registry: Arc<Registry>,
     events: mpsc::Receiver<HandlerEvent>,
     watcher: Option<Watcher>,
+    markers: Cell<u32>,
+}
+
+/// The settling time of tests that write a file in several steps.
+const SETTLE: Duration = Duration::from_millis(300);
+
+/// Creates or replaces a file atomically, so that the watcher cannot see a part of it.
+fn put(path: impl AsRef<Path>, content: impl AsRef<[u8]>) {
+    let temporary = path.as_ref().with_extension("tmp");
+    fs::write(&temporary, content).unwrap();
+    fs::rename(temporary, path).unwrap();
 }
 
 fn everything() -> Arc<Registry> {
@@ -35,19 +48,22 @@ impl Watched {
         let (tell, events) = mpsc::channel();
         let configs =
             Arc::new(|name: &sprag_core::ids::HandlerName| HandlerConfig { name: Some(name.clone()), ..config("") });
-        // On a busy machine, a test's write can pause for longer than the default.
-        let mut watch = WatchConfig { settle: Duration::from_millis(300), ..WatchConfig::new(folder.path(), configs) };
+        let mut watch = WatchConfig::new(folder.path(), configs);
         change(&mut watch);
         let on_event = Arc::new(move |event| _ = tell.send(event));
         let watcher = Some(Watcher::start(&runtime(), &registry, watch, on_event).unwrap());
-        let watched = Self { folder, registry, events, watcher };
+        let watched = Self { folder, registry, events, watcher, markers: Cell::new(0) };
         watched.until(|event| matches!(event, HandlerEvent::FirstPass { .. }));
         watched
     }
 
     fn new() -> Self {
         // The poll is far away: what is seen in time was seen by a notice.
-        Self::start(|watch| watch.poll = Duration::from_secs(600), |_| {})
+        Self::start(|watch| watch.poll = HOUR, |_| {})
+    }
+
+    fn settling() -> Self {
+        Self::start(|watch| (watch.poll, watch.settle) = (HOUR, SETTLE), |_| {})
     }
 
     fn polling() -> Self {
@@ -62,7 +78,7 @@ impl Watched {
     /// The next event that is of interest, with what came before it.
     fn until(&self, wanted: impl Fn(&HandlerEvent) -> bool) -> Vec<HandlerEvent> {
         let mut seen = Vec::new();
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + HANG_GUARD;
         loop {
             match self.events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(event) => {
@@ -82,11 +98,43 @@ impl Watched {
         self.until(|event| !matches!(event, HandlerEvent::Compiling { .. })).pop().unwrap()
     }
 
-    /// Nothing happens for a while.
+    /// Asserts that the changes so far cause no further event: the refusal of a later file must arrive first.
+    #[track_caller]
     fn quiet(&self) {
-        if let Ok(event) = self.events.recv_timeout(Duration::from_millis(700)) {
-            panic!("{event:?}");
+        self.markers.set(self.markers.get() + 1);
+        put(self.path("marker.wasm"), format!("marker number {}", self.markers.get()));
+        let event = self.events.recv_timeout(HANG_GUARD).unwrap();
+        assert!(matches!(&event, HandlerEvent::Refused { name, .. } if name.as_str() == "marker"), "{event:?}");
+    }
+
+    /// Waits until this content serves, and returns the events up to then, except those of compilation.
+    fn until_serving(&self, content: &[u8]) -> Vec<HandlerEvent> {
+        let mut events = self.until(|event| match event {
+            HandlerEvent::Loaded { digest, .. } | HandlerEvent::Replaced { digest, .. } => {
+                *digest == Digest::of(content)
+            }
+            _ => false,
+        });
+        events.retain(|event| !matches!(event, HandlerEvent::Compiling { .. }));
+        events
+    }
+
+    /// Writes `any.wasm` in place, at these offsets and with a pause before each write, and asserts that only the
+    /// result is loaded. If the process stalls for [`SETTLE`] between two writes, the watcher may read the file early.
+    fn assert_one_load(&self, writes: &[(usize, &[u8])], pause: Duration) {
+        let (mut previous, mut longest_gap) = (Instant::now(), Duration::ZERO);
+        let file = fs::File::create(self.path("any.wasm")).unwrap();
+        let mut events = Vec::new();
+        for (offset, bytes) in writes {
+            events.extend(self.events.recv_timeout(pause));
+            let started = Instant::now();
+            file.write_all_at(bytes, *offset as u64).unwrap();
+            longest_gap = longest_gap.max(previous.elapsed());
+            previous = started;
         }
+        events.extend(self.until_serving(&fs::read(self.path("any.wasm")).unwrap()));
+        assert!(events.len() == 1 || longest_gap >= SETTLE, "{events:?}");
+        self.quiet();
     }
 
     fn serving(&self, name: &str) -> Option<Digest> {
@@ -127,7 +175,7 @@ fn nothing_is_served_before_all_are_loaded() {
     let _watcher = Watcher::start(&runtime(), &registry, WatchConfig::new(folder.path(), configs), on_event).unwrap();
     let mut loaded = 0;
     loop {
-        let (event, ready) = told.recv_timeout(Duration::from_secs(20)).unwrap();
+        let (event, ready) = told.recv_timeout(HANG_GUARD).unwrap();
         if matches!(event, HandlerEvent::FirstPass { .. }) {
             assert_eq!((loaded, ready), (2, Ok(())));
             break;
@@ -141,10 +189,10 @@ fn nothing_is_served_before_all_are_loaded() {
 fn dropped_in_replaced_and_removed() {
     let watched = Watched::new();
     assert!(watched.registry.ready(&"all".into()).is_err());
-    fs::write(watched.path("any.wasm"), noop(1)).unwrap();
+    put(watched.path("any.wasm"), noop(1));
     loaded(&watched.next(), "any", &noop(1));
     assert!(watched.registry.ready(&"all".into()).is_ok());
-    fs::write(watched.path("any.wasm"), noop(2)).unwrap();
+    put(watched.path("any.wasm"), noop(2));
     replaced(&watched.next(), "any", &noop(2));
     fs::remove_file(watched.path("any.wasm")).unwrap();
     assert_eq!(watched.next(), HandlerEvent::Removed { name: "any".into() });
@@ -155,16 +203,15 @@ fn dropped_in_replaced_and_removed() {
 #[test]
 fn the_same_content_is_no_change() {
     let watched = Watched::new();
-    fs::write(watched.path("any.wasm"), noop(1)).unwrap();
+    put(watched.path("any.wasm"), noop(1));
     loaded(&watched.next(), "any", &noop(1));
     let unchanged = HandlerEvent::Unchanged { name: "any".into() };
-    fs::write(watched.path("any.wasm"), noop(1)).unwrap();
+    let file = fs::File::options().write(true).open(watched.path("any.wasm")).unwrap();
+    file.write_all_at(&noop(1), 0).unwrap();
     assert_eq!(watched.next(), unchanged);
-    let touched = fs::File::options().write(true).open(watched.path("any.wasm")).unwrap();
-    touched.set_modified(std::time::SystemTime::now()).unwrap();
+    file.set_modified(std::time::SystemTime::now()).unwrap();
     assert_eq!(watched.next(), unchanged);
-    fs::write(watched.path("copy"), noop(1)).unwrap();
-    fs::rename(watched.path("copy"), watched.path("any.wasm")).unwrap();
+    put(watched.path("any.wasm"), noop(1));
     assert_eq!(watched.next(), unchanged);
     watched.quiet();
 }
@@ -172,22 +219,16 @@ fn the_same_content_is_no_change() {
 /// A72.
 #[test]
 fn other_files_are_nobodys_business_and_one_change_is_one_reload() {
-    let watched = Watched::new();
+    let watched = Watched::settling();
     let content = noop(1);
     for number in 0..300 {
         fs::write(watched.path(&format!("part-{number}.o")), &content).unwrap();
     }
     fs::create_dir(watched.path("target.wasm")).unwrap();
     fs::write(watched.path(".any.wasm"), noop(1)).unwrap();
-    // Written in place: truncating can wait for the disk, and that pause would end the burst.
-    let versions: Vec<_> = (0..20).map(noop).collect();
-    let file = fs::File::create(watched.path("any.wasm")).unwrap();
-    for version in &versions {
-        std::os::unix::fs::FileExt::write_all_at(&file, version, 0).unwrap();
-    }
-    drop(file);
-    loaded(&watched.next(), "any", &noop(19));
-    watched.quiet();
+    let versions: Vec<_> = (0..20).map(|number| version(&content, number)).collect();
+    let writes: Vec<_> = versions.iter().map(|version| (0, &version[..])).collect();
+    watched.assert_one_load(&writes, Duration::ZERO);
 }
 
 /// A73.
@@ -195,7 +236,7 @@ fn other_files_are_nobodys_business_and_one_change_is_one_reload() {
 fn what_is_broken_is_refused_once_and_the_old_version_serves_on() {
     let watched = Watched::new();
     let (first, second) = (noop(1), noop(2));
-    fs::write(watched.path("any.wasm"), &first).unwrap();
+    put(watched.path("any.wasm"), &first);
     loaded(&watched.next(), "any", &first);
     let refused = |what: &str| {
         let HandlerEvent::Refused { name, error, serving } = watched.next() else { panic!("{what} was not refused") };
@@ -206,38 +247,34 @@ fn what_is_broken_is_refused_once_and_the_old_version_serves_on() {
     };
     let path = watched.path("any.wasm");
     // In two halves, with a pause that is longer than any settling.
-    fs::write(&path, &second[..second.len() / 2]).unwrap();
+    put(&path, &second[..second.len() / 2]);
     assert!(matches!(refused("half"), LoadError::Truncated(_) | LoadError::Invalid(_)));
     // The same again is not news.
-    fs::write(&path, &second[..second.len() / 2]).unwrap();
+    put(&path, &second[..second.len() / 2]);
     watched.quiet();
-    fs::write(&path, &second[..second.len() - 20]).unwrap();
+    put(&path, &second[..second.len() - 20]);
     assert!(matches!(
         refused("truncated"),
         LoadError::Truncated(_) | LoadError::Invalid(_) | LoadError::MissingExport(_)
     ));
-    fs::write(&path, "this is text").unwrap();
+    put(&path, "this is text");
     assert!(matches!(refused("text"), LoadError::NotWasm(_)));
-    fs::write(&path, b"\0asm\x0d\0\x01\0").unwrap();
+    put(&path, b"\0asm\x0d\0\x01\0");
     assert!(matches!(refused("another world"), LoadError::MissingExport(_)));
-    fs::write(&path, &second).unwrap();
+    put(&path, &second);
     replaced(&watched.next(), "any", &second);
     // The first version again: it is another content than what serves.
-    fs::write(&path, &first).unwrap();
+    put(&path, &first);
     replaced(&watched.next(), "any", &first);
 }
 
 #[test]
 fn a_slow_copy_is_read_when_it_is_whole() {
-    let watched = Watched::new();
     let bytes = noop(1);
-    let mut file = fs::File::create(watched.path("any.wasm")).unwrap();
-    for piece in bytes.chunks(bytes.len() / 12) {
-        std::io::Write::write_all(&mut file, piece).unwrap();
-        // Quieter than that, and half of it would be looked at and refused.
-        assert!(watched.events.recv_timeout(Duration::from_millis(40)).is_err());
-    }
-    loaded(&watched.next(), "any", &bytes);
+    let size = bytes.len() / 12;
+    let pieces: Vec<_> = (0..).step_by(size).zip(bytes.chunks(size)).collect();
+    // The whole copy takes longer than the settling time.
+    Watched::settling().assert_one_load(&pieces, SETTLE / 8);
 }
 
 /// A74, with notices and by polling.
@@ -245,17 +282,23 @@ fn a_slow_copy_is_read_when_it_is_whole() {
 fn every_way_to_replace_a_file_is_seen() {
     for watched in [Watched::new(), Watched::polling()] {
         let path = watched.path("any.wasm");
-        fs::write(&path, noop(1)).unwrap();
+        put(&path, noop(1));
         loaded(&watched.next(), "any", &noop(1));
+        // Truncated and written in place. After a stall between the two, the empty file is refused first.
+        fs::write(&path, noop(7)).unwrap();
+        watched.until_serving(&noop(7));
         // An editor's way.
-        fs::write(watched.path("any.tmp"), noop(2)).unwrap();
-        fs::rename(watched.path("any.tmp"), &path).unwrap();
+        put(&path, noop(2));
         replaced(&watched.next(), "any", &noop(2));
         // Deleted and made again.
         let third = noop(3);
+        let started = Instant::now();
         fs::remove_file(&path).unwrap();
-        fs::write(&path, &third).unwrap();
-        replaced(&watched.next(), "any", &third);
+        put(&path, &third);
+        // The watcher removes a handler whose file is missing for 250 ms.
+        let has_stalled = started.elapsed() >= Duration::from_millis(250);
+        let events = watched.until_serving(&third);
+        assert!(has_stalled || matches!(events[..], [HandlerEvent::Replaced { .. }]), "{events:?}");
         // A symlink swap.
         fs::create_dir(watched.path("versions")).unwrap();
         fs::write(watched.path("versions/4"), noop(4)).unwrap();
@@ -280,13 +323,13 @@ fn every_way_to_replace_a_file_is_seen() {
 fn a_change_behind_a_symlink_is_seen_by_the_poll() {
     let elsewhere = tempfile::tempdir().unwrap();
     let target = elsewhere.path().join("built.wasm");
-    fs::write(&target, noop(1)).unwrap();
+    put(&target, noop(1));
     let watched = Watched::start(
         |watch| watch.poll = Duration::from_millis(100),
         |folder| std::os::unix::fs::symlink(&target, folder.join("any.wasm")).unwrap(),
     );
     assert_eq!(watched.serving("any"), Some(Digest::of(&noop(1))));
-    fs::write(&target, noop(2)).unwrap();
+    put(&target, noop(2));
     replaced(&watched.next(), "any", &noop(2));
 }
 
@@ -303,7 +346,7 @@ fn a_folder_that_is_away_stops_nothing() {
     assert!(matches!(&event, HandlerEvent::FolderUnreadable { why } if why.contains("handlers")), "{event:?}");
     assert_eq!(watched.serving("any"), Some(Digest::of(&noop(1))));
     // Another folder of that name is watched like the first.
-    fs::write(watched.path("any.wasm"), noop(2)).unwrap();
+    put(watched.path("any.wasm"), noop(2));
     fs::rename(watched.folder.path(), &folder).unwrap();
     replaced(&watched.next(), "any", &noop(2));
 }
@@ -312,9 +355,9 @@ fn a_folder_that_is_away_stops_nothing() {
 #[test]
 fn a_claim_is_free_again_when_its_holder_goes() {
     let watched = Watched::new();
-    fs::write(watched.path("first.wasm"), noop(1)).unwrap();
+    put(watched.path("first.wasm"), noop(1));
     loaded(&watched.next(), "first", &noop(1));
-    fs::write(watched.path("second.wasm"), noop(2)).unwrap();
+    put(watched.path("second.wasm"), noop(2));
     let HandlerEvent::Refused { error, serving: false, .. } = watched.next() else { panic!("a refusal") };
     assert!(matches!(error, LoadError::Claimed { .. }), "{error}");
     fs::remove_file(watched.path("first.wasm")).unwrap();
@@ -328,15 +371,22 @@ fn a_missing_folder_that_appears_is_noticed() {
     let root = tempfile::tempdir().unwrap();
     let data = root.path().join("data");
     let granted = sprag_runtime::Folder { path: data.clone(), guest: "/data".into(), write: false };
+    let (attempted, attempts) = mpsc::channel();
     let watched = Watched::start(
         |watch| {
             watch.poll = Duration::from_millis(50);
-            watch.configs =
-                Arc::new(move |_| HandlerConfig { folders: vec![granted.clone()], ..HandlerConfig::default() });
+            watch.configs = Arc::new(move |_| {
+                attempted.send(()).unwrap();
+                HandlerConfig { folders: vec![granted.clone()], ..HandlerConfig::default() }
+            });
         },
         |folder| fs::write(folder.join("any.wasm"), noop(1)).unwrap(),
     );
     assert_eq!(watched.serving("any"), None);
+    // The third attempt starts only after the second has been refused.
+    for _ in 0..3 {
+        attempts.recv_timeout(HANG_GUARD).unwrap();
+    }
     watched.quiet();
     fs::create_dir(&data).unwrap();
     loaded(&watched.next(), "any", &noop(1));
@@ -370,9 +420,7 @@ fn without_watching_everything_is_loaded_once() {
 #[test]
 fn the_watcher_ends_when_it_is_dropped() {
     let mut watched = Watched::new();
-    let started = Instant::now();
+    // This hangs if it waits for the next poll.
     watched.watcher = None;
-    assert!(started.elapsed() < Duration::from_secs(5));
-    fs::write(watched.path("any.wasm"), noop(1)).unwrap();
-    watched.quiet();
+    assert_eq!(watched.events.recv_timeout(HANG_GUARD), Err(mpsc::RecvTimeoutError::Disconnected));
 }

@@ -1,6 +1,6 @@
 //! Recording and replay. A test guest does what its message says, so another body stands for another version.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -333,10 +333,10 @@ async fn a_stored_recording_of_version_1_replays() {
 /// Every run after the first, recorded or replayed, gets a restored instance.
 async fn clocks_and_randomness_replay(language: &str, code: &str) {
     // Shared with the SDK conformance tests, because an interpreter takes long to compile.
-    let cache_dir = Some(Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tests-compiled"));
+    let cache_dir = shared_cache();
     let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 1, ..RuntimeConfig::default() });
     let file = format!("{}/../../guests/out/conformance-{language}.wasm", env!("CARGO_MANIFEST_DIR"));
-    let limits = Limits { time: Duration::from_secs(60), ..Limits::default() };
+    let limits = Limits { time: HOUR, ..Limits::default() };
     let settings = HandlerConfig { config: Some([].into()), ..http::with(&["http:unused.invalid".into()], limits) };
     let handler = runtime.unwrap().load(&std::fs::read(file).unwrap(), settings, |_| {}).unwrap();
     let body = json!({"steps": [{"op": "eval", "code": code}], "report": "reports"}).to_string();

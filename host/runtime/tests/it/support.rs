@@ -2,7 +2,9 @@
 
 use std::{
     collections::BTreeMap,
+    path::{Path, PathBuf},
     sync::{Arc, LazyLock},
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -19,15 +21,34 @@ use sprag_runtime::{
     RuntimeConfig, StateReader, Unavailable,
 };
 
+/// The hang guard of every wait for a condition.
+pub(crate) const HANG_GUARD: Duration = Duration::from_secs(60);
+/// Longer than any test runs.
+pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
+
 /// A guest's file.
 pub(crate) fn guest(name: &str) -> Vec<u8> {
     let path = format!("{}/../../guests/out/test-{name}.wasm", env!("CARGO_MANIFEST_DIR"));
     std::fs::read(&path).unwrap_or_else(|error| panic!("{path}: {error}: run guests/test/build first"))
 }
 
+/// Compiled code that the test processes share, so that each guest is compiled once.
+pub(crate) fn shared_cache() -> Option<PathBuf> {
+    Some(Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tests-compiled"))
+}
+
 /// A runtime with a small pool: tests run beside one another in many processes.
 pub(crate) fn runtime() -> Runtime {
-    Runtime::new(RuntimeConfig { max_instances: 20, max_kept: 4, ..RuntimeConfig::default() }).unwrap()
+    let cache_dir = shared_cache();
+    Runtime::new(RuntimeConfig { cache_dir, max_instances: 20, max_kept: 4, ..RuntimeConfig::default() }).unwrap()
+}
+
+/// Replaces the default time limit, which a busy machine can exceed, with an hour.
+pub(crate) fn untimed(mut config: HandlerConfig) -> HandlerConfig {
+    if config.limits.time == Limits::default().time {
+        config.limits.time = HOUR;
+    }
+    config
 }
 
 pub(crate) fn config(name: &str) -> HandlerConfig {
@@ -39,7 +60,7 @@ pub(crate) fn config(name: &str) -> HandlerConfig {
 }
 
 pub(crate) fn load(runtime: &Runtime, name: &str, config: HandlerConfig) -> Arc<Handler> {
-    runtime.load(&guest(name), config, |_| {}).unwrap_or_else(|error| panic!("{name}: {error}"))
+    runtime.load(&guest(name), untimed(config), |_| {}).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
 pub(crate) fn probe() -> Arc<Handler> {
@@ -82,6 +103,25 @@ pub(crate) fn input(body: &str) -> RunInput {
 
 pub(crate) async fn run(handler: &Handler, body: &str) -> RunOutput {
     handler.run(input(body)).await
+}
+
+/// Runs a handler that may spin for ten time slices, then lets its time limit expire. Needs Tokio's paused clock.
+pub(crate) async fn run_and_expire(handler: &Handler, body: &str) -> RunOutput {
+    let expire = async {
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+        }
+        tokio::time::advance(2 * HOUR).await;
+    };
+    tokio::join!(run(handler, body), expire).0
+}
+
+pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
+    let deadline = std::time::Instant::now() + HANG_GUARD;
+    while !condition() {
+        assert!(std::time::Instant::now() < deadline, "{what}: not within {HANG_GUARD:?}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 /// The text a guest said by discarding the message.
@@ -234,7 +274,7 @@ pub(crate) fn patched(bytes: &[u8], from: &str, to: &str) -> Vec<u8> {
 }
 
 pub(crate) fn pool_off() -> RuntimeConfig {
-    RuntimeConfig { pool: PoolMode::Off, ..RuntimeConfig::default() }
+    RuntimeConfig { pool: PoolMode::Off, cache_dir: shared_cache(), ..RuntimeConfig::default() }
 }
 
 /// The same component under another digest: a section that nobody reads says so.
