@@ -10,3 +10,9 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 pub mod transport;
+pub mod wait;
+
+/// The seed that `SPRAG_SEED` sets for randomised tests.
+pub fn seed() -> Option<u64> {
+    std::env::var("SPRAG_SEED").ok().map(|seed| seed.parse().expect("SPRAG_SEED is a number"))
+}

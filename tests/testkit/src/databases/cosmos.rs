@@ -11,6 +11,8 @@ use std::{
 
 use sprag_databases::cosmos::{Account, Options, drop_database};
 
+use crate::wait::HANG_GUARD;
+
 const PACKAGE: &str = "@vercel/cosmosdb-server";
 const VERSION: &str = "1.0.1";
 /// The key of the stand-in's account: a test looks for it where it must not be.
@@ -40,7 +42,13 @@ impl Cosmos {
     /// Options for it. The stand-in's consistency is Session, as that of the emulators.
     pub fn options(&self) -> Options {
         let account = Account::parse(&self.connection).expect("it is a connection string");
-        Options { database: self.database.clone(), allow_relaxed_consistency: true, ..Options::new(account) }
+        Options {
+            database: self.database.clone(),
+            allow_relaxed_consistency: true,
+            request_timeout: HANG_GUARD,
+            time_limit: HANG_GUARD,
+            ..Options::new(account)
+        }
     }
 
     /// Whether it is the stand-in, whose consistency and key are known.

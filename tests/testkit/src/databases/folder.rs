@@ -19,7 +19,7 @@ pub(super) struct Use {
     _users: File,
 }
 
-fn open(path: &Path) -> std::io::Result<File> {
+pub(super) fn open(path: &Path) -> std::io::Result<File> {
     File::options().read(true).append(true).create(true).open(path)
 }
 
@@ -42,6 +42,7 @@ pub(super) fn lock(folder: &Path) -> Guard {
 pub(super) fn enter(folder: &Path, _: &Guard, idle_seconds: u32) -> Use {
     let users = open(&folder.join("users")).expect("the folder is there");
     users.lock_shared().expect("nobody holds it alone for long");
+    fs::write(folder.join("used"), "").expect("the folder can be written");
     let watched = open(&folder.join("watch")).expect("the folder is there");
     if watched.try_lock().is_ok() {
         watched.unlock().expect("it was just locked");
@@ -62,7 +63,12 @@ pub(super) fn enter(folder: &Path, _: &Guard, idle_seconds: u32) -> Use {
     Use { _users: users }
 }
 
-/// A folder's name below the system's for temporary things.
+/// A server's folder, in memory if there is room: a database is about 300 files, and deleting them from a disk can take
+/// seconds. `TMPDIR` overrides this. Optimised builds are benchmarks, which need a disk.
 pub(super) fn named(name: &str) -> PathBuf {
-    std::env::temp_dir().join(format!("sprag-test-postgres-{}{name}", rustix::process::geteuid().as_raw()))
+    const MEMORY: &str = "/dev/shm";
+    let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|it| it.f_blocks * it.f_frsize >= 2 << 30);
+    let in_memory = cfg!(debug_assertions) && has_room && std::env::var_os("TMPDIR").is_none();
+    let parent = if in_memory { PathBuf::from(MEMORY) } else { std::env::temp_dir() };
+    parent.join(format!("sprag-test-postgres-{}{name}", rustix::process::geteuid().as_raw()))
 }

@@ -12,11 +12,8 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use super::{
-    PASSWORD, USER,
-    ports::Ports,
-    server::{PATIENCE, pause},
-};
+use super::{PASSWORD, USER, ports::Ports, server::pause};
+use crate::wait::HANG_GUARD;
 
 const LAUNCHER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../samples/rabbitmq/local-rabbitmq");
 /// The launcher uses the three ports before this one.
@@ -94,7 +91,7 @@ impl RabbitMq {
         let accepts = |port: u16| TcpStream::connect(("127.0.0.1", port)).is_ok();
         let started = Instant::now();
         while !(accepts(self.port()) && (!self.tls || accepts(self.tls_port()))) {
-            assert!(is_running(child) && started.elapsed() < PATIENCE, "RabbitMQ did not start:\n{}", self.log());
+            assert!(is_running(child) && started.elapsed() < HANG_GUARD, "RabbitMQ did not start:\n{}", self.log());
             pause();
         }
     }
@@ -148,7 +145,7 @@ impl RabbitMq {
             let started = Instant::now();
             // The port mapper ends shortly after the server.
             while is_running(child) || !self.ports.are_free() {
-                assert!(started.elapsed() < PATIENCE, "RabbitMQ did not stop:\n{}", self.log());
+                assert!(started.elapsed() < HANG_GUARD, "RabbitMQ did not stop:\n{}", self.log());
                 pause();
             }
         }

@@ -1,11 +1,11 @@
 //! A PostgreSQL server in a folder of its own.
 
 use std::{
-    fs,
+    fs::{self, File, TryLockError},
     net::TcpListener,
     os::unix::{fs::chown, process::CommandExt as _},
     path::{Path, PathBuf},
-    process::Stdio,
+    process::{Command, Stdio},
     sync::atomic::{AtomicU32, Ordering},
     time::{Duration, Instant},
 };
@@ -13,9 +13,10 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use super::{PASSWORD, USER, folder, ports::Ports, programs};
+use crate::wait::HANG_GUARD;
 
-/// How long starting and stopping may take on a busy machine.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+/// How long the shared folder outlives its last use.
+const IDLE_SECONDS: u32 = 20;
 /// The SCRAM verifier of [`PASSWORD`] with one iteration. The usual 4,096 dominate the CPU time of unoptimised tests.
 const VERIFIER: &str = "SCRAM-SHA-256$1:c3ByYWctdGVzdC1zYWx0IQ==$\
     lb/NJMhYwaqFaUmh0hwXiIMLUIe844TrVAoRIRG5wCM=:S5FvSKVl92hwiJ30gdX+dl2GXQEPBeHASYcU+IBqngY=";
@@ -47,7 +48,12 @@ impl Server {
         let folder = folder::named(&format!("-{}-{number}", std::process::id()));
         let guard = folder::lock(&folder);
         let in_use = folder::enter(&folder, &guard, 0);
-        initialize(&folder, &setup);
+        let shared = folder::named("");
+        let shared_guard = folder::lock(&shared);
+        let _shared_use = folder::enter(&shared, &shared_guard, IDLE_SECONDS);
+        let initial = initial_data(&shared, &shared_guard);
+        drop(shared_guard);
+        initialize(&folder, &initial, &setup);
         let ports = Ports::reserve();
         let port = run(&folder, &setup, Some(ports.first));
         Self { folder, port, setup, _ports: ports, _use: in_use }
@@ -131,31 +137,63 @@ impl Drop for Server {
     }
 }
 
-/// The server that all tests share, and this process's use of it.
+/// A reservation of one database on the server that all tests share.
 pub(super) struct Shared {
     pub(super) port: u16,
+    _reservation: Reservation,
     _use: folder::Use,
 }
 
+/// A locked file named after a database. A file that nobody has locked marks a database that can be dropped.
+pub(super) struct Reservation {
+    pub(super) database: String,
+    path: PathBuf,
+    _lock: File,
+}
+
+impl Reservation {
+    fn take(directory: &Path, database: String) -> Option<Self> {
+        let path = directory.join(&database);
+        let file = folder::open(&path).expect("the folder can be written");
+        match file.try_lock() {
+            Ok(()) => Some(Self { database, path, _lock: file }),
+            Err(TryLockError::WouldBlock) => None,
+            Err(TryLockError::Error(error)) => panic!("cannot lock {}: {error}", path.display()),
+        }
+    }
+
+    pub(super) fn delete(self) {
+        // The previous holder may have deleted the file after this one had opened it.
+        if let Err(error) = fs::remove_file(&self.path) {
+            assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{}", self.path.display());
+        }
+    }
+}
+
 impl Shared {
-    pub(super) fn join() -> Self {
+    /// Also takes over the reservations that have ended.
+    pub(super) fn join(database: String) -> (Self, Vec<Reservation>) {
         let folder = folder::named("");
         let guard = folder::lock(&folder);
-        // Long enough for the next test of a run to begin.
-        let in_use = folder::enter(&folder, &guard, 20);
+        let in_use = folder::enter(&folder, &guard, IDLE_SECONDS);
         let running = postmaster(&folder).filter(|found| found.ready).map(|found| found.port);
         let port = running.unwrap_or_else(|| {
             let _ = fs::remove_dir_all(folder.join("data"));
-            // Nothing of it must survive the machine.
-            let off = |name: &str| (name.to_owned(), "off".to_owned());
-            let setup = Setup {
-                settings: vec![off("fsync"), off("full_page_writes"), ("max_connections".into(), "300".into())],
-                ..Setup::default()
-            };
-            initialize(&folder, &setup);
+            // Nothing of it must survive the machine. Autovacuum would change query plans at random moments.
+            let settings =
+                [("fsync", "off"), ("full_page_writes", "off"), ("autovacuum", "off"), ("max_connections", "300")];
+            let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+            let setup = Setup { settings, ..Setup::default() };
+            initialize(&folder, &initial_data(&folder, &guard), &setup);
             run(&folder, &setup, None)
         });
-        Self { port, _use: in_use }
+        let directory = folder.join("reservations");
+        fs::create_dir_all(&directory).expect("the folder can be written");
+        let files: Vec<_> = fs::read_dir(&directory).expect("the folder can be read").collect();
+        let names = files.into_iter().map(|file| file.expect("the folder can be read").file_name());
+        let ended = names.filter_map(|name| Reservation::take(&directory, name.into_string().ok()?)).collect();
+        let reservation = Reservation::take(&directory, database).expect("the name is new");
+        (Self { port, _reservation: reservation, _use: in_use }, ended)
     }
 }
 
@@ -163,13 +201,19 @@ pub(super) fn url(port: u16, database: &str) -> String {
     format!("postgres://{USER}:{PASSWORD}@127.0.0.1:{port}/{database}?sslmode=prefer")
 }
 
-fn initialize(folder: &Path, setup: &Setup) {
-    let data = folder.join("data");
+/// The output of `initdb`, kept in the shared folder. Copying it takes a tenth of the CPU time of running `initdb`.
+fn initial_data(folder: &Path, _: &folder::Guard) -> PathBuf {
+    let (initial, data) = (folder.join("initial"), folder.join("incomplete"));
+    if initial.exists() {
+        return initial;
+    }
+    if data.exists() {
+        fs::remove_dir_all(&data).expect("the folder can be written");
+    }
     fs::create_dir_all(&data).expect("the folder can be written");
     let password = folder.join("password");
     fs::write(&password, VERIFIER).expect("the folder can be written");
-    let owner = programs::owner();
-    if let Some(owner) = owner {
+    if let Some(owner) = programs::owner() {
         chown(&data, Some(owner.uid), Some(owner.gid)).expect("root may give it away");
     }
     let common = ["--no-sync", "-E", "UTF8", "-A", "scram-sha-256", "-U", USER, "--locale=C.UTF-8"];
@@ -190,6 +234,14 @@ fn initialize(folder: &Path, setup: &Setup) {
     if initialize(&["--locale-provider=icu", "--icu-locale=en-US"]).is_err() {
         initialize(&[]).unwrap_or_else(|problem| panic!("initdb failed: {problem}"));
     }
+    fs::rename(&data, &initial).expect("the folder can be written");
+    initial
+}
+
+fn initialize(folder: &Path, initial: &Path, setup: &Setup) {
+    let (data, owner) = (folder.join("data"), programs::owner());
+    let copied = Command::new("cp").arg("-a").arg(initial).arg(&data).status().expect("cp can be started");
+    assert!(copied.success(), "cannot copy {}", initial.display());
     for (name, text) in &setup.files {
         use std::os::unix::fs::PermissionsExt as _;
         let file = data.join(name);
@@ -207,7 +259,7 @@ fn run(folder: &Path, setup: &Setup, port: Option<u16>) -> u16 {
     let first = Instant::now();
     // A given port is the one that it had, and the processes of the one before may need a moment to end.
     for tried in 0.. {
-        if tried >= 5 && (port.is_none() || first.elapsed() > PATIENCE) {
+        if tried >= 5 && (port.is_none() || first.elapsed() > HANG_GUARD) {
             break;
         }
         let chosen = port.unwrap_or_else(|| {
@@ -226,7 +278,7 @@ fn run(folder: &Path, setup: &Setup, port: Option<u16>) -> u16 {
         command.stdout(output.try_clone().expect("a file can be opened twice")).stderr(output).process_group(0);
         let ended = programs::wait_aside(command.spawn().expect("postgres can be started"));
         let begun = Instant::now();
-        while begun.elapsed() < PATIENCE && !ended.load(Ordering::Relaxed) {
+        while begun.elapsed() < HANG_GUARD && !ended.load(Ordering::Relaxed) {
             if postmaster(folder).is_some_and(|found| found.ready && found.port == chosen) {
                 return chosen;
             }
@@ -242,7 +294,7 @@ fn stop(folder: &Path, signal: Signal) {
     let _ = kill_process(found.pid, signal);
     let begun = Instant::now();
     while test_kill_process(found.pid).is_ok() {
-        assert!(begun.elapsed() < PATIENCE, "postgres did not stop");
+        assert!(begun.elapsed() < HANG_GUARD, "postgres did not stop");
         pause();
     }
     let _ = fs::remove_file(folder.join("data/postmaster.pid"));
@@ -298,5 +350,5 @@ fn postmaster(folder: &Path) -> Option<Postmaster> {
 
 #[expect(clippy::disallowed_methods, reason = "another program's file is looked at again and again, within a bound")]
 pub(super) fn pause() {
-    std::thread::sleep(Duration::from_millis(20));
+    std::thread::sleep(Duration::from_millis(5));
 }

@@ -32,6 +32,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use sprag_databases::sqlserver::{Options, SqlServerStore, schema_sql};
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_rustls::rustls::{
     ServerConfig,
@@ -42,7 +43,8 @@ use tokio_rustls::rustls::{
 
 pub use handshake::{Encryption, LoginPolicy};
 
-use super::{Database, PASSWORD, USER, fresh_database};
+use super::{Database, PASSWORD, USER, database::from_template};
+use crate::wait::HANG_GUARD;
 
 /// What PostgreSQL lacks of what the statements call, and the catalogue as the statements ask for it.
 const SETUP: &str = include_str!("setup.sql");
@@ -106,12 +108,26 @@ pub struct Fake {
     shared: Arc<Shared>,
     at: SocketAddr,
     accept: JoinHandle<()>,
-    database: Database,
+    database: Arc<Database>,
 }
 
 impl Fake {
     pub async fn start() -> Self {
         Self::start_with(None, true).await
+    }
+
+    /// One that already has the store's tables, in the default schemas.
+    pub async fn start_migrated() -> Self {
+        let schema = schema_sql(&Options::new(""), 0).expect("version 0 is known");
+        let translation = [include_str!("lexer.rs"), include_str!("translate.rs"), include_str!("session.rs")];
+        let migrate = |database: Arc<Database>| async move {
+            set_up(Arc::clone(&database)).await;
+            let fake = Self::serve(database, None, true).await;
+            let options =
+                Options { statement_timeout: HANG_GUARD, connect_timeout: HANG_GUARD, ..Options::new(fake.url()) };
+            SqlServerStore::open(options).await.expect("the schema is created");
+        };
+        Self::serve(Arc::new(from_template((SETUP, schema, translation), migrate).await), None, true).await
     }
 
     /// An engine that has no `EXECUTE AS`.
@@ -137,8 +153,10 @@ impl Fake {
     }
 
     async fn start_with(tls: Option<Arc<ServerConfig>>, has_users: bool) -> Self {
-        let database = fresh_database().await;
-        database.client().await.batch_execute(SETUP).await.expect("the database takes the set-up");
+        Self::serve(Arc::new(from_template(SETUP, set_up).await), tls, has_users).await
+    }
+
+    async fn serve(database: Arc<Database>, tls: Option<Arc<ServerConfig>>, has_users: bool) -> Self {
         let shared = Arc::new(Shared {
             postgres: database.url().to_owned(),
             tls,
@@ -250,6 +268,10 @@ impl Drop for Fake {
         self.accept.abort();
         self.shared.sessions.lock().drain(..).for_each(|session| session.abort());
     }
+}
+
+async fn set_up(database: Arc<Database>) {
+    database.client().await.batch_execute(SETUP).await.expect("the database takes the set-up");
 }
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {

@@ -114,8 +114,8 @@ async fn log_in(shared: &Shared) -> Option<Client> {
         let _ = connection.await;
     });
     // A name without a schema is one of dbo's. PostgreSQL would look into the schema of the user's name first, which is the store's.
-    // SQL Server has no incremental sort.
-    client.batch_execute("SET search_path = public; SET enable_incremental_sort = off").await.ok()?;
+    // SQL Server has no incremental sort and no JIT.
+    client.batch_execute("SET search_path = public; SET enable_incremental_sort = off; SET jit = off").await.ok()?;
     Some(client)
 }
 

@@ -14,7 +14,8 @@ CREATE FUNCTION has_perms_by_name(name text, class text, permission text) RETURN
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE format('[%s].[%s]', n.nspname, c.relname) = name AND class = 'OBJECT' AND permission = 'ANY' $$;
 
-CREATE TABLE sys.databases AS SELECT current_database()::text AS name, 1 AS is_read_committed_snapshot_on;
+CREATE TABLE sys.options AS SELECT 1 AS is_read_committed_snapshot_on;
+CREATE VIEW sys.databases AS SELECT current_database()::text AS name, is_read_committed_snapshot_on FROM sys.options;
 
 -- Types as they were declared: PostgreSQL has one for bytes and one for texts.
 CREATE TABLE sys.declared (table_schema text, table_name text, column_name text, data_type text, length bigint, collation_name text);
