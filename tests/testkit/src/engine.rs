@@ -9,11 +9,11 @@ use sprag_core::{effect::Commit, ids::EntityName, message::Delivery};
 use sprag_engine::{Claim, CommitError, Decided, Engine, Parked, Written};
 use sprag_split::{Parts, SplitEngine};
 use sprag_transport::Part;
-use tokio::time::{Instant, sleep};
 
 use crate::{
     store::sample,
-    transport::{Bench, EVENTUALLY, peeked_ids},
+    transport::{Bench, EVENTUALLY, Locked, peeked_ids},
+    wait::until,
 };
 
 /// Makes a test of every rule for engines: see [`transport_conformance!`](crate::transport_conformance).
@@ -76,24 +76,28 @@ impl Bench {
 
     /// Completions may still be in flight when a commit returns.
     pub(crate) async fn until_active(&self, source: &str, ids: &[&str]) {
-        let deadline = Instant::now() + EVENTUALLY;
-        loop {
-            let active = self.peek(source, Part::Active).await;
-            if peeked_ids(&active) == ids {
-                return;
-            }
-            assert!(Instant::now() < deadline, "expected {ids:?}, found {:?}", peeked_ids(&active));
-            sleep(Duration::from_millis(5)).await;
-        }
+        let is_reached = async || peeked_ids(&self.peek(source, Part::Active).await) == ids;
+        until(&format!("{source} has {ids:?}"), is_reached).await;
+    }
+
+    /// Claims through a new engine and fetches one message, under a lock that may expire.
+    pub(crate) async fn hold(&self, source: &str) -> Locked<(Arc<dyn Claim>, Delivery)> {
+        let claim = try_claim(&*(self.engine)(self, source.into())).await?;
+        let delivery = claim.fetch(1).await?.pop().ok_or("no message is waiting")?;
+        Ok((claim, delivery))
     }
 }
 
 pub(crate) async fn claim(engine: &dyn Engine) -> Arc<dyn Claim> {
-    let claim = engine.claim(1, EVENTUALLY).await.expect("claiming works").pop().expect("there is work");
+    try_claim(engine).await.expect("claiming works")
+}
+
+pub(crate) async fn try_claim(engine: &dyn Engine) -> Locked<Arc<dyn Claim>> {
+    let claim = engine.claim(1, EVENTUALLY).await?.pop().ok_or("there is no work")?;
     if claim.session().is_some() {
-        claim.state().await.expect("the state is read");
+        claim.state().await?;
     }
-    claim
+    Ok(claim)
 }
 
 pub(crate) fn decide(delivery: &Delivery, commit: Commit) -> Decided {

@@ -6,6 +6,9 @@
 //!
 //! Rules wait with tokio's time only, so they run where it is paused as well as in real time. Where a lock has to lapse they ask the
 //! entity for how long that takes ([`Transport::describe`]), so a transport may make [`SHORT_LOCK`] longer if it must.
+//!
+//! The trait cannot end a lock early, so a rule about expiry takes a short lock and waits. [`Bench::under_short_lock`]
+//! keeps the steps that need such a lock independent of speed.
 
 pub mod dead_letters;
 pub mod locks;
@@ -16,9 +19,12 @@ pub mod scheduled;
 pub mod sending;
 pub mod sessions;
 
-use std::{any::Any, sync::Arc, time::Duration};
+use std::{any::Any, error::Error, pin::pin, sync::Arc, time::Duration};
 
-use crate::store::sample;
+use crate::{
+    store::sample,
+    wait::{HANG_GUARD, guarded},
+};
 use sprag_core::{
     ids::{EntityName, SequenceNumber, SessionId},
     message::{Delivery, Message, Value, property},
@@ -27,6 +33,7 @@ use sprag_core::{
 use sprag_store::Store;
 
 use sprag_transport::{Parked, Part, Peeked, Session, Settlement, Transport};
+use tokio::time::{Instant, timeout};
 
 /// Builds the engine of [`sample::endpoint`] for a source.
 pub type EngineFactory = Box<dyn Fn(&Bench, EntityName) -> Arc<dyn sprag_engine::Engine> + Send + Sync>;
@@ -56,7 +63,7 @@ pub struct EntitySpec {
 }
 
 /// The lock duration of the entities on which locks lapse.
-pub const SHORT_LOCK: Duration = Duration::from_millis(1_500);
+pub const SHORT_LOCK: Duration = Duration::from_secs(1);
 
 const fn spec(
     name: &'static str,
@@ -67,7 +74,8 @@ const fn spec(
     EntitySpec { name, requires_session, lock_duration, max_delivery_count }
 }
 
-const LONG_LOCK: Duration = Duration::from_secs(30);
+/// The longest that brokers allow. It exceeds the hang guard, so no rule passes because such a lock expired.
+const LONG_LOCK: Duration = Duration::from_secs(300);
 const ENTITIES: [EntitySpec; 8] = [
     spec("sessions", true, LONG_LOCK, 10),
     spec("sessions-two", true, LONG_LOCK, 2),
@@ -184,7 +192,23 @@ macro_rules! transport_conformance {
 /// How long a rule waits for what must not come.
 pub(crate) const SOON: Duration = Duration::from_millis(30);
 /// How long a rule waits at most for what must come.
-pub(crate) const EVENTUALLY: Duration = Duration::from_secs(20);
+pub(crate) const EVENTUALLY: Duration = HANG_GUARD;
+
+/// The result of steps that fail if their lock expires.
+pub(crate) type Locked<T> = Result<T, Box<dyn Error>>;
+
+/// Checks that `waiter` waits, and that it returns after `trigger`.
+pub(crate) async fn woken_by<T>(waiter: impl Future<Output = T>, trigger: impl Future<Output = ()>) -> T {
+    let mut waiter = pin!(waiter);
+    assert!(timeout(SOON, &mut waiter).await.is_err(), "it did not wait");
+    guarded("the waiter is woken", async { tokio::join!(waiter, trigger).0 }).await
+}
+
+/// Checks a delivery count, which each further expired lock may have raised by one.
+#[track_caller]
+pub(crate) fn assert_deliveries(found: u32, expected: u32, expired: u32) {
+    assert!((expected..=expected + expired).contains(&found), "{found} deliveries, expected {expected} (+{expired})");
+}
 
 pub(crate) fn entity(name: &str) -> EntityName {
     name.into()
@@ -281,6 +305,29 @@ impl Bench {
 
     pub(crate) async fn lock_duration(&self, source: &str) -> Duration {
         self.transport.describe(&entity(source)).await.expect("the entity is there").lock_duration
+    }
+
+    /// Runs steps that take a short lock of `source` and need it to their end. An error fails the rule unless the
+    /// lock can have expired. Then the transport is right to refuse, and the steps run on the redelivered message.
+    ///
+    /// Also returns how many locks can have expired meanwhile: zero, unless the steps took as long as a lock.
+    pub(crate) async fn under_short_lock<T>(
+        &self,
+        source: &str,
+        mut steps: impl AsyncFnMut() -> Locked<T>,
+    ) -> (T, u32) {
+        let (lock, first) = (self.lock_duration(source).await, Instant::now());
+        loop {
+            let requested = Instant::now();
+            match steps().await {
+                Ok(value) => return (value, first.elapsed().div_duration_f64(lock) as u32),
+                Err(error) => {
+                    assert!(requested.elapsed() >= lock, "failed while the lock was valid: {error}");
+                    assert!(first.elapsed() < HANG_GUARD, "{error}");
+                    eprintln!("the lock expired after {:?}: {error}", requested.elapsed());
+                }
+            }
+        }
     }
 
     /// Lets every lock of the entity lapse that is not renewed.

@@ -13,7 +13,7 @@ use sprag_engine::CommitError;
 use sprag_store::{Queries as _, Records as _};
 use sprag_transport::Transport as _;
 
-use crate::support::{EVENTUALLY, claim, decided, engine, in_session};
+use crate::support::{EVENTUALLY, claim, decided, engine, in_session, shorten_locks};
 
 fn queue() -> EntitySpec {
     EntitySpec::queue("q").with_sessions()
@@ -58,11 +58,12 @@ async fn a_batch_is_one_transaction_and_repeats_no_event() {
 
 #[tokio::test]
 async fn an_expired_claim_counts_only_its_oldest_message() {
-    let (engine, _dir) = engine(vec![EntitySpec { lock_duration: Duration::from_secs(2), ..queue() }]).await;
+    let (engine, _dir) = engine(vec![queue()]).await;
     engine.send(&"q".into(), messages(3)).await.unwrap();
     for expected in [[1, 1, 1], [2, 1, 1]] {
-        let (_claim, deliveries) = claim(&engine, "q").await;
+        let (claim, deliveries) = claim(&engine, "q").await;
         assert_eq!(deliveries.iter().map(|it| it.delivery_count).collect::<Vec<_>>(), expected);
+        shorten_locks(&engine, "q", async || assert!(claim.renew().await.is_ok())).await;
     }
 }
 

@@ -4,10 +4,7 @@
 
 use std::{
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicI64, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -23,46 +20,17 @@ use sprag_core::{
 };
 use sprag_store::{NewAction, Outbox as _, Purge as _, Queries as _, Question, Records as _, Retention, Try, query};
 use sprag_transport::{Error, Parked, Part, Peeked, Session, Settlement, Transport as _};
-use tempfile::TempDir;
 
-use crate::support::{claim, decided};
+use crate::support::{EVENTUALLY, T0, claim, decided, engine, in_session, message, timed, until, until_dead};
 
 const SOON: Duration = Duration::from_millis(30);
-const EVENTUALLY: Duration = Duration::from_secs(20);
-const T0: i64 = 1_796_000_000_000;
 
 fn open(dir: &Path) -> Engine {
     Engine::open(Options::new(dir)).expect("it opens")
 }
 
-async fn engine(specs: Vec<EntitySpec>) -> (Engine, TempDir) {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path());
-    engine.declare(specs).await.unwrap();
-    (engine, dir)
-}
-
-/// An engine whose wall clock the test sets.
-async fn timed(specs: Vec<EntitySpec>) -> (Engine, TempDir, Arc<AtomicI64>) {
-    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(AtomicI64::new(T0)));
-    let mut options = Options::new(dir.path());
-    let shown = Arc::clone(&clock);
-    options.clock = Arc::new(move || Timestamp(shown.load(Relaxed)));
-    let engine = Engine::open(options).unwrap();
-    engine.declare(specs).await.unwrap();
-    (engine, dir, clock)
-}
-
 fn name(text: &str) -> EntityName {
     text.into()
-}
-
-fn message(id: &str) -> Message {
-    Message { message_id: Some(id.into()), body: Body::Data(b"{}"[..].into()), ..Message::default() }
-}
-
-fn in_session(session: &str, id: &str) -> Message {
-    Message { session_id: Some(session.into()), ..message(id) }
 }
 
 async fn send(engine: &Engine, to: &str, message: Message) -> SequenceNumber {
@@ -87,22 +55,6 @@ async fn offered(engine: &Engine, from: &str) -> Arc<dyn Session> {
 
 async fn next(session: &Arc<dyn Session>) -> Delivery {
     session.receive(EVENTUALLY).await.unwrap().expect("a message comes")
-}
-
-/// Waits for what the engine does by itself.
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..2_000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("{what}: not within ten seconds");
-}
-
-async fn until_dead(engine: &Engine, entity: &str, count: usize) -> Vec<Peeked> {
-    until("dead letters", async || peek(engine, entity, Part::DeadLetters).await.len() >= count).await;
-    peek(engine, entity, Part::DeadLetters).await
 }
 
 fn shop() -> Vec<EntitySpec> {
@@ -717,7 +669,7 @@ async fn fifty_sessions_side_by_side_keep_their_order() {
         .map(|_| {
             let (engine, seen) = (engine.clone(), Arc::clone(&seen));
             tokio::spawn(async move {
-                while let Some(session) = engine.accept_next(&name("s"), Duration::from_millis(500)).await.unwrap() {
+                while let Some(session) = engine.accept_next(&name("s"), crate::support::ENDLESS).await.unwrap() {
                     while let Some(delivery) = session.receive(Duration::ZERO).await.unwrap() {
                         assert_eq!(delivery.message.session_id.as_ref(), Some(session.id()));
                         let n = delivery.message.message_id.as_ref().unwrap().as_str().parse().unwrap();
@@ -739,11 +691,15 @@ async fn fifty_sessions_side_by_side_keep_their_order() {
             })
         })
         .collect();
-    for task in senders.into_iter().chain(receivers) {
+    for task in senders {
         task.await.unwrap();
+    }
+    until("all are settled", async || engine.describe(&name("s")).await.unwrap().active == 0).await;
+    for task in receivers {
+        task.abort();
+        assert!(task.await.unwrap_err().is_cancelled());
     }
     let seen = seen.lock().clone();
     assert_eq!(seen.len(), 50);
     assert!(seen.values().all(|numbers| *numbers == (0..40).collect::<Vec<_>>()), "{seen:?}");
-    assert_eq!(engine.describe(&name("s")).await.unwrap().active, 0);
 }

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests, where a panic is the answer")]
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support;
 use bytes::Bytes;
@@ -51,7 +51,7 @@ async fn several_messages_are_in_flight() {
     let got = source.receive(3, EVENTUALLY, Mode::PeekLock).await.unwrap();
     assert_eq!(ids(&got), ["1", "2", "3"]);
     assert_eq!((got[0].sequence, got[0].enqueue_sequence, got[0].delivery_count), (sent[0], sent[0], 1));
-    assert!(got[0].lock.unwrap().until > now().after(Duration::from_secs(20)));
+    assert!(got[0].lock.unwrap().until > now().after(LONG_LOCK - EVENTUALLY));
     source.settle(token(&got[1]), complete()).await.unwrap();
     let lost = source.settle(token(&got[1]), complete()).await;
     assert!(matches!(lost, Err(Error::LockLost)), "{lost:?}");
@@ -202,7 +202,7 @@ async fn properties_are_modified_when_settled() {
 /// A lock that lapses again and again uses the deliveries up; the message ends among the dead letters.
 #[tokio::test]
 async fn lapsed_locks_end_in_the_dead_letters() {
-    let short = |spec: EntitySpec| EntitySpec { lock_duration: Duration::from_secs(1), max_delivery_count: 2, ..spec };
+    let short = |spec: EntitySpec| EntitySpec { max_delivery_count: 2, ..spec };
     let (engine, _dir) =
         engine(vec![short(EntitySpec::queue("q")), short(EntitySpec::queue("s").with_sessions())]).await;
     engine.target(&"q".into()).unwrap().send(vec![message("m")]).await.unwrap();
@@ -214,6 +214,8 @@ async fn lapsed_locks_end_in_the_dead_letters() {
         let session = sessions.accept_next(EVENTUALLY).await.unwrap().unwrap();
         let held = session.receive(1, EVENTUALLY, Mode::PeekLock).await.unwrap();
         assert_eq!(held[0].delivery_count, count);
+        shorten_locks(&engine, "q", async || assert!(source.renew(&[token(&got[0])])[0].is_ok())).await;
+        shorten_locks(&engine, "s", async || assert!(session.renew().is_ok())).await;
         until("the locks lapse", async || !session.is_held() && source.renew(&[token(&got[0])])[0].is_err()).await;
         let lost = source.settle(token(&got[0]), complete()).await;
         assert!(matches!(lost, Err(Error::LockLost)), "{lost:?}");
@@ -240,10 +242,12 @@ async fn a_session_has_several_in_flight_in_order() {
     assert!(matches!(source.receive(1, EVENTUALLY, Mode::PeekLock).await, Err(Error::SessionRequired(_))));
     let session = source.accept_next(EVENTUALLY).await.unwrap().unwrap();
     assert_eq!(session.id().as_str(), "a");
+    let begun = Instant::now();
     let got = session.receive(3, EVENTUALLY, Mode::PeekLock).await.unwrap();
     assert_eq!(ids(&got), ["1", "2", "3"]);
-    // Each is computed from two clock readings, so they can differ slightly.
-    assert!(got[0].lock.unwrap().until.0.abs_diff(session.locked_until().0) < 1_000);
+    // Each is computed from two clock readings, so they can differ by the time between those.
+    let difference = got[0].lock.unwrap().until.0.abs_diff(session.locked_until().0);
+    assert!(u128::from(difference) <= begun.elapsed().as_millis() + 2, "{difference} ms");
     session.settle(token(&got[1]), complete()).await.unwrap();
     session.settle(token(&got[0]), abandon()).await.unwrap();
     let again = session.receive(3, EVENTUALLY, Mode::PeekLock).await.unwrap();
@@ -453,14 +457,14 @@ async fn many_idle_sessions_and_waiting_receivers() {
     let mut waiting = Vec::new();
     for n in 0..1_000 {
         let source = engine.source(&format!("q{}", n % 10).into()).unwrap();
-        waiting.push(tokio::spawn(async move { source.receive(1, Duration::from_secs(60), Mode::PeekLock).await }));
+        waiting.push(tokio::spawn(async move { source.receive(1, ENDLESS, Mode::PeekLock).await }));
     }
     let target: Vec<_> = (0..10).map(|n| engine.target(&format!("q{n}").into()).unwrap()).collect();
     for target in &target {
         target.send((0..100).map(|n| message(&format!("m{n}"))).collect()).await.unwrap();
     }
     for receiver in waiting {
-        assert_eq!(receiver.await.unwrap().unwrap().len(), 1);
+        assert_eq!(guarded("the receiver is woken", receiver).await.unwrap().unwrap().len(), 1);
     }
     assert_eq!(engine.source(&"s0".into()).unwrap().sessions(Sessions::WithMessages, 0, 10_000).unwrap().len(), 1_000);
     assert_eq!(engine.peek(&"q0".into(), Part::Active, None, SequenceNumber(0), 1_000).await.unwrap().len(), 100);

@@ -123,9 +123,10 @@ async fn entities_are_updated_in_place() {
     };
     let view = engine.update_entity(EntitySpec { name: name("Q"), ..changed.clone() }).await.unwrap();
     assert_eq!((view.spec, view.updated_at, view.created_at), (changed.clone(), Timestamp(T0 + 5_000), Timestamp(T0)));
+    let begun = std::time::Instant::now();
     let got = take(&engine, "q").await;
-    // Part of a millisecond may have passed.
-    assert!((T0 + 64_000..=T0 + 65_000).contains(&got.lock.unwrap().until.0));
+    // The engine's wall clock stands still, while the lock runs in real time.
+    assert!((T0 + 64_999 - begun.elapsed().as_millis() as i64..=T0 + 65_000).contains(&got.lock.unwrap().until.0));
     let large = Message { body: sprag_core::message::Body::Data(vec![0; 3_000].into()), ..message("2") };
     let error = engine.target(&name("q")).unwrap().send(vec![large]).await.unwrap_err();
     assert!(matches!(&error, Error::TooLarge(text) if text.contains("at most 2000")), "{error}");
@@ -152,7 +153,8 @@ async fn entities_are_updated_in_place() {
 async fn configuration_wins_for_what_it_names() {
     let configured = EntitySpec { max_delivery_count: 5, ..queue("q") };
     let orders = EntitySpec::subscription(&name("t"), "s", FilterSpec::Sql("a = 1".into()));
-    let (engine, dir) = engine(vec![configured.clone(), EntitySpec::topic("t"), orders.clone()]).await;
+    let (engine, dir) = engine(vec![]).await;
+    engine.declare(vec![configured.clone(), EntitySpec::topic("t"), orders.clone()]).await.unwrap();
     let by_hand = EntitySpec {
         max_delivery_count: 7,
         lock_duration: Duration::from_secs(60),
@@ -215,31 +217,29 @@ async fn entities_are_removed_with_all_they_hold() {
     let mut waiting = Vec::new();
     for at in ["q", "t/a/$DeadLetterQueue"] {
         let source = engine.source(&name(at)).unwrap();
-        waiting.push(tokio::spawn(async move { source.receive(1, EVENTUALLY, Mode::PeekLock).await.map(drop) }));
+        waiting.push(tokio::spawn(async move { source.receive(1, ENDLESS, Mode::PeekLock).await.map(drop) }));
     }
     let of_s = engine.source(&name("s")).unwrap();
     let next = of_s.clone();
-    waiting.push(tokio::spawn(async move { next.accept_next(EVENTUALLY).await.map(drop) }));
-    waiting.push(tokio::spawn(async move { of_s.accept(&"x".into(), EVENTUALLY).await.map(drop) }));
+    waiting.push(tokio::spawn(async move { next.accept_next(ENDLESS).await.map(drop) }));
+    waiting.push(tokio::spawn(async move { of_s.accept(&"x".into(), ENDLESS).await.map(drop) }));
     let more = engine.source(&name("s")).unwrap().accept(&"z".into(), Duration::ZERO).await.unwrap();
-    waiting.push(tokio::spawn(async move { more.receive(1, EVENTUALLY, Mode::PeekLock).await.map(drop) }));
+    waiting.push(tokio::spawn(async move { more.receive(1, ENDLESS, Mode::PeekLock).await.map(drop) }));
     let by_transport = engine.clone();
-    let worker_waits = tokio::spawn(async move { by_transport.receive(&name("q"), 1, EVENTUALLY).await.map(drop) });
+    let worker_waits = tokio::spawn(async move { by_transport.receive(&name("q"), 1, ENDLESS).await.map(drop) });
     // Whether or not they wait already: both ways must end.
     tokio::task::yield_now().await;
-    let began = std::time::Instant::now();
     for it in ["q", "S", "t"] {
         engine.remove_entity(&name(it)).await.unwrap();
         let error = engine.remove_entity(&name(it)).await.unwrap_err();
         assert!(matches!(error, DeclareError::NoSuchEntity(_)), "{error}");
     }
     for waiter in waiting {
-        let error = waiter.await.unwrap().unwrap_err();
+        let error = guarded("the waiter is woken", waiter).await.unwrap().unwrap_err();
         assert!(matches!(error, Error::NoSuchEntity(_)), "{error}");
     }
-    let error = worker_waits.await.unwrap().unwrap_err();
+    let error = guarded("the worker is woken", worker_waits).await.unwrap().unwrap_err();
     assert!(matches!(error, sprag_transport::Error::NoSuchEntity(_)), "{error}");
-    assert!(began.elapsed() < EVENTUALLY / 2);
 
     let error = target.send(vec![message("4")]).await.unwrap_err();
     assert!(matches!(error, Error::NoSuchEntity(_)), "{error}");

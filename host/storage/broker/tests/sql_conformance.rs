@@ -12,7 +12,7 @@ async fn statement(engine: &Engine, id: TransactionId, text: &str, time: Duratio
     engine.statement(id, Statement { time, ..sample::statement(text, vec![]) }).await
 }
 
-const LONG: Duration = Duration::from_secs(10);
+const LONG: Duration = sprag_testkit::wait::HANG_GUARD;
 
 async fn commit(engine: &Engine, id: TransactionId, message: &str) -> Result<Written, Error> {
     let mut write = sample::record(&[message]);
@@ -78,7 +78,9 @@ async fn a_run_that_takes_too_long_is_rolled_back() {
     let (engine, _dir) = fresh().await;
     let id = engine.begin(&sample::endpoint()).await.unwrap();
     let take = "UPDATE account SET balance = balance - 1 WHERE name = 'ada'";
-    statement(&engine, id, take, Duration::from_millis(50)).await.unwrap();
+    // The time may be over before the statement has reached the writer.
+    let taken = statement(&engine, id, take, Duration::from_millis(50)).await;
+    assert!(matches!(taken, Ok(_) | Err(StatementError::Over(_))), "{taken:?}");
     // Waits behind the run.
     let other = engine.write(&sample::endpoint(), sample::record(&["other"])).await;
     assert_eq!(other.unwrap(), Written::Done);

@@ -1,6 +1,6 @@
 //! The suites that every transport and every engine pass, on the embedded engine.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use sprag_broker::{Engine, EntitySpec, Options};
 use sprag_testkit::{transport as conformance, transport::Bench};
@@ -12,8 +12,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     let engine = Engine::open(options).expect("an empty folder opens");
     let specs = entities.iter().map(|it| EntitySpec {
         requires_session: it.requires_session,
-        // A lock shorter than a second is refused; rules ask for what it is.
-        lock_duration: it.lock_duration.max(Duration::from_secs(1)),
+        lock_duration: it.lock_duration,
         max_delivery_count: it.max_delivery_count,
         ..EntitySpec::queue(it.name)
     });

@@ -1,6 +1,6 @@
 //! Rules for batches, prefetching and fencing. An engine may fetch fewer messages than the limit.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use sprag_core::{
     effect::{Effect, StoreWrite},
@@ -10,13 +10,14 @@ use sprag_core::{
 };
 use sprag_engine::{Claim, CommitError, Decided, Written};
 
-use super::{commits::decided, decide, next, release};
+use super::{commits::decided, decide, next, release, try_claim};
 use crate::{
     store::sample,
-    transport::{Bench, EVENTUALLY, SOON, id_of},
+    transport::{Bench, EVENTUALLY, Locked, SOON, assert_deliveries, id_of},
 };
 
 const LIMIT: usize = 16;
+const SHORT: &str = "sessions-short";
 
 pub(crate) fn completed(delivery: &Delivery, write: StoreWrite) -> Decided {
     decide(delivery, decided(id_of(delivery), Outcome::Completed, write, vec![Effect::Complete]))
@@ -53,16 +54,16 @@ async fn drain(claim: &dyn Claim) -> Vec<Vec<Delivery>> {
     }
 }
 
-/// Claims the session and commits the message before "1". Returns "1", with its successors possibly fetched.
-async fn reach_second(bench: &Bench, source: &str) -> (Arc<dyn Claim>, Delivery) {
-    let claim = bench.claim(source).await;
+/// Claims the session and commits the messages before `id`. Returns that message, with its successors possibly fetched.
+async fn reach(bench: &Bench, source: &str, id: &str) -> Locked<(Arc<dyn Claim>, Delivery)> {
+    let claim = try_claim(&*(bench.engine)(bench, source.into())).await?;
     loop {
-        for delivery in fetch(&*claim).await {
-            if id_of(&delivery) == "1" {
-                return (claim, delivery);
+        for delivery in claim.fetch(LIMIT).await? {
+            if id_of(&delivery) == id {
+                return Ok((claim, delivery));
             }
-            assert_eq!(id_of(&delivery), "0");
-            claim.commit(vec![recorded(&delivery)]).await.expect("it commits");
+            assert!(id_of(&delivery) < id, "{delivery:?} overtook {id}");
+            claim.commit(vec![recorded(&delivery)]).await?;
         }
     }
 }
@@ -107,7 +108,7 @@ pub async fn a_batch_is_written_whole_or_not_at_all(bench: &Bench) {
 pub async fn a_failing_message_uses_no_deliveries_of_its_successors(bench: &Bench) {
     fill(bench, "sessions", 5).await;
     for counts in [false, true, true, false] {
-        let (claim, delivery) = reach_second(bench, "sessions").await;
+        let (claim, delivery) = reach(bench, "sessions", "1").await.expect("the claim stays valid");
         claim.put_back(&delivery, counts).await.expect("it is put back");
         release(&*claim).await;
     }
@@ -117,29 +118,41 @@ pub async fn a_failing_message_uses_no_deliveries_of_its_successors(bench: &Benc
 }
 
 pub async fn expired_locks_cost_a_prefetched_message_one_delivery_at_most(bench: &Bench) {
-    fill(bench, "sessions-short", 4).await;
-    // Each claim has to wait until the lock of the one before has expired.
-    let mut claims = Vec::new();
-    for _ in 0..3 {
-        claims.push(reach_second(bench, "sessions-short").await);
+    fill(bench, SHORT, 4).await;
+    let mut expired = 0;
+    for _ in 0..2 {
+        let (_held, more) = bench.under_short_lock(SHORT, async || reach(bench, SHORT, "1").await).await;
+        expired += more;
+        bench.let_locks_lapse(SHORT).await;
     }
-    let (claim, delivery) = claims.last().expect("there are three");
-    assert_eq!(delivery.delivery_count, 3);
-    claim.commit(vec![recorded(delivery)]).await.expect("it commits");
-    release(&**claim).await;
-    let successor = next(&*bench.claim("sessions-short").await).await;
-    assert!(id_of(&successor) == "2" && successor.delivery_count <= 2, "{successor:?}");
+    let mut deliveries = None;
+    let finish = async || {
+        if deliveries.is_none() {
+            let (claim, delivery) = reach(bench, SHORT, "1").await?;
+            deliveries = Some(delivery.delivery_count);
+            claim.commit(vec![recorded(&delivery)]).await?;
+            claim.release(Duration::ZERO).await?;
+        }
+        reach(bench, SHORT, "2").await
+    };
+    let ((_claim, successor), more) = bench.under_short_lock(SHORT, finish).await;
+    assert_deliveries(deliveries.expect("the message was reached"), 3, expired + more);
+    assert!(successor.delivery_count <= 2 + expired + more, "{successor:?}");
 }
 
 pub async fn a_superseded_claim_cannot_commit(bench: &Bench) {
-    fill(bench, "sessions-short", 1).await;
-    let old = bench.claim("sessions-short").await;
-    let delivery = next(&*old).await;
-    let new = bench.claim("sessions-short").await;
-    let result = old.commit(vec![recorded(&delivery)]).await;
-    assert!(matches!(result, Err(CommitError::LockLost)), "{result:?}");
-    let committed = new.commit(vec![recorded(&next(&*new).await)]).await.expect("the successor commits");
-    assert_eq!(committed.written, Written::Done);
+    fill(bench, SHORT, 1).await;
+    let ((old, delivery), _) = bench.under_short_lock(SHORT, async || bench.hold(SHORT).await).await;
+    bench.let_locks_lapse(SHORT).await;
+    let succeed = async || {
+        let (new, again) = bench.hold(SHORT).await?;
+        let result = old.commit(vec![recorded(&delivery)]).await;
+        assert!(matches!(result, Err(CommitError::LockLost)), "{result:?}");
+        Ok(new.commit(vec![recorded(&again)]).await?.written)
+    };
+    // A successor whose own lock expired may have written the record already.
+    let (written, expired) = bench.under_short_lock(SHORT, succeed).await;
+    assert!(written == Written::Done || expired > 0, "{written:?}");
 }
 
 pub async fn an_id_can_be_reused_at_once_without_an_inbox(bench: &Bench) {

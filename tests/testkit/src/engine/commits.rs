@@ -274,8 +274,8 @@ pub async fn enqueued_and_outgoing_messages_arrive_once(bench: &Bench) {
 /// P5: without the lock nothing is written, nothing is sent, and the delivery comes again.
 pub async fn a_lost_session_drops_all(bench: &Bench) {
     bench.send("sessions-short", Some("s"), &["m"]).await;
-    let session = bench.claim("sessions-short").await;
-    let delivery = next(&*session).await;
+    let ((session, delivery), _) =
+        bench.under_short_lock("sessions-short", async || bench.hold("sessions-short").await).await;
     bench.let_locks_lapse("sessions-short").await;
     let write = StoreWrite {
         unit: UnitOfWork { writes: vec![sample::put("k", "m")], ..UnitOfWork::default() },
@@ -290,9 +290,13 @@ pub async fn a_lost_session_drops_all(bench: &Bench) {
     assert!(matches!(result, Err(CommitError::LockLost)), "{result:?}");
     bench.is_unknown("m").await;
     assert_eq!(peeked_ids(&bench.peek("sessions-short", Part::Active).await), ["m"]);
-    let session = bench.claim("sessions-short").await;
-    assert_eq!(session.state().await.expect("state is read"), None);
-    assert_eq!(next(&*session).await.delivery_count, 2);
+    let succeed = async || {
+        let (session, again) = bench.hold("sessions-short").await?;
+        assert_eq!(session.state().await?, None);
+        Ok(again)
+    };
+    let (again, expired) = bench.under_short_lock("sessions-short", succeed).await;
+    crate::transport::assert_deliveries(again.delivery_count, delivery.delivery_count + 1, expired);
 }
 
 pub async fn a_lost_delivery_drops_all(bench: &Bench) {
@@ -303,8 +307,7 @@ pub async fn a_lost_delivery_drops_all(bench: &Bench) {
     let result = commit_one(&claim, &delivery, success("m")).await;
     assert!(matches!(result, Err(CommitError::LockLost)), "{result:?}");
     bench.send("plain-short", None, &["m"]).await;
-    let claim = bench.claim("plain-short").await;
-    let delivery = next(&*claim).await;
+    let ((claim, delivery), _) = bench.under_short_lock("plain-short", async || bench.hold("plain-short").await).await;
     bench.let_locks_lapse("plain-short").await;
     let result = commit_one(&claim, &delivery, success("m")).await;
     assert!(matches!(result, Err(CommitError::LockLost)), "{result:?}");

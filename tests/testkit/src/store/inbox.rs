@@ -178,13 +178,8 @@ pub async fn a_dropped_caller_does_not_stop_a_record(inbox: &Subject) {
             () = std::future::ready(()) => {}
         }
     }
-    for _ in 0..2_000 {
-        if are_recorded(inbox, &endpoint(), &["source", "own"]).await == [true; 2] {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("the record was lost with its caller");
+    let recorded = async || are_recorded(inbox, &endpoint(), &["source", "own"]).await == [true; 2];
+    crate::wait::until("both are recorded", recorded).await;
 }
 
 /// Case 123.

@@ -16,6 +16,7 @@ use super::{
     sample::{self, endpoint, is_recorded, line, outcome, put, record, text, value, write},
     walk,
 };
+use crate::wait::until;
 use sprag_store::{
     Error, Written,
     lease::{Leased, Leases},
@@ -23,8 +24,8 @@ use sprag_store::{
 };
 
 const LONG: Duration = Duration::from_secs(3_600);
-/// Long enough to be seen held on a busy machine only where a rule does not mind when it is not.
-const SHORT: Duration = Duration::from_millis(60);
+/// For leases that a rule lets expire.
+const SHORT: Duration = Duration::from_millis(10);
 
 fn leases(store: &Subject) -> &dyn Leases {
     store.leases().expect("the store has leases")
@@ -127,10 +128,7 @@ pub async fn a_takeover_comes_after_the_whole_time(store: &Subject) {
     let time = Duration::from_millis(150);
     let began = tokio::time::Instant::now();
     assert_eq!(acquire(store, "m", "a", time).await, Leased::Acquired);
-    while acquire(store, "m", "b", LONG).await != Leased::Acquired {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-        assert!(began.elapsed() < Duration::from_secs(20), "it never lapses");
-    }
+    until("the lease expires", async || acquire(store, "m", "b", LONG).await == Leased::Acquired).await;
     // Stores count in milliseconds.
     assert!(began.elapsed() + Duration::from_millis(2) >= time, "{:?}", began.elapsed());
 }
@@ -371,11 +369,5 @@ pub async fn a_dropped_caller_does_not_stop_an_acquisition(store: &Subject) {
             () = std::future::ready(()) => {}
         }
     }
-    for _ in 0..400 {
-        if !rows(store).await.is_empty() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("the lease was lost with its caller");
+    until("the lease is listed", async || !rows(store).await.is_empty()).await;
 }

@@ -19,8 +19,8 @@ use sprag_store::{
     query::{OutboxSize, Page},
 };
 
-const LONG: Duration = Duration::from_secs(60);
-const SHORT: Duration = Duration::from_millis(40);
+const LONG: Duration = crate::wait::ENDLESS;
+const SHORT: Duration = Duration::from_millis(10);
 
 async fn claim_for(store: &Subject, which: Try, max: u32, lease: Duration) -> Vec<OutboxRow> {
     let rows = store.outbox_claim(&[sample::endpoint()], which, max, lease).await.expect("a claim answers");

@@ -14,6 +14,7 @@ use super::{
     Subject,
     sample::{self, statement},
 };
+use crate::wait::guarded;
 use sprag_store::{Error, Written};
 
 async fn begin(store: &Subject) -> TransactionId {
@@ -316,7 +317,7 @@ pub async fn who_gives_up_waiting_takes_no_room(store: &Subject) {
     open.iter().for_each(|id| sql.roll_back(*id));
     let mut again = Vec::new();
     for _ in &open {
-        let begun = timeout(Duration::from_secs(20), sql.begin(&endpoint)).await.expect("there is room again");
+        let begun = guarded("there is room again", sql.begin(&endpoint)).await;
         again.push(begun.expect("a transaction begins"));
     }
     again.into_iter().for_each(|id| sql.roll_back(id));

@@ -414,11 +414,5 @@ pub async fn a_dropped_caller_does_not_stop_a_write(store: &Subject) {
             () = std::future::ready(()) => {}
         }
     }
-    for _ in 0..400 {
-        if is_recorded(store, &endpoint(), "m").await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("the record was lost with its caller");
+    crate::wait::until("it is recorded", async || is_recorded(store, &endpoint(), "m").await).await;
 }

@@ -67,10 +67,7 @@ pub async fn counts_tell_the_parts_apart(bench: &Bench) {
         (2, 1, 1, 1),
         "what is in hand is active"
     );
-    assert_eq!(
-        (info.requires_session, info.max_delivery_count, info.lock_duration),
-        (true, 10, Duration::from_secs(30))
-    );
+    assert_eq!((info.requires_session, info.max_delivery_count, info.lock_duration), (true, 10, super::LONG_LOCK));
     let listed = bench.transport.entities().await.expect("a listing");
     assert!(listed.contains(&info), "{listed:?}");
 }

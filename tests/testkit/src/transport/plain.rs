@@ -2,9 +2,8 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use tokio::time::Instant;
-
-use super::{Bench, EVENTUALLY, SOON, entity, id_of};
+use super::{Bench, EVENTUALLY, SOON, entity, id_of, woken_by};
+use crate::wait::ENDLESS;
 use sprag_transport::{Error, Settlement};
 
 pub async fn a_receiver_takes_what_it_asked_for(bench: &Bench) {
@@ -52,13 +51,9 @@ pub async fn two_receivers_never_get_the_same_message(bench: &Bench) {
 }
 
 pub async fn a_plain_receiver_wakes_up(bench: &Bench) {
-    let transport = Arc::clone(&bench.transport);
-    let waiting = tokio::spawn(async move { transport.receive(&entity("plain"), 5, EVENTUALLY).await });
-    tokio::time::sleep(SOON).await;
-    let begun = Instant::now();
-    bench.send("plain", None, &["1"]).await;
-    assert_eq!(waiting.await.expect("no panic").expect("receiving works").len(), 1);
-    assert!(begun.elapsed() < Duration::from_secs(2), "it came after {:?}", begun.elapsed());
+    let received =
+        woken_by(bench.transport.receive(&entity("plain"), 5, ENDLESS), bench.send("plain", None, &["1"])).await;
+    assert_eq!(received.expect("receiving works").len(), 1);
 }
 
 /// A receiver that stops waiting leaves no message locked by nobody.

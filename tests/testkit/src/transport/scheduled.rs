@@ -14,8 +14,7 @@ impl Bench {
     }
 }
 
-/// Long enough for several database round trips on a loaded machine.
-const DELAY: Duration = Duration::from_secs(1);
+const DELAY: Duration = Duration::from_millis(500);
 const TOMORROW: Duration = Duration::from_secs(86_400);
 
 /// Not before its time, and then without anybody asking; one whose time has passed comes at once.
@@ -23,28 +22,25 @@ pub async fn a_scheduled_message_comes_at_its_time(bench: &Bench) {
     let begun = Instant::now();
     let soon = bench.later(DELAY, message(None, "soon"));
     let past = Message { scheduled_for: Some((bench.now)().before(DELAY)), ..message(None, "past") };
-    bench.transport.send(&entity("plain"), vec![soon, past]).await.expect("they are taken");
+    let tomorrow = bench.later(TOMORROW, message(None, "tomorrow"));
+    bench.transport.send(&entity("plain"), vec![tomorrow, past, soon]).await.expect("they are taken");
     assert_eq!(id_of(&bench.take("plain").await), "past");
+    assert_eq!(id_of(&bench.take("plain").await), "soon");
+    assert!(begun.elapsed() >= DELAY - Duration::from_millis(20), "after {:?}", begun.elapsed());
     bench.nothing_to_take("plain").await;
-    let delivery = bench.take("plain").await;
-    let elapsed = begun.elapsed();
-    assert_eq!(id_of(&delivery), "soon");
-    assert!(
-        elapsed >= DELAY - Duration::from_millis(20) && elapsed < DELAY + Duration::from_secs(2),
-        "after {elapsed:?}"
-    );
 }
 
 pub async fn a_scheduled_message_wakes_its_session(bench: &Bench) {
-    let begun = Instant::now();
-    bench
-        .transport
-        .enqueue(&entity("sessions"), bench.later(DELAY, message(Some("s"), "retry")))
-        .await
-        .expect("it is taken");
+    let schedule = async |delay, id| {
+        let later = bench.later(delay, message(Some("s"), id));
+        bench.transport.enqueue(&entity("sessions"), later).await.expect("it is taken");
+    };
+    schedule(TOMORROW, "tomorrow").await;
     let session = bench.named("sessions", "s").await;
     nothing_next(&*session).await;
     super::release(&*session).await;
+    let begun = Instant::now();
+    schedule(DELAY, "retry").await;
     let session = bench.offered("sessions").await;
     assert!(begun.elapsed() >= DELAY - Duration::from_millis(20), "after {:?}", begun.elapsed());
     assert_eq!(id_of(&next(&*session).await), "retry");

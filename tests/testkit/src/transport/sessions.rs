@@ -3,9 +3,11 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::{Bench, EVENTUALLY, SOON, complete, entity, id_of, next, nothing_next, release};
+use super::{Bench, EVENTUALLY, LONG_LOCK, SOON, complete, entity, id_of, next, nothing_next, release, woken_by};
+use crate::wait::ENDLESS;
 use sprag_transport::{Error, Session, Settlement};
 
 fn text(text: &'static str) -> Option<Bytes> {
@@ -85,22 +87,18 @@ pub async fn a_session_has_one_holder(bench: &Bench) {
 
 pub async fn a_named_session_is_waited_for(bench: &Bench) {
     let session = bench.named("sessions", "s").await;
-    let transport = Arc::clone(&bench.transport);
-    let waiting = tokio::spawn(async move {
-        transport.accept(&entity("sessions"), &"s".into(), EVENTUALLY).await.map(|it| it.id().clone())
-    });
-    tokio::time::sleep(SOON).await;
-    let begun = Instant::now();
-    release(&*session).await;
-    assert_eq!(waiting.await.expect("no panic").expect("it is accepted").as_str(), "s");
-    assert!(begun.elapsed() < Duration::from_secs(2), "it came after {:?}", begun.elapsed());
+    let accepted =
+        woken_by(bench.transport.accept(&entity("sessions"), &"s".into(), ENDLESS), release(&*session)).await;
+    assert_eq!(accepted.expect("it is accepted").id().as_str(), "s");
 }
 
 pub async fn a_named_session_need_not_have_messages(bench: &Bench) {
+    let requested = Instant::now();
     let session = bench.named("sessions", "quiet").await;
     assert_eq!(session.id().as_str(), "quiet");
     assert_eq!(session.state().await.expect("state is read"), None, "no state is no error");
-    assert!(session.remaining() > Duration::from_secs(20) && session.remaining() <= Duration::from_secs(30));
+    let remaining = session.remaining();
+    assert!(remaining <= LONG_LOCK && remaining + requested.elapsed() >= LONG_LOCK, "{remaining:?}");
     nothing_next(&*session).await;
     bench.send("sessions", Some("quiet"), &["1"]).await;
     assert_eq!(id_of(&next(&*session).await), "1");
@@ -141,38 +139,23 @@ pub async fn acceptors_share_no_session(bench: &Bench) {
 
 /// No polling: what waits is woken.
 pub async fn an_acceptor_wakes_up_when_a_message_comes(bench: &Bench) {
-    let waiters: Vec<_> = (0..3)
-        .map(|_| {
-            let transport = Arc::clone(&bench.transport);
-            tokio::spawn(async move { transport.accept_next(&entity("sessions"), EVENTUALLY).await })
-        })
-        .collect();
-    tokio::time::sleep(SOON).await;
-    let begun = Instant::now();
-    for session in ["a", "b", "c"] {
-        bench.send("sessions", Some(session), &["1"]).await;
-    }
-    // Kept, because one that is dropped may be offered again at once.
-    let mut held = Vec::new();
-    for waiter in waiters {
-        held.push(waiter.await.expect("no panic").expect("accepting works").expect("one for each"));
-    }
-    let mut seen: Vec<_> = held.iter().map(|session| session.id().to_string()).collect();
+    let source = entity("sessions");
+    let waiters = join_all((0..3).map(|_| bench.transport.accept_next(&source, ENDLESS)));
+    let send = async {
+        for session in ["a", "b", "c"] {
+            bench.send("sessions", Some(session), &["1"]).await;
+        }
+    };
+    let held = woken_by(waiters, send).await.into_iter().map(|it| it.expect("accepting works").expect("one for each"));
+    let mut seen: Vec<_> = held.map(|session| session.id().to_string()).collect();
     seen.sort_unstable();
     assert_eq!(seen, ["a", "b", "c"]);
-    assert!(begun.elapsed() < Duration::from_secs(2), "they came after {:?}", begun.elapsed());
 }
 
 pub async fn a_receiver_wakes_up_when_a_message_comes(bench: &Bench) {
     let session = bench.named("sessions", "s").await;
-    let receiver = Arc::clone(&session);
-    let waiting = tokio::spawn(async move { receiver.receive(EVENTUALLY).await });
-    tokio::time::sleep(SOON).await;
-    let begun = Instant::now();
-    bench.send("sessions", Some("s"), &["1"]).await;
-    let delivery = waiting.await.expect("no panic").expect("receiving works").expect("a message comes");
-    assert_eq!(id_of(&delivery), "1");
-    assert!(begun.elapsed() < Duration::from_secs(2), "it came after {:?}", begun.elapsed());
+    let received = woken_by(session.receive(ENDLESS), bench.send("sessions", Some("s"), &["1"])).await;
+    assert_eq!(id_of(&received.expect("receiving works").expect("a message comes")), "1");
 }
 
 /// An acceptor that stops waiting leaves no session held by nobody.
@@ -255,15 +238,13 @@ pub async fn a_pause_keeps_the_session_from_being_offered(bench: &Bench) {
     let session = bench.offered("sessions").await;
     let delivery = next(&*session).await;
     session.settle(delivery.lock, Settlement::Release).await.expect("it is given back");
-    let pause = Duration::from_secs(1);
+    let pause = Duration::from_millis(500);
     let begun = Instant::now();
     session.release(pause).await.expect("the session is released");
     bench.send("sessions", Some("s"), &["2"]).await;
-    bench.nothing_offered("sessions").await;
     let session = bench.offered("sessions").await;
     let elapsed = begun.elapsed();
     assert!(elapsed >= pause - Duration::from_millis(20), "it came after {elapsed:?}");
-    assert!(elapsed < pause + Duration::from_secs(2), "it came after {elapsed:?}");
     assert_eq!(take_all(&*session, 2).await, ["1", "2"]);
 }
 

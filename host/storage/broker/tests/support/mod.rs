@@ -21,16 +21,31 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_engine::{Claim, Decided};
+pub(crate) use sprag_testkit::wait::{ENDLESS, HANG_GUARD as EVENTUALLY, guarded, until};
 use sprag_transport::{Part, Peeked, Transport as _};
 use tempfile::TempDir;
 
-pub(crate) const EVENTUALLY: Duration = Duration::from_secs(20);
 pub(crate) const T0: i64 = 1_796_000_000_000;
+
+/// A lock that outlasts the hang guard, so that no test passes or fails because it expired.
+pub(crate) const LONG_LOCK: Duration = Duration::from_secs(300);
+
+fn with_long_locks(specs: Vec<EntitySpec>) -> Vec<EntitySpec> {
+    specs.into_iter().map(|spec| EntitySpec { lock_duration: LONG_LOCK, ..spec }).collect()
+}
+
+/// The locks that `renew` renews expire after a second. Other locks of the entity keep their duration.
+pub(crate) async fn shorten_locks(engine: &Engine, entity: &str, renew: impl AsyncFnOnce()) {
+    let spec = engine.entity(&entity.into()).unwrap().spec;
+    engine.update_entity(EntitySpec { lock_duration: Duration::from_secs(1), ..spec.clone() }).await.unwrap();
+    renew().await;
+    engine.update_entity(spec).await.unwrap();
+}
 
 pub(crate) async fn engine(specs: Vec<EntitySpec>) -> (Engine, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::open(Options::new(dir.path())).unwrap();
-    engine.declare(specs).await.unwrap();
+    engine.declare(with_long_locks(specs)).await.unwrap();
     (engine, dir)
 }
 
@@ -38,7 +53,7 @@ pub(crate) async fn engine(specs: Vec<EntitySpec>) -> (Engine, TempDir) {
 pub(crate) async fn timed(specs: Vec<EntitySpec>) -> (Engine, TempDir, Arc<AtomicI64>) {
     let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(AtomicI64::new(T0)));
     let engine = open_at(dir.path(), &clock);
-    engine.declare(specs).await.unwrap();
+    engine.declare(with_long_locks(specs)).await.unwrap();
     (engine, dir, clock)
 }
 
@@ -70,17 +85,6 @@ pub(crate) fn message(id: &str) -> Message {
 
 pub(crate) fn in_session(session: &str, id: &str) -> Message {
     Message { session_id: Some(session.into()), ..message(id) }
-}
-
-/// Waits for what the engine does by itself.
-pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..2_000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("{what}: not within ten seconds");
 }
 
 pub(crate) async fn until_dead(engine: &Engine, entity: &str, count: usize) -> Vec<Peeked> {

@@ -321,15 +321,14 @@ mod tests {
     use sprag_testkit::store::listings;
 
     use crate::postgres::{Options, PostgresStore};
-    use sprag_testkit::databases::fresh_database;
+    use sprag_testkit::databases::migrated_database;
 
     use super::*;
 
     /// No listing reads the whole table.
     #[tokio::test]
     async fn listings_go_by_their_indexes() {
-        let database = fresh_database().await;
-        PostgresStore::open(Options::new(database.url())).await.unwrap();
+        let database = migrated_database().await;
         let client = database.client().await;
         let fill = "INSERT INTO sprag_event (hash, endpoint, event_id, message_id, source_id, session, event_type, outcome, attempts, enqueued_at, at) \
              SELECT sha256(n::text::bytea), 'e', n::text, 'm' || n, 's' || n, (n % 5000)::text, 't', \
@@ -372,7 +371,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_search_goes_on_in_parts() {
-        let database = fresh_database().await;
+        let database = migrated_database().await;
         let store = PostgresStore::open(Options::new(database.url())).await.unwrap();
         let fill = format!(
             "INSERT INTO sprag_event (hash, endpoint, event_id, event_type, outcome, error_kind, error_text, attempts, enqueued_at, at) \
@@ -387,7 +386,7 @@ mod tests {
     /// A few are counted, though nobody has ever looked at the table; of many the planner knows about how many there are.
     #[tokio::test]
     async fn a_large_inbox_is_estimated() {
-        let database = fresh_database().await;
+        let database = migrated_database().await;
         let store = PostgresStore::open(Options::new(database.url())).await.unwrap();
         let client = database.client().await;
         let fill = "INSERT INTO sprag_inbox SELECT sha256(n::text::bytea), CASE WHEN n % 50 = 0 THEN 'few' ELSE 'many' END, n::text, n \

@@ -27,7 +27,7 @@ pub struct Options {
     /// Longest time until a new connection is ready for statements.
     pub connect_timeout: Duration,
     /// How long the server lets a transaction wait for this host. Default: twice the statement timeout, plus a
-    /// handler's run time.
+    /// handler's run time; 2 s for the engine.
     pub idle_limit: Option<Duration>,
 }
 

@@ -126,16 +126,14 @@ pub(crate) async fn selected(connection: Connection<'_>, request: EventPurge, li
 
 #[cfg(test)]
 mod tests {
-    use crate::postgres::{Options, PostgresStore};
-    use sprag_testkit::databases::fresh_database;
+    use sprag_testkit::databases::migrated_database;
 
     use super::*;
 
     /// A50: the time index gives the batch, and nothing else of the table is read.
     #[tokio::test]
     async fn a_purge_reads_its_batch_by_the_index() {
-        let database = fresh_database().await;
-        PostgresStore::open(Options::new(database.url())).await.unwrap();
+        let database = migrated_database().await;
         let client = database.client().await;
         let fill = "INSERT INTO sprag_inbox SELECT sha256(n::text::bytea), 'e' || n % 3, n::text, n FROM generate_series(1, 30000) n; \
              ANALYZE sprag_inbox";

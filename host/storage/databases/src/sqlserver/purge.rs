@@ -239,7 +239,7 @@ mod tests {
     use sprag_core::outcome::Outcome;
 
     use super::*;
-    use crate::sqlserver::{Options, SqlServerStore};
+    use crate::sqlserver::Options;
     use sprag_testkit::databases::tds::Fake;
 
     #[test]
@@ -254,8 +254,7 @@ mod tests {
     /// A50: an index gives each batch in its order, and nothing else of the table is read. The plans are those of the fake's database: they show that there is such an index.
     #[tokio::test]
     async fn a_purge_reads_its_batch_by_an_index() {
-        let fake = Fake::start().await;
-        SqlServerStore::open(Options::new(fake.url())).await.unwrap();
+        let fake = Fake::start_migrated().await;
         // The older half has lost its messages already, but for those that failed.
         let fill = "INSERT INTO sprag.event (hash, endpoint, event_id, event_type, outcome, attempts, enqueued_at, noted_at, id_key, kept_header, kept_at) \
              SELECT sha256(n::text::bytea), 'e', n::text, 't', o, 1, 0, n, sha256(n::text::bytea), h, CASE WHEN o NOT IN ('failed', 'unsupported') AND h IS NOT NULL THEN n END \

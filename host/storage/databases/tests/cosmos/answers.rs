@@ -127,6 +127,7 @@ async fn records_go_in_order_and_a_conflict_is_one_that_is_there() {
 async fn requests_go_side_by_side_within_the_bound() {
     let service = Service::usual(|_| reply(200, json!({}))).await;
     let inbox = CosmosInbox::open(Options { concurrency: 4, ..service.options() }).await.unwrap();
+    service.await_overlap(4);
     let ids: Vec<String> = (0..40).map(|n| format!("m-{n}")).collect();
     let ids: Vec<_> = ids.iter().map(String::as_str).collect();
     let calls = (0..4).map(|_| {
@@ -137,7 +138,7 @@ async fn requests_go_side_by_side_within_the_bound() {
         assert_eq!(call.await.unwrap().unwrap(), [true; 40]);
     }
     assert_eq!(service.seen().len(), 160);
-    assert!((2..=4).contains(&service.most_at_once()), "{}", service.most_at_once());
+    assert_eq!(service.most_at_once(), 4);
 }
 
 /// The container as it must be: its key, and no time to live, which would forget before the retention has passed.

@@ -12,9 +12,11 @@ use std::{
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sprag_databases::cosmos::{Account, CosmosInbox, Options};
+use sprag_testkit::wait::ENDLESS;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},
+    sync::watch,
     task::AbortHandle,
 };
 
@@ -40,6 +42,9 @@ impl Seen {
 #[derive(Debug, Clone)]
 pub(crate) struct Reply(pub(crate) u16, pub(crate) Vec<(&'static str, String)>, pub(crate) Value);
 
+/// A status with which the service never responds.
+pub(crate) const SILENCE: u16 = 0;
+
 pub(crate) fn reply(status: u16, body: Value) -> Reply {
     Reply(status, Vec::new(), body)
 }
@@ -63,7 +68,8 @@ type Script = dyn Fn(&Seen) -> Reply + Send + Sync;
 pub(crate) struct Service {
     port: u16,
     seen: Arc<Mutex<Vec<Seen>>>,
-    most_at_once: Arc<AtomicUsize>,
+    most_at_once: watch::Sender<usize>,
+    awaited: Arc<AtomicUsize>,
     accepting: AbortHandle,
 }
 
@@ -83,27 +89,32 @@ impl Service {
     pub(crate) async fn start(script: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("there is a free port");
         let port = listener.local_addr().expect("it is bound").port();
-        let (seen, most_at_once) = (Arc::default(), Arc::new(AtomicUsize::new(0)));
-        let (log, most, at_once) = (Arc::clone(&seen), Arc::clone(&most_at_once), Arc::new(AtomicUsize::new(0)));
+        let (seen, most_at_once) = (Arc::default(), watch::Sender::new(0));
+        let (log, most, at_once) = (Arc::clone(&seen), most_at_once.clone(), Arc::new(AtomicUsize::new(0)));
         let script: Arc<Script> = Arc::new(script);
+        let awaited = Arc::new(AtomicUsize::new(0));
+        let wanted = Arc::clone(&awaited);
         let accepting = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (script, log, most, at_once) =
-                    (Arc::clone(&script), Arc::clone(&log), Arc::clone(&most), Arc::clone(&at_once));
+                    (Arc::clone(&script), Arc::clone(&log), most.clone(), Arc::clone(&at_once));
+                let wanted = wanted.load(Ordering::SeqCst);
                 tokio::spawn(async move {
                     let now = at_once.fetch_add(1, Ordering::SeqCst) + 1;
-                    most.fetch_max(now, Ordering::SeqCst);
+                    most.send_modify(|most| *most = now.max(*most));
+                    most.subscribe().wait_for(|most| *most >= wanted).await.expect("the sender is here");
                     // A client that goes away ends its connection.
                     let _ = serve(stream, &*script, &log, &at_once).await;
                 });
             }
         });
-        Self { port, seen, most_at_once, accepting: accepting.abort_handle() }
+        Self { port, seen, most_at_once, awaited, accepting: accepting.abort_handle() }
     }
 
     pub(crate) fn options(&self) -> Options {
         let text = format!("AccountEndpoint=http://127.0.0.1:{}/;AccountKey={KEY}", self.port);
-        Options::new(Account::parse(&text).expect("it is a connection string"))
+        let account = Account::parse(&text).expect("it is a connection string");
+        Options { request_timeout: ENDLESS, time_limit: ENDLESS, ..Options::new(account) }
     }
 
     pub(crate) async fn open(&self) -> CosmosInbox {
@@ -120,8 +131,13 @@ impl Service {
         self.seen.lock().clone()
     }
 
+    /// Answers nothing more until this many requests are open at once.
+    pub(crate) fn await_overlap(&self, requests: usize) {
+        self.awaited.store(requests, Ordering::SeqCst);
+    }
+
     pub(crate) fn most_at_once(&self) -> usize {
-        self.most_at_once.load(Ordering::SeqCst)
+        *self.most_at_once.borrow()
     }
 }
 
@@ -158,6 +174,9 @@ async fn serve(
     // Long enough for those that come at the same time to be seen together.
     tokio::time::sleep(std::time::Duration::from_millis(2)).await;
     let Reply(status, headers, body) = script(&seen);
+    if status == SILENCE {
+        return std::future::pending().await;
+    }
     let body = if status == 204 { String::new() } else { body.to_string() };
     let mut text = format!("HTTP/1.1 {status} Whatever\r\ncontent-length: {}\r\nconnection: close\r\n", body.len());
     for (name, value) in headers {

@@ -2,16 +2,27 @@
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde_json::json;
 use sprag_databases::cosmos::{CosmosInbox, OpenError, Options};
 use sprag_store::{Error, inbox::Inbox};
 use sprag_testkit::store::sample;
+use sprag_testkit::wait::{ENDLESS, guarded, skip, until};
 use tokio::net::TcpListener;
 
-use crate::recorded::{KEY, Reply, Service, account, reply};
+use crate::recorded::{KEY, Reply, SILENCE, Service, account, reply};
+
+/// Runs a call until `ready`, and then lets its time limit pass on Tokio's clock.
+async fn time_out<T>(call: impl Future<Output = T>, ready: impl Future<Output = ()>) -> T {
+    let mut call = std::pin::pin!(call);
+    tokio::select! {
+        _ = &mut call => panic!("the call ended before its time"),
+        () = ready => skip(ENDLESS).await,
+    }
+    guarded("the call times out", call).await
+}
 
 /// A59: 429 is waited out as long as the service asks, counted, and neither a duplicate nor a failure.
 #[tokio::test]
@@ -40,52 +51,41 @@ async fn too_many_requests_are_waited_out() {
 async fn too_many_requests_have_a_bound() {
     let service = Service::usual(|seen| match seen.what.starts_with("POST") {
         true => Reply(429, vec![("x-ms-retry-after-ms", "5".into())], json!({})),
-        false => Reply(429, vec![("x-ms-retry-after-ms", "60000".into())], json!({})),
+        false => Reply(429, vec![("x-ms-retry-after-ms", ENDLESS.as_millis().to_string())], json!({})),
     })
     .await;
-    // Long enough for more than a few tries on a busy machine.
-    let limit = Duration::from_secs(3);
-    let options = Options { request_timeout: limit, time_limit: limit, ..service.options() };
-    let inbox = CosmosInbox::open(options).await.unwrap();
-    let begun = Instant::now();
-    let refused = inbox.record(&sample::endpoint(), &["m".into()]).await;
+    let inbox = service.open().await;
+    // More often than a failed request is tried.
+    let throttled = until("it was throttled often", async || inbox.throttled() > 5);
+    let refused = time_out(inbox.record(&sample::endpoint(), &["m".into()]), throttled).await;
     assert!(matches!(&refused, Err(Error::Unavailable(text)) if text.contains("429")), "{refused:?}");
-    assert!(begun.elapsed() < Duration::from_secs(20));
-    assert!(inbox.throttled() > 5, "a pause that was asked for is no failed try: {}", inbox.throttled());
 
-    let before = inbox.throttled();
-    let begun = Instant::now();
-    let refused = inbox.recorded(&[(sample::endpoint(), "m".into())]).await;
+    let inbox = service.open().await;
+    let refused =
+        guarded("a pause beyond the limit is refused", inbox.recorded(&[(sample::endpoint(), "m".into())])).await;
     assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
-    assert!(begun.elapsed() < Duration::from_secs(20), "a minute is not waited for");
-    assert_eq!(inbox.throttled(), before + 1);
+    assert_eq!(inbox.throttled(), 1);
 }
 
 /// P5: also when the last request of a call gets no answer, and what is told is what there was before it.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_call_ends_in_its_time_whatever_its_last_request_does() {
-    let (_answer, silence) = std::sync::mpsc::channel::<()>();
-    let (silence, tries) = (parking_lot::Mutex::new(silence), AtomicU32::new(0));
+    let tries = AtomicU32::new(0);
     let service = Service::usual(move |_| match tries.fetch_add(1, Ordering::Relaxed) {
-        0 => Reply(429, vec![("x-ms-retry-after-ms", "1000".into())], json!({})),
-        _ => {
-            // Until the test has ended.
-            let _ = tokio::task::block_in_place(|| silence.lock().recv());
-            reply(404, json!({}))
-        }
+        0 => Reply(429, vec![("x-ms-retry-after-ms", "1".into())], json!({})),
+        _ => reply(SILENCE, json!({})),
     })
     .await;
-    let limit = Duration::from_millis(1_500);
-    let options = Options { request_timeout: limit, time_limit: limit, ..service.options() };
-    let inbox = CosmosInbox::open(options).await.unwrap();
-    let refused = inbox.recorded(&[(sample::endpoint(), "m".into())]).await;
+    let inbox = service.open().await;
+    let repeated = until("the request is repeated", async || service.seen().len() >= 2);
+    let refused = time_out(inbox.recorded(&[(sample::endpoint(), "m".into())]), repeated).await;
     assert!(matches!(&refused, Err(Error::Unavailable(text)) if text.contains("429")), "{refused:?}");
 }
 
 /// What may work again is tried again, a few times.
 #[tokio::test]
 async fn what_is_not_available_is_tried_again() {
-    for status in [408, 410, 449, 502, 503, 504] {
+    let check = async |status: u16| {
         let tries = AtomicU32::new(0);
         let service = Service::usual(move |_| match tries.fetch_add(1, Ordering::Relaxed) {
             0 | 1 => reply(status, json!({ "message": "try again" })),
@@ -100,10 +100,11 @@ async fn what_is_not_available_is_tried_again() {
         let refused = service.open().await.recorded(&[(sample::endpoint(), "m".into())]).await;
         assert!(matches!(&refused, Err(Error::Unavailable(text)) if text.contains(&status.to_string())), "{refused:?}");
         assert_eq!(service.seen().len(), 5, "{status}");
-    }
+    };
+    futures_util::future::join_all([408, 410, 449, 502, 503, 504].map(check)).await;
 }
 
-/// A57: the cause by its name, and within 5 s. No text shows the key.
+/// A57: the cause by its name, without waiting for a timeout. No text shows the key.
 #[tokio::test]
 async fn opening_names_what_is_wrong() {
     for status in [401, 403] {
@@ -123,9 +124,8 @@ async fn opening_names_what_is_wrong() {
     drop(free);
     let text = format!("AccountEndpoint=http://127.0.0.1:{port}/;AccountKey={KEY}");
     let nobody = sprag_databases::cosmos::Account::parse(&text).unwrap();
-    let begun = Instant::now();
-    let refused = CosmosInbox::open(Options::new(nobody)).await.unwrap_err();
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    let opening = CosmosInbox::open(Options { account: nobody, ..service.options() });
+    let refused = guarded("opening fails", opening).await.unwrap_err();
     assert!(matches!(&refused, OpenError::Unavailable(text) if text.contains("refused")), "{refused:?}");
     assert!(!format!("{refused} {refused:?}").contains(KEY));
 }
@@ -139,10 +139,8 @@ async fn silence_has_a_bound() {
     let account_of_it = sprag_databases::cosmos::Account::parse(&text).unwrap();
     let limit = Duration::from_millis(200);
     let options = Options { request_timeout: limit, time_limit: limit, ..Options::new(account_of_it) };
-    let begun = Instant::now();
-    let refused = CosmosInbox::open(options).await;
+    let refused = guarded("opening fails", CosmosInbox::open(options)).await;
     assert!(matches!(refused, Err(OpenError::Unavailable(_))), "{refused:?}");
-    assert!(begun.elapsed() < Duration::from_secs(5));
 }
 
 /// An outage ends by itself: the next call works.

@@ -7,7 +7,9 @@ use sprag_store::{Error, Records as _, Written};
 use sprag_testkit::databases::{Client, Server, Setup};
 use sprag_testkit::store::sample::record;
 
-use crate::support::{ask, fresh, options, shop, until};
+use crate::support::{
+    ENDLESS, HANG_GUARD, ask, cancel_blocked, fresh, options, shop, statement_timeout, until, until_blocking,
+};
 
 /// The trait's rule, and P5: what has begun ends, here while it waits for another transaction.
 #[tokio::test(flavor = "multi_thread")]
@@ -21,8 +23,7 @@ async fn a_write_whose_caller_goes_away_is_done() {
         let store = store.clone();
         async move { store.write(&shop(), record(&["m"])).await }
     });
-    let waiting = "SELECT 1 FROM pg_locks l JOIN pg_class c ON c.oid = l.relation WHERE c.relname = 'sprag_inbox' AND NOT l.granted";
-    until("the write waits", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
+    until_blocking(&client).await;
     caller.abort();
     assert!(caller.await.unwrap_err().is_cancelled());
     client.batch_execute("ROLLBACK").await.unwrap();
@@ -34,11 +35,12 @@ async fn a_write_whose_caller_goes_away_is_done() {
 async fn a_statement_that_takes_too_long_is_ended() {
     let (other, database) = fresh().await;
     other.write(&shop(), record(&["there"])).await.unwrap();
-    let options = Options { pool_size: 1, statement_timeout: Duration::from_millis(300), ..options(database.url()) };
+    let options = Options { pool_size: 1, statement_timeout: ENDLESS, ..options(database.url()) };
     let store = PostgresStore::open(options).await.unwrap();
     let client = database.client().await;
+    assert_eq!(statement_timeout(&store, &client).await, "1h");
     client.batch_execute("BEGIN; LOCK TABLE sprag_inbox IN EXCLUSIVE MODE").await.unwrap();
-    let result = store.write(&shop(), record(&["m"])).await;
+    let (result, ()) = tokio::join!(async { store.write(&shop(), record(&["m"])).await }, cancel_blocked(&client));
     assert!(matches!(&result, Err(Error::Unavailable(text)) if text.contains("57014")), "{result:?}");
     assert!(ask(&store, "there").await.unwrap().own_recorded);
     assert!(!ask(&store, "m").await.unwrap().own_recorded);
@@ -53,11 +55,11 @@ async fn served_by(client: &Client) -> Vec<i32> {
 }
 
 /// A31: a server that says nothing is given up by our own clock. What it still had to say is for nobody: that connection is closed, and the next call has another.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_connection_with_an_open_call_is_not_lent_again() {
     let server = Server::start(Setup::default());
     let url = server.url("postgres");
-    let times = Duration::from_secs(1);
+    let times = HANG_GUARD;
     let store = PostgresStore::open(Options {
         pool_size: 1,
         statement_timeout: times,
@@ -70,7 +72,10 @@ async fn a_connection_with_an_open_call_is_not_lent_again() {
     let before = served_by(&client).await;
     assert_eq!(before.len(), 1);
     server.freeze();
+    // A paused clock jumps to the next timeout whenever every task waits.
+    tokio::time::pause();
     let result = ask(&store, "there").await;
+    tokio::time::resume();
     server.thaw();
     assert!(matches!(&result, Err(Error::Unavailable(text)) if text.contains("timed out")), "{result:?}");
     assert!(!ask(&store, "m").await.unwrap().own_recorded, "not the first call's answer");
@@ -99,8 +104,7 @@ async fn waiting_callers_that_go_away_cost_no_connection() {
             tokio::spawn(async move { store.state_get(&shop(), &format!("m-{n}")).await })
         })
         .collect();
-    let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted";
-    until("one has the connection", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
+    until_blocking(&client).await;
     for call in calls {
         call.abort();
         assert!(call.await.unwrap_err().is_cancelled());

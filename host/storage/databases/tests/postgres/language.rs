@@ -1,20 +1,20 @@
 //! Everything is told by SQLSTATE, whatever language the server speaks (A24).
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use sprag_databases::postgres::{OpenError, PostgresStore};
 use sprag_store::{Error, Records as _, Written};
 use sprag_testkit::databases::{Server, Setup};
 use sprag_testkit::store::sample::record;
 
-use crate::support::{ask, open, options, shop, until};
+use crate::support::{ask, open, options, shop, until, until_blocking};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_speaks_german() {
     // Where only C.UTF-8 is installed, gettext still follows LANGUAGE.
     let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let setup = Setup {
-        settings: vec![pair("lc_messages", "C.UTF-8")],
+        settings: vec![pair("lc_messages", "C.UTF-8"), pair("deadlock_timeout", "10ms")],
         environment: vec![pair("LANGUAGE", "de"), pair("LC_ALL", "C.UTF-8")],
         ..Setup::default()
     };
@@ -46,15 +46,27 @@ async fn a_server_that_speaks_german() {
     let free = "SET deadlock_timeout = '1h'; CREATE TEMP TABLE held AS SELECT * FROM sprag_inbox; \
          DELETE FROM sprag_inbox WHERE message_id IN ('x', 'y')";
     client.batch_execute(free).await.unwrap();
+    // The store must close the cycle, as the server checks a wait only once. A gate stops it before its second row.
+    let gate = server.client("postgres").await;
+    let close = format!(
+        "SELECT pg_advisory_lock(1); CREATE FUNCTION gate() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+         PERFORM pg_advisory_xact_lock(1); RETURN NEW; END $$; CREATE TRIGGER gate BEFORE INSERT ON sprag_inbox FOR EACH ROW \
+         WHEN (NEW.message_id = '{second}' AND current_setting('application_name') = 'sprag') EXECUTE FUNCTION gate()"
+    );
+    gate.batch_execute(&close).await.unwrap();
     client.batch_execute("BEGIN").await.unwrap();
     client.batch_execute(&copy(&second)).await.unwrap();
     let call = tokio::spawn({
         let store = Arc::clone(&store);
         async move { store.write(&shop(), record(&["x", "y"])).await }
     });
-    let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted";
-    until("the store waits for us", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
-    client.batch_execute(&copy(&first)).await.unwrap();
+    until_blocking(&gate).await;
+    let open_gate = async {
+        let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted";
+        until("both wait", async || gate.execute(waiting, &[]).await.unwrap() == 2).await;
+        gate.batch_execute("SELECT pg_advisory_unlock(1)").await
+    };
+    tokio::try_join!(async { client.batch_execute(&copy(&first)).await }, open_gate).unwrap();
     client.batch_execute("ROLLBACK").await.unwrap();
     assert_eq!(call.await.unwrap().unwrap(), Written::Done);
     assert!(server.log().contains("Verklemmung"), "there was a deadlock: {}", server.log());
@@ -80,7 +92,4 @@ async fn a_server_that_speaks_german() {
     assert!(matches!(&error, OpenError::Refused { state, .. } if state == "28P01"), "{error:?}");
     let error = PostgresStore::open(options(&server.url("nowhere"))).await.unwrap_err();
     assert!(matches!(error, OpenError::NoDatabase { .. }), "{error:?}");
-    // The driver's own connection is closed with the client.
-    drop(client);
-    tokio::time::timeout(Duration::from_secs(60), async { drop(server) }).await.unwrap();
 }

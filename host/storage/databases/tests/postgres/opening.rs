@@ -7,16 +7,16 @@ use sprag_databases::{
     postgres::{OpenError, Options, PostgresStore, SCHEMA_VERSION, schema_sql},
 };
 use sprag_store::{
-    Error, Queries as _, Records as _,
+    Queries as _, Records as _,
     lease::Leased,
     query::{InboxFilter, Page},
 };
-use sprag_testkit::databases::{Database, PASSWORD, fresh_database};
+use sprag_testkit::databases::{Database, PASSWORD, Server, Setup, fresh_database};
 use sprag_testkit::store::sample::record;
 
 use crate::{
     engine,
-    support::{ask, options, shop},
+    support::{ask, options, shop, statement_timeout},
 };
 
 fn strict(database: &Database) -> Options {
@@ -196,23 +196,19 @@ async fn version_5_is_migrated_with_its_data() {
 /// A step over a large table takes longer than a statement may otherwise, and so does the wait for who is at it.
 #[tokio::test]
 async fn making_the_tables_may_take_long() {
-    let database = fresh_database().await;
-    let (other, watch) = (database.client().await, database.client().await);
-    other.batch_execute("BEGIN; CREATE TABLE sprag_inbox (id integer)").await.unwrap();
-    let time = Duration::from_secs(1);
-    let opening = tokio::spawn(PostgresStore::open(Options { statement_timeout: time, ..options(database.url()) }));
-    let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock' \
-                 AND clock_timestamp() - query_start > interval '1500 ms'";
-    while watch.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) == 0 {
-        assert!(!opening.is_finished(), "{:?}", opening.await);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    other.batch_execute("ROLLBACK").await.unwrap();
-    let store = opening.await.unwrap().unwrap();
+    // An event trigger needs a superuser.
+    let server = Server::start(Setup::default());
+    let client = server.client("postgres").await;
+    let note = "CREATE TABLE seen (timeout text); CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN \
+                INSERT INTO seen VALUES (current_setting('statement_timeout')); END $$; \
+                CREATE EVENT TRIGGER note ON ddl_command_start EXECUTE FUNCTION note()";
+    client.batch_execute(note).await.unwrap();
+    let store = PostgresStore::open(Options { pool_size: 1, ..options(&server.url("postgres")) }).await.unwrap();
+    let seen = client.query_one("SELECT DISTINCT timeout FROM seen", &[]).await.unwrap();
+    assert_eq!(seen.get::<_, &str>(0), "1h");
 
     // After that the usual bound is back.
-    other.batch_execute("BEGIN; LOCK TABLE sprag_inbox").await.unwrap();
-    assert!(matches!(ask(&store, "m").await, Err(Error::Unavailable(_))));
+    assert_eq!(statement_timeout(&store, &client).await, "1min");
 }
 
 /// What an administrator gets is for the tables that the store has, wherever their own connection would look.

@@ -19,7 +19,7 @@ use sprag_engine::{CommitError, Decided, Engine, Inbound, Ingress, Rejection};
 use sprag_entities::{EntitySpec, EntityStatus, FilterSpec, RuleSpec};
 use sprag_store::{Outbox, Try};
 use sprag_testkit::{
-    databases::{Client, Database, fresh_database},
+    databases::{Client, Database, migrated_database},
     store::sample,
 };
 use sprag_transport::{Error, Part, Peeked, Settlement, Transport};
@@ -43,7 +43,7 @@ struct Engines {
 
 impl Engines {
     async fn new(specs: Vec<EntitySpec>) -> Self {
-        let (database, directory) = (fresh_database().await, tempfile::tempdir().unwrap());
+        let (database, directory) = (migrated_database().await, tempfile::tempdir().unwrap());
         let embedded = sprag_broker::Engine::open(sprag_broker::Options::new(directory.path())).unwrap();
         embedded.declare(specs.clone()).await.unwrap();
         Self { embedded, postgres: host(&database, specs).await, database, _directory: directory }
@@ -150,7 +150,7 @@ async fn both_engines_route_random_sends_alike() {
     let engines = Engines::new(specs).await;
     let targets =
         ["topic", "TOPIC", "unheard", "unique", "small", "limited", "closed", "hop0", "hop3", "topic/rules", "none"];
-    let mut seed = 20_u64;
+    let mut seed = sprag_testkit::seed().unwrap_or(20);
     let mut below = |limit: usize| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) as usize % limit
@@ -172,7 +172,8 @@ async fn both_engines_route_random_sends_alike() {
         "QuotaExceeded",
         "Session ID is null",
     ];
-    assert_eq!(engines.assert_same_contents().await, reasons);
+    let found = engines.assert_same_contents().await;
+    assert!(found == reasons || sprag_testkit::seed().is_some(), "the default seed must reach every reason: {found:?}");
 }
 
 #[tokio::test]
@@ -205,7 +206,7 @@ async fn messages_become_due_and_expire_without_a_receiver() {
 
 #[tokio::test]
 async fn expiry_fences_a_holder_whose_lease_has_ended() {
-    let database = fresh_database().await;
+    let database = migrated_database().await;
     let (engine, name) = (host(&database, vec![queue("q").with_sessions()]).await, "q".into());
     engine.send(&name, vec![message("held", Some("a")), message("free", Some("b"))]).await.unwrap();
     let session = engine.accept(&name, &"a".into(), HOUR).await.unwrap();
@@ -245,7 +246,7 @@ async fn redeclaring_keeps_or_forwards_the_backlog() {
 
 #[tokio::test]
 async fn hosts_share_declarations_and_duplicate_records() {
-    let database = fresh_database().await;
+    let database = migrated_database().await;
     let start = |name| host(&database, vec![deduplicating(EntitySpec::topic("topic")), subscription(name)]);
     let hosts = join_all(["a", "b", "c"].map(start)).await;
     let send = async |host: &PostgresEngine| host.send(&"topic".into(), vec![message("once", None)]).await.unwrap();
@@ -352,7 +353,7 @@ async fn a_feed_is_exclusive_and_keeps_invalid_messages() {
 
 #[tokio::test]
 async fn sprag_send_delivers_committed_messages_once_and_in_order() {
-    let database = fresh_database().await;
+    let database = migrated_database().await;
     let hosts = join_all([(); 3].map(|()| host(&database, vec![queue("q").with_sessions()]))).await;
     let (slow, client) = (database.client().await, database.client().await);
     let send = |id| format!("SELECT sprag_send('q', 'x', session => 's', id => {id})");
@@ -368,7 +369,7 @@ async fn sprag_send_delivers_committed_messages_once_and_in_order() {
 
 #[tokio::test]
 async fn sprag_send_needs_only_execute_and_validates_its_arguments() {
-    let database = fresh_database().await;
+    let database = migrated_database().await;
     let specs = vec![
         queue("q"),
         queue("sessions").with_sessions(),

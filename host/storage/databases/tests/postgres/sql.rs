@@ -1,15 +1,15 @@
 //! The suite for SQL of runs on PostgreSQL, and what only this database has.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use sprag_core::sql::{Statement, StatementError, Value};
 use sprag_databases::SqlStore;
 use sprag_databases::postgres::{OpenError, Options, PostgresStore};
 use sprag_store::{Error, Records as _, Written};
-use sprag_testkit::databases::{Database, fresh_database};
+use sprag_testkit::databases::{Database, migrated_database};
 use sprag_testkit::store::sample::{self, statement};
 
-use crate::support::{options, until};
+use crate::support::{ENDLESS, cancel_blocked, options};
 
 /// A role for handlers, and their tables.
 async fn prepare(database: &Database) -> String {
@@ -25,7 +25,7 @@ async fn prepare(database: &Database) -> String {
 }
 
 async fn fresh() -> (Arc<SqlStore>, Database) {
-    let database = fresh_database().await;
+    let database = migrated_database().await;
     let role = prepare(&database).await;
     let options = Options { sql_role: Some(role), ..options(database.url()) };
     (Arc::new(PostgresStore::open(options).await.expect("the store opens")), database)
@@ -233,15 +233,22 @@ async fn a_serialization_failure_is_a_conflict() {
 /// P4: a run that waits for another's lock until its time is over is repeated; it has not failed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_that_is_waited_for_too_long_is_a_conflict() {
-    let (store, _database) = fresh().await;
+    let (store, database) = fresh().await;
+    // Shortens only the lock timeout, so that it does not race with the statement timeout.
+    let hurry = "CREATE FUNCTION hurry() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN SET LOCAL lock_timeout = 1; RETURN NULL; END $$; \
+                 CREATE TRIGGER hurry BEFORE UPDATE ON account EXECUTE FUNCTION hurry()";
+    database.client().await.batch_execute(hurry).await.unwrap();
     let (a, b) = (
         store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap(),
         store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap(),
     );
+    let limits = statement("SELECT current_setting('lock_timeout'), current_setting('statement_timeout')", vec![]);
+    let limits = store.sql().expect("the store has SQL").statement(b, Statement { time: ENDLESS, ..limits }).await;
+    assert_eq!(limits.unwrap().rows, [["54min", "1h"].map(|limit| Value::Text(limit.to_owned()))]);
     let touch =
         |time| Statement { time, ..statement("UPDATE account SET balance = balance + 1 WHERE name = 'ada'", vec![]) };
-    store.sql().expect("the store has SQL").statement(a, touch(Duration::from_secs(10))).await.unwrap();
-    let waited = store.sql().expect("the store has SQL").statement(b, touch(Duration::from_millis(200))).await;
+    store.sql().expect("the store has SQL").statement(a, touch(ENDLESS)).await.unwrap();
+    let waited = store.sql().expect("the store has SQL").statement(b, touch(ENDLESS)).await;
     assert_eq!(waited, Err(StatementError::Conflict));
     let mut write = sample::record(&["m"]);
     write.unit.transaction = Some(b);
@@ -250,21 +257,16 @@ async fn a_lock_that_is_waited_for_too_long_is_a_conflict() {
     assert_eq!(store.write(&sample::endpoint(), write).await.unwrap(), Written::Done);
 }
 
-/// PostgreSQL applies `lock_timeout` to each lock separately, so neither wait reaches it.
+/// PostgreSQL applies `lock_timeout` to each lock separately, so several waits can reach the statement timeout first.
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_waits_that_add_up_to_the_time_limit_are_a_conflict() {
     let (store, database) = fresh().await;
-    let (first, second) = (database.client().await, database.client().await);
-    first.batch_execute("BEGIN; UPDATE account SET balance = 1 WHERE name = 'ada'").await.unwrap();
-    second.batch_execute("BEGIN; UPDATE account SET balance = 1 WHERE name = 'bob'").await.unwrap();
+    let holder = database.client().await;
+    holder.batch_execute("BEGIN; UPDATE account SET balance = 1 WHERE name = 'bob'").await.unwrap();
     let sql = store.sql().unwrap();
     let id = sql.begin(&sample::endpoint()).await.unwrap();
-    let both = statement("SELECT name FROM account ORDER BY name FOR UPDATE", vec![]);
-    let (waited, released) = tokio::join!(
-        sql.statement(id, Statement { time: Duration::from_secs(2), ..both }),
-        first.batch_execute("SELECT pg_sleep(1); COMMIT")
-    );
-    released.unwrap();
+    let both = Statement { time: ENDLESS, ..statement("SELECT name FROM account ORDER BY name FOR UPDATE", vec![]) };
+    let (waited, ()) = tokio::join!(sql.statement(id, both), cancel_blocked(&holder));
     assert_eq!(waited, Err(StatementError::Conflict));
 }
 
@@ -272,23 +274,15 @@ async fn lock_waits_that_add_up_to_the_time_limit_are_a_conflict() {
 /// an outage, and the run would begin again and again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_that_does_something_else_for_long_commits() {
-    let (store, database) = fresh().await;
-    let role = Some(format!("{}_handlers", database.name()));
-    // The tables are there: nothing that is to come needs long.
-    drop(store);
-    let timeout = Duration::from_secs(1);
-    let options = Options { sql_role: role, statement_timeout: timeout, ..options(database.url()) };
+    let database = migrated_database().await;
+    let options = Options { sql_role: Some(prepare(&database).await), idle_limit: None, ..options(database.url()) };
     let store = PostgresStore::open(options).await.expect("the store opens");
     let id = store.sql().expect("the store has SQL").begin(&sample::endpoint()).await.unwrap();
-    let take = "UPDATE account SET balance = balance - 1 WHERE name = 'ada'";
-    assert_eq!(
-        store.sql().expect("the store has SQL").statement(id, statement(take, vec![])).await.unwrap().affected,
-        1
-    );
-    // One that idles from now on, for as long as those of the store's own calls may.
-    let other = database.client().await;
-    other.batch_execute("SET idle_in_transaction_session_timeout = '2s'; BEGIN").await.unwrap();
-    until("the server ends it", async || other.is_closed()).await;
+    let take = "UPDATE account SET balance = balance - 1 WHERE name = 'ada' \
+                RETURNING current_setting('idle_in_transaction_session_timeout')";
+    let take = Statement { run_time: ENDLESS, ..statement(take, vec![]) };
+    let limit = store.sql().expect("the store has SQL").statement(id, take).await.unwrap();
+    assert_eq!(limit.rows, [[Value::Text("62min".to_owned())]], "the run's time and two statement timeouts");
     let mut write = sample::record(&["m"]);
     write.unit.transaction = Some(id);
     assert_eq!(store.write(&sample::endpoint(), write).await.unwrap(), Written::Done);
@@ -297,7 +291,7 @@ async fn a_run_that_does_something_else_for_long_commits() {
 /// A role that could reach the host's tables is refused when the store is opened.
 #[tokio::test]
 async fn a_role_with_rights_on_the_hosts_tables_is_refused() {
-    let database = fresh_database().await;
+    let database = migrated_database().await;
     let role = prepare(&database).await;
     let open = |role: &str| PostgresStore::open(Options { sql_role: Some(role.to_owned()), ..options(database.url()) });
     open(&role).await.expect("the role is as it must be");

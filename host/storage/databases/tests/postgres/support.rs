@@ -1,6 +1,6 @@
 //! Stores on fresh databases.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use sprag_core::{
     effect::{Decision, StoreWrite},
@@ -10,11 +10,21 @@ use sprag_core::{
 use sprag_databases::SqlStore;
 use sprag_databases::postgres::{Options, PostgresStore};
 use sprag_store::{Answer, Error, Question, Records as _};
-use sprag_testkit::databases::{Database, fresh_database};
+use sprag_testkit::databases::{Client, Database, migrated_database};
 use sprag_testkit::store::sample;
+pub(crate) use sprag_testkit::{
+    databases::until_blocking,
+    wait::{ENDLESS, HANG_GUARD, until},
+};
 
 pub(crate) fn options(url: &str) -> Options {
-    Options { pool_size: 8, ..Options::new(url) }
+    Options {
+        pool_size: 8,
+        statement_timeout: HANG_GUARD,
+        connect_timeout: HANG_GUARD,
+        idle_limit: Some(ENDLESS),
+        ..Options::new(url)
+    }
 }
 
 pub(crate) async fn open(url: &str) -> SqlStore {
@@ -22,7 +32,7 @@ pub(crate) async fn open(url: &str) -> SqlStore {
 }
 
 pub(crate) async fn fresh() -> (Arc<SqlStore>, Database) {
-    let database = fresh_database().await;
+    let database = migrated_database().await;
     (Arc::new(open(database.url()).await), database)
 }
 
@@ -53,13 +63,17 @@ pub(crate) async fn ask(store: &SqlStore, id: &str) -> Result<Answer, Error> {
     store.check(question).await
 }
 
-/// Looks again and again until it is so, for as long as a busy machine may take.
-pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..3_000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("{what}: not within half a minute");
+/// Waits until a statement waits for a lock of `client`, and ends it with the error of a statement timeout (57014).
+pub(crate) async fn cancel_blocked(client: &Client) {
+    let blocked = until_blocking(client).await;
+    client.execute("SELECT pg_cancel_backend($1)", &[&blocked]).await.expect("the statement is cancelled");
+}
+
+/// The server's `statement_timeout` during a write of the store.
+pub(crate) async fn statement_timeout(store: &SqlStore, client: &Client) -> String {
+    let add = "ALTER TABLE sprag_inbox ADD timeout text DEFAULT current_setting('statement_timeout')";
+    client.batch_execute(add).await.expect("the column is added");
+    store.write(&shop(), sample::record(&["probe"])).await.expect("it is written");
+    let read = "SELECT timeout FROM sprag_inbox WHERE message_id = 'probe'";
+    client.query_one(read, &[]).await.expect("the row is there").get(0)
 }

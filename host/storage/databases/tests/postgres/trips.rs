@@ -14,7 +14,13 @@ use sprag_testkit::databases::{Server, Setup};
 use sprag_testkit::store::batches::stateful;
 use sprag_testkit::store::sample::{failed, only, outcome, put, record};
 
-use crate::support::{ask, fresh, open, shop, success, until};
+use crate::support::{ask, fresh, open, shop, success, until_blocking};
+
+/// Leaves out the settings of new connections, since the pool closes idle ones.
+fn count_statements(server: &Server) -> usize {
+    let is_statement = |line: &&str| line.contains("execute") || line.contains("statement:");
+    server.log().lines().filter(is_statement).filter(|line| !line.contains("SET statement_timeout")).count()
+}
 
 /// Spec 4: a check is one statement, and so one round trip.
 #[tokio::test(flavor = "multi_thread")]
@@ -23,8 +29,7 @@ async fn a_check_is_one_statement() {
     let store = open(&server.url("postgres")).await;
     store.write(&shop(), success("m")).await.unwrap();
     ask(&store, "m").await.unwrap();
-    let statements =
-        || server.log().lines().filter(|line| line.contains("execute") || line.contains("statement:")).count();
+    let statements = || count_statements(&server);
     let before = statements();
     for _ in 0..10 {
         assert!(ask(&store, "m").await.unwrap().own_recorded);
@@ -50,11 +55,7 @@ async fn together<T: Send + 'static>(
     spawn: impl Fn(usize) -> tokio::task::JoinHandle<T>,
 ) -> Vec<T> {
     let calls: Vec<_> = (0..64).map(spawn).collect();
-    let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
-    until("a round trip is under way", async || {
-        client.query_one(waiting, &[]).await.expect("the server is there").get::<_, i64>(0) > 0
-    })
-    .await;
+    until_blocking(client).await;
     client.batch_execute("ROLLBACK").await.expect("the server is there");
     let mut answers = Vec::new();
     for call in calls {
@@ -101,7 +102,7 @@ async fn who_waits_together_shares_a_round_trip() {
 async fn sessions_with_state_share_every_statement() {
     let server = Server::start(Setup { settings: vec![("log_statement".into(), "all".into())], ..Setup::default() });
     let (store, shop) = (open(&server.url("postgres")).await, shop());
-    let logged = || server.log().lines().filter(|line| line.contains("execute") || line.contains("statement:")).count();
+    let logged = || count_statements(&server);
     let sessions: Vec<SessionId> = (0..24).map(|n| format!("s{n}").into()).collect();
     let before = logged();
     let tokens = join_all(sessions.iter().map(|session| store.fence(&shop, session))).await;

@@ -7,7 +7,9 @@ use sprag_store::{Error, Records as _, Written};
 use sprag_testkit::databases::tds::{Fake, Trouble};
 use sprag_testkit::store::sample::record;
 
-use crate::support::{ask, fake, open, options, shop, success, until};
+use crate::support::{
+    ENDLESS, ask, fake, open, options, shop, success, time_out, until, until_blocking, with_stopped_clock,
+};
 
 /// The trait's rule, and P5: what has begun ends, here while it waits for another transaction.
 #[tokio::test(flavor = "multi_thread")]
@@ -19,8 +21,7 @@ async fn a_write_whose_caller_goes_away_is_done() {
         let store = store.clone();
         async move { store.write(&shop(), record(&["m"])).await }
     });
-    let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted";
-    until("the write waits", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
+    until_blocking(&client).await;
     caller.abort();
     assert!(caller.await.unwrap_err().is_cancelled());
     client.batch_execute("ROLLBACK").await.unwrap();
@@ -28,21 +29,15 @@ async fn a_write_whose_caller_goes_away_is_done() {
 }
 
 /// A31: a connection whose call did not end in time is not lent again, and the next call gets its own answer.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_connection_with_an_open_call_is_not_lent_again() {
     let (other, fake) = fake().await;
     other.write(&shop(), record(&["there"])).await.unwrap();
-    let times = Duration::from_millis(150);
-    let options = Options {
-        pool_size: 1,
-        statement_timeout: times,
-        connect_timeout: Duration::from_secs(2),
-        ..options(&fake.url())
-    };
-    let store = open(options).await;
+    let store = open(Options { pool_size: 1, statement_timeout: ENDLESS, ..options(&fake.url()) }).await;
     fake.plan("LEFT JOIN", 0, Trouble::Silence);
     let connections = fake.connections();
-    let result = ask(&store, "there").await;
+    // The store waits 5 s longer, for the server's own timeout error.
+    let result = time_out(&fake, "LEFT JOIN", ENDLESS + Duration::from_secs(5), ask(&store, "there")).await;
     assert!(matches!(&result, Err(Error::Unavailable(text)) if text.contains("timed out")), "{result:?}");
     assert!(!ask(&store, "m").await.unwrap().own_recorded, "not the first call's answer");
     assert!(ask(&store, "there").await.unwrap().own_recorded);
@@ -50,18 +45,21 @@ async fn a_connection_with_an_open_call_is_not_lent_again() {
 }
 
 /// What another transaction holds for too long is told by its number (1222), and nothing of the write is there.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_wait_for_a_lock_has_an_end() {
     let (_, fake) = fake().await;
     let options = Options { statement_timeout: Duration::from_millis(150), ..options(&fake.url()) };
-    let store = open(options).await;
+    let store = with_stopped_clock(open(options)).await;
     let client = fake.database().client().await;
     client.batch_execute(r#"BEGIN; LOCK TABLE nimbus."InboxMessages" IN EXCLUSIVE MODE"#).await.unwrap();
-    let result = store.write(&shop(), success("m")).await;
-    assert!(matches!(&result, Err(Error::Unavailable(text)) if text.contains("1222")), "{result:?}");
-    client.batch_execute("ROLLBACK").await.unwrap();
-    assert_eq!(ask(&store, "m").await.unwrap(), sprag_store::Answer::default());
-    assert_eq!(store.write(&shop(), success("m")).await.unwrap(), Written::Done);
+    let calls = async {
+        let result = store.write(&shop(), success("m")).await;
+        assert!(matches!(&result, Err(Error::Unavailable(text)) if text.contains("1222")), "{result:?}");
+        client.batch_execute("ROLLBACK").await.unwrap();
+        assert_eq!(ask(&store, "m").await.unwrap(), sprag_store::Answer::default());
+        assert_eq!(store.write(&shop(), success("m")).await.unwrap(), Written::Done);
+    };
+    with_stopped_clock(calls).await;
 }
 
 /// A31 in the middle of an answer, and before one: the call is unavailable, the next one is whole. Nothing was committed.
@@ -113,8 +111,7 @@ async fn waiting_callers_that_go_away_cost_no_connection() {
             tokio::spawn(async move { store.state_get(&shop(), &format!("m-{n}")).await })
         })
         .collect();
-    let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted";
-    until("one has the connection", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
+    until_blocking(&client).await;
     for call in calls {
         call.abort();
         assert!(call.await.unwrap_err().is_cancelled());
@@ -147,8 +144,7 @@ async fn reuses_a_returned_connection(during_connect: bool) {
         })
     };
     let busy = call("m", true);
-    let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted";
-    until("the write waits", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
+    until_blocking(&client).await;
     fake.let_nobody_in();
     let delay = during_connect.then_some(fake.delay_refusals().await);
     let connections = fake.connections();
@@ -187,10 +183,11 @@ async fn a_silent_server_is_given_up() {
 async fn a_server_that_falls_silent_behind_the_door_is_given_up() {
     let fake = Fake::start().await;
     fake.plan("SET TRANSACTION ISOLATION", 0, Trouble::Silence);
-    let (short, long) = (Duration::from_millis(500), Duration::from_secs(3_600));
-    let opening =
-        SqlServerStore::open(Options { connect_timeout: short, statement_timeout: long, ..options(&fake.url()) });
-    let opened = tokio::time::timeout(Duration::from_secs(30), opening).await.expect("not in the time of a statement");
-    let error = opened.unwrap_err();
+    let opening = SqlServerStore::open(Options {
+        connect_timeout: ENDLESS,
+        statement_timeout: ENDLESS * 2,
+        ..options(&fake.url())
+    });
+    let error = time_out(&fake, "SET TRANSACTION ISOLATION", ENDLESS, opening).await.unwrap_err();
     assert!(error.to_string().contains("cannot be reached"), "{error}");
 }

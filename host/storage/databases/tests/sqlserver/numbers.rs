@@ -5,7 +5,7 @@ use sprag_store::{Error, Queries as _, Records as _, Written};
 use sprag_testkit::databases::tds::Trouble;
 use sprag_testkit::store::sample::{changes, put, record, saw};
 
-use crate::support::{ask, fake, open, options, shop, success, until};
+use crate::support::{ask, fake, open, options, shop, success, until_blocking};
 
 /// P4: the loser of a deadlock (1205) begins again, and so does who was told that a key is there (2627, 2601), wherever it was.
 #[tokio::test(flavor = "multi_thread")]
@@ -49,14 +49,13 @@ async fn a_key_that_another_host_is_writing_is_waited_for() {
         // As another host would: the row is gone for everybody, and comes back with its commit.
         let take = "CREATE TEMP TABLE IF NOT EXISTS held AS SELECT * FROM nimbus.\"InboxMessages\" WHERE false; DELETE FROM held; \
              WITH gone AS (DELETE FROM nimbus.\"InboxMessages\" RETURNING *) INSERT INTO held SELECT * FROM gone; \
-             BEGIN; INSERT INTO nimbus.\"InboxMessages\" SELECT * FROM held";
+             COMMIT; BEGIN; INSERT INTO nimbus.\"InboxMessages\" SELECT * FROM held";
         client.batch_execute(take).await.unwrap();
         let call = tokio::spawn({
             let (store, write) = (store.clone(), success(&id));
             async move { store.write(&shop(), write).await }
         });
-        let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted";
-        until("the store waits for us", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
+        until_blocking(&client).await;
         client.batch_execute("COMMIT").await.unwrap();
         assert_eq!(call.await.unwrap().unwrap(), Written::AlreadyDecided, "{id}");
     }
@@ -105,8 +104,7 @@ async fn a_write_that_cannot_be_held_fails_alone() {
             tokio::spawn(async move { store.write(&shop(), record(&[&id])).await })
         })
         .collect();
-    let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted";
-    until("a round trip is under way", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
+    until_blocking(&client).await;
     client.batch_execute("ROLLBACK").await.unwrap();
     for (n, call) in calls.into_iter().enumerate() {
         match call.await.unwrap() {

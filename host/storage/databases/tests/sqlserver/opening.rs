@@ -312,7 +312,7 @@ async fn two_hosts_migrate_concurrently() {
         until("both hosts have read version 3", async || observer.execute(waiting, &[]).await.unwrap() >= 2).await;
         blocker.batch_execute("ROLLBACK").await.unwrap();
     };
-    let patient = || open(Options { statement_timeout: Duration::from_secs(60), ..options(&fake.url()) });
+    let patient = || open(options(&fake.url()));
     fake.sent();
     tokio::join!(patient(), patient(), release);
     assert_eq!(fake.sent().iter().filter(|sent| sent.text.contains("ADD retry_at")).count(), 1);

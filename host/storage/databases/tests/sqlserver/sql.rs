@@ -9,13 +9,14 @@ use sprag_store::{Error, Records as _, Written};
 use sprag_testkit::databases::tds::{Fake, Trouble};
 use sprag_testkit::store::sample::{self, statement};
 
-use crate::support::{Made, Server, open, options, real};
+use crate::support::{ENDLESS, Made, Server, open, options, real, time_out, with_stopped_clock};
 
 /// A role for handlers, and their tables.
 async fn prepare(fake: &Fake) -> String {
     let role = fake.database().role().await;
     let sql = format!(
-        "CREATE TABLE account (name text PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0));
+        "SET search_path = public;
+         CREATE TABLE account (name text PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0));
          INSERT INTO account VALUES ('ada', 100), ('bob', 0);
          CREATE TABLE note (id bigint PRIMARY KEY, text text, at bytea);
          GRANT ALL ON account, note TO {role};"
@@ -25,7 +26,7 @@ async fn prepare(fake: &Fake) -> String {
 }
 
 async fn on_a_fake() -> (Arc<SqlStore>, Fake) {
-    let fake = Fake::start().await;
+    let fake = Fake::start_migrated().await;
     let sql_role = Some(prepare(&fake).await);
     let store = open(Options { sql_role, ..options(&fake.url()) }).await;
     (Arc::new(store), fake)
@@ -103,17 +104,12 @@ mod by_the_text {
 
     sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
 
-    #[tokio::test(flavor = "multi_thread")]
+    #[tokio::test]
     async fn a_lock_timeout_without_an_error_number_is_a_conflict() {
-        let (store, _fake) = fresh().await;
+        let (store, fake) = fresh().await;
         let (holder, waiter) = (begin(&store).await, begin(&store).await);
-        // The server's error must arrive within the last tenth of this time.
-        let update = || Statement { time: Duration::from_secs(10), ..statement(TAKE, vec![Value::Integer(1)]) };
-        store.sql().expect("the store has SQL").statement(holder, update()).await.unwrap();
-        assert_eq!(
-            store.sql().expect("the store has SQL").statement(waiter, update()).await,
-            Err(StatementError::Conflict)
-        );
+        run(&store, holder, TAKE, vec![Value::Integer(1)]).await.unwrap();
+        assert_lock_wait_is_a_conflict(&store, &fake, waiter).await;
     }
 
     /// P37: the host's tables by their names, in every way of writing them.
@@ -195,7 +191,7 @@ async fn the_user_has_no_rights_on_the_hosts_tables() {
 /// A31 and P37: a connection goes back as itself or not at all, after a commit, a rollback, a conflict of state and a copy that came second.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_goes_back_as_the_stores_own() {
-    let fake = Fake::start().await;
+    let fake = Fake::start_migrated().await;
     let sql_role = Some(prepare(&fake).await);
     let store = open(Options { pool_size: 1, sql_role, ..options(&fake.url()) }).await;
     for round in 0..2 {
@@ -282,26 +278,30 @@ async fn errors_are_told_by_their_numbers() {
     assert_eq!(balance(&fake).await, 100);
 }
 
+/// The server's lock timeout must be shorter than the statement's time. The stopped clock keeps the two from racing.
+async fn assert_lock_wait_is_a_conflict(store: &SqlStore, fake: &Fake, id: TransactionId) {
+    let take = Statement { time: Duration::from_millis(100), ..statement(TAKE, vec![Value::Integer(1)]) };
+    let waited = with_stopped_clock(store.sql().expect("the store has SQL").statement(id, take)).await;
+    assert_eq!(waited, Err(StatementError::Conflict));
+    assert!(fake.sent().iter().any(|sent| sent.text.starts_with("SET LOCK_TIMEOUT 90;")));
+}
+
 /// P4: a run that waits for another's lock until its time is over is repeated; it has not failed. So is the loser of a deadlock.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn others_in_the_way_are_a_conflict() {
-    let (store, _fake) = on_a_fake().await;
-    let touch = |name: &str, milliseconds| Statement {
-        time: Duration::from_millis(milliseconds),
-        ..statement("UPDATE account SET balance = balance + 1 WHERE name = @P1", vec![Value::Text(name.to_owned())])
+    let (store, fake) = on_a_fake().await;
+    let touch = |name: &str| {
+        statement("UPDATE account SET balance = balance + 1 WHERE name = @P1", vec![Value::Text(name.to_owned())])
     };
     let (a, b) = (begin(&store).await, begin(&store).await);
-    store.sql().expect("the store has SQL").statement(a, touch("ada", 10_000)).await.unwrap();
-    assert_eq!(
-        store.sql().expect("the store has SQL").statement(b, touch("ada", 3_000)).await,
-        Err(StatementError::Conflict)
-    );
+    store.sql().expect("the store has SQL").statement(a, touch("ada")).await.unwrap();
+    assert_lock_wait_is_a_conflict(&store, &fake, b).await;
     assert!(matches!(commit(&store, b, "m").await, Err(Error::StateConflict)));
     let b = begin(&store).await;
-    store.sql().expect("the store has SQL").statement(b, touch("bob", 10_000)).await.unwrap();
+    store.sql().expect("the store has SQL").statement(b, touch("bob")).await.unwrap();
     let (first, second) = tokio::join!(
-        store.sql().expect("the store has SQL").statement(a, touch("bob", 10_000)),
-        store.sql().expect("the store has SQL").statement(b, touch("ada", 10_000))
+        store.sql().expect("the store has SQL").statement(a, touch("bob")),
+        store.sql().expect("the store has SQL").statement(b, touch("ada"))
     );
     let lost = [(a, &first), (b, &second)].into_iter().find(|(_, result)| **result == Err(StatementError::Conflict));
     let (lost, _) = lost.unwrap_or_else(|| panic!("{first:?} {second:?}"));
@@ -310,13 +310,14 @@ async fn others_in_the_way_are_a_conflict() {
 }
 
 /// The server says nothing: the statement is given up at its own time, and with it the transaction.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_statement_that_takes_too_long_is_over() {
     let (store, fake) = on_a_fake().await;
     let id = begin(&store).await;
     fake.plan("UPDATE account", 0, Trouble::Silence);
-    let slow = Statement { time: Duration::from_millis(300), ..statement(TAKE, vec![Value::Integer(1)]) };
-    let over = store.sql().expect("the store has SQL").statement(id, slow).await;
+    let slow = Statement { time: ENDLESS, ..statement(TAKE, vec![Value::Integer(1)]) };
+    let over =
+        time_out(&fake, "UPDATE account", ENDLESS, store.sql().expect("the store has SQL").statement(id, slow)).await;
     assert!(matches!(&over, Err(StatementError::Over(text)) if text.contains("limits.sql_time")), "{over:?}");
     assert!(matches!(commit(&store, id, "m").await, Err(Error::Refused(_))));
     let id = begin(&store).await;

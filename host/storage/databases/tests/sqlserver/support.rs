@@ -18,9 +18,14 @@ use sprag_databases::sqlserver::{Options, SqlServerStore, removal_sql};
 use sprag_store::{Answer, Error, Question, Records as _};
 use sprag_testkit::databases::tds::Fake;
 use sprag_testkit::store::sample;
+use sprag_testkit::wait::{HANG_GUARD, guarded, skip};
+pub(crate) use sprag_testkit::{
+    databases::until_blocking,
+    wait::{ENDLESS, until, with_stopped_clock},
+};
 
 pub(crate) fn options(url: &str) -> Options {
-    Options { pool_size: 8, ..Options::new(url) }
+    Options { pool_size: 8, statement_timeout: HANG_GUARD, connect_timeout: HANG_GUARD, ..Options::new(url) }
 }
 
 pub(crate) async fn open(options: Options) -> SqlStore {
@@ -28,7 +33,7 @@ pub(crate) async fn open(options: Options) -> SqlStore {
 }
 
 pub(crate) async fn fake() -> (Arc<SqlStore>, Fake) {
-    let fake = Fake::start().await;
+    let fake = Fake::start_migrated().await;
     (Arc::new(open(options(&fake.url())).await), fake)
 }
 
@@ -121,13 +126,14 @@ pub(crate) async fn ask(store: &SqlStore, id: &str) -> Result<Answer, Error> {
     store.check(question).await
 }
 
-/// Looks again and again until it is so, for as long as a busy machine may take.
-pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..3_000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+/// Runs a call until the fake has received a statement with `text`, and then lets `limit` pass on Tokio's clock.
+pub(crate) async fn time_out<T>(fake: &Fake, text: &str, limit: Duration, call: impl Future<Output = T>) -> T {
+    fake.sent();
+    let mut call = std::pin::pin!(call);
+    tokio::select! {
+        _ = &mut call => panic!("the call ended before its time"),
+        () = until("the statement arrives", async || fake.sent().iter().any(|sent| sent.text.contains(text))) => {}
     }
-    panic!("{what}: not within half a minute");
+    skip(limit).await;
+    guarded("the call times out", call).await
 }

@@ -10,7 +10,7 @@ use sprag_testkit::store::{
     sample::{changes, failed, line, only, outcome, put, record},
 };
 
-use crate::support::{ask, fake, fresh, shop, success, until};
+use crate::support::{ask, fake, fresh, shop, success, until_blocking};
 
 /// Spec 4: a check is one statement, and so one round trip. A write's are few, whatever it holds.
 #[tokio::test(flavor = "multi_thread")]
@@ -48,7 +48,6 @@ async fn who_waits_together_shares_a_round_trip() {
     let (store, fake) = fake().await;
     let client = fake.database().client().await;
     let hold = r#"BEGIN; LOCK TABLE nimbus."InboxMessages" IN ACCESS EXCLUSIVE MODE"#;
-    let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted";
 
     client.batch_execute(hold).await.unwrap();
     let calls: Vec<_> = (0..300)
@@ -57,7 +56,7 @@ async fn who_waits_together_shares_a_round_trip() {
             tokio::spawn(async move { store.write(&shop(), success(&format!("m-{n}"))).await.unwrap() })
         })
         .collect();
-    until("a round trip is under way", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
+    until_blocking(&client).await;
     fake.sent();
     client.batch_execute("ROLLBACK").await.unwrap();
     for call in calls {
@@ -77,7 +76,7 @@ async fn who_waits_together_shares_a_round_trip() {
             tokio::spawn(async move { ask(&store, &format!("m-{}", n * 2)).await.unwrap().own_recorded })
         })
         .collect();
-    until("a round trip is under way", async || !client.query(waiting, &[]).await.unwrap().is_empty()).await;
+    until_blocking(&client).await;
     client.batch_execute("ROLLBACK").await.unwrap();
     for (n, call) in calls.into_iter().enumerate() {
         assert_eq!(call.await.unwrap(), n * 2 < 300, "each has its own answer");

@@ -53,7 +53,7 @@ struct Inner {
 impl PostgresEngine {
     /// Connects, prepares the tables and starts the background tasks, which end with the last clone.
     pub async fn open(options: Options) -> Result<Self, OpenError> {
-        let options = Options { idle_limit: Some(IDLE_LIMIT), ..options };
+        let options = Options { idle_limit: options.idle_limit.or(Some(IDLE_LIMIT)), ..options };
         let connections = Connections::new(&options)?;
         let engine = Self(Arc::new(Inner {
             store: PostgresStore::open_on(connections.clone(), options).await?,

@@ -1,11 +1,11 @@
 //! The transport and engine suites. After each rule, the tables must be consistent.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use sprag_databases::postgres::PostgresEngine;
 use sprag_entities::EntitySpec;
 use sprag_testkit::{
-    databases::{Database, fresh_database},
+    databases::{Database, migrated_database},
     transport::{self, Bench},
 };
 
@@ -19,8 +19,7 @@ async fn bench(entities: &[transport::EntitySpec]) -> Bench {
     let engine = PostgresEngine::open(options(DATABASE.get().url())).await.expect("the engine opens");
     let specs = entities.iter().map(|it| EntitySpec {
         requires_session: it.requires_session,
-        // The rules allow a renewal a fifth of this, and it may need a new connection.
-        lock_duration: it.lock_duration.max(Duration::from_secs(2)),
+        lock_duration: it.lock_duration,
         max_delivery_count: it.max_delivery_count,
         ..EntitySpec::queue(it.name)
     });
@@ -39,7 +38,7 @@ macro_rules! checked {
     ($rule:ident $attributes:tt $body:block) => {
         #[tokio::test]
         async fn $rule() {
-            let database = Arc::new(fresh_database().await);
+            let database = Arc::new(migrated_database().await);
             DATABASE.scope(Arc::clone(&database), async { $body }).await;
             crate::engine::assert_consistent(&database.client().await).await;
         }

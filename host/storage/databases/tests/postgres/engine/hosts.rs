@@ -8,7 +8,7 @@ use sprag_databases::postgres::{Options, PostgresEngine};
 use sprag_engine::{CommitError, Inbound, Ingress, Parked, Written};
 use sprag_store::Records as _;
 use sprag_testkit::{
-    databases::{Client, Database, Server, Setup, fresh_database},
+    databases::{Client, Database, Server, Setup, migrated_database},
     store::sample::{self, statement},
 };
 use sprag_transport::{Error, Part, Transport as _};
@@ -28,7 +28,7 @@ async fn expire(client: &Client, session: &str) {
 }
 
 async fn host_with_sql() -> (PostgresEngine, Client, Database) {
-    let database = fresh_database().await;
+    let database = migrated_database().await;
     let (role, client) = (database.role().await, database.client().await);
     let create = format!("CREATE TABLE ledger (n integer UNIQUE INITIALLY DEFERRED); GRANT ALL ON ledger TO {role}");
     client.batch_execute(&create).await.expect("the table is created");
@@ -188,7 +188,7 @@ async fn three_hosts_that_send_and_consume_keep_each_senders_order() {
     };
     let work =
         async { tokio::join!(join_all(hosts.iter().enumerate().map(produce)), join_all(hosts.iter().map(consume))) };
-    timeout(DEADLINE * 6, work).await.expect("every message is processed");
+    timeout(DEADLINE * rounds as u32 / 15, work).await.expect("every message is processed");
 
     let published = peek(&hosts[0], PAYMENTS, Part::Active).await;
     for prefix in (0..hosts.len() * SESSIONS).map(|n| format!("out-{}-{}-", n / SESSIONS, n % SESSIONS)) {

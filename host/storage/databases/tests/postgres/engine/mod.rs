@@ -15,7 +15,7 @@ use sprag_databases::postgres::{Options, PostgresEngine};
 use sprag_engine::{Claim, CommitError, Decided, Written};
 use sprag_entities::EntitySpec;
 use sprag_testkit::{
-    databases::{Client, Database, fresh_database},
+    databases::{Client, Database, migrated_database},
     store::sample,
 };
 use sprag_transport::{Part, Peeked, Transport as _};
@@ -26,10 +26,12 @@ use crate::support::{options, shop, success};
 const ORDERS: &str = "orders";
 /// A queue without sessions, to which [`success`] publishes.
 const PAYMENTS: &str = "payments";
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = sprag_testkit::wait::HANG_GUARD;
 
 fn entities() -> Vec<EntitySpec> {
-    vec![EntitySpec { requires_session: true, ..EntitySpec::queue(ORDERS) }, EntitySpec::queue(PAYMENTS)]
+    // Leases outlast the hang guard. Tests end them by changing the row.
+    let queue = |name| EntitySpec { lock_duration: Duration::from_secs(300), ..EntitySpec::queue(name) };
+    vec![queue(ORDERS).with_sessions(), queue(PAYMENTS)]
 }
 
 pub(crate) async fn open(options: Options) -> PostgresEngine {
@@ -39,7 +41,7 @@ pub(crate) async fn open(options: Options) -> PostgresEngine {
 }
 
 async fn two_hosts() -> (PostgresEngine, PostgresEngine, Database) {
-    let database = fresh_database().await;
+    let database = migrated_database().await;
     let (first, second) = tokio::join!(open(options(database.url())), open(options(database.url())));
     (first, second, database)
 }
