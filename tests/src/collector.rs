@@ -216,9 +216,9 @@ impl Collector {
             "{} is missing: ./x test installs it, or name one in SPRAG_COLLECTOR",
             binary.display()
         );
-        // Free now, and hardly anybody's a moment later.
-        let free = || TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("there is a free port");
-        let (http, grpc) = (free(), free());
+        // No other test binds this loopback address, so the ports stay free.
+        let free = [(); 2].map(|()| TcpListener::bind("127.0.0.3:0").expect("there is a free port"));
+        let [http, grpc] = free.map(|listener| listener.local_addr().expect("it is bound"));
         let file = |name: &str| folder.join(name).display().to_string();
         let log = fs::File::create(folder.join("collector.txt")).expect("the folder can be written");
         let mut child = Command::new(binary)

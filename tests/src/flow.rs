@@ -14,11 +14,18 @@ use std::{
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::host::{Api, Host, PATIENCE, Place, pass, until, until_none_is_left};
+use crate::host::{Api, Host, PATIENCE, Place, pass, until, until_none_is_left_expiring};
 
 pub const SESSIONS: usize = 6;
 /// So many are enough for every session to have some, and few enough to be done soon.
-const MOST_WAITING: usize = 150;
+const MOST_WAITING: usize = 24;
+
+/// Ends every relay's claim on outbox rows, which otherwise outlasts a failed host by up to 30 seconds.
+pub const EXPIRE_CLAIMS: &str = "UPDATE sprag_outbox SET claimed_until = 1 \
+    WHERE id IN (SELECT id FROM sprag_outbox WHERE claimed_until > 1 FOR UPDATE SKIP LOCKED)";
+/// Ends every lease of the PostgreSQL engine.
+pub const EXPIRE_LEASES: &str = "UPDATE sprag_lane SET ready_at = 0 \
+    WHERE lane IN (SELECT lane FROM sprag_lane WHERE token IS NOT NULL FOR UPDATE SKIP LOCKED)";
 
 /// With `[store.main]` on `file:database.txt`. Few deliveries are enough: what a store does must use none up (P22).
 pub const CONFIG: &str = r#"
@@ -52,7 +59,8 @@ handlers = ["ledger"]
 store = "main"
 inbox = { mode = "record" }
 publish = ["tally"]
-concurrency = 8
+# All runs write one key, and ten conflicts in a row use up a delivery.
+concurrency = 2
 
 [[endpoint]]
 name = "tally"
@@ -64,6 +72,7 @@ publish = []
 concurrency = 8
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
@@ -115,8 +124,10 @@ impl Load {
                 let sent = api.send("work", &round(self.rounds.load(SeqCst)));
                 sent.expect("the host answers, whatever its store does").ok();
                 self.rounds.fetch_add(1, SeqCst);
+                pass(Duration::from_millis(25));
+            } else {
+                pass(Duration::from_millis(200));
             }
-            pass(Duration::from_millis(25));
         }
     }
 
@@ -150,6 +161,11 @@ pub fn books(runtime: &Runtime, client: &Client, endpoint: &str) -> Books {
     rows.iter().map(|row| (row.get(0), row.get(1))).collect()
 }
 
+#[track_caller]
+pub fn execute(runtime: &Runtime, client: &Client, sql: &str) {
+    runtime.block_on(client.batch_execute(sql)).unwrap_or_else(|error| panic!("{sql}: {error:?}"));
+}
+
 pub fn number(runtime: &Runtime, client: &Client, sql: &str) -> i64 {
     runtime.block_on(client.query_one(sql, &[])).unwrap_or_else(|error| panic!("{sql}: {error}")).get(0)
 }
@@ -166,6 +182,17 @@ pub fn waiting(api: &Api) -> Option<usize> {
 /// Waits until nothing waits anywhere.
 #[track_caller]
 pub fn settle(host: &Host) {
+    settle_expiring(host, || {});
+}
+
+/// Like [`settle`], when an outage may have interrupted the relay while it held a claim.
+#[track_caller]
+pub fn settle_after_outage(runtime: &Runtime, client: &Client, host: &Host) {
+    settle_expiring(host, || execute(runtime, client, EXPIRE_CLAIMS));
+}
+
+#[track_caller]
+fn settle_expiring(host: &Host, expire: impl FnMut()) {
     let api = host.api();
     // What the host cannot say now is not none.
     let unsent = || api.get("/api/outbox?limit=1000").ok()?.json["items"].as_array().map(Vec::len);
@@ -174,7 +201,7 @@ pub fn settle(host: &Host) {
         let all = [waiting(&api), unsent(), waiting(&api)].into_iter().sum::<Option<usize>>();
         all.unwrap_or(usize::MAX)
     };
-    until_none_is_left("messages in queues and outbox", left, || {
+    until_none_is_left_expiring("messages in queues and outbox", left, expire, || {
         let look = |path: &str| api.get(path).map(|it| it.json.to_string()).unwrap_or_else(|error| error.to_string());
         let all = [
             "/api/endpoints",

@@ -16,12 +16,10 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// How long anything may take on a machine that does much else beside.
+/// The hang guard of a wait for a condition.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// A start may have to compile a handler of 20 MB while other tests do the same.
-const START_PATIENCE: Duration = Duration::from_secs(300);
-/// How long what should get less may stay as it is.
-const STANDSTILL: Duration = Duration::from_secs(120);
+/// A start may have to compile a handler. This is below nextest's limit, so that a failure shows the host's log.
+const START_PATIENCE: Duration = Duration::from_secs(150);
 
 /// `target/PROFILE`, where this test was built.
 fn built() -> PathBuf {
@@ -53,7 +51,7 @@ pub fn until<T>(what: &str, patience: Duration, mut look: impl FnMut() -> Option
             return found;
         }
         assert!(began.elapsed() < patience, "waited {patience:?} in vain: {what}");
-        pass_after(looked.elapsed());
+        pass_after(looked.elapsed(), began.elapsed());
     }
 }
 
@@ -71,16 +69,40 @@ pub fn until_none_is_left(what: &str, mut left: impl FnMut() -> usize, state: im
         if now < least {
             (since, least) = (Instant::now(), now);
         }
-        if since.elapsed() > STANDSTILL {
-            panic!("for {STANDSTILL:?} no fewer than {least} were left: {what}\n{}", state());
+        if since.elapsed() > PATIENCE {
+            panic!("for {PATIENCE:?} no fewer than {least} were left: {what}\n{}", state());
         }
-        pass_after(looked.elapsed());
+        pass_after(looked.elapsed(), since.elapsed());
     }
 }
 
-/// Between two looks, the first of which took so long.
-fn pass_after(look: Duration) {
-    pass((look * 4).clamp(Duration::from_millis(5), Duration::from_millis(500)));
+/// Like [`until_none_is_left`], for work that may be stuck behind the long leases of a failed host. `expire` ends all
+/// leases when the work stands still. The interval doubles each time, so that a slow host can finish too.
+#[track_caller]
+pub fn until_none_is_left_expiring(
+    what: &str,
+    mut left: impl FnMut() -> usize,
+    mut expire: impl FnMut(),
+    state: impl FnOnce() -> String,
+) {
+    let (mut since, mut least, mut interval) = (Instant::now(), usize::MAX, Duration::from_millis(500));
+    let poll = || {
+        let now = left();
+        if now < least {
+            (since, least) = (Instant::now(), now);
+        } else if since.elapsed() > interval {
+            expire();
+            (since, interval) = (Instant::now(), interval * 2);
+        }
+        now
+    };
+    until_none_is_left(what, poll, state);
+}
+
+/// Sleeps between two polls: longer after an expensive poll, and after waiting for a second or more.
+fn pass_after(poll: Duration, waited: Duration) {
+    let least = Duration::from_millis(if waited < Duration::from_secs(1) { 5 } else { 50 });
+    pass((poll * 4).clamp(least, Duration::from_millis(500)));
 }
 
 /// Lets time pass, between two looks or because time itself is what a test is about (a kill at a random point).
@@ -101,6 +123,13 @@ pub struct Ended {
 }
 
 impl Ended {
+    /// Runs the command to its end.
+    pub fn of(mut command: Command) -> Self {
+        let output = command.output().expect("the command runs");
+        let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("the command writes UTF-8");
+        Self { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
+    }
+
     /// Its JSON; for verbs that were called with `--json`.
     #[track_caller]
     pub fn json(&self) -> Value {
@@ -160,11 +189,12 @@ impl Place {
 
     /// A command in this folder; compiled code is shared by all tests.
     pub fn command(&self, args: &[&str]) -> Command {
+        let cache = std::env::var_os("SPRAG_CACHE").map_or_else(|| built().join("../tests-compiled"), PathBuf::from);
         let mut command = Command::new(binary());
         command
             .args(args)
             .current_dir(&self.path)
-            .env("SPRAG_CACHE", built().join("../tests-compiled"))
+            .env("SPRAG_CACHE", cache)
             .env("USER", "olga")
             .env_remove("SPRAG_HOST")
             .env_remove("SPRAG_TOKEN")
@@ -177,9 +207,7 @@ impl Place {
 
     /// Runs a verb to its end.
     pub fn sprag(&self, args: &[&str]) -> Ended {
-        let output = self.command(args).output().expect("the command runs");
-        let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("the command writes UTF-8");
-        Ended { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
+        Ended::of(self.command(args))
     }
 
     /// Starts a host, and does not wait for it.
@@ -419,13 +447,38 @@ impl Host {
         let path = format!("/api/events/{event}");
         let began = Instant::now();
         loop {
+            let polled = Instant::now();
             let answer = self.api().get(&path).expect("the host answers");
             if answer.json["outcome"] == outcome {
                 return answer.json;
             }
             assert!(began.elapsed() < PATIENCE, "{event} is not {outcome}: {answer:?}\n{}", self.log());
-            pass(Duration::from_millis(5));
+            pass_after(polled.elapsed(), began.elapsed());
         }
+    }
+
+    /// The sum of all series of a metric.
+    #[track_caller]
+    pub fn metric(&self, name: &str) -> f64 {
+        let text = self.scrape().text;
+        let series = text.lines().filter_map(|line| line.strip_prefix(name)).filter(|it| it.starts_with(['{', ' ']));
+        series.map(|it| it.rsplit(' ').next().and_then(|value| value.parse::<f64>().ok()).expect("a number")).sum()
+    }
+
+    /// Waits for the gauges that appear only when this many endpoints' inboxes and outboxes have been measured.
+    #[track_caller]
+    pub fn wait_for_store_sizes(&self, endpoints: usize) {
+        until("inboxes and outboxes are measured", PATIENCE, || {
+            let text = self.scrape().text;
+            let counts = ["\nsprag_inbox_rows{", "kind=\"poison\"}"].map(|series| text.matches(series).count());
+            (counts == [endpoints; 2]).then_some(())
+        });
+    }
+
+    /// Waits until the sum of all series of a metric is at least `least`.
+    #[track_caller]
+    pub fn wait_for_metric(&self, name: &str, least: usize) {
+        until(&format!("{name} reaches {least}"), PATIENCE, || (self.metric(name) >= least as f64).then_some(()));
     }
 
     pub fn ended(&mut self) -> Option<ExitStatus> {

@@ -2,6 +2,7 @@
 
 pub mod collector;
 pub mod flow;
+pub mod gate;
 pub mod host;
 pub mod ledger;
 pub mod machine;

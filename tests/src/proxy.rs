@@ -1,7 +1,7 @@
 //! A bad network between a host and what it needs: slow, silent for a while, or with connections that are there and carry nothing any more.
 
 use std::{
-    net::SocketAddr,
+    net::{SocketAddr, ToSocketAddrs as _},
     sync::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -41,6 +42,10 @@ struct Shared {
     given_up: AtomicUsize,
     accepted: AtomicUsize,
     silent: watch::Sender<bool>,
+    /// Silence begins when a client sends this text.
+    trigger: Mutex<Option<&'static str>>,
+    /// A change closes the server's side of every connection.
+    severed: watch::Sender<()>,
 }
 
 impl Proxy {
@@ -55,6 +60,8 @@ impl Proxy {
             given_up: AtomicUsize::default(),
             accepted: AtomicUsize::default(),
             silent: watch::Sender::new(false),
+            trigger: Mutex::default(),
+            severed: watch::Sender::new(()),
         });
         let accepting = Arc::clone(&shared);
         runtime.spawn(async move {
@@ -64,6 +71,15 @@ impl Proxy {
             }
         });
         Self { address, shared }
+    }
+
+    /// Starts a proxy for the server of a database URL, and returns it with the URL that leads through it.
+    pub fn for_database(runtime: &Runtime, url: &str, slowness: Slowness) -> (Self, String) {
+        let server = url.rsplit('@').next().and_then(|rest| rest.split('/').next()).expect("a server in the URL");
+        let to = server.to_socket_addrs().expect("a host and a port").next().expect("an address");
+        let proxy = Self::start(runtime, to, slowness);
+        let url = url.replace(server, &proxy.address.to_string());
+        (proxy, url)
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -77,7 +93,20 @@ impl Proxy {
 
     /// Nothing gets through, on new connections neither, and nothing is closed. What was said meanwhile arrives when that is over.
     pub fn silence(&self, silent: bool) {
+        let mut trigger = self.shared.trigger.lock();
+        *trigger = None;
         self.shared.silent.send_replace(silent);
+    }
+
+    /// Starts a silence when a client next sends this text, before the server receives it. [`Proxy::silence`] cancels this.
+    pub fn silence_at(&self, text: &'static str) {
+        *self.shared.trigger.lock() = Some(text);
+    }
+
+    /// Starts a silence and closes the server's side of every connection. Clients notice when the silence ends.
+    pub fn sever(&self) {
+        self.silence(true);
+        self.shared.severed.send_replace(());
     }
 
     /// Connections that stopped in the middle of an answer.
@@ -104,7 +133,13 @@ impl Shared {
         let era = self.era.load(SeqCst);
         let (from_client, to_client) = client.into_split();
         let (from_server, to_server) = server.into_split();
-        let asking = tokio::spawn(Arc::clone(&self).ask(from_client, to_server));
+        let (mut severed, ask) = (self.severed.subscribe(), Arc::clone(&self).ask(from_client, to_server));
+        let asking = tokio::spawn(async move {
+            tokio::select! {
+                () = ask => {}
+                _ = severed.changed() => {}
+            }
+        });
         let stuck = self.answer(from_server, to_client, era).await;
         if stuck.is_some() {
             self.stuck.fetch_add(1, SeqCst);
@@ -119,10 +154,18 @@ impl Shared {
     async fn ask(self: Arc<Self>, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
         let mut piece = vec![0; 16 << 10];
         while let Ok(length @ 1..) = from.read(&mut piece).await {
+            self.check_trigger(&piece[..length]);
             self.slow(length).await;
             if to.write_all(&piece[..length]).await.is_err() {
                 return;
             }
+        }
+    }
+
+    fn check_trigger(&self, sent: &[u8]) {
+        let mut trigger = self.trigger.lock();
+        if trigger.take_if(|text| sent.windows(text.len()).any(|it| it == text.as_bytes())).is_some() {
+            self.silent.send_replace(true);
         }
     }
 
@@ -145,6 +188,8 @@ impl Shared {
                 return Some((from, to));
             }
         }
+        // Silence also hides the end of the connection.
+        self.slow(0).await;
         None
     }
 

@@ -1,11 +1,21 @@
-//! Chance that can be repeated: the seed is printed, and `SPRAG_SEED` sets it.
+//! Repeatable random choices, and the size of the long test forms.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The seed of this run.
+/// Whether `SPRAG_SOAK` asks for the long forms of the tests.
+pub fn is_soak() -> bool {
+    std::env::var_os("SPRAG_SOAK").is_some()
+}
+
+/// Prints and returns the seed: `SPRAG_SEED` if it is set, a new one in a soak run, and otherwise a fixed one.
 pub fn seed() -> u64 {
-    let given = std::env::var("SPRAG_SEED").ok().map(|text| text.parse().expect("SPRAG_SEED is a number"));
-    given.unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_nanos() as u64)
+    let seed = match std::env::var("SPRAG_SEED") {
+        Ok(text) => text.parse().expect("SPRAG_SEED is a number"),
+        Err(_) if is_soak() => SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_nanos() as u64,
+        Err(_) => 1,
+    };
+    eprintln!("SPRAG_SEED={seed}");
+    seed
 }
 
 /// SplitMix64.

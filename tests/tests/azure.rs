@@ -8,7 +8,10 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use sprag_tests::host::{Host, PATIENCE, Place, pass, until};
+use sprag_tests::{
+    host::{Host, PATIENCE, Place, pass, until},
+    random::is_soak,
+};
 
 const KEY: &str = "the key of both hosts";
 
@@ -27,10 +30,6 @@ name = "tally"
 "#;
 
 const TOPIC: &str = r#"topic = "shop", subscription = "work""#;
-
-fn is_soak() -> bool {
-    std::env::var_os("SPRAG_SOAK").is_some()
-}
 
 struct Fixture {
     broker: Host,
@@ -68,6 +67,7 @@ impl Fixture {
             publish = ["tally"]
 
             [handler.ledger]
+            limits.time = "1h"
             grant = ["state"]
             "#
         );
@@ -143,7 +143,7 @@ fn a_missing_destination_fails_the_event_and_a_wrong_lock_duration_is_logged() {
     let failed = host.outcome("lost", "dead-lettered");
     assert!(failed["attempts"] == 1 && failed["error"].to_string().contains("tally"), "{failed}");
     until("the dead letter is listed", PATIENCE, || host.items("/api/dead-letters").pop());
-    assert_eq!(host.items("/api/endpoints")[0]["dead_letters"], 1);
+    until("it is counted", PATIENCE, || (host.items("/api/endpoints")[0]["dead_letters"] == 1).then_some(()));
     until("the warning is logged", PATIENCE, || host.log().contains("earlier than `lock_duration`").then_some(()));
 }
 
@@ -160,6 +160,7 @@ fn monitoring_and_listings_cost_the_same_with_any_backlog() {
     fixture.fill("work", backlog, message);
     fixture.fill("work.deferred", backlog, message);
     let host = fixture.client.run();
+    let start = Instant::now();
     let [operations, credits] = fixture.cost("10 scrapes and overviews", || {
         for _ in 0..10 {
             host.scrape();
@@ -168,7 +169,9 @@ fn monitoring_and_listings_cost_the_same_with_any_backlog() {
             assert!(endpoint["active"] == backlog && endpoint["parked"] == backlog, "{endpoint}");
         }
     });
-    assert!(operations <= 20 && credits <= 120);
+    // Counts are cached for 30 seconds.
+    let refreshes = 1 + start.elapsed().as_secs() / 30;
+    assert!(operations <= 20 * refreshes && credits <= 120 * refreshes);
     for (path, items, max_credits) in [
         ("/api/peek?entity=work&limit=50", 50, 50),
         ("/api/peek?entity=work&session=s2999", 1, 1),
@@ -188,25 +191,19 @@ fn monitoring_and_listings_cost_the_same_with_any_backlog() {
 
 /// By default a minute has eight accepts and one poll for dead letters, which leaves seven calls for the poll.
 fn assert_idle_budget(key: &str) {
-    let (dead_letters, interval, polls) = if is_soak() { (1_000, 60, 2) } else { (300, 2, 2) };
+    let (dead_letters, interval, polls) = if is_soak() { (1_000, 60, 2) } else { (200, 1, 2) };
     let fixture = Fixture::new(BROKER, &format!(r#"dead_letter_interval = "{interval}s""#), TOPIC);
     fixture.edit("connection.txt", "admin", key);
-    fixture.fill(
-        "work",
-        dead_letters,
-        |n| json!({ "id": format!("m{n}"), "session": "s", "type": "Work", "ttl_ms": 1 }),
-    );
+    let expiring = |n| json!({ "id": format!("m{n}"), "session": "s", "type": "Work", "ttl_ms": 1 });
+    fixture.fill("work", dead_letters, expiring);
     until("all have expired", PATIENCE, || {
         (fixture.broker.all_items("/api/dead-letters?limit=1000").len() == dead_letters).then_some(())
     });
     let host = fixture.client.run();
     host.outcome(&format!("m{}", dead_letters - 1), "dead-lettered");
-    // The first poll also opens links. It is over when the broker falls quiet.
-    until("the first poll is over", PATIENCE, || {
-        let before = fixture.usage();
-        pass(Duration::from_millis(400));
-        (fixture.usage() == before).then_some(())
-    });
+    // The first poll also opens links. It is over when a later one has found another dead letter.
+    fixture.broker.send("work", &[expiring(dead_letters)]);
+    host.outcome(&format!("m{dead_letters}"), "dead-lettered");
     let start = Instant::now();
     let [operations, credits] = fixture.cost(key, || pass(Duration::from_secs(interval * polls)));
     let polls = start.elapsed().as_secs() / interval;

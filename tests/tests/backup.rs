@@ -18,6 +18,9 @@ name = "work"
 source = { queue = "work" }
 handlers = ["noop"]
 inbox = { mode = "record" }
+
+[handler.noop]
+limits.time = "1h"
 "#;
 
 /// Online, whole, and a host goes on from it: records are known, tokens open, messages that waited are there.

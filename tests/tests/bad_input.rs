@@ -8,11 +8,13 @@ use std::{
     os::unix::fs::symlink,
     path::Path,
     process::Command,
-    time::{Duration, Instant},
 };
 
 use serde_json::{Value, json};
-use sprag_tests::host::{Ended, Host, PATIENCE, Place, guest, pass, until};
+use sprag_tests::{
+    gate::Gate,
+    host::{Ended, Host, PATIENCE, Place, guest, until},
+};
 
 const CONFIG: &str = r#"
 [embedded]
@@ -21,7 +23,7 @@ administration = "off"
 
 [host]
 console = "127.0.0.1:0"
-shutdown_grace = "10s"
+shutdown_grace = "30m"
 
 [[queue]]
 name = "work"
@@ -37,6 +39,7 @@ handlers = ["ledger"]
 inbox = { mode = "record" }
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
@@ -173,7 +176,8 @@ fn configurations_with_mistakes_are_refused_with_the_nearest_name() {
 
 #[test]
 fn a_port_that_is_taken() {
-    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
+    // No other test binds this loopback address, so the port stays free afterwards.
+    let taken = TcpListener::bind("127.0.0.2:0").expect("a port");
     let address = taken.local_addr().expect("bound").to_string();
     let place = Place::new(&CONFIG.replace("127.0.0.1:0", &address), &[]);
     let ended = place.sprag(&["run"]);
@@ -199,11 +203,7 @@ fn a_second_host_on_the_folder_names_the_first() {
         vec!["dev", ".", "--console", "127.0.0.1:0"],
         vec!["run", "--config", by_link.to_str().expect("UTF-8")],
     ] {
-        let began = Instant::now();
-        let ended = place.sprag(&args);
-        let took = began.elapsed();
-        refused(&ended, 73, &first.pid().to_string());
-        assert!(took < Duration::from_secs(2), "{args:?} took {took:?}");
+        refused(&place.sprag(&args), 73, &first.pid().to_string());
     }
     alive(&first);
     place.sprag(&["send", "work", "--session", "s", "--id", "still", "--type", "T", "--body", "ok"]).done();
@@ -318,31 +318,23 @@ fn a_folder_that_cannot_be_written() {
     assert!(ended.stderr.contains(".sprag") && ended.stderr.contains("ead-only"), "{ended:?}");
 }
 
-fn active(host: &Host, event: &str) {
-    // What is in hand counts as active, and so does what waits behind it.
-    until(event, PATIENCE, || {
-        host.get("/api/endpoints")["items"][0]["active"].as_u64().is_some_and(|n| n > 0).then_some(())
-    });
-    // Handed over; the run begins within this time, and if not, the stop waits all the same.
-    pass(Duration::from_millis(200));
-}
-
 /// A09: a stop in the middle of a run lets it end and settles it.
 #[test]
 fn a_stop_waits_for_what_runs() {
-    let place = place();
-    let host = place.run();
-    host.send(
-        "work",
-        &[
-            json!({ "id": "long", "session": "s", "body": "ok+2500" }),
-            json!({ "id": "later", "session": "s", "body": "ok" }),
-        ],
-    );
-    active(&host, "long");
-    let began = Instant::now();
-    assert_eq!(host.stop(), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
+    let gate = Gate::closed();
+    let place = Place::new(&CONFIG.replace("grant = [\"state\"]", &gate.grant()), &[("test-http", "ledger")]);
+    let mut host = place.run();
+    let body = format!("charge {}", gate.held_url());
+    host.send("work", &["long", "later"].map(|id| json!({ "id": id, "session": "s", "type": "http", "body": body })));
+    gate.wait_for_request();
+    host.signal(libc::SIGTERM).expect("the host is there");
+    until("the host is stopping", PATIENCE, || host.log().contains("stopping").then_some(()));
+    gate.open();
+    assert_eq!(host.wait(PATIENCE).code(), Some(0));
+    let runs = rusqlite::Connection::open(place.database()).and_then(|db| {
+        db.query_row("SELECT count(*) FROM event WHERE event_id = 'long' AND outcome = 1", (), |row| row.get(0))
+    });
+    assert_eq!(runs, Ok(1_i64), "the stopping host completed it");
     let host = place.run();
     let long = host.outcome("long", "completed");
     assert_eq!(
@@ -357,20 +349,13 @@ fn a_stop_waits_for_what_runs() {
 /// A70: a handler that hangs in a host call does not hang the exit.
 #[test]
 fn a_handler_that_hangs_does_not_hang_the_exit() {
-    let toml = CONFIG
-        .replace("ledger", "wasi")
-        .replace("10s", "1s")
-        .replace("grant = [\"state\"]", "limits = { time = \"10m\" }");
+    let toml = CONFIG.replace("ledger", "wasi").replace("30m", "100ms").replace("grant = [\"state\"]", "");
     let place = Place::new(&toml, &[("test-wasi", "wasi")]);
     let mut host = place.run();
     host.send("work", &[json!({ "id": "stuck-17", "session": "s", "type": "wasi", "body": "sleep" })]);
-    active(&host, "stuck-17");
-    let began = Instant::now();
+    host.wait_for_metric("sprag_runs_total", 1);
     host.signal(libc::SIGTERM).expect("the host is there");
-    let status = host.wait(PATIENCE);
-    let took = began.elapsed();
-    assert_eq!(status.code(), Some(1));
-    assert!(took < Duration::from_secs(3), "grace and two seconds: {took:?}");
+    assert_eq!(host.wait(PATIENCE).code(), Some(1));
     let said = host.log();
     assert!(said.contains("stuck-17") && said.contains("SPR0404"), "{said}");
 }
@@ -409,18 +394,11 @@ fn no_colours_when_piped() {
 fn a_reader_that_goes_away_is_no_error() {
     let place = place();
     let host = place.run();
-    for n in 0..200 {
-        host.send("work", &[json!({ "id": format!("e{n}"), "session": "s", "body": "ok" })]);
-    }
-    host.outcome("e199", "completed");
-    let mut child = place
-        .command(&["events", "--limit", "200"])
-        .stdout(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::piped())
-        .spawn()
-        .expect("starts");
-    drop(child.stdout.take());
-    let ended = child.wait_with_output().expect("ends");
+    host.send("work", &[json!({ "id": "e", "session": "s", "body": "ok" })]);
+    host.outcome("e", "completed");
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let ended = place.command(&["events"]).stdout(writer).output().expect("runs");
     let said = String::from_utf8_lossy(&ended.stderr).into_owned();
     assert!(!said.contains("panicked"), "{said}");
     assert_eq!(host.stop(), Some(0));

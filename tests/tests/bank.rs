@@ -1,14 +1,16 @@
 //! The bank of `samples/bank`, in the real process: handlers in three languages whose SQL commits with the record of their message.
 //!
 //! Every event is sent twice, and the host is killed at random points (seed 002's transfer, seed 004's counter). Afterwards the books must be those of
-//! every transfer booked once. On the embedded engine, on PostgreSQL, and on SQL Server's protocol (a fake: `sprag_testkit::databases::tds`). `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` goes on ten times as long.
+//! every transfer booked once. On the embedded engine, on PostgreSQL, and on SQL Server's protocol (a fake: `sprag_testkit::databases::tds`). `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` runs 60 rounds.
 
 use std::{fs, path::Path, time::Duration};
 
 use serde_json::{Value, json};
-use sprag_testkit::databases::{Database, Server, Setup, fresh_database, tds::Fake};
+use sprag_testkit::databases::{Database, migrated_database, tds::Fake};
 use sprag_tests::{
-    host::{Host, PATIENCE, Place, pass, until, until_none_is_left},
+    flow::{self, runtime},
+    host::{Host, PATIENCE, Place, pass, until, until_none_is_left_expiring},
+    proxy::{Proxy, Slowness},
     random::{self, Random},
 };
 use tokio::runtime::Runtime;
@@ -16,6 +18,7 @@ use tokio::runtime::Runtime;
 const ACCOUNTS: usize = 6;
 const OPENING: i64 = 1_000_000;
 const MIGRATIONS: [&str; 2] = ["migrations/001_accounts.sql", "migrations/002_reports.sql"];
+const LONG_LIMITS: &str = r#"limits = { time = "1h", sql_time = "10m" }"#;
 
 fn sample(file: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../samples/bank").join(file);
@@ -25,7 +28,8 @@ fn sample(file: &str) -> String {
 /// The sample's folder, with its handlers as `./x setup` has built them.
 fn place(toml: &str) -> Place {
     let place = Place::new(toml, &[]);
-    for handler in ["bank", "report", "statement"] {
+    let is_configured = |handler: &&str| toml.contains(&format!("[handler.{handler}]"));
+    for handler in ["bank", "report", "statement"].into_iter().filter(is_configured) {
         let built = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../samples/bank/handlers/{handler}.wasm"));
         assert!(built.exists(), "{} is missing: ./x setup builds it", built.display());
         fs::copy(built, place.handler(handler)).expect("a component can be copied");
@@ -40,6 +44,7 @@ fn place(toml: &str) -> Place {
 /// The sample's own configuration, on a port that is free. An event may be in hand at more kills than an operator would want to see.
 fn embedded() -> String {
     let sample = sample("sprag.toml").replace("inbox = {", "host_ended_limit = 100\ninbox = {");
+    let sample = sample.replace("grant = [", &format!("{LONG_LIMITS}\ngrant = ["));
     sample.replace("[host]", "[host]\nconsole = \"127.0.0.1:0\"")
 }
 
@@ -47,6 +52,14 @@ fn embedded() -> String {
 fn on_database(kind: &str, role: &str) -> String {
     let store = format!("kind = \"{kind}\"\nurl = \"file:database.txt\"\nsql_role = \"{role}\"");
     embedded().replace("kind = \"embedded\"", &store).replace("inbox = {", "concurrency = 4\ninbox = {")
+}
+
+/// Removes the endpoints in JavaScript and Python, whose handlers are slow to load.
+fn transfers_only(toml: &str) -> String {
+    let is_other = |table: &str| {
+        table.contains("handler") && ["report\"", "report]", "statement"].iter().any(|it| table.contains(it))
+    };
+    toml.split("\n\n").filter(|table| !is_other(table)).collect::<Vec<_>>().join("\n\n")
 }
 
 fn event(id: &str, kind: &str, session: &str, body: &Value) -> Value {
@@ -87,9 +100,9 @@ fn booked(host: &Host) -> usize {
 }
 
 /// Sends everything twice while the host is killed and started again, and waits until all is done.
-fn run(place: &Place, seed: u64, while_waiting: &dyn Fn()) -> Vec<Transfer> {
+fn run(place: &Place, seed: u64, expire_claims: &dyn Fn()) -> Vec<Transfer> {
     let mut random = Random::new(seed);
-    let rounds = if std::env::var_os("SPRAG_SOAK").is_some() { 60 } else { 6 };
+    let rounds = if random::is_soak() { 60 } else { 2 };
     let mut host = place.run();
     for n in 0..ACCOUNTS {
         let id = format!("open-{n}");
@@ -120,11 +133,8 @@ fn run(place: &Place, seed: u64, while_waiting: &dyn Fn()) -> Vec<Transfer> {
         host = place.run();
         assert!(!host.log().contains("panicked"), "round {round}\n{}", host.log());
     }
-    let left = || {
-        while_waiting();
-        2 * transfers.len() - booked(&host) - completed(&host, "reports", "TransferBooked")
-    };
-    until_none_is_left("transfers to be booked and counted", left, || host.log());
+    let left = || 2 * transfers.len() - booked(&host) - completed(&host, "reports", "TransferBooked");
+    until_none_is_left_expiring("transfers to be booked and counted", left, expire_claims, || host.log());
     // More than there is. The half of it that would go well comes first.
     let body = json!({ "from": account(2), "to": account(1), "cents": OPENING * ACCOUNTS as i64 });
     host.send("transfers", &[event("overdraft", "TransferRequested", &account(2), &body)]);
@@ -157,10 +167,6 @@ fn on_the_embedded_engine_every_transfer_is_booked_once() {
     assert_eq!(number("SELECT cents FROM statement WHERE id = 's-1'".into()), cents[0], "seed {seed}");
 }
 
-fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
-}
-
 /// The fake SQL Server does not translate the sample's DDL, so the tables are created in the database behind it.
 async fn create_tables(database: &Database, role: &str) {
     let tables = MIGRATIONS.map(sample).concat();
@@ -172,9 +178,7 @@ async fn create_tables(database: &Database, role: &str) {
 fn on_a_server(runtime: &Runtime, kind: &str, url: &str, database: &Database) {
     let seed = random::seed();
     let role = runtime.block_on(database.role());
-    // On a busy machine, transfers wait for each other's locks for longer than the default.
-    let limits = "[handler.bank]\nlimits = { sql_time = \"10s\", time = \"30s\" }";
-    let place = place(&on_database(kind, &role).replace("[handler.bank]", limits));
+    let place = place(&on_database(kind, &role));
     fs::write(place.path().join("database.txt"), url).expect("the folder can be written");
     if kind == "postgres" {
         place.sprag(&["migrate"]).done();
@@ -182,14 +186,11 @@ fn on_a_server(runtime: &Runtime, kind: &str, url: &str, database: &Database) {
         runtime.block_on(create_tables(database, &role));
     }
     let books = runtime.block_on(database.client());
-    // A killed relay's claims last 30 seconds. Except in the long form, they end after two.
+    // A killed relay's claims last 30 seconds. Only the long form waits for that.
     let expire_claims = || {
         let outbox = if kind == "postgres" { "sprag_outbox" } else { "sprag.outbox" };
-        let is_old = "claimed_until BETWEEN 2 AND extract(epoch FROM now()) * 1000 + 28000";
-        let unlocked = format!("SELECT id FROM {outbox} WHERE {is_old} FOR UPDATE SKIP LOCKED");
-        let sql = format!("UPDATE {outbox} SET claimed_until = 1 WHERE id IN ({unlocked})");
-        if std::env::var_os("SPRAG_SOAK").is_none() {
-            runtime.block_on(books.batch_execute(&sql)).expect("the outbox can be changed");
+        if !random::is_soak() {
+            flow::execute(runtime, &books, &flow::EXPIRE_CLAIMS.replace("sprag_outbox", outbox));
         }
     };
     let (cents, reports) = expected(&run(&place, seed, &expire_claims));
@@ -210,7 +211,7 @@ fn on_a_server(runtime: &Runtime, kind: &str, url: &str, database: &Database) {
 #[test]
 fn on_postgresql_every_transfer_is_booked_once() {
     let runtime = runtime();
-    let database = runtime.block_on(fresh_database());
+    let database = runtime.block_on(migrated_database());
     on_a_server(&runtime, "postgres", database.url(), &database);
 }
 
@@ -225,44 +226,31 @@ fn on_sql_server_every_transfer_is_booked_once() {
 #[test]
 fn a_database_that_stands_still_fails_no_transfer() {
     let runtime = runtime();
-    let server = Server::start(Setup::default());
-    let books = runtime.block_on(server.client("postgres"));
-    runtime.block_on(books.batch_execute("CREATE ROLE handlers NOLOGIN")).expect("roles can be made");
-    let place = place(&on_database("postgres", "handlers"));
-    fs::write(place.path().join("database.txt"), server.url("postgres")).expect("the folder can be written");
+    let database = runtime.block_on(migrated_database());
+    let (books, role) = runtime.block_on(async { (database.client().await, database.role().await) });
+    let (proxy, url) = Proxy::for_database(&runtime, database.url(), Slowness::default());
+    let place = place(&transfers_only(&on_database("postgres", &role)).replace(LONG_LIMITS, ""));
+    flow::set_url(&place, &url);
     place.sprag(&["migrate"]).done();
+    flow::execute(&runtime, &books, "INSERT INTO account (name, cents) VALUES ('from', 10), ('to', 0)");
     let host = place.run();
-    for n in 0..ACCOUNTS {
-        let body = json!({ "account": account(n), "cents": OPENING });
-        host.send("transfers", &[event(&format!("open-{n}"), "AccountOpened", &account(n), &body)]);
-        host.outcome(&format!("open-{n}"), "completed");
+    proxy.silence_at("UPDATE account");
+    let body = json!({ "from": "from", "to": "to", "cents": 1 });
+    host.send("transfers", &["first", "second"].map(|id| event(id, "TransferRequested", "from", &body)));
+    until("the run is released", PATIENCE, || host.log().contains("released for redelivery").then_some(()));
+    proxy.silence(false);
+    for id in ["first", "second"] {
+        assert_eq!(host.outcome(id, "completed")["attempts"], 1, "{id}");
     }
-    let transfers: Vec<Value> = (0..400)
-        .map(|n| {
-            let (from, to) = (n % ACCOUNTS, (n + 1) % ACCOUNTS);
-            let body = json!({ "from": account(from), "to": account(to), "cents": 1 });
-            event(&format!("transfer-{n}"), "TransferRequested", &account(from), &body)
-        })
-        .collect();
-    host.send("transfers", &transfers);
-    until("some are done", PATIENCE, || (booked(&host) > 20).then_some(()));
-    server.freeze();
-    until("runs are given back", PATIENCE, || host.log().contains("released for redelivery").then_some(()));
-    server.thaw();
-    until_none_is_left("transfers to be booked", || transfers.len() - booked(&host), || host.log());
-    assert_eq!(host.items("/api/events?outcome=failed"), [] as [Value; 0]);
-    let sum: i64 = runtime
-        .block_on(books.query_one("SELECT sum(cents)::bigint FROM account", &[]))
-        .expect("the books can be read")
-        .get(0);
-    assert_eq!(sum, OPENING * ACCOUNTS as i64, "each took as much as it gave");
+    let cents = |name| flow::number(&runtime, &books, &format!("SELECT cents FROM account WHERE name = '{name}'"));
+    assert_eq!([cents("from"), cents("to")], [8, 2]);
     assert_eq!(host.stop(), Some(0));
 }
 
 /// A transfer of which only the first half could be booked fails, and no half of it took effect.
 #[test]
 fn half_a_transfer_is_none() {
-    let place = place(&embedded());
+    let place = place(&transfers_only(&embedded()));
     place.sprag(&["migrate"]).done();
     let host = place.run();
     for line in sample("events.jsonl").lines() {

@@ -6,12 +6,13 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use sprag_testkit::databases::{Server, Setup};
+use sprag_testkit::databases::{Database, Server, Setup, migrated_database};
 use sprag_tests::{
     flow,
     host::{Api, Host, PATIENCE, Place, until},
     proxy::{Proxy, Slowness},
 };
+use tokio::runtime::Runtime;
 
 const CONFIG: &str = r#"
 [host]
@@ -25,7 +26,7 @@ url = "file:database.txt"
 [[queue]]
 name = "work"
 requires_session = true
-lock_duration = "15s"
+lock_duration = "5m"
 dead_letter_on_expiry = true
 
 [[queue]]
@@ -37,17 +38,23 @@ source = { queue = "work" }
 inbox = { mode = "record" }
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
-fn cluster() -> (Server, [Place; 2]) {
-    let server = Server::start(Setup { settings: vec![("fsync".to_owned(), "off".to_owned())], ..Setup::default() });
-    let places = [(); 2].map(|()| {
-        let place = Place::new(CONFIG, &[("test-ledger", "ledger")]);
-        fs::write(place.path().join("database.txt"), server.url("postgres")).expect("a writable directory");
-        place
-    });
-    (server, places)
+fn places(url: &str) -> [Place; 2] {
+    [(); 2].map(|()| flow::place(CONFIG, url))
+}
+
+fn cluster() -> (Runtime, Database, [Place; 2]) {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let places = places(database.url());
+    (runtime, database, places)
+}
+
+fn execute(runtime: &Runtime, database: &Database, sql: &str) {
+    flow::execute(runtime, &runtime.block_on(database.client()), sql);
 }
 
 fn event(id: &str, body: &str) -> Value {
@@ -87,7 +94,8 @@ fn ticket(api: &Api) -> Value {
 
 #[test]
 fn credentials_and_idempotency_keys_hold_on_every_host() {
-    let (server, places) = cluster();
+    let server = Server::start(Setup { settings: vec![("fsync".to_owned(), "off".to_owned())], ..Setup::default() });
+    let places = places(&server.url("postgres"));
     let [a, b] = places.each_ref().map(Place::run);
     let request = json!({ "entity": "tally", "messages": [{ "type": "Work", "body": "ok" }] });
     let (tokens, responses): (Vec<_>, Vec<_>) = std::thread::scope(|scope| {
@@ -122,7 +130,7 @@ fn credentials_and_idempotency_keys_hold_on_every_host() {
 
 #[test]
 fn a_host_that_runs_nothing_shows_and_controls_the_work_of_another() {
-    let (_server, [working, idle]) = cluster();
+    let (runtime, database, [working, idle]) = cluster();
     let a = working.run();
     // The command also saves the roster, which tells the other host to wait for its missing file.
     assert_ne!(working.sprag(&["handlers", "restore", "ledger"]).code, Some(0));
@@ -163,6 +171,8 @@ fn a_host_that_runs_nothing_shows_and_controls_the_work_of_another() {
     let a = working.run();
     wait_for(&a, "/api/endpoints", "/items/0/state", "paused");
     assert_eq!(a.get("/api/overview")["total"]["completed"], sent);
+    // The kill may have come before the paused host released its session.
+    execute(&runtime, &database, flow::EXPIRE_LEASES);
     command(&working, "endpoints resume work");
     a.outcome("bad", "skipped");
     a.outcome("behind", "completed");
@@ -172,7 +182,7 @@ fn a_host_that_runs_nothing_shows_and_controls_the_work_of_another() {
 
 #[test]
 fn retirement_and_dead_letter_recording_span_hosts() {
-    let (server, places) = cluster();
+    let (runtime, database, places) = cluster();
     let [a, b] = places.each_ref().map(Place::run);
     command(&places[0], "endpoints pause work --reason test");
     wait_for(&b, "/api/endpoints", "/items/0/state", "paused");
@@ -181,10 +191,8 @@ fn retirement_and_dead_letter_recording_span_hosts() {
 
     // The oldest host records dead letters, so this passes the duty to the other one.
     assert_eq!(a.stop(), Some(0));
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let sql = "SELECT sprag_send('work', 'ok', type => 'Work', session => 's', id => 'late', ttl => '1 ms')";
-        server.client("postgres").await.batch_execute(sql).await.unwrap();
-    });
+    let sql = "SELECT sprag_send('work', 'ok', type => 'Work', session => 's', id => 'late', ttl => '1 ms')";
+    execute(&runtime, &database, sql);
     fs::remove_dir_all(places[0].path().join(".sprag")).unwrap();
     let mut a = places[0].spawn(&["run"]);
     until("the host starts", PATIENCE, || a.found().then_some(()));
@@ -196,7 +204,7 @@ fn retirement_and_dead_letter_recording_span_hosts() {
 
 #[test]
 fn moving_from_the_embedded_engine_strands_nothing_and_keeps_tokens() {
-    let (_server, [place, other]) = cluster();
+    let (_runtime, _database, [place, other]) = cluster();
     let refuses = |args: &[&str], advice: &str| {
         let ended = place.sprag(args);
         assert!(ended.code != Some(0) && ended.stderr.contains(advice), "{ended:?}");
@@ -228,13 +236,10 @@ fn moving_from_the_embedded_engine_strands_nothing_and_keeps_tokens() {
 /// Each upload takes longer than the engine lets a transaction be idle.
 #[test]
 fn a_large_message_is_stored_and_recorded_over_a_slow_link() {
-    let (runtime, (server, [place, _])) = (flow::runtime(), cluster());
-    let url = server.url("postgres");
-    let address = url.rsplit('@').next().and_then(|rest| rest.split('/').next()).unwrap();
+    let (runtime, database, [place, _]) = cluster();
     let slowness = Slowness { bytes_per_second: 80_000, ..Slowness::default() };
-    let proxy = Proxy::start(&runtime, address.parse().unwrap(), slowness);
-    fs::write(place.path().join("database.txt"), url.replace(address, &proxy.address().to_string())).unwrap();
-    fs::write(place.path().join("sprag.toml"), CONFIG.replace("15s", "1m")).unwrap();
+    let (_proxy, url) = Proxy::for_database(&runtime, database.url(), slowness);
+    flow::set_url(&place, &url);
     let host = place.run();
     // The handler cannot parse this body, so the commit stores it with the failure.
     host.api().send("work", &[event("large", &"x".repeat(240_000))]).unwrap().ok();
@@ -244,12 +249,12 @@ fn a_large_message_is_stored_and_recorded_over_a_slow_link() {
 
 #[test]
 fn all_poison_messages_are_retried_with_one_command() {
-    let (runtime, (server, [place, _])) = (flow::runtime(), cluster());
-    let (host, client) = (place.run(), runtime.block_on(server.client("postgres")));
+    let (runtime, database, [place, _]) = cluster();
+    let host = place.run();
     host.api().send("tally", &[event("template", "")]).unwrap().ok();
     let poison = "INSERT INTO sprag_outbox (endpoint, entity, created_at, again_at, header, body) \
         SELECT 'work', 'tally', 0, NULL, header, body FROM sprag_message, generate_series(1, 120)";
-    runtime.block_on(client.batch_execute(poison)).unwrap();
+    execute(&runtime, &database, poison);
     assert!(place.sprag(&["outbox", "retry", "--all"]).done().stderr.contains("120"));
     until("they are sent", PATIENCE, || (host.items("/api/peek?entity=tally&limit=1000").len() == 121).then_some(()));
 }

@@ -2,7 +2,7 @@
 //!
 //! The handler (`guests/test/ledger`) keeps books in `state`: which event it handled, in which order per session, how many; and it publishes a
 //! message per run to a second endpoint that keeps books too. A run that counted twice, a commit that was half there or a message that
-//! overtook another shows in them. `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` kills fifty times as often.
+//! overtook another shows in them. `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` kills 2,000 times.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,14 +15,13 @@ use rusqlite::{Connection, OpenFlags};
 use serde_json::{Value, json};
 use sprag_core::outcome::Outcome;
 use sprag_tests::{
-    host::{Api, Place, pass},
+    flow,
+    host::{Api, Place, pass, until_none_is_left},
     ledger::{Books, Sent, is_skipped, recorded},
     random::{self, Random},
 };
 
 const SESSIONS: usize = 6;
-/// How long the host may take for what is left when nobody kills it any more.
-const SETTLES: Duration = Duration::from_secs(120);
 
 const CONFIG: &str = r#"
 [embedded]
@@ -63,6 +62,7 @@ host_ended_limit = 100
 concurrency = 8
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
@@ -70,10 +70,8 @@ grant = ["state"]
 struct Shared {
     /// The host that runs now, when it can be asked.
     api: RwLock<Option<Api>>,
-    /// Which host it is.
+    /// How many hosts have been started.
     life: AtomicUsize,
-    /// No more new messages.
-    enough: AtomicBool,
     /// The operator goes home.
     closed: AtomicBool,
     refused: Mutex<Vec<String>>,
@@ -97,21 +95,20 @@ impl Shared {
                 }
                 Some(Err(_)) | None => {}
             }
-            pass(Duration::from_millis(2));
+            pass(Duration::from_millis(5));
         }
     }
 }
 
 /// Sends the events of one session, again and again until they are accepted, and some of them once more.
-fn send(shared: &Shared, session: usize, mut random: Random) -> Vec<Sent> {
+///
+/// There is one round for each host that is killed, so the seed alone determines the events.
+fn send(shared: &Shared, session: usize, kills: usize, mut random: Random) -> Vec<Sent> {
     let mut sent: Vec<Sent> = Vec::new();
-    let mut life = 0;
-    while !shared.enough.load(SeqCst) {
-        if shared.life.load(SeqCst) == life {
-            pass(Duration::from_millis(1));
-            continue;
+    for round in 0..kills {
+        while shared.life.load(SeqCst) <= round && !shared.closed.load(SeqCst) {
+            pass(Duration::from_millis(5));
         }
-        life = shared.life.load(SeqCst);
         for _ in 0..random.below(3) {
             let first = sent.len();
             for _ in 0..1 + random.below(2) {
@@ -153,25 +150,19 @@ fn operate(shared: &Shared) -> Option<()> {
                 Ok(if answer.status == 409 { sprag_tests::host::Answer { status: 200, ..answer } } else { answer })
             })?;
         }
-        pass(Duration::from_millis(10));
+        pass(Duration::from_millis(25));
     }
 }
 
 /// Backs the README: in order, once per event, whole or not at all, nothing accepted is lost (also A09, P1 to P6, P16 as the process shows them).
 #[test]
 fn whatever_is_killed_when_every_event_counts_once_and_in_order() {
-    let kills = if std::env::var_os("SPRAG_SOAK").is_some() { 2_000 } else { 40 };
-    let seed = random::seed();
-    eprintln!("SPRAG_SEED={seed}, {kills} kills");
-    let mut random = Random::new(seed);
+    let kills = if random::is_soak() { 2_000 } else { 6 };
+    let mut random = Random::new(random::seed());
     let place = Place::new(CONFIG, &[("test-ledger", "ledger")]);
-    // Compiles the component once, so that starts are short from here on.
-    assert_eq!(place.run().stop(), Some(0));
-
     let shared = Shared {
         api: RwLock::default(),
         life: AtomicUsize::new(0),
-        enough: AtomicBool::new(false),
         closed: AtomicBool::new(false),
         refused: Mutex::default(),
     };
@@ -182,20 +173,20 @@ fn whatever_is_killed_when_every_event_counts_once_and_in_order() {
         let senders: Vec<_> = seeds
             .into_iter()
             .enumerate()
-            .map(|(session, random)| scope.spawn(move || send(shared, session, random)))
+            .map(|(session, random)| scope.spawn(move || send(shared, session, kills, random)))
             .collect();
         let operator = scope.spawn(move || operate(shared));
         // A panic here must not leave the threads waiting for a host that never comes.
         let closing = Closing(shared);
-        for _ in 0..kills {
+        for kill in 0..kills {
             let mut host = place.spawn(&["run"]);
-            if random.one_in(8) {
+            if kill % 8 == 3 {
                 // In the middle of its start.
                 pass(Duration::from_millis(random.below(120)));
             } else {
                 host.ready();
                 *shared.api.write() = Some(host.api());
-                shared.life.fetch_add(1, SeqCst);
+                shared.life.store(kill + 1, SeqCst);
                 pass(Duration::from_millis(10 + random.below(220)));
             }
             host.kill();
@@ -204,24 +195,15 @@ fn whatever_is_killed_when_every_event_counts_once_and_in_order() {
 
         let host = place.run();
         *shared.api.write() = Some(host.api());
-        shared.enough.store(true, SeqCst);
+        shared.life.store(kills, SeqCst);
         let sent: Vec<Vec<Sent>> =
             senders.into_iter().map(|sender| sender.join().expect("the sender did not panic")).collect();
-        let waits = || {
-            let endpoints = host.items("/api/endpoints");
-            let waits = |name: &str| endpoints.iter().map(|it| it[name].as_u64().expect("a number")).sum::<u64>();
-            (waits("active") + waits("scheduled") + waits("parked"), host.items("/api/sessions?blocked=true").len())
-        };
-        let settling = Instant::now();
-        while waits() != (0, 0) {
-            assert!(
-                settling.elapsed() < SETTLES,
-                "not settled: {:?} {:?}",
-                host.items("/api/sessions?blocked=true"),
-                host.items("/api/endpoints")
-            );
-            pass(Duration::from_millis(50));
-        }
+        let waiting = || flow::waiting(&host.api()).expect("the host counts its messages");
+        // The operator's action may end a block, and publish, between the first two counts.
+        let left = || waiting() + host.items("/api/sessions?blocked=true").len() + waiting();
+        until_none_is_left("messages and blocked sessions", left, || {
+            format!("{:?} {:?}", host.items("/api/sessions?blocked=true"), host.items("/api/endpoints"))
+        });
         drop(closing);
         operator.join().expect("the operator did not panic");
         let inbox = recorded(&host);
@@ -247,7 +229,6 @@ struct Closing<'a>(&'a Shared);
 
 impl Drop for Closing<'_> {
     fn drop(&mut self) {
-        self.0.enough.store(true, SeqCst);
         self.0.closed.store(true, SeqCst);
     }
 }

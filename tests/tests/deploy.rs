@@ -88,7 +88,9 @@ impl Container {
             fs::create_dir_all(root.join(place)).expect("a folder");
         }
         let command: Vec<String> = serde_json::from_str(of(&image, "ENTRYPOINT")).expect("a list");
-        fs::copy(binary(), root.join(command[0].trim_start_matches('/'))).expect("copied");
+        let program = root.join(command[0].trim_start_matches('/'));
+        // The file is large, so it is copied only to another file system.
+        fs::hard_link(binary(), &program).or_else(|_| fs::copy(binary(), &program).map(drop)).expect("copied");
         for library in libraries() {
             let place = root.join(library.strip_prefix("/").expect("an absolute path"));
             fs::create_dir_all(place.parent().expect("a folder")).expect("a folder");

@@ -22,6 +22,7 @@ source = { queue = "work" }
 concurrency = 32
 
 [handler.probe]
+limits.time = "1h"
 grant = ["state"]
 config = {}
 

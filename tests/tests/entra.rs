@@ -35,6 +35,7 @@ host = { console = "127.0.0.1:0" }
 queue = [{ name = "work", requires_session = true }]
 endpoint = [{ name = "work", source = { queue = "work" }, inbox = { mode = "record", store = "main" } }]
 store.main = { kind = "KIND", url = "file:database.txt", credential = "managed-identity", ca_files = ["ca.pem"] }
+handler.noop.limits.time = "1h"
 "#;
 
 fn serve(runtime: &Runtime, router: Router) -> String {
@@ -195,6 +196,7 @@ fn service_bus_links_are_authorised_with_the_token() {
         host = { console = "127.0.0.1:0", control_key = "file:key" }
         servicebus.a = { connection = "file:connection", credential = "managed-identity", administration_port = PORT }
         endpoint = [{ name = "work", source = { queue = "work", transport = "a" }, single_host = true }]
+        handler.noop.limits.time = "1h"
     "#;
     let client = Place::new(&client.replace("PORT", port), &[("test-noop", "noop")]);
     fs::write(client.path().join("connection"), format!("Endpoint={namespace};UseDevelopmentEmulator=true")).unwrap();

@@ -36,6 +36,7 @@ source = { queue = "other" }
 keep_bodies = true
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 

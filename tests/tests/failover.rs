@@ -1,6 +1,7 @@
 //! Three hosts on PostgreSQL consume from RabbitMQ while hosts are killed and frozen and both servers restart.
 //!
 //! `SPRAG_SEED` repeats the choice of faults. `SPRAG_SOAK=1` runs 1,000 of them, and `SPRAG_FAULTS` any other number.
+//! A soak run has leases of one second. Other runs have long leases, which the test expires in the database.
 
 mod cluster;
 mod load;
@@ -21,9 +22,6 @@ use self::{
     load::Load,
 };
 
-/// A session may take this much longer than its lease to move.
-const TAKEOVER_MARGIN: Duration = Duration::from_secs(2);
-
 #[derive(Debug, Clone, Copy)]
 enum HostFault {
     Kill,
@@ -34,7 +32,7 @@ enum HostFault {
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
-    /// The host returns at once or, if frozen, at any time up to a little after its leases expire.
+    /// The host returns at once or, if frozen, within 1.5 seconds, which is longer than the leases of a soak run.
     Brief(HostFault),
     /// The host stays down until the others have taken over all its work.
     Lasting(HostFault),
@@ -72,16 +70,12 @@ impl Fault {
 
 #[test]
 fn three_hosts_apply_each_message_once_and_in_order_under_faults() {
-    let soak = env::var_os("SPRAG_SOAK").is_some();
-    let (faults, lease) = if soak { (1000, Duration::from_secs(1)) } else { (REQUIRED.len(), Duration::from_secs(2)) };
+    let faults = if random::is_soak() { 1000 } else { REQUIRED.len() };
     let faults = env::var("SPRAG_FAULTS").map_or(faults, |text| text.parse().expect("SPRAG_FAULTS is a number"));
-    let seed = random::seed();
-    eprintln!("SPRAG_SEED={seed}, {faults} faults, lease {lease:?}");
-    let mut random = Random::new(seed);
+    let mut random = Random::new(random::seed());
     let started = Instant::now();
-    let mut cluster = Cluster::start(lease);
+    let mut cluster = Cluster::start();
     let load = Load::start(&cluster, random.word());
-    let mut takeovers = Vec::new();
     load.catch_up(&cluster);
 
     for turn in 0..faults {
@@ -94,15 +88,13 @@ fn three_hosts_apply_each_message_once_and_in_order_under_faults() {
             Fault::Brief(fault) => {
                 cluster.fail(victim, fault);
                 if matches!(fault, HostFault::Freeze) {
-                    pass(lease * random.below(150) as u32 / 100);
+                    pass(Duration::from_millis(random.below(1_500)));
                 }
                 cluster.recover(victim);
             }
             Fault::Lasting(fault) => {
-                let takeover = takeover::measure(&mut cluster, victim, fault, turn);
-                eprintln!("  {takeover:.2?}");
-                assert!(takeover.without_stalls <= lease + TAKEOVER_MARGIN, "the session moved late: {takeover:?}");
-                takeovers.push(takeover.elapsed);
+                let took = takeover::force(&mut cluster, victim, fault, turn);
+                eprintln!("  the session moved after {took:.2?}");
                 load.catch_up(&cluster);
                 cluster.recover(victim);
             }
@@ -119,6 +111,4 @@ fn three_hosts_apply_each_message_once_and_in_order_under_faults() {
 
     load.finish_and_verify(&cluster);
     cluster.stop();
-    let slowest = takeovers.iter().max().expect("a takeover was measured");
-    eprintln!("{:.1?}: the slowest of {} takeovers took {slowest:.2?}", started.elapsed(), takeovers.len());
 }

@@ -22,6 +22,9 @@ forward_to = "work"
 [[endpoint]]
 name = "work"
 source = { queue = "work" }
+
+[handler.noop]
+limits.time = "1h"
 "#;
 const LETTERS: &str = "in/$Transfer/$DeadLetterQueue";
 

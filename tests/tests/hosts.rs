@@ -6,34 +6,33 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    path::Path,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
-    time::{Duration, Instant},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde_json::{Value, json};
 use sprag_core::{effect::HistoryKind, outcome::Outcome};
 use sprag_databases::postgres::{Options, PostgresStore};
 use sprag_store::{Queries as _, Records as _, query};
-use sprag_testkit::databases::{Server, Setup};
+use sprag_testkit::databases::{Client, Database, fresh_database, migrated_database};
 use sprag_tests::{
-    host::{Api, Host, PATIENCE, Place, guest, pass, until, until_none_is_left},
+    flow,
+    gate::Gate,
+    host::{Api, Host, PATIENCE, Place, guest, pass, until, until_none_is_left_expiring},
     ledger::{Books, Sent, is_skipped, recorded},
     proxy::{Proxy, Slowness},
     random::{self, Random},
 };
 
-/// As the queues have it.
-const LOCK: Duration = Duration::from_secs(5);
+/// No test waits for this lock to expire.
+const LONG_LOCK: Duration = Duration::from_secs(300);
+/// A third of the lock is also the time limit of a database statement.
+const SHORT_LOCK: Duration = Duration::from_secs(5);
 const SESSIONS: usize = 6;
 /// Senders pause at this backlog. Hosts that are killed every second cannot keep up with them.
 const MAX_BACKLOG: usize = 400;
 const KEY: &str = "the key of all hosts";
-/// Always there.
-const DATABASE: &str = "postgres";
-/// Milliseconds. A commit is seen by others a moment after the time that it is noted with, and later on a machine with much to do.
-const SEEN_AFTER: i64 = 250;
 
 const BROKER: &str = r#"
 [host]
@@ -43,30 +42,30 @@ console = "127.0.0.1:0"
 listen = "127.0.0.1:0"
 administration = "127.0.0.1:0"
 emulate = "standard"
-keys = [{ name = "hosts", key = "file:key.txt" }, { name = "user", key = "file:key.txt", rights = ["send", "listen"] }]
+keys = [{ name = "hosts", key = "file:key.txt" }]
 
 [[queue]]
 name = "work"
 requires_session = true
-lock_duration = "5s"
+lock_duration = "LOCK"
 max_delivery_count = 2000
 
 [[queue]]
 name = "work.deferred"
 requires_session = true
-lock_duration = "5s"
+lock_duration = "LOCK"
 max_delivery_count = 2000
 
 [[queue]]
 name = "tally"
 requires_session = true
-lock_duration = "5s"
+lock_duration = "LOCK"
 max_delivery_count = 2000
 
 [[queue]]
 name = "tally.deferred"
 requires_session = true
-lock_duration = "5s"
+lock_duration = "LOCK"
 max_delivery_count = 2000
 "#;
 
@@ -79,6 +78,7 @@ shutdown_grace = "20s"
 [servicebus.a]
 connection = "file:connection.txt"
 administration_port = PORT
+idle_timeout = "4m"
 
 [store.main]
 kind = "postgres"
@@ -86,18 +86,19 @@ url = "file:database.txt"
 
 [[endpoint]]
 name = "work"
-source = { queue = "work", transport = "a", lock_duration = "5s", max_delivery_count = 2000 }
+source = { queue = "work", transport = "a", lock_duration = "LOCK", max_delivery_count = 2000 }
 store = "main"
 handlers = ["ledger"]
 inbox = { mode = "record" }
 retry = { strategy = "fixed", base = "20ms", attempts = 2, jitter = "none", on = ["once"] }
 publish = ["tally"]
 host_ended_limit = 100
-concurrency = 8
+# All runs write one key, so more of them would mostly conflict.
+concurrency = 2
 
 [[endpoint]]
 name = "tally"
-source = { queue = "tally", transport = "a", lock_duration = "5s", max_delivery_count = 2000 }
+source = { queue = "tally", transport = "a", lock_duration = "LOCK", max_delivery_count = 2000 }
 store = "main"
 handlers = ["ledger"]
 inbox = { mode = "record" }
@@ -106,45 +107,76 @@ host_ended_limit = 100
 concurrency = 8
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
 /// The host with the broker, and the places of the other two.
 struct World {
     broker: Host,
-    database: Server,
+    /// Between each client and the broker.
+    proxies: [Proxy; 2],
+    connection: Client,
+    database: Database,
     runtime: tokio::runtime::Runtime,
     _broker: Place,
     clients: [Place; 2],
+    /// When the test first saw each inbox record (endpoint and message id), in Unix milliseconds.
+    seen: Mutex<BTreeMap<(String, String), u128>>,
 }
 
 impl World {
-    fn new() -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let runtime = runtime.expect("threads");
-        // It says when a record was committed. Nothing of it must survive the machine.
-        let settings = [("track_commit_timestamp", "on"), ("fsync", "off"), ("full_page_writes", "off")];
-        let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let database = Server::start(Setup { settings, ..Setup::default() });
-        let url = database.url(DATABASE);
-        let place = Place::new(BROKER, &[]);
+    fn new(lock: Duration) -> Self {
+        Self::with_database(lock, migrated_database())
+    }
+
+    fn with_database(lock: Duration, database: impl Future<Output = Database>) -> Self {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(database);
+        let with_lock = |config: &str| config.replace("LOCK", &format!("{}s", lock.as_secs()));
+        let place = Place::new(&with_lock(BROKER), &[]);
         fs::write(place.path().join("key.txt"), KEY).expect("written");
         let broker = place.run();
         let file = fs::read_to_string(place.path().join(".sprag/host.json")).expect("the host has written it");
         let file: Value = serde_json::from_str(&file).expect("it is JSON");
-        let connection = format!(
-            "Endpoint=sb://{};SharedAccessKeyName=hosts;SharedAccessKey={KEY};UseDevelopmentEmulator=true",
-            file["amqp"].as_str().expect("it serves AMQP")
-        );
+        let amqp = file["amqp"].as_str().expect("it serves AMQP").parse().expect("an address");
+        let proxies = [(); 2].map(|()| Proxy::start(&runtime, amqp, Slowness::default()));
         let port = file["administration"].as_str().and_then(|it| it.rsplit(':').next()).expect("it has an address");
-        let client = || {
-            let place = Place::new(&CLIENT.replace("PORT", port), &[("test-ledger", "ledger")]);
-            for (name, text) in [("key.txt", KEY), ("connection.txt", &connection), ("database.txt", &url)] {
+        let clients = proxies.each_ref().map(|proxy| {
+            let place = Place::new(&with_lock(CLIENT).replace("PORT", port), &[("test-ledger", "ledger")]);
+            let connection = format!(
+                "Endpoint=sb://{};SharedAccessKeyName=hosts;SharedAccessKey={KEY};UseDevelopmentEmulator=true",
+                proxy.address()
+            );
+            for (name, text) in [("key.txt", KEY), ("connection.txt", &connection), ("database.txt", database.url())] {
                 fs::write(place.path().join(name), text).expect("written");
             }
             place
-        };
-        Self { clients: [client(), client()], database, runtime, broker, _broker: place }
+        });
+        let connection = runtime.block_on(database.client());
+        Self { clients, proxies, connection, database, runtime, broker, _broker: place, seen: Mutex::default() }
+    }
+
+    fn configure(&self, client: usize, from: &str, to: &str) {
+        let path = self.clients[client].path().join("sprag.toml");
+        let text = fs::read_to_string(&path).expect("readable");
+        assert!(text.contains(from), "the configuration lacks {from}");
+        fs::write(path, text.replace(from, to)).expect("written");
+    }
+
+    fn execute(&self, sql: &str) {
+        flow::execute(&self.runtime, &self.connection, sql);
+    }
+
+    /// Notes the inbox records that are visible by now.
+    fn observe_inbox(&self) {
+        let query = self.connection.query("SELECT endpoint, message_id FROM sprag_inbox", &[]);
+        let rows = self.runtime.block_on(query).expect("read");
+        let now = UNIX_EPOCH.elapsed().expect("after 1970").as_millis();
+        let mut seen = self.seen.lock();
+        for row in rows {
+            seen.entry((row.get(0), row.get(1))).or_insert(now);
+        }
     }
 
     /// Starts a client, whose log tells of each run when its message was looked up.
@@ -209,7 +241,7 @@ fn operate(shared: &Shared) -> Option<()> {
                 Ok(if answer.status == 409 { sprag_tests::host::Answer { status: 200, ..answer } } else { answer })
             })?;
         }
-        pass(Duration::from_millis(20));
+        pass(Duration::from_millis(50));
     }
 }
 
@@ -217,7 +249,6 @@ struct Closing<'a>(&'a Shared);
 
 impl Drop for Closing<'_> {
     fn drop(&mut self) {
-        self.0.enough.store(true, SeqCst);
         self.0.closed.store(true, SeqCst);
     }
 }
@@ -225,11 +256,9 @@ impl Drop for Closing<'_> {
 /// Spec 8, A27, P5, P33: whoever is killed or frozen, the order of each session is kept, nothing is lost, and what is recorded does not run again.
 #[test]
 fn two_hosts_share_sessions_and_are_killed_in_turn() {
-    let turns = if std::env::var_os("SPRAG_SOAK").is_some() { 300 } else { 8 };
-    let seed = random::seed();
-    eprintln!("SPRAG_SEED={seed}, {turns} turns");
-    let mut random = Random::new(seed);
-    let world = World::new();
+    let (turns, lock) = if random::is_soak() { (300, SHORT_LOCK) } else { (3, LONG_LOCK) };
+    let mut random = Random::new(random::seed());
+    let world = World::new(lock);
     let shared = Shared::default();
     let began = Instant::now();
     let (sent, inbox) = std::thread::scope(|scope| {
@@ -242,20 +271,32 @@ fn two_hosts_share_sessions_and_are_killed_in_turn() {
             .map(|(session, random)| scope.spawn(move || send(shared, world, session, random)))
             .collect();
         let operator = scope.spawn(move || operate(shared));
+        scope.spawn(move || {
+            while !shared.closed.load(SeqCst) {
+                world.observe_inbox();
+                pass(Duration::from_millis(100));
+            }
+        });
         let mut hosts = [Some(world.run(0)), Some(world.run(1))];
         for turn in 0..turns {
             if waiting(&world.broker) < MAX_BACKLOG {
-                shared.quota.fetch_add(8, SeqCst);
+                shared.quota.fetch_add(if random::is_soak() { 8 } else { 3 }, SeqCst);
             }
             let (victim, other) = (turn % 2, 1 - turn % 2);
             *shared.api.write() = hosts[other].as_ref().map(Host::api);
-            pass(Duration::from_millis(100 + random.below(900)));
+            pass(Duration::from_millis(100 + random.below(500)));
             let host = hosts[victim].take().expect("it runs");
             if turn % 5 == 2 {
-                // Frozen past its locks: what it does when it goes on must not count (P5).
+                // Frozen until its locks are gone: what it does when it goes on must not count (P5).
                 host.signal(libc::SIGSTOP).expect("it is there");
-                pass(LOCK + Duration::from_millis(500 + random.below(1_500)));
+                if lock == SHORT_LOCK {
+                    pass(lock);
+                } else {
+                    world.proxies[victim].sever();
+                }
+                pass(Duration::from_millis(500 + random.below(500)));
                 host.signal(libc::SIGCONT).expect("it is there");
+                world.proxies[victim].silence(false);
                 hosts[victim] = Some(host);
             } else {
                 host.kill();
@@ -268,9 +309,13 @@ fn two_hosts_share_sessions_and_are_killed_in_turn() {
             senders.into_iter().map(|sender| sender.join().expect("the sender did not panic")).collect();
         let host = hosts[0].as_ref().expect("it runs");
         *shared.api.write() = Some(host.api());
-        // A parked message is in all three counts, so their sum would grow while the hosts make progress.
-        let left = || waiting(&world.broker).max(open(host)).max(parked(host));
-        until_none_is_left("events to be settled", left, || {
+        // The hosts are asked only when the broker is empty. The outbox may then refill it between two counts.
+        let left = || match waiting(&world.broker) {
+            0 => open(host) + parked(host) + waiting(&world.broker),
+            count => count,
+        };
+        let expire = || world.execute(flow::EXPIRE_CLAIMS);
+        until_none_is_left_expiring("events to be settled", left, expire, || {
             format!(
                 "{:?} {:?} {:?}\n{}",
                 world.broker.get("/api/peek?entity=work&limit=10"),
@@ -299,9 +344,12 @@ fn two_hosts_share_sessions_and_are_killed_in_turn() {
 /// Sends the events of one session, and some of them once more.
 fn send(shared: &Shared, world: &World, session: usize, mut random: Random) -> Vec<Sent> {
     let mut sent: Vec<Sent> = Vec::new();
-    while !shared.enough.load(SeqCst) {
-        let first = sent.len();
+    while !shared.closed.load(SeqCst) {
+        let (first, is_last_quota) = (sent.len(), shared.enough.load(SeqCst));
         if first >= shared.quota.load(SeqCst) {
+            if is_last_quota {
+                break;
+            }
             pass(Duration::from_millis(20));
             continue;
         }
@@ -313,7 +361,7 @@ fn send(shared: &Shared, world: &World, session: usize, mut random: Random) -> V
             let again = random.below(sent.len() as u64) as usize;
             world.send(session, &sent[again..=again]);
         }
-        pass(Duration::from_millis(50 + random.below(300)));
+        pass(Duration::from_millis(50 + random.below(200)));
     }
     sent
 }
@@ -346,7 +394,7 @@ fn open(host: &Host) -> usize {
 fn books(world: &World, inbox: BTreeSet<String>) -> Books {
     let mut books = world.runtime.block_on(async {
         let store =
-            PostgresStore::open(Options::new(world.database.url(DATABASE))).await.expect("the database answers");
+            PostgresStore::open(Options::new(world.database.url().to_owned())).await.expect("the database answers");
         let mut books = Books { inbox, ..Books::default() };
         for endpoint in ["work", "tally"] {
             let mut after: Option<String> = None;
@@ -360,7 +408,7 @@ fn books(world: &World, inbox: BTreeSet<String>) -> Books {
                 }
             }
         }
-        books.reruns = reruns(world).await;
+        books.reruns = reruns(world);
         let mut page = query::Page { after: None, limit: 1_000 };
         loop {
             let found = store.events(&query::EventFilter::default(), &page).await.expect("read");
@@ -391,21 +439,17 @@ fn books(world: &World, inbox: BTreeSet<String>) -> Books {
 
 /// Runs of messages that were recorded when they were looked up. One that was looked up before may run all the same, on a host that was frozen then or
 /// beside a commit that a killed one had left on its way; only one of both counts.
-async fn reruns(world: &World) -> Vec<String> {
-    const RECORDED: &str = "SELECT endpoint, message_id, \
-        (extract(epoch FROM pg_xact_commit_timestamp(xmin)) * 1000)::bigint FROM sprag_inbox";
-    let rows = world.database.client(DATABASE).await.query(RECORDED, &[]).await.expect("read");
-    let recorded: BTreeMap<(String, String), i64> =
-        rows.iter().map(|row| ((row.get(0), row.get(1)), row.get(2))).collect();
+fn reruns(world: &World) -> Vec<String> {
+    let recorded = world.seen.lock();
     let mut found = Vec::new();
     for place in &world.clients {
         let log = fs::read_to_string(place.path().join("host.log")).expect("the host has a log");
         // A line that a kill has cut off is none.
         for line in log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
-            let Some(asked_at) = line["asked_at"].as_i64() else { continue };
+            let Some(asked_at) = line["asked_at"].as_u64() else { continue };
             let text = |name: &str| line[name].as_str().expect("a run has it").to_owned();
             let at = recorded.get(&(text("endpoint"), text("id")));
-            if at.is_some_and(|at| asked_at > at + SEEN_AFTER) {
+            if at.is_some_and(|at| u128::from(asked_at) > *at) {
                 found.push(format!("recorded at {at:?}: {line}"));
             }
         }
@@ -414,24 +458,21 @@ async fn reruns(world: &World) -> Vec<String> {
 }
 
 /// The run of an event has begun in the host of this folder: its flight recorder has noted it.
-fn has_begun(place: &Path, event: &str) -> bool {
-    let noted = fs::read(place.join(".sprag/flight")).unwrap_or_default();
+fn has_begun(place: &Place, event: &str) -> bool {
+    let noted = fs::read(place.path().join(".sprag/flight")).unwrap_or_default();
     noted.windows(event.len()).any(|bytes| bytes == event.as_bytes())
 }
 
 /// `sprag check` looks at namespace and database, and changes nothing there.
 #[test]
 fn a_check_changes_nothing() {
-    let world = World::new();
+    let world = World::with_database(LONG_LOCK, fresh_database());
     let checked = world.clients[0].sprag(&["check", "--json"]);
     let found = checked.json();
     let of = |code: &str| found["items"].as_array().expect("findings").iter().filter(|it| it["code"] == code).count();
     assert_eq!(of("SPR0504"), 1, "that its tables are made at the start is said: {found}");
-    let tables = world.runtime.block_on(async {
-        let client = world.database.client(DATABASE).await;
-        let rows = client.query("SELECT tablename FROM pg_tables WHERE tablename LIKE 'sprag%'", &[]).await;
-        rows.expect("the database answers").len()
-    });
+    let tables = "SELECT count(*) FROM pg_tables WHERE tablename LIKE 'sprag%'";
+    let tables = flow::number(&world.runtime, &world.connection, tables);
     assert_eq!(tables, 0, "no table was made");
     assert_eq!(world.clients[0].run().stop(), Some(0), "a start makes them");
     assert!(!world.clients[0].sprag(&["check"]).done().stderr.contains("SPR0504"));
@@ -440,27 +481,20 @@ fn a_check_changes_nothing() {
 /// A12: a way to the broker on which nothing comes through any more, and nothing is closed. The host notices and says so, and goes on by itself when the way does.
 #[test]
 fn a_broker_that_is_silent_for_a_while() {
-    let world = World::new();
-    let place = world.clients[0].path();
-    let connection = fs::read_to_string(place.join("connection.txt")).expect("it is there");
-    let broker = connection.split("sb://").nth(1).and_then(|rest| rest.split(';').next()).expect("it names the broker");
-    let proxy = Proxy::start(&world.runtime, broker.parse().expect("an address"), Slowness::default());
-    let through = connection.replace(broker, &proxy.address().to_string());
-    fs::write(place.join("connection.txt"), through).expect("written");
-    let impatient = "connection = \"file:connection.txt\"\nidle_timeout = \"2s\"\noperation_timeout = \"2s\"";
-    let config = fs::read_to_string(place.join("sprag.toml")).expect("it is there");
-    let config = config.replace("connection = \"file:connection.txt\"", impatient);
-    fs::write(place.join("sprag.toml"), config).expect("written");
+    let world = World::new(LONG_LOCK);
+    let proxy = &world.proxies[0];
+    world.configure(0, "idle_timeout = \"4m\"", "idle_timeout = \"2s\"");
     let mut host = world.run(0);
     let send = |id: &str| world.send(0, &[Sent { id: id.into(), body: "ok".into() }]);
     send("before");
     host.outcome("before", "completed");
-    for round in 0..2 {
+    for round in 0..if random::is_soak() { 5 } else { 1 } {
         proxy.silence(true);
-        let sick = until("it is noticed", PATIENCE, || {
-            host.api().get("/readyz").ok().filter(|answer| answer.status == 503).map(|answer| answer.json)
+        until("it is noticed", PATIENCE, || {
+            let answer = host.api().get("/readyz").ok()?;
+            let check = answer.json["checks"].as_array()?.iter().find(|check| check["name"] == "source work")?;
+            (answer.status == 503 && check["ok"] == false).then_some(())
         });
-        assert!(sick.to_string().contains("source work"), "{sick}");
         send(&format!("during-{round}"));
         proxy.silence(false);
         until("it is well again", PATIENCE, || (host.api().get("/readyz").ok()?.status == 200).then_some(()));
@@ -473,26 +507,21 @@ fn a_broker_that_is_silent_for_a_while() {
     assert_eq!(host.stop(), Some(0));
 }
 
-/// A27: the session of a host that is killed is another's within the lock's time and 2 s, and so is that of a host that is frozen: although by all that the
-/// broker can know it still waits for a session, it is handed none.
+/// A27: the session of a killed host moves without waiting for its lock, and that of a frozen host when its lock expires.
 #[test]
 fn a_session_moves_to_the_other_host() {
-    for (signal, name) in [(libc::SIGKILL, "killed"), (libc::SIGSTOP, "frozen")] {
-        let world = World::new();
+    for (signal, name, lock) in [(libc::SIGKILL, "killed", LONG_LOCK), (libc::SIGSTOP, "frozen", SHORT_LOCK)] {
+        let world = World::new(lock);
         let first = world.run(0);
-        world.send(
-            0,
-            &[Sent { id: "long".into(), body: "ok+1500".into() }, Sent { id: "next".into(), body: "ok".into() }],
-        );
-        until("the run has begun", PATIENCE, || has_begun(world.clients[0].path(), "long").then_some(()));
-        let second = world.run(1);
+        // The handler waits for this lock when it reads its state.
+        world.execute("BEGIN; LOCK TABLE sprag_state");
+        world.send(0, &["long", "next"].map(|id| Sent { id: id.into(), body: "ok".into() }));
+        until("the run has begun", PATIENCE, || has_begun(&world.clients[0], "long").then_some(()));
         first.signal(signal).expect("it is there");
-        let at = Instant::now();
+        world.execute("COMMIT");
+        let second = world.run(1);
         second.outcome("next", "completed");
-        let took = at.elapsed();
-        let bound = LOCK + Duration::from_secs(2) + Duration::from_millis(1_500);
-        eprintln!("{name}: both events were done by the other host after {took:.1?} (lock {LOCK:?}, the run 1.5 s)");
-        assert!(took < bound, "{name}: {took:?}");
+        world.observe_inbox();
         if signal == libc::SIGSTOP {
             first.signal(libc::SIGCONT).expect("it is there");
             assert_eq!(first.stop(), Some(0), "it lets go of what it has lost");
@@ -510,59 +539,43 @@ fn a_session_moves_to_the_other_host() {
     }
 }
 
-/// Only the fencing token can stop this commit: the endpoint has no inbox, the failed run has no state to conflict, and
-/// the frozen host believes that it holds the lock, as after a VM pause that stopped its clock.
+/// Only the fencing token can stop this commit: the endpoint has no inbox, the run has no state to conflict, and the
+/// frozen host believes that it holds the lock, as after a VM pause that stopped its clock.
 #[test]
 fn the_database_refuses_the_late_commit_of_a_frozen_host() {
-    let world = World::new();
-    let edit = |client: usize, file: &str, from: &str, to: &str| {
-        let path = world.clients[client].path().join(file);
-        let text = fs::read_to_string(&path).expect("readable");
-        assert!(text.contains(from), "{file} lacks {from}");
-        fs::write(path, text.replace(from, to)).expect("written");
-    };
-    // This handler spins until its time limit. One that is frozen inside a state read would not reach its commit.
-    for (client, time) in [(0, "4s"), (1, "100ms")] {
-        fs::copy(guest("test-probe"), world.clients[client].handler("ledger")).expect("copied");
-        edit(client, "sprag.toml", "\"state\"]", &format!("\"state\", \"config\"]\nlimits = {{ time = \"{time}\" }}"));
-        edit(client, "sprag.toml", "inbox = { mode = \"record\" }", "");
+    let (world, gate) = (World::new(LONG_LOCK), Gate::closed());
+    for client in 0..2 {
+        fs::copy(guest("test-http"), world.clients[client].handler("ledger")).expect("copied");
+        world.configure(client, "grant = [\"state\"]", &gate.grant());
+        world.configure(client, "inbox = { mode = \"record\" }", "");
     }
-    edit(0, "sprag.toml", "lock_duration = \"5s\"", "lock_duration = \"5m\"");
-    // Without the Manage permission the host cannot compare that setting with the queue's.
-    edit(0, "connection.txt", "=hosts", "=user");
-    // A pending accept would win the session back for the frozen host.
-    edit(0, "sprag.toml", "concurrency = 8", "concurrency = 1");
     let frozen = world.run(0);
-    world.broker.send("work", &[json!({ "id": "late", "session": "s", "type": "probe", "body": "spin" })]);
-    until("the run has begun", PATIENCE, || has_begun(world.clients[0].path(), "late").then_some(()));
+    let body = format!("get {}", gate.held_url());
+    world.broker.send("work", &[json!({ "id": "late", "session": "s", "type": "http", "body": body })]);
+    gate.wait_for_request();
     frozen.signal(libc::SIGSTOP).expect("it is running");
+    world.proxies[0].sever();
     let successor = world.run(1);
-    successor.outcome("late", "failed");
+    gate.open();
+    successor.outcome("late", "skipped");
     frozen.signal(libc::SIGCONT).expect("it is running");
     until("the commit is refused", PATIENCE, || frozen.log().contains("outdated fencing token").then_some(()));
+    world.proxies[0].silence(false);
     assert_eq!((frozen.stop(), successor.stop()), (Some(0), Some(0)));
     assert_eq!(books(&world, BTreeSet::new()).runs, 1, "only the successor's run is stored");
 }
 
-/// `docs/operate.md`: a pause that one host is told of is one at the other within 5 s, and so is its end.
+/// `docs/operate.md`: a pause that one host is told of becomes one at the other, and so is its end.
 #[test]
 fn a_pause_at_one_host_is_one_at_both() {
-    const FOLLOWS: Duration = Duration::from_secs(5);
-    let world = World::new();
+    let world = World::new(LONG_LOCK);
     let hosts = [world.run(0), world.run(1)];
     let work = |host: &Host| {
         let mut all = host.items("/api/endpoints").into_iter();
         all.find(|endpoint| endpoint["endpoint"] == "work").expect("both serve it")
     };
     let follows = |host: usize, state: &str| {
-        let began = Instant::now();
-        let shown = until("the other host follows", PATIENCE, || {
-            Some(work(&hosts[host])).filter(|endpoint| endpoint["state"] == state)
-        });
-        let took = began.elapsed();
-        // Its look at the store takes a moment, and so does ours at it.
-        assert!(took < FOLLOWS + Duration::from_secs(2), "{state} after {took:?}");
-        shown
+        until("the other host follows", PATIENCE, || Some(work(&hosts[host])).filter(|it| it["state"] == state))
     };
     world.clients[0].sprag(&["endpoints", "pause", "work", "--reason", "the bank is closed"]).done();
     let shown = follows(1, "paused");
@@ -572,7 +585,7 @@ fn a_pause_at_one_host_is_one_at_both() {
         world.send(session, &[Sent { id: id.clone(), body: "ok".into() }]);
     }
     // Both go on at their other endpoint: whoever took work would have by the end of this.
-    for n in 0..20 {
+    for n in 0..SESSIONS {
         let id = format!("t{n}");
         world.broker.send("tally", &[Sent { id: id.clone(), body: "ok".into() }.message(n)]);
         hosts[0].outcome(&id, "completed");

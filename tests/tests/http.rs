@@ -71,7 +71,7 @@ inbox = {{ mode = "record" }}
 
 [handler.http]
 grant = ["state", "{grant}"]
-limits = {{ time = "1m" }}
+limits = {{ time = "1h" }}
 "#
     );
     let place = Place::new(&config, &[("test-http", "http")]);

@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::json;
-use sprag_testkit::databases::fresh_database;
+use sprag_testkit::databases::migrated_database;
 use sprag_tests::host::{PATIENCE, Place, until};
 
 const CONFIG: &str = r#"
@@ -23,6 +23,9 @@ name = "work"
 source = { queue = "work" }
 handlers = ["noop"]
 inbox = { mode = "record", store = "records" }
+
+[handler.noop]
+limits.time = "1h"
 "#;
 
 /// P34: a duplicate is known by its record there, also after the process was killed, and the listing shows it.
@@ -30,7 +33,7 @@ inbox = { mode = "record", store = "records" }
 fn records_are_kept_in_the_other_store() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-    let database = runtime.block_on(fresh_database());
+    let database = runtime.block_on(migrated_database());
     let place = Place::new(CONFIG, &[("test-noop", "noop")]);
     fs::write(place.path().join("database.txt"), database.url()).expect("the folder can be written");
     let host = place.run();
@@ -114,6 +117,7 @@ inbox = { store = "others" }
 publish = ["tally"]
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
@@ -122,7 +126,7 @@ grant = ["state"]
 fn endpoints_with_inboxes_beside_one_store() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-    let (records, others) = runtime.block_on(async { (fresh_database().await, fresh_database().await) });
+    let (records, others) = runtime.block_on(async { (migrated_database().await, migrated_database().await) });
     let place = Place::new(THREE, &[("test-ledger", "ledger")]);
     fs::write(place.path().join("database.txt"), records.url()).expect("the folder can be written");
     fs::write(place.path().join("other.txt"), others.url()).expect("the folder can be written");

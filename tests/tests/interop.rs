@@ -7,7 +7,7 @@ use sprag_tests::host::{PATIENCE, Place, until};
 /// The conformance handler executes its payload, and dead-letters a payload that is not a command.
 fn project(endpoints: &str) -> Place {
     let host = "embedded = { listen = 'off', administration = 'off' }\nhost = { console = '127.0.0.1:0' }";
-    let handler = "[handler.echo]\ngrant = ['state', 'http:127.0.0.1']\nconfig = { unused = 1 }";
+    let handler = "[handler.echo]\nlimits.time = '1h'\ngrant = ['state', 'http:127.0.0.1']\nconfig = { unused = 1 }";
     Place::new(&format!("{host}\n{handler}\n{endpoints}"), &[("conformance-rust", "echo")])
 }
 

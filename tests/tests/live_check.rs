@@ -13,8 +13,11 @@ use sprag_servicebus::{
     administration::{Administration, Config},
 };
 use sprag_store::{inbox::Inbox as _, query::Page};
-use sprag_testkit::databases::{COSMOS_KEY, Database, cosmos, fresh_database, tds};
-use sprag_tests::host::{PATIENCE, Place, until};
+use sprag_testkit::databases::{COSMOS_KEY, Database, cosmos, migrated_database, tds};
+use sprag_tests::{
+    host::Place,
+    proxy::{Proxy, Slowness},
+};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::nimbus::system::Namespace;
@@ -30,7 +33,7 @@ struct Services {
 impl Services {
     fn start() -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-        Self { namespace: Namespace::start(""), database: runtime.block_on(fresh_database()), runtime }
+        Self { namespace: Namespace::start(""), database: runtime.block_on(migrated_database()), runtime }
     }
 
     /// One endpoint for each source.
@@ -123,19 +126,22 @@ fn ctrl_c_removes_what_it_created() {
     let place = services.project("", &["queue = 'orders'"]);
     place.sprag(&["topology", "apply"]).done();
     let before = services.snapshot();
-    for trigger in ["live check as", "failure was recorded"] {
-        // On a loaded machine the check can finish before the signal arrives.
-        let code = until("a check is interrupted", PATIENCE, || {
-            let mut child = place.command(&["check", "--live"]).stdout(Stdio::piped()).spawn().unwrap();
-            let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-            assert!(lines.any(|line| line.contains(trigger)), "{trigger}");
-            Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-            // This also closes the pipe before the cleanup, as Ctrl-C does to `sprag check --live | tee`.
-            let was_interrupted = lines.any(|line| line.contains("interrupted"));
-            drop(lines);
-            let code = child.wait().unwrap().code();
-            was_interrupted.then_some(code)
-        });
+    let amqp = &services.namespace.amqp;
+    let proxy = Proxy::start(&services.runtime, amqp.parse().unwrap(), Slowness::default());
+    let connection = services.namespace.connection().replace(amqp, &proxy.address().to_string());
+    fs::write(place.path().join("connection"), connection).unwrap();
+    for (trigger, next_message) in [("live check as", "first"), ("failure was recorded", "parked-1")] {
+        // The check cannot finish before the signal arrives, because this message does not reach the broker.
+        proxy.silence_at(next_message);
+        let mut child = place.command(&["check", "--live"]).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        assert!(lines.any(|line| line.contains(trigger)), "{trigger}");
+        assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+        assert!(lines.any(|line| line.contains("interrupted")), "{trigger}");
+        // This closes the pipe before the cleanup, as Ctrl-C does to `sprag check --live | tee`.
+        drop(lines);
+        proxy.silence(false);
+        let code = child.wait().unwrap().code();
         assert_eq!((code, &services.snapshot()), (Some(1), &before), "{trigger}");
     }
 }

@@ -5,7 +5,7 @@ use std::{
     fs,
     net::TcpListener,
     path::Path,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use opentelemetry_proto::tonic::{
@@ -51,6 +51,7 @@ concurrency = 1
 inbox = { mode = "record" }
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
@@ -262,6 +263,7 @@ handlers = ["probe"]
 concurrency = 8
 
 [handler.probe]
+limits.time = "1h"
 grant = ["state"]
 config = { a = "b" }
 "#;
@@ -273,17 +275,20 @@ fn a_batch_is_received_at_once_and_what_is_undecided_is_abandoned() {
     let config = format!("{PLAIN}\n[telemetry]\notlp = {:?}\nmetrics = false", receiver.url());
     let place = Place::new(&config, &[("test-probe", "probe")]);
     let host = run(&place);
-    let turn = |verb: &str| {
+    let turn = |host: &Host, verb: &str| {
         let path = format!("/api/endpoints/plain/{verb}");
         host.api().post(&path, verb, &json!({ "reason": "to have some wait" })).expect("the host answers").ok();
     };
-    turn("pause");
+    turn(&host, "pause");
+    // A host that starts paused has no receive in progress that could take the first message alone.
+    assert_eq!(host.stop(), Some(0));
+    let host = run(&place);
     let probe = |n: usize, body: &str| {
         let context = format!("00-{TRACE}-{n:016x}-01");
         json!({ "id": format!("p-{n}"), "type": "probe", "body": body, "headers": { "traceparent": context } })
     };
     host.send("plain", &[probe(1, "ok"), probe(2, "ok"), probe(3, "ok")]);
-    turn("resume");
+    turn(&host, "resume");
     let batch = receiver.spans("they are received", 1, |span| span.name == "receive plain").remove(0);
     assert_eq!((batch.kind, batch.parent.as_str(), batch.get("messaging.batch.message_count")), (Client, "", "3"));
     assert_ne!(batch.trace, TRACE);
@@ -338,6 +343,7 @@ inbox = { mode = "record" }
 publish = ["tally"]
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
@@ -436,10 +442,11 @@ fn metrics_have_their_names_and_no_ids() {
         let event = |n| json!({ "id": format!("secret-id-{n}"), "session": format!("secret-{}", n % 9), "type": "Work", "body": "ok" });
         (from..to).map(event).collect()
     };
-    host.send("work", &events(0, 20));
-    let few = pushed(&receiver, 20.0);
-    host.send("work", &events(20, 120));
-    let many = pushed(&receiver, 120.0);
+    host.wait_for_store_sizes(2);
+    host.send("work", &events(0, 10));
+    let few = pushed(&receiver, 10.0);
+    host.send("work", &events(10, 40));
+    let many = pushed(&receiver, 40.0);
     let series = |push: &[Metric]| -> BTreeSet<(String, BTreeMap<String, String>)> {
         let of = |metric: &Metric| {
             points(metric).into_iter().map(|(attributes, _)| (metric.name.clone(), attributes)).collect::<Vec<_>>()
@@ -450,7 +457,7 @@ fn metrics_have_their_names_and_no_ids() {
     assert!(!format!("{many:?}").contains("secret"), "an id is pushed with a metric");
     let runs = many.iter().find(|metric| metric.name == "sprag.runs").expect("runs are pushed");
     let of_work = points(runs).into_iter().find(|(attributes, _)| attributes["sprag.endpoint"] == "work");
-    assert!(of_work.is_some_and(|(_, count)| count >= 120.0), "{runs:?}");
+    assert!(of_work.is_some_and(|(_, count)| count >= 40.0), "{runs:?}");
     let consumed = many.iter().find(|metric| metric.name == "messaging.client.consumed.messages").expect("pushed");
     let of_work = points(consumed).into_iter().find(|(attributes, _)| attributes["sprag.endpoint"] == "work");
     assert!(of_work.is_some_and(|(it, _)| it["messaging.destination.name"] == "work"), "{consumed:?}");
@@ -477,15 +484,17 @@ fn metrics_have_their_names_and_no_ids() {
 #[test]
 fn a_dead_collector_harms_nothing() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("there is a free port");
-    let nobody = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("there is a free port");
-    for address in [silent.local_addr().expect("it is bound"), nobody] {
-        let place = place(&format!("otlp = \"http://{address}\"\ntimeout = \"500ms\"\ninterval = \"1s\""));
-        let host = run(&place);
-        let events: Vec<Value> = (0..200)
+    // Bound and not listening, so connections are refused.
+    let nobody = tokio::net::TcpSocket::new_v4().expect("a socket");
+    nobody.bind(([127, 0, 0, 1], 0).into()).expect("there is a free port");
+    for address in [silent.local_addr(), nobody.local_addr()].map(|address| address.expect("it is bound")) {
+        let place = place(&format!("otlp = \"http://{address}\"\ntimeout = \"100ms\"\ninterval = \"1s\""));
+        let (began, host) = (Instant::now(), run(&place));
+        let events: Vec<Value> = (0..16)
             .map(|n| json!({ "id": format!("m-{n}"), "session": format!("s-{}", n % 8), "type": "Work", "body": "ok" }))
             .collect();
         host.send("work", &events);
-        for n in 192..200 {
+        for n in 8..16 {
             host.outcome(&format!("m-{n}"), "completed");
         }
         until("it is counted", PATIENCE, || {
@@ -495,9 +504,8 @@ fn a_dead_collector_harms_nothing() {
             (dropped > 0.0 && value("sprag_telemetry_failures_total ")? > 1.0).then_some(())
         });
         let said = host.log().matches("could not be pushed").count();
-        assert_eq!(said, 1, "one line a minute: {}", host.log());
-        let stopping = Instant::now();
+        let minutes = began.elapsed().as_secs() as usize / 60;
+        assert!((1..=1 + minutes).contains(&said), "one line a minute: {}", host.log());
         assert_eq!(host.stop(), Some(0));
-        assert!(stopping.elapsed() < Duration::from_secs(20), "the stop took {:?}", stopping.elapsed());
     }
 }

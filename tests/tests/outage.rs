@@ -3,26 +3,21 @@
 //! What counts is in the books that the handler keeps in the database (see `sprag_tests::flow`): each message once, in order, none lost, none
 //! dead. The host is never restarted here: it has to recover by itself.
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use serde_json::json;
-use sprag_testkit::databases::{PASSWORD, Server, Setup, processor_time};
+use sprag_testkit::databases::{PASSWORD, Server, Setup, migrated_database};
 use sprag_tests::{
-    flow::{self, CONFIG, Ending, Load, place, progress, runtime, set_url, settle},
+    flow::{self, CONFIG, Ending, Load, place, progress, runtime, set_url, settle, settle_after_outage},
     host::{Ended, Host, PATIENCE, Place, pass, until},
     proxy::{Proxy, Slowness},
+    random::is_soak,
 };
 
 /// What the host writes once a second while an endpoint's store fails.
 const FAILS: &str = "store unavailable; message processing";
-/// Longer than a call to the database may take: 10 s for the statement and 5 s beside.
-const LONGER_THAN_A_CALL: Duration = Duration::from_secs(50);
-
-/// How long one of the outages lasts at least.
-const OUTAGE: Duration = Duration::from_secs(4);
+/// The most failed calls to the store in each second of an outage. A loop without a backoff makes thousands.
+const ERRORS_PER_SECOND: f64 = 50.0;
 
 /// Lines that may be written in this time of outage: one a second for each endpoint and each of three who look by themselves (the relay, the
 /// purge, the resolver of dead letters), and a few at once when it begins and ends.
@@ -59,12 +54,13 @@ fn a_server_that_goes_and_comes_under_load() {
         let _ending = Ending(&load);
         let (api, sending) = (host.api(), &load);
         scope.spawn(move || sending.run(&api));
-        for round in 0..6 {
+        for round in 0..if is_soak() { 30 } else { 3 } {
             {
                 let client = runtime.block_on(server.client("postgres"));
-                progress(&runtime, &client, 60);
+                progress(&runtime, &client, 24);
             }
-            let (written, failed, began) = (lines(&host), failures(&host), Instant::now());
+            let (began, written, failed) = (Instant::now(), lines(&host), failures(&host));
+            let errors = host.metric("sprag_store_errors_total");
             match round % 3 {
                 0 => server.stop(),
                 1 => server.kill(),
@@ -73,20 +69,20 @@ fn a_server_that_goes_and_comes_under_load() {
             until("the outage is noticed", PATIENCE, || (failures(&host) > failed).then_some(()));
             if round == 0 {
                 // Long enough that one line per try would be many, and so would what the tries cost.
-                let used = processor_time(host.pid());
-                pass(OUTAGE);
-                let used = processor_time(host.pid()) - used;
-                assert!(used < OUTAGE / 5, "{used:?} on a processor in {OUTAGE:?} in which nothing can be done");
+                pass(Duration::from_secs(2));
+                let errors = host.metric("sprag_store_errors_total") - errors;
+                let elapsed = began.elapsed();
+                eprintln!("{errors} failed calls in {elapsed:?}");
+                assert!(errors <= ERRORS_PER_SECOND * elapsed.as_secs_f64());
             }
             let (more, most) = (lines(&host) - written, lines_in(began.elapsed()));
             assert!(more <= most, "{more} lines in {:?}, {most} at most\n{}", began.elapsed(), host.log());
-            let health = host.api().get("/readyz").expect("it answers");
-            assert_eq!(health.status, 503, "{health:?}");
+            until("the host is not ready", PATIENCE, || host.api().get("/readyz").ok().filter(|it| it.status == 503));
             server.start_again();
         }
     });
-    settle(&host);
     let client = runtime.block_on(server.client("postgres"));
+    settle_after_outage(&runtime, &client, &host);
     flow::check(&runtime, &client, &host, load.rounds());
     assert!(host.ended().is_none(), "it is the same process");
     assert_eq!(host.stop(), Some(0));
@@ -106,21 +102,21 @@ fn a_server_that_stands_still() {
         let _ending = Ending(&load);
         let (api, sending) = (host.api(), &load);
         scope.spawn(move || sending.run(&api));
-        progress(&runtime, &client, 60);
+        progress(&runtime, &client, 24);
         // Short: nobody notices more than that it takes a while.
         server.freeze();
         pass(Duration::from_millis(500));
         server.thaw();
-        progress(&runtime, &client, 30);
-        let (written, failed, began) = (lines(&host), failures(&host), Instant::now());
+        progress(&runtime, &client, 24);
+        let (began, written, failed) = (Instant::now(), lines(&host), failures(&host));
         server.freeze();
-        until("calls are given up", LONGER_THAN_A_CALL, || (failures(&host) > failed).then_some(()));
+        until("calls are given up", PATIENCE, || (failures(&host) > failed).then_some(()));
         let (more, most) = (lines(&host) - written, lines_in(began.elapsed()));
         assert!(more <= most, "{more} lines in {:?}, {most} at most\n{}", began.elapsed(), host.log());
         server.thaw();
-        progress(&runtime, &client, 60);
+        progress(&runtime, &client, 24);
     });
-    settle(&host);
+    settle_after_outage(&runtime, &client, &host);
     flow::check(&runtime, &client, &host, load.rounds());
     assert_eq!(host.stop(), Some(0));
 }
@@ -128,8 +124,11 @@ fn a_server_that_stands_still() {
 /// The verbs on a database that cannot be used: what they end with, and what they say.
 #[track_caller]
 fn refused(place: &Place, run: i32, says: &[&str]) {
-    let looked = place.sprag(&["check"]);
-    let started = place.sprag(&["run"]);
+    let (looked, started) = std::thread::scope(|scope| {
+        let checking = scope.spawn(|| place.sprag(&["check"]));
+        let started = place.sprag(&["run"]);
+        (checking.join().expect("the check ran"), started)
+    });
     assert_eq!((looked.code, started.code), (Some(1), Some(run)), "{looked:?}\n{started:?}");
     for Ended { stdout, stderr, .. } in [&looked, &started] {
         let text = format!("{stdout}{stderr}");
@@ -180,20 +179,21 @@ fn a_password_that_is_wrong_for_a_while() {
     let sql = |text: &str| runtime.block_on(client.batch_execute(text)).expect("it is carried out");
     flow::send(&host, 0..3);
     host.outcome(&flow::id(0, 2), "completed");
-    for round in 1..4 {
+    let rounds = if is_soak() { 3 } else { 1 };
+    for round in 1..=rounds {
         // An outbox claim that is cut off would hold its rows for the whole 30 s lease.
         settle(&host);
         // Everybody but this client has to come in anew.
+        let said = host.log().matches("28P01").count();
         sql("ALTER ROLE sprag PASSWORD 'other-secret'");
         sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'sprag'");
-        let said = host.log().matches("28P01").count();
         flow::send(&host, 3 * round..3 * round + 3);
         until("the cause is in the log", PATIENCE, || (host.log().matches("28P01").count() > said).then_some(()));
         sql(&format!("ALTER ROLE sprag PASSWORD '{PASSWORD}'"));
         host.outcome(&flow::id(0, 3 * round + 2), "completed");
     }
     settle(&host);
-    flow::check(&runtime, &client, &host, 12);
+    flow::check(&runtime, &client, &host, 3 * rounds + 3);
     has_no_secret(&[&host.log()]);
     assert_eq!(host.stop(), Some(0));
 }
@@ -224,7 +224,7 @@ fn more_connections_wanted_than_there_are() {
         }
         until("the server has no connection left", PATIENCE, || (full() > 0).then_some(()));
         for client in &clients {
-            progress(&runtime, client, 60);
+            progress(&runtime, client, 24);
         }
     });
     for ((host, client), load) in hosts.iter().zip(&clients).zip(&loads) {
@@ -237,39 +237,32 @@ fn more_connections_wanted_than_there_are() {
     }
 }
 
-fn address(url: &str) -> SocketAddr {
-    let at = url.split(['@', '/']).find(|part| part.starts_with("127.0.0.1:")).expect("the server's address");
-    at.parse().expect("an address with a port")
-}
-
 /// A31: connections that stop in the middle of an answer are given up and not used again; everything behind a slow line is done once.
 #[test]
 fn a_line_that_is_slow_and_breaks_off_in_the_middle_of_answers() {
     let runtime = runtime();
-    let server = Server::start(Setup::default());
-    let url = server.url("postgres");
+    let database = runtime.block_on(migrated_database());
     let slowness = Slowness { delay: Duration::from_millis(4), bytes_per_second: 4 << 20 };
-    let proxy = Proxy::start(&runtime, address(&url), slowness);
-    let url = url.replace(&address(&url).to_string(), &proxy.address().to_string());
+    let (proxy, url) = Proxy::for_database(&runtime, database.url(), slowness);
     let place = place(CONFIG, &url);
     let host = place.run();
-    let client = runtime.block_on(server.client("postgres"));
+    let client = runtime.block_on(database.client());
     let load = Load::default();
     std::thread::scope(|scope| {
         let _ending = Ending(&load);
         let (api, sending) = (host.api(), &load);
         scope.spawn(move || sending.run(&api));
-        progress(&runtime, &client, 30);
+        progress(&runtime, &client, 24);
+        let accepted = proxy.accepted();
         proxy.freeze();
         until("connections are stuck in an answer", PATIENCE, || (proxy.stuck() > 0).then_some(()));
-        let accepted = proxy.accepted();
-        until("calls are given up, and their connections with them", LONGER_THAN_A_CALL, || {
+        until("calls are given up, and their connections with them", PATIENCE, || {
             (proxy.given_up() > 0 && proxy.given_up() == proxy.stuck()).then_some(())
         });
-        progress(&runtime, &client, 60);
+        progress(&runtime, &client, 24);
         assert!(proxy.accepted() > accepted, "new ones took their place");
     });
-    settle(&host);
+    settle_after_outage(&runtime, &client, &host);
     flow::check(&runtime, &client, &host, load.rounds());
     assert!(failures(&host) > 0, "calls that were given up are told");
     assert_eq!(host.stop(), Some(0));
@@ -279,23 +272,23 @@ fn a_line_that_is_slow_and_breaks_off_in_the_middle_of_answers() {
 #[test]
 fn a_purge_that_always_fails() {
     let runtime = runtime();
-    let server = Server::start(Setup::default());
+    let database = runtime.block_on(migrated_database());
     let config = CONFIG.replace("mode = \"record\"", "mode = \"record\", cleanup_interval = \"1s\"");
-    let place = place(&config, &server.url("postgres"));
+    let place = place(&config, database.url());
     let host = place.run();
-    let client = runtime.block_on(server.client("postgres"));
+    let client = runtime.block_on(database.client());
     let sql = |text: &str| runtime.block_on(client.batch_execute(text)).expect("it is carried out");
     flow::send(&host, 0..4);
     settle(&host);
     flow::check(&runtime, &client, &host, 4);
+    let began = Instant::now();
     sql("CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE insufficient_privilege; END $$; \
          CREATE TRIGGER refuse BEFORE DELETE ON sprag_inbox FOR EACH ROW EXECUTE FUNCTION refuse(); \
          UPDATE sprag_inbox SET recorded_at = 0");
     let told = || host.log().matches("could not be purged").count();
-    let began = Instant::now();
-    until("both endpoints' purges have failed again and again", PATIENCE, || (told() >= 6).then_some(()));
-    let most = 2 * (began.elapsed().as_secs() as usize + 2);
-    assert!(told() <= most, "{} lines in {:?}", told(), began.elapsed());
+    until("both endpoints' purges have failed again and again", PATIENCE, || (told() >= 4).then_some(()));
+    let (count, elapsed) = (told(), began.elapsed());
+    assert!(count <= 2 * (elapsed.as_secs() as usize + 2), "{count} lines in {elapsed:?}");
     flow::send(&host, 4..8);
     host.outcome(&flow::id(0, 7), "completed");
     assert_eq!(failures(&host), 0, "{}", host.log());
@@ -311,11 +304,11 @@ fn a_purge_that_always_fails() {
 #[test]
 fn a_stop_in_the_middle_of_a_purge() {
     let runtime = runtime();
-    let server = Server::start(Setup::default());
+    let database = runtime.block_on(migrated_database());
     let config = CONFIG.replace("mode = \"record\"", "mode = \"record\", cleanup_interval = \"1s\"");
-    let place = place(&config, &server.url("postgres"));
+    let place = place(&config, database.url());
     let mut host = place.run();
-    let client = runtime.block_on(server.client("postgres"));
+    let client = runtime.block_on(database.client());
     flow::send(&host, 0..1);
     settle(&host);
     let sql = "SELECT pg_advisory_lock(7); \
@@ -323,7 +316,8 @@ fn a_stop_in_the_middle_of_a_purge() {
                CREATE TRIGGER wait BEFORE DELETE ON sprag_inbox FOR EACH ROW EXECUTE FUNCTION wait(); \
                UPDATE sprag_inbox SET recorded_at = 0";
     runtime.block_on(client.batch_execute(sql)).expect("it is carried out");
-    let waiting = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
+    let waiting =
+        "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'";
     until("a purge waits", PATIENCE, || (flow::number(&runtime, &client, waiting) > 0).then_some(()));
     let given_up = host.log().matches("could not be purged").count();
     host.signal(libc::SIGTERM).expect("it runs");
@@ -335,22 +329,16 @@ fn a_stop_in_the_middle_of_a_purge() {
 #[test]
 fn a_retry_that_waits_holds_nothing() {
     let runtime = runtime();
-    let server = Server::start(Setup::default());
-    let retry = "retry = { strategy = \"fixed\", base = \"3s\", attempts = 2, jitter = \"none\", on = [\"once\"] }\npublish = [\"tally\"]";
-    let place = place(&CONFIG.replace("publish = [\"tally\"]", retry), &server.url("postgres"));
+    let database = runtime.block_on(migrated_database());
+    let retry = "retry = { strategy = \"fixed\", base = \"1h\", max = \"1h\", attempts = 2, jitter = \"none\", on = [\"once\"] }\npublish = [\"tally\"]";
+    let place = place(&CONFIG.replace("publish = [\"tally\"]", retry), database.url());
     let host = place.run();
-    let client = runtime.block_on(server.client("postgres"));
+    let client = runtime.block_on(database.client());
     host.send("work", &[json!({ "id": "m", "session": "s", "type": "Work", "body": "once" })]);
     host.outcome("m", "failed");
-    let held = "SELECT count(*) FROM pg_stat_activity a WHERE a.application_name = 'sprag' \
+    let held = "SELECT count(*) FROM pg_stat_activity a WHERE a.application_name = 'sprag' AND a.datname = current_database() \
                 AND (a.xact_start IS NOT NULL OR EXISTS (SELECT 1 FROM pg_locks l WHERE l.pid = a.pid AND l.locktype <> 'virtualxid'))";
-    // The relay and health look in now and then, for a moment each.
-    let mut free = 0;
-    while host.get("/api/events/m")["outcome"] == "failed" {
-        free += usize::from(flow::number(&runtime, &client, held) == 0);
-        pass(Duration::from_millis(20));
-    }
-    assert!(free >= 10, "connections were free at {free} looks");
-    host.outcome("m", "completed");
+    until("the retry is scheduled", PATIENCE, || host.items("/api/scheduled").pop());
+    until("no connection holds anything", PATIENCE, || (flow::number(&runtime, &client, held) == 0).then_some(()));
     assert_eq!(host.stop(), Some(0));
 }

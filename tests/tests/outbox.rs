@@ -1,11 +1,11 @@
 //! Messages of handlers whose store is PostgreSQL, on their way through the outbox, while the process is killed at the places that matter (A20,
 //! A21): between the commit and the send, between the send and its mark, and while the broker refuses.
 
-use std::{fs, time::Duration};
+use std::fs;
 
-use sprag_testkit::databases::{Database, fresh_database};
+use sprag_testkit::databases::{Database, migrated_database};
 use sprag_tests::{
-    flow::{self, CONFIG, Client, SESSIONS, number, place, runtime, settle},
+    flow::{self, CONFIG, Client, SESSIONS, execute as sql, number, place, runtime, settle},
     host::{Host, PATIENCE, until},
 };
 use tokio::runtime::Runtime;
@@ -14,17 +14,11 @@ use tokio::runtime::Runtime;
 const CLAIM_LOCK: i64 = 0x73_70_72_61_67_00_00_02;
 /// A lock of the test's own, for a trigger.
 const MARK_LOCK: i64 = 77;
-/// The relay's pauses after failed tries grow to half a minute.
-const WITH_PAUSES: Duration = Duration::from_secs(90);
 
 fn prepare(runtime: &Runtime) -> (Database, Client) {
-    let database = runtime.block_on(fresh_database());
+    let database = runtime.block_on(migrated_database());
     let client = runtime.block_on(database.client());
     (database, client)
-}
-
-fn sql(runtime: &Runtime, client: &Client, text: &str) {
-    runtime.block_on(client.batch_execute(text)).unwrap_or_else(|error| panic!("{text}: {error}"));
 }
 
 fn rows(runtime: &Runtime, client: &Client) -> i64 {
@@ -48,9 +42,8 @@ fn killed_between_the_commit_and_the_send() {
     let runtime = runtime();
     let (database, client) = prepare(&runtime);
     let place = place(CONFIG, database.url());
-    assert_eq!(place.run().stop(), Some(0), "the tables are there now");
     sql(&runtime, &client, &format!("SELECT pg_advisory_lock({CLAIM_LOCK})"));
-    for round in 0..3 {
+    for round in 0..2 {
         let host = place.run();
         flow::send(&host, 2 * round..2 * round + 2);
         let waiting = i64::try_from(2 * (round + 1) * SESSIONS).expect("a count");
@@ -62,7 +55,7 @@ fn killed_between_the_commit_and_the_send() {
     assert_eq!(flow::books(&runtime, &client, "tally"), flow::Books::new(), "nothing has left");
     sql(&runtime, &client, "SELECT pg_advisory_unlock_all()");
     settle(&host);
-    flow::check(&runtime, &client, &host, 6);
+    flow::check(&runtime, &client, &host, 4);
     assert_eq!(host.stop(), Some(0));
 }
 
@@ -72,7 +65,6 @@ fn killed_between_the_send_and_its_mark() {
     let runtime = runtime();
     let (database, client) = prepare(&runtime);
     let place = place(CONFIG, database.url());
-    assert_eq!(place.run().stop(), Some(0), "the tables are there now");
     let trigger = "CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS $$ \
                    BEGIN PERFORM pg_advisory_xact_lock(MARK_LOCK); RETURN NULL; END $$; \
                    CREATE TRIGGER wait BEFORE DELETE ON sprag_outbox FOR EACH STATEMENT EXECUTE FUNCTION wait()";
@@ -81,7 +73,7 @@ fn killed_between_the_send_and_its_mark() {
         let sql = "SELECT count(*) FROM sprag_history h JOIN sprag_event e ON e.hash = h.event WHERE e.endpoint = 'tally' AND h.kind = 'KIND'";
         number(&runtime, &client, &sql.replace("KIND", kind))
     };
-    for round in 0..4 {
+    for round in 0..2 {
         let seen = of_tally("run") + of_tally("duplicate");
         sql(&runtime, &client, &format!("SELECT pg_advisory_lock({MARK_LOCK})"));
         let host = place.run();
@@ -102,8 +94,8 @@ fn killed_between_the_send_and_its_mark() {
     }
     let host = place.run();
     settle(&host);
-    assert!(of_tally("duplicate") >= 3, "each but the first of the killed sent one that had been sent");
-    flow::check(&runtime, &client, &host, 4);
+    assert!(of_tally("duplicate") >= 2, "each host but the first sent one that had been sent");
+    flow::check(&runtime, &client, &host, 2);
     assert_eq!(host.stop(), Some(0));
 }
 
@@ -144,10 +136,10 @@ fn what_the_broker_refused_is_sent_later_or_dropped() {
     assert_eq!(rows(&runtime, &client), waiting, "what was not sent is there");
 
     // As if their pauses had passed.
-    sql(&runtime, &client, "UPDATE sprag_outbox SET again_at = 0 WHERE again_at IS NOT NULL");
+    sql(&runtime, &client, "UPDATE sprag_outbox SET again_at = 0, claimed_until = 0 WHERE again_at IS NOT NULL");
     fs::write(place.path().join("sprag.toml"), CONFIG).expect("the folder can be written");
     let host = place.run();
-    until("the other sessions' have left", WITH_PAUSES, || (rows(&runtime, &client) == 8).then_some(()));
+    until("the other sessions' have left", PATIENCE, || (rows(&runtime, &client) == 8).then_some(()));
     let listed = host.items("/api/outbox");
     let of = |session: &str| listed.iter().filter(|row| row["session"] == session).collect::<Vec<_>>();
     for session in ["s0", "s1"] {

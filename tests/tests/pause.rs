@@ -27,6 +27,7 @@ inbox = { mode = "record" }
 circuit = { minimum_runs = 10, open = "1s" }
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 

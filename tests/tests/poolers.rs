@@ -1,7 +1,7 @@
 //! `sprag check` and the host behind a real PgBouncer, and the check's other database diagnostics.
 
 use sprag_testkit::databases::{
-    PgBouncer, fresh_database,
+    PgBouncer, fresh_database, migrated_database,
     tds::{Fake, Trouble},
 };
 use sprag_tests::flow;
@@ -28,7 +28,7 @@ fn transaction_pooling_is_named_with_its_fix() {
 #[test]
 fn session_pooling_works() {
     let runtime = flow::runtime();
-    let database = runtime.block_on(fresh_database());
+    let database = runtime.block_on(migrated_database());
     let pooler = PgBouncer::start(&database, "pool_mode = session");
     let place = flow::place(flow::CONFIG, &pooler.url());
     let host = place.run();

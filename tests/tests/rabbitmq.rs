@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 
 use serde_json::{Value, json};
 use sprag_testkit::databases::{
-    PASSWORD, fresh_database,
+    PASSWORD, migrated_database,
     rabbitmq::{RabbitMq, Setup},
 };
 use sprag_tests::{
@@ -21,9 +21,9 @@ const PREFETCH: usize = 8;
 const MAX_BACKLOG: usize = 10;
 
 /// One endpoint per queue. The body `publish-id X` makes the handler publish a message with the id X to `out`.
-fn project(engine: &str, url: &str, broker_keys: &str, source_keys: &str, queues: &[&str]) -> Place {
+fn project(engine: &str, url: &str, broker_keys: &str, queues: &[&str]) -> Place {
     let mut config = format!(
-        "[host]\nconsole = '127.0.0.1:0'\n{engine}\n[handler.probe]\ngrant = ['state', 'config']\n\
+        "[host]\nconsole = '127.0.0.1:0'\n{engine}\n[handler.probe]\nlimits.time = '1h'\ngrant = ['state', 'config']\n\
          [rabbitmq.main]\nurl = 'file:url.txt'\nprefetch = {PREFETCH}\n{broker_keys}\n\
          exchanges = [{{ name = 'out' }}, {{ name = 'unbound' }}, {{ name = 'deleted' }}, \
          {{ name = 'optional', mandatory = false }}, {{ name = 'full', exchange = '' }}]\n"
@@ -31,7 +31,7 @@ fn project(engine: &str, url: &str, broker_keys: &str, source_keys: &str, queues
     for queue in queues {
         config += &format!(
             "[[endpoint]]\nname = '{queue}'\ninbox = {{}}\nsource = {{ queue = '{queue}', transport = 'main', \
-             session_from = 'key', max_backlog = {MAX_BACKLOG}, {source_keys} bindings = [{{ exchange = 'in', \
+             session_from = 'key', max_backlog = {MAX_BACKLOG}, bindings = [{{ exchange = 'in', \
              routing_key = '{queue}.#' }}] }}\n"
         );
     }
@@ -185,7 +185,7 @@ fn an_alarm_blocks_only_publishing(server: &RabbitMq, place: &Place, host: &Host
 fn the_embedded_engine_consumes_and_publishes_over_tls() {
     let pem = |name: &str| Path::new(CERTIFICATES).join(format!("{name}.pem"));
     let server = RabbitMq::start(Setup { tls: Some((pem("server"), pem("server-key"))), ..Setup::default() });
-    let trusting = |ca, url: &str| project(EMBEDDED, url, &format!("ca_files = [{:?}]", pem(ca)), "", &["work"]);
+    let trusting = |ca, url: &str| project(EMBEDDED, url, &format!("ca_files = [{:?}]", pem(ca)), &["work"]);
     let url = server.tls_url();
     let wrong_password = url.replace(PASSWORD, &format!("{PASSWORD}x"));
     for (ca, url, expected) in [("other-root", &url, "certificate"), ("root", &wrong_password, "ACCESS_REFUSED")] {
@@ -251,10 +251,9 @@ fn order_survives_a_frozen_connector_on_postgresql() {
     const QUEUES: &[&str] = &["work", "quorum-single", "classic", "classic-single"];
     let server = RabbitMq::start(Setup::default());
     let runtime = flow::runtime();
-    let database = runtime.block_on(fresh_database());
-    // The first host's lease expires well before RabbitMQ disconnects it.
-    let [first, second] = [("heartbeat = '2s'", "lock_duration = '2s',"), ("", "")].map(|(broker, source)| {
-        let place = project(POSTGRES, &server.url(), broker, source, QUEUES);
+    let database = runtime.block_on(migrated_database());
+    let [first, second] = ["heartbeat = '1s'", ""].map(|broker| {
+        let place = project(POSTGRES, &server.url(), broker, QUEUES);
         flow::set_url(&place, database.url());
         place
     });
@@ -268,6 +267,8 @@ fn order_survives_a_frozen_connector_on_postgresql() {
         await_health(&frozen, &format!("connector {queue}"), None);
     }
     frozen.signal(libc::SIGSTOP).unwrap();
+    // The first host loses its leases before RabbitMQ disconnects it.
+    flow::execute(&runtime, &runtime.block_on(database.client()), flow::EXPIRE_LEASES);
     let mut host = second.spawn(&["run"]);
     send_numbers(&server, QUEUES, 0..24);
     host.ready();

@@ -3,8 +3,11 @@
 use std::{fs, sync::Barrier};
 
 use serde_json::{Value, json};
-use sprag_testkit::databases::{fresh_database, tds::Fake};
-use sprag_tests::host::{Answer, Host, PATIENCE, Place, guest, until};
+use sprag_testkit::databases::{migrated_database, tds::Fake};
+use sprag_tests::{
+    host::{Answer, Host, PATIENCE, Place, guest, until},
+    random::is_soak,
+};
 
 const CONFIG: &str = r#"
 [embedded]
@@ -23,6 +26,7 @@ requires_session = true
 name = "tally"
 
 [handler.main]
+limits.time = "1h"
 grant = ["state", "http:127.0.0.1"]
 config = { key = "value" }
 
@@ -111,7 +115,7 @@ fn repair_scenario(store: Option<(&str, &str)>) {
     });
     assert_eq!(published.iter().map(|it| it["body"].as_str().expect("an id")).collect::<Vec<_>>(), ids);
 
-    for round in 0..8 {
+    for round in 0..if is_soak() { 40 } else { 4 } {
         let id = format!("race-{round}");
         host.send("work", &[json!({ "id": id, "session": id, "type": id, "body": "once" })]);
         let event = until_blocked(&host, &id, "failed");
@@ -133,7 +137,7 @@ fn races_and_bulk_repair_on_the_embedded_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn races_and_bulk_repair_on_postgres() {
-    let database = fresh_database().await;
+    let database = migrated_database().await;
     repair_scenario(Some(("postgres", database.url())));
 }
 

@@ -13,7 +13,7 @@ endpoint = [
     { name = "work", source = { queue = "work" } },
     { name = "kept", source = { queue = "kept" }, keep_bodies = true },
 ]
-handler.app = { grant = ["state", "http:127.0.0.1"], config = { token = "file:token" } }
+handler.app = { grant = ["state", "http:127.0.0.1"], config = { token = "file:token" }, limits.time = "1h" }
 
 [host]
 console = "127.0.0.1:0"

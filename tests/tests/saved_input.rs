@@ -30,6 +30,7 @@ inbox = {}
 keep_bodies = true
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 

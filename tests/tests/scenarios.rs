@@ -16,6 +16,7 @@ inbox = { mode = "record" }
 retry = { base = "1h", max = "1h", attempts = 2, jitter = "full" }
 
 [handler.h]
+limits.time = "1h"
 grant = ["state", "http:api.invalid"]
 config = { token = "env:UNSET_TOKEN" }
 "#;
@@ -37,7 +38,12 @@ fn run(config: &str, scenarios: &[String]) -> (Ended, Place) {
 
 fn sample(name: &str, options: &[&str]) -> Ended {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../samples").join(name);
-    Place::of(&directory).sprag(&[&["test", "--no-build"], options].concat())
+    let mut command = Place::of(&directory).command(&[&["test", "--no-build"], options].concat());
+    let config = fs::read_to_string(directory.join("sprag.toml")).expect("a configuration");
+    for handler in config.lines().filter_map(|line| line.strip_prefix("[handler.")?.strip_suffix(']')) {
+        command.env(format!("SPRAG_HANDLER__{}__LIMITS__TIME", handler.to_uppercase()), "1h");
+    }
+    Ended::of(command)
 }
 
 #[track_caller]

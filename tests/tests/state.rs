@@ -9,7 +9,7 @@ const CONFIG: &str = r#"
 embedded = { listen = "off", administration = "off" }
 queue = [{ name = "work", requires_session = true }, { name = "other" }, { name = "tally" }]
 endpoint = [{ name = "work", source = { queue = "work" } }, { name = "other", source = { queue = "other" } }]
-handler.ledger.grant = ["state"]
+handler.ledger = { grant = ["state"], limits.time = "1h" }
 
 [host]
 console = "127.0.0.1:0"
@@ -153,7 +153,7 @@ fn roles_and_masks_apply() {
 
 #[test]
 fn timers_are_listed_separately_and_can_be_deleted() {
-    let config = CONFIG.replace(r#".grant = ["state"]"#, r#" = { grant = ["state", "http:127.0.0.1"], config = {} }"#);
+    let config = CONFIG.replace(r#"["state"]"#, r#"["state", "http:127.0.0.1"], config = {}"#);
     let project = Place::new(&config, &[("conformance-rust", "ledger")]);
     let host = project.run();
     let timer =

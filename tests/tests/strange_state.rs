@@ -20,6 +20,9 @@ requires_session = true
 name = "work"
 source = { queue = "work" }
 inbox = { mode = "record" }
+
+[handler.noop]
+limits.time = "1h"
 "#;
 
 fn event(id: &str, session: &str) -> Value {

@@ -8,7 +8,10 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use sprag_tests::host::{Host, PATIENCE, Place, pass, until};
+use sprag_tests::{
+    gate::Gate,
+    host::{Host, PATIENCE, Place, pass, until},
+};
 use yaml_rust2::{Yaml, YamlLoader};
 
 const CONFIG: &str = r#"
@@ -36,6 +39,7 @@ concurrency = 1
 inbox = { mode = "record" }
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
@@ -98,15 +102,16 @@ fn completed(host: &Host, count: usize) -> Series {
     })
 }
 
-/// Ten messages or five hundred, the same series; and what was sent is what is counted.
+/// Ten messages or fifty, the same series; and what was sent is what is counted.
 #[test]
 fn series_do_not_grow_with_the_messages_and_add_up() {
     let place = Place::new(CONFIG, &[("test-ledger", "ledger")]);
     let host = place.run();
+    host.wait_for_store_sizes(1);
     host.send("work", &events(0, 10));
     let few = completed(&host, 10);
-    host.send("work", &events(10, 500));
-    let many = completed(&host, 500);
+    host.send("work", &events(10, 50));
+    let many = completed(&host, 50);
     let names = |series: &Series| series.keys().cloned().collect::<Vec<_>>();
     assert_eq!(names(&few), names(&many), "a series more for messages more");
     for name in many.keys() {
@@ -114,17 +119,17 @@ fn series_do_not_grow_with_the_messages_and_add_up() {
     }
     let endpoint = r#"{endpoint="work"}"#;
     for (name, wanted) in [
-        (COMPLETED.to_owned(), 500.0),
-        (format!("messaging_client_consumed_messages_total{endpoint}"), 500.0),
-        (format!("sprag_runs_total{endpoint}"), 500.0),
-        (format!("sprag_critical_time_seconds_count{endpoint}"), 500.0),
-        (format!("sprag_queue_time_seconds_count{endpoint}"), 500.0),
+        (COMPLETED.to_owned(), 50.0),
+        (format!("messaging_client_consumed_messages_total{endpoint}"), 50.0),
+        (format!("sprag_runs_total{endpoint}"), 50.0),
+        (format!("sprag_critical_time_seconds_count{endpoint}"), 50.0),
+        (format!("sprag_queue_time_seconds_count{endpoint}"), 50.0),
         (format!("sprag_store_errors_total{endpoint}"), 0.0),
         (r#"sprag_duplicates_total{endpoint="work",kind="inbox"}"#.to_owned(), 0.0),
         (
             r#"messaging_process_duration_seconds_count{endpoint="work",event_type="Work",outcome="completed"}"#
                 .to_owned(),
-            500.0,
+            50.0,
         ),
         (format!("sprag_endpoint_running{endpoint}"), 1.0),
         (r#"sprag_handler_changes_total{change="loaded"}"#.to_owned(), 1.0),
@@ -138,7 +143,7 @@ fn series_do_not_grow_with_the_messages_and_add_up() {
             series.iter().find(|(name, _)| name.starts_with(&format!("{metric}_bucket")) && name.contains("+Inf"));
         *last.expect("a histogram has a last bucket").1
     };
-    assert_eq!(buckets(&many, "messaging_process_duration_seconds"), 500.0, "the last bucket holds all");
+    assert_eq!(buckets(&many, "messaging_process_duration_seconds"), 50.0, "the last bucket holds all");
     assert_eq!(host.stop(), Some(0));
 }
 
@@ -151,15 +156,15 @@ fn duplicates_failures_and_invented_types_are_counted() {
     completed(&host, 3);
     host.send("work", &events(0, 3));
     let kind = r#"sprag_duplicates_total{endpoint="work",kind="inbox"}"#;
+    let duplicate = r#"sprag_messages_processed_total{endpoint="work",event_type="Work",outcome="duplicate"}"#;
     let found = until("the duplicates are counted", PATIENCE, || {
         let found = scrape(&host);
-        (value(&found, kind) >= 3.0).then_some(found)
+        (value(&found, kind) >= 3.0 && found.get(duplicate) >= Some(&3.0)).then_some(found)
     });
     assert_eq!(value(&found, COMPLETED), 3.0, "a duplicate completes nothing");
-    let duplicate = r#"sprag_messages_processed_total{endpoint="work",event_type="Work",outcome="duplicate"}"#;
     assert_eq!(value(&found, duplicate), 3.0);
 
-    let invented: Vec<Value> = (0..150)
+    let invented: Vec<Value> = (0..110)
         .map(|n| json!({ "id": format!("odd-{n}"), "session": format!("odd-{n}"), "type": format!("Odd{n}"), "body": "ok" }))
         .collect();
     host.send("work", &invented);
@@ -171,18 +176,18 @@ fn duplicates_failures_and_invented_types_are_counted() {
     };
     let found = until("all are counted", PATIENCE, || {
         let found = scrape(&host);
-        (processed(&found).iter().map(|(_, value)| value).sum::<f64>() >= 150.0).then_some(found)
+        (processed(&found).iter().map(|(_, value)| value).sum::<f64>() >= 110.0).then_some(found)
     });
     let types = processed(&found);
     assert_eq!(types.len(), 100, "99 beside the first, and all others in one: {types:?}");
     let other: f64 =
         types.iter().filter(|(name, _)| name.contains(r#"event_type="other""#)).map(|(_, value)| value).sum();
-    assert_eq!(other, 51.0);
-    assert_eq!(value(&found, "sprag_telemetry_folded_total"), 51.0);
+    assert_eq!(other, 11.0);
+    assert_eq!(value(&found, "sprag_telemetry_folded_total"), 11.0);
     assert_eq!(host.stop(), Some(0));
 }
 
-/// Short locks, and nothing is purged by itself within a test.
+/// Only `slow` has a short lock, and nothing is purged by itself within a test.
 const TROUBLE: &str = r#"
 [embedded]
 listen = "off"
@@ -194,7 +199,12 @@ console = "127.0.0.1:0"
 [[queue]]
 name = "work"
 requires_session = true
-lock_duration = "2s"
+
+[[queue]]
+name = "slow"
+requires_session = true
+lock_duration = "1s"
+max_delivery_count = 2000
 
 [[queue]]
 name = "tally"
@@ -205,14 +215,27 @@ source = { queue = "work" }
 handlers = ["ledger"]
 inbox = { mode = "record", cleanup_interval = "30d" }
 
+[[endpoint]]
+name = "slow"
+source = { queue = "slow" }
+handlers = ["http"]
+host_ended_limit = 100
+
+[handler.http]
+limits.time = "1h"
+GRANT
+
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
 /// What goes wrong at a real host shows under its own name, and as often as it happened.
 #[test]
 fn each_trouble_is_counted_where_it_belongs() {
-    let place = Place::new(TROUBLE, &[("test-ledger", "ledger")]);
+    let gate = Gate::closed();
+    let place =
+        Place::new(&TROUBLE.replace("GRANT", &gate.grant()), &[("test-ledger", "ledger"), ("test-http", "http")]);
     let host = place.run();
     let of_work = |metric: &str| format!("{metric}{{endpoint=\"work\"}}");
     let wait_for = |what: &str, metric: &str, least: f64| {
@@ -224,17 +247,24 @@ fn each_trouble_is_counted_where_it_belongs() {
     let message =
         |id: &str, session: &str, body: &str| json!({ "id": id, "session": session, "type": "Work", "body": body });
 
-    // The host sleeps through its lock in the middle of a run, whose commit then changes nothing. The second run is longer than a third of the lock.
-    host.send("work", &[message("long", "a", "ok+3000")]);
-    wait_for("the run has begun", "sprag_runs_total", 1.0);
+    // The host renews its lock during a run, and then sleeps through it. That run's commit changes nothing.
+    let body = format!("charge {}", gate.held_url());
+    host.send("slow", &[json!({ "id": "long", "session": "a", "type": "http", "body": body })]);
+    gate.wait_for_request();
+    host.wait_for_metric("sprag_locks_renewed_total", 1);
     host.signal(libc::SIGSTOP).expect("it is there");
-    pass(Duration::from_secs(3));
+    pass(Duration::from_millis(1_500));
     host.signal(libc::SIGCONT).expect("it is there");
+    gate.open();
     host.outcome("long", "completed");
-    let found = wait_for("the second run's lock was renewed", "sprag_locks_renewed_total", 1.0);
-    assert_eq!(value(&found, &of_work("sprag_locks_lost_total")), 1.0);
-    assert_eq!(value(&found, &of_work("sprag_runs_total")), 2.0);
+    host.wait_for_metric("sprag_locks_lost_total", 1);
+    let found = scrape(&host);
+    let [lost, runs] =
+        ["locks_lost", "runs"].map(|name| value(&found, &format!("sprag_{name}_total{{endpoint=\"slow\"}}")));
+    assert!(runs >= 2.0 && lost >= runs - 1.0, "{runs} runs, {lost} lost locks");
+    assert_eq!(value(&found, &of_work("sprag_locks_lost_total")), 0.0);
 
+    host.send("work", &[message("recorded", "a", "ok")]);
     // Without an id: run, and not recorded.
     host.send(
         "work",
@@ -269,7 +299,7 @@ fn each_trouble_is_counted_where_it_belongs() {
     assert_eq!(value(&found, &of_work("sprag_endpoint_running")), 0.0);
     let age = value(&found, &of_work("sprag_parked_oldest_age_seconds"));
     let lag = value(&found, &of_work("sprag_inbox_purge_lag_seconds"));
-    assert!(age < lag && lag >= 3.0, "parked for {age} s, and nothing was purged for {lag} s, since the start");
+    assert!(age < lag && lag >= 1.0, "parked for {age} s, and nothing was purged for {lag} s, since the start");
 
     // What the inbox holds is looked up at the start, and seldom after it.
     let recorded = host.items("/api/inbox?limit=1000").len();

@@ -17,6 +17,9 @@ requires_session = true
 name = "work"
 source = { queue = "work" }
 handlers = ["noop"]
+
+[handler.noop]
+limits.time = "1h"
 "#;
 
 /// Spec 6: roles by bearer token; what is kept of a token is its hash.

@@ -33,6 +33,9 @@ source = { topic = "shop", subscription = "bills", filter = "EventTypeId = 'noop
 single_host = true
 handlers = ["noop"]
 inbox = {}
+
+[handler.noop]
+limits.time = "1h"
 "#;
 
 #[test]

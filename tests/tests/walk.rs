@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, fs, time::Duration};
 
 use serde_json::{Value, json};
-use sprag_tests::host::{Host, PATIENCE, Place, guest, pass, until};
+use sprag_tests::{
+    host::{Host, PATIENCE, Place, guest, pass, until},
+    random::is_soak,
+};
 
 const CONFIG: &str = r#"
 [embedded]
@@ -28,6 +31,7 @@ inbox = { mode = "record" }
 concurrency = 8
 
 [handler.ledger]
+limits.time = "1h"
 grant = ["state"]
 "#;
 
@@ -207,9 +211,10 @@ fn a_group_is_resubmitted_up_to_its_cut_off() {
 fn a_kill_in_the_middle_of_a_group() {
     let place = place();
     let host = place.run();
-    let messages: Vec<Value> = (0..200).map(|n| message(&format!("k{n}"), &format!("k{n}"), "once")).collect();
+    let count = if is_soak() { 200 } else { 40 };
+    let messages: Vec<Value> = (0..count).map(|n| message(&format!("k{n}"), &format!("k{n}"), "once")).collect();
     host.send("work", &messages);
-    for n in 0..200 {
+    for n in 0..count {
         host.outcome(&format!("k{n}"), "failed");
     }
     let key = host.items("/api/groups")[0]["key"].as_str().expect("a key").to_owned();
@@ -218,17 +223,15 @@ fn a_kill_in_the_middle_of_a_group() {
     let now = host.api().post(&path, "dry", &json!({ "dry_run": true })).expect("answers").ok()["cut_off"].clone();
     let request = json!({ "reason": "mended", "until": now });
     let first = host.api().post(&path, "the-group", &request).expect("answers").ok();
-    assert_eq!(first["accepted"], 200, "{first}");
-    until("some are done", PATIENCE, || {
-        (host.items("/api/events?outcome=completed&limit=1000").len() >= 20).then_some(())
-    });
+    assert_eq!(first["accepted"], count, "{first}");
+    until("some are done", PATIENCE, || host.items("/api/events?outcome=completed&limit=1").pop());
     host.kill();
 
     let host = place.run();
     // Whatever it answers, it starts nothing a second time.
     let again = host.api().post(&path, "the-group", &request).expect("answers");
     assert!(again.status < 500, "{again:?}");
-    for n in 0..200 {
+    for n in 0..count {
         let event = host.outcome(&format!("k{n}"), "completed");
         assert_eq!(log(&place, &format!("k{n}")), [format!("k{n}")], "{event}");
     }
@@ -374,10 +377,11 @@ fn dead_letters_are_replayed() {
     let letter = &listing["items"][0];
     assert_eq!((&letter["event_id"], &letter["entity"]), (&json!("d1"), &json!("work")), "{letter}");
     assert!(letter["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{letter}");
-    let fresh = place.path().join("fresh.wasm");
-    fs::copy(guest("test-ledger"), &fresh).expect("copied");
-    fs::rename(&fresh, place.handler("ledger")).expect("renamed");
-    host.ready();
+    assert_eq!(host.stop(), Some(0));
+    // Without the time to live, which the replayed message could exceed again.
+    fs::write(place.path().join("sprag.toml"), CONFIG).expect("written");
+    fs::copy(guest("test-ledger"), place.handler("ledger")).expect("copied");
+    let host = place.dev();
     place.sprag(&["dead-letters", "replay", "work", "--all"]).done();
     host.outcome("d1", "completed");
     assert!(host.items("/api/dead-letters").is_empty());

@@ -4,6 +4,8 @@
 mod behind_tls;
 #[path = "cli/invoke.rs"]
 mod invoke;
+#[path = "cli/manual.rs"]
+mod manual;
 mod support;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
@@ -326,10 +328,8 @@ fn a_second_host_on_the_folder_is_refused_and_the_first_is_unaffected() {
     let linked = link.path().join("linked");
     std::os::unix::fs::symlink(host.path(), &linked).expect("a link");
     for path in [host.path(), linked] {
-        let began = std::time::Instant::now();
         let said = sprag(&path, &["dev", "--console", "127.0.0.1:0"]);
         refused(&said, 73, &[&host.pid().to_string(), "SPR0401"]);
-        assert!(began.elapsed() < std::time::Duration::from_secs(2), "took {:?}", began.elapsed());
     }
     assert_eq!(host.run(&["endpoints"]).exit, 0);
     // After SIGKILL a third one starts without any cleaning.

@@ -6,9 +6,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-use sprag_tests::host::Place;
+use sprag_tests::host::{PATIENCE, Place, until};
 
-use super::{CONFIG, message, wait_for_log};
+use super::{CONFIG, message};
 
 fn project(time_limit: &str) -> Place {
     let handler = format!(
@@ -21,7 +21,7 @@ fn project(time_limit: &str) -> Place {
 
 #[test]
 fn opening_a_fifo_fails_instead_of_blocking() {
-    let place = project("5s");
+    let place = project("1h");
     assert!(Command::new("mkfifo").arg(place.path().join("data/pipe")).status().unwrap().success());
     std::os::unix::fs::symlink("pipe", place.path().join("data/link")).unwrap();
     let host = place.run();
@@ -45,20 +45,22 @@ sys.stdin.read()
 
 #[test]
 fn a_stalled_file_blocks_neither_other_handlers_nor_shutdown() {
-    let place = project("1s");
+    let place = project("200ms");
     let host = place.run();
     let mut python = Command::new("python3");
     python.args(["-c", HOLD_LEASE]).current_dir(place.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut lease = python.spawn().unwrap();
     lease.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("the lease is held");
 
-    let messages: Vec<_> = (0..24).map(|id| message(&id.to_string(), "wasi", "read stalled")).collect();
-    host.send("work", &messages);
+    let mut ids = 0_u32..;
+    let mut read = || host.send("work", &[message(&ids.next().unwrap().to_string(), "wasi", "read stalled")]);
+    // A run may time out before it opens the file, so the number of runs is not fixed.
+    until("the handler has too many blocked threads", PATIENCE, || {
+        read();
+        host.log().contains("earlier runs of files are still blocked in file I/O").then_some(())
+    });
     assert_eq!(host.outcome("0", "failed")["error"]["kind"], "timeout");
-    let more: Vec<_> = (24..64).map(|id| message(&id.to_string(), "wasi", "read stalled")).collect();
     host.send("work", &[message("other", "probe", "ok")]);
-    host.send("work", &more);
-    wait_for_log(&host, "earlier runs of files are still blocked in file I/O");
     host.outcome("other", "completed");
     assert_eq!(host.stop(), Some(0));
     assert!(lease.wait().unwrap().success());

@@ -9,7 +9,8 @@ use super::{CONFIG, message, wait_for_health, wait_for_log};
 const REMEDY: &str = "sprag handlers retire clock";
 
 fn project(watch: bool) -> Place {
-    Place::new(&format!("{CONFIG}watch = {watch}"), &[("test-probe", "probe"), ("test-wasi", "clock")])
+    let config = format!("{CONFIG}watch = {watch}\n[handler.clock]\nlimits.time = '1h'");
+    Place::new(&config, &[("test-probe", "probe"), ("test-wasi", "clock")])
 }
 
 fn deploy_clock(place: &Place) {

@@ -180,7 +180,8 @@ fn sighup_reloads_handler_webhook_and_telemetry_secrets() {
     let place = Place::new(&config, &[("test-probe", "probe")]);
     write(&place, "signing", &format!("whsec_{}", "A".repeat(32)));
     write(&place, "token", "first");
-    let host = place.run();
+    let mut host = place.spawn_with(&["run"], [("OTEL_BSP_SCHEDULE_DELAY", "50")]);
+    host.ready();
     let token = |id: &str| {
         host.send("work", &[message(id, "probe", "config token")]);
         host.outcome(id, "skipped")["reason"].to_string()
@@ -199,8 +200,9 @@ fn sighup_reloads_handler_webhook_and_telemetry_secrets() {
     assert!(token("2").contains("second"));
     process(&host, "3");
     until("a webhook with a valid signature", PATIENCE, || webhook.taken().pop());
+    let header = "x-token: second".to_owned();
+    until("spans with the new token", PATIENCE, || collector.received().headers.contains(&header).then_some(()));
     assert_eq!(host.stop(), Some(0));
-    assert!(collector.received().headers.contains(&"x-token: second".to_owned()));
 }
 
 /// Runs against the fake TDS server, whose password is fixed: the store starts with a stale one.

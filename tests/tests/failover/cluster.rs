@@ -1,12 +1,16 @@
 //! The servers and hosts, and the faults that they suffer.
 
-use std::{fs, net::TcpListener, time::Duration};
+use std::{fs, net::TcpListener};
 
 use sprag_testkit::databases::{
     Client, Server, Setup,
     rabbitmq::{self, RabbitMq},
 };
-use sprag_tests::host::{Host, Place};
+use sprag_tests::{
+    flow,
+    host::{Host, Place, until_none_is_left_expiring},
+    random::is_soak,
+};
 use tokio::runtime::{Builder, Runtime};
 
 use super::HostFault;
@@ -27,14 +31,14 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn start(lease: Duration) -> Self {
-        // Killed processes do not lose the page cache, and a busy disk would distort the takeover times.
+    pub(super) fn start() -> Self {
+        // Killed processes do not lose the page cache.
         let postgres = Server::start(Setup { settings: vec![("fsync".into(), "off".into())], ..Setup::default() });
         let rabbitmq = RabbitMq::start(rabbitmq::Setup::default());
         let probe_listener = TcpListener::bind("127.0.0.1:0").expect("bind a port");
         probe_listener.set_nonblocking(true).expect("configure the listener");
         let config = include_str!("sprag.toml")
-            .replace("LEASE", &format!("{}s", lease.as_secs()))
+            .replace("LEASE", if is_soak() { "1s" } else { "5m" })
             .replace("PROBE", &probe_listener.local_addr().expect("the listener is bound").to_string());
         let directories = [(); HOSTS].map(|()| {
             let directory = Place::new(&config, &[("test-counter", "counter"), ("conformance-rust", "probe")]);
@@ -63,6 +67,18 @@ impl Cluster {
 
     pub(super) fn count(&self, from: &str) -> usize {
         self.query(&format!("SELECT count(*)::text FROM {from}"))[0].parse().expect("a count")
+    }
+
+    /// Waits until `left` is zero, and expires the long leases that hold up the work.
+    #[track_caller]
+    pub(super) fn wait(&self, what: &str, left: impl FnMut() -> usize) {
+        let expire = || {
+            if !is_soak() {
+                flow::execute(&self.runtime, &self.client, flow::EXPIRE_LEASES);
+                flow::execute(&self.runtime, &self.client, flow::EXPIRE_CLAIMS);
+            }
+        };
+        until_none_is_left_expiring(what, left, expire, || self.describe());
     }
 
     pub(super) fn fail(&mut self, victim: usize, fault: HostFault) {
@@ -100,7 +116,7 @@ impl Cluster {
     }
 
     /// The engine's unfinished work, for a failure message.
-    pub(super) fn describe(&self) -> String {
+    fn describe(&self) -> String {
         let queries = [
             "entity, token, ready_at - extract(epoch FROM now()) * 1000 AS ready_in, head, \
              encode(state, 'escape') AS state FROM sprag_lane",

@@ -16,10 +16,7 @@ use std::{
 };
 
 use serde_json::json;
-use sprag_tests::{
-    host::{pass, until_none_is_left},
-    random::Random,
-};
+use sprag_tests::{host::pass, random::Random};
 
 use super::cluster::Cluster;
 
@@ -27,7 +24,7 @@ const SESSIONS: usize = 12;
 /// RabbitMQ queues and their endpoints. Sessions alternate between them.
 const QUEUES: [&str; 2] = ["quorum", "classic"];
 /// How far the publisher may be ahead of the handlers. Each wait on a busy machine has to work through this many.
-const WINDOW: usize = 48;
+const WINDOW: usize = 36;
 
 #[derive(Default)]
 struct Progress {
@@ -58,7 +55,7 @@ impl Load {
     pub(super) fn wait_for_progress(&self, cluster: &Cluster) -> usize {
         let total = || self.applied(cluster).values().sum::<usize>();
         let target = total() + 1;
-        until_none_is_left("any message is applied", || target.saturating_sub(total()), || cluster.describe());
+        cluster.wait("any message is applied", || target.saturating_sub(total()));
         self.progress.applied.load(SeqCst)
     }
 
@@ -73,7 +70,7 @@ impl Load {
         let total = self.progress.confirmed.load(SeqCst);
         self.wait_for_position(cluster, total / SESSIONS);
         let unfinished = || cluster.count("(SELECT FROM sprag_message UNION ALL SELECT FROM sprag_outbox) unfinished");
-        until_none_is_left("queues and outbox are empty", unfinished, || cluster.describe());
+        cluster.wait("queues and outbox are empty", unfinished);
 
         let expected: BTreeMap<_, _> = (0..SESSIONS).map(|index| (format!("s{index}"), total / SESSIONS)).collect();
         assert_eq!(counters(cluster, &QUEUES), expected);
@@ -85,7 +82,7 @@ impl Load {
 
     fn wait_for_position(&self, cluster: &Cluster, position: usize) {
         let reached = || self.applied(cluster).into_values().map(|applied| applied.min(position)).sum::<usize>();
-        until_none_is_left("all sessions catch up", || SESSIONS * position - reached(), || cluster.describe());
+        cluster.wait("all sessions catch up", || SESSIONS * position - reached());
     }
 
     /// Reads the counters and moves the publisher's window.

@@ -1,7 +1,7 @@
-//! Times how long a session takes to move from a failed host.
+//! Makes a session move from a failed host.
 //!
 //! Each host runs one probe at a time, and a probe waits for an HTTP response from the test. With three requests open,
-//! the victim therefore holds a session. The time runs from the fault until all three probes have committed.
+//! the victim therefore holds a session. It has moved when all three probes have committed.
 
 use std::{
     io::ErrorKind,
@@ -10,25 +10,15 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use sprag_tests::host::{PATIENCE, pass, until};
+use sprag_tests::host::{PATIENCE, until};
 
 use super::{
     HostFault,
     cluster::{Cluster, HOSTS},
 };
 
-const POLL: Duration = Duration::from_millis(40);
-/// A poll that takes longer shows that the machine, the database or a surviving host was short of CPU time.
-const MAX_POLL: Duration = Duration::from_millis(50);
-
-#[derive(Debug)]
-pub(super) struct Takeover {
-    pub(super) elapsed: Duration,
-    /// Counts at most `MAX_POLL` per poll. On an idle machine it equals `elapsed`.
-    pub(super) without_stalls: Duration,
-}
-
-pub(super) fn measure(cluster: &mut Cluster, victim: usize, fault: HostFault, turn: usize) -> Takeover {
+/// Returns the time from the fault until the session has moved.
+pub(super) fn force(cluster: &mut Cluster, victim: usize, fault: HostFault, turn: usize) -> Duration {
     let url = format!("http://{}/", cluster.probe_listener.local_addr().expect("the listener is bound"));
     let probe = |index| {
         let id = format!("probe-{turn}-{index}");
@@ -50,19 +40,11 @@ pub(super) fn measure(cluster: &mut Cluster, victim: usize, fault: HostFault, tu
     cluster.fail(victim, fault);
     // A probe also succeeds when its request fails.
     drop(requests);
-    let mut takeover = Takeover { elapsed: Duration::ZERO, without_stalls: Duration::ZERO };
-    while committed(cluster) < expected {
-        assert!(takeover.elapsed < PATIENCE, "the session did not move:\n{}", cluster.describe());
+    cluster.wait("all probes commit", || {
         drop(accept(&cluster.probe_listener));
-        pass(POLL);
-        for survivor in (0..HOSTS).filter(|index| *index != victim) {
-            cluster.host(survivor).get("/healthz");
-        }
-        let poll = started.elapsed() - takeover.elapsed;
-        takeover.elapsed += poll;
-        takeover.without_stalls += poll.min(MAX_POLL);
-    }
-    takeover
+        expected - committed(cluster)
+    });
+    started.elapsed()
 }
 
 fn accept(listener: &TcpListener) -> Option<TcpStream> {

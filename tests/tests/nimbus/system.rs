@@ -11,7 +11,8 @@ use sprag_tests::host::{Host, PATIENCE, Place};
 use sprag_transport::{Session, Settlement, Transport as _};
 use tokio::runtime::{Builder, Runtime};
 
-pub(super) const HANDLER: &str = "[handler.echo]\ngrant = ['state', 'http:127.0.0.1']\nconfig = { unused = 1 }";
+pub(super) const HANDLER: &str =
+    "[handler.echo]\nlimits.time = '1h'\ngrant = ['state', 'http:127.0.0.1']\nconfig = { unused = 1 }";
 const SESSION: &str = "customer-1";
 
 /// A host that acts as a namespace of the Standard tier.

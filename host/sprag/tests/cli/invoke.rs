@@ -35,7 +35,9 @@ impl Project {
     fn run(&self, args: &[&str]) -> Said {
         let path = self.directory.path();
         let mut command = command();
-        command.current_dir(path).env("SPRAG_CACHE", path.join("cache")).arg("invoke").args(args);
+        let shared = concat!(env!("CARGO_TARGET_TMPDIR"), "/../tests-compiled");
+        command.env("SPRAG_CACHE", std::env::var_os("SPRAG_CACHE").unwrap_or_else(|| shared.into()));
+        command.current_dir(path).arg("invoke").args(args);
         command.output().expect("sprag starts").into()
     }
 
@@ -91,7 +93,10 @@ fn state_files_keep_their_values_and_bad_input_names_its_cause() {
 fn configuration_applies_and_output_has_no_secrets_or_escape_sequences() {
     let project = Project::new("probe");
     project.write("key", "sk-live-4711");
-    project.write("sprag.toml", "[handler.probe]\ngrant = ['state']\nconfig = { key = 'file:key', region = 'europe' }");
+    project.write(
+        "sprag.toml",
+        "[handler.probe]\nlimits.time = '1h'\ngrant = ['state']\nconfig = { key = 'file:key', region = 'europe' }",
+    );
     let config = project.invoke("config-all", &[]);
     assert!(config.out.contains(r#"("key", "[config:key]"), ("region", "europe")"#), "{config:?}");
     let log = project.invoke("log sk-live-4711\x1b[2J\nresult", &[]);
@@ -110,7 +115,7 @@ fn sql_runs_on_a_new_migrated_database_each_time() {
         host.migrations = 'migrations'
         queue = [{ name = 'items' }]
         endpoint = [{ name = 'items', source = { queue = 'items' }, inbox = { mode = 'transaction' } }]
-        handler.sql.grant = ['sql:embedded']";
+        handler.sql = { grant = ['sql:embedded'], limits.time = '1h' }";
     project.write("sprag.toml", config);
     project.write("migrations/001_items.sql", "CREATE TABLE items (n INTEGER); INSERT INTO items VALUES (40);");
     for _ in 0..2 {
@@ -131,7 +136,7 @@ fn http_requests_are_sent_only_when_allowed() {
         head
     });
     let project = Project::new("http");
-    project.write("sprag.toml", format!("[handler.http]\ngrant = ['state', 'http:{address}']"));
+    project.write("sprag.toml", format!("[handler.http]\nlimits.time = '1h'\ngrant = ['state', 'http:{address}']"));
     let blocked = project.invoke(&format!("get http://{address}/blocked"), &[]);
     assert!(blocked.exit == 1 && blocked.err.contains("--allow-http"), "{blocked:?}");
     let sent = project.invoke(&format!("get http://{address}/sent"), &["--allow-http"]);

@@ -1,0 +1,55 @@
+//! An HTTP server that holds a handler's run until the test releases it.
+
+use axum::{Router, routing::any};
+use tokio::{net::TcpListener, runtime::Runtime, sync::watch};
+
+use crate::{
+    flow,
+    host::{PATIENCE, until},
+};
+
+/// For the handler `guests/test/http`.
+pub struct Gate {
+    address: String,
+    is_open: watch::Sender<bool>,
+    _runtime: Runtime,
+}
+
+impl Gate {
+    pub fn closed() -> Self {
+        let runtime = flow::runtime();
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a free port");
+        let address = listener.local_addr().expect("a bound socket").to_string();
+        let is_open = watch::Sender::new(false);
+        let shared = is_open.clone();
+        let hold = move || async move {
+            shared.subscribe().wait_for(|is_open| *is_open).await.expect("this task holds a sender");
+        };
+        let router = Router::new().route("/held", any(hold)).route("/free", any(|| async {}));
+        runtime.spawn(axum::serve(listener, router).into_future());
+        Self { address, is_open, _runtime: runtime }
+    }
+
+    /// The handler's `grant` key.
+    pub fn grant(&self) -> String {
+        format!("grant = [\"state\", \"http:{}\"]", self.address)
+    }
+
+    /// The URL whose response waits for [`Gate::open`].
+    pub fn held_url(&self) -> String {
+        format!("http://{}/held", self.address)
+    }
+
+    /// The URL that responds at once.
+    pub fn free_url(&self) -> String {
+        format!("http://{}/free", self.address)
+    }
+
+    pub fn wait_for_request(&self) {
+        until("a request waits at the gate", PATIENCE, || (self.is_open.receiver_count() > 0).then_some(()));
+    }
+
+    pub fn open(&self) {
+        self.is_open.send_replace(true);
+    }
+}
