@@ -81,9 +81,8 @@ impl Holder<'_> {
         let ClaimContext { endpoint, claim, pass, .. } = self.context;
         let Some(session) = claim.session() else {
             for delivery in message.map_err(|error| self.lost(&error))? {
-                let has_waited = endpoint.turns.available_permits() == 0;
                 let _turn = endpoint.turns.acquire().await;
-                if has_waited && !self.may_continue() {
+                if !self.may_continue() {
                     self.put_back(&delivery, false, None).await;
                     continue;
                 }
