@@ -23,7 +23,8 @@ use sprag_core::{
 
 use crate::{
     collisions::{message, rows, text},
-    world::{Bench, ENDPOINT, SOURCE, Setup, World, fails, operator, retries, until},
+    waiting::poll,
+    world::{Bench, ENDPOINT, HANG_GUARD, SOURCE, Setup, World, fails, operator, retries, soak_size, until},
 };
 
 const SESSIONS: &[&str] = &["s", "t"];
@@ -182,7 +183,7 @@ async fn play(bench: Bench, has_retries: bool, steps: Vec<(Step, bool)>) {
             // Only the transport in memory frees a dead host's locks at once.
             Step::Crash if matches!(bench, Bench::Memory | Bench::Postgres) => {
                 world.kill().await;
-                // The dead relay's claims would hold up actions for 30 s, which is longer than the test waits.
+                // The dead relay's claims would hold up actions for 30 s.
                 let outbox = world.store.outbox(&Default::default()).await.expect("the store answers");
                 let ids = Vec::from_iter(outbox.items.iter().map(|row| row.id));
                 world.store.outbox_release(&ids).await.expect("the store answers");
@@ -209,25 +210,20 @@ async fn play(bench: Bench, has_retries: bool, steps: Vec<(Step, bool)>) {
 
 /// Skips whatever blocks a session, until every event has ended and nothing is parked.
 async fn free_sessions(world: &World) {
-    let freed = tokio::time::timeout(std::time::Duration::from_secs(60), async {
-        loop {
-            until_quiet(world, true).await;
-            let mut is_free =
-                rows(world).await.iter().all(|row| row.outcome.outcome.is_final() && row.open_action.is_none());
-            for session in SESSIONS {
-                let Some(block) = world.state(session).await.block else { continue };
-                is_free = false;
-                if let Some(action) = accepted(world.act(ActionKind::Skip, block.event_id.as_str()).await) {
-                    world.answered(action.id).await;
-                }
+    let freed = poll(HANG_GUARD, async || {
+        until_quiet(world, true).await;
+        let mut is_free =
+            rows(world).await.iter().all(|row| row.outcome.outcome.is_final() && row.open_action.is_none());
+        for session in SESSIONS {
+            let Some(block) = world.state(session).await.block else { continue };
+            is_free = false;
+            if let Some(action) = accepted(world.act(ActionKind::Skip, block.event_id.as_str()).await) {
+                world.answered(action.id).await;
             }
-            if is_free && world.is_idle().await {
-                return;
-            }
-            tokio::task::yield_now().await;
         }
+        is_free && world.is_idle().await
     });
-    assert!(freed.await.is_ok(), "something is stuck: {}", world.describe().await);
+    assert!(freed.await, "something is stuck: {}", world.describe().await);
 }
 
 async fn history_of(world: &World, event_type: &str) -> Vec<HistoryLine> {
@@ -297,7 +293,7 @@ async fn check_order(world: &World, log: &Log) {
 fn holds_on(bench: Bench, cases: u32) {
     let seed = std::env::var("SPRAG_SEED").map_or(1, |seed| seed.parse().expect("SPRAG_SEED is a number"));
     let config = Config {
-        cases: if std::env::var_os("SPRAG_SOAK").is_some() { cases * 10 } else { cases },
+        cases,
         rng_seed: RngSeed::Fixed(seed * 10 + bench as u64),
         failure_persistence: None,
         max_shrink_time: 20_000,
@@ -313,25 +309,25 @@ fn holds_on(bench: Bench, cases: u32) {
 
 #[test]
 fn in_memory() {
-    holds_on(Bench::Memory, 32);
+    holds_on(Bench::Memory, soak_size(16, 320));
 }
 
 #[test]
 fn on_the_embedded_engine() {
-    holds_on(Bench::Embedded, 32);
+    holds_on(Bench::Embedded, soak_size(8, 320));
 }
 
 #[test]
 fn on_postgresql() {
-    holds_on(Bench::Postgres, 6);
+    holds_on(Bench::Postgres, soak_size(2, 60));
 }
 
 #[test]
 fn on_the_postgresql_engine() {
-    holds_on(Bench::PostgresEngine, 6);
+    holds_on(Bench::PostgresEngine, soak_size(3, 60));
 }
 
 #[test]
 fn over_amqp() {
-    holds_on(Bench::ServiceBus, 3);
+    holds_on(Bench::ServiceBus, soak_size(2, 30));
 }

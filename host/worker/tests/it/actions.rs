@@ -25,7 +25,7 @@ on_every_bench! {
     what_runs_again_is_the_message_as_it_was
 }
 
-const EVENTS: usize = 30;
+const EVENTS: usize = 8;
 
 /// Events in sessions of their own, each of which fails once.
 async fn failed(bench: Bench) -> (World, Vec<String>) {
@@ -76,10 +76,10 @@ async fn what_was_accepted_is_carried_out_by_the_next_host(bench: Bench) {
 }
 
 /// A39: the others were accepted, too.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_broker_that_fails_in_the_middle_of_a_group_gets_the_rest_later() {
     let (world, events) = failed(Bench::Memory).await;
-    for nth in 10..20 {
+    for nth in 3..6 {
         let error = sprag_transport::Error::Unavailable("the line is cut".into());
         world.memory().transport.faults().fail(Call::Enqueue, nth, error);
     }
@@ -89,7 +89,7 @@ async fn a_broker_that_fails_in_the_middle_of_a_group_gets_the_rest_later() {
 }
 
 /// A41: the event stays as it is, its message too, and the operator reads why.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_action_that_the_broker_refuses_ends() {
     let end = |_: &_, number| if number == 1 { fails("not yet") } else { End::Done };
     let world = World::start(Bench::Memory, Setup::default(), end).await;

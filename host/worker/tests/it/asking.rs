@@ -15,6 +15,7 @@ use sprag_core::{
     run::{End, Outgoing, UnitOfWork},
 };
 use sprag_store::clock;
+use sprag_testkit::faulty_store::Call;
 use sprag_transport::Part;
 
 use crate::world::{Bench, ENDPOINT, SOURCE, Setup, World, event, event_of, fails, on_every_bench, operator, until};
@@ -44,6 +45,9 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
         .send(&source, vec![event("s", "E1"), later], None, &because("a try"))
         .await
         .expect("they are sent");
+    // A send does not wait for a slow audit write.
+    let audit = async || world.operations.audit(AuditFilter::default(), Page::default()).await.expect("a listing");
+    until("the send is audited", async || !audit().await.items.is_empty()).await;
     world.until_outcome("E1", Outcome::DeadLettered).await;
     until("it is buried", async || !world.peek(SOURCE, Part::DeadLetters).await.is_empty()).await;
     let scheduled = world.operations.scheduled(PlaceFilter::default(), Page::default()).await.expect("a listing").items;
@@ -92,8 +96,6 @@ async fn what_was_done_without_its_audit_line_says_so(bench: Bench) {
     let cancelled = cancelled.expect("it is cancelled all the same");
     assert!(cancelled.count == 1 && cancelled.audit_error.is_some_and(|why| !why.is_empty()));
     assert_eq!(world.peek(SOURCE, Part::Scheduled).await.len(), 1);
-    let sent = world.operations.send(&source, vec![later("L3")], None, &because("a try")).await;
-    assert!(sent.expect("it is sent all the same").audit_error.is_some_and(|why| !why.is_empty()));
     let refused = world.act(ActionKind::Skip, "E1").await;
     assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
 
@@ -104,6 +106,17 @@ async fn what_was_done_without_its_audit_line_says_so(bench: Bench) {
     let lines = world.operations.audit(AuditFilter::default(), Page::default()).await.expect("a listing").items;
     assert_eq!(lines.iter().map(|line| line.verb.as_str()).collect::<Vec<_>>(), ["scheduled-cancel"]);
     world.end().await;
+}
+
+/// On virtual time, because a send waits only a second for its audit write.
+#[tokio::test(start_paused = true)]
+async fn a_send_reports_a_failed_audit_write() {
+    let world =
+        World::build(Bench::Memory, Setup::default(), |_, _| async { (End::Done, UnitOfWork::default()) }).await;
+    world.memory().store.faults().fail(Call::Actions, 1, sprag_store::Error::Unavailable("down".into()));
+    let sent = world.operations.send(&SOURCE.into(), vec![event("s", "E1")], None, &because("a try")).await;
+    assert!(sent.expect("it is sent all the same").audit_error.is_some_and(|why| !why.is_empty()));
+    assert_eq!(world.peek(SOURCE, Part::Active).await.len(), 1);
 }
 
 async fn parked_messages_are_found_by_type_and_time(bench: Bench) {

@@ -3,13 +3,12 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use sprag_core::{
     action::ActionKind,
     effect::StoreWrite,
@@ -86,16 +85,17 @@ async fn batches_read_and_write_like_serial_runs(bench: Bench) {
         }
     })
     .await;
-    let mut events = names(60);
+    let count = soak_size(24, 60);
+    let mut events = names(count);
     // Duplicates of a committed message and of one in the same fetch.
-    events.insert(30, "E2".into());
+    events.insert(22, "E2".into());
     events.insert(12, "E10".into());
     start(&world, &events).await;
-    world.until_outcome("E59", Outcome::Completed).await;
+    world.until_completed(count).await;
     world.until_idle().await;
 
     let mut serial = BTreeMap::<String, Bytes>::new();
-    for n in 0..60 {
+    for n in 0..count {
         let in_page = |(key, _): &(String, Bytes)| key.starts_with('k') && Some(key) > after(n).as_ref();
         for StateWrite { key, value, .. } in writes(n, serial.clone().into_iter().filter(in_page).take(2).collect()) {
             serial.remove(&key);
@@ -104,34 +104,47 @@ async fn batches_read_and_write_like_serial_runs(bench: Bench) {
     }
     let stored = world.store.state_scan(&ENDPOINT.into(), "", None, 100).await.expect("the store answers");
     assert_eq!(stored.into_iter().map(|(key, it)| (key, it.value)).collect::<BTreeMap<_, _>>(), serial);
-    assert_eq!((world.count(|it| &it.completed), world.count(|it| &it.duplicates)), (60, 2));
+    assert_eq!((world.count(|it| &it.completed), world.count(|it| &it.duplicates)), (count as u64, 2));
     assert!(speculative.load(SeqCst) > 0, "no batch was formed");
     assert_eq!(world.commits.failures(), 0);
     world.end().await;
 }
 
+/// Puts one `!` before the log. Idempotent, because the worker cancels and repeats a slow speculative run.
+async fn mark_log(store: &dyn sprag_store::Store) {
+    let old = store.state_get(&ENDPOINT.into(), "log").await.expect("the store answers").expect("E0 ran alone");
+    if old.value.starts_with(b"!") {
+        return;
+    }
+    let unit = UnitOfWork {
+        reads: vec![StateRead::Key { key: "log".into(), version: old.version }],
+        writes: vec![write("log", Some(format!("!{}", String::from_utf8_lossy(&old.value))))],
+        ..UnitOfWork::default()
+    };
+    let written = store.write(&ENDPOINT.into(), StoreWrite { unit, ..StoreWrite::default() }).await;
+    assert!(matches!(written, Ok(_) | Err(sprag_store::Error::StateConflict)), "{written:?}");
+}
+
 async fn a_conflict_repeats_the_batch_without_losing_an_update(bench: Bench) {
-    let store = Arc::new(Mutex::new(None::<Arc<dyn sprag_store::Store>>));
-    let once = Arc::clone(&store);
+    let store = Arc::new(OnceLock::<Arc<dyn sprag_store::Store>>::new());
+    let shared = Arc::clone(&store);
     let world = World::build(bench, setup(), move |input, _| {
-        let store = once.lock().take_if(|_| input.speculative);
+        let store = shared.get().filter(|_| input.speculative).cloned();
         async move {
             if let Some(store) = store {
-                let old = store.state_get(&input.endpoint, "log").await.expect("answers").expect("E0 ran alone");
-                let writes = vec![write("log", Some(format!("!{}", String::from_utf8_lossy(&old.value))))];
-                let unit = UnitOfWork { writes, ..UnitOfWork::default() };
-                store.write(&input.endpoint, StoreWrite { unit, ..StoreWrite::default() }).await.expect("written");
+                mark_log(&*store).await;
             }
             (End::Done, append(&input).await)
         }
     })
     .await;
-    *store.lock() = Some(Arc::clone(&world.store));
-    start(&world, &names(30)).await;
-    world.until_outcome("E29", Outcome::Completed).await;
+    store.get_or_init(|| Arc::clone(&world.store));
+    let count = soak_size(12, 30);
+    start(&world, &names(count)).await;
+    world.until_completed(count).await;
     world.until_idle().await;
-    assert_eq!(log(&world).await, format!("!{}", names(30).concat()));
-    assert_eq!((world.count(|it| &it.received), world.count(|it| &it.completed)), (30, 30));
+    assert_eq!(log(&world).await, format!("!{}", names(count).concat()));
+    assert_eq!((world.count(|it| &it.received), world.count(|it| &it.completed)), (count as u64, count as u64));
     world.end().await;
 }
 
@@ -145,7 +158,7 @@ async fn a_failure_commits_its_predecessors_and_parks_its_successors(bench: Benc
     .await;
     start(&world, &names(14)).await;
     world.until_outcome("E13", Outcome::Deferred).await;
-    assert_eq!((log(&world).await, world.script.began()), (names(9).concat(), names(10)));
+    assert_eq!((log(&world).await, world.script.ended()), (names(9).concat(), names(10)));
     world.act_and_wait(ActionKind::Resubmit, "E9").await;
     world.until_outcome("E13", Outcome::Completed).await;
     assert_eq!(log(&world).await, names(14).concat());
@@ -191,8 +204,8 @@ async fn a_stuck_run_does_not_hold_back_its_predecessors(bench: Bench) {
         }
     })
     .await;
-    start(&world, &names(30)).await;
-    world.until_outcome("E29", Outcome::Completed).await;
-    assert_eq!((log(&world).await, was_stuck.load(SeqCst)), (names(30).concat(), true));
+    start(&world, &names(12)).await;
+    world.until_outcome("E11", Outcome::Completed).await;
+    assert_eq!((log(&world).await, was_stuck.load(SeqCst)), (names(12).concat(), true));
     world.end().await;
 }

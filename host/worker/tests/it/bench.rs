@@ -16,7 +16,7 @@ use sprag_store::{
     Store, clock,
     inbox::{InboxBeside, InboxOf},
 };
-use sprag_testkit::databases::{Client, Database, fresh_database, tds::Fake};
+use sprag_testkit::databases::{Client, Database, migrated_database, tds::Fake};
 use sprag_testkit::faulty_store::FaultyStore;
 use sprag_testkit::memory_transport::{EntityConfig, MemoryTransport};
 use sprag_transport::Transport;
@@ -24,7 +24,7 @@ use tokio::{sync::oneshot, task::JoinHandle};
 
 use crate::{
     way::Way,
-    world::{ENDPOINT, OUT, SOURCE, Setup},
+    world::{ENDPOINT, HANG_GUARD, OUT, SOURCE, Setup},
 };
 
 const TOPIC: &str = "shop";
@@ -59,10 +59,16 @@ impl Bench {
 }
 
 macro_rules! on_bench {
+    ($module:ident Memory: $($name:ident)*) => {
+        $crate::bench::on_bench! { #[tokio::test(start_paused = true)] $module Memory: $($name)* }
+    };
     ($module:ident $bench:ident: $($name:ident)*) => {
+        $crate::bench::on_bench! { #[tokio::test(flavor = "multi_thread", worker_threads = 2)] $module $bench: $($name)* }
+    };
+    (#[$test:meta] $module:ident $bench:ident: $($name:ident)*) => {
         mod $module {
             $(
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                #[$test]
                 async fn $name() {
                     super::$name($crate::world::Bench::$bench).await;
                 }
@@ -133,17 +139,21 @@ impl Behind {
     async fn start(bench: Bench) -> (Self, Arc<dyn Store>) {
         let server = match bench {
             Bench::SqlServer => Server::SqlServer(Fake::start().await),
-            _ => Server::Postgres(fresh_database().await),
+            _ => Server::Postgres(migrated_database().await),
         };
         let role = server.database().role().await;
-        let sql_role = Some(role.clone());
         let store: Arc<dyn Store> = match &server {
             Server::Postgres(database) => {
-                let options = postgres::Options { sql_role, ..postgres::Options::new(database.url()) };
-                Arc::new(PostgresStore::open(options).await.expect("an empty database opens"))
+                let options = postgres_options(database, &role);
+                Arc::new(PostgresStore::open(options).await.expect("the database opens"))
             }
             Server::SqlServer(fake) => {
-                let options = sqlserver::Options { sql_role, ..sqlserver::Options::new(fake.url()) };
+                let options = sqlserver::Options {
+                    sql_role: Some(role.clone()),
+                    statement_timeout: HANG_GUARD,
+                    connect_timeout: HANG_GUARD,
+                    ..sqlserver::Options::new(fake.url())
+                };
                 Arc::new(SqlServerStore::open(options).await.expect("an empty database opens"))
             }
         };
@@ -153,6 +163,15 @@ impl Behind {
     /// To the tables, which are on PostgreSQL either way.
     pub(crate) async fn client(&self) -> Client {
         self.server.database().client().await
+    }
+}
+
+fn postgres_options(database: &Database, role: &str) -> postgres::Options {
+    postgres::Options {
+        sql_role: Some(role.to_owned()),
+        statement_timeout: HANG_GUARD,
+        connect_timeout: HANG_GUARD,
+        ..postgres::Options::new(database.url())
     }
 }
 
@@ -210,14 +229,12 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             }
         }
         Bench::PostgresEngine => {
-            let database = fresh_database().await;
+            let database = migrated_database().await;
             let role = database.role().await;
-            let options = postgres::Options {
-                sql_role: Some(role.clone()),
-                pool_size: 4,
-                ..postgres::Options::new(database.url())
-            };
-            let engine = PostgresEngine::open(options).await.expect("an empty database opens");
+            // By default the server aborts the transaction of a host that stalls for 2 s.
+            let idle_limit = Some(HANG_GUARD);
+            let options = postgres::Options { pool_size: 4, idle_limit, ..postgres_options(&database, &role) };
+            let engine = PostgresEngine::open(options).await.expect("the database opens");
             engine.declare(entities(setup)).await.expect("the entities are valid");
             Parts {
                 store: Arc::new(engine.store()),
@@ -277,7 +294,8 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
                 entities: vec![source, EntitySettings::plain(OUT)],
                 ingress: vec![(SOURCE.into(), INGRESS.into())],
                 peek_rate: std::num::NonZeroU32::MAX,
-                dead_letter_interval: Duration::from_secs(1),
+                dead_letter_interval: Duration::from_millis(250),
+                operation_timeout: HANG_GUARD,
                 ..sprag_servicebus::Config::new(ConnectionString::parse(&connection).expect("it is one"))
             };
             let transport: Arc<dyn Transport> = Arc::new(ServiceBus::new(config).expect("it needs nothing"));

@@ -8,7 +8,7 @@ use sprag_core::{
 };
 use sprag_transport::Part;
 
-use crate::world::{Bench, Gate, Setup, World, event_of, fails, on_every_store, until};
+use crate::world::{Bench, Gate, Setup, World, event_of, fails, on_every_store, soak_size, until};
 
 on_every_store! {
     a_failure_blocks_and_later_ones_wait
@@ -128,17 +128,17 @@ async fn a_resubmission_that_nobody_handles_keeps_the_block(bench: Bench) {
     world.end().await;
 }
 
-/// A43: the blocker and 40 parked ones are skipped without a run, another blocked session is not touched, and a later message runs.
+/// A43: the blocker and the parked ones are skipped without a run, another blocked session is not touched, and a later message runs.
 async fn skipping_a_session_skips_what_waits_in_it(bench: Bench) {
     let world = World::start(bench, Setup::default(), |input, _| {
         if matches!(input.event_id.as_str(), "E0" | "F0") { fails("no") } else { End::Done }
     })
     .await;
-    let names: Vec<String> = (0..=40).map(|number| format!("E{number}")).collect();
+    let names: Vec<String> = (0..=soak_size(7, 40)).map(|number| format!("E{number}")).collect();
     let events: Vec<&str> = names.iter().map(String::as_str).collect();
     world.send_events("s", &events).await;
     world.send_events("t", &["F0", "F1"]).await;
-    world.until_outcomes(&["E40", "F1"], Outcome::Deferred).await;
+    world.until_outcomes(&[events[events.len() - 1], "F1"], Outcome::Deferred).await;
     assert!(matches!(world.skip_session("s").await, ActionState::Applied { .. }));
     world.until_outcomes(&events, Outcome::Skipped).await;
     world.send_events("s", &["E41"]).await;

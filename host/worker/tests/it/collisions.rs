@@ -211,7 +211,7 @@ async fn a_redelivery_resolves_its_own_row_when_a_copy_is_skipped(bench: Bench) 
     world.until_released("s").await;
     world.send(vec![message("t", Some("m"), "held", &[])]).await;
     world.until_began("m", 2).await;
-    world.act_and_wait(ActionKind::Skip, "m").await;
+    world.answered(world.act_now(ActionKind::Skip, "m").await.id).await;
     gate.open();
     until_rows(&world, Outcome::Skipped, 2).await;
     world.end().await;

@@ -12,12 +12,12 @@ use sprag_core::{
 };
 use sprag_runtime::RunInput;
 use sprag_transport::Part;
-use tokio::{
-    runtime,
-    time::{Instant, sleep},
-};
+use tokio::runtime::Builder;
 
-use crate::world::{Bench, ENDPOINT, SOURCE, Setup, World, event, fails};
+use crate::{
+    waiting::poll,
+    world::{Bench, ENDPOINT, Gate, HANG_GUARD, SOURCE, Setup, World, event, fails, until},
+};
 
 const BEGIN: &str = "<!-- crash table: written by host/worker/tests/it/crash_table.rs -->\n";
 const END: &str = "<!-- crash table ends -->";
@@ -84,22 +84,28 @@ pub(crate) async fn count_up(input: &RunInput) {
         parameters: vec![Value::Text(input.event_id.to_string())],
         max_rows: 1,
         max_bytes: 100,
-        time: Duration::from_secs(10),
-        run_time: Duration::from_secs(10),
+        time: HANG_GUARD,
+        run_time: HANG_GUARD,
     };
     input.sql.as_ref().expect("the endpoint has SQL").statement(statement).await.expect("it is carried out");
 }
 
 /// One event whose commit is cut after so many effects; `failing`: its run fails.
 async fn cut(mode: Mode, bench: Bench, failing: bool, effects: usize) -> Seen {
-    let world = World::build(bench, mode.setup(), move |input, _| async move {
-        if mode == Mode::Transaction {
-            count_up(&input).await;
-        }
-        let write = StateWrite { key: input.event_id.to_string(), value: Some("done".into()), ttl: None };
-        match failing {
-            true => (fails("no"), UnitOfWork::default()),
-            false => (End::Done, UnitOfWork { writes: vec![write], ..UnitOfWork::default() }),
+    let gate = Gate::new();
+    let held = gate.clone();
+    let world = World::build(bench, mode.setup(), move |input, _| {
+        let held = held.clone();
+        async move {
+            held.pass().await;
+            if mode == Mode::Transaction {
+                count_up(&input).await;
+            }
+            let write = StateWrite { key: input.event_id.to_string(), value: Some("done".into()), ttl: None };
+            match failing {
+                true => (fails("no"), UnitOfWork::default()),
+                false => (End::Done, UnitOfWork { writes: vec![write], ..UnitOfWork::default() }),
+            }
         }
     })
     .await;
@@ -109,13 +115,15 @@ async fn cut(mode: Mode, bench: Bench, failing: bool, effects: usize) -> Seen {
     world.commits.crash_after(Some(effects));
     world.go().await;
     world.send(vec![event(if mode == Mode::Lease { "" } else { "s" }, "E")]).await;
+    // The first host gets one run, however late the test notices its crash.
+    world.until_began("E", 1).await;
+    world.script.set_ready(false);
+    gate.open();
     let outcome = match (failing, mode) {
         (false, _) => Outcome::Completed,
         (true, Mode::Lease) => Outcome::DeadLettered,
         (true, _) => Outcome::Failed,
     };
-    let mut crashed = false;
-    let until = Instant::now() + Duration::from_secs(300);
     let is_over = async || {
         world.outcome("E").await == Some(outcome)
             && match outcome {
@@ -125,15 +133,15 @@ async fn cut(mode: Mode, bench: Bench, failing: bool, effects: usize) -> Seen {
                 _ => world.is_idle().await,
             }
     };
-    while !is_over().await || (!crashed && world.commits.failures() > 0) {
-        assert!(Instant::now() < until, "crash after {effects}: {}", world.describe().await);
-        if !crashed && world.commits.failures() > 0 {
-            crashed = true;
-            world.kill().await;
-            world.commits.crash_after(None);
-            world.go().await;
-        }
-        sleep(Duration::from_millis(5)).await;
+    until("the commit ends", async || world.commits.failures() > 0 || is_over().await).await;
+    let crashed = world.commits.failures() > 0;
+    if crashed {
+        world.kill().await;
+        world.commits.crash_after(None);
+        world.script.set_ready(true);
+        world.go().await;
+        // Longer than the dead host's lease.
+        assert!(poll(HANG_GUARD, is_over).await, "crash after {effects}: {}", world.describe().await);
     }
     let history = world.history("E").await;
     let state = world.store.state_get(&ENDPOINT.into(), "E").await.expect("it answers").is_some();
@@ -201,8 +209,10 @@ fn the_page_tells_what_happens() {
     for mode in [Mode::Record, Mode::Transaction, Mode::Lease] {
         let tables = mode.benches().iter().map(|bench| {
             // A database's answers take time that no clock of ours can leave out.
-            let paused = *bench == Bench::Memory;
-            let runtime = runtime::Builder::new_current_thread().enable_all().start_paused(paused).build();
+            let runtime = match bench {
+                Bench::Memory => Builder::new_current_thread().enable_all().start_paused(true).build(),
+                _ => Builder::new_multi_thread().enable_all().worker_threads(2).build(),
+            };
             runtime.expect("a runtime").block_on(lines(mode, *bench))
         });
         let tables: Vec<String> = tables.collect();

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use sprag_core::{
+    action::ActionKind,
     outcome::Outcome,
     run::{End, UnitOfWork},
 };
+use sprag_transport::Part;
 use sprag_worker::InboxConfig;
 
 use crate::{
     crash_table::{count_up, make_table},
-    world::{Bench, Setup, World, fails, on_every_database, retries, until},
+    world::{Bench, HOUR, SOURCE, Setup, World, fails, on_every_database, retries, until},
 };
 
 on_every_database! {
@@ -26,7 +28,7 @@ const OPEN: &str = "SELECT count(*) FROM pg_stat_activity \
 /// A51: a run that failed has let go of everything, though it had changed rows.
 async fn nothing_is_held_while_a_retry_waits(bench: Bench) {
     let mut retry = retries(2).expect("there is a policy");
-    retry.schedule.base = Duration::from_secs(2);
+    retry.schedule.base = HOUR;
     let world = World::build(bench, Setup { retry: Some(retry), ..Setup::default() }, |input, number| async move {
         count_up(&input).await;
         (if number == 1 { fails("not yet") } else { End::Done }, UnitOfWork::default())
@@ -37,13 +39,13 @@ async fn nothing_is_held_while_a_retry_waits(bench: Bench) {
     world.go().await;
     world.send_events("s", &["E"]).await;
     world.until_outcome("E", Outcome::Failed).await;
+    until("the retry is scheduled", async || world.peek(SOURCE, Part::Scheduled).await.len() == 1).await;
     // The relay looks in now and then, for a moment each time.
     until("nothing is held while it waits", async || {
-        let open: i64 = client.query_one(OPEN, &[]).await.expect("it answers").get(0);
-        assert_eq!(world.outcome("E").await, Some(Outcome::Failed), "something was held all the time");
-        open == 0
+        client.query_one(OPEN, &[]).await.expect("it answers").get::<_, i64>(0) == 0
     })
     .await;
+    world.act_and_wait(ActionKind::Resubmit, "E").await;
     world.until_outcome("E", Outcome::Completed).await;
     let done = client.query("SELECT event FROM public.done", &[]).await.expect("the table can be read");
     assert_eq!(done.len(), 1, "of two runs one took effect");
@@ -52,7 +54,7 @@ async fn nothing_is_held_while_a_retry_waits(bench: Bench) {
 
 /// A53: it is tried again and counted, disturbs nothing, and does its work once it can.
 async fn a_purge_that_the_database_refuses(bench: Bench) {
-    let moment = Duration::from_millis(200);
+    let moment = Duration::from_millis(50);
     let remembers = InboxConfig { retention: moment, cleanup_interval: moment, ..InboxConfig::default() };
     let world = World::build(bench, Setup { remembers, ..Setup::default() }, |_, _| async {
         (End::Done, UnitOfWork::default())

@@ -10,7 +10,7 @@ use sprag_core::{
 use sprag_testkit::memory_transport::Call;
 use sprag_transport::{Error, Part, Settlement};
 
-use crate::world::{Bench, SOURCE, Setup, World, event, fails, on_every_bench, operator, until};
+use crate::world::{Bench, HANG_GUARD, SOURCE, Setup, World, event, fails, on_every_bench, operator, until};
 
 on_every_bench! {
     what_a_handler_gave_up_runs_again_when_it_is_replayed
@@ -37,7 +37,7 @@ async fn until_buried(world: &World, count: usize) {
 async fn expire(world: &World, count: usize) {
     for _ in 0..count {
         let source = SOURCE.into();
-        let taken = world.transport.receive(&source, 1, std::time::Duration::from_secs(10)).await.expect("it answers");
+        let taken = world.transport.receive(&source, 1, HANG_GUARD).await.expect("it answers");
         world.transport.settle(&source, taken[0].lock, expired()).await.expect("it is held");
     }
 }
@@ -122,46 +122,49 @@ async fn a_letter_whose_event_is_in_hand_stays(bench: Bench) {
     world.end().await;
 }
 
-async fn receive_two(world: &World) -> Vec<Delivery> {
+/// No host runs yet. E2 is a dead letter, and the test holds the delivery of E1.
+async fn with_second_dead(bench: Bench) -> (World, Delivery) {
+    let setup = Setup { ready: false, ..plain() };
+    let world = World::build(bench, setup, |_, _| async { (End::Done, UnitOfWork::default()) }).await;
     world.send(vec![event("", "E1"), event("", "E2")]).await;
     let source = SOURCE.into();
     let mut taken = Vec::new();
     while taken.len() < 2 {
-        taken
-            .extend(world.transport.receive(&source, 2, std::time::Duration::from_secs(10)).await.expect("it answers"));
+        taken.extend(world.transport.receive(&source, 2, HANG_GUARD).await.expect("it answers"));
     }
-    taken
+    world.transport.settle(&source, taken[1].lock, expired()).await.expect("it is held");
+    (world, taken.remove(0))
 }
 
 /// P24: a letter keeps its message's number, so that it may stand before those that were seen already.
 async fn a_letter_that_dies_late_is_seen(bench: Bench) {
-    let world = World::start(bench, Setup { ready: false, ..plain() }, |_, _| End::Done).await;
-    for (delivery, event) in receive_two(&world).await.iter().zip(["E1", "E2"]).rev() {
-        world.transport.settle(&SOURCE.into(), delivery.lock, expired()).await.expect("it is held");
-        world.until_outcome(event, Outcome::DeadLettered).await;
-    }
+    let (world, first) = with_second_dead(bench).await;
+    world.go().await;
+    world.until_outcome("E2", Outcome::DeadLettered).await;
+    world.transport.settle(&SOURCE.into(), first.lock, expired()).await.expect("it is held");
+    world.until_outcome("E1", Outcome::DeadLettered).await;
     world.end().await;
 }
 
+/// A full scan is followed by a delay of 50 times its duration. For this stall that would exceed the hang guard.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_store_does_not_postpone_the_next_scan() {
-    let world = World::start(Bench::Postgres, Setup { ready: false, ..plain() }, |_, _| End::Done).await;
-    let taken = receive_two(&world).await;
+    let (world, first) = with_second_dead(Bench::Postgres).await;
     let client = world.database().client().await;
     client.batch_execute("BEGIN; LOCK TABLE sprag_history IN EXCLUSIVE MODE").await.unwrap();
-    world.transport.settle(&SOURCE.into(), taken[1].lock, expired()).await.unwrap();
+    world.go().await;
     let stalled = "SELECT 1 FROM pg_locks WHERE relation = 'sprag_history'::regclass AND NOT granted \
-                   AND waitstart < clock_timestamp() - interval '1 second'";
-    until("the scan has waited for a second", async || !client.query(stalled, &[]).await.unwrap().is_empty()).await;
+                   AND waitstart < clock_timestamp() - interval '1.5 seconds'";
+    until("the scan has stalled", async || !client.query(stalled, &[]).await.unwrap().is_empty()).await;
     client.batch_execute("ROLLBACK").await.unwrap();
     world.until_outcome("E2", Outcome::DeadLettered).await;
-    world.transport.settle(&SOURCE.into(), taken[0].lock, expired()).await.unwrap();
+    world.transport.settle(&SOURCE.into(), first.lock, expired()).await.unwrap();
     world.until_outcome("E1", Outcome::DeadLettered).await;
     world.end().await;
 }
 
 /// The event is accepted, and then its letter cannot be removed: nothing is lost, and a second replay runs nothing twice.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_replay_that_is_cut_short_runs_its_event_once() {
     let world =
         World::start(Bench::Memory, plain(), |_, number| if number == 1 { fails("not yet") } else { End::Done }).await;

@@ -1,6 +1,6 @@
 //! Ends that let a session go on, and deliveries that nobody may run.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::sync::atomic::Ordering;
 
 use sprag_core::{
     action::ActionKind,
@@ -146,7 +146,7 @@ async fn the_last_permitted_delivery_fails_and_blocks(bench: Bench) {
 async fn runs_that_end_with_the_process_are_counted(bench: Bench) {
     let never = Gate::new();
     let at = never.clone();
-    let setup = Setup { lock: Duration::from_secs(1), retry: retries(5), ..Setup::default() };
+    let setup = Setup { retry: retries(5), ..Setup::default() };
     let world = World::build(bench, setup, move |input, _| {
         let at = at.clone();
         async move {

@@ -2,10 +2,11 @@
 
 use std::{
     sync::atomic::{AtomicI64, Ordering::SeqCst},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use sprag_api::{Operations as _, Page, SessionFilter};
+use sprag_broker::Operation;
 use sprag_core::{
     action::ActionKind,
     ids::EntityName,
@@ -19,8 +20,23 @@ use sprag_transport::{Error, Part, Settlement, Transport as _};
 
 use crate::{
     bench::INGRESS,
-    world::{Bench, Gate, SOURCE, Setup, World, event, fails, retries, until},
+    world::{Bench, Gate, HANG_GUARD, SOURCE, Setup, World, event, fails, retries, until},
 };
+
+const RENEW_EVERY: Duration = Duration::from_millis(100);
+
+/// The worker renews its locks often, although they cannot expire during the test.
+fn renewing() -> Setup {
+    Setup { reported_lock: Some(RENEW_EVERY * 3), ..Setup::default() }
+}
+
+/// Waits for at least `count` more renewals, and returns how many there were.
+async fn until_renewed(world: &World, count: u64) -> u64 {
+    let before = world.count(|counters| &counters.lock_renewed);
+    let renewed = || world.count(|counters| &counters.lock_renewed) - before;
+    until("the lock is renewed", async || renewed() >= count).await;
+    renewed()
+}
 
 /// Loopback answers sooner than anything else does. From afar, too, every message comes in its place, and a session is held until nothing is left in it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -56,7 +72,7 @@ async fn a_clock_that_is_wrong() {
     }
     for wrong_by in [90_000, -90_000] {
         WRONG_BY.store(wrong_by, SeqCst);
-        let (gate, setup) = (Gate::new(), Setup { lock: Duration::from_secs(1), clock, ..Setup::default() });
+        let (gate, setup, began) = (Gate::new(), Setup { clock, ..renewing() }, Instant::now());
         let world = World::start_with(Bench::ServiceBus, setup, {
             let gate = gate.clone();
             move |_, _| {
@@ -70,16 +86,15 @@ async fn a_clock_that_is_wrong() {
         .await;
         world.send_events("s", &["E1"]).await;
         world.until_began("E1", 1).await;
-        // Longer than a lock, before the clock is set and after it.
         for step in [300_000, -600_000] {
-            let renewed = world.count(|counters| &counters.lock_renewed);
-            until("the lock is renewed", async || world.count(|counters| &counters.lock_renewed) >= renewed + 3).await;
+            until_renewed(&world, 2).await;
             WRONG_BY.fetch_add(step, SeqCst);
         }
         gate.open();
         world.until_outcome("E1", Outcome::Completed).await;
         assert_eq!((world.script.runs_of("E1"), world.count(|counters| &counters.lock_lost)), (1, 0));
-        assert!(world.count(|counters| &counters.lock_renewed) < 50, "it is renewed now and then");
+        let renewed = world.count(|counters| &counters.lock_renewed);
+        assert!(renewed as f64 <= began.elapsed().div_duration_f64(RENEW_EVERY), "it is renewed now and then");
         world.end().await;
     }
 }
@@ -88,8 +103,7 @@ async fn a_clock_that_is_wrong() {
 /// recorder is not here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn runs_that_ended_with_another_host_count() {
-    let setup = Setup { lock: Duration::from_secs(1), ..Setup::default() };
-    let world = World::build(Bench::ServiceBus, setup, |input, run| async move {
+    let world = World::build(Bench::ServiceBus, Setup::default(), |input, run| async move {
         if input.event_id.as_str() == "E1" && run == 1 {
             std::future::pending::<()>().await;
         }
@@ -98,10 +112,11 @@ async fn runs_that_ended_with_another_host_count() {
     .await;
     world.send_events("s", &["E1", "E2"]).await;
     for _ in 0..3 {
-        let session = world.engine().accept(&SOURCE.into(), &"s".into(), Duration::from_secs(10)).await.expect("free");
-        let delivery = session.receive(Duration::from_secs(5)).await.expect("it answers");
-        assert!(delivery.is_some(), "it is there");
-        until("the lock has lapsed", async || session.remaining().is_zero()).await;
+        let session = world.engine().accept(&SOURCE.into(), &"s".into(), HANG_GUARD).await.expect("free");
+        let delivery = session.receive(HANG_GUARD).await.expect("it answers").expect("it is there");
+        // Like an expired lock, this counts a delivery and leaves no trace in the store.
+        session.settle(delivery.lock, Settlement::Abandon).await.expect("it is held");
+        session.release(Duration::ZERO).await.expect("it is held");
     }
     // Another message may have ended those hosts, so it gets one try alone.
     world.go().await;
@@ -141,8 +156,7 @@ async fn parked_messages_in_another_hand_are_waited_for() {
     world.send_events("s", &["E1", "E2", "E3"]).await;
     world.until_outcome("E3", Outcome::Deferred).await;
     world.until_released("s").await;
-    let held =
-        world.engine().accept(&"orders.deferred".into(), &"s".into(), Duration::from_secs(5)).await.expect("free");
+    let held = world.engine().accept(&"orders.deferred".into(), &"s".into(), HANG_GUARD).await.expect("free");
     world.act_and_wait(ActionKind::Skip, "E1").await;
     world.send_events("s", &["E4"]).await;
     until("the drain has met the other hand", async || {
@@ -188,8 +202,8 @@ async fn a_parked_message_that_the_broker_gave_up_is_seen() {
     world.send_events("s", &["E1", "E2"]).await;
     world.until_outcome("E2", Outcome::Deferred).await;
     let beside = EntityName::from("orders.deferred");
-    let session = world.engine().accept(&beside, &"s".into(), Duration::from_secs(10)).await.expect("free");
-    let copy = session.receive(Duration::from_secs(5)).await.expect("it answers").expect("it is there");
+    let session = world.engine().accept(&beside, &"s".into(), HANG_GUARD).await.expect("free");
+    let copy = session.receive(HANG_GUARD).await.expect("it answers").expect("it is there");
     let (reason, description) = ("MaxDeliveryCountExceeded".to_owned(), "given up".to_owned());
     session.settle(copy.lock, Settlement::DeadLetter { reason, description }).await.expect("it is held");
     session.release(Duration::ZERO).await.expect("it is held");
@@ -207,10 +221,9 @@ async fn each_place_of_dead_letters_is_looked_at_for_itself() {
     world.send_events("s", &["E1", "E2"]).await;
     world.until_outcome("E2", Outcome::Deferred).await;
     let give_up = |reason: &str| Settlement::DeadLetter { reason: reason.into(), description: "given up".into() };
-    let wait = Duration::from_secs(10);
     let bury = async |entity: &str, session: &str| {
-        let session = world.engine().accept(&entity.into(), &session.into(), wait).await.expect("free");
-        let delivery = session.receive(wait).await.expect("it answers").expect("it is there");
+        let session = world.engine().accept(&entity.into(), &session.into(), HANG_GUARD).await.expect("free");
+        let delivery = session.receive(HANG_GUARD).await.expect("it answers").expect("it is there");
         session.settle(delivery.lock, give_up("TTLExpiredException")).await.expect("it is held");
         session.release(Duration::ZERO).await.expect("it is held");
     };
@@ -223,30 +236,47 @@ async fn each_place_of_dead_letters_is_looked_at_for_itself() {
     world.until_outcome("E3", Outcome::DeadLettered).await;
     let (topic, ingress) = ("shop".into(), INGRESS.into());
     world.engine().send(&topic, vec![event("u", "E4")]).await.expect("it is taken");
-    let taken = world.engine().receive(&ingress, 1, wait).await.expect("it answers");
+    let taken = world.engine().receive(&ingress, 1, HANG_GUARD).await.expect("it answers");
     world.engine().settle(&ingress, taken[0].lock, give_up("a reason of the broker's own")).await.expect("it is held");
     world.until_outcome("E4", Outcome::DeadLettered).await;
     assert_eq!(world.row("E4").await.and_then(|row| row.outcome.session), Some("u".into()));
     world.end().await;
 }
 
-/// A06, P17, P18: runs that outlive their lock, one from the queue and one from among the parked messages, for which two locks are held.
+/// A06, P17, P18: locks are renewed during a run: one for a message from the queue, two for a parked message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_run_outlives_its_locks() {
-    let setup = Setup { lock: Duration::from_secs(1), ..Setup::default() };
-    let world = World::start_with(Bench::ServiceBus, setup, |input, _| async move {
-        if input.event_id.as_str() == "E2" {
-            return (fails("no"), UnitOfWork::default());
+    let (queued, parked) = (Gate::new(), Gate::new());
+    let gates = (queued.clone(), parked.clone());
+    let world = World::start_with(Bench::ServiceBus, renewing(), move |input, _| {
+        let (queued, parked) = gates.clone();
+        async move {
+            match input.event_id.as_str() {
+                "E1" => queued.pass().await,
+                "E2" => return (fails("no"), UnitOfWork::default()),
+                _ => parked.pass().await,
+            }
+            (End::Done, UnitOfWork::default())
         }
-        // The work that it does.
-        tokio::time::sleep(Duration::from_secs(3)).await;
-        (End::Done, UnitOfWork::default())
     })
     .await;
+    let until_locks_are_renewed = async |locks: u64| {
+        let requests = || world.engine().meter().count(Operation::RenewSessionLock);
+        let before = requests();
+        // The first renewal may have begun earlier.
+        let renewals = until_renewed(&world, 5).await - 1;
+        assert!(requests() - before >= locks * renewals, "each renewal reaches the broker for {locks} locks");
+    };
     world.send_events("s", &["E1", "E2", "E3"]).await;
+    world.until_began("E1", 1).await;
+    until_locks_are_renewed(1).await;
+    queued.open();
     world.until_outcome("E1", Outcome::Completed).await;
     world.until_outcome("E3", Outcome::Deferred).await;
     world.act_and_wait(ActionKind::Skip, "E2").await;
+    world.until_began("E3", 1).await;
+    until_locks_are_renewed(2).await;
+    parked.open();
     world.until_outcome("E3", Outcome::Completed).await;
     world.until_idle().await;
     assert_eq!(world.script.began(), ["E1", "E2", "E3"]);
@@ -272,16 +302,15 @@ async fn a_trigger_at_its_last_delivery_still_drains() {
     let blocked = world.state("s").await;
     world.stop().await;
     // As after an unblocking whose drain ended with its host, twice.
-    let wait = Duration::from_secs(10);
     let mut trigger =
         Message { message_id: Some("drain-1".into()), session_id: Some("s".into()), ..Message::default() };
     trigger.set_property(property::MESSAGE_TYPE, Value::string(MessageType::DrainTrigger.name()));
     world.seal.sign(&mut trigger);
     world.engine().enqueue(&SOURCE.into(), trigger).await.expect("it is taken");
-    let session = world.engine().accept(&SOURCE.into(), &"s".into(), wait).await.expect("free");
+    let session = world.engine().accept(&SOURCE.into(), &"s".into(), HANG_GUARD).await.expect("free");
     let unblocked = SessionState { block: None, ..blocked };
     session.set_state(unblocked.to_bytes().map(Into::into)).await.expect("it is held");
-    let delivery = session.receive(wait).await.expect("it answers").expect("it is there");
+    let delivery = session.receive(HANG_GUARD).await.expect("it answers").expect("it is there");
     session.settle(delivery.lock, Settlement::Abandon).await.expect("it is held");
     session.release(Duration::ZERO).await.expect("it is held");
     world.go().await;
@@ -298,9 +327,8 @@ async fn a_session_in_another_hand_is_listed_with_what_blocks_it() {
     world.send_events("s", &["E1"]).await;
     world.until_outcome("E1", Outcome::Failed).await;
     world.until_idle_but_blocked("s").await;
-    let wait = Duration::from_secs(10);
-    let blocked = world.engine().accept(&SOURCE.into(), &"s".into(), wait).await.expect("free");
-    let unknown = world.engine().accept(&SOURCE.into(), &"t".into(), wait).await.expect("free");
+    let blocked = world.engine().accept(&SOURCE.into(), &"s".into(), HANG_GUARD).await.expect("free");
+    let unknown = world.engine().accept(&SOURCE.into(), &"t".into(), HANG_GUARD).await.expect("free");
     let list = async |session: Option<&str>, blocked| {
         let filter = SessionFilter { session: session.map(Into::into), blocked, ..SessionFilter::default() };
         world.operations.sessions(filter, Page::default()).await.expect("a listing").items
@@ -325,10 +353,9 @@ async fn a_session_in_another_hand_is_listed_with_what_blocks_it() {
 async fn a_dead_letter_with_a_lower_sequence_number_is_found() {
     let world = World::start(Bench::ServiceBus, Setup { ready: false, ..Setup::default() }, |_, _| End::Done).await;
     world.send(vec![event("E1", "E1"), event("E2", "E2")]).await;
-    let wait = Duration::from_secs(10);
     for id in ["E2", "E1"] {
-        let session = world.engine().accept(&SOURCE.into(), &id.into(), wait).await.expect("free");
-        let delivery = session.receive(wait).await.expect("no error").expect("a message");
+        let session = world.engine().accept(&SOURCE.into(), &id.into(), HANG_GUARD).await.expect("free");
+        let delivery = session.receive(HANG_GUARD).await.expect("no error").expect("a message");
         let expired = Settlement::DeadLetter { reason: "TTLExpiredException".into(), description: String::new() };
         session.settle(delivery.lock, expired).await.expect("locked");
         session.release(Duration::ZERO).await.expect("locked");

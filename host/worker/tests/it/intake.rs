@@ -179,6 +179,7 @@ async fn a_circuit_that_opens_twelve_times_burns_no_delivery(bench: Bench) {
         assert_eq!(world.script.runs_of(id), 1);
     }
     until("every failure is there", async || world.count(|counters| &counters.failed) == 12).await;
+    until("it has opened for each", async || world.count(|counters| &counters.circuit_opened) >= 12).await;
     assert_eq!(world.count(|counters| &counters.circuit_opened), 12);
     assert_eq!(world.count(|counters| &counters.received), 62, "each was delivered once");
     assert!(world.peek("orders", Part::DeadLetters).await.is_empty());
@@ -213,15 +214,14 @@ async fn one_probe_and_no_more(bench: Bench) {
     world.send(ids.iter().flat_map(|id| [event(id, id), event(id, &format!("{id}-b"))]).collect()).await;
     until("one is tried", async || world.count(|counters| &counters.runs) == 2).await;
     assert_eq!(world.endpoint_state().await.0, "circuit-open");
-    // A good while for others to come, if they could: 100 looks at the host.
-    for _ in 0..100 {
-        assert_eq!(world.count(|counters| &counters.received), 2, "one probe and no more");
-        world.is_idle().await;
-    }
+    until("the worker stops claiming", async || world.observed.is_suspended()).await;
+    assert_eq!(world.count(|counters| &counters.received), 2, "one probe and no more");
     gate.open();
     for id in &ids {
         world.until_outcome(&format!("{id}-b"), Outcome::Completed).await;
     }
+    let log = world.script.log.lock().clone();
+    assert!(log[3].ended, "nothing began before the probe had ended: {log:?}");
     assert_eq!(world.endpoint_state().await.0, "running");
     assert_eq!(world.count(|counters| &counters.circuit_half_opened), 1);
     assert_eq!(world.count(|counters| &counters.received), 21, "each was delivered once");

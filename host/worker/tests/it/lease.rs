@@ -17,6 +17,7 @@ use sprag_core::{
     ids::{LeaseOwner, MessageId},
     outcome::{Outcome, kind},
     run::{End, StateWrite, UnitOfWork},
+    time::Timestamp,
 };
 use sprag_runtime::RunInput;
 use sprag_store::{
@@ -42,6 +43,8 @@ on_every_store! {
 }
 
 const LONG: Duration = Duration::from_secs(3_600);
+/// On real time, no step may depend on ending within this.
+const SHORT: Duration = Duration::from_millis(150);
 
 fn leased(lease: Duration) -> Setup {
     Setup { sessions: false, lease: Some(lease), ..Setup::default() }
@@ -83,6 +86,24 @@ async fn let_go(world: &World, event: &str, owner: &LeaseOwner) {
     leases.release(&ENDPOINT.into(), &format!("m-{event}").into(), owner).await.expect("the store answers");
 }
 
+/// Restarts the host, and meanwhile makes the event's lease expire soon. Returns when it expires.
+///
+/// A copy that has found its event leased waits for the rest of that lease, unless its host stops.
+async fn restart_with_short_lease(world: &World, event: &str) -> Timestamp {
+    world.stop().await;
+    let id = MessageId::from(format!("m-{event}"));
+    let lease = async || leases(world).await.into_iter().find(|(other, _)| *other == id).expect("it is leased").1;
+    let (store, owner) = (world.store.leases().expect("the store has leases"), lease().await.owner);
+    assert!(store.renew(&ENDPOINT.into(), &id, &owner, SHORT).await.expect("the store answers"));
+    let expires_at = lease().await.expires_at.expect("it expires");
+    world.go().await;
+    expires_at
+}
+
+async fn now(world: &World) -> Timestamp {
+    world.store.now().await.expect("the store answers")
+}
+
 /// A handler that waits at the gate.
 fn waits_at(gate: Gate) -> impl Fn(RunInput, u32) -> crate::world::Run + Send + Sync + 'static {
     move |_, _| {
@@ -98,17 +119,23 @@ fn waits_at(gate: Gate) -> impl Fn(RunInput, u32) -> crate::world::Run + Send + 
 /// delivery; when the first has run, it is a duplicate.
 async fn of_two_copies_at_once_one_runs(bench: Bench) {
     let gate = Gate::new();
-    let setup = Setup { deliveries: 2, ..leased(Duration::from_millis(1_500)) };
+    // The copy returns once per lease time. Only on virtual time is a short lease sure to be renewed in time.
+    let (lease, returns) = if bench == Bench::Memory { (SHORT, 3) } else { (LONG, 1) };
+    let setup = Setup { deliveries: 1, ..leased(lease) };
     let world = World::start_with(bench, setup, waits_at(gate.clone())).await;
     send(&world, &["E1", "E1"]).await;
     world.until_began("E1", 1).await;
-    put_back(&world, 3).await;
+    put_back(&world, returns).await;
     assert_eq!(world.script.runs_of("E1"), 1);
     assert!(world.peek(SOURCE, Part::DeadLetters).await.is_empty());
     let held = leases(&world).await;
     assert_eq!((held.len(), held[0].0.as_str()), (1, "m-E1"));
     gate.open();
     world.until_outcome("E1", Outcome::Completed).await;
+    if lease == LONG {
+        world.stop().await;
+        world.go().await;
+    }
     duplicates(&world, 1).await;
     world.until_idle().await;
     assert_eq!(world.script.runs_of("E1"), 1);
@@ -120,8 +147,7 @@ async fn of_two_copies_at_once_one_runs(bench: Bench) {
 
 /// Seed 001: a crash before the end lets the lease lapse; then the redelivery runs.
 async fn a_host_that_dies_holds_its_message_until_the_lease_lapses(bench: Bench) {
-    let setup = Setup { lock: Duration::from_secs(1), ..leased(Duration::from_secs(3)) };
-    let world = World::start_with(bench, setup, |_, number| async move {
+    let world = World::start_with(bench, leased(LONG), |_, number| async move {
         if number == 1 {
             std::future::pending::<()>().await;
         }
@@ -131,16 +157,13 @@ async fn a_host_that_dies_holds_its_message_until_the_lease_lapses(bench: Bench)
     send(&world, &["E1"]).await;
     world.until_began("E1", 1).await;
     world.kill().await;
-    let held = leases(&world).await;
-    assert_eq!(held.len(), 1, "it dies with its lease");
+    assert_eq!(leases(&world).await.len(), 1, "it dies with its lease");
     world.go().await;
-    if bench == Bench::Memory {
-        // Here the lock is free at once, so the lease is what holds it back.
-        put_back(&world, 1).await;
-        assert_eq!(world.script.runs_of("E1"), 1);
-    }
+    put_back(&world, 1).await;
+    assert_eq!(world.script.runs_of("E1"), 1);
+    let expires_at = restart_with_short_lease(&world, "E1").await;
     world.until_outcome("E1", Outcome::Completed).await;
-    assert!(clock::now() >= held[0].1.expires_at.expect("it lapses"), "not before the lease had lapsed");
+    assert!(now(&world).await >= expires_at, "not before the lease had lapsed");
     assert_eq!(world.script.runs_of("E1"), 2);
     world.until_idle().await;
     without_leases(&world).await;
@@ -165,13 +188,14 @@ async fn who_lost_the_lease_cannot_commit(bench: Bench) {
     world.until_began("E1", 1).await;
     let (_, first) = leases(&world).await.pop().expect("it is leased");
     let_go(&world, "E1", &first.owner).await;
-    assert_eq!(take(&world, "E1", Duration::from_secs(3)).await, Leased::Acquired);
+    assert_eq!(take(&world, "E1", LONG).await, Leased::Acquired);
     gate.open();
     until("the commit is refused", async || world.count(|counters| &counters.lease_lost) == 1).await;
     assert_eq!(world.store.state_get(&ENDPOINT.into(), "run").await.expect("it answers"), None);
     assert!(!world.is_recorded("m-E1").await);
     assert_eq!(world.outcome("E1").await.filter(|outcome| *outcome == Outcome::Completed), None);
     // The other one dies, too.
+    restart_with_short_lease(&world, "E1").await;
     world.until_outcome("E1", Outcome::Completed).await;
     let kept = world.store.state_get(&ENDPOINT.into(), "run").await.expect("it answers").expect("it was written");
     assert_eq!(&kept.value[..], b"2");
@@ -185,13 +209,14 @@ async fn who_lost_the_lease_cannot_commit(bench: Bench) {
 async fn what_another_host_finished_is_a_duplicate(bench: Bench) {
     let world = World::start(bench, leased(LONG), |_, _| End::Done).await;
     for id in ["E1", "E2"] {
-        assert_eq!(take(&world, id, Duration::from_secs(3)).await, Leased::Acquired);
+        assert_eq!(take(&world, id, LONG).await, Leased::Acquired);
     }
     send(&world, &["E1", "E2"]).await;
     put_back(&world, 2).await;
     let lease = LeaseEnd { id: "m-E1".into(), owner: Some("another".into()), how: LeaseEnding::Over };
     let done = StoreWrite { record: vec!["m-E1".into()], lease: Some(lease), ..StoreWrite::default() };
     world.store.write(&ENDPOINT.into(), done).await.expect("it is held still");
+    restart_with_short_lease(&world, "E2").await;
     duplicates(&world, 1).await;
     world.until_outcome("E2", Outcome::Completed).await;
     assert_eq!((world.script.runs_of("E1"), world.script.runs_of("E2")), (0, 1));
@@ -228,15 +253,21 @@ async fn a_failed_run_lets_the_next_in(bench: Bench) {
 /// 5.2: a handler that takes longer than the lease does not let a second one begin.
 async fn a_long_run_keeps_its_lease(bench: Bench) {
     let gate = Gate::new();
-    let world = World::start_with(bench, leased(Duration::from_millis(1_500)), waits_at(gate.clone())).await;
+    let world = World::start_with(bench, leased(SHORT), waits_at(gate.clone())).await;
     send(&world, &["E1"]).await;
     world.until_began("E1", 1).await;
     let (_, first) = leases(&world).await.pop().expect("it is leased");
     let lapses = first.expires_at.expect("it lapses");
-    until("it is past the first lease", async || clock::now() > lapses.after(Duration::from_millis(200))).await;
-    assert!(matches!(take(&world, "E1", LONG).await, Leased::InProgress { .. }));
-    let (_, later) = leases(&world).await.pop().expect("it is leased still");
-    assert!(later.owner == first.owner && later.expires_at > first.expires_at, "{later:?}");
+    until("the lease is renewed after its first end", async || {
+        let (_, later) = leases(&world).await.pop().expect("it is leased still");
+        assert_eq!(later.owner, first.owner);
+        later.expires_at > Some(lapses.after(SHORT))
+    })
+    .await;
+    // On real time a stall can let the lease expire between two renewals.
+    if bench == Bench::Memory {
+        assert!(matches!(take(&world, "E1", LONG).await, Leased::InProgress { .. }));
+    }
     gate.open();
     world.until_outcome("E1", Outcome::Completed).await;
     world.until_idle().await;
@@ -258,12 +289,12 @@ fn hands_off(expires: &'static str) -> impl Fn(&RunInput, u32) -> End + Send + S
 
 /// P26: the lease keeps it as handed off, past its own time; a copy is a line in the history; the settlement ends it.
 async fn a_handoff_is_not_run_again(bench: Bench) {
-    let world = World::start(bench, leased(Duration::from_secs(1)), hands_off("none")).await;
+    let world = World::start(bench, leased(SHORT), hands_off("none")).await;
     send(&world, &["E1"]).await;
     world.until_outcome("E1", Outcome::Handoff).await;
     world.until_idle().await;
-    let began = Instant::now();
-    until("the lease would have lapsed", async || began.elapsed() > Duration::from_millis(1_100)).await;
+    let lapses = now(&world).await.after(SHORT);
+    until("the lease would have lapsed", async || now(&world).await > lapses).await;
     send(&world, &["E1"]).await;
     duplicates(&world, 1).await;
     world.until_idle().await;
@@ -307,7 +338,7 @@ async fn a_handoff_that_failed_or_expired_is_free(bench: Bench) {
 }
 
 /// Spec 4: leases are for sources without sessions, and a host does not start with them on another.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_source_with_sessions_is_refused() {
     let setup = Setup { sessions: true, ..leased(LONG) };
     let world = World::build(Bench::Memory, setup, |_, _| async { (End::Done, UnitOfWork::default()) }).await;

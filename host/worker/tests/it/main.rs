@@ -2,8 +2,10 @@
 //!
 //! [`world`] is the fixture. Scenarios in an `on_every_bench!` list run in memory and over AMQP, where effects are
 //! applied one after another, and on the embedded and PostgreSQL engines, where a commit is one transaction. Those in
-//! an `on_every_store!` list also run with separate PostgreSQL and SQL Server stores. Tests wait for conditions, for at
-//! most 20 s.
+//! an `on_every_store!` list also run with separate PostgreSQL and SQL Server stores.
+//!
+//! Tests in memory run on Tokio's paused clock. The others must pass however slowly they run: they wait for conditions,
+//! and their locks and leases last until the test expires them.
 
 mod accounting;
 mod actions;
@@ -25,6 +27,7 @@ mod identity;
 mod intake;
 mod lease;
 mod no_host;
+mod observed;
 mod order;
 mod outage;
 mod outgoing;
@@ -45,6 +48,7 @@ mod timers;
 mod tracking;
 mod unreadable;
 mod upkeep;
+mod waiting;
 #[allow(dead_code, unreachable_pub, reason = "only how long it is matters here")]
 #[path = "../../../azure/servicebus/tests/support/way.rs"]
 mod way;

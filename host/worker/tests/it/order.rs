@@ -8,7 +8,7 @@ use sprag_core::{
 };
 use tokio::{sync::Barrier, task::yield_now};
 
-use crate::world::{Bench, Setup, World, event, on_every_bench, until};
+use crate::world::{Bench, Setup, World, event, on_every_bench, soak_size};
 
 on_every_bench! {
     sessions_run_side_by_side_and_each_in_order
@@ -16,7 +16,7 @@ on_every_bench! {
     a_transient_end_lets_nothing_overtake
 }
 
-/// A05, A08, A84: 8 sessions of 100 messages. Each session's first message waits until all 8 run, so they do run side by side; within a
+/// A05, A08, A84: 8 sessions of many messages. Each session's first message waits until all 8 run, so they do run side by side; within a
 /// session nothing begins before the one before it has ended, in the order of sending, under its own session.
 async fn sessions_run_side_by_side_and_each_in_order(bench: Bench) {
     let together = Arc::new(Barrier::new(8));
@@ -31,11 +31,12 @@ async fn sessions_run_side_by_side_and_each_in_order(bench: Bench) {
         }
     })
     .await;
-    for number in 0..100 {
+    let count = soak_size(8, 100);
+    for number in 0..count {
         let messages = (0..8).map(|session| event(&format!("s{session}"), &format!("s{session}-{number}")));
         world.send(messages.collect()).await;
     }
-    until("all completed", async || world.count(|counters| &counters.completed) == 800).await;
+    world.until_completed(8 * count).await;
     let mut sessions: HashMap<String, Vec<(String, bool)>> = HashMap::new();
     for entry in world.script.log.lock().iter() {
         assert!(entry.event.starts_with(&format!("{}-", entry.session)), "{entry:?} ran under another session");
@@ -44,7 +45,7 @@ async fn sessions_run_side_by_side_and_each_in_order(bench: Bench) {
     assert_eq!(sessions.len(), 8);
     for (session, entries) in sessions {
         let expected: Vec<_> =
-            (0..100).flat_map(|n| [(format!("{session}-{n}"), false), (format!("{session}-{n}"), true)]).collect();
+            (0..count).flat_map(|n| [(format!("{session}-{n}"), false), (format!("{session}-{n}"), true)]).collect();
         assert_eq!(entries, expected);
     }
     world.until_idle().await;

@@ -1,5 +1,7 @@
 //! What runs send and write: once per event, whatever came between.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use sprag_core::{
     action::ActionKind,
@@ -11,8 +13,9 @@ use sprag_core::{
 };
 use sprag_runtime::RunInput;
 use sprag_transport::Part;
+use tokio::sync::Barrier;
 
-use crate::world::{Bench, ENDPOINT, OUT, Setup, World, event, fails, on_every_store, retries, until};
+use crate::world::{Bench, ENDPOINT, OUT, Setup, World, event, fails, on_every_store, retries, soak_size, until};
 
 on_every_store! {
     messages_of_a_run_arrive_once_under_derived_ids
@@ -133,43 +136,51 @@ async fn a_message_to_nowhere_fails_its_run(bench: Bench) {
     world.end().await;
 }
 
-/// P4: 16 sessions count up one key. Conflicting runs are repeated under the same lock; nothing is lost and nothing counted twice.
+/// P4: sessions count up one key. Conflicting runs are repeated under the same lock; nothing is lost and nothing counted twice.
 async fn a_counter_that_all_sessions_share_counts_all(bench: Bench) {
     let setup = Setup { concurrency: 16, deliveries: 1_000, ..Setup::default() };
-    let world = World::start_with(bench, setup, |input, _| async move {
-        let endpoint = EndpointName::from(ENDPOINT);
-        let Ok(found) = input.state.get(&endpoint, "count").await else {
-            return (End::transient("the state cannot be read"), UnitOfWork::default());
-        };
-        let (count, version) = match found {
-            Some((bytes, version)) => {
-                (std::str::from_utf8(&bytes).expect("digits").parse::<u32>().expect("a number"), version)
+    // Each commit makes the other sessions run again, which is expensive on a database.
+    let sessions = soak_size(4, 16);
+    let rounds = soak_size(3, if bench.sql() == Some("main") { 3 } else { 10 });
+    let all_have_read = Arc::new(Barrier::new(sessions));
+    let world = World::start_with(bench, setup, move |input, number| {
+        let all_have_read = Arc::clone(&all_have_read);
+        async move {
+            let endpoint = EndpointName::from(ENDPOINT);
+            let Ok(found) = input.state.get(&endpoint, "count").await else {
+                return (End::transient("the state cannot be read"), UnitOfWork::default());
+            };
+            let (count, version) = match found {
+                Some((bytes, version)) => {
+                    (std::str::from_utf8(&bytes).expect("digits").parse::<u32>().expect("a number"), version)
+                }
+                None => (0, Version::default()),
+            };
+            if number == 1 && input.event_id.as_str().ends_with("-0") {
+                all_have_read.wait().await;
             }
-            None => (0, Version::default()),
-        };
-        tokio::task::yield_now().await;
-        let unit = UnitOfWork {
-            reads: vec![StateRead::Key { key: "count".into(), version }],
-            writes: vec![StateWrite {
-                key: "count".into(),
-                value: Some(Bytes::from((count + 1).to_string())),
-                ttl: None,
-            }],
-            ..UnitOfWork::default()
-        };
-        (End::Done, unit)
+            tokio::task::yield_now().await;
+            let unit = UnitOfWork {
+                reads: vec![StateRead::Key { key: "count".into(), version }],
+                writes: vec![StateWrite {
+                    key: "count".into(),
+                    value: Some(Bytes::from((count + 1).to_string())),
+                    ttl: None,
+                }],
+                ..UnitOfWork::default()
+            };
+            (End::Done, unit)
+        }
     })
     .await;
-    // Whoever was in the way comes again, which takes longer where the store is a database.
-    let rounds = if matches!(bench, Bench::Postgres | Bench::SqlServer | Bench::PostgresEngine) { 3 } else { 10 };
     for number in 0..rounds {
-        let messages = (0..16).map(|session| event(&format!("s{session}"), &format!("E{session}-{number}")));
+        let messages = (0..sessions).map(|session| event(&format!("s{session}"), &format!("E{session}-{number}")));
         world.send(messages.collect()).await;
     }
-    until("all completed", async || world.count(|counters| &counters.completed) == 16 * rounds).await;
+    world.until_completed(sessions * rounds).await;
     world.until_idle().await;
     let found = world.store.state_get(&ENDPOINT.into(), "count").await.expect("it answers").expect("it is there");
-    assert_eq!(found.value, Bytes::from((16 * rounds).to_string()));
+    assert_eq!(found.value, Bytes::from((sessions * rounds).to_string()));
     world.end().await;
 }
 

@@ -91,10 +91,10 @@ async fn a_count_too_high_is_cleared_after_two_looks() {
     world.send_events("s", &["E1", "E2"]).await;
     world.until_outcome("E2", Outcome::Deferred).await;
     world.until_released("s").await;
+    let mut state = world.state("s").await;
     let transport = &world.transport;
     let session =
         transport.accept(&"orders".into(), &"s".into(), std::time::Duration::from_secs(5)).await.expect("free");
-    let mut state = world.state("s").await;
     state.parked += 2;
     session.set_state(state.to_bytes().map(Into::into)).await.expect("written");
     session.release(std::time::Duration::ZERO).await.expect("released");

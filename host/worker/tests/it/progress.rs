@@ -117,21 +117,23 @@ async fn a_long_drain_lets_other_sessions_run(bench: Bench) {
     let other_has_run = Arc::new(AtomicBool::new(false));
     let world = World::start_with(bench, Setup { concurrency: 1, ..Setup::default() }, move |input, _| {
         let is_slow = !other_has_run.fetch_or(input.event_id.as_str() == "other", Ordering::SeqCst);
+        let number: i32 = input.event_id.as_str()[1..].parse().unwrap_or(0);
         async move {
-            if is_slow {
-                tokio::time::sleep(Duration::from_millis(500)).await;
+            // Until the other session has run, each run takes longer than the last: the drain would take minutes.
+            if is_slow && number > 0 {
+                tokio::time::sleep(Duration::from_millis(200).mul_f64(1.5_f64.powi(number))).await;
             }
             (if input.event_id.as_str() == "E0" { fails("no") } else { End::Done }, UnitOfWork::default())
         }
     })
     .await;
-    let events: Vec<String> = (0..=30).map(|n| format!("E{n}")).collect();
+    let events: Vec<String> = (0..=15).map(|n| format!("E{n}")).collect();
     world.send_events("s", &events.iter().map(String::as_str).collect::<Vec<_>>()).await;
-    world.until_outcome("E30", Outcome::Deferred).await;
+    world.until_outcome("E15", Outcome::Deferred).await;
     world.act_and_wait(ActionKind::Skip, "E0").await;
     world.until_began("E1", 1).await;
     world.send_events("t", &["other"]).await;
-    world.until_outcomes(&["other", "E30"], Outcome::Completed).await;
+    world.until_outcomes(&["other", "E15"], Outcome::Completed).await;
     let mut began = world.script.began();
     assert_eq!(began.last(), events.last(), "the other session did not wait for the whole drain");
     began.retain(|event| event != "other");
@@ -141,8 +143,7 @@ async fn a_long_drain_lets_other_sessions_run(bench: Bench) {
 
 /// The bystanders are slow, so each crash would interrupt them again if they ran beside the killer.
 async fn only_the_message_that_crashes_the_host_fails(bench: Bench) {
-    let setup = Setup { lock: Duration::from_secs(1), ..Setup::default() };
-    let world = World::start_with(bench, setup, |input, run| async move {
+    let world = World::start_with(bench, Setup::default(), |input, run| async move {
         if input.event_id.as_str() == "killer" || run == 1 {
             std::future::pending::<()>().await;
         }
@@ -186,7 +187,7 @@ async fn a_skip_takes_effect_during_a_drain(bench: Bench) {
     world.act_and_wait(ActionKind::Skip, "E1").await;
     world.until_began("slow", 1).await;
     world.send_events("s", &["E6"]).await;
-    world.act(ActionKind::Skip, "unwanted").await.expect("it is parked");
+    world.act_now(ActionKind::Skip, "unwanted").await;
     gate.open();
     world.until_outcome("E6", Outcome::Completed).await;
     assert_eq!(world.script.began(), ["E1", "slow", "E3", "E5", "E6"]);

@@ -70,7 +70,7 @@ async fn a_message_that_waits_is_found(bench: Bench) {
     let refused = world.operations.skip_record("E3", None, "gone", &operator()).await;
     assert!(matches!(&refused, Err(Error::Conflict(text)) if text.contains("its message exists")), "{refused:?}");
     assert_eq!(world.outcome("E3").await, Some(Outcome::Deferred));
-    let detail = world.operations.event("E3", None).await.expect("it is there");
+    let detail = world.detail("E3").await;
     let message = detail.message.expect("what waits can be looked at");
     assert_eq!((message.body.as_deref(), detail.why_no_message), (Some("body of E3"), None));
     let failed = world.operations.check_record("E1", None).await.expect("it is looked for");
@@ -91,7 +91,7 @@ async fn a_record_without_a_message_is_skipped_alone(bench: Bench) {
     assert!(young.why_not.expect("a reason").contains("changed 14 minutes ago"));
     let old = world.operations.check_record("m-old", None).await.expect("it is looked for, by its message's id, too");
     assert_eq!((old.message, old.can_skip), (Presence::NotFound, true), "{old:?}");
-    let detail = world.operations.event("old", None).await.expect("it is there");
+    let detail = world.detail("old").await;
     let why = detail.why_no_message.expect("a reason");
     assert_eq!(
         (detail.message, why.as_str()),
@@ -145,7 +145,7 @@ async fn a_message_that_comes_after_all_is_shown_as_it_ended(bench: Bench) {
 }
 
 /// An error and a scan that is not whole are no proof of absence.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_not_looked_at_to_its_end_is_unknown() {
     let world = World::build(Bench::Memory, Setup::default(), |_, _| async { (End::Done, Default::default()) }).await;
     lost(&world, "old", UNCHANGED_FOR * 2).await;

@@ -10,7 +10,7 @@ use sprag_core::{
     time::Timestamp,
 };
 
-use crate::world::{Bench, SOURCE, Setup, World, fails, on_every_store, retries, until};
+use crate::world::{Bench, HANG_GUARD, SOURCE, Setup, World, fails, on_every_store, retries, until};
 
 on_every_store! {
     an_event_can_be_resubmitted_until_it_succeeds
@@ -145,8 +145,7 @@ async fn a_completed_event_that_still_blocks_can_be_skipped(bench: Bench) {
         since: Timestamp(1),
     };
     let stuck = SessionState { block: Some(block), ..SessionState::default() };
-    let session =
-        world.transport.accept(&SOURCE.into(), &"s".into(), Duration::from_secs(10)).await.expect("it is free");
+    let session = world.transport.accept(&SOURCE.into(), &"s".into(), HANG_GUARD).await.expect("it is free");
     session.set_state(stuck.to_bytes().map(Into::into)).await.expect("it is held");
     session.release(Duration::ZERO).await.expect("it is held");
     world.send_events("s", &["E2"]).await;

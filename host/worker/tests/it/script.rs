@@ -142,6 +142,11 @@ impl Script {
         self.log.lock().iter().filter(|entry| !entry.ended).map(|entry| entry.event.clone()).collect()
     }
 
+    /// Like [`Self::began`], without the runs that were cancelled or are in progress.
+    pub(crate) fn ended(&self) -> Vec<String> {
+        self.log.lock().iter().filter(|entry| entry.ended).map(|entry| entry.event.clone()).collect()
+    }
+
     pub(crate) fn attempts(&self, event: &str) -> Vec<u32> {
         let log = self.log.lock();
         log.iter().filter(|entry| !entry.ended && entry.event == event).map(|entry| entry.attempt).collect()

@@ -9,7 +9,7 @@ use sprag_core::{
     run::{End, StateWrite, UnitOfWork},
 };
 
-use crate::world::{Bench, ENDPOINT, Gate, SOURCE, Setup, World, event, fails, on_every_bench, retries, until};
+use crate::world::{Bench, ENDPOINT, Gate, HOUR, SOURCE, Setup, World, event, fails, on_every_bench, retries, until};
 
 on_every_bench! {
     a_stop_lets_what_runs_finish
@@ -67,8 +67,11 @@ async fn a_stop_lets_what_runs_finish(bench: Bench) {
 
 /// A70: a handler that does not end does not hold up the exit for longer than the grace period, and is named; its message comes again.
 async fn what_takes_longer_than_the_grace_period_is_named(bench: Bench) {
-    let setup = Setup { lock: Duration::from_secs(1), ..Setup::default() };
-    let (world, gate) = gated(bench, setup, 1).await;
+    let (mut world, gate) = gated(bench, Setup::default(), 1).await;
+    world.stop().await;
+    world.grace = Duration::from_millis(50);
+    world.go().await;
+    world.grace = HOUR;
     world.send_events("s", &["E1"]).await;
     world.until_began("E1", 1).await;
     let left = world.stop().await;
@@ -85,8 +88,7 @@ async fn what_takes_longer_than_the_grace_period_is_named(bench: Bench) {
 
 /// P1, P23: nothing of a run that was cut off is there; it runs again, and what came behind it after it.
 async fn a_kill_in_the_middle_of_a_run_runs_it_again(bench: Bench) {
-    let setup = Setup { lock: Duration::from_secs(1), ..Setup::default() };
-    let (world, gate) = gated(bench, setup, 1).await;
+    let (world, gate) = gated(bench, Setup::default(), 1).await;
     world.send_events("s", &["E1", "E2"]).await;
     world.until_began("E1", 1).await;
     world.kill().await;
@@ -102,7 +104,7 @@ async fn a_kill_in_the_middle_of_a_run_runs_it_again(bench: Bench) {
 
 /// A07, A13: the session is taken away in the middle of a run, which nobody tells the host, and served again. The first run's end comes late:
 /// its work is dropped, the second one's stays, and nothing goes on under the lost lock.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_run_whose_session_was_lost_changes_nothing() {
     let (world, gate) = gated(Bench::Memory, Setup::default(), 1).await;
     world.send_events("s", &["E1", "E2"]).await;

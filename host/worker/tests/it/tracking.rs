@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{
-    Caller, EventAction, EventFilter, Operations as _, Page, PlaceFilter,
-    view::{EventDetail, MessageView},
-};
+use sprag_api::{Caller, EventAction, EventFilter, Operations as _, Page, PlaceFilter, view::MessageView};
 use sprag_core::{
     action::ActionKind,
     message::Body,
@@ -19,10 +16,6 @@ on_every_store! {
     what_is_given_back_is_pending
     a_retry_is_announced_and_its_cancelling_told
     what_an_edit_replaced_runs_again
-}
-
-async fn detail(world: &World, event: &str) -> EventDetail {
-    world.operations.event(event, None).await.expect("it is known")
 }
 
 /// P8: nothing is decided of it, and it is found all the same, with what is known and where it is.
@@ -43,7 +36,7 @@ async fn what_is_given_back_is_pending(bench: Bench) {
     .await;
     world.send_events("s", &["E1"]).await;
     world.until_began("E1", 2).await;
-    let found = detail(&world, "E1").await;
+    let found = world.detail("E1").await;
     assert_eq!((found.event.outcome, found.event.event_type.as_str()), (Outcome::Pending, "Order"));
     assert_eq!((found.event.session, found.event.message_id), (Some("s".into()), Some("m-E1".into())));
     assert_eq!(found.history[0].error.as_ref().expect("it says why").text, "the shop is closed");
@@ -69,13 +62,13 @@ async fn a_retry_is_announced_and_its_cancelling_told(bench: Bench) {
     };
     until("the retry is scheduled", async || scheduled().await.len() == 1).await;
     let retry = scheduled().await.remove(0);
-    let found = detail(&world, "E1").await;
+    let found = world.detail("E1").await;
     assert_eq!((found.retry_at, found.history[0].retry_at), (retry.due_at, retry.due_at));
     assert!(retry.due_at.is_some());
 
     let caller = Caller { reason: Some("the shop is gone".into()), ..operator() };
     world.operations.cancel_scheduled(&SOURCE.into(), retry.sequence_number, &caller).await.expect("it is cancelled");
-    let found = detail(&world, "E1").await;
+    let found = world.detail("E1").await;
     assert_eq!((found.event.outcome, found.retry_at), (Outcome::Failed, None));
     let told = found.history.last().expect("a line");
     let reason = told.reason.as_deref().expect("it says what");
@@ -84,7 +77,7 @@ async fn a_retry_is_announced_and_its_cancelling_told(bench: Bench) {
 
     world.act_and_wait(ActionKind::Resubmit, "E1").await;
     until("the next one is scheduled", async || scheduled().await.len() == 1).await;
-    assert_eq!(detail(&world, "E1").await.retry_at, scheduled().await[0].due_at);
+    assert_eq!(world.detail("E1").await.retry_at, scheduled().await[0].due_at);
     world.end().await;
 }
 
@@ -96,7 +89,7 @@ async fn what_an_edit_replaced_runs_again(bench: Bench) {
     .await;
     world.send_events("s", &["E1"]).await;
     world.until_outcome("E1", Outcome::Failed).await;
-    assert_eq!(detail(&world, "E1").await.original, None);
+    assert_eq!(world.detail("E1").await.original, None);
     let edit = EventAction {
         kind: ActionKind::Resubmit,
         event: "E1".into(),
@@ -111,7 +104,7 @@ async fn what_an_edit_replaced_runs_again(bench: Bench) {
     let act = async |wish: EventAction| {
         let action = world.operations.act(wish, &operator()).await.expect("it is accepted");
         world.answered(action.id).await;
-        detail(&world, "E1").await
+        world.detail("E1").await
     };
     let body = |message: &Option<MessageView>| message.as_ref().and_then(|message| message.body.clone());
     for body_of_edit in ["a typo", "another"] {

@@ -10,7 +10,7 @@ use sprag_core::{
     run::End,
 };
 
-use crate::world::{Bench, SOURCE, Setup, World, fails, on_every_bench, operator, until};
+use crate::world::{Bench, HANG_GUARD, SOURCE, Setup, World, fails, on_every_bench, operator, until};
 
 on_every_bench! {
     a_session_stands_still_until_it_is_mended
@@ -21,7 +21,7 @@ const STRANGE: &[u8] = b"\x00\xffwritten by somebody else";
 
 /// As any client may do that receives from the queue.
 async fn write_strange_state(world: &World, session: &str) {
-    let held = world.transport.accept(&SOURCE.into(), &session.into(), Duration::from_secs(10)).await.expect("free");
+    let held = world.transport.accept(&SOURCE.into(), &session.into(), HANG_GUARD).await.expect("free");
     held.set_state(Some(STRANGE.into())).await.expect("it is held");
     held.release(Duration::ZERO).await.expect("it is held");
 }
@@ -53,7 +53,7 @@ async fn a_session_stands_still_until_it_is_mended(bench: Bench) {
     let blocked = SessionFilter { blocked: true, ..SessionFilter::default() };
     let blocked = world.operations.sessions(blocked, Page::default()).await.expect("a listing").items;
     assert_eq!(blocked.iter().map(|line| line.session.as_str()).collect::<Vec<_>>(), ["s"]);
-    assert_eq!(world.raw_state("s").await.as_deref(), Some(STRANGE), "nobody has wished for anything");
+    assert_eq!(world.raw_state_now("s").await.as_deref(), Some(STRANGE), "nobody has wished for anything");
 
     let session = SessionId::from("s");
     let skip = SkipSession { session, endpoint: None, reason: "all of it".into(), dry_run: false };

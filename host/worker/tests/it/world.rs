@@ -36,18 +36,17 @@ use sprag_worker::{
     EndpointConfig, InboxConfig, Intake, Left, Named, Stop, Worker, WorkerConfig,
     signal::{Counters, CountersByEndpoint, Signals},
 };
-use tokio::{
-    sync::watch,
-    task::JoinHandle,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
 pub(crate) use crate::bench::{Bench, on_every_bench, on_every_database, on_every_store};
 pub(crate) use crate::events::{event, event_of, fails};
 pub(crate) use crate::script::*;
+pub(crate) use crate::waiting::{HANG_GUARD, HOUR, soak_size, until, until_within};
 use crate::{
     bench::{Behind, Memory, Parts, Served, parts},
     no_host::NoHost,
+    observed::ObservedEngine,
+    waiting::{is_time_virtual, poll, wait_limit},
 };
 
 /// What the endpoint reads.
@@ -55,15 +54,14 @@ pub(crate) const SOURCE: &str = "orders";
 /// Where handlers send to.
 pub(crate) const OUT: &str = "out";
 pub(crate) const ENDPOINT: &str = "billing";
-/// The longest that anything which must come may take.
-const BOUND: Duration = Duration::from_secs(20);
-const LOOK: Duration = Duration::from_millis(3);
 
 /// What the endpoint is like.
 #[derive(Clone)]
 pub(crate) struct Setup {
     pub(crate) sessions: bool,
     pub(crate) lock: Duration,
+    /// The lock duration that the worker is told, if not the real one. It renews locks after a third of it.
+    pub(crate) reported_lock: Option<Duration>,
     /// How long whatever is said between host and broker takes, each way. On Service Bus only.
     pub(crate) distance: Duration,
     /// What the host takes for the time.
@@ -93,7 +91,9 @@ impl Default for Setup {
     fn default() -> Self {
         Self {
             sessions: true,
-            lock: Duration::from_secs(30),
+            // On real time, no lock may expire during a test.
+            lock: Duration::from_secs(if is_time_virtual() { 30 } else { 300 }),
+            reported_lock: None,
             distance: Duration::ZERO,
             clock: clock::now,
             deliveries: 10,
@@ -145,21 +145,6 @@ impl Gate {
     }
 }
 
-/// Waits until it holds. Looking again and again is no synchronization by time: how often it looks changes nothing but the load.
-pub(crate) async fn until(what: &str, holds: impl AsyncFnMut() -> bool) {
-    until_within(BOUND, what, holds).await;
-}
-
-/// The same for what takes long: thousands of messages on a busy machine.
-pub(crate) async fn until_within(bound: Duration, what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let waited = timeout(bound, async {
-        while !holds().await {
-            sleep(LOOK).await;
-        }
-    });
-    assert!(waited.await.is_ok(), "{what}: not within {bound:?}");
-}
-
 struct Running {
     stop: watch::Sender<bool>,
     task: JoinHandle<Vec<Left>>,
@@ -172,6 +157,7 @@ pub(crate) struct World {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) store: Arc<dyn Store>,
     pub(crate) commits: CrashingEngine,
+    pub(crate) observed: Arc<ObservedEngine>,
     pub(crate) script: Arc<Script>,
     pub(crate) counters: Arc<CountersByEndpoint>,
     pub(crate) seal: Seal,
@@ -181,6 +167,8 @@ pub(crate) struct World {
     behind: Option<Behind>,
     pub(crate) operations: Host,
     pub(crate) endpoint: EndpointConfig,
+    /// How long the next host waits for running handlers when it stops.
+    pub(crate) grace: Duration,
     purges: bool,
     flight: PathBuf,
     clock: fn() -> Timestamp,
@@ -240,7 +228,7 @@ impl World {
             changes: watch::Sender::new(0),
         });
         let seal = Seal::new(b"the hosts' key");
-        let commits = CrashingEngine::new(match atomic {
+        let inner = match atomic {
             Some(engine) => engine,
             None => Arc::new(SplitEngine::new(sprag_split::Parts {
                 endpoint: ENDPOINT.into(),
@@ -250,7 +238,9 @@ impl World {
                 expected: None,
                 is_shared: bench == Bench::ServiceBus,
             })),
-        });
+        };
+        let observed = Arc::new(ObservedEngine::new(inner, bench, &setup));
+        let commits = CrashingEngine::new(Arc::clone(&observed) as _);
         let endpoint = EndpointConfig {
             name: ENDPOINT.into(),
             source: SOURCE.into(),
@@ -294,6 +284,8 @@ impl World {
             transport,
             store,
             commits,
+            observed,
+            grace: HOUR,
             script,
             counters,
             purges: setup.purges,
@@ -346,7 +338,7 @@ impl World {
             clock: self.clock,
         };
         let worker = Worker::build(config, stop).await.map_err(|error| error.to_string())?;
-        let task = tokio::spawn(worker.run(GRACE));
+        let task = tokio::spawn(worker.run(self.grace));
         let before = self.running.lock().replace(Running { stop: sender, task, alive });
         assert!(before.is_none(), "one host at a time");
         Ok(())
@@ -361,9 +353,12 @@ impl World {
     pub(crate) async fn stop(&self) -> Vec<Left> {
         self.tell_stop();
         let Running { stop, task, alive } = self.running.lock().take().expect("a host runs");
-        let left = timeout(BOUND, task).await.expect("the host ends").expect("the host does not panic");
+        let left = timeout(wait_limit(), task).await.expect("the host ends").expect("the host does not panic");
         until("every task of the host is gone", async || alive.strong_count() == 0).await;
         drop(stop);
+        if !left.is_empty() {
+            self.expire_locks().await;
+        }
         left
     }
 
@@ -374,9 +369,18 @@ impl World {
         assert!(running.task.await.is_err(), "it ran until now");
         until("every task of the host is gone", async || running.alive.strong_count() == 0).await;
         self.endpoint.engine.suspend().await;
-        // The engine cannot be opened a second time while this one is there, so on it the locks have to lapse.
+        self.expire_locks().await;
+    }
+
+    /// Ends the locks of a host that is gone.
+    async fn expire_locks(&self) {
         if let Some(memory) = &self.memory {
             memory.transport.lose_all();
+        } else if let Some(engine) = &self.engine {
+            self.observed.expire_locks(engine).await;
+        } else {
+            let expire = "UPDATE sprag_lane SET ready_at = 0 WHERE token IS NOT NULL";
+            self.database().client().await.batch_execute(expire).await.expect("the leases can be changed");
         }
     }
 
@@ -405,16 +409,11 @@ impl World {
 
     pub(crate) async fn until_outcome(&self, event: &str, outcome: Outcome) {
         let mut last = None;
-        let reached = timeout(BOUND, async {
-            loop {
-                last = self.outcome(event).await;
-                if last == Some(outcome) {
-                    return;
-                }
-                sleep(LOOK).await;
-            }
+        let reached = poll(wait_limit(), async || {
+            last = self.outcome(event).await;
+            last == Some(outcome)
         });
-        if reached.await.is_err() {
+        if !reached.await {
             panic!("{event} is {last:?}, not {outcome:?}: {}", self.describe().await);
         }
     }
@@ -425,18 +424,31 @@ impl World {
         }
     }
 
+    /// The hang guard applies to each message, not to all together.
+    pub(crate) async fn until_completed(&self, count: usize) {
+        for n in 1..=count as u64 {
+            until(&format!("{n} completed"), async || self.count(|counters| &counters.completed) >= n).await;
+        }
+    }
+
+    /// The event as an operator sees it, once the search for its message has ended within the request's time limit.
+    pub(crate) async fn detail(&self, event: &str) -> view::EventDetail {
+        let mut detail = None;
+        until("the search for the message ends", async || {
+            let found = detail.insert(self.operations.event(event, None).await.expect("it is known"));
+            found.why_no_message.as_ref().is_none_or(|why| !why.contains("not found within"))
+        })
+        .await;
+        detail.expect("it was read")
+    }
+
     pub(crate) async fn until_began(&self, event: &str, times: usize) {
         until(&format!("run {times} of {event}"), async || self.script.runs_of(event) >= times).await;
     }
 
     /// Nothing waits, nothing is scheduled, nothing is parked, and no session is held.
     pub(crate) async fn until_idle(&self) {
-        let idle = timeout(BOUND, async {
-            while !self.is_idle().await {
-                sleep(LOOK).await;
-            }
-        });
-        if idle.await.is_err() {
+        if !poll(wait_limit(), async || self.is_idle().await).await {
             panic!("the host does not come to rest: {}", self.describe().await);
         }
     }
@@ -474,26 +486,27 @@ impl World {
         SessionState::from_bytes(self.raw_state(session).await.as_deref()).expect("what the worker wrote can be read")
     }
 
-    /// Where the store is in another place than the messages an outcome is seen some time before the session's state and its settlement are. Waits a while for those;
-    /// a scenario that keeps a session held goes on.
+    /// Where the store is in another place than the messages an outcome is seen some time before the session's state and its settlement are. Waits until no
+    /// session is held.
     async fn come_to_rest(&self) {
         let transport: &dyn Transport = match (&self.engine, &self.gateway) {
             (Some(engine), Some(_)) => engine,
             _ if self.memory.is_some() => &*self.transport,
             _ => return,
         };
-        let at_rest = async {
-            let is_held = |info: &SessionInfo| info.locked;
-            while transport.sessions(&SOURCE.into(), None, 1_000).await.is_ok_and(|all| all.iter().any(is_held)) {
-                sleep(LOOK).await;
-            }
-        };
-        // Either way is fine.
-        let _ended = timeout(Duration::from_secs(1), at_rest).await;
+        until("no session is held", async || {
+            !transport.sessions(&SOURCE.into(), None, 1_000).await.is_ok_and(|all| all.iter().any(|info| info.locked))
+        })
+        .await;
     }
 
     pub(crate) async fn raw_state(&self, session: &str) -> Option<bytes::Bytes> {
         self.come_to_rest().await;
+        self.raw_state_now(session).await
+    }
+
+    /// Does not wait for held sessions.
+    pub(crate) async fn raw_state_now(&self, session: &str) -> Option<bytes::Bytes> {
         // Over AMQP the state of a session that is held is its holder's secret; the engine behind knows it.
         let sessions = match &self.engine {
             Some(engine) => engine.sessions(&SOURCE.into(), None, 1_000).await.expect("sessions are listed"),
@@ -526,6 +539,11 @@ impl World {
 
     pub(crate) async fn act(&self, kind: ActionKind, event: &str) -> sprag_api::Result<view::Action> {
         self.wish(kind, event, None).await
+    }
+
+    /// Does not wait for held sessions.
+    pub(crate) async fn act_now(&self, kind: ActionKind, event: &str) -> view::Action {
+        self.operations.act(wish_for(kind, event, None), &operator()).await.expect("the action is accepted")
     }
 
     /// As one request, which may be repeated.
@@ -564,14 +582,11 @@ impl World {
 
     pub(crate) async fn answered(&self, id: ActionId) -> ActionState {
         let mut state = ActionState::Open;
-        let answered = timeout(BOUND, async {
-            while state == ActionState::Open {
-                sleep(LOOK).await;
-                state =
-                    self.store.action(id).await.expect("the store answers").map_or(ActionState::Open, |it| it.state);
-            }
+        let answered = poll(wait_limit(), async || {
+            state = self.store.action(id).await.expect("the store answers").map_or(ActionState::Open, |it| it.state);
+            state != ActionState::Open
         });
-        if answered.await.is_err() {
+        if !answered.await {
             panic!("action {id} is not answered: {}", self.describe().await);
         }
         state
@@ -638,9 +653,6 @@ impl World {
         }
     }
 }
-
-/// How long a stopping host waits for what runs. Only one scenario reaches it.
-const GRACE: Duration = Duration::from_secs(2);
 
 /// With a body of its own it counts as a new event.
 pub(crate) fn wish_for(kind: ActionKind, event: &str, body: Option<Body>) -> EventAction {
