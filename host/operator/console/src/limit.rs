@@ -54,13 +54,14 @@ mod tests {
         let mut refused = None;
         // More than are refilled while this runs.
         for _ in 0..1_000_000 {
-            if let Err(wait) = limits.token(&ann) {
+            // The wait is zero if this thread was preempted until the next refill.
+            if let Some(wait) = limits.token(&ann).err().filter(|wait| !wait.is_zero()) {
                 refused = Some(wait);
                 break;
             }
         }
         let wait = refused.expect("a limit");
-        assert!(wait > Duration::ZERO && wait <= Duration::from_secs(1), "{wait:?}");
+        assert!(wait <= Duration::from_secs(1), "{wait:?}");
         assert!(limits.token(&bob).is_ok());
         assert!(limits.unknown().is_ok());
     }

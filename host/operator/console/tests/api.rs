@@ -2,11 +2,16 @@
 
 mod support;
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use serde_json::{Value, json};
 use sprag_console::Metrics;
 use support::{Answer, TOKEN, ask, get, post, serve, serve_with};
+
+const HANG_GUARD: Duration = Duration::from_secs(60);
 
 /// The JSON of a listing is a promise: what is in `golden` may only grow with a reason. `SPRAG_WRITE_GOLDEN=1` writes the files again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -293,12 +298,9 @@ async fn stopping_ends_the_waits() {
     let waiting = tokio::spawn(async move { get(address, "/api/actions/9?wait=60s").await });
     assert_eq!(host.asked.recv().await.as_deref(), Some("action 9 wait 60s"));
     host.stop.send(()).expect("the host listens");
-    let answer = waiting.await.expect("an answer");
+    let answer = tokio::time::timeout(HANG_GUARD, waiting).await.expect("the wait ends").expect("an answer");
     assert_eq!((answer.status, &answer.body["state"]), (200, &json!("open")));
-    tokio::time::timeout(std::time::Duration::from_secs(10), host.served)
-        .await
-        .expect("the host ends")
-        .expect("no panic");
+    tokio::time::timeout(HANG_GUARD, host.served).await.expect("the host ends").expect("no panic");
 }
 
 #[tokio::test]

@@ -576,7 +576,9 @@ impl Operations for Fake {
         self.note(format!("action {id} wait {wait:?}"));
         if id.0 == 9 {
             // Never ends: only the host's stop ends the wait for it.
-            tokio::time::sleep(wait).await;
+            if !wait.is_zero() {
+                std::future::pending::<()>().await;
+            }
             return Ok(action(ActionKind::Skip, "open"));
         }
         Ok(action(ActionKind::Resubmit, if wait.is_zero() { "open" } else { "applied" }))
