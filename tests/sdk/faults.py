@@ -1,12 +1,17 @@
 """Runs a client while its broker is killed and its connections are cut.
 
-    python faults.py BROKER SECONDS COMMAND...
+    python faults.py BROKER COMMAND...
 
-BROKER is the program of host/azure/gateway/examples/broker.rs. COMMAND is given SPRAG_SERVICEBUS (a way to the broker that is cut now and then) and
-SPRAG_SECONDS (how long the faults go on; afterwards all is quiet, so that the client can look whether everything is there). Needs nothing but
-Python. The exit code is the client's.
+BROKER is the program of host/azure/gateway/examples/broker.rs. COMMAND gets a connection string in SPRAG_SERVICEBUS that leads through a
+proxy. The exit code is the client's.
+
+The client prints `ready` after each round of traffic, and keeps sending while it waits for a line on its input. Each `ready` is answered with one
+fault and an empty line. The end of the input means that the faults are over. SPRAG_SEED sets their order.
+
+With SPRAG_SOAK, faults occur at random intervals for that many seconds instead, and the client gets the duration in SPRAG_SECONDS.
 """
 
+import contextlib
 import os
 import random
 import selectors
@@ -19,7 +24,10 @@ import threading
 import time
 
 ENTITIES = ["queue:soak,lock=5,deliveries=1000", "queue:soak-sessions,sessions,lock=5,deliveries=1000"]
-# Faults start after this much traffic. An SDK that is cut off during its first handshake can hang for the whole run.
+FAULTS = ["kill", "kill", "cut", "cut"]
+# The longest time, in seconds, that a client may take for one round of traffic or for its final checks.
+HANG_LIMIT = 150
+# Timed faults start after this much traffic. An SDK that is cut off during its first handshake can hang for the whole run.
 WARM_UP_BYTES = 300_000
 KEY = "SharedAccessKeyName=RootManageSharedAccessKey;SharedAccessKey=SAS_KEY_VALUE;UseDevelopmentEmulator=true;"
 
@@ -30,7 +38,7 @@ class Broker:
 
     def start(self):
         # A client that does not say how long it waits for a session is answered after 5 s.
-        command = [self.program, self.folder, str(self.port), "--keys", "--session-wait", "5", *ENTITIES]
+        command = [self.program, self.folder, "0", "--keys", "--session-wait", "5", *ENTITIES]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         line = self.process.stdout.readline()
         if not line.startswith("ready "):
@@ -38,6 +46,8 @@ class Broker:
         self.port = int(line.split()[1])
 
     def kill(self):
+        # Another process may take the port.
+        self.port = 0
         self.process.send_signal(signal.SIGKILL)
         self.process.wait()
 
@@ -106,41 +116,61 @@ class Way:
                     end.shutdown(socket.SHUT_RDWR)
                 except OSError:
                     pass
-        return len(pairs)
+
+
+def inject(fault, broker, way):
+    if fault == "kill":
+        broker.kill()
+        broker.start()
+    else:
+        way.cut()
+
+
+def counted_faults(client, chance):
+    faults = chance.sample(FAULTS, len(FAULTS))
+    for line in client.stdout:
+        signal.alarm(HANG_LIMIT)
+        if line != "ready\n":
+            print(line, end="", flush=True)
+        elif faults:
+            yield faults.pop()
+            print(file=client.stdin, flush=True)
+        else:
+            client.stdin.close()
+
+
+def timed_faults(client, chance, way, seconds):
+    while way.forwarded_bytes < WARM_UP_BYTES and client.poll() is None:
+        time.sleep(0.05)
+    signal.alarm(HANG_LIMIT + 6 * seconds)
+    until = time.monotonic() + seconds
+    while time.monotonic() < until and client.poll() is None:
+        time.sleep(chance.uniform(1, 3))
+        yield "kill" if chance.random() < 0.4 else "cut"
+    client.stdin.close()
 
 
 def main():
-    program, seconds, command = sys.argv[1], float(sys.argv[2]), sys.argv[3:]
-    with tempfile.TemporaryDirectory() as folder:
+    program, command = sys.argv[1], sys.argv[2:]
+    seconds, seed, injected = int(os.environ.get("SPRAG_SOAK") or 0), os.environ["SPRAG_SEED"], []
+    print(f"     SPRAG_SEED={seed}", flush=True)
+    chance = random.Random(seed)
+    signal.signal(signal.SIGALRM, lambda *_: sys.exit(f"FAIL {' '.join(command)} hangs after {len(injected)} faults"))
+    signal.alarm(HANG_LIMIT)
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as clean_up:
         broker = Broker(program, folder)
+        clean_up.callback(broker.kill)
         broker.start()
         way = Way(broker)
-        connection = f"Endpoint=sb://127.0.0.1:{way.port};{KEY}"
-        client = subprocess.Popen(command, env={**os.environ, "SPRAG_SERVICEBUS": connection, "SPRAG_SECONDS": str(seconds)})
-        while way.forwarded_bytes < WARM_UP_BYTES and client.poll() is None:
-            time.sleep(0.05)
-        until, kills, cuts = time.monotonic() + seconds, 0, 0
-        chance = random.Random(20261130)
-        while time.monotonic() < until and client.poll() is None:
-            time.sleep(chance.uniform(1, 3))
-            if chance.random() < 0.4:
-                broker.kill()
-                broker.start()
-                kills += 1
-            else:
-                cuts += way.cut()
-        try:
-            code = client.wait(timeout=180 + 5 * seconds)
-        except subprocess.TimeoutExpired:
-            client.kill()
-            code = 1
-            print("FAIL the client did not end", flush=True)
-        broker.kill()
-    print(f"     {kills} kills, {cuts} connections cut", flush=True)
-    if not kills + cuts:
-        print("FAIL the client ended before the first fault", flush=True)
-        return 1
-    return code
+        environment = {**os.environ, "SPRAG_SERVICEBUS": f"Endpoint=sb://127.0.0.1:{way.port};{KEY}", "SPRAG_SECONDS": str(seconds)}
+        client = subprocess.Popen(command, env=environment, text=True, stdin=subprocess.PIPE, stdout=None if seconds else subprocess.PIPE)
+        clean_up.callback(client.kill)
+        for fault in timed_faults(client, chance, way, seconds) if seconds else counted_faults(client, chance):
+            inject(fault, broker, way)
+            injected.append(fault)
+        code = client.wait()
+    print(f"     {injected.count('kill')} kills, {injected.count('cut')} cuts", flush=True)
+    return code if injected else "FAIL the client ended before the first fault"
 
 
 sys.exit(main())

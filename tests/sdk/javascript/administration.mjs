@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { ServiceBusAdministrationClient, ServiceBusClient } from "@azure/service-bus";
+import { end, scenario } from "./scenario.mjs";
 
 const endpoint = process.env.SPRAG_ADMINISTRATION;
 assert(endpoint, "SPRAG_ADMINISTRATION is host:port");
@@ -22,21 +23,9 @@ const client = ({ name = "RootManageSharedAccessKey", secret = key, ...options }
 
 const admin = client();
 const messages = new ServiceBusClient(process.env.SPRAG_SERVICEBUS);
-const failed = [];
 const main = createRequire(import.meta.url).resolve("@azure/service-bus");
 const { version } = JSON.parse(readFileSync(main.replace(/dist.*/, "package.json"), "utf8"));
 console.log(`@azure/service-bus ${version}, administration`);
-
-async function scenario(name, run) {
-  const started = performance.now();
-  try {
-    await run();
-    console.log(`ok   ${name} (${((performance.now() - started) / 1000).toFixed(2)} s)`);
-  } catch (error) {
-    failed.push(name);
-    console.log(`FAIL ${name}: ${error.stack ?? error}`);
-  }
-}
 
 async function expect(code, statusCode, call, part = "") {
   const error = await call().then(
@@ -160,7 +149,7 @@ await scenario("runtime properties of what is filled", async () => {
   await sender.scheduleMessages([{ body: "later" }, { body: "later" }], new Date(Date.now() + 3_600_000));
   const receiver = messages.createReceiver(name);
   for (let dead = 0; dead < 3; dead += 1) {
-    const [message] = await receiver.receiveMessages(1, { maxWaitTimeInMs: 5_000 });
+    const [message] = await receiver.receiveMessages(1);
     await receiver.deadLetterMessage(message);
   }
   const found = await admin.getQueueRuntimeProperties(name);
@@ -359,5 +348,4 @@ await scenario("all is removed", async () => {
   assert.deepEqual([...mine(await all(admin.listQueues())), ...mine(await all(admin.listTopics()))], []);
 });
 
-console.log(failed.length ? `${failed.length} failed` : "all passed");
-process.exit(failed.length ? 1 : 0);
+end();

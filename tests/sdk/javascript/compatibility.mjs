@@ -2,7 +2,6 @@
 // All messaging goes over WebSockets.
 
 import assert from "node:assert/strict";
-import { randomBytes, randomUUID } from "node:crypto";
 import { ServiceBusAdministrationClient, ServiceBusClient } from "@azure/service-bus";
 import { WebSocket } from "ws";
 import { end, fails, scenario } from "./scenario.mjs";
@@ -15,15 +14,20 @@ const client = new ServiceBusClient(`Endpoint=sb://localhost;${key}`, {
   retryOptions: { maxRetries: 10, retryDelayInMs: 300 },
 });
 
+let queues = 0;
+
+/** @param {number} length */
+const bytes = (length) => Buffer.from(Array.from({ length }, (_, n) => n % 251));
+
 /** @param {"peekLock" | "receiveAndDelete"} receiveMode */
 async function createQueue(receiveMode = "peekLock") {
-  const { name } = await admin.createQueue(randomUUID());
+  const { name } = await admin.createQueue(`queue-${queues++}`);
   return { name, sender: client.createSender(name), receiver: client.createReceiver(name, { receiveMode }) };
 }
 
 await scenario("a locked message is re-sent alone, in a batch and scheduled", async () => {
   const [source, target] = [await createQueue(), await createQueue("receiveAndDelete")];
-  const sent = { body: randomBytes(200_000), messageId: "id", partitionKey: "key", applicationProperties: { a: 1 } };
+  const sent = { body: bytes(200_000), messageId: "id", partitionKey: "key", applicationProperties: { a: 1 } };
   await source.sender.sendMessages(sent);
   const [message] = await source.receiver.receiveMessages(1);
   await target.sender.sendMessages(message);
@@ -48,7 +52,7 @@ await scenario("delivery annotations reach the receiver", async () => {
 await scenario("limits and missing entities produce the SDK's errors", async () => {
   const { sender } = await createQueue();
   assert.equal((await sender.createMessageBatch()).maxSizeInBytes, 262_144);
-  const binary = { body: "x", applicationProperties: { signature: randomBytes(32) } };
+  const binary = { body: "x", applicationProperties: { signature: bytes(32) } };
   await fails("MessageSizeExceeded", () => sender.sendMessages(binary));
   await fails("MessagingEntityNotFound", () => client.createSender("missing").sendMessages({ body: "x" }));
 });

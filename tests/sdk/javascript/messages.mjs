@@ -3,14 +3,14 @@
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
-import { connection, end, fails, scenario, sleep } from "./scenario.mjs";
+import { PATIENCE, connection, end, fails, scenario, sleep, until } from "./scenario.mjs";
 
 const require = createRequire(import.meta.url);
-const { ServiceBusClient } = require("@azure/service-bus");
+const { ServiceBusAdministrationClient, ServiceBusClient } = require("@azure/service-bus");
 const Long = require("long");
 
 const client = new ServiceBusClient(connection);
-const impatient = new ServiceBusClient(connection, { retryOptions: { maxRetries: 0, timeoutInMs: 3_000 } });
+const impatient = new ServiceBusClient(connection, { retryOptions: { maxRetries: 0 } });
 const plain = client.createSender("plain");
 const queue = client.createReceiver("plain");
 
@@ -19,19 +19,39 @@ const range = (count) => Array.from({ length: count }, (_, n) => n);
 const bodies = (messages) => messages.map((message) => message.body);
 const all = { fromSequenceNumber: Long.ONE };
 
-async function receive(receiver, count, wait = 5_000) {
+// In peek-lock mode the SDK waits only a second for the rest of a batch, and closes the link if the broker then takes
+// over 200 ms to drain it. Receiving one message at a time avoids both limits.
+async function receive(receiver, count) {
   const got = [];
-  const until = Date.now() + wait;
-  while (got.length < count && Date.now() < until) {
-    got.push(...(await receiver.receiveMessages(count - got.length, { maxWaitTimeInMs: 1_000 })));
+  while (got.length < count) {
+    const more = await receiver.receiveMessages(receiver.receiveMode === "peekLock" ? 1 : count - got.length, { maxWaitTimeInMs: PATIENCE });
+    assert(more.length > 0, `${got.length} of ${count} messages arrived`);
+    got.push(...more);
   }
-  assert.equal(got.length, count);
   return got;
 }
 
-async function nothing(receiver) {
-  assert.deepEqual(await receiver.receiveMessages(1, { maxWaitTimeInMs: 500 }), []);
+// Checks that a marker, sent now, is the next message of the queue `plain`.
+async function nothingToReceive() {
+  await plain.sendMessages({ body: "marker" });
+  const [message] = await receive(queue, 1);
+  assert.equal(message.body, "marker");
+  await queue.completeMessage(message);
 }
+
+// Sets the duration of the locks that `action` takes or renews to one second.
+async function withShortLocks(name, action) {
+  const admin = new ServiceBusAdministrationClient(process.env.SPRAG_ADMINISTRATION_CONNECTION);
+  const usual = await admin.getQueue(name);
+  await admin.updateQueue({ ...usual, lockDuration: "PT1S" });
+  try {
+    return await action();
+  } finally {
+    await admin.updateQueue(usual);
+  }
+}
+
+const isEmpty = async (receiver) => (await receiver.peekMessages(250, all)).length === 0;
 
 // Nothing is left, in whatever state.
 async function empty(receiver) {
@@ -129,17 +149,17 @@ await scenario("a batch object takes what fits", async () => {
   const batch = await plain.createMessageBatch();
   while (batch.tryAddMessage({ body: Buffer.alloc(1_000) }));
   await plain.sendMessages(batch);
-  await using(deleting("plain"), (receiver) => receive(receiver, batch.count, 30_000));
+  await using(deleting("plain"), (receiver) => receive(receiver, batch.count));
   await empty(queue);
   return `${batch.count} in ${batch.sizeInBytes} of ${batch.maxSizeInBytes} bytes`;
 });
 
 await scenario("a large message over many frames", async () => {
-  const large = Buffer.from(range(5_000_000).map((n) => n % 251));
+  const large = Buffer.alloc(5_000_000, Buffer.from(range(251)));
   const sender = client.createSender("large");
   await sender.sendMessages({ body: large });
   await using(client.createReceiver("large"), async (receiver) => {
-    const [message] = await receive(receiver, 1, 20_000);
+    const [message] = await receive(receiver, 1);
     assert(large.equals(message.body));
     await receiver.completeMessage(message);
   });
@@ -182,7 +202,7 @@ await scenario("dead-letter with reason, description and properties, and the dea
 
 await scenario("transfer dead letters are there and empty", async () => {
   await using(client.createReceiver("plain", { subQueueType: "transferDeadLetter" }), async (receiver) => {
-    await nothing(receiver);
+    assert.deepEqual(await receiver.receiveMessages(1, { maxWaitTimeInMs: 1 }), []);
     await empty(receiver);
   });
 });
@@ -194,7 +214,7 @@ await scenario("defer, receive by number, complete, abandon and dead-letter what
     numbers.push(message.sequenceNumber);
     await queue.deferMessage(message, { deferred: true });
   }
-  await nothing(queue);
+  await nothingToReceive();
   assert.deepEqual((await queue.peekMessages(5, all)).map((m) => m.state), ["deferred", "deferred", "deferred"]);
   const [one, two, three] = await queue.receiveDeferredMessages(numbers);
   assert.deepEqual([one.body, one.state, one.applicationProperties.deferred], [0, "deferred", true]);
@@ -224,22 +244,22 @@ await scenario("deferred messages received and deleted", async () => {
   await empty(queue);
 });
 
-await scenario("schedule, peek as scheduled, receive when it is due", async () => {
-  const [number] = await plain.scheduleMessages({ body: "due" }, later(2_000));
-  const [seen] = await queue.peekMessages(5, all);
-  assert.deepEqual([seen.state, seen.sequenceNumber.toString()], ["scheduled", number.toString()]);
-  const began = Date.now();
+await scenario("a scheduled message is received when it is due", async () => {
+  const due = later(1_000);
+  const [number] = await plain.scheduleMessages({ body: "due" }, due);
   const [message] = await receive(queue, 1);
-  assert(Date.now() - began > 500 && Date.now() - began < 4_000);
+  // Both clocks are rounded to milliseconds.
+  assert(later(2) >= due);
   assert.equal(message.enqueuedSequenceNumber, number.toNumber());
   await queue.completeMessage(message);
 });
 
 await scenario("schedule by the message's own property, several at once, and cancel", async () => {
-  await plain.sendMessages({ body: "own", scheduledEnqueueTimeUtc: later(60_000) });
-  const numbers = await plain.scheduleMessages([{ body: "a" }, { body: "b" }], later(60_000));
+  await plain.sendMessages({ body: "own", scheduledEnqueueTimeUtc: later(3_600_000) });
+  const numbers = await plain.scheduleMessages([{ body: "a" }, { body: "b" }], later(3_600_000));
   const seen = await queue.peekMessages(5, all);
   assert.deepEqual(bodies(seen), ["own", "a", "b"]);
+  assert.deepEqual(seen.slice(1).map((m) => [m.state, String(m.sequenceNumber)]), numbers.map((n) => ["scheduled", String(n)]));
   await plain.cancelScheduledMessages(numbers);
   await plain.cancelScheduledMessages(seen[0].sequenceNumber);
   await using(impatient.createSender("plain"), (sender) =>
@@ -260,19 +280,17 @@ await scenario("peek goes on where it was, and from a number", async () => {
   await empty(queue);
 });
 
-await scenario("an empty receive drains in time, and the link goes on", async () => {
-  const began = Date.now();
-  assert.deepEqual(await queue.receiveMessages(10, { maxWaitTimeInMs: 1_000 }), []);
-  assert(Date.now() - began < 3_000);
+await scenario("an empty receive drains, and the link goes on", async () => {
+  assert.deepEqual(await queue.receiveMessages(10, { maxWaitTimeInMs: 100 }), []);
   await plain.sendMessages({ body: "after" });
   const [message] = await receive(queue, 1);
   await queue.completeMessage(message);
 });
 
-await scenario("receive five where two are", async () => {
-  await plain.sendMessages([{ body: 1 }, { body: 2 }]);
-  const got = await queue.receiveMessages(5, { maxWaitTimeInMs: 3_000 });
-  assert.deepEqual(bodies(got), [1, 2]);
+await scenario("receive five where one is", async () => {
+  await plain.sendMessages({ body: 1 });
+  const got = await queue.receiveMessages(5, { maxWaitTimeInMs: PATIENCE });
+  assert.deepEqual(bodies(got), [1]);
   for (const message of got) await queue.completeMessage(message);
 });
 
@@ -285,9 +303,8 @@ await scenario("subscribe: many at a time, completed by themselves", async () =>
       { processMessage: async (message) => void seen.add(message.body), processError: async ({ error }) => void problems.push(error) },
       { maxConcurrentCalls: 16 },
     );
-    for (let n = 0; n < 200 && seen.size < 200; n++) await sleep(50);
+    await until("all are completed", async () => seen.size === 200 && (await isEmpty(receiver)));
     await subscription.close();
-    assert.equal(seen.size, 200);
     assert.deepEqual(problems, []);
   });
   await empty(queue);
@@ -305,59 +322,51 @@ await scenario("iterate", async () => {
   await empty(queue);
 });
 
-await scenario("a lock is renewed by itself beyond its time", async () => {
-  const sender = client.createSender("brief");
-  await sender.sendMessages({ body: "held" });
-  await using(client.createReceiver("brief", { maxAutoLockRenewalDurationInMs: 30_000 }), async (receiver) => {
-    const [message] = await receive(receiver, 1);
-    await sleep(4_000);
-    await nothing(receiver);
-    await receiver.completeMessage(message);
-    await empty(receiver);
-  });
-  await sender.close();
+await scenario("a renewal extends a lock", async () => {
+  await plain.sendMessages({ body: "held" });
+  const [message] = await receive(queue, 1);
+  const before = message.lockedUntilUtc;
+  await until("a renewal extends the lock", async () => (await queue.renewMessageLock(message)) > before);
+  await nothingToReceive();
+  await queue.completeMessage(message);
+  await empty(queue);
 });
 
 await scenario("a lock that lapsed: nothing is settled, and the message comes again", async () => {
-  const sender = client.createSender("brief");
-  await sender.sendMessages({ body: "slow" });
-  await using(client.createReceiver("brief", { maxAutoLockRenewalDurationInMs: 0 }), async (receiver) => {
-    const [message] = await receive(receiver, 1);
-    await sleep(2_500);
-    await fails("MessageLockLost", () => receiver.completeMessage(message));
-    const [again] = await receive(receiver, 1);
+  await plain.sendMessages({ body: "slow" });
+  await using(client.createReceiver("plain", { maxAutoLockRenewalDurationInMs: 0 }), async (receiver) => {
+    const [message] = await withShortLocks("plain", () => receive(receiver, 1));
+    const [again] = await receive(queue, 1);
     assert.equal(again.deliveryCount, 1);
-    await receiver.completeMessage(again);
-    await empty(receiver);
+    await fails("MessageLockLost", () => receiver.completeMessage(message));
+    await queue.completeMessage(again);
   });
-  await sender.close();
+  await empty(queue);
 });
 
 await scenario("after too many deliveries it is a dead letter", async () => {
-  const sender = client.createSender("brief");
-  await sender.sendMessages({ body: "poison" });
-  await using(client.createReceiver("brief"), async (receiver) => {
+  await using(client.createSender("poison"), (sender) => sender.sendMessages({ body: "poison" }));
+  await using(client.createReceiver("poison"), async (receiver) => {
     for (let n = 0; n < 3; n++) await receiver.abandonMessage((await receive(receiver, 1))[0]);
-    await nothing(receiver);
+    await using(dead("poison"), async (letters) => {
+      const [letter] = await receive(letters, 1);
+      assert.equal(letter.deadLetterReason, "MaxDeliveryCountExceeded");
+      await letters.completeMessage(letter);
+    });
+    await empty(receiver);
   });
-  await using(dead("brief"), async (receiver) => {
-    const [letter] = await receive(receiver, 1);
-    assert.equal(letter.deadLetterReason, "MaxDeliveryCountExceeded");
-    await receiver.completeMessage(letter);
-  });
-  await sender.close();
 });
 
 await scenario("time to live: of the message, and of the queue into the dead letters", async () => {
   await plain.sendMessages({ body: "brief", timeToLive: 200 });
-  await sleep(600);
-  await nothing(queue);
   await using(client.createSender("mortal"), (sender) => sender.sendMessages({ body: "expires" }));
   await using(dead("mortal"), async (receiver) => {
     const [letter] = await receive(receiver, 1);
     assert.equal(letter.deadLetterReason, "TTLExpiredException");
     await receiver.completeMessage(letter);
   });
+  // The first message was sent earlier and had less time to live, so it has expired too.
+  await nothingToReceive();
 });
 
 await scenario("duplicates are dropped", async () => {
@@ -403,7 +412,7 @@ await scenario("a key that may only send, and one that may only listen", async (
   if (process.env.SPRAG_TEST_SERVICEBUS) return "(only with the broker that tests/sdk/run starts)";
   const holder = (name) =>
     new ServiceBusClient(connection.replace("RootManageSharedAccessKey", name).replace("SAS_KEY_VALUE", `${name}-key`), {
-      retryOptions: { maxRetries: 0, timeoutInMs: 3_000 },
+      retryOptions: { maxRetries: 0 },
     });
   const refused = (call) => fails("UnauthorizedAccess", call);
   await using(holder("sender"), async (sends) => {
@@ -427,9 +436,7 @@ async function fill(session, count = 3) {
 }
 
 async function empties(session) {
-  await using(await client.acceptSession("sessions", session, { receiveMode: "receiveAndDelete" }), async (receiver) => {
-    while ((await receiver.receiveMessages(10, { maxWaitTimeInMs: 500 })).length > 0);
-  });
+  await using(await client.acceptSession("sessions", session, { receiveMode: "receiveAndDelete" }), (receiver) => receive(receiver, 1));
 }
 
 await scenario("a session by name: order, state, renewal", async () => {
@@ -440,7 +447,8 @@ await scenario("a session by name: order, state, renewal", async () => {
     assert.equal(await session.getSessionState(), null);
     await session.setSessionState(Buffer.from("one"));
     assert.equal(String(await session.getSessionState()), "one");
-    assert((await session.renewSessionLock()) > new Date());
+    const before = session.sessionLockedUntilUtc;
+    await until("a renewal extends the lock", async () => (await session.renewSessionLock()) > before);
     const got = await receive(session, 3);
     assert.deepEqual(bodies(got), ["A0", "A1", "A2"]);
     for (const message of got) await session.completeMessage(message);
@@ -458,11 +466,15 @@ await scenario("the next session, and none", async () => {
     assert.equal(session.sessionId, "N");
     for (const message of await receive(session, 3)) await session.completeMessage(message);
   });
-  await fails("ServiceTimeout", () => impatient.acceptNextSession("sessions"));
+  // The SDK passes this timeout to the broker.
+  await using(new ServiceBusClient(connection, { retryOptions: { maxRetries: 0, timeoutInMs: 500 } }), (waiting) =>
+    fails("ServiceTimeout", () => waiting.acceptNextSession("sessions")),
+  );
 });
 
 await scenario("a session that comes while somebody waits for it", async () => {
   const waiting = client.acceptNextSession("sessions");
+  // Either order passes. The delay makes it likely that the receiver is first, which no client can observe.
   await sleep(500);
   await fill("late", 1);
   await using(await waiting, async (session) => {
@@ -503,24 +515,18 @@ await scenario("deferred in a session", async () => {
 });
 
 await scenario("a session's lock lapses: its holder is told, the next one has it", async () => {
-  await using(client.createSender("brief-sessions"), (sender) => sender.sendMessages({ body: "x", sessionId: "L" }));
-  await using(await client.acceptSession("brief-sessions", "L", { maxAutoLockRenewalDurationInMs: 0 }), async (first) => {
+  await fill("L", 1);
+  await using(await client.acceptSession("sessions", "L", { maxAutoLockRenewalDurationInMs: 0 }), async (first) => {
     const [message] = await receive(first, 1);
-    await sleep(2_500);
+    await withShortLocks("sessions", () => first.renewSessionLock());
+    let second;
+    await until("the session is free", async () => {
+      second = await impatient.acceptSession("sessions", "L").catch((error) => assert.equal(error.code, "SessionCannotBeLocked"));
+      return second;
+    });
     await fails("SessionLockLost", () => first.completeMessage(message));
     await fails("SessionLockLost", () => first.getSessionState());
-  });
-  await using(await client.acceptSession("brief-sessions", "L"), async (second) => {
-    await second.completeMessage((await receive(second, 1))[0]);
-  });
-});
-
-await scenario("a session is renewed by itself beyond its time", async () => {
-  await using(client.createSender("brief-sessions"), (sender) => sender.sendMessages({ body: "x", sessionId: "R" }));
-  await using(await client.acceptSession("brief-sessions", "R", { maxAutoLockRenewalDurationInMs: 30_000 }), async (session) => {
-    const [message] = await receive(session, 1);
-    await sleep(4_000);
-    await session.completeMessage(message);
+    await using(second, async () => second.completeMessage((await receive(second, 1))[0]));
   });
 });
 
@@ -543,17 +549,16 @@ await scenario("a session that is subscribed to", async () => {
       processMessage: async (message) => void seen.push(message.body),
       processError: async ({ error }) => void seen.push(error),
     });
-    for (let n = 0; n < 200 && seen.length < 20; n++) await sleep(50);
+    await until("all are completed", async () => seen.length >= 20 && (await isEmpty(session)));
     await subscription.close();
     assert.deepEqual(seen, range(20).map((n) => `S${n}`));
-    await empty(session);
   });
 });
 
 await scenario("a topic: each subscription what its filter lets through", async () => {
   await using(client.createSender("shop"), async (topic) => {
     await topic.sendMessages(["red", "blue"].map((colour) => ({ body: colour, applicationProperties: { colour } })));
-    await topic.cancelScheduledMessages(await topic.scheduleMessages({ body: "never" }, later(60_000)));
+    await topic.cancelScheduledMessages(await topic.scheduleMessages({ body: "never" }, later(3_600_000)));
   });
   await using(client.createReceiver("shop", "all"), async (every) => {
     const [red, blue] = await receive(every, 2);
@@ -565,16 +570,14 @@ await scenario("a topic: each subscription what its filter lets through", async 
     const [message] = await receive(receiver, 1);
     assert.equal(message.body, "red");
     await receiver.completeMessage(message);
-    await nothing(receiver);
+    await empty(receiver);
   });
   await using(dead("shop", "all"), async (receiver) => {
     const [letter] = await receive(receiver, 1);
     assert.deepEqual([letter.body, letter.deadLetterReason], ["blue", "blue"]);
     await receiver.completeMessage(letter);
   });
-  await using(deleting("shop", "ruled"), async (receiver) => {
-    while ((await receiver.receiveMessages(10, { maxWaitTimeInMs: 500 })).length > 0);
-  });
+  await using(deleting("shop", "ruled"), (receiver) => receive(receiver, 2));
 });
 
 await scenario("rules: listed, added, removed, obeyed", async () => {
@@ -583,7 +586,7 @@ await scenario("rules: listed, added, removed, obeyed", async () => {
     await rules.createRule("cheap", { sqlExpression: "price < 10" }, { sqlExpression: "SET label = 'cheap'" });
     await rules.createRule("exact", { correlationId: "c", subject: "s", applicationProperties: { colour: "green", size: 7 } });
     await rules.deleteRule("$Default");
-    await assert.rejects(rules.createRule("cheap", { sqlExpression: "1=1" }));
+    await fails("MessagingEntityAlreadyExists", () => rules.createRule("cheap", { sqlExpression: "1=1" }));
     await assert.rejects(rules.createRule("wrong", { sqlExpression: "price <" }));
     await assert.rejects(rules.deleteRule("no such rule"));
     const listed = (await rules.getRules()).sort((one, other) => one.name.localeCompare(other.name));
@@ -595,6 +598,7 @@ await scenario("rules: listed, added, removed, obeyed", async () => {
     assert.equal(listed[1].filter.applicationProperties.colour, "green");
     assert.equal(Number(listed[1].filter.applicationProperties.size), 7);
 
+    await rules.createRule("none", { sqlExpression: "1=0" });
     await using(client.createSender("shop"), (topic) =>
       topic.sendMessages([
         { body: "dear", applicationProperties: { price: 100 } },
@@ -609,6 +613,7 @@ await scenario("rules: listed, added, removed, obeyed", async () => {
     });
     await rules.deleteRule("cheap");
     await rules.deleteRule("exact");
+    await rules.deleteRule("none");
     await rules.createRule("$Default", { sqlExpression: "1=1" });
   });
   await using(deleting("shop", "all"), (receiver) => receive(receiver, 3));

@@ -8,23 +8,35 @@ let passed = 0;
 
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
+// The hang guard, in milliseconds, of a wait for a condition.
+export const PATIENCE = 60_000;
+
+export async function until(what, look) {
+  const began = Date.now();
+  while (!(await look())) {
+    if (Date.now() - began > PATIENCE) throw new Error(`waited ${PATIENCE} ms in vain: ${what}`);
+    await sleep(50);
+  }
+}
+
 export async function scenario(name, action) {
   if (!name.includes(only)) return;
   const began = Date.now();
   const seconds = () => `(${((Date.now() - began) / 1000).toFixed(2)} s)`;
-  let timer;
+  // Longer than PATIENCE, so that a wait can first report its condition.
+  const guard = setTimeout(() => {
+    console.log(`FAIL "${name}" hangs`);
+    process.exit(1);
+  }, 2 * PATIENCE);
   try {
-    const late = new Promise((_, reject) => {
-      timer = setTimeout(() => reject(new Error("not within 60 seconds")), 60_000);
-    });
-    const said = await Promise.race([action(), late]);
+    const said = await action();
     passed += 1;
     console.log(`ok   ${name} ${seconds()}${said === undefined ? "" : ` ${said}`}`);
   } catch (error) {
     failed.push(name);
     console.log(`FAIL ${name} ${seconds()}: ${error.stack}`);
   } finally {
-    clearTimeout(timer);
+    clearTimeout(guard);
   }
 }
 

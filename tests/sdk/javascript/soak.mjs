@@ -2,12 +2,18 @@
 // completed comes again, and each session comes in the order in which it was sent.
 
 import { createRequire } from "node:module";
-import { connection, sleep } from "./scenario.mjs";
+import { createInterface } from "node:readline";
+import { PATIENCE, connection, sleep } from "./scenario.mjs";
 
 const require = createRequire(import.meta.url);
 const { ServiceBusClient } = require("@azure/service-bus");
 
-const until = Date.now() + Number(process.env.SPRAG_SECONDS) * 1_000;
+const QUEUES = ["soak", "soak-sessions"];
+// A round ends when each queue has accepted and completed this many messages. Senders pause at the quota, except in a timed run.
+const ROUND = 50;
+const QUOTA = Number(process.env.SPRAG_SECONDS) ? Infinity : 4 * ROUND;
+const newRound = () => Object.fromEntries(QUEUES.map((queue) => [queue, { sent: 0, completed: 0 }]));
+let round = newRound();
 const accepted = new Set();
 // What was handed to us may be completed although we never heard of it, so only what was never handed to us is lost.
 const handed = new Set();
@@ -16,7 +22,8 @@ const again = [];
 // Ids of each session's messages as they came first.
 const order = new Map();
 let faults = 0;
-let stop = false;
+let lastError;
+let isSending = true;
 
 // Faults surface as events of connections that nobody listens to any more.
 process.on("uncaughtException", () => void (faults += 1));
@@ -28,7 +35,7 @@ const client = () => new ServiceBusClient(connection, { retryOptions: { maxRetri
 // A call of the SDK whose connection was cut may never end; a user would give it up and take another client, and so do we. What the broker owes us
 // must come to that one.
 let hung = 0;
-const LONGEST = 30_000;
+const LONGEST = 5_000;
 
 async function bounded(call) {
   let timer;
@@ -50,7 +57,8 @@ async function withClient(goes, action) {
     const own = client();
     try {
       while (goes()) await action(own);
-    } catch {
+    } catch (error) {
+      lastError = error;
       faults += 1;
       await sleep(100);
     } finally {
@@ -61,14 +69,15 @@ async function withClient(goes, action) {
 
 async function send(queue, sessions) {
   let number = 0;
-  let sent = 0;
-  // A call that hangs can use up the time, so each sender also has a minimum.
-  const isSending = () => Date.now() < until || sent < 100;
   await withClient(
-    isSending,
+    () => isSending,
     async (own) => {
       const sender = own.createSender(queue);
-      while (isSending()) {
+      while (isSending) {
+        if (round[queue].sent >= QUOTA) {
+          await sleep(20);
+          continue;
+        }
         const ids = Array.from({ length: 1 + (number % 5) }, (_, n) => `${queue}-${number + n}`);
         number += ids.length;
         const messages = ids.map((messageId) => ({
@@ -78,7 +87,7 @@ async function send(queue, sessions) {
         }));
         await bounded(sender.sendMessages(messages));
         for (const id of ids) accepted.add(id);
-        sent += ids.length;
+        round[queue].sent += ids.length;
       }
     },
   );
@@ -92,30 +101,32 @@ async function take(receiver) {
       order.get(message.sessionId).push(message.messageId);
     }
     handed.add(message.messageId);
-    if (completed.has(message.messageId)) again.push(message.messageId);
     await receiver.completeMessage(message);
+    // Checked after completing: a delivery can wait in a buffer while another receiver takes over its session.
+    if (completed.has(message.messageId)) again.push(message.messageId);
     completed.add(message.messageId);
+    round[receiver.entityPath].completed += 1;
   }
   return got.length;
 }
 
 async function receive(queue) {
   await withClient(
-    () => !stop,
+    () => true,
     async (own) => {
       const receiver = own.createReceiver(queue, { maxAutoLockRenewalDurationInMs: 0 });
-      while (!stop) await bounded(take(receiver));
+      for (;;) await bounded(take(receiver));
     },
   );
 }
 
 async function receiveSessions(queue) {
   await withClient(
-    () => !stop,
+    () => true,
     async (own) => {
       const session = await bounded(own.acceptNextSession(queue));
       try {
-        while (!stop && (await bounded(take(session))) > 0);
+        while ((await bounded(take(session))) > 0);
       } finally {
         await Promise.race([session.close(), sleep(1_000)]);
       }
@@ -123,29 +134,51 @@ async function receiveSessions(queue) {
   );
 }
 
-void send("soak", false);
-void send("soak-sessions", true);
+let senders = QUEUES.length;
+for (const queue of QUEUES) void send(queue, queue === "soak-sessions").then(() => (senders -= 1));
 void receive("soak");
 void receiveSessions("soak-sessions");
 void receiveSessions("soak-sessions");
 
 const lost = () => [...accepted].filter((id) => !handed.has(id));
-const hasEnough = () => order.size > 3 && accepted.size > 100;
-// A backlog can take long to drain, so a message counts as lost only when nothing new arrives.
-let [progressAt, received] = [until, 0];
-while (Date.now() < progressAt + 120_000) {
-  await sleep(500);
-  if (handed.size > received) [progressAt, received] = [Math.max(until, Date.now()), handed.size];
-  if (Date.now() > until + 6_000 && lost().length === 0 && hasEnough()) break;
+
+// A backlog can take long to drain, so the wait fails only when nothing new arrives.
+async function wait(what, condition) {
+  let [received, progressAt] = [handed.size, Date.now()];
+  while (!(await condition())) {
+    if (handed.size > received) [received, progressAt] = [handed.size, Date.now()];
+    if (Date.now() - progressAt > PATIENCE) {
+      console.log(`FAIL JavaScript under faults: waited in vain until ${what}; missing ${lost().slice(0, 5)}, last error ${lastError}`);
+      process.exit(1);
+    }
+    await sleep(20);
+  }
 }
-stop = true;
+
+function runRound() {
+  round = newRound();
+  return wait("a round is complete", () => Object.values(round).every(({ sent, completed }) => Math.min(sent, completed) >= ROUND));
+}
+
+const faultsDone = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
+do {
+  await runRound();
+  console.log("ready");
+} while (!(await faultsDone.next()).done);
+// In each session, these messages follow any that the last fault brought back.
+await runRound();
+isSending = false;
+await wait("the senders have stopped", () => senders === 0);
+await wait("all accepted messages have arrived", () => lost().length === 0);
+const peeking = new ServiceBusClient(connection).createReceiver("soak");
+await wait("the queue is empty", async () => (await peeking.peekMessages(250, { fromSequenceNumber: require("long").ONE })).length === 0);
 // A send that failed may have arrived at any time.
 const numbers = (ids) => ids.filter((id) => accepted.has(id)).map((id) => Number(id.split("-").at(-1)));
 const isMixed = (ids) => numbers(ids).some((number, at, all) => at > 0 && number < all[at - 1]);
 const mixed = [...order.keys()].filter((session) => isMixed(order.get(session)));
-const good = lost().length === 0 && again.length === 0 && mixed.length === 0 && hasEnough();
+const good = again.length === 0 && mixed.length === 0 && order.size > 3;
 console.log(
   `${good ? "ok  " : "FAIL"} JavaScript under faults: ${accepted.size} accepted, ${completed.size} completed, ${faults} errors (${hung} calls hung),`,
-  `lost ${lost().slice(0, 5)} (${lost().length}), again ${again.slice(0, 5)}, out of order: sessions ${mixed} of ${order.size}`,
+  `again ${again.slice(0, 5)}, out of order: sessions ${mixed} of ${order.size}`,
 );
 process.exit(good ? 0 : 1);

@@ -7,9 +7,6 @@ when it is not the emulator's. One line per scenario; exits with 1 when one fail
 
 import asyncio
 import os
-import sys
-import time
-import traceback
 from datetime import datetime, timedelta, timezone
 from importlib.metadata import version
 
@@ -29,6 +26,8 @@ from azure.servicebus.management import (
     SqlRuleFilter,
     TrueRuleFilter,
 )
+
+import scenario as suite
 
 ENDPOINT = os.environ["SPRAG_ADMINISTRATION"]
 KEY = os.environ.get("SPRAG_ADMINISTRATION_KEY", "SAS_KEY_VALUE")
@@ -54,19 +53,11 @@ def client(**kwargs):
 
 admin = client()
 messages = ServiceBusClient.from_connection_string(os.environ["SPRAG_SERVICEBUS"])
-failed = []
 print(f"azure-servicebus {version('azure-servicebus')}, administration", flush=True)
 
 
 def scenario(function):
-    name, started = function.__name__.replace("_", " "), time.monotonic()
-    try:
-        function()
-        print(f"ok   {name} ({time.monotonic() - started:.2f} s)", flush=True)
-    except Exception as error:  # pylint: disable=broad-except
-        failed.append(name)
-        print(f"FAIL {name}: {type(error).__name__}: {str(error)[:500]}", flush=True)
-        traceback.print_exc()
+    suite.scenario(function.__name__.replace("_", " "))(function)
 
 
 def expect(kind, call, part=""):
@@ -178,7 +169,7 @@ def queue_runtime_properties():
 def take(receiver, count):
     got = []
     while len(got) < count:
-        more = receiver.receive_messages(count - len(got), max_wait_time=5)
+        more = receiver.receive_messages(count - len(got), max_wait_time=suite.PATIENCE)
         assert more, f"{len(got)} of {count} messages came"
         got += more
     return got
@@ -390,7 +381,7 @@ def rules_are_obeyed():
         got = take(receiver, 3)
         assert [str(message) for message in got] == ["dear", "letter", "quick"], got
         assert got[0].application_properties == {b"price": 6, b"RuleName": b"sql"}, got[0].application_properties
-        assert not receiver.receive_messages(1, max_wait_time=1)
+        assert not receiver.peek_messages(1, sequence_number=1)
     admin.delete_topic(topic)
 
 
@@ -445,5 +436,4 @@ def all_is_removed():
     assert not left, left
 
 
-print(f"{len(failed)} failed" if failed else "all passed", flush=True)
-sys.exit(1 if failed else 0)
+suite.end()

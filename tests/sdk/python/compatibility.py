@@ -1,8 +1,9 @@
 """Azure behaviour that the Python SDK depends on. SPRAG_TIER is the broker's emulated tier, or empty."""
 
 import asyncio
+import itertools
 import os
-import uuid
+import random
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -11,11 +12,11 @@ from azure.servicebus import ServiceBusClient, ServiceBusMessage, ServiceBusRece
 from azure.servicebus.aio import ServiceBusClient as AsyncClient
 from azure.servicebus.exceptions import ServiceBusAuthenticationError
 from azure.servicebus.management import CorrelationRuleFilter, ServiceBusAdministrationClient
-from scenario import CONNECTION, end, equal, raises, scenario
+from scenario import CONNECTION, PATIENCE, end, equal, raises, scenario
 
 KEY = "SharedAccessKeyName=RootManageSharedAccessKey;SharedAccessKey=SAS_KEY_VALUE"
 DELETE = ServiceBusReceiveMode.RECEIVE_AND_DELETE
-WAIT = 30
+QUEUE_NUMBERS = itertools.count()
 
 client = ServiceBusClient.from_connection_string(CONNECTION, retry_total=0)
 admin = ServiceBusAdministrationClient.from_connection_string(
@@ -24,7 +25,7 @@ admin = ServiceBusAdministrationClient.from_connection_string(
 
 
 def create_queue(**settings: Any) -> str:
-    return admin.create_queue(uuid.uuid4().hex, **settings).name
+    return admin.create_queue(f"queue-{next(QUEUE_NUMBERS)}", **settings).name
 
 
 def send(queue: str, *messages: ServiceBusMessage) -> None:
@@ -39,10 +40,10 @@ def resend() -> None:
     original = ServiceBusMessage("x", message_id="id", partition_key="key", application_properties={"a": "b"})
     original.raw_amqp_message.delivery_annotations = {"hop": 1}
     send(source, original)
-    with client.get_queue_receiver(source, max_wait_time=WAIT) as receiver:
+    with client.get_queue_receiver(source, max_wait_time=PATIENCE) as receiver:
         send(target, next(receiver), original)
     equal(admin.get_queue_runtime_properties(target).active_message_count, 1)
-    with client.get_queue_receiver(target, receive_mode=DELETE, max_wait_time=WAIT) as receiver:
+    with client.get_queue_receiver(target, receive_mode=DELETE, max_wait_time=PATIENCE) as receiver:
         copy = next(receiver)
     equal((copy.message_id, copy.partition_key, copy.application_properties), ("id", "key", {b"a": b"b"}))
     equal(copy.raw_amqp_message.delivery_annotations, {b"hop": 1})
@@ -87,12 +88,12 @@ async def exchange_over_websockets(queue: str) -> None:
         custom_endpoint_address=os.environ["SPRAG_TLS"],
         connection_verify=os.environ["SPRAG_CERTIFICATE"],
     )
-    body = os.urandom(200_000)
+    body = random.Random(os.environ["SPRAG_SEED"]).randbytes(200_000)
     async with connection:
         sender, receiver = connection.get_queue_sender(queue), connection.get_queue_receiver(queue)
         await sender.send_messages(ServiceBusMessage(body))
         for _ in range(2):
-            [message] = await receiver.receive_messages(max_wait_time=WAIT)
+            [message] = await receiver.receive_messages(max_wait_time=PATIENCE)
             assert b"".join(message.body) == body
             await sender.send_messages(message)
             await receiver.complete_message(message)
@@ -122,7 +123,7 @@ if os.environ["SPRAG_TIER"]:
     def received_fields() -> None:
         queue = create_queue()
         send(queue, ServiceBusMessage("x"))
-        with client.get_queue_receiver(queue, receive_mode=DELETE, max_wait_time=WAIT) as receiver:
+        with client.get_queue_receiver(queue, receive_mode=DELETE, max_wait_time=PATIENCE) as receiver:
             raw = next(receiver).raw_amqp_message
         equal(set(raw.annotations or {}), {b"x-opt-enqueued-time", b"x-opt-sequence-number"})
         assert raw.header is not None

@@ -1,22 +1,15 @@
 """Runs `sprag dev` for a suite. SPRAG_COMMAND is the path of the binary."""
 
+import atexit
 import contextlib
 import json
 import os
 import signal
 import subprocess
-import time
+
+from scenario import PATIENCE, until
 
 COMMAND = os.environ["SPRAG_COMMAND"]
-PATIENCE = 60
-
-
-def until(what, look):
-    began = time.monotonic()
-    while not (found := look()):
-        assert time.monotonic() - began < PATIENCE, f"waited {PATIENCE} s in vain: {what}"
-        time.sleep(0.05)
-    return found
 
 
 class Host:
@@ -29,6 +22,7 @@ class Host:
         ports = ["--console", "127.0.0.1:0", "--amqp", "127.0.0.1:0", "--administration", "off"]
         log = open(folder / "log", "a")
         self.process = subprocess.Popen([COMMAND, "dev", str(folder), *ports], stdout=log, stderr=log)
+        atexit.register(self.process.kill)
         self.amqp = until("the host is ready", self.address)
 
     def address(self):

@@ -11,8 +11,8 @@ import tempfile
 
 from azure.servicebus import ServiceBusClient, ServiceBusMessage
 
-from dev_host import Host, until
-from scenario import end, scenario
+from dev_host import Host
+from scenario import end, scenario, until
 
 component = os.environ["SPRAG_COMPONENT"]
 SESSIONS = ["anna", "bo", "cy"]

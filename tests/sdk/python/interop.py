@@ -10,8 +10,8 @@ from pathlib import Path
 
 from azure.core.messaging import CloudEvent as AzureCloudEvent
 from cloudevents.core.bindings import amqp
-from dev_host import Host, until
-from scenario import end, equal, scenario
+from dev_host import Host
+from scenario import end, equal, scenario, until
 
 SAMPLE = Path(__file__).resolve().parents[3] / "samples/interop"
 sys.path.append(str(SAMPLE))

@@ -4,20 +4,23 @@ The entities are those of tests/sdk/entities. Every scenario leaves its entities
 """
 
 import asyncio
+import contextlib
 import datetime
 import os
+import threading
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 from azure.servicebus import (
     NEXT_AVAILABLE_SESSION,
-    AutoLockRenewer,
     ServiceBusClient,
     ServiceBusMessage,
     ServiceBusMessageState,
     ServiceBusReceiveMode,
     ServiceBusSubQueue,
 )
+from azure.servicebus._pyamqp.client import AMQPClient
 from azure.servicebus.aio import ServiceBusClient as AsyncClient
 from azure.servicebus.amqp import AmqpAnnotatedMessage, AmqpMessageBodyType, AmqpMessageHeader, AmqpMessageProperties
 from azure.servicebus.exceptions import (
@@ -31,8 +34,13 @@ from azure.servicebus.exceptions import (
     SessionCannotBeLockedError,
     SessionLockLostError,
 )
+from azure.servicebus.management import ServiceBusAdministrationClient
 
-from scenario import CONNECTION, TLS, after_each, end, equal, raises, scenario
+from scenario import CONNECTION, PATIENCE, TLS, after_each, end, equal, raises, scenario, until
+
+# The SDK's keep-alive thread cannot be turned off for a receiver without prefetch. It releases and so reorders messages
+# when a scenario is slow, and it delays each close by up to a second.
+AMQPClient._keep_alive = lambda self: None
 
 client = ServiceBusClient.from_connection_string(CONNECTION, **TLS)
 impatient = ServiceBusClient.from_connection_string(CONNECTION, retry_total=0, **TLS)
@@ -46,12 +54,26 @@ def body(message):
     return b"".join(message.body)
 
 
-def receive(receiver, count, wait=5):
-    got, until = [], time.monotonic() + wait
-    while len(got) < count and time.monotonic() < until:
-        got += receiver.receive_messages(count - len(got), max_wait_time=1)
-    equal(len(got), count)
+def receive(receiver, count):
+    got = []
+    while len(got) < count:
+        more = receiver.receive_messages(count - len(got), max_wait_time=PATIENCE)
+        assert more, f"{len(got)} of {count} messages arrived"
+        got += more
     return got
+
+
+@contextlib.contextmanager
+def lock_duration(name, seconds):
+    """Sets the duration of the locks that are taken or renewed in the block."""
+    with ServiceBusAdministrationClient.from_connection_string(os.environ["SPRAG_ADMINISTRATION_CONNECTION"]) as admin:
+        settings = admin.get_queue(name)
+        usual = settings.lock_duration
+        admin.update_queue(settings, lock_duration=datetime.timedelta(seconds=seconds))
+        try:
+            yield
+        finally:
+            admin.update_queue(settings, lock_duration=usual)
 
 
 def empty(receiver):
@@ -71,7 +93,8 @@ class raises_context:
         return True
 
 
-plain = client.get_queue_sender("plain")
+# The socket timeout also limits writes; by default to 0.2 s.
+plain = client.get_queue_sender("plain", socket_timeout=PATIENCE)
 queue = client.get_queue_receiver("plain")
 
 
@@ -83,6 +106,14 @@ def replace_receiver() -> None:
 
 
 after_each.append(replace_receiver)
+
+
+def nothing_to_receive():
+    """Checks that a marker, sent now, is the next message of the queue `plain`."""
+    plain.send_messages(ServiceBusMessage("marker"))
+    [message] = receive(queue, 1)
+    equal(str(message), "marker")
+    queue.complete_message(message)
 
 
 @scenario("send one message and complete it")
@@ -125,7 +156,7 @@ def _():
     equal((properties[b"text"], properties[b"int"]), (b"x", 7))
     equal((properties[b"float"], properties[b"yes"], properties[b"none"]), (1.5, True, None))
     equal((properties[b"bytes"], properties[b"uuid"]), (b"bytes", uuid.UUID(int=7)))
-    assert got.enqueued_time_utc <= utc(1) and got.sequence_number > 0 and got.enqueued_sequence_number > 0
+    assert utc(-3600) < got.enqueued_time_utc <= utc(1) and got.sequence_number > 0 and got.enqueued_sequence_number > 0
     queue.complete_message(got)
 
 
@@ -156,6 +187,15 @@ def _():
         queue.complete_message(got)
 
 
+@scenario("message ids keep their types and their full length")
+def _():
+    for sent, expected in [(uuid.UUID(int=7), uuid.UUID(int=7)), (b"\xff\x00", b"\xff\x00"), ("é" * 64, "é".encode() * 64)]:
+        plain.send_messages(AmqpAnnotatedMessage(data_body=b"x", properties=AmqpMessageProperties(message_id=sent)))
+        [got] = receive(queue, 1)
+        equal(got.raw_amqp_message.properties.message_id, expected)
+        queue.complete_message(got)
+
+
 @scenario("a list is sent as a batch, in order")
 def _():
     plain.send_messages([ServiceBusMessage(f"{n}", message_id=f"{n}") for n in range(50)])
@@ -178,17 +218,17 @@ def _():
         pass
     plain.send_messages(batch)
     with client.get_queue_receiver("plain", receive_mode=ServiceBusReceiveMode.RECEIVE_AND_DELETE, prefetch_count=200) as deleting:
-        receive(deleting, count, wait=30)
+        receive(deleting, count)
     empty(queue)
     return f"{count} of {batch.max_size_in_bytes} bytes"
 
 
 @scenario("a large message over many frames")
 def _():
-    sender, receiver = client.get_queue_sender("large"), client.get_queue_receiver("large")
-    large = bytes(n % 251 for n in range(5_000_000))
+    sender, receiver = client.get_queue_sender("large", socket_timeout=PATIENCE), client.get_queue_receiver("large")
+    large = bytes(range(251)) * 20_000
     sender.send_messages(ServiceBusMessage(large))
-    [message] = receive(receiver, 1, wait=20)
+    [message] = receive(receiver, 1)
     assert body(message) == large
     receiver.complete_message(message)
     sender.close(), receiver.close()
@@ -226,6 +266,7 @@ def _():
         [seen] = dead.peek_messages(5)
         equal(seen.dead_letter_reason, "why")
         [letter] = receive(dead, 1)
+        equal([str(m) for m in dead.peek_messages(5, sequence_number=1)], ["bad"])
         equal((str(letter), letter.dead_letter_reason, letter.dead_letter_error_description), ("bad", "why", "because"))
         dead.complete_message(letter)
         empty(dead)
@@ -235,7 +276,6 @@ def _():
 @scenario("transfer dead letters are there and empty")
 def _():
     with client.get_queue_receiver("plain", sub_queue=ServiceBusSubQueue.TRANSFER_DEAD_LETTER) as transfer:
-        equal(transfer.receive_messages(1, max_wait_time=1), [])
         equal(transfer.peek_messages(1), [])
 
 
@@ -246,7 +286,7 @@ def _():
     for message in receive(queue, 4):
         numbers.append(message.sequence_number)
         queue.defer_message(message)
-    equal(queue.receive_messages(1, max_wait_time=1), [])
+    nothing_to_receive()
     equal({m.state for m in queue.peek_messages(10, sequence_number=1)}, {ServiceBusMessageState.DEFERRED})
     one, two, three, four = queue.receive_deferred_messages(numbers)
     equal((str(one), one.state), ("later 0", ServiceBusMessageState.DEFERRED))
@@ -279,24 +319,23 @@ def _():
     empty(queue)
 
 
-@scenario("schedule, peek as scheduled, receive when it is due")
+@scenario("a scheduled message is received when it is due")
 def _():
-    [number] = plain.schedule_messages(ServiceBusMessage("due"), utc(2))
-    [seen] = queue.peek_messages(5, sequence_number=1)
-    equal((seen.state, seen.sequence_number), (ServiceBusMessageState.SCHEDULED, number))
-    began = time.monotonic()
+    due = utc(1).replace(microsecond=0) + datetime.timedelta(seconds=1)
+    [number] = plain.schedule_messages(ServiceBusMessage("due"), due)
     [message] = receive(queue, 1)
-    assert 0.5 < time.monotonic() - began < 4
+    assert utc(0) >= due
     equal((message.state, message.enqueued_sequence_number), (ServiceBusMessageState.ACTIVE, number))
     queue.complete_message(message)
 
 
 @scenario("schedule by the message's own property, several at once, and cancel")
 def _():
-    plain.send_messages(ServiceBusMessage("own", scheduled_enqueue_time_utc=utc(60)))
-    numbers = plain.schedule_messages([ServiceBusMessage("a"), ServiceBusMessage("b")], utc(60))
+    plain.send_messages(ServiceBusMessage("own", scheduled_enqueue_time_utc=utc(3600)))
+    numbers = plain.schedule_messages([ServiceBusMessage("a"), ServiceBusMessage("b")], utc(3600))
     seen = queue.peek_messages(5, sequence_number=1)
     equal([str(m) for m in seen], ["own", "a", "b"])
+    equal([(m.state, m.sequence_number) for m in seen[1:]], [(ServiceBusMessageState.SCHEDULED, n) for n in numbers])
     plain.cancel_scheduled_messages(numbers)
     plain.cancel_scheduled_messages(seen[0].sequence_number)
     with impatient.get_queue_sender("plain") as sender:
@@ -311,6 +350,7 @@ def _():
         equal([str(m) for m in peeking.peek_messages(2)], ["0", "1"])
         rest = peeking.peek_messages(9)
         equal([str(m) for m in rest], ["2", "3", "4"])
+        equal({m.state for m in rest}, {ServiceBusMessageState.ACTIVE})
         equal([str(m) for m in peeking.peek_messages(1, sequence_number=rest[1].sequence_number)], ["3"])
     for message in receive(queue, 5):
         queue.complete_message(message)
@@ -328,78 +368,92 @@ def _():
 @scenario("iterate with prefetch")
 def _():
     plain.send_messages([ServiceBusMessage(f"{n}") for n in range(100)])
-    count = 0
-    with client.get_queue_receiver("plain", max_wait_time=1, prefetch_count=20) as iterating:
-        for message in iterating:
-            iterating.complete_message(message)
-            count += 1
-    equal(count, 100)
+    with client.get_queue_receiver("plain", max_wait_time=PATIENCE, prefetch_count=20) as iterating:
+        for _ in range(100):
+            iterating.complete_message(next(iterating))
     empty(queue)
 
 
-@scenario("an empty receive drains in time, and the link goes on")
+@scenario("an empty receive ends, and the link goes on")
 def _():
-    began = time.monotonic()
-    equal(queue.receive_messages(10, max_wait_time=1), [])
-    assert 0.9 < time.monotonic() - began < 3
-    plain.send_messages(ServiceBusMessage("after"))
+    with client.get_queue_receiver("plain") as receiver:
+        began = time.monotonic()
+        equal(receiver.receive_messages(10, max_wait_time=0.5), [])
+        assert time.monotonic() - began > 0.4
+        plain.send_messages(ServiceBusMessage("after"))
+        [message] = receive(receiver, 1)
+        receiver.complete_message(message)
+
+
+@scenario("receives that time out while messages arrive leave none locked")
+def _():
+    got = []
+    with client.get_queue_receiver("plain", socket_timeout=0.01) as receiver, ThreadPoolExecutor() as pool:
+        sending = pool.submit(lambda: [plain.send_messages(ServiceBusMessage(f"{n}")) for n in range(50)])
+        while not sending.done():
+            got += receiver.receive_messages(3, max_wait_time=0.001)
+        sending.result()
+        got += receive(receiver, 50 - len(got))
+        equal([(str(m), m.delivery_count) for m in got], [(f"{n}", 0) for n in range(50)])
+        for message in got:
+            receiver.complete_message(message)
+    empty(queue)
+
+
+@scenario("a renewal sets the time at which a lock expires")
+def _():
+    plain.send_messages(ServiceBusMessage("held"))
     [message] = receive(queue, 1)
-    queue.complete_message(message)
-
-
-@scenario("renew a lock beyond its time")
-def _():
-    with client.get_queue_receiver("brief") as brief, client.get_queue_sender("brief") as sender:
-        sender.send_messages(ServiceBusMessage("held"))
-        [message] = receive(brief, 1)
-        renewer = AutoLockRenewer(max_lock_renewal_duration=30)
-        renewer.register(brief, message)
-        time.sleep(4)
-        # By a receiver of its own: while this SDK waits on a connection, nothing is sent on it, so that no lock would be renewed.
-        with client.get_queue_receiver("brief") as other:
-            equal(other.receive_messages(1, max_wait_time=1), [])
-        brief.complete_message(message)
-        renewer.close()
-        empty(brief)
+    until("a renewal extends the lock", lambda before=message.locked_until_utc: queue.renew_message_lock(message) > before)
+    nothing_to_receive()
+    with lock_duration("plain", 1):
+        queue.renew_message_lock(message)
+    [again] = receive(queue, 1)
+    equal((str(again), again.delivery_count), ("held", 1))
+    queue.renew_message_lock(again)
+    queue.complete_message(again)
+    empty(queue)
 
 
 @scenario("a lock that lapsed: nothing is settled, and the message comes again")
 def _():
-    with client.get_queue_receiver("brief") as brief, client.get_queue_sender("brief") as sender:
-        sender.send_messages(ServiceBusMessage("slow"))
-        [message] = receive(brief, 1)
-        time.sleep(2.5)
-        raises(MessageLockLostError, lambda: brief.complete_message(message))
-        [again] = receive(brief, 1)
+    with client.get_queue_receiver("plain") as first:
+        plain.send_messages(ServiceBusMessage("slow"))
+        with lock_duration("plain", 1):
+            [message] = receive(first, 1)
+        [again] = receive(queue, 1)
         equal(again.delivery_count, 1)
-        brief.complete_message(again)
-        empty(brief)
+        raises(MessageLockLostError, lambda: first.renew_message_lock(message))
+        raises(MessageLockLostError, lambda: first.complete_message(message))
+    queue.complete_message(again)
+    empty(queue)
 
 
 @scenario("after too many deliveries it is a dead letter")
 def _():
-    with client.get_queue_receiver("brief") as brief, client.get_queue_sender("brief") as sender:
+    with client.get_queue_receiver("poison") as receiver, client.get_queue_sender("poison") as sender:
         sender.send_messages(ServiceBusMessage("poison"))
-        for _ in range(3):
-            [message] = receive(brief, 1)
-            brief.abandon_message(message)
-        equal(brief.receive_messages(1, max_wait_time=1), [])
-        with client.get_queue_receiver("brief", sub_queue="deadletter") as dead:
+        for count in range(3):
+            [message] = receive(receiver, 1)
+            equal(message.delivery_count, count)
+            receiver.abandon_message(message)
+        with client.get_queue_receiver("poison", sub_queue="deadletter") as dead:
             [letter] = receive(dead, 1)
             equal(letter.dead_letter_reason, "MaxDeliveryCountExceeded")
             dead.complete_message(letter)
+        empty(receiver)
 
 
 @scenario("time to live: of the message, and of the queue into the dead letters")
 def _():
     plain.send_messages(ServiceBusMessage("brief", time_to_live=datetime.timedelta(milliseconds=200)))
-    time.sleep(0.6)
-    equal(queue.receive_messages(1, max_wait_time=1), [])
     with client.get_queue_sender("mortal") as sender, client.get_queue_receiver("mortal", sub_queue="deadletter") as dead:
         sender.send_messages(ServiceBusMessage("expires"))
         [letter] = receive(dead, 1)
         equal(letter.dead_letter_reason, "TTLExpiredException")
         dead.complete_message(letter)
+    # The first message was sent earlier and had less time to live, so it has expired too.
+    nothing_to_receive()
 
 
 @scenario("duplicates are dropped")
@@ -410,9 +464,9 @@ def _():
         sender.send_messages([ServiceBusMessage("once", message_id="the same"), ServiceBusMessage("other", message_id="another")])
         got = receive(receiver, 2)
         equal([str(m) for m in got], ["once", "other"])
-        equal(receiver.receive_messages(1, max_wait_time=1), [])
         for message in got:
             receiver.complete_message(message)
+        empty(receiver)
 
 
 @scenario("forwarding")
@@ -475,54 +529,73 @@ def fill(*ids, count=3):
         sessions.send_messages([ServiceBusMessage(f"{session}{n}", session_id=session) for n in range(count)])
 
 
-def drain_session(name):
-    with client.get_queue_receiver("sessions", session_id=name, receive_mode="receiveanddelete") as session:
-        while session.receive_messages(10, max_wait_time=1):
-            pass
+def drain_session(name, count):
+    with accept(name, receive_mode="receiveanddelete", prefetch_count=20) as session:
+        equal([str(m) for m in receive(session, count)], [f"{name}{n}" for n in range(count)])
+
+
+def accept(name, **options):
+    """Waits until the session is free. The SDK closes a receiver without waiting for the broker."""
+
+    def attempt():
+        with contextlib.suppress(SessionCannotBeLockedError):
+            return client.get_queue_receiver("sessions", session_id=name, **options).__enter__()
+
+    return until(f"session {name} is free", attempt)
+
+
+def assert_held(name):
+    with raises_context(SessionCannotBeLockedError), impatient.get_queue_receiver("sessions", session_id=name):
+        pass
 
 
 @scenario("a session by name: order, state, renewal")
 def _():
-    fill("A", "B")
+    fill("A")
+    fill("B", count=50)
     with client.get_queue_receiver("sessions", session_id="A") as session:
         equal(session.session.session_id, "A")
         assert session.session.locked_until_utc > utc(0)
         equal(session.session.get_state(), None)
         session.session.set_state(b"one")
         equal(session.session.get_state(), b"one")
-        assert session.session.renew_lock() > utc(0)
+        until("a renewal extends the lock", lambda before=session.session.locked_until_utc: session.session.renew_lock() > before)
+        assert_held("A")
         got = receive(session, 3)
         equal([str(m) for m in got], ["A0", "A1", "A2"])
         equal(got[0].session_id, "A")
         for message in got:
             session.complete_message(message)
-    with client.get_queue_receiver("sessions", session_id="A") as session:
+    with accept("A") as session:
         equal(session.session.get_state(), b"one")
+        session.session.set_state(b"")
+        equal(session.session.get_state(), b"")
         session.session.set_state(None)
         equal(session.session.get_state(), None)
-    drain_session("B")
+    drain_session("B", 50)
 
 
 @scenario("the next session, and none")
 def _():
     fill("N")
-    with client.get_queue_receiver("sessions", session_id=NEXT_AVAILABLE_SESSION, max_wait_time=5) as session:
+    with client.get_queue_receiver("sessions", session_id=NEXT_AVAILABLE_SESSION, max_wait_time=PATIENCE) as session:
         equal(session.session.session_id, "N")
         for message in receive(session, 3):
             session.complete_message(message)
-    began = time.monotonic()
-    with raises_context(OperationTimeoutError):
-        with impatient.get_queue_receiver("sessions", session_id=NEXT_AVAILABLE_SESSION, max_wait_time=2):
-            pass
-    assert time.monotonic() - began < 6
+    # Without a wait time, the broker's own applies: `--session-wait` in tests/sdk/run, and a minute on Azure.
+    for wait in (0.5, None):
+        with raises_context(OperationTimeoutError):
+            with impatient.get_queue_receiver("sessions", session_id=NEXT_AVAILABLE_SESSION, max_wait_time=wait):
+                pass
 
 
 @scenario("a session that comes while somebody waits for it")
 def _():
-    import threading
-
-    threading.Timer(1, lambda: fill("late", count=1)).start()
-    with client.get_queue_receiver("sessions", session_id=NEXT_AVAILABLE_SESSION, max_wait_time=10) as session:
+    # Either order passes. The delay makes it likely that the receiver is first, which no client can observe.
+    filling = threading.Timer(1, lambda: fill("late", count=1))
+    filling.start()
+    with client.get_queue_receiver("sessions", session_id=NEXT_AVAILABLE_SESSION, max_wait_time=PATIENCE) as session:
+        filling.join()
         equal(session.session.session_id, "late")
         [message] = receive(session, 1)
         session.complete_message(message)
@@ -532,10 +605,8 @@ def _():
 def _():
     fill("H", count=1)
     with client.get_queue_receiver("sessions", session_id="H"):
-        with raises_context(SessionCannotBeLockedError):
-            with impatient.get_queue_receiver("sessions", session_id="H"):
-                pass
-    with client.get_queue_receiver("sessions", session_id="H") as session:
+        assert_held("H")
+    with accept("H") as session:
         [message] = receive(session, 1)
         session.complete_message(message)
 
@@ -564,35 +635,36 @@ def _():
         equal(seen.state, ServiceBusMessageState.DEFERRED)
         [first] = session.receive_deferred_messages(first.sequence_number)
         session.complete_message(first)
+        empty(session)
 
 
 @scenario("a session's lock lapses: its holder is told, the next one has it")
 def _():
-    with client.get_queue_sender("brief-sessions") as sender:
-        sender.send_messages(ServiceBusMessage("x", session_id="L"))
-    with client.get_queue_receiver("brief-sessions", session_id="L") as first:
+    fill("L", count=1)
+    with client.get_queue_receiver("sessions", session_id="L") as first:
         [message] = receive(first, 1)
-        time.sleep(2.5)
-        raises(SessionLockLostError, lambda: first.complete_message(message))
-        raises(SessionLockLostError, lambda: first.session.get_state())
-    with client.get_queue_receiver("brief-sessions", session_id="L") as second:
-        [message] = receive(second, 1)
-        second.complete_message(message)
+        with lock_duration("sessions", 1):
+            first.session.renew_lock()
+        with accept("L") as second:
+            raises(SessionLockLostError, lambda: first.complete_message(message))
+            raises(SessionLockLostError, lambda: first.session.get_state())
+            [message] = receive(second, 1)
+            second.complete_message(message)
 
 
 @scenario("sessions are listed")
 def _():
     fill("list-a", "list-b", count=1)
     equal(sorted(client.list_queue_sessions("sessions")), ["list-a", "list-b"])
-    drain_session("list-a"), drain_session("list-b")
+    drain_session("list-a", 1), drain_session("list-b", 1)
 
 
 @scenario("peek in a session entity without holding anything")
 def _():
     fill("P", count=2)
     with client.get_queue_receiver("sessions", session_id="P") as session:
-        equal([str(m) for m in session.peek_messages(5, sequence_number=1)], ["P0", "P1"])
-    drain_session("P")
+        equal([(str(m), m.session_id) for m in session.peek_messages(5, sequence_number=1)], [("P0", "P"), ("P1", "P")])
+    drain_session("P", 2)
 
 
 @scenario("a topic: each subscription what its filter lets through")
@@ -601,7 +673,7 @@ def _():
         topic.send_messages(
             [ServiceBusMessage(colour, application_properties={"colour": colour}) for colour in ("red", "blue")]
         )
-        [number] = topic.schedule_messages(ServiceBusMessage("never"), utc(60))
+        [number] = topic.schedule_messages(ServiceBusMessage("never"), utc(3600))
         topic.cancel_scheduled_messages(number)
     with client.get_subscription_receiver("shop", "all") as every:
         got = receive(every, 2)
@@ -612,7 +684,7 @@ def _():
         [message] = receive(red, 1)
         equal(str(message), "red")
         red.complete_message(message)
-        equal(red.receive_messages(1, max_wait_time=1), [])
+        empty(red)
     with client.get_subscription_receiver("shop", "all", sub_queue="deadletter") as dead:
         [letter] = receive(dead, 1)
         equal((str(letter), letter.dead_letter_reason), ("blue", "blue"))
@@ -630,6 +702,11 @@ def _():
         equal(session.session.get_state(), b"t")
         for message in got:
             session.complete_message(message)
+    with client.get_topic_sender("orders") as topic:
+        topic.send_messages(ServiceBusMessage("next", session_id="U"))
+    with client.get_subscription_receiver("orders", "billing", session_id=NEXT_AVAILABLE_SESSION, max_wait_time=PATIENCE) as session:
+        equal(session.session.session_id, "U")
+        session.complete_message(receive(session, 1)[0])
 
 
 @scenario("asyncio: send, receive, sessions, many at a time")
@@ -641,7 +718,7 @@ def _():
             async with asynchronous.get_queue_receiver("plain", prefetch_count=10) as receiver:
                 got = []
                 while len(got) < 20:
-                    got += await receiver.receive_messages(20, max_wait_time=2)
+                    got += await receiver.receive_messages(20 - len(got), max_wait_time=PATIENCE)
                 await asyncio.gather(*[receiver.complete_message(m) for m in got])
                 equal(await receiver.peek_messages(1), [])
             async with asynchronous.get_queue_sender("sessions") as sender:
@@ -650,9 +727,9 @@ def _():
 
             async def work():
                 async with asynchronous.get_queue_receiver(
-                    "sessions", session_id=NEXT_AVAILABLE_SESSION, max_wait_time=5
+                    "sessions", session_id=NEXT_AVAILABLE_SESSION, max_wait_time=PATIENCE
                 ) as session:
-                    [message] = await session.receive_messages(1, max_wait_time=5)
+                    [message] = await session.receive_messages(1, max_wait_time=PATIENCE)
                     await session.complete_message(message)
                     return session.session.session_id
 

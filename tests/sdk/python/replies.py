@@ -6,8 +6,8 @@ import tempfile
 from pathlib import Path
 
 from azure.servicebus import ServiceBusClient, ServiceBusMessage, ServiceBusReceivedMessage
-from dev_host import PATIENCE, Host, until
-from scenario import end, scenario
+from dev_host import Host
+from scenario import PATIENCE, end, scenario, until
 
 COMPONENT = Path(__file__).parents[3] / "guests/out/conformance-c.wasm"
 CONFIG = """

@@ -1,7 +1,9 @@
 """One line for each scenario, and an exit code that says whether all went well."""
 
+import faulthandler
 import itertools
 import os
+import signal
 import sys
 import time
 import traceback
@@ -18,6 +20,8 @@ if os.environ.get("SPRAG_TLS"):
         "connection_verify": os.environ["SPRAG_CERTIFICATE"],
         "transport_type": TransportType.Amqp,
     }
+# The hang guard, in seconds, of a wait for a condition.
+PATIENCE = 60
 after_each = []
 _failed = []
 _passed = 0
@@ -27,22 +31,46 @@ _shard, _shards = map(int, os.environ.get("SPRAG_SHARD", "1/1").split("/"))
 _turns = itertools.cycle(range(1, _shards + 1))
 
 
+def watch(step):
+    """Ends the suite if `step` hangs. The limit is above PATIENCE, so that a wait can first report its condition."""
+
+    def abort(*_):
+        print(f"FAIL {step} hangs", flush=True)
+        faulthandler.dump_traceback()
+        sys.exit(1)
+
+    signal.signal(signal.SIGALRM, abort)
+    # The timer repeats, because clean-up code can hang too.
+    signal.setitimer(signal.ITIMER_REAL, 2 * PATIENCE, 5)
+
+
+watch("the set-up")
+
+
+def until(what, look):
+    began = time.monotonic()
+    while not (found := look()):
+        assert time.monotonic() - began < PATIENCE, f"waited {PATIENCE} s in vain: {what}"
+        time.sleep(0.05)
+    return found
+
+
 def scenario(name):
     def run(function):
         global _passed
         if _only not in name or next(_turns) != _shard:
             return function
+        watch(repr(name))
         began = time.monotonic()
         try:
             said = function()
             _passed += 1
             print(f"ok   {name} ({time.monotonic() - began:.2f} s){'' if said is None else f' {said}'}", flush=True)
-        except BaseException as error:  # An interrupt ends the scenario too, and is told.
+        except Exception as error:
             _failed.append(name)
             print(f"FAIL {name} ({time.monotonic() - began:.2f} s): {type(error).__name__}: {str(error)[:500]}", flush=True)
             traceback.print_exc()
-            if isinstance(error, KeyboardInterrupt):
-                raise
+        watch(f"the step after {name!r}")
         for clean_up in after_each:
             clean_up()
         return function

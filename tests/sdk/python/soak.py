@@ -6,39 +6,51 @@ import os
 import sys
 import threading
 import time
+from collections import Counter
 
 from azure.servicebus import NEXT_AVAILABLE_SESSION, ServiceBusClient, ServiceBusMessage
-from azure.servicebus.exceptions import ServiceBusError
 
 CONNECTION = os.environ["SPRAG_SERVICEBUS"]
-UNTIL = time.monotonic() + float(os.environ["SPRAG_SECONDS"])
+PATIENCE = 60
+QUEUES = ["soak", "soak-sessions"]
+# A round ends when each queue has accepted and completed this many messages. Senders pause at the quota, except in a timed run.
+ROUND = 50
+QUOTA = float("inf") if int(os.environ["SPRAG_SECONDS"]) else 4 * ROUND
 # Faults make the SDK write a lot.
 logging.disable(logging.CRITICAL)
 
-lock = threading.Lock()
+lock = threading.Condition()
 # What was handed to us may be completed although we never heard of it, so only what was never handed to us is lost.
-accepted, handed, completed, again, faults = set(), set(), set(), [], [0]
+accepted, handed, completed, again, faults = set(), set(), set(), [], []
+sent_in_round, completed_in_round = Counter(), Counter()
 # Of each session: the numbers of its messages as they came first; the last state that was set, and the last that may have been.
 order, state, tried, wrong = {}, {}, {}, []
-stop = threading.Event()
+stop_sending = threading.Event()
 
 
 def fault(error):
     with lock:
-        faults[0] += 1
+        faults.append(repr(error))
 
 
 def client():
     # A message whose send has failed may be there or not; sent again, it could be there twice.
-    return ServiceBusClient.from_connection_string(CONNECTION, retry_total=0, socket_timeout=5)
+    # `try_timeout` ends a handshake that was cut off.
+    return ServiceBusClient.from_connection_string(CONNECTION, retry_total=0, try_timeout=5)
+
+
+def may_send(queue):
+    with lock:
+        lock.wait_for(lambda: sent_in_round[queue] < QUOTA)
+    return not stop_sending.is_set()
 
 
 def send(queue, sessions):
     number = 0
-    while time.monotonic() < UNTIL:
+    while not stop_sending.is_set():
         try:
             with client() as own, own.get_queue_sender(queue) as sender:
-                while time.monotonic() < UNTIL:
+                while may_send(queue):
                     ids = [f"{queue}-{number + n}" for n in range(1 + number % 5)]
                     number += len(ids)
                     session = lambda n: f"s{n % 5}" if sessions else None
@@ -46,6 +58,7 @@ def send(queue, sessions):
                     sender.send_messages(messages if len(messages) > 1 else messages[0])
                     with lock:
                         accepted.update(ids)
+                        sent_in_round[queue] += len(ids)
         except Exception as error:  # Whatever a fault makes of it.
             fault(error)
             time.sleep(0.1)
@@ -58,19 +71,21 @@ def take(receiver):
             if message.session_id and message.message_id not in handed:
                 order.setdefault(message.session_id, []).append(message.message_id)
             handed.add(message.message_id)
-            if message.message_id in completed:
-                again.append(message.message_id)
         receiver.complete_message(message)
         with lock:
+            # Checked after completing: a delivery can wait in a buffer while another receiver takes over its session.
+            if message.message_id in completed:
+                again.append(message.message_id)
             completed.add(message.message_id)
+            completed_in_round[receiver.entity_path] += 1
     return len(got)
 
 
 def receive(queue):
-    while not stop.is_set():
+    while True:
         try:
             with client() as own, own.get_queue_receiver(queue) as receiver:
-                while not stop.is_set():
+                while True:
                     take(receiver)
         except Exception as error:
             fault(error)
@@ -90,14 +105,14 @@ def check_state(receiver):
     with lock:
         if not least <= found <= tried.get(session, 0):
             wrong.append((session, least, found, tried.get(session)))
-        tried[session] = found + 1
+        tried[session] = max(tried.get(session, 0), found + 1)
     receiver.session.set_state(str(found + 1))
     with lock:
-        state[session] = found + 1
+        state[session] = max(state.get(session, 0), found + 1)
 
 
 def receive_sessions(queue):
-    while not stop.is_set():
+    while True:
         try:
             with client() as own:
                 # The SDK reorders messages by itself if its keep-alive thread reads some, or if, without prefetch, it
@@ -105,7 +120,7 @@ def receive_sessions(queue):
                 options = {"max_wait_time": 2, "prefetch_count": 20, "keep_alive": 0}
                 with own.get_queue_receiver(queue, session_id=NEXT_AVAILABLE_SESSION, **options) as session:
                     check_state(session)
-                    while not stop.is_set() and take(session):
+                    while take(session):
                         pass
         except Exception as error:
             fault(error)
@@ -124,23 +139,49 @@ threads = [
 ]
 for thread in threads:
     thread.start()
-# A backlog can take long to drain, so a message counts as lost only when nothing new arrives.
-progress_at, received = UNTIL, 0
-while time.monotonic() < progress_at + 120:
-    time.sleep(0.5)
-    with lock:
+
+
+def wait(what, condition):
+    """A backlog can take long to drain, so the wait fails only when nothing new arrives."""
+    received, progress_at = len(handed), time.monotonic()
+    while not condition():
         if len(handed) > received:
-            progress_at, received = max(UNTIL, time.monotonic()), len(handed)
-        if time.monotonic() > UNTIL + 6 and accepted <= handed:
-            break
-stop.set()
+            received, progress_at = len(handed), time.monotonic()
+        if time.monotonic() - progress_at > PATIENCE:
+            with lock:
+                sys.exit(f"FAIL Python under faults: waited in vain until {what}; missing {sorted(accepted - handed)[:5]}, errors {faults[-3:]}")
+        time.sleep(0.02)
+
+
+def run_round():
+    with lock:
+        sent_in_round.clear()
+        completed_in_round.clear()
+        lock.notify_all()
+    wait("a round is complete", lambda: all(min(sent_in_round[queue], completed_in_round[queue]) >= ROUND for queue in QUEUES))
+
+
+has_faults = True
+while has_faults:
+    run_round()
+    print("ready", flush=True)
+    has_faults = sys.stdin.readline()
+# In each session, these messages follow any that the last fault brought back.
+run_round()
+stop_sending.set()
 with lock:
-    lost = sorted(accepted - handed)
+    sent_in_round.clear()
+    lock.notify_all()
+wait("the senders have stopped", lambda: not any(thread.is_alive() for thread in threads[:2]))
+wait("all accepted messages have arrived", lambda: accepted <= handed)
+with ServiceBusClient.from_connection_string(CONNECTION) as own, own.get_queue_receiver("soak") as peeking:
+    wait("the queue is empty", lambda: not peeking.peek_messages(250, sequence_number=1))
+with lock:
     # A send that failed may have arrived at any time.
     came = {session: [number(it) for it in ids if it in accepted] for session, ids in order.items()}
     mixed = [session for session, numbers in came.items() if numbers != sorted(numbers)]
-    good = not lost and not again and not mixed and not wrong and len(accepted) > 100 and len(came) > 3 and bool(state)
-    said = f"{len(accepted)} accepted, {len(completed)} completed, {faults[0]} errors"
-    print(f"{'ok  ' if good else 'FAIL'} Python under faults: {said}, lost {lost[:5]} ({len(lost)}), again {again[:5]}", flush=True)
+    good = not again and not mixed and not wrong and len(accepted) > 100 and len(came) > 3 and bool(state)
+    said = f"{len(accepted)} accepted, {len(completed)} completed, {len(faults)} errors"
+    print(f"{'ok  ' if good else 'FAIL'} Python under faults: {said}, again {again[:5]}", flush=True)
     print(f"     {sum(map(len, came.values()))} in {len(came)} sessions, out of order {mixed}, wrong states {wrong[:5]}", flush=True)
 os._exit(0 if good else 1)
