@@ -2,9 +2,8 @@
 
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
-import { test } from "node:test";
 
-import { Host, go, loaded, tab, until } from "./host.mjs";
+import { Host, QUICK_REFRESH, go, loaded, tab, test, until } from "./host.mjs";
 
 const message = (id, session, body) => ({ id, session, type: "Work", body });
 
@@ -27,8 +26,8 @@ export async function confirm(page, verb, { reason = "a test", ...fields } = {})
 
 export const toast = (page, text) => page.locator("#notes .toast", { hasText: text }).first().waitFor();
 
-export async function event(world, id, endpoint = "work") {
-  const page = await tab(world.browser, world.host);
+export async function event(world, id, endpoint = "work", options = {}) {
+  const page = await tab(world.browser, world.host, options);
   await go(page, world.host, `events/${id}?endpoint=${endpoint}`);
   await page.getByRole("group", { name: "Actions" }).waitFor();
   return page;
@@ -59,7 +58,7 @@ export function actions(world) {
     await host.outcome("r1", "completed");
     await host.outcome("r2", "completed");
     assert.match(keys[0], /^[0-9a-f]{32}$/);
-    const line = (await host.get("audit")).items.find((it) => it.target === "r1");
+    const line = await host.audited("r1");
     assert.equal(line.reason, "mended it");
     await go(page, host, "audit");
     await page.locator("tbody tr", { hasText: "mended it" }).waitFor();
@@ -75,7 +74,7 @@ export function actions(world) {
     assert.equal(await page.getByRole("dialog").getByLabel("Body").inputValue(), "never");
     await confirm(page, "Resubmit with this body", { Body: "ok", "Headers to add or change": "note = by hand" });
     await host.outcome("b1", "completed");
-    assert.match((await host.get("audit")).items.find((it) => it.target === "b1").reason, /with another body and headers note/);
+    assert.match((await host.audited("b1")).reason, /with another body and headers note/);
     await close(page);
   });
 
@@ -202,11 +201,11 @@ export function actions(world) {
     const { host } = world;
     await host.send("work", message("k1", "kira", "never"), message("k2", "kira", "ok"), message("k3", "kira", "ok"));
     await host.outcome("k3", "deferred");
-    const first = await event(world, "k1");
+    const first = await event(world, "k1", "work", QUICK_REFRESH);
     await first.getByText("This event blocks its session").waitFor();
     await first.getByText("2 messages wait behind it").waitFor();
     assert.deepEqual(await offered(first), ["Resubmit", "Edit and resubmit", "Copy to endpoint", "Skip", "Export"]);
-    const second = await event(world, "k2");
+    const second = await event(world, "k2", "work", QUICK_REFRESH);
     await second.getByText("Parked behind another event").waitFor();
     assert.ok(!(await offered(second)).includes("Resubmit"), "a deferred one runs in its turn");
     assert.ok((await offered(second)).includes("Skip"));
@@ -278,7 +277,7 @@ export function actions(world) {
 
   test("a handoff is completed after its deadline", async () => {
     const { host } = world;
-    const body = JSON.stringify({ end: { as: "handoff", reason: "asked the bank", expected_by: Date.now() + 500 } });
+    const body = JSON.stringify({ end: { as: "handoff", reason: "asked the bank", expected_by: Date.now() } });
     await host.send("jobs", { id: "h3", session: "h3", type: "Conformance", body });
     await host.outcome("h3", "failed", "jobs");
     const page = await event(world, "h3", "jobs");
@@ -516,8 +515,7 @@ export function actions(world) {
       page.locator("[role=alert], #notes .toast.bad").filter({ hasText: /[Cc]onflict/ }).first().waitFor().then(() => "lost"),
     ])));
     assert.deepEqual(ended.toSorted(), ["lost", "won"]);
-    const { outcome } = await host.get("events/tie1?endpoint=work");
-    assert.equal(outcome, ended[0] === "won" ? "skipped" : "completed");
+    await host.outcome("tie1", ended[0] === "won" ? "skipped" : "completed");
     for (const page of both) await close(page);
   });
 }

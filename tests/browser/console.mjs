@@ -3,7 +3,7 @@
 import { after, before } from "node:test";
 
 import { actions } from "./actions.mjs";
-import { Host, browse } from "./host.mjs";
+import { HANG_GUARD, Host, browse } from "./host.mjs";
 import { pages } from "./pages.mjs";
 import { repair } from "./repair.mjs";
 import { safety } from "./safety.mjs";
@@ -63,11 +63,10 @@ before(async () => {
   });
   await world.host.start();
   world.browser = await browse();
-});
+}, HANG_GUARD);
 after(async () => {
-  await world.browser?.close();
-  await world.host?.stop();
-});
+  await Promise.all([world.browser?.close(), world.host?.stop()]);
+}, HANG_GUARD);
 
 pages(world);
 actions(world);

@@ -4,6 +4,7 @@ import { spawn, spawnSync } from "node:child_process";
 import { closeSync, copyFileSync, existsSync, mkdirSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { test as nodeTest } from "node:test";
 import { setTimeout as pass } from "node:timers/promises";
 
 import { chromium } from "playwright-core";
@@ -12,6 +13,20 @@ const { SPRAG_COMMAND: command, SPRAG_REPOSITORY: repository, SPRAG_CHROMIUM: ex
 
 // How long anything may take on a machine that does much else beside.
 export const PATIENCE = 60_000;
+
+// Longer than PATIENCE, so that a wait can first report its condition.
+export const HANG_GUARD = { timeout: process.env.SPRAG_SOAK ? Infinity : 2 * PATIENCE };
+
+// The tests share a host and a browser. After one has hung, each of the others could take as long, so they are skipped.
+let hung;
+export const test = (name, run) => nodeTest(name, HANG_GUARD, async (t) => {
+  if (hung) return t.skip(`"${hung}" hung`);
+  const began = Date.now();
+  let passed = false;
+  t.after(() => { if (!passed && Date.now() - began >= PATIENCE) hung = name; });
+  await run(t);
+  passed = true;
+});
 
 // Looks again and again until there is an answer that counts.
 export async function until(what, look, patience = PATIENCE) {
@@ -46,7 +61,7 @@ export class Host {
   }
 
   get environment() {
-    const own = { ...process.env, SPRAG_CACHE: join(tools, "compiled"), USER: "olga" };
+    const own = { SPRAG_CACHE: join(tools, "compiled"), ...process.env, USER: "olga" };
     for (const name of ["SPRAG_HOST", "SPRAG_TOKEN", "SPRAG_LOG"]) delete own[name];
     return own;
   }
@@ -65,7 +80,7 @@ export class Host {
       if (file.pid !== this.process.pid) return false;
       this.address = file.address;
       this.token = file.token;
-      const answer = await fetch(`${this.address}/readyz`);
+      const answer = await fetch(`${this.address}/readyz`, { signal: AbortSignal.timeout(PATIENCE) });
       if (ready && !answer.ok) throw new Error(`${await answer.text()}\n${readFileSync(this.log, "utf8")}`);
       return true;
     });
@@ -83,12 +98,13 @@ export class Host {
   }
 
   sprag(...args) {
-    const ended = spawnSync(command, args, { cwd: this.folder, env: this.environment, encoding: "utf8", maxBuffer: 64 << 20 });
+    const ended = spawnSync(command, args, { cwd: this.folder, env: this.environment, encoding: "utf8", maxBuffer: 64 << 20, timeout: PATIENCE });
+    if (ended.error) throw ended.error;
     return { code: ended.status, stdout: ended.stdout, stderr: ended.stderr };
   }
 
   async ask(path, options = {}) {
-    const answer = await fetch(`${this.address}/api/${path}`, { ...options, headers: { authorization: `Bearer ${this.token}`, ...options.headers } });
+    const answer = await fetch(`${this.address}/api/${path}`, { ...options, signal: AbortSignal.timeout(PATIENCE), headers: { authorization: `Bearer ${this.token}`, ...options.headers } });
     return { status: answer.status, json: await answer.json() };
   }
 
@@ -107,6 +123,11 @@ export class Host {
     if (status !== 200) throw new Error(`send: ${status} ${JSON.stringify(json)}`);
   }
 
+  // An action can take effect before its audit entry is written.
+  audited(target) {
+    return until(`the audit has ${target}`, async () => (await this.get("audit")).items.find((it) => it.target === target));
+  }
+
   outcome(id, outcome, endpoint = "work") {
     return until(`${id} is ${outcome}`, async () => {
       const event = await this.get(`events/${encodeURIComponent(id)}?endpoint=${endpoint}`);
@@ -120,12 +141,21 @@ export const browse = () => chromium.launch({
   args: ["--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"],
 });
 
+// For the tab of a test that waits for an automatic refresh.
+export const QUICK_REFRESH = { refresh: 250 };
+
 // A tab of its own, with nothing remembered. What goes wrong in it is in `page.wrong`: errors of scripts, and what the policy forbade.
+// `refresh` is the interval of the page's automatic refresh, in milliseconds.
 export async function tab(browser, host, options = {}) {
-  const { token = host.token, ...rest } = options;
+  const { token = host.token, refresh = 5_000, ...rest } = options;
   const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, ...rest });
   context.setDefaultTimeout(PATIENCE);
   if (token) await context.addInitScript((token) => { if (!sessionStorage.getItem("left")) sessionStorage.setItem("sprag-token", token); }, token);
+  // Toasts stay, so that a slow test cannot miss one. The console refreshes every 5 s, or less often after a slow response.
+  await context.addInitScript((refresh) => {
+    const schedule = setTimeout;
+    window.setTimeout = (callback, delay) => (String(callback).includes("toast.remove") ? 0 : schedule(callback, delay >= 5_000 ? refresh : delay));
+  }, refresh);
   const page = await context.newPage();
   page.wrong = [];
   page.on("pageerror", (error) => page.wrong.push(error.message));

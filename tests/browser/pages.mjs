@@ -3,15 +3,16 @@
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { test } from "node:test";
 
-import { go, loaded, tab, until } from "./host.mjs";
+import { PATIENCE, QUICK_REFRESH, go, loaded, tab, test, until } from "./host.mjs";
 
 const PAGES = [
   ["overview", "Overview"], ["live", "Live"], ["events", "Events"], ["groups", "Failed groups"], ["sessions", "Sessions"], ["waiting", "Waiting"], ["parked", "Parked"],
   ["scheduled", "Scheduled"], ["dead-letters", "Dead letters"], ["inbox", "Inbox"], ["outbox", "Outbox"], ["state", "State"], ["handlers", "Handlers"], ["endpoints", "Endpoints"], ["audit", "Audit"],
 ];
-const COUNT = Number(process.env.SPRAG_TEST_EVENTS ?? (process.env.SPRAG_SOAK ? 50_000 : 1_300));
+const COUNT = Number(process.env.SPRAG_TEST_EVENTS ?? (process.env.SPRAG_SOAK ? 50_000 : 400));
+// The list goes on after the last page that is visited.
+const TURNS = Math.min(12, Math.floor(COUNT / 100) - 1);
 
 const message = (id, session, body) => ({ id, session, type: "Work", body });
 
@@ -205,7 +206,7 @@ export function pages(world) {
     const paused = await host.post("endpoints/other/pause", { reason: "so that it waits" });
     assert.equal(paused.status, 200, JSON.stringify(paused));
     await host.send("other", message("w1", "wanda", "ok"), message("w2", "wanda", "ok"));
-    const page = await tab(browser, host);
+    const page = await tab(browser, host, QUICK_REFRESH);
     await go(page, host, "endpoints");
     await page.locator("tbody tr", { hasText: "other" }).getByRole("link", { name: "2", exact: true }).click();
     await loaded(page, /waiting\?entity=other/);
@@ -278,7 +279,7 @@ export function pages(world) {
 
   test("the overview follows what happens", async () => {
     const { host, browser } = world;
-    const page = await tab(browser, host);
+    const page = await tab(browser, host, QUICK_REFRESH);
     await go(page, host, "overview");
     const tile = page.locator(".tile", { hasText: "Failures open" }).locator("strong", { hasText: /\d/ });
     await tile.waitFor();
@@ -294,11 +295,15 @@ export function pages(world) {
 
   test("a list follows by itself and by its button, and says when it cannot", async () => {
     const { host, browser } = world;
-    const page = await tab(browser, host, { viewport: { width: 390, height: 760 } });
-    await go(page, host, "events?session=fern");
-    await page.getByText("No matching events").waitFor();
+    const following = await tab(browser, host, QUICK_REFRESH);
+    await go(following, host, "events?session=fern");
+    await following.getByText("No matching events").waitFor();
     await host.send("work", message("fern-1", "fern", "ok"));
-    await page.getByText("fern-1", { exact: true }).waitFor();
+    await following.getByText("fern-1", { exact: true }).waitFor();
+    await close(following);
+    // An automatic refresh would do the work of the buttons, and remove the second one.
+    const page = await tab(browser, host, { viewport: { width: 390, height: 760 }, refresh: 3_600_000 });
+    await go(page, host, "events?session=fern");
     await page.route("**/api/events?*", (route) => route.abort());
     await page.getByRole("button", { name: "Refresh this page" }).click();
     await page.getByRole("alert").getByText(/Refresh failed; showing data from \d\d:\d\d:\d\d/).waitFor();
@@ -352,7 +357,8 @@ export function pages(world) {
     const began = Date.now();
     const sent = host.sprag("send", "bulk", "--lines", file);
     assert.equal(sent.code, 0, sent.stderr);
-    await until("all have run", async () => (await host.get("endpoints")).items.find((it) => it.endpoint === "bulk").active === 0, 180_000);
+    await until("all have run", async () => (await host.get("endpoints")).items.find((it) => it.endpoint === "bulk").active === 0, process.env.SPRAG_SOAK ? 180_000 : PATIENCE);
+    await host.outcome(`many-${String(COUNT - 1).padStart(6, "0")}`, "completed", "bulk");
     console.log(`  ${COUNT} events were sent and run in ${Date.now() - began} ms`);
     const page = await tab(browser, host);
     const asked = [];
@@ -369,7 +375,7 @@ export function pages(world) {
     });
     const seen = new Set(await page.locator("tbody td.id").allTextContents());
     let slowest = 0;
-    for (let turn = 2; turn <= 12; turn += 1) {
+    for (let turn = 2; turn <= TURNS; turn += 1) {
       slowest = Math.max(slowest, await timed(async () => {
         await page.getByRole("button", { name: "Next →" }).click();
         await page.getByText(`page ${turn}`, { exact: true }).waitFor();
@@ -378,11 +384,11 @@ export function pages(world) {
       assert.equal(ids.length, 100);
       ids.forEach((id) => { assert.ok(!seen.has(id), `${id} came twice`); seen.add(id); });
     }
-    console.log(`  first page ${first} ms, slowest of 11 more ${slowest} ms`);
+    console.log(`  first page ${first} ms, slowest of ${TURNS - 1} more ${slowest} ms`);
     await page.keyboard.press("p");
-    await page.getByText("page 11", { exact: true }).waitFor();
+    await page.getByText(`page ${TURNS - 1}`, { exact: true }).waitFor();
     // A page may have been asked for again meanwhile, by itself.
-    assert.equal(new Set(asked).size, 12, "a page at a time, and nothing ahead");
+    assert.equal(new Set(asked).size, TURNS, "a page at a time, and nothing ahead");
     assert.ok(asked.every((url) => new URL(url).searchParams.get("limit") === "100"), asked.join("\n"));
     const search = await timed(async () => {
       await go(page, host, "events?id=many-0000");

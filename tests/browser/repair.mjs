@@ -2,10 +2,9 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { test } from "node:test";
 
 import { close, confirm, event, press, toast } from "./actions.mjs";
-import { Host, go, tab, until } from "./host.mjs";
+import { Host, QUICK_REFRESH, go, tab, test, until } from "./host.mjs";
 
 export function repair(world) {
   test("numbers survive display, editing, export and import", async () => {
@@ -83,7 +82,7 @@ export function repair(world) {
       await host.send("jobs", { id: `u${n}`, session: "s", type: n ? "New" : "Newer", body: "x".repeat(200_000) });
     }
     await host.outcome("u69", "unsupported", "jobs");
-    const page = await tab(world.browser, host);
+    const page = await tab(world.browser, host, QUICK_REFRESH);
     await go(page, host, "groups");
     await page.getByRole("button", { name: "Resubmit group 2 event types at jobs" }).click();
     await confirm(page, "Resubmit 70 events");

@@ -2,9 +2,8 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { test } from "node:test";
 
-import { go, tab } from "./host.mjs";
+import { go, tab, test } from "./host.mjs";
 
 const EVIL = "<img src=x onerror=\"window.evil=1\"><script>window.evil=1</script>";
 

@@ -1,10 +1,9 @@
 // The state page, and the preview of a resubmit.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
 
 import { close, confirm, event, toast } from "./actions.mjs";
-import { go, tab } from "./host.mjs";
+import { go, tab, test } from "./host.mjs";
 
 export function state(world) {
   test("state is added, edited and deleted, and a stale edit is rejected", async () => {

@@ -3,11 +3,12 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
+import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, before, test } from "node:test";
+import { after, before, beforeEach, test } from "node:test";
 import { setTimeout as pass } from "node:timers/promises";
 
 import Provider from "oidc-provider";
@@ -15,6 +16,17 @@ import Provider from "oidc-provider";
 const PATIENCE = 60_000;
 const folder = mkdtempSync(join(tmpdir(), "sprag-oidc-"));
 let issuer, server, host, address;
+
+let guard;
+function watch(step) {
+  clearTimeout(guard);
+  guard = setTimeout(() => {
+    console.error(`FAIL ${step} hangs`);
+    host?.kill("SIGKILL");
+    process.exit(1);
+  }, 2 * PATIENCE).unref();
+}
+beforeEach((t) => watch(`"${t.name}"`));
 
 const key = (kid, alg, type, options) => ({ ...generateKeyPairSync(type, options).privateKey.export({ format: "jwk" }), kid, alg, use: "sig" });
 
@@ -41,7 +53,7 @@ async function startProvider() {
         enabled: true,
         getResourceServerInfo: (_, resource) => {
           const { audience, sign } = RESOURCES[resource];
-          return { audience, scope: "look act", accessTokenFormat: "jwt", accessTokenTTL: 60, jwt: { sign } };
+          return { audience, scope: "look act", accessTokenFormat: "jwt", accessTokenTTL: 3_600, jwt: { sign } };
         },
       },
     },
@@ -53,6 +65,9 @@ async function startHost() {
   writeFileSync(join(folder, "sprag.toml"), `
 [host]
 console = "127.0.0.1:0"
+[embedded]
+listen = "off"
+administration = "off"
 [oidc]
 issuer = "${issuer}"
 audience = ["sprag"]
@@ -76,14 +91,17 @@ name = "work"
 }
 
 before(async () => {
+  watch("the set-up");
   await startProvider();
   await startHost();
+  // The host gives up on a slow provider, and answers 503 until it fetches the keys again.
+  const probe = await token("ann", "urn:sprag", "look");
+  while ((await ask(probe, "me")).status === 503) await pass(100);
 });
 
 after(async () => {
-  const ended = new Promise((resolve) => { host.once("exit", resolve); });
-  host.kill("SIGTERM");
-  await ended;
+  watch("the shutdown");
+  if (host.kill("SIGTERM")) await once(host, "exit");
   server.close();
   server.closeAllConnections();
   rmSync(folder, { recursive: true, force: true });
