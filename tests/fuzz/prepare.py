@@ -19,7 +19,8 @@ def ask(path):
 
 
 def listed(path, field):
-    return [item[field] for item in ask(f"{path}{'&' if '?' in path else '?'}limit=1000")["items"]]
+    # Sorted, because the order of processing differs between runs.
+    return sorted(item[field] for item in ask(f"{path}{'&' if '?' in path else '?'}limit=1000")["items"])
 
 
 # Where a value stands in a request, and which ones there are. One of a query whose type has a name cannot be given.
@@ -40,7 +41,20 @@ for path, methods in document["paths"].items():
         operation["parameters"] = [it for it in operation["parameters"] if keep or it["name"] != "Idempotency-Key"]
         for parameter in operation["parameters"]:
             if parameter["name"] == "wait":
-                parameter["schema"] = {"enum": ["0", "50ms", "1s"]}
+                parameter["schema"] = {"enum": ["0", "50ms"]}
+# Examples are sent first. These are valid, so each repair action is accepted at least once, whatever is generated later.
+replayed, dropped = values["body.sequence_numbers[*]"][:2]
+for path, event, body in [
+    ("events/{id}/resubmit", "failed1", {}),
+    ("events/{id}/skip", "failed2", {}),
+    ("dead-letters/replay", None, {"entity": "work", "sequence_numbers": [replayed]}),
+    ("dead-letters/drop", None, {"entity": "work", "sequence_numbers": [dropped]}),
+]:
+    operation = document["paths"][f"/api/{path}"]["post"]
+    operation["requestBody"]["content"]["application/json"]["example"] = {"reason": "example", **body}
+    for parameter in operation["parameters"]:
+        if parameter["name"] == "id":
+            parameter["example"] = event
 # What leaves nothing for the others comes last.
 document["paths"] = dict(sorted(document["paths"].items(), key=lambda it: it[0].endswith(("/drop", "/skip"))))
 with open("openapi.json", "w", encoding="utf-8") as file:
