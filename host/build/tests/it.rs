@@ -1,0 +1,4 @@
+//! The tests that run real compilers and the components that they produce. One binary, so that Wasmtime is linked once.
+
+mod conformance;
+mod new_and_build;
