@@ -346,36 +346,22 @@ impl Transport for Engine {
     ) -> Result<Vec<Peeked>, Error> {
         let at = self.shared.topology().address(entity)?;
         let part = if at.is_dead() && part == Part::Active { Part::DeadLetters } else { part };
-        let places = self.shared.with_index(|index| places(index, at, part, session, from.0, max));
-        let session = session.cloned();
-        let peeked = self.shared.read_long(move |connection| {
-            let mut peeked = Vec::new();
-            for (seq, deliveries) in places {
-                if peeked.len() == max {
-                    break;
-                }
-                // It may have gone since.
-                let Some(row) = messages::read_row(connection, seq)? else { continue };
-                if session.is_some() && row.message.session_id != session {
-                    continue;
-                }
-                peeked.push(Peeked {
-                    sequence: SequenceNumber(seq),
-                    part,
-                    enqueued_at: row.enqueued_at,
-                    // The file may be behind: counts are written when a message is given back.
-                    delivery_count: deliveries,
-                    parked_as: row.parked_as,
-                    moved_at: row.moved_at,
-                    dead_letter_reason: row.reason,
-                    dead_letter_description: row.description,
-                    id_assigned: row.id_assigned,
-                    message: row.message,
-                });
-            }
-            Ok(peeked)
+        let select = |index: &Index, from, max| places(index, at, part, session, from, max);
+        let page = crate::peek::read_page(&self.shared, session, from.0, max, select).await?;
+        let peeked = page.into_iter().map(|(seq, deliveries, row)| Peeked {
+            sequence: SequenceNumber(seq),
+            part,
+            enqueued_at: row.enqueued_at,
+            // The file may be behind: counts are written when a message is given back.
+            delivery_count: deliveries,
+            parked_as: row.parked_as,
+            moved_at: row.moved_at,
+            dead_letter_reason: row.reason,
+            dead_letter_description: row.description,
+            id_assigned: row.id_assigned,
+            message: row.message,
         });
-        Ok(peeked.await?)
+        Ok(peeked.collect())
     }
 
     fn places(&self, source: &EntityName) -> Vec<Place> {

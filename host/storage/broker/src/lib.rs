@@ -33,6 +33,7 @@ mod meter;
 mod migrations;
 mod options;
 mod outbox;
+mod peek;
 mod posts;
 mod purge;
 mod route;

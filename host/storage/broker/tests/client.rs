@@ -371,6 +371,31 @@ async fn session_state_and_listing() {
     assert_eq!(session.state().unwrap(), None);
 }
 
+#[test]
+fn a_peek_replaces_a_message_that_is_completed_before_it_is_read() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
+    runtime.block_on(async {
+        let (engine, _dir) = engine(vec![EntitySpec::queue("q")]).await;
+        let name = "q".into();
+        engine.target(&name).unwrap().send(vec![message("a"), message("b")]).await.unwrap();
+        let source = engine.source(&name).unwrap();
+        let first = source.receive(1, EVENTUALLY, Mode::PeekLock).await.unwrap();
+
+        // Rows are read on the only blocking thread, which this task occupies.
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || released.recv());
+        let mut by_client = Box::pin(source.peek(SequenceNumber(0), 1, None));
+        let mut by_operator = engine.peek(&name, Part::Active, None, SequenceNumber(0), 1);
+        assert!(futures_poll(&mut by_client).await.is_none() && futures_poll(&mut by_operator).await.is_none());
+        source.settle(token(&first[0]), complete()).await.unwrap();
+        drop(release);
+
+        assert_eq!(ids(&by_client.await.unwrap()), ["b"]);
+        let peeked = by_operator.await.unwrap();
+        assert_eq!(peeked.iter().map(|it| it.message.message_id.clone()).collect::<Vec<_>>(), [Some("b".into())]);
+    });
+}
+
 /// A peek shows everything in the order of its numbers, with its state; also what a worker has parked, and of one session only.
 #[tokio::test]
 async fn a_peek_shows_all_states() {

@@ -17,7 +17,7 @@ use crate::{
     broker::look_until,
     entity::{Address, Entity, EntityKind},
     error::Stop,
-    index::{Accept, Handed, NEVER},
+    index::{Accept, Handed, Index, NEVER},
     messages,
     shared::Shared,
 };
@@ -243,36 +243,27 @@ impl Source {
         if gone {
             return Err(Error::NoSuchEntity(self.name.clone()));
         }
-        let seen = self.shared().with_index(|index| index.look(self.at, session, from.0, max));
-        let session = session.cloned();
-        let read = self.shared().read_long(move |connection| {
-            let mut found = Vec::new();
-            for (seq, deliveries, seen) in seen {
-                if found.len() == max {
-                    break;
-                }
-                // It may have gone since.
-                let Some(mut row) = messages::read_row(connection, seq)? else { continue };
-                if session.is_some() && row.message.session_id != session {
-                    continue;
-                }
-                messages::name_the_reason(&mut row.message, row.reason.as_deref(), row.description.as_deref());
-                found.push(ClientMessage {
-                    sequence: SequenceNumber(seq),
-                    enqueue_sequence: SequenceNumber(row.enqueue_seq.unwrap_or(seq)),
-                    state: state_of(seen),
-                    lock: None,
-                    // The file may be behind: counts are written when a message is given back.
-                    delivery_count: deliveries,
-                    enqueued_at: row.enqueued_at,
-                    expires_at: row.expires_at.filter(|at| at.0 != NEVER),
-                    id_assigned: row.id_assigned,
-                    message: Arc::new(row.message),
-                });
+        let select = |index: &Index, from, max| {
+            let found = index.look(self.at, session, from, max);
+            found.into_iter().map(|(seq, deliveries, seen)| (seq, (deliveries, seen))).collect()
+        };
+        let page = crate::peek::read_page(self.shared(), session, from.0, max, select).await?;
+        let peeked = page.into_iter().map(|(seq, (deliveries, seen), mut row)| {
+            messages::name_the_reason(&mut row.message, row.reason.as_deref(), row.description.as_deref());
+            ClientMessage {
+                sequence: SequenceNumber(seq),
+                enqueue_sequence: SequenceNumber(row.enqueue_seq.unwrap_or(seq)),
+                state: state_of(seen),
+                lock: None,
+                // The file may be behind: counts are written when a message is given back.
+                delivery_count: deliveries,
+                enqueued_at: row.enqueued_at,
+                expires_at: row.expires_at.filter(|at| at.0 != NEVER),
+                id_assigned: row.id_assigned,
+                message: Arc::new(row.message),
             }
-            Ok(found)
         });
-        Ok(read.await?)
+        Ok(peeked.collect())
     }
 
     /// The named session, whether or not it has messages. [`Error::SessionHeld`] when another receiver still holds it after `wait`; one that
