@@ -50,7 +50,7 @@ export function actions(world) {
     await page.getByRole("dialog").getByText("Reason is required").waitFor();
     assert.deepEqual(keys, [], "nothing was sent");
     await page.keyboard.press("Escape");
-    await page.getByRole("dialog").waitFor({ state: "detached" });
+    await page.locator("dialog").waitFor({ state: "detached" });
     await press(page, "Resubmit");
     await confirm(page, "Resubmit", { reason: "mended it" });
     await toast(page, "resubmit");

@@ -13,6 +13,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 from azure.servicebus import (
+    AutoLockRenewer,
     NEXT_AVAILABLE_SESSION,
     ServiceBusClient,
     ServiceBusMessage,
@@ -412,6 +413,21 @@ def _():
     equal((str(again), again.delivery_count), ("held", 1))
     queue.renew_message_lock(again)
     queue.complete_message(again)
+    empty(queue)
+
+
+@scenario("the SDK's renewer extends a lock in the background")
+def _():
+    plain.send_messages(ServiceBusMessage("held"))
+    with lock_duration("plain", 120):
+        [message] = receive(queue, 1)
+    before = message.locked_until_utc
+    with AutoLockRenewer() as renewer:
+        # It renews when less than this many seconds remain.
+        renewer._renew_period = 118
+        renewer.register(queue, message)
+        until("the lock is extended", lambda: message.locked_until_utc > before)
+    queue.complete_message(message)
     empty(queue)
 
 
