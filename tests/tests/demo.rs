@@ -5,8 +5,8 @@ use std::{path::Path, process::Command, time::Duration};
 use serde_json::Value;
 use sprag_tests::host::{PATIENCE, Place, binary, until};
 
-/// The first build compiles the SDK and its dependencies.
-const BUILD_TIMEOUT: Duration = Duration::from_secs(600);
+/// The hang guard of a build.
+const BUILD_TIMEOUT: Duration = Duration::from_secs(150);
 
 #[test]
 fn the_demo_blocks_a_session_and_its_printed_command_unblocks_it() {

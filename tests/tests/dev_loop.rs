@@ -3,11 +3,11 @@
 use std::{env, fs, path::Path, process::Command, time::Duration};
 
 use serde_json::{Value, json};
-use sprag_testkit::databases::fresh_database;
+use sprag_testkit::databases::migrated_database;
 use sprag_tests::host::{Ended, Host, PATIENCE, Place, binary, until};
 
-/// The first Rust build on a machine compiles the SDK's dependencies.
-const BUILD: Duration = Duration::from_secs(600);
+/// The hang guard of a build.
+const BUILD: Duration = Duration::from_secs(150);
 const PORTS: [(&str, &str); 3] = [
     ("SPRAG_HOST__CONSOLE", "127.0.0.1:0"),
     ("SPRAG_EMBEDDED__LISTEN", "off"),
@@ -27,6 +27,7 @@ const GRANTS: &str = r#"
 [handler.guest]
 grant = ["state", "http:127.0.0.1"]
 config = { key = "hunter2" }
+limits.time = "1h"
 "#;
 const GUEST: [(&str, &str); 1] = [("conformance-rust", "guest")];
 
@@ -225,7 +226,7 @@ fn send_follows_envelope_ids_and_reused_ids() {
 #[test]
 fn a_failed_attempt_keeps_its_masked_log() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let database = runtime.block_on(fresh_database());
+    let database = runtime.block_on(migrated_database());
     for store in ["", "store = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:url.txt'"] {
         let place = Place::new(&format!("[host]\nmask = ['$.steps[0].text']\n{WORK}{store}{GRANTS}"), &GUEST);
         fs::write(place.path().join("url.txt"), database.url()).unwrap();

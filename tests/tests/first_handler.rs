@@ -15,8 +15,8 @@ use sprag_tests::host::{Ended, Host, PATIENCE, Place, binary, until};
 
 mod tutorial;
 
-/// The first build on a machine compiles what all Rust handlers have in common.
-const BUILD: Duration = Duration::from_secs(600);
+/// The hang guard of a build. It is below nextest's limit, so that a failure names what it waited for.
+const BUILD: Duration = Duration::from_secs(150);
 /// Any port will do, but for AMQP: `dev` takes the usual one, if it can.
 const PORTS: [(&str, &str); 2] =
     [("SPRAG_HOST__CONSOLE", "127.0.0.1:0"), ("SPRAG_EMBEDDED__ADMINISTRATION", "127.0.0.1:0")];
