@@ -1,0 +1,35 @@
+# `./x bench`: selects the benchmarks of docs/performance.md and prepares what they need.
+
+run_bench() {
+  local options=() part=''
+  while [ $# -gt 0 ]; do
+    case $1 in
+      # `cargo bench` runs in the package's directory.
+      --json) [ $# -ge 2 ] || die "bench: --json needs a file"; options+=(--json "$(realpath -m "$2")"); shift ;;
+      --only) [ $# -ge 2 ] || die "bench: --only needs a part"; part=$2; options+=("$1") ;;
+      *) options+=("$1") ;;
+    esac
+    shift
+  done
+  if [ "$part" = clients ]; then
+    install_tools openssl
+    step 'Benchmark: Service Bus clients' cargo bench "${optional_features[@]}" --bench clients -- "${options[@]}"
+    return
+  fi
+  sprag="$target/release/sprag"
+  local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate'
+  local shapes='servicebus|backlog|recording|rabbitmq|scale-out|million|steady'
+  local bench=(cargo bench --workspace --bench) tools=(compilers)
+  [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || tools+=(postgresql)
+  [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || tools+=(rabbitmq)
+  [[ ! $part =~ ^(|restate)$ ]] || tools+=(wrk)
+  install_tools "${tools[@]}"
+  build_all --release
+  # The first benchmark creates the JSON file and the others add to it.
+  [[ $part =~ ^($amqp|$inbox|$languages|$shapes)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
+  [[ ! $part =~ ^(|$amqp)$ ]] || step 'Benchmark: AMQP broker' "${bench[@]}" amqp -- "${options[@]}"
+  [[ ! $part =~ ^(|$inbox)$ ]] || step 'Benchmark: PostgreSQL inbox' "${bench[@]}" inbox -- "${options[@]}"
+  [[ ! $part =~ ^(|$languages)$ ]] || step 'Benchmark: languages' tests/benches/languages/run "$sprag" "${options[@]}"
+  [[ ! $part =~ ^(|$shapes)$ ]] || step 'Benchmark: workload shapes' tests/benches/shapes/run "$sprag" "${options[@]}"
+  [ -n "$part" ] || step 'Benchmark: handler call against plain Wasmtime' "${bench[@]}" run
+}

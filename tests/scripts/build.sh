@@ -1,0 +1,48 @@
+# Builds the host, and the handlers that tests and benchmarks run.
+
+# The optional features change the features of shared dependencies, so they get their own target directory.
+optional_features=(--target-dir "$work/azservicebus" -p sprag-servicebus --features 'azservicebus,azure-identity')
+
+# Cargo derives the features of dependencies from the selected packages and targets. `--workspace` with an example
+# selects the same features as the tests, so the demo and the tests share one build.
+compile_sprag() { step 'Compile sprag' cargo build --workspace --bin sprag --example broker "$@"; }
+
+announce_compilers() {
+  [ -d "$SPRAG_TOOLS" ] || log "Building handlers downloads compilers from npm and PyPI into $SPRAG_TOOLS (about 1 GB)."
+}
+
+# Loading a JavaScript handler compiles its engine to native code. That is done here, so that no test has to do it.
+# Building a Python handler has the same effect.
+build_test_handlers() {
+  guests/test/build
+  "$sprag" build guests/conformance --out guests/out
+  "$sprag" invoke guests/out/conformance-javascript.wasm --config guests/conformance/invoke.toml \
+    --type Conformance --body '{}'
+}
+
+build_sample_handlers() {
+  local sample
+  for sample in samples/*/; do "$sprag" build "${sample}src" --out "${sample}handlers"; done
+}
+
+build_all() {
+  announce_compilers
+  compile_sprag "$@"
+  step 'Build the test handlers' build_test_handlers
+  step 'Build the sample handlers' build_sample_handlers
+}
+
+run_setup() {
+  install_tools compilers
+  build_all
+}
+
+run_package() {
+  [ $# -eq 0 ] || [[ $# -eq 2 && $1 == --profile ]] || die "usage: ./x package [--profile NAME]"
+  local profile=${2:-release}
+  [ "$profile" = dev ] || sprag="$target/$profile/sprag"
+  install_tools compilers packaging
+  step 'Compile sprag' cargo build --locked --profile "$profile" --package sprag --bin sprag
+  rm -rf dist
+  step 'Write packages to dist/' host/sprag/package/build "$sprag" dist
+}

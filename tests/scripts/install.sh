@@ -1,0 +1,109 @@
+# Finds missing tools, lists them, and installs them without starting or enabling a service.
+
+have() { command -v "$1" >/dev/null 2>&1; }
+
+have_rust_target() { [ -d "$(rustc --print target-libdir --target "$1" 2>/dev/null)" ]; }
+
+# Whether one of the two Rust toolchains that `sprag build` supports can compile for WebAssembly.
+have_rust_for_wasm() {
+  have_rust_target wasm32-unknown-unknown ||
+    { [ -x /usr/bin/cargo ] && [ -e /usr/lib/rustlib/src/rust/library/std/Cargo.toml ] && have wasm-ld-19; }
+}
+
+# find_missing TOOL: adds to the lists of `install_tools`.
+find_missing() {
+  local wasm
+  case $1 in
+    compilers)
+      have cargo || die "Rust is missing: install it from https://rustup.rs"
+      have cc || packages+=(gcc libc6-dev)
+      { have node && have npm; } || packages+=(nodejs npm)
+      python3 -c 'import ensurepip, venv' 2>/dev/null || packages+=(python3 python3-venv)
+      for wasm in wasm32-wasip2 wasm32-unknown-unknown; do have_rust_target "$wasm" || targets+=("$wasm"); done
+      ;;
+    # Tests and benchmarks start their own servers, on loopback.
+    postgresql) have postgres || compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || packages+=(postgresql) ;;
+    rabbitmq)
+      [ -x "${RABBITMQ_BIN:-/usr/lib/rabbitmq/bin}/rabbitmq-server" ] || packages+=(rabbitmq-server)
+      /usr/bin/python3 -c 'import pika' 2>/dev/null || packages+=(python3-pika)
+      ;;
+    pgbouncer) have pgbouncer || [ -x /usr/sbin/pgbouncer ] || packages+=(pgbouncer) ;;
+    tinyproxy) have tinyproxy || packages+=(tinyproxy-bin) ;;
+    chromium)
+      [ -n "${SPRAG_CHROMIUM:-}" ] || have chromium-headless-shell || have chromium || have chromium-browser ||
+        have google-chrome || packages+=(chromium-headless-shell)
+      ;;
+    # Only the azservicebus crate needs OpenSSL, through its HTTP client.
+    openssl) { have pkg-config && pkg-config --exists openssl; } || packages+=(libssl-dev pkg-config) ;;
+    systemd-analyze) have systemd-analyze || packages+=(systemd) ;;
+    util-linux) { have unshare && have flock; } || packages+=(util-linux) ;;
+    packaging)
+      have dpkg-shlibdeps || packages+=(dpkg-dev)
+      have libdeflate-gzip || packages+=(libdeflate-tools)
+      ;;
+    clippy) { cargo clippy --version && rustfmt --version; } >/dev/null 2>&1 || components+=(clippy rustfmt) ;;
+    cargo-*) have "${1%@*}" || programs+=("$1") ;;
+    collector) [ -n "${SPRAG_COLLECTOR:-}" ] || [ -x "$work/collector/rotel/rotel-agent" ] || programs+=(collector) ;;
+    *) have "$1" || packages+=("$1") ;;
+  esac
+}
+
+# install_tools TOOL...: a tool is a name from `find_missing`, or a program whose Debian package has the same name.
+install_tools() {
+  local tool packages=() targets=() components=() programs=()
+  for tool in $(printf '%s\n' "$@" | sort -u); do find_missing "$tool"; done
+  [ -n "${packages[*]}${targets[*]}${components[*]}${programs[*]}" ] || return 0
+  log "${bold}These tools are missing and will be installed${plain}"
+  [ -z "${packages[*]}" ] || log "  with apt, leaving no service running or enabled: ${packages[*]}"
+  [ -z "${targets[*]}${components[*]}" ] || log "  with rustup:$(printf ' %s' "${targets[@]}" "${components[@]}")"
+  [ -z "${programs[*]}" ] || log "  into .work/: ${programs[*]}"
+  step 'Install tools' install_missing
+}
+
+install_missing() {
+  local name
+  [ -z "${packages[*]}" ] || install_packages "${packages[@]}"
+  [ -z "${components[*]}" ] || rustup component add "${components[@]}"
+  [ -z "${targets[*]}" ] || install_rust_targets "${targets[@]}"
+  for name in "${programs[@]}"; do
+    if [ "$name" = collector ]; then install_collector; else install_cargo_tool "$name"; fi
+  done
+}
+
+install_packages() {
+  local as_root=()
+  [ "$(id -u)" -eq 0 ] || as_root=(sudo -n)
+  { have apt-get && "${as_root[@]}" true 2>/dev/null; } ||
+    die "installing needs apt-get, and root or sudo without a password. Install these Debian packages, or your" \
+      "distribution's equivalents, and run the command again: $*"
+  "${as_root[@]}" tests/scripts/install-packages "$@" >&2
+}
+
+install_rust_targets() {
+  { have rustup && timeout 300 rustup target add "$@" >&2; } || log "  rustup cannot add $*"
+  ! have_rust_for_wasm || return 0
+  # Debian's toolchain compiles the standard library from source.
+  local fallback=(rustc-web cargo-web rust-web-src lld-19)
+  log "  installing Debian's Rust toolchain with apt instead: ${fallback[*]}"
+  install_packages "${fallback[@]}"
+  have_rust_for_wasm || die "Rust cannot target WebAssembly: run 'rustup target add $*'"
+}
+
+# install_cargo_tool NAME@VERSION: conda-forge's build saves minutes of compilation.
+install_cargo_tool() {
+  if have micromamba; then
+    micromamba create --quiet --yes --prefix "$work/conda" --override-channels --channel conda-forge "${1%@*}" >&2 &&
+      install -D -t "$work/bin" "$work/conda/bin/${1%@*}" && return
+    log "  conda-forge's ${1%@*} is not available; compiling it"
+  fi
+  cargo install --locked --debug --root "$work" "$1"
+}
+
+# An OpenTelemetry collector for tests/tests/otlp.rs. The wheel contains the executable.
+install_collector() {
+  rm -rf "$work/collector"
+  python3 -m venv "$work/collector/venv"
+  "$work/collector/venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-deps \
+    --target "$work/collector" rotel==0.0.1a15 ||
+    die "cannot install the OpenTelemetry collector: install rotel from PyPI and set SPRAG_COLLECTOR to its rotel-agent"
+}

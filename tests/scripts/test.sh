@@ -1,0 +1,108 @@
+# `./x test`, `./x check`, `./x soak` and `./x screenshots`.
+
+extended_parts=(builds services guests azure api browser oidc deploy lint)
+
+# What each part needs besides the compilers; see `find_missing`.
+nextest=cargo-nextest@0.9.143
+declare -A tools_of=(
+  [core]="$nextest postgresql util-linux"
+  [services]="$nextest postgresql util-linux rabbitmq pgbouncer tinyproxy collector groff systemd-analyze"
+  [builds]="$nextest postgresql util-linux"
+  [guests]='make'
+  [azure]=''
+  [api]=''
+  [browser]='chromium'
+  [oidc]=''
+  [deploy]='systemd-analyze'
+  [lint]='clippy shellcheck openssl cargo-deny@0.19.0'
+)
+
+# nextest PROFILE ARGUMENT...
+nextest() { cargo nextest run --workspace --profile "$@"; }
+
+test_core() { nextest default -E "$core_tests"; }
+test_services() { nextest services -E "$service_tests"; }
+test_builds() { nextest builds -E "$build_tests"; }
+
+# Separate Cargo workspaces.
+test_guests() {
+  local cargo_test=(cargo test --release --quiet --config guests/testing/unoptimized.toml)
+  cargo_test+=(--target-dir "$SPRAG_GUEST_TARGET")
+  "${cargo_test[@]}" --manifest-path guests/rust/Cargo.toml --all-features
+  "${cargo_test[@]}" --manifest-path samples/shop/src/orders/Cargo.toml
+  guests/testing/run "$sprag"
+}
+
+test_azure() { SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" "$@"; }
+test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-ledger.wasm; }
+test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
+test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
+test_deploy() { SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"; }
+
+test_lint() {
+  local status=0
+  tests/lint/run || status=$?
+  cargo deny --log-level error check licenses bans sources
+  return "$status"
+}
+
+# prepare PART...: installs and builds what the parts need.
+prepare() {
+  local part tools=(compilers) wanted=" $* "
+  for part; do read -ra tools <<<"${tools[*]} ${tools_of[$part]}"; done
+  install_tools "${tools[@]}"
+  [ "$*" != lint ] || return 0
+  announce_compilers
+  compile_sprag
+  # Building handlers mostly uses one core, or waits for downloads.
+  [[ ! $wanted =~ \ (core|services|builds)\  ]] || start_background cargo test --workspace --no-run --quiet
+  try_step 'Build the test handlers' build_test_handlers
+  [[ ! $wanted =~ \ (services|builds|azure)\  ]] || try_step 'Build the sample handlers' build_sample_handlers
+  [ -z "$background" ] || finish_background 'Compile the tests'
+  exit_if_failed
+}
+
+# The parts run one after another, so that no compiler competes with a test. A failure does not stop the later parts.
+run_test() {
+  local parts=() part
+  while [ $# -gt 0 ]; do
+    case $1 in
+      extended) parts+=("${extended_parts[@]}") ;;
+      rust) parts+=(core builds services) ;;
+      *) [[ " ${!tools_of[*]} " == *" $1 "* ]] || break; parts+=("$1") ;;
+    esac
+    shift
+  done
+  if [ $# -gt 0 ]; then
+    [[ ${parts[*]} =~ ^(|core builds services)$ ]] || die "test: unknown part '$1'; see ./x help"
+    prepare core services builds
+    step 'Test: rust' nextest default "$@"
+    return
+  fi
+  [ "${#parts[@]}" -gt 0 ] || parts=(core)
+  prepare "${parts[@]}"
+  for part in "${parts[@]}"; do try_step "Test: $part" "test_$part"; done
+  exit_if_failed
+}
+
+run_check() { run_test lint; }
+
+run_screenshots() {
+  install_tools compilers chromium
+  build_all
+  step 'Take screenshots' test_browser --screenshots docs/screenshots
+}
+
+test_mutants() { cargo mutants --config .config/mutants.toml --package sprag-core --gitignore true --output "$work"; }
+
+run_soak() {
+  install_tools openssl chromium cargo-mutants@27.1.0
+  prepare core services builds
+  SPRAG_SOAK=1 try_step 'Soak: rust' nextest soak -E "$soak_tests" "$@"
+  try_step 'Soak: mutants' test_mutants
+  SPRAG_SOAK=300 try_step 'Soak: azure' test_azure rust soak
+  SPRAG_SOAK=1 try_step 'Soak: browser' test_browser
+  try_step 'Test: optional features' cargo nextest run "${optional_features[@]}"
+  SPRAG_FUZZ_EXAMPLES=500 SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" try_step 'Soak: api' test_api
+  exit_if_failed
+}
