@@ -24,7 +24,7 @@ run_bench() {
   [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || tools+=(rabbitmq)
   [[ ! $part =~ ^(|restate)$ ]] || tools+=(wrk)
   install_tools "${tools[@]}"
-  build_all --release
+  build_all --release --bin rabbitmq-peer
   # The first benchmark creates the JSON file and the others add to it.
   [[ $part =~ ^($amqp|$inbox|$languages|$shapes)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
   [[ ! $part =~ ^(|$amqp)$ ]] || step 'Benchmark: AMQP broker' "${bench[@]}" amqp -- "${options[@]}"

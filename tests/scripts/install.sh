@@ -92,9 +92,9 @@ install_rust_targets() {
 # install_cargo_tool NAME@VERSION: conda-forge's build saves minutes of compilation.
 install_cargo_tool() {
   if have micromamba; then
-    micromamba create --quiet --yes --prefix "$work/conda" --override-channels --channel conda-forge "${1%@*}" >&2 &&
+    micromamba create --quiet --yes --prefix "$work/conda" --override-channels --channel conda-forge "${1/@/=}" >&2 &&
       install -D -t "$work/bin" "$work/conda/bin/${1%@*}" && return
-    log "  conda-forge's ${1%@*} is not available; compiling it"
+    log "  conda-forge's $1 is not available; compiling it"
   fi
   cargo install --locked --debug --root "$work" "$1"
 }

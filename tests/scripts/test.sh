@@ -3,7 +3,7 @@
 extended_parts=(builds services guests azure api browser oidc deploy lint)
 
 # What each part needs besides the compilers; see `find_missing`.
-nextest=cargo-nextest@0.9.143
+nextest=cargo-nextest@0.9.132
 declare -A tools_of=(
   [core]="$nextest postgresql util-linux"
   [services]="$nextest postgresql util-linux rabbitmq pgbouncer tinyproxy collector groff systemd-analyze"
@@ -100,7 +100,7 @@ run_soak() {
   prepare core services builds
   SPRAG_SOAK=1 try_step 'Soak: rust' nextest soak -E "$soak_tests" "$@"
   try_step 'Soak: mutants' test_mutants
-  SPRAG_SOAK=300 try_step 'Soak: azure' test_azure rust soak
+  SPRAG_SOAK=300 SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" try_step 'Soak: azure' test_azure rust soak
   SPRAG_SOAK=1 try_step 'Soak: browser' test_browser
   try_step 'Test: optional features' cargo nextest run "${optional_features[@]}"
   SPRAG_FUZZ_EXAMPLES=500 SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" try_step 'Soak: api' test_api

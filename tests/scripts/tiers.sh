@@ -3,14 +3,14 @@
 # Tests that run Cargo or npm, or compile an interpreter to native code. They run apart from all others, and before the
 # service tests, which use the samples' cached code.
 build_tests='
-  binary(guests) & test(/^new_and_build::/)
+  binary(guests) & test(/^new_and_build::|^conformance::test_hosts::/)
   + binary(process) & test(/^(demo|first_handler)::|^dev_loop::first_steps|^scenarios::the_shop_and_the_bank/)'
 
 # Only in the soak: scenarios and conformance suites that CI runs on another back end, or through another interface.
 repeated_tests='
   binary(worker) & test(/::sql_server::/) - test(/^databases::/)
   + binary(process) & test(/^bank::on_sql_server|bulk_repair_on_the_sql_server/)
-  + kind(test) & test(/as_an_inbox::|by_the_text::sql::|transport_conformance::inbox_beside::/)'
+  + (binary(broker) + binary(sqlserver)) & test(/as_an_inbox::|transport_conformance::inbox_beside::/)'
 
 # Tests that need a remote broker, another server than PostgreSQL, a fake database, a sample or root, and long ones.
 service_tests="(
@@ -20,7 +20,7 @@ service_tests="(
   + binary(process) & test(/^(azure|bank|deploy|deploys|entra|failover|hosts|interop|live_check|nimbus|otlp)::/)
   + binary(process) & test(/^(outage|payment_inbox|poolers|rabbitmq|repair|scenarios|strange_state|topology)::/)
   + binary(process) & test(/^(outbox|webhooks)::|sql_server|slow_link/)
-  + test(/a_full_disk|a_folder_that_cannot_be_written|resident_memory_is_flat|^sqlserver::purge::/)
+  + test(/a_full_disk|a_folder_that_cannot_be_|resident_memory_is_flat|^sqlserver::purge::/)
 ) - ($build_tests) - ($repeated_tests)"
 
 core_tests="all() - ($build_tests) - ($repeated_tests) - ($service_tests)"

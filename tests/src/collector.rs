@@ -213,7 +213,7 @@ impl Collector {
         );
         assert!(
             binary.exists(),
-            "{} is missing: ./x test installs it, or name one in SPRAG_COLLECTOR",
+            "{} is missing: ./x test services installs it, or name one in SPRAG_COLLECTOR",
             binary.display()
         );
         // No other test binds this loopback address, so the ports stay free.

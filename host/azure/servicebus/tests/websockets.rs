@@ -27,7 +27,7 @@ async fn start_proxy(dir: &Path) -> (Child, SocketAddr) {
         let settings = format!("Listen 127.0.0.1\nPort {}\nBasicAuth me secret\nLogFile {log:?}\n", address.port());
         std::fs::write(&file, settings).expect("written");
         let spawned = Command::new("tinyproxy").arg("-dc").arg(&file).stdout(Stdio::null()).kill_on_drop(true).spawn();
-        let mut child = spawned.expect("`./x setup` installs tinyproxy");
+        let mut child = spawned.expect("`./x test services` installs tinyproxy");
         let is_ready = || read_log().contains("Accepting connections");
         until("tinyproxy starts", || is_ready() || child.try_wait().expect("a child process").is_some()).await;
         if is_ready() {
