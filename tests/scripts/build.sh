@@ -8,7 +8,7 @@ optional_features=(--target-dir "$work/azservicebus" -p sprag-servicebus --featu
 compile_sprag() { step 'Compile sprag' cargo build --workspace --bin sprag --example broker "$@"; }
 
 announce_compilers() {
-  [ -d "$SPRAG_TOOLS" ] || log "Building handlers downloads compilers from npm and PyPI into $SPRAG_TOOLS (about 1 GB)."
+  [ -d "$SPRAG_TOOLS" ] || log "Building handlers downloads compilers from npm and PyPI into $SPRAG_TOOLS (up to 2 GB)."
 }
 
 # Loading a JavaScript handler compiles its engine to native code. That is done here, so that no test has to do it.
