@@ -258,3 +258,33 @@ fn all_poison_messages_are_retried_with_one_command() {
     assert!(place.sprag(&["outbox", "retry", "--all"]).done().stderr.contains("120"));
     until("they are sent", PATIENCE, || (host.items("/api/peek?entity=tally&limit=1000").len() == 121).then_some(()));
 }
+
+#[test]
+fn a_host_leaves_a_session_to_the_host_that_claims_its_next_type() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    // Two versions of one handler, which claim different types.
+    let config = format!("{CONFIG}config = {{}}");
+    let [old, new] = ["test-probe", "test-wasi"].map(|guest| Place::new(&config, &[(guest, "ledger")]));
+    [&old, &new].into_iter().for_each(|place| flow::set_url(place, database.url()));
+    let (old, new) = (old.run(), new.run());
+    let message = |session: usize, n: usize, (kind, body): (&str, &str)| json!({ "id": format!("{session}-{n}"), "session": session.to_string(), "type": kind, "body": body });
+    let kinds = [("wasi", "nap"), ("probe", "ok"), ("wasi", "nap"), ("unknown", "")];
+    let client = runtime.block_on(database.client());
+    let announced = "SELECT FROM sprag_state WHERE endpoint LIKE '%event-types' AND length(value) > 2";
+    until("both hosts have announced their types", PATIENCE, || {
+        (runtime.block_on(client.query(announced, &[])).unwrap().len() == 2).then_some(())
+    });
+    let messages: Vec<_> = (0..10).flat_map(|session| (0..4).map(move |n| message(session, n, kinds[n]))).collect();
+    old.send("work", &messages);
+    for session in 0..10 {
+        (0..3).for_each(|n| drop(old.outcome(&format!("{session}-{n}"), "completed")));
+        old.outcome(&format!("{session}-3"), "unsupported");
+    }
+
+    new.kill();
+    execute(&runtime, &database, flow::EXPIRE_LEASES);
+    execute(&runtime, &database, "DELETE FROM sprag_state WHERE endpoint LIKE '%event-types'");
+    old.send("work", &[message(98, 0, kinds[0])]);
+    old.outcome("98-0", "unsupported");
+}

@@ -70,6 +70,8 @@ pub mod kind {
     pub const HOST_ENDED: &str = "host-ended";
     /// The transport would have given the message up after this delivery (P22).
     pub const DELIVERIES_EXHAUSTED: &str = "deliveries-exhausted";
+    /// The store kept failing for this message while it served others.
+    pub const STORE_ERROR: &str = "store-error";
     pub const HANDOFF_EXPIRED: &str = "handoff-expired";
     pub const HANDOFF_FAILED: &str = "handoff-failed";
     pub const NO_HANDLER: &str = "no-handler";

@@ -130,6 +130,13 @@ impl Registry {
         }
     }
 
+    /// The types that loaded handlers claim at the endpoint, including `*`.
+    pub fn event_types(&self, endpoint: &EndpointName) -> Vec<EventType> {
+        let table = self.table.load();
+        let Some(route) = table.routes.get(endpoint) else { return Vec::new() };
+        route.exact.keys().cloned().chain(route.any.as_ref().map(|_| ANY.into())).collect()
+    }
+
     /// Whether the endpoint may take messages (P27).
     pub fn ready(&self, endpoint: &EndpointName) -> Result<(), NotReady> {
         match self.table.load().routes.get(endpoint) {

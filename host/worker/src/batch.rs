@@ -90,6 +90,7 @@ impl<'a> Batch<'a> {
                 return false;
             }
             Err(error) => {
+                staged.iter().for_each(|member| endpoint.store_faults.suspect(member.facts.provenance.key));
                 let Staged { facts, observer, .. } = &staged[0];
                 Some((Box::pin(observer.not_committed(facts.arrival(), facts.provenance, error)).await, count))
             }

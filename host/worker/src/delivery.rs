@@ -1,9 +1,11 @@
 //! The path of one message: decide, run, conclude, commit.
 
+use std::time::Duration;
+
 use sprag_core::{
     backoff::random,
     effect::Commit,
-    machine::{self, Arrival, Concluded, Known, Next},
+    machine::{self, Arrival, Claim, Concluded, Known, Next},
     message::{Delivery, MessageType, Origin},
     outcome::kind,
     run::End,
@@ -15,11 +17,13 @@ use tracing::{error, warn};
 use crate::{
     batch::{Batch, Staged},
     context::{ClaimContext, Live, Step},
+    endpoint::Endpoint,
     facts::Facts,
     handlers::{self, Resolved},
     observer::{self, DeliveryObserver},
     resolver,
     run::{self, Run},
+    store_faults,
     trace::Ending,
 };
 
@@ -55,8 +59,15 @@ pub(crate) async fn process<'a>(
     let attempts = answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
     let mut observer = DeliveryObserver::new(endpoint, delivery, arrival, attempts);
     let (mut admission, mut run, mut conflicts) = (None, None::<Run>, 0);
+    if known.claim == Claim::Nobody
+        && let Some(step) = Box::pin(leave_to_other_host(context, arrival, &known, &observer)).await
+    {
+        facts.lease.let_go().await;
+        return (step, observer.end());
+    }
 
     let step = 'message: loop {
+        let attempt_began = Instant::now();
         let error = 'attempt: {
             // Decide, and run the handler if the machine asks for it.
             let concluded = match (machine::decide(rules, arrival, &known), &resolved) {
@@ -153,7 +164,7 @@ pub(crate) async fn process<'a>(
             (CommitError::StateConflict, Some(conflicting)) => {
                 observer.conflicted();
                 conflicts += 1;
-                match machine::after_conflict(conflicts) {
+                match machine::after_conflict(conflicts, conflicting.had_sql_conflict()) {
                     Ok(delay) => {
                         drop(conflicting);
                         tokio::time::sleep(delay.mul_f64(random())).await;
@@ -166,7 +177,7 @@ pub(crate) async fn process<'a>(
             }
             (_, uncommitted) => {
                 drop(uncommitted);
-                break Box::pin(observer.not_committed(arrival, facts.provenance, &error)).await;
+                break Box::pin(not_committed(context, &facts, &observer, &error, attempt_began.elapsed())).await;
             }
         }
     };
@@ -174,6 +185,48 @@ pub(crate) async fn process<'a>(
     run::discharge(endpoint, admission, &facts, &step);
     facts.lease.let_go().await;
     (step, observer.end())
+}
+
+/// Releases a message that would end here for lack of a handler, if another host may have one.
+async fn leave_to_other_host(
+    context: ClaimContext<'_>,
+    arrival: &Arrival,
+    known: &Known<'_>,
+    observer: &DeliveryObserver<'_>,
+) -> Option<Step> {
+    let Endpoint { config, rules, rollout, gate, .. } = context.endpoint;
+    let needs_handler = || machine::decide(rules, arrival, &Known { claim: Claim::NotReady, ..known.clone() });
+    if !rollout.has_peers(&config.name) || needs_handler() != Next::PutBack {
+        return None;
+    }
+    match rollout.is_claimed_elsewhere(config, arrival).await {
+        Ok(false) => None,
+        Ok(true) => {
+            let delay = context.claim.leave_to_other_hosts(config.back_off);
+            observer.put_back(arrival, "left to a host that has a handler for this type".to_owned(), delay);
+            Some(Step::release(delay))
+        }
+        Err(error) => {
+            gate.log(&config.name, &error);
+            Some(Step::release(config.back_off))
+        }
+    }
+}
+
+/// Reports an attempt that took no effect, and finds out whether the message or an outage is the cause.
+async fn not_committed(
+    context: ClaimContext<'_>,
+    facts: &Facts,
+    observer: &DeliveryObserver<'_>,
+    error: &CommitError,
+    took: Duration,
+) -> Step {
+    if matches!(error, CommitError::Unavailable(_) | CommitError::Refused(_))
+        && let Some(delay) = store_faults::record(context, facts.provenance.key, error.to_string(), took).await
+    {
+        return observer.failed_alone(facts.arrival(), error, delay).await;
+    }
+    observer.not_committed(facts.arrival(), facts.provenance, error).await
 }
 
 /// The decision matters more than the resolver's response, so a refused commit is tried again without the response.

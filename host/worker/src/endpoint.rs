@@ -29,8 +29,10 @@ use crate::{
     handlers::Handlers,
     identify::Reservations,
     renew::Renewals,
+    rollout::Rollout,
     signal::{Counters, Signals},
     stop::{Stop, Wait},
+    store_faults::StoreFaults,
     suspects::Isolation,
     trace::TracedEndpoint,
 };
@@ -51,6 +53,8 @@ pub(crate) struct Endpoint {
     pub(crate) signals: Signals,
     pub(crate) counters: Arc<Counters>,
     pub(crate) gate: Gate,
+    pub(crate) store_faults: StoreFaults,
+    pub(crate) rollout: Arc<Rollout>,
     pub(crate) isolation: Arc<Isolation>,
     pub(crate) reservations: Arc<Reservations>,
     /// All of `concurrency` is in use, so other sessions may be waiting.
@@ -77,6 +81,21 @@ impl Endpoint {
     /// Waits so long; false when the host stops meanwhile.
     pub(crate) async fn pause(&self, time: Duration) -> bool {
         self.stop.pause(time).await == Wait::Passed && !self.is_stopping()
+    }
+
+    /// Makes the query that precedes every run.
+    pub(crate) async fn check_store(&self) -> Result<(), sprag_store::Error> {
+        // With an id, so that an inbox in another store is asked, too.
+        let id = MessageId::from("probe");
+        let probe = sprag_store::Question {
+            endpoint: &self.config.name,
+            message_id: Some(&id),
+            source_id: None,
+            event_id: &EventId::from("probe"),
+            inbox: self.rules.inbox,
+            outcome: true,
+        };
+        self.config.store.check(probe).await.map(drop)
     }
 
     /// Reports a failure of the store and waits before the next try. False when the host stops meanwhile.
@@ -120,18 +139,8 @@ impl Gate {
             if !endpoint.pause(Duration::from_secs(1)).await {
                 return false;
             }
-            // With an id, so that an inbox in another store is asked, too.
-            let id = MessageId::from("probe");
-            let probe = sprag_store::Question {
-                endpoint: &endpoint.config.name,
-                message_id: Some(&id),
-                source_id: None,
-                event_id: &EventId::from("probe"),
-                inbox: endpoint.rules.inbox,
-                outcome: true,
-            };
-            match endpoint.config.store.check(probe).await {
-                Ok(_) => self.works(),
+            match endpoint.check_store().await {
+                Ok(()) => self.works(),
                 Err(error) => self.log(&endpoint.config.name, &error),
             }
         }

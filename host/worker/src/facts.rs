@@ -106,6 +106,7 @@ pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming]
     let is_eligible = |Incoming { delivery, arrival }: &&Incoming| {
         machine::may_run_ahead(arrival, state)
             && evidence(endpoint, claim.provenance(delivery)).is_empty()
+            && !endpoint.store_faults.is_suspect(claim.provenance(delivery).key)
             && nimbus::Request::recognize(config, arrival, state).is_none()
             && matches!(
                 handlers::route(&*endpoint.handlers, &config.name, &config.formats, arrival),

@@ -54,6 +54,20 @@ pub trait Handlers: Send + Sync + 'static {
 
     /// Rises whenever a handler was loaded, replaced or removed.
     fn changes(&self) -> watch::Receiver<u64>;
+
+    /// The claimed types that other hosts should leave to this one, including `*`.
+    fn event_types(&self, _endpoint: &EndpointName) -> Vec<EventType> {
+        Vec::new()
+    }
+}
+
+/// The type names under which [`route`] looks for the handler of a well-formed message.
+pub(crate) fn names(formats: &FormatConfig, arrival: &Arrival) -> Vec<EventType> {
+    let mut names = arrival.decoded.event_types.to_vec();
+    if names.is_empty() || formats.format.is_none() && formats.type_from.is_none() {
+        names.push(arrival.message.event_type());
+    }
+    names
 }
 
 /// Finds a delivery's handler. Unless the endpoint says where the type is, a handler that claims the `EventTypeId` or
@@ -131,5 +145,9 @@ impl Handlers for Registered {
 
     fn changes(&self) -> watch::Receiver<u64> {
         self.0.changes()
+    }
+
+    fn event_types(&self, endpoint: &EndpointName) -> Vec<EventType> {
+        self.0.event_types(endpoint)
     }
 }

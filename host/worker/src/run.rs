@@ -25,6 +25,7 @@ use crate::{
     outgoing,
     signal::Counters,
     sql::Transaction,
+    store_faults,
     suspects::RunPermit,
     timers,
 };
@@ -75,8 +76,11 @@ pub(crate) async fn admit<'a>(
 
 /// Ends the admission, if there was one. A decided message also loses its count of crashes.
 pub(crate) fn discharge(endpoint: &Endpoint, admission: Option<Admission<'_>>, facts: &Facts, step: &Step) {
-    let recorder = &endpoint.recorder;
-    let written = match (admission, matches!(step, Step::Settled | Step::Postponed)) {
+    let (recorder, is_decided) = (&endpoint.recorder, matches!(step, Step::Settled | Step::Postponed));
+    if is_decided || matches!(step, Step::PutBack { counted: true, .. }) {
+        endpoint.store_faults.forget(facts.provenance.key);
+    }
+    let written = match (admission, is_decided) {
         (Some(admission), true) => recorder.decided(admission.noted),
         (Some(admission), false) => recorder.undecided(admission.noted),
         (None, true) => recorder.forget(&endpoint.config.name, facts.provenance.key),
@@ -111,6 +115,11 @@ impl Run {
         observer: &mut DeliveryObserver<'_>,
     ) -> Option<Self> {
         let (config, arrival, started_at) = (&endpoint.config, facts.arrival(), endpoint.now());
+        if let Some(failure) = store_faults::verdict(endpoint, facts.provenance.key).await {
+            let output = timers::not_run(End::Failed { failure, retry_after: None });
+            return Some(Self { output, started_at, transaction: None });
+        }
+        endpoint.rollout.announce_changes().await;
         let speculative = batch.is_some_and(|batch| !batch.is_empty());
         if speculative && !handler.can_run_ahead() {
             return None;
@@ -170,12 +179,15 @@ impl Run {
         self
     }
 
-    /// A failure of the store during the run says nothing about the message. It is treated like a failed commit, so
-    /// that an outage uses up no deliveries.
+    pub(crate) fn had_sql_conflict(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|transaction| transaction.had_conflict())
+    }
+
+    /// A failure of the store during the run is treated like a failed commit, so that an outage uses up no deliveries.
     pub(crate) fn store_error(&self) -> Option<CommitError> {
         match &self.output.end {
             End::Transient { text, .. } if self.output.store_failed => Some(CommitError::Unavailable(text.clone())),
-            _ => self.transaction.as_ref()?.had_conflict().then_some(CommitError::StateConflict),
+            _ => self.had_sql_conflict().then_some(CommitError::StateConflict),
         }
     }
 

@@ -40,7 +40,7 @@ pub(crate) async fn run(handler: &dyn Handler, input: RunInput) -> RunOutput {
     output
 }
 
-fn not_run(end: End) -> RunOutput {
+pub(crate) fn not_run(end: End) -> RunOutput {
     let unit = UnitOfWork::default();
     RunOutput { end, unit, took: Duration::ZERO, store_failed: false, external: false, log_dropped: 0 }
 }

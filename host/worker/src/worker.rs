@@ -27,6 +27,7 @@ use crate::{
     handlers::Handlers,
     relay::{self, Relay, Told},
     renew::Renewals,
+    rollout::Rollout,
     signal::{CountersByEndpoint, Signals},
     sink::Sinks,
     state::StoreState,
@@ -115,6 +116,7 @@ impl Worker {
         let recorder = Arc::new(recorder);
         let in_flight = Arc::new(InFlight::default());
         let isolation = Arc::default();
+        let rollout = Rollout::new(&endpoints, Arc::clone(&handlers));
         let mut built = Vec::with_capacity(endpoints.len());
         for config in endpoints {
             config.intake.begin(config.name.clone(), signals.clone(), counters.of(&config.name));
@@ -124,6 +126,7 @@ impl Worker {
                 .await
                 .map_err(|error| Error::Source { endpoint: config.name.clone(), error })?;
             refuse_lease(&config, &settings)?;
+            config.transport.keep_exhausted(&config.source);
             let counted = counters.of(&config.name);
             for look in [&counted.inbox_size, &counted.outbox_waiting, &counted.outbox_poison] {
                 look.store(-1, Ordering::Relaxed);
@@ -148,6 +151,8 @@ impl Worker {
                 signals: signals.clone(),
                 counters: counted,
                 gate: Default::default(),
+                store_faults: Default::default(),
+                rollout: Arc::clone(&rollout),
                 isolation: Arc::clone(&isolation),
                 reservations: Arc::default(),
                 is_saturated: false.into(),
@@ -177,6 +182,9 @@ impl Worker {
     pub async fn run(self, grace: Duration) -> Vec<Left> {
         let mut loops = JoinSet::new();
         let mut upkeep = JoinSet::new();
+        if let Some(endpoint) = self.endpoints.first() {
+            upkeep.spawn(Arc::clone(&endpoint.rollout).keep_announcing(self.stop.clone()));
+        }
         for endpoint in &self.endpoints {
             loops.spawn(dispatch::serve(Arc::clone(endpoint)));
             upkeep.spawn(Arc::clone(&endpoint.renewals).keep(endpoint.lock_duration));

@@ -50,6 +50,9 @@ pub struct Arrival {
     pub sequence: SequenceNumber,
     /// Whether the entity would give the message up after this delivery (P22).
     pub last_delivery: bool,
+    /// Sprag's own engines keep delivering past the limit, so that the event fails and blocks its session. One extra
+    /// delivery is allowed, because a lease that expires in an outage counts until its holder can report back.
+    pub is_past_limit: bool,
     pub repeated: bool,
     pub delivery_count: u32,
     pub enqueued_at: Timestamp,
@@ -121,6 +124,8 @@ impl Arrival {
             session: message.session_id.clone(),
             sequence: delivery.sequence,
             last_delivery: delivery.delivery_count >= delivery.max_delivery_count,
+            is_past_limit: delivery.origin == Origin::Main
+                && delivery.delivery_count > delivery.max_delivery_count.saturating_add(1),
             repeated: delivery.delivery_count > 1,
             delivery_count: delivery.delivery_count,
             enqueued_at: delivery.enqueued_at,

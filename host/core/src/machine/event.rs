@@ -101,27 +101,21 @@ pub(super) fn run_or(
     {
         return Next::Commit(skipped_with_session(rules, arrival, known, skip));
     }
-    match known.claim {
-        Claim::NotReady => Next::PutBack,
-        Claim::Nobody => unsupported(rules, arrival, known),
+    let failure = match known.claim {
+        Claim::NotReady => return Next::PutBack,
+        Claim::Nobody => return unsupported(rules, arrival, known),
         Claim::Handler if known.host_ended >= rules.host_ended_limit => {
-            let text = format!("the host crashed during {} runs of this event", known.host_ended);
-            Next::Commit(build::fail(
-                rules,
-                arrival,
-                known,
-                build::Fail {
-                    failure: Failure::new(kind::HOST_ENDED, text),
-                    attempt,
-                    // Trying it again by itself would end the process again.
-                    delay: None,
-                    line: build::history(arrival, known, HistoryKind::Decided, None, attempt),
-                    run: None,
-                },
-            ))
+            Failure::new(kind::HOST_ENDED, format!("the host crashed during {} runs of this event", known.host_ended))
         }
-        Claim::Handler => Next::Run { attempt },
-    }
+        Claim::Handler if arrival.is_past_limit => {
+            let text = format!("the message was delivered {} times without a result", arrival.delivery_count - 1);
+            Failure::new(kind::DELIVERIES_EXHAUSTED, text)
+        }
+        Claim::Handler => return Next::Run { attempt },
+    };
+    let line = build::history(arrival, known, HistoryKind::Decided, None, attempt);
+    // No retry, which could crash the host again.
+    Next::Commit(build::fail(rules, arrival, known, build::Fail { failure, attempt, delay: None, line, run: None }))
 }
 
 pub(super) fn no_handler(arrival: &Arrival) -> String {

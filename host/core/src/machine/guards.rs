@@ -29,10 +29,14 @@ pub fn next_hop(arrival: &Arrival) -> Result<i64, Failure> {
 }
 
 /// The longest random delay before a run is repeated after its `conflicts`-th conflict, or the result that ends the
-/// repetitions.
-pub fn after_conflict(conflicts: u32) -> Result<Duration, End> {
+/// repetitions. `in_sql`: the last conflict was in the handler's SQL, not in its state.
+pub fn after_conflict(conflicts: u32, in_sql: bool) -> Result<Duration, End> {
     if conflicts >= MAX_CONFLICTS {
-        return Err(End::transient(format!("the handler's state was modified concurrently {MAX_CONFLICTS} times")));
+        let cause = match in_sql {
+            true => "SQL timed out waiting for a lock, or conflicted with another transaction,",
+            false => "state was modified concurrently",
+        };
+        return Err(End::transient(format!("the handler's {cause} {MAX_CONFLICTS} times")));
     }
     Ok(Backoff::new(Duration::from_millis(1), Duration::from_millis(64)).delay(conflicts))
 }

@@ -202,6 +202,13 @@ impl Engine {
 
 #[async_trait]
 impl Transport for Engine {
+    fn keep_exhausted(&self, source: &EntityName) {
+        // Receiving from an unknown source reports the error.
+        if let Ok(at) = self.shared.topology().address(source) {
+            self.shared.with_index(|index| index.entities[at.entity].keeps_exhausted = true);
+        }
+    }
+
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
         Ok(self.accept_sessions(source, 1, wait).await?.pop().map(|session| Arc::new(session) as _))
     }

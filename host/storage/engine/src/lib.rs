@@ -32,6 +32,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// The worker stops claiming for now. Cancels requests in flight and releases whatever they have locked.
     async fn suspend(&self) {}
+
+    /// Whether other hosts may serve the same endpoint.
+    fn is_shared(&self) -> bool {
+        false
+    }
 }
 
 /// The exclusive right to one session, or to one message of a source without sessions. One lock covers all fetched
@@ -80,6 +85,12 @@ pub trait Claim: Send + Sync {
         tokio::time::sleep(delay).await;
     }
 
+    /// Gives other hosts precedence for this claim's messages after its release. Returns the delay to release it with,
+    /// which is `delay` if the engine can only let the hosts compete again.
+    fn leave_to_other_hosts(&self, delay: Duration) -> Duration {
+        delay
+    }
+
     /// Returns the oldest unsettled message, or the parked one, to its place. Except after a parked message, the next
     /// call is [`Claim::release`].
     async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error>;
@@ -119,7 +130,7 @@ pub fn commit_error(error: sprag_store::Error) -> CommitError {
         sprag_store::Error::Fenced => CommitError::LockLost,
         sprag_store::Error::StateConflict => CommitError::StateConflict,
         sprag_store::Error::LeaseLost => CommitError::LeaseLost,
-        sprag_store::Error::Refused(text) => CommitError::Refused(text),
+        sprag_store::Error::Refused(text) | sprag_store::Error::Invalid(text) => CommitError::Refused(text),
         error => CommitError::Unavailable(error.to_string()),
     }
 }

@@ -97,6 +97,10 @@ impl SplitEngine {
 
 #[async_trait]
 impl Engine for SplitEngine {
+    fn is_shared(&self) -> bool {
+        self.parts.is_shared
+    }
+
     async fn settings(&self) -> Result<EntitySettings, Error> {
         if let Some(settings) = self.settings.get() {
             return Ok(*settings);

@@ -26,4 +26,9 @@ pub trait Sql: Send + Sync {
 
     /// Ends a transaction without effect, soon. Nothing happens where it is over.
     fn roll_back(&self, transaction: TransactionId);
+
+    /// False while the store refuses all writes of handlers, although it accepts the host's own.
+    fn accepts_writes(&self) -> bool {
+        true
+    }
 }

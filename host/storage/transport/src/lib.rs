@@ -208,9 +208,14 @@ pub trait Metered: Send + Sync {
 /// - A message given back comes again in its place: nothing overtakes it within its session.
 /// - `send` answers after the message is as durable as the transport makes things. Refused means: not there.
 /// - Locks run on monotonic time. A lapsed lock refuses every settlement with [`Error::LockLost`] and changes nothing.
-/// - A delivery past the entity's delivery limit goes to the dead letters with reason `MaxDeliveryCountExceeded`.
+/// - A delivery past the entity's delivery limit goes to the dead letters with reason `MaxDeliveryCountExceeded`, except
+///   after [`Transport::keep_exhausted`].
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
+    /// Asks the broker to keep delivering the source's messages past their delivery limit, because the caller enforces
+    /// it. Dead-lettering one would let its session continue without it. A remote broker ignores this.
+    fn keep_exhausted(&self, _source: &EntityName) {}
+
     /// The next session with something to do that nobody holds. None after `wait`.
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error>;
 

@@ -44,6 +44,7 @@ mod script;
 mod size;
 mod sql;
 mod stopping;
+mod store_faults;
 mod timers;
 mod tracking;
 mod unreadable;

@@ -162,7 +162,7 @@ async fn an_outage_burns_no_deliveries() {
 async fn a_read_that_fails_within_a_run_burns_no_deliveries() {
     let setup = Setup { deliveries: 3, ..Setup::default() };
     let world = World::start(Bench::Memory, setup, |input, number| match input.event_id.as_str() {
-        "E1" if number <= 10 => End::transient(STORE_FAILED),
+        "E1" if number <= 4 => End::transient(STORE_FAILED),
         "E2" => End::transient("not now"),
         _ => End::Done,
     })
@@ -170,7 +170,7 @@ async fn a_read_that_fails_within_a_run_burns_no_deliveries() {
     world.send(vec![event("s", "E1"), event("other", "E2")]).await;
     world.until_outcome("E1", Outcome::Completed).await;
     world.until_outcome("E2", Outcome::Failed).await;
-    assert_eq!((world.script.runs_of("E1"), world.script.runs_of("E2")), (11, 3));
+    assert_eq!((world.script.runs_of("E1"), world.script.runs_of("E2")), (5, 3));
     world.end().await;
 }
 
@@ -191,7 +191,8 @@ async fn any_single_failed_call_of_the_store_is_survived() {
             began.dedup();
             assert_eq!(began, ["E1", "E2", "E3"], "{call:?} {nth}");
             for id in ["E1", "E2", "E3"] {
-                let kinds = world.history_kinds(id).await;
+                let mut kinds = world.history_kinds(id).await;
+                kinds.retain(|kind| *kind != HistoryKind::Transient);
                 assert_eq!(kinds, [HistoryKind::Run], "{call:?} {nth}: {id}");
             }
             world.end().await;

@@ -22,9 +22,11 @@ fn a_chain_ends_after_32_handlers() {
 
 #[test]
 fn the_tenth_conflict_is_a_transient_result() {
-    let delays: Vec<_> = (1..10).map(|count| after_conflict(count).expect("repeated").as_millis()).collect();
+    let delays: Vec<_> = (1..10).map(|count| after_conflict(count, false).expect("repeated").as_millis()).collect();
     assert_eq!(delays, [2, 4, 8, 16, 32, 64, 64, 64, 64]);
-    assert!(matches!(after_conflict(10), Err(End::Transient { .. })));
+    for (in_sql, cause) in [(false, "state was modified"), (true, "waiting for a lock")] {
+        assert!(matches!(after_conflict(10, in_sql), Err(End::Transient { text, .. }) if text.contains(cause)));
+    }
 }
 
 #[test]

@@ -246,6 +246,8 @@ pub(crate) struct EntityState {
     forwards_dead: bool,
     pub(crate) lock_duration: Duration,
     pub(crate) max_deliveries: u32,
+    /// An endpoint enforces the delivery limit itself.
+    pub(crate) keeps_exhausted: bool,
     dead_on_expiry: bool,
     pub(crate) sessions: HashMap<SessionId, Sess>,
     /// Sessions with something to do that nobody holds, in the order in which they became so.
@@ -460,6 +462,7 @@ impl Index {
                     forwards_dead: false,
                     lock_duration: spec.lock_duration,
                     max_deliveries: spec.max_delivery_count,
+                    keeps_exhausted: false,
                     dead_on_expiry: spec.dead_letter_on_expiry,
                     sessions: HashMap::new(),
                     ready: VecDeque::new(),

@@ -397,7 +397,7 @@ impl Index {
             return true;
         }
         let max = self.entities[entity].max_deliveries;
-        if slot.deliveries < max {
+        if slot.deliveries < max || self.entities[entity].keeps_exhausted {
             return false;
         }
         self.forget_expiry(slot);

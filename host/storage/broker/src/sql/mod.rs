@@ -99,6 +99,10 @@ enum Order {
 
 #[async_trait]
 impl Sql for Engine {
+    fn accepts_writes(&self) -> bool {
+        self.shared.options.max_size.is_none_or(|max| self.shared.used_bytes() < max)
+    }
+
     async fn begin(&self, endpoint: &EndpointName) -> Result<TransactionId, StatementError> {
         let transactions = &self.shared.transactions;
         let room = Arc::clone(&transactions.room).acquire_owned().await;

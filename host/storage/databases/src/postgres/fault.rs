@@ -4,8 +4,9 @@
 
 use std::error::Error as _;
 
+use sprag_core::outcome::clip;
 use sprag_store::Error;
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{Severity, SqlState};
 use tokio_rustls::rustls;
 
 use super::options::OpenError;
@@ -20,8 +21,8 @@ impl DriverError for tokio_postgres::Error {
     }
 
     fn is_of_one(&self) -> bool {
-        let state = self.code().map_or("", SqlState::code);
-        ["22", "23", "40", "54", "57014", "SP"].iter().any(|start| state.starts_with(start))
+        // A trigger can raise any code for one row. After a fatal error the transaction may have committed.
+        self.as_db_error().is_some_and(|error| error.parsed_severity() == Some(Severity::Error))
     }
 
     fn to_error(&self) -> Error {
@@ -54,9 +55,15 @@ fn told(error: &tokio_postgres::Error) -> Error {
         "42P01" | "42703" | "3F000" => "a table or column of the store is missing",
         _ if code.starts_with("28") => "the database rejected the login",
         _ if code.starts_with("40") => "the transaction repeatedly conflicted with others",
-        _ => "the database refused a statement",
+        // Without its text, an error of a trigger or an extension could not be diagnosed.
+        _ => return with_message(error, code),
     };
     Error::Unavailable(format!("{what} (SQLSTATE {code})"))
+}
+
+fn with_message(error: &tokio_postgres::Error, code: &str) -> Error {
+    let message = clip(error.as_db_error().map_or("", |error| error.message()));
+    Error::Unavailable(format!("the database refused a statement (SQLSTATE {code}): {message}"))
 }
 
 /// An error with its causes, for the debug log and for errors of the driver and the network, which hold no secrets.

@@ -2,6 +2,7 @@
 //!
 //! What the server says is read by its error number, never by its text: that is in the server's language (A24), and may repeat values.
 
+use sprag_core::outcome::clip;
 use sprag_store::Error;
 
 use super::{options::OpenError, wire};
@@ -37,8 +38,8 @@ impl DriverError for tiberius::error::Error {
     }
 
     fn is_of_one(&self) -> bool {
-        let of_one = |number| matches!(number, LOCK_TIMEOUT | NO_NUMBER) || CANNOT_HOLD.contains(&number);
-        self.may_be_repeated() || self.code().is_some_and(of_one)
+        // A trigger can raise any number for one row. After a fatal error the transaction may have committed.
+        matches!(self, Self::Server(error) if error.class() < ENDS_CONNECTION)
     }
 
     fn to_error(&self) -> Error {
@@ -82,8 +83,14 @@ fn told(error: &tiberius::error::Error) -> Error {
     if CANNOT_HOLD.contains(&number) {
         return Error::Invalid(format!("the database cannot hold a value (error {number})"));
     }
-    let what = named(number).unwrap_or("the database refused a statement");
-    Error::Unavailable(format!("{what} (error {number})"))
+    Error::Unavailable(match (named(number), error) {
+        (Some(what), _) => format!("{what} (error {number})"),
+        // Without its text, an error of a trigger could not be diagnosed.
+        (None, tiberius::error::Error::Server(error)) => {
+            format!("the database refused a statement (error {number}): {}", clip(error.message()))
+        }
+        (None, _) => format!("the database refused a statement (error {number})"),
+    })
 }
 
 /// What a number means that may mean something else later.

@@ -44,14 +44,48 @@ const RECLAIM: &str = concat!(
      UNION ALL (SELECT ctid FROM sprag_message WHERE lane = e.lane AND part = 2 ORDER BY parked_as, seq LIMIT 1)) m))"
 );
 
-const CLAIM_READY: &str = concat!(
-    "UPDATE sprag_lane SET token = $2, ready_at = $3 + ",
-    now!(once),
-    " WHERE lane = ANY (ARRAY(SELECT lane FROM sprag_lane WHERE entity = $1 AND token IS NULL AND ready_at <= ",
-    now!(once),
-    " ORDER BY ready_at, head, lane LIMIT (SELECT $4::bigint) FOR UPDATE SKIP LOCKED)) \
-     RETURNING lane, head, single_until, state"
-);
+/// Takes back the deliveries that [`RECLAIM`] counted, for a holder that has turned out to be alive.
+pub(super) const REFUND: &str = "WITH l AS (SELECT lane, head FROM sprag_lane WHERE lane = $1 FOR UPDATE) \
+     UPDATE sprag_message SET deliveries = deliveries - 1 WHERE deliveries > 0 AND ctid = ANY (ARRAY(SELECT m.ctid \
+     FROM l, LATERAL ((SELECT ctid FROM sprag_message WHERE lane = l.lane AND part = 0 AND seq >= l.head \
+     ORDER BY seq LIMIT 1) UNION ALL (SELECT ctid FROM sprag_message WHERE lane = l.lane AND part = 2 \
+     ORDER BY parked_as, seq LIMIT 1)) m))";
+
+macro_rules! claim_ready {
+    ($condition:literal) => {
+        concat!(
+            "UPDATE sprag_lane SET token = $2, ready_at = $3 + ",
+            now!(once),
+            " WHERE lane = ANY (ARRAY(SELECT lane FROM sprag_lane WHERE entity = $1 AND token IS NULL AND ready_at <= ",
+            now!(once),
+            $condition,
+            " ORDER BY ready_at, head, lane LIMIT (SELECT $4::bigint) FOR UPDATE SKIP LOCKED)) \
+             RETURNING lane, head, single_until, state"
+        )
+    };
+}
+
+const CLAIM_READY: &str = claim_ready!("");
+const CLAIM_READY_EXCEPT: &str = claim_ready!(" AND lane NOT IN (SELECT unnest($5::bytea[]))");
+
+/// How long a host does not claim a lane that it has left to the others.
+const AVOID: Duration = Duration::from_secs(2);
+
+/// Lanes that this host has left to others. It would otherwise win them back, since it learns first of their release.
+#[derive(Default)]
+pub(super) struct Avoided(parking_lot::Mutex<Vec<(Lane, Instant)>>);
+
+impl Avoided {
+    pub(super) fn add(&self, lane: Lane) {
+        self.0.lock().push((lane, Instant::now() + AVOID));
+    }
+
+    fn lanes(&self) -> Vec<Vec<u8>> {
+        let (mut lanes, now) = (self.0.lock(), Instant::now());
+        lanes.retain(|(_, until)| *until > now);
+        lanes.iter().map(|(lane, _)| lane.0.clone()).collect()
+    }
+}
 
 const CLAIM_NAMED: &str = concat!(
     "INSERT INTO sprag_lane AS l (entity, token, ready_at, lane) VALUES ($1, $2, $3 + ",
@@ -65,7 +99,7 @@ impl PostgresEngine {
     /// Takes the lane for the entity's lock duration, whether or not it has messages. `None`: it is held.
     pub(super) async fn acquire(&self, entity: &Arc<Entity>, lane: Lane) -> Result<Option<Lease>, Error> {
         self.reclaim(lane.entity()).await?;
-        Ok(self.take(entity, CLAIM_NAMED, lane.entity(), Box::new(lane.0)).await?.pop())
+        Ok(self.take(entity, CLAIM_NAMED, lane.entity(), vec![Box::new(lane.0)]).await?.pop())
     }
 
     /// The entity, if it can be received from.
@@ -91,14 +125,15 @@ impl PostgresEngine {
         entity: &Arc<Entity>,
         sql: &'static str,
         id: i32,
-        which: Value<'static>,
+        which: Vec<Value<'static>>,
     ) -> Result<Vec<Lease>, Error> {
         let (engine, entity) = (self.clone(), Arc::clone(entity));
         let leases = self.call(move |connection| {
             Box::pin(async move {
                 let (token, began) = (unique(), Instant::now());
                 let duration = millis(entity.spec.lock_duration);
-                let claim = Step { sql, values: vec![Box::new(id), Box::new(token), Box::new(duration), which] };
+                let mut claim = Step { sql, values: vec![Box::new(id), Box::new(token), Box::new(duration)] };
+                claim.values.extend(which);
                 let rows = connection.together(Around::Both, &[without_flush(), claim]).await?.remove(1);
                 rows.iter().map(|row| Lease::new(&engine, &entity, token, began, row)).collect()
             })
@@ -106,13 +141,23 @@ impl PostgresEngine {
         leases.await.map_err(transport_error)
     }
 
-    async fn claim_ready(self, entity: Arc<Entity>, max: usize, reclaim: bool) -> Result<Vec<Lease>, Error> {
+    async fn claim_ready(
+        self,
+        entity: Arc<Entity>,
+        max: usize,
+        reclaim: bool,
+        avoided: Arc<Avoided>,
+    ) -> Result<Vec<Lease>, Error> {
         if reclaim {
             self.reclaim(entity.id).await?;
         }
         let max = i64::try_from(max).unwrap_or(i64::MAX);
         loop {
-            let mut leases = self.take(&entity, CLAIM_READY, entity.id, Box::new(max)).await?;
+            let (sql, which): (_, Vec<Value<'static>>) = match avoided.lanes() {
+                lanes if lanes.is_empty() => (CLAIM_READY, vec![Box::new(max)]),
+                lanes => (CLAIM_READY_EXCEPT, vec![Box::new(max), Box::new(lanes)]),
+            };
+            let mut leases = self.take(&entity, sql, entity.id, which).await?;
             leases.sort_by_key(Lease::head);
             if entity.spec.requires_session || leases.is_empty() {
                 return Ok(leases);
@@ -132,6 +177,7 @@ impl PostgresEngine {
 pub(super) struct Claimer {
     pub(super) engine: PostgresEngine,
     pub(super) source: EntityName,
+    pub(super) avoided: Arc<Avoided>,
     progress: Mutex<Progress>,
 }
 
@@ -144,7 +190,7 @@ struct Progress {
 
 impl Claimer {
     pub(super) fn new(engine: PostgresEngine, source: EntityName) -> Self {
-        Self { engine, source, progress: Mutex::default() }
+        Self { engine, source, avoided: Arc::default(), progress: Mutex::default() }
     }
 
     /// Up to `max` leases, or none after `wait`. A session may turn out to have no messages.
@@ -160,7 +206,7 @@ impl Claimer {
                 if reclaim {
                     *reclaimed_at = Some(Instant::now());
                 }
-                tokio::spawn(self.engine.clone().claim_ready(entity, max, reclaim))
+                tokio::spawn(self.engine.clone().claim_ready(entity, max, reclaim, Arc::clone(&self.avoided)))
             });
             let result = running.await;
             *request = None;

@@ -22,7 +22,7 @@ use sprag_transport::{Settlement, Transport as _};
 
 use super::{
     change::{Change, Target},
-    claim::Claimer,
+    claim::{Avoided, Claimer},
     lease::Lease,
     send,
 };
@@ -40,8 +40,9 @@ impl Engine for Endpoint {
     }
 
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
-        let claim = |lease| {
-            Arc::new(LaneClaim { endpoint: self.name.clone(), lease: Arc::new(lease), had_conflict: Arc::default() })
+        let claim = |lease: Lease| {
+            let (endpoint, avoided) = (self.name.clone(), Arc::clone(&self.claimer.avoided));
+            Arc::new(LaneClaim { endpoint, lease: Arc::new(lease.refundable()), had_conflict: Arc::default(), avoided })
                 as _
         };
         Ok(self.claimer.claim(max, wait).await?.into_iter().map(claim).collect())
@@ -49,6 +50,10 @@ impl Engine for Endpoint {
 
     async fn suspend(&self) {
         self.claimer.suspend().await;
+    }
+
+    fn is_shared(&self) -> bool {
+        true
     }
 }
 
@@ -58,6 +63,7 @@ struct LaneClaim {
     lease: Arc<Lease>,
     /// The cause may have been an outdated route, so routes are verified from then on.
     had_conflict: Arc<AtomicBool>,
+    avoided: Arc<Avoided>,
 }
 
 #[async_trait]
@@ -99,6 +105,11 @@ impl Claim for LaneClaim {
         }
     }
 
+    fn leave_to_other_hosts(&self, _: Duration) -> Duration {
+        self.avoided.add(self.lease.lane.clone());
+        Duration::ZERO
+    }
+
     async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error> {
         let settlement = if counts_as_delivery { Settlement::Abandon } else { Settlement::Release };
         self.lease.settle(delivery.lock, settlement).await?;
@@ -116,7 +127,7 @@ impl Claim for LaneClaim {
 
 impl LaneClaim {
     async fn write(self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
-        let Self { endpoint, lease, had_conflict } = &self;
+        let Self { endpoint, lease, had_conflict, .. } = &self;
         let (mut change, mut writes, mut transaction) = (Change::default(), Vec::new(), None);
         let (is_batch, mut outboxed) = (batch.len() > 1, Vec::new());
         for Decided { delivery, mut message_id, commit } in batch {

@@ -1,6 +1,7 @@
 //! A claimed lane: reads its messages and settles them.
 //!
-//! Fetching writes nothing. A delivery is counted when it is abandoned or its lease expires.
+//! Fetching writes nothing. A delivery is counted when it is abandoned or its lease expires. A worker that outlives its
+//! lease takes that count back, so that an outage uses up no deliveries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +18,7 @@ use sprag_core::{
 use sprag_engine::Rejection;
 use sprag_store::{Written, codec};
 use sprag_transport::{Error, Parked, Settlement};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 use tokio_postgres::Row;
 
 use super::{
@@ -25,6 +26,7 @@ use super::{
     calls::{FETCH_PARKED, Fetch, Release, Renew, Update},
     catalog::Entity,
     change::{Change, EXHAUSTED, EXPIRED, Move, Target},
+    claim::REFUND,
     lane::{Lane, part, unique},
     transport_error,
 };
@@ -42,7 +44,7 @@ pub(super) struct Lease {
     pub(super) engine: PostgresEngine,
     pub(super) entity: Arc<Entity>,
     pub(super) session: Option<SessionId>,
-    lane: Lane,
+    pub(super) lane: Lane,
     token: i64,
     single_until: i64,
     held: Mutex<Held>,
@@ -53,6 +55,8 @@ struct Held {
     deadline: Option<Instant>,
     /// A write may or may not have committed, so what is known of the lane cannot be trusted.
     in_doubt: bool,
+    /// Releasing the lease after it has expired takes back the delivery that the expiry counted.
+    is_refundable: bool,
     state: Option<Bytes>,
     /// No active message has a lower number.
     head: i64,
@@ -80,6 +84,7 @@ impl Lease {
             held: Mutex::new(Held {
                 deadline: Some(began + entity.spec.lock_duration),
                 in_doubt: false,
+                is_refundable: false,
                 state: row.try_get::<_, Option<Vec<u8>>>(3)?.map(Bytes::from),
                 head,
                 last_fetched: head - 1,
@@ -87,6 +92,11 @@ impl Lease {
                 unsettled: Vec::new(),
             }),
         })
+    }
+
+    pub(super) fn refundable(mut self) -> Self {
+        self.held.get_mut().is_refundable = true;
+        self
     }
 
     pub(super) fn head(&self) -> i64 {
@@ -208,7 +218,8 @@ impl Lease {
 
     fn exhausted(&self, deliveries: u32) -> Option<Target> {
         let max = self.entity.spec.max_delivery_count;
-        (deliveries >= max).then(|| dead(EXHAUSTED, format!("delivered {deliveries} times; the limit is {max}")))
+        let is_exhausted = deliveries >= max && !self.engine.0.keeps_exhausted.read().contains(&self.entity.id);
+        is_exhausted.then(|| dead(EXHAUSTED, format!("delivered {deliveries} times; the limit is {max}")))
     }
 
     /// The unsettled delivery that has this lock.
@@ -309,23 +320,32 @@ impl Lease {
 
     /// Ends the lease. Unsettled messages return without counting a delivery.
     pub(super) fn release(&self, delay: Duration) -> impl Future<Output = Result<(), Error>> + use<> {
-        let deadline = self.held.lock().deadline.take().filter(|at| *at > Instant::now());
+        let (is_held, is_refundable) = {
+            let mut held = self.held.lock();
+            (held.deadline.take().is_some_and(|at| at > Instant::now()), std::mem::take(&mut held.is_refundable))
+        };
         // A session goes behind the others; a single message returns to its place at the front.
         let millis = if delay.is_zero() { -i64::from(self.session.is_none()) } else { millis(delay) };
         let (engine, update) = (self.engine.clone(), self.update(millis));
         async move {
-            let deadline = deadline.ok_or(Error::LockLost)?;
-            let result = engine.release_lane(&update, delay).await;
+            if !is_held && !is_refundable {
+                return Err(Error::LockLost);
+            }
+            let result = engine.release_lane(&update, delay, is_refundable).await;
             if matches!(result, Err(Error::Unavailable(_))) {
-                // Otherwise a short outage would stall the lane until its lease expires, and count a delivery.
-                tokio::spawn(timeout_at(deadline, async move {
+                // Otherwise an outage would stall the lane until its lease expires, and count a delivery.
+                let engine = Arc::downgrade(&engine.0);
+                tokio::spawn(async move {
                     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-                    while matches!(engine.release_lane(&update, delay).await, Err(Error::Unavailable(_))) {
+                    while let Some(engine) = engine.upgrade().map(PostgresEngine)
+                        && let Err(Error::Unavailable(_)) = engine.release_lane(&update, delay, is_refundable).await
+                    {
+                        drop(engine);
                         sleep(backoff.next_delay()).await;
                     }
-                }));
+                });
             }
-            result
+            if is_held { result } else { Err(Error::LockLost) }
         }
     }
 
@@ -341,11 +361,18 @@ impl Lease {
 }
 
 impl PostgresEngine {
-    async fn release_lane(&self, update: &Update, delay: Duration) -> Result<(), Error> {
-        if Release(update.clone()).submit(&self.0.releases, &self.0.pool).await.map_err(transport_error)? {
-            self.0.wake.notify_after(update.lane.entity(), delay);
+    async fn release_lane(&self, update: &Update, delay: Duration, is_refundable: bool) -> Result<(), Error> {
+        let result = Release(update.clone()).submit(&self.0.releases, &self.0.pool).await;
+        match result {
+            Ok(true) => self.0.wake.notify_after(update.lane.entity(), delay),
+            Err(sprag_store::Error::Fenced) if is_refundable => {
+                let lane = update.lane.clone();
+                let refund = self.call(|it| Box::pin(async move { it.execute(REFUND, &[&lane.0]).await }));
+                refund.await.map_err(transport_error)?;
+            }
+            _ => {}
         }
-        Ok(())
+        result.map(drop).map_err(transport_error)
     }
 }
 

@@ -18,7 +18,7 @@ mod transport;
 mod upkeep;
 mod wake;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
@@ -48,6 +48,8 @@ struct Inner {
     releases: Together<calls::Release>,
     routing: send::State,
     transport: transport::State,
+    /// The sources whose delivery limit an endpoint enforces.
+    keeps_exhausted: RwLock<HashSet<i32>>,
 }
 
 impl PostgresEngine {
@@ -65,6 +67,7 @@ impl PostgresEngine {
             releases: Together::new(2),
             routing: send::State::default(),
             transport: transport::State::default(),
+            keeps_exhausted: RwLock::default(),
         }));
         engine.load_catalog().await.map_err(|error| OpenError::Unavailable(error.to_string()))?;
         tokio::spawn(upkeep::run(Arc::downgrade(&engine.0)));

@@ -99,6 +99,11 @@ impl PostgresEngine {
 
 #[async_trait]
 impl Transport for PostgresEngine {
+    fn keep_exhausted(&self, source: &EntityName) {
+        // Receiving from an unknown source reports the error.
+        self.0.keeps_exhausted.write().extend(self.catalog().get(source).map(|entity| entity.id));
+    }
+
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
         let entity = expect_sessions(self.source(source)?, true)?;
         self.claim_in_turn(&entity, 1, wait).await?.pop().map(HeldSession::open).transpose()

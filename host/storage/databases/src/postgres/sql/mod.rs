@@ -11,9 +11,12 @@ use std::{error::Error as _, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::TryStreamExt as _;
-use sprag_core::sql::{Rows, Statement, StatementError};
+use sprag_core::{
+    outcome::clip,
+    sql::{Rows, Statement, StatementError},
+};
 use sprag_store::Error;
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{DbError, Severity, SqlState};
 
 use super::{
     connections::{Connection, Connections, DEFAULT_PLANNER, Lease, STORE_PLANNER, end_of_idle},
@@ -188,9 +191,11 @@ fn failed(error: tokio_postgres::Error) -> StatementError {
     if is_conflict(told.code()) {
         return StatementError::Conflict;
     }
-    // The server is stopping, full or broken, or takes no writes: nothing that a handler did.
-    if ["08", "53", "57P", "58", "F0", "XX"].iter().any(|start| state.starts_with(start)) || state == "25006" {
-        return unavailable(Fault::Postgres(error));
+    // The server is probably stopping, full, broken or read-only. The worker finds out if the message is the cause.
+    // Extensions report bad input as XX000, and 53400 is a limit on one statement, so handlers can catch those.
+    let is_general = ["08", "25006", "53", "57P", "58", "F0", "XX"].iter().any(|start| state.starts_with(start));
+    if is_general && !["XX000", "53400"].contains(&state) || told.parsed_severity() != Some(Severity::Error) {
+        return StatementError::Unavailable(describe(told));
     }
     StatementError::Failed {
         code: state.to_owned(),
@@ -207,8 +212,16 @@ fn commit_error(fault: Fault) -> Error {
     if is_conflict(told.code()) || fault.may_be_repeated() && is_ours {
         return Error::StateConflict;
     }
-    if told.code().code().starts_with("23") && !is_ours {
+    // Classes 22 and P0 come from deferred triggers.
+    if ["22", "23", "P0"].iter().any(|class| told.code().code().starts_with(class)) && !is_ours {
         return Error::Refused(format!("the database refused the commit: {}", told.message()));
     }
-    fault.into_error()
+    match told.code().code().starts_with("SP") || is_ours {
+        true => fault.into_error(),
+        false => Error::Unavailable(describe(told)),
+    }
+}
+
+fn describe(error: &DbError) -> String {
+    format!("{} (SQLSTATE {})", clip(error.message()), error.code().code())
 }
