@@ -15,7 +15,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.check }} has been unhealthy on {{ $labels.instance }} for 30 minutes"
-          description: "The host is still ready. GET /readyz shows the cause: a pause, an open circuit, poison outbox messages or a failing webhook."
+          description: "The host is still ready. GET /readyz shows the cause: a pause, an open circuit, poison outbox messages, clock skew or a failing webhook."
+      - alert: SpragStalled
+        expr: sprag_stall_age_seconds > 0 and sprag_endpoint_running == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Work of the endpoint {{ $labels.endpoint }} is waiting without progress"
+          description: "sprag doctor and the console name the session and the cause."
+      - alert: SpragRoutingStalled
+        expr: sprag_health_check{check="routing"} == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The PostgreSQL engine is not routing messages from sprag_send or activating scheduled ones"
+          description: "GET /readyz shows the database's error."
       - alert: SpragSignalsDropped
         expr: increase(sprag_webhook_signals_total{result="dropped"}[15m]) > 0
         labels: { severity: warning }

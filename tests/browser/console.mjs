@@ -7,6 +7,7 @@ import { HANG_GUARD, Host, browse } from "./host.mjs";
 import { pages } from "./pages.mjs";
 import { repair } from "./repair.mjs";
 import { safety } from "./safety.mjs";
+import { stalls } from "./stalls.mjs";
 import { state } from "./state.mjs";
 
 // `bulk` is for the long list.
@@ -72,4 +73,5 @@ pages(world);
 actions(world);
 repair(world);
 safety(world);
+stalls(world);
 state(world);

@@ -26,6 +26,39 @@ impl Timestamp {
     }
 }
 
+/// How many milliseconds another clock is ahead of this machine's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Skew(pub i64);
+
+impl Skew {
+    /// The other clock's reading when this machine's reads `local`.
+    pub fn apply(self, local: Timestamp) -> Timestamp {
+        Timestamp(local.0.saturating_add(self.0))
+    }
+
+    /// The nearest skew that explains a reading of the other clock, whose request took `round_trip` and ended at
+    /// `received`. Latency alone therefore never moves the estimate, and clocks that agree keep a skew of zero.
+    pub fn adjusted(self, remote: Timestamp, received: Timestamp, round_trip: Duration) -> Self {
+        // Each of the three values was rounded to milliseconds.
+        const ROUNDING: Duration = Duration::from_millis(2);
+        let least = remote.before(ROUNDING).0.saturating_sub(received.0);
+        let most = remote.after(round_trip + ROUNDING).0.saturating_sub(received.0);
+        Self(self.0.clamp(least, most))
+    }
+
+    /// Whether operators should be warned.
+    pub fn is_significant(self) -> bool {
+        self.0.unsigned_abs() >= 3_000
+    }
+}
+
+impl fmt::Display for Skew {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let direction = if self.0 < 0 { "behind" } else { "ahead of" };
+        write!(f, "{} s {direction}", (self.0.unsigned_abs() + 500) / 1_000)
+    }
+}
+
 impl fmt::Display for Timestamp {
     /// RFC 3339 in UTC with milliseconds.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -42,6 +75,17 @@ impl fmt::Display for Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn skew_follows_the_other_clock_but_not_latency() {
+        let received = Timestamp(1_000_000);
+        let adjust = |skew, remote, millis| Skew(skew).adjusted(Timestamp(remote), received, Duration::from_millis(millis)).0;
+        assert_eq!(adjust(0, 995_000, 8_000), 0, "a slow reply from a clock that agrees");
+        assert_eq!(adjust(0, 1_600_000, 10), 599_998);
+        assert_eq!(adjust(0, 400_000, 10), -599_988);
+        assert_eq!(adjust(599_998, 1_595_000, 8_000), 599_998);
+        assert_eq!(adjust(599_998, 1_000_000, 1), 3, "the clock was corrected");
+    }
 
     #[test]
     fn written_as_rfc_3339_in_utc() {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use sprag_core::time::Timestamp;
+use sprag_core::time::{Skew, Timestamp};
 use wasmtime::{Result, component::Resource};
 use wasmtime_wasi::{
     clocks::WasiClocksView as _,
@@ -17,8 +17,10 @@ use wasmtime_wasi::{
 
 use crate::run_state::RunState;
 
-pub(crate) fn system_time() -> Duration {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+/// The time since 1970 on a clock with this skew.
+pub(crate) fn system_time(skew: Skew) -> Duration {
+    let (local, shift) = (SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(), skew.0.unsigned_abs());
+    if skew.0 < 0 { local.saturating_sub(Duration::from_millis(shift)) } else { local + Duration::from_millis(shift) }
 }
 
 impl RunState {
@@ -28,7 +30,8 @@ impl RunState {
     }
 
     fn read_wall_clock(&mut self) -> Duration {
-        let now = self.input.environment.as_ref().map_or_else(system_time, |environment| environment.now());
+        let supplied = self.input.environment.as_ref().map(|environment| environment.now());
+        let now = supplied.unwrap_or_else(|| system_time(self.input.clock_skew));
         self.recorder.wall_clock(now);
         now
     }

@@ -48,8 +48,10 @@ pub(crate) fn in_progress(endpoint: &Endpoint, arrival: &Arrival, left: Duration
     Counters::add(&endpoint.counters.in_progress);
     let pause = left.max(endpoint.config.back_off);
     debug!(endpoint = %endpoint.config.name, event = %arrival.event_id, ?pause, "in progress elsewhere: released for redelivery");
+    let text = "the event is in progress elsewhere";
+    endpoint.counters.progress.record_release(endpoint.subject(arrival), text, pause);
     endpoint.signals.send(|| {
-        let kind = SignalKind::PutBack { text: "the event is in progress elsewhere".to_owned(), pause };
+        let kind = SignalKind::PutBack { text: text.to_owned(), pause };
         Signal::about(kind, &endpoint.config.name, arrival)
     });
     Step::release(pause)
@@ -133,6 +135,9 @@ impl<'a> DeliveryObserver<'a> {
     ) -> u64 {
         let Endpoint { signals, config, counters, .. } = self.endpoint;
         let Some(summary) = self.commit.take() else { return 0 };
+        if result.is_ok() {
+            counters.progress.record_commit(|| self.endpoint.subject(arrival));
+        }
         match result.as_ref().map(|committed| committed.written) {
             Ok(Written::Done) => summary.signals.tell(signals, counters),
             Ok(Written::AlreadyDecided) => {
@@ -166,6 +171,7 @@ impl<'a> DeliveryObserver<'a> {
     }
 
     pub(crate) fn put_back(&self, arrival: &Arrival, text: String, pause: Duration) {
+        self.endpoint.counters.progress.record_release(self.endpoint.subject(arrival), &text, pause);
         self.span.iter().for_each(|span| span.puts_back(&text));
         self.signal(arrival, SignalKind::PutBack { text, pause });
     }
@@ -184,6 +190,7 @@ impl<'a> DeliveryObserver<'a> {
         match error {
             CommitError::LockLost => {
                 Counters::add(&counters.lock_lost);
+                counters.progress.record_release(self.endpoint.subject(arrival), &error.to_string(), config.back_off);
                 warn!(%endpoint, %event, "the lock was lost before the commit: nothing changed, and the message will be redelivered");
                 return Step::LockLost;
             }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use sprag_core::backoff::random;
+use sprag_core::{backoff::random, time::Timestamp};
 use sprag_store::{Retention, Store};
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -67,7 +67,7 @@ pub(crate) async fn follow_pause(endpoint: Arc<Endpoint>, stop: Stop) {
 
 /// Deletes an endpoint's expired inbox rows, for ever: at each interval in bounded batches until a short one.
 pub(crate) async fn purge_inbox(endpoint: Arc<Endpoint>, config: InboxConfig, stop: Stop) {
-    endpoint.counters.purged_at.store(endpoint.now().0, Ordering::Relaxed);
+    endpoint.counters.purged_at.store((endpoint.clock)().0, Ordering::Relaxed);
     let mut wait = first_pause(config.cleanup_interval);
     while stop.pause(wait).await == Wait::Passed {
         wait = spread(config.cleanup_interval);
@@ -75,7 +75,7 @@ pub(crate) async fn purge_inbox(endpoint: Arc<Endpoint>, config: InboxConfig, st
             let deleted = purge_expired(&endpoint, config.retention).await?;
             endpoint.counters.purged.fetch_add(deleted.into(), Ordering::Relaxed);
             if deleted < PURGE_BATCH {
-                endpoint.counters.purged_at.store(endpoint.now().0, Ordering::Relaxed);
+                endpoint.counters.purged_at.store((endpoint.clock)().0, Ordering::Relaxed);
             }
             Ok(deleted)
         };
@@ -165,19 +165,19 @@ fn spread(interval: Duration) -> Duration {
 }
 
 /// Deletes what tracking has kept for long enough.
-pub(crate) async fn purge_tracking(store: Named<dyn Store>, keep: Keep, stop: Stop) {
+pub(crate) async fn purge_tracking(store: Named<dyn Store>, keep: Keep, clock: fn() -> Timestamp, stop: Stop) {
     let mut wait = first_pause(PURGE_TRACKING);
     while stop.pause(wait).await == Wait::Passed {
         wait = spread(PURGE_TRACKING);
-        if let Err(error) = catch_up(&stop, || purge_old(&*store, keep)).await {
+        if let Err(error) = catch_up(&stop, || purge_old(&*store, keep, clock)).await {
             warn!(%error, "tracking could not be purged; retrying within an hour");
         }
     }
 }
 
-/// One batch. A host whose clock is wrong keeps its own rows for too long or too short a time, and deletes none of the others'.
-async fn purge_old(store: &dyn Store, keep: Keep) -> Result<u32, sprag_store::Error> {
-    let now = store.now().await?;
+/// One batch. Hosts date these rows, so the earlier of the two clocks decides: skew can delay a purge but not hasten it.
+async fn purge_old(store: &dyn Store, keep: Keep, clock: fn() -> Timestamp) -> Result<u32, sprag_store::Error> {
+    let now = store.now().await?.min(clock());
     let keep = Retention { now, bodies: keep.bodies, outcomes: keep.history, audit: keep.audit };
     store.purge_tracking(&keep, PURGE_BATCH).await
 }
@@ -198,7 +198,8 @@ mod tests {
     async fn tracking_is_purged_soon_after_a_start() {
         let store = Arc::new(FaultyStore::in_memory());
         let (_running, stop) = Stop::new();
-        let purging = tokio::spawn(purge_tracking(Named::new("main", Arc::clone(&store) as _), Keep::default(), stop));
+        let named = Named::new("main", Arc::clone(&store) as _);
+        let purging = tokio::spawn(purge_tracking(named, Keep::default(), sprag_store::clock::now, stop));
         tokio::time::sleep(FIRST_PURGE + Duration::from_secs(1)).await;
         assert_eq!(store.faults().calls(Call::Purge), 1);
         tokio::time::sleep(PURGE_TRACKING).await;

@@ -25,6 +25,7 @@ use crate::{
     endpoint::{Endpoint, InFlight},
     flight::{EndedRun, FlightRecorder},
     handlers::Handlers,
+    progress::Subject,
     relay::{self, Relay, Told},
     renew::Renewals,
     signal::{CountersByEndpoint, Signals},
@@ -70,6 +71,7 @@ pub struct Left {
     pub endpoint: EndpointName,
     pub event_id: EventId,
     pub session: Option<SessionId>,
+    pub subject: Subject,
     pub running_for: Duration,
 }
 
@@ -83,6 +85,7 @@ impl Running {
             endpoint: run.endpoint,
             event_id: run.event_id,
             session: run.session,
+            subject: run.subject,
             running_for: run.since.elapsed(),
         };
         self.0.list().into_iter().map(left).collect()
@@ -109,7 +112,7 @@ impl Worker {
             FlightRecorder::open(&flight).map_err(|error| Error::Flight { path: flight.clone(), error })?;
         for run in &ended {
             if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.name == run.endpoint) {
-                note_ended(&*endpoint.store, run, clock()).await;
+                note_ended(&*endpoint.store, run, endpoint.transport.clock_skew().apply(clock())).await;
             }
         }
         let recorder = Arc::new(recorder);
@@ -193,7 +196,7 @@ impl Worker {
             let theirs = self.endpoints.iter().filter(|endpoint| endpoint.config.records.name == store.name);
             upkeep.spawn(upkeep::measure_outbox(store.clone(), theirs.cloned().collect(), self.stop.clone()));
             if self.purges {
-                upkeep.spawn(upkeep::purge_tracking(store, self.keep, self.stop.clone()));
+                upkeep.spawn(upkeep::purge_tracking(store, self.keep, self.clock, self.stop.clone()));
             }
         }
         let mut relays = JoinSet::new();

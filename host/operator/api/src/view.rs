@@ -1,13 +1,17 @@
 //! What operators see. Each type is a JSON shape that stays (spec 9): unknown is null and never absent, times are RFC 3339.
 
 mod encoding;
+mod stall;
 
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::encoding::{base64, base64_decode, value_json};
+pub use self::{
+    encoding::{base64, base64_decode, value_json},
+    stall::{Stall, StallKind},
+};
 use super::{Part, time::Time};
 use sprag_core::{
     action::{self, ActionKind},
@@ -678,11 +682,18 @@ pub struct Health {
     /// Whether all required checks pass.
     pub ready: bool,
     pub checks: Vec<HealthCheck>,
+    /// Details of the failing `progress` and `routing` checks, up to 20 for each.
+    #[serde(default)]
+    pub stalls: Vec<Stall>,
+    /// How far the clock of the host's engine is ahead of the host's.
+    #[serde(default)]
+    pub clock_skew_ms: i64,
 }
 
 impl Health {
     pub fn of(checks: Vec<HealthCheck>) -> Self {
-        Self { ready: checks.iter().all(|check| check.ok || !check.needed), checks }
+        let ready = checks.iter().all(|check| check.ok || !check.needed);
+        Self { ready, checks, stalls: Vec::new(), clock_skew_ms: 0 }
     }
 
     /// What is not well, needed or not.
@@ -696,6 +707,7 @@ pub struct HealthCheck {
     /// `source <entity>`, `store <name>`, `endpoint <name>` (handlers loaded), `intake <name>` (receiving), `engine`
     /// (writable), `purge <name>`, `outbox <name>` (poison messages), `handler <name>` (file accepted), `storage` (free
     /// space), `rabbitmq <name>` (publishing), `connector <endpoint>` (consuming from RabbitMQ), `webhook <name>`,
+    /// `progress <endpoint>` and `routing` (no stalls), `clock <store>` (no skew),
     /// `reload`, or `amqp` and `administration` (port in use).
     pub name: String,
     pub ok: bool,

@@ -30,6 +30,16 @@ impl Readiness {
     }
 }
 
+/// Removes what a caller without a token must not see. Errors can quote messages. Session ids are shown only by a host
+/// that no other machine can reach; the checks still name the endpoint and the cause.
+pub(crate) fn redact(mut health: Health, is_loopback_only: bool) -> Health {
+    for stall in &mut health.stalls {
+        stall.error = None;
+        stall.session.take_if(|_| !is_loopback_only);
+    }
+    health
+}
+
 #[cfg(test)]
 mod tests {
     use sprag_api::view::HealthCheck;

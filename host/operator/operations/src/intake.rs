@@ -19,7 +19,7 @@ pub(super) async fn pause(
 ) -> Result<view::EndpointTurned> {
     let reason = needs_reason("pausing an endpoint", Some(reason))?;
     let endpoint = host.endpoint(name)?;
-    let paused = Paused { by: caller.name.clone(), reason: clip(reason), at: host.now() };
+    let paused = Paused { by: caller.name.clone(), reason: clip(reason), at: host.now_at(endpoint) };
     endpoint.intake.pause(&*endpoint.store, name, paused).await?;
     turned(host, endpoint, caller, "endpoint-pause", Some(clip(reason))).await
 }

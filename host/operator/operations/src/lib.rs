@@ -20,6 +20,7 @@ mod replay;
 mod scheduled;
 mod sessions;
 mod state;
+mod watchdog;
 
 use std::{fs::File, path::Path, sync::Arc, time::Duration};
 
@@ -38,7 +39,7 @@ use sprag_core::{
     ids::{ActionId, EndpointName, EntityName, HandlerName, SequenceNumber, SessionId},
     message::{Message, Trace, property},
     seal::Seal,
-    time::Timestamp,
+    time::{Skew, Timestamp},
 };
 use sprag_store::{Store, inbox::Inbox, query};
 use sprag_transport::Transport;
@@ -46,6 +47,7 @@ use sprag_transport::Transport;
 pub use cluster::Cluster;
 pub use live::{event as live_event, missed as missed_event};
 pub use rates::Rates;
+pub use watchdog::{Watchdog, describe_skew, measure_skew};
 
 use sprag_worker::{
     config::{EndpointConfig, Named, once},
@@ -118,13 +120,15 @@ pub struct Host {
     /// Where they have their inboxes, each once.
     inboxes: Vec<Named<dyn Inbox>>,
     cluster: Option<Arc<Cluster>>,
+    /// Empty unless a [`Watchdog`] runs.
+    report: watchdog::SharedReport,
 }
 
 impl Host {
     pub fn new(config: HostConfig) -> Self {
         let stores = once(config.endpoints.iter().map(|endpoint| &endpoint.records));
         let inboxes = once(config.endpoints.iter().map(|endpoint| &endpoint.inbox_at));
-        Self { config, stores, inboxes, cluster: None }
+        Self { config, stores, inboxes, cluster: None, report: Default::default() }
     }
 
     /// Includes the other hosts in live events and counts.
@@ -132,8 +136,18 @@ impl Host {
         Self { cluster, ..self }
     }
 
+    fn engine_skew(&self) -> Skew {
+        self.config.transports.first().map(|engine| engine.clock_skew()).unwrap_or_default()
+    }
+
+    /// The time on the clock of the host's engine.
     fn now(&self) -> Timestamp {
-        (self.config.clock)()
+        self.engine_skew().apply((self.config.clock)())
+    }
+
+    /// The time on the clock that dates the endpoint's messages and events.
+    fn now_at(&self, endpoint: &EndpointConfig) -> Timestamp {
+        endpoint.transport.clock_skew().apply((self.config.clock)())
     }
 
     fn endpoint(&self, name: &EndpointName) -> Result<&EndpointConfig> {
@@ -223,7 +237,7 @@ impl Host {
     ) -> query::AuditEntry {
         let (by, reason) = (caller.name.clone(), reason.or_else(|| caller.reason.clone()));
         query::AuditEntry {
-            at: self.now(),
+            at: endpoint.and_then(|name| self.endpoint(name).ok()).map_or_else(|| self.now(), |it| self.now_at(it)),
             by,
             verb: verb.to_owned(),
             endpoint: endpoint.cloned(),
@@ -514,10 +528,10 @@ impl Operations for Host {
     }
 
     async fn overview(&self, endpoint: Option<&EndpointName>) -> Result<view::Overview> {
-        let rates = &self.config.rates;
+        let (rates, now) = (&self.config.rates, (self.config.clock)());
         Ok(match &self.cluster {
-            Some(cluster) => rates.combined_overview(cluster.remote_minutes().await?, endpoint, self.now()),
-            None => rates.overview(endpoint, self.now()),
+            Some(cluster) => rates.combined_overview(cluster.remote_minutes().await?, endpoint, now),
+            None => rates.overview(endpoint, now),
         })
     }
 
@@ -561,6 +575,15 @@ impl Operations for Host {
 
     async fn replay(&self, request: ReplayRequest, caller: &Caller) -> Result<view::Listing<EventReplay>> {
         replay::replay(self, &request, caller).await
+    }
+
+    async fn clock_skew(&self, entity: &EntityName) -> Skew {
+        let skew = self.engine_skew();
+        if self.config.transports.iter().all(|transport| transport.clock_skew() == skew) {
+            return skew;
+        }
+        // The send that follows reports an unknown entity.
+        self.transport_of(entity).await.map_or(skew, |transport| transport.clock_skew())
     }
 
     async fn health(&self) -> view::Health {

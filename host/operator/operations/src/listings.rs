@@ -561,7 +561,9 @@ pub(super) async fn health(host: &Host) -> view::Health {
     checks.extend(host.config.endpoints.iter().filter_map(|endpoint| outbox_check(host, endpoint)));
     checks.extend(host.cluster.as_ref().map(|cluster| cluster.health()));
     checks.extend((host.config.beside)());
-    view::Health::of(checks)
+    let report = host.report.lock().clone();
+    checks.extend(report.checks);
+    view::Health { stalls: report.stalls, clock_skew_ms: host.engine_skew().0, ..view::Health::of(checks) }
 }
 
 /// Whether what endpoints keep there can be read: a row at most of their records, and of their inboxes what any delivery asks.

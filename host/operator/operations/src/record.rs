@@ -31,7 +31,7 @@ pub(super) async fn check(host: &Host, id: &str, endpoint: Option<&EndpointName>
 
 async fn inspect(host: &Host, index: usize, row: EventRow) -> Result<RecordCheck> {
     let endpoint = host.endpoint(&row.endpoint)?;
-    let now = host.now();
+    let now = host.now_at(endpoint);
     let history = host.stores[index].history(&row.endpoint, &row.outcome.event_id).await?;
     let places =
         look(&*endpoint.transport, endpoint.transport.places(&endpoint.source), Wanted::of(host, endpoint, &row)).await;

@@ -188,7 +188,7 @@ pub(super) async fn skip(host: &Host, wish: SkipSession, caller: &Caller) -> Res
         endpoint: endpoint.name.clone(),
         session: wish.session.clone(),
         dry_run: wish.dry_run,
-        cut_off: host.now().into(),
+        cut_off: host.now_at(endpoint).into(),
         blocked_by: line.blocked_by.as_ref().and_then(|block| block.event_id.clone()),
         parked: line.parked,
         queued,

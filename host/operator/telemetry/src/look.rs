@@ -16,7 +16,7 @@ use prometheus_client::{
     registry::Unit,
 };
 use sprag_api::view;
-use sprag_core::{ids::EndpointName, time::Timestamp};
+use sprag_core::{ids::EndpointName, time::{Skew, Timestamp}};
 use sprag_worker::signal::Counters;
 
 use crate::{Sources, meters::Meters};
@@ -136,6 +136,14 @@ impl Looking {
                 of("poison", &it.outbox_poison)
             })
         })?;
+        let help = "Age of the endpoint's longest stall, or 0";
+        page.gauges("sprag_stall_age", help, Some(Unit::Seconds), |add| {
+            all.iter().try_for_each(|(endpoint, it)| add(&[("endpoint", endpoint.as_str())], it.stalled_seconds.load(Relaxed) as f64))
+        })?;
+        let help = "How far the clock that decides due times is ahead of the host's";
+        page.gauges("sprag_clock_skew", help, Some(Unit::Seconds), |add| {
+            all.iter().try_for_each(|(endpoint, it)| add(&[("endpoint", endpoint.as_str())], it.clock_skew.load(Relaxed) as f64 / 1_000.0))
+        })?;
         let help = "Time since the last complete inbox purge";
         page.gauges("sprag_inbox_purge_lag", help, Some(Unit::Seconds), |add| {
             all.iter().try_for_each(|(endpoint, it)| self.purge_lag(endpoint, it, add))
@@ -169,10 +177,11 @@ impl Looking {
         })?;
         let help = "How long the oldest parked message has been parked";
         page.gauges("sprag_parked_oldest_age", help, Some(Unit::Seconds), |add| {
+            let skew = |it: &view::Endpoint| Skew(self.sources.counters.of(&it.endpoint).clock_skew.load(Relaxed));
             let now = (self.sources.clock)();
             let mut ages = endpoints.iter().filter_map(|it| match (it.parked?, it.oldest_parked_at) {
                 (0, _) => Some((it, 0.0)),
-                (_, at) => Some((it, now.since(at?.0).as_secs_f64())),
+                (_, at) => Some((it, skew(it).apply(now).since(at?.0).as_secs_f64())),
             });
             ages.try_for_each(|(it, age)| add(&[("endpoint", it.endpoint.as_str())], age))
         })?;

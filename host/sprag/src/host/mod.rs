@@ -38,7 +38,7 @@ use sprag_broker::Engine;
 use sprag_console::{Console, Handover, oidc::Provider};
 use sprag_core::{ids::HandlerName, seal::Seal};
 use sprag_hooks::Hooks;
-use sprag_operations::{Cluster, Host as Operating, HostConfig, Rates};
+use sprag_operations::{Cluster, Host as Operating, HostConfig, Rates, Watchdog};
 use sprag_runtime::{Mode, Registry, Runtime, watch::Watcher};
 use sprag_worker::{
     Left, Running, Stop, Worker, WorkerConfig,
@@ -394,7 +394,10 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         Some(state) => Some(Cluster::join(state, &operations).await.map_err(shared::unavailable)?),
         None => None,
     };
-    let operations: Arc<dyn Operations> = Arc::new(Operating::new(operations).with_cluster(cluster.clone()));
+    let operations = Arc::new(Operating::new(operations).with_cluster(cluster.clone()));
+    let (watchdog, stopping) = (Watchdog::new(Arc::clone(&operations), worker.running(), plan.config.host.stall_after), stopped.clone());
+    tokio::spawn(watchdog.run(async move { stopping.wait().await }));
+    let operations: Arc<dyn Operations> = operations;
     let cluster = cluster.map(|cluster| {
         let (stop, stopped) = oneshot::channel();
         (stop, tokio::spawn(cluster.run(stopped)))

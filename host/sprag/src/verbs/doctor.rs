@@ -11,6 +11,7 @@ use std::{
 use serde::Serialize;
 use sprag_api::view::{Health, Listing};
 use sprag_build::{Language, Toolbox, default_tools_folder};
+use sprag_operations::describe_skew;
 use sprag_runtime::{Mode, Runtime, RuntimeConfig};
 
 use crate::{
@@ -70,6 +71,7 @@ fn here(config: Option<&Path>, args: &HostArgs) -> Vec<Finding> {
     let storage = read.as_ref().ok().and_then(postgres_engine).unwrap_or_else(|| fsync(data));
     [kernel(), pool(), processors(), disk(data), storage]
         .into_iter()
+        .chain(read.iter().flat_map(clocks))
         .chain(configured)
         .chain(host(args))
         .chain(compilers(folder))
@@ -101,6 +103,22 @@ fn postgres_engine(config: &Config) -> Option<Finding> {
         ),
         Err(text) => finding("engine", false, text),
     })
+}
+
+/// Compares each SQL database's clock with this machine's.
+fn clocks(config: &Config) -> Vec<Finding> {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return vec![finding("clock", false, format!("cannot start threads: {error}"))],
+    };
+    let compare = |(name, database): (&String, _)| {
+        let (ok, text) = match runtime.block_on(databases::inspect(config, name, database, drop)) {
+            Ok(skew) => describe_skew(skew?).map_or((true, "agrees with this machine's".to_owned()), |text| (false, text)),
+            Err(problem) => (false, format!("not compared: {}", problem.text())),
+        };
+        Some(finding(format!("clock {name}"), ok, text))
+    };
+    config.stores.iter().filter_map(compare).collect()
 }
 
 fn kernel() -> Finding {
@@ -244,7 +262,11 @@ fn of_health(health: &Health, who: &str) -> Vec<Finding> {
     let parts = health
         .degraded()
         .map(|check| finding(format!("host: {}", check.name), false, check.reason.clone().unwrap_or_default()));
-    std::iter::once(first).chain(parts).collect()
+    let stalls = health.stalls.iter().map(|stall| {
+        let name = stall.endpoint.as_ref().map_or("stalled".to_owned(), |endpoint| format!("stalled: {endpoint}"));
+        finding(name, false, stall.to_string())
+    });
+    std::iter::once(first).chain(parts).chain(stalls).collect()
 }
 
 /// What `sprag build` would compile with, by asking it.

@@ -687,6 +687,7 @@ impl Operations for Fake {
                 needed: true,
                 reason: Some("not loaded: payment".to_owned()),
             }],
+            ..view::Health::of(Vec::new())
         }
     }
 }

@@ -51,12 +51,24 @@ function tiles({ endpoints, groups, blocked }) {
     tile(endpoints, "Scheduled", number(sum("scheduled")), "retries and timers", "#/scheduled", ""));
 }
 
+// A stall's check gives only a summary, because it is public.
+function stallItem({ kind, endpoint, entity, session, sequence_number: sequence, seconds, cause, error }) {
+  const subject = { endpoint: "all messages", session: "", message: `message number ${sequence}`, outbox: `outbox to ${entity}`, routing: entity ?? "queues" }[kind];
+  const named = session !== null && [kind === "session" ? "session " : kind === "endpoint" ? ", next is session " : ", session ", link("events", { endpoint, session }, session)];
+  return h("li", {}, subject, named, ` (${number(seconds)} s): ${cause}`, error && h("div", { class: "hint clip", title: error }, error));
+}
+
+function checkItem(check, stalls) {
+  const own = stalls.filter(({ endpoint }) => check.name === (endpoint === null ? "routing" : `progress ${endpoint}`));
+  return h("li", {}, h("b", {}, check.name), ": ", check.reason ?? "no reason given", own.length > 0 && h("ul", { "aria-label": "Stalled" }, own.map(stallItem)));
+}
+
 function healthLine({ value, error }, reload) {
   if (error) return problem(error);
   const bad = value.checks.filter((check) => !check.ok);
   if (value.ready && bad.length === 0) return h("p", { class: "health good" }, "Ready: all health checks pass.");
   return h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, value.ready ? "Ready, but degraded" : "Not ready"),
-    h("ul", {}, bad.map((check) => h("li", {}, h("b", {}, check.name), ": ", check.reason ?? "no reason given"))),
+    h("ul", {}, bad.map((check) => checkItem(check, value.stalls))),
     bad.some((check) => check.name === "storage") && freeSpaceButton(reload));
 }
 

@@ -22,7 +22,7 @@ use super::{
 };
 
 /// Prometheus' name, OpenTelemetry's, and its unit (UCUM). `tests/tests/otlp.rs` holds `docs/telemetry.md` to it.
-const NAMES: [(&str, &str, &str); 58] = [
+const NAMES: [(&str, &str, &str); 60] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),
@@ -56,6 +56,8 @@ const NAMES: [(&str, &str, &str); 58] = [
     ("sprag_queue_messages", "sprag.queue.messages", "{message}"),
     ("sprag_parked_oldest_age_seconds", "sprag.parked.oldest_age", "s"),
     ("sprag_endpoint_running", "sprag.endpoint.running", "1"),
+    ("sprag_stall_age_seconds", "sprag.stall.age", "s"),
+    ("sprag_clock_skew_seconds", "sprag.clock.skew", "s"),
     ("sprag_health_check", "sprag.health.check", "1"),
     ("sprag_handler_changes_total", "sprag.handler.changes", "{change}"),
     ("sprag_servicebus_throttled_total", "sprag.servicebus.throttled", "{response}"),
