@@ -11,6 +11,7 @@ mod options;
 mod publisher;
 mod socket;
 mod source;
+mod starvation;
 mod status;
 mod subscription;
 pub mod topology;

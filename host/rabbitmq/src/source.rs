@@ -20,6 +20,7 @@ use crate::{
     Broker, Error, SourceOptions, Status,
     connection::{Connection, RECONNECT},
     frames, mapping,
+    starvation::next_batch,
     subscription::Subscription,
     topology,
 };
@@ -103,7 +104,9 @@ impl Source {
         while let Some(mut room) = until(shutdown, self.wait_for_room(connection, feed)).await.transpose()? {
             let mut subscription = Subscription::open(connection, queue, *prefetch).await?;
             self.status.set_healthy();
-            while let Some(batch) = until(shutdown, subscription.next_batch()).await.transpose()? {
+            while let Some(batch) =
+                until(shutdown, next_batch(&mut subscription, connection, queue, &self.status)).await.transpose()?
+            {
                 room = room.saturating_sub(batch.len() as u64);
                 self.store(feed, batch).await?;
                 if room == 0 {

@@ -1,6 +1,6 @@
 //! The health of a source or publisher.
 
-use std::{fmt::Display, sync::Arc};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tracing::{info, warn};
@@ -12,11 +12,14 @@ const STARTING: &str = "connecting to RabbitMQ";
 pub struct Status {
     name: Arc<str>,
     problem: Arc<Mutex<Option<String>>>,
+    /// How long a source may receive nothing from a queue that has messages.
+    pub stall_after: Duration,
 }
 
 impl Status {
     pub fn new(name: &str) -> Self {
-        Self { name: name.into(), problem: Arc::new(Mutex::new(Some(STARTING.to_owned()))) }
+        let stall_after = Duration::from_secs(60);
+        Self { name: name.into(), problem: Arc::new(Mutex::new(Some(STARTING.to_owned()))), stall_after }
     }
 
     pub fn name(&self) -> &str {

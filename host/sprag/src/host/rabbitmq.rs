@@ -94,7 +94,8 @@ impl Connectors {
                     session_from: source.session_from.clone(),
                     formats: endpoint.formats.clone(),
                 };
-                let status = this.health.add(&format!("connector {}", endpoint.name));
+                let mut status = this.health.add(&format!("connector {}", endpoint.name));
+                status.stall_after = config.host.stall_after;
                 this.sources.push(Source { broker: broker.clone(), options, status });
             }
             if section.exchanges.is_empty() {
