@@ -359,8 +359,8 @@ pub(crate) struct SendArgs {
     #[arg(long = "header", value_name = "K=V")]
     pub headers: Vec<String>,
     /// Deliver at a time (2026-12-01T08:00:00Z) or after a delay (10m, PT10M, 00:10:00)
-    #[arg(long, value_name = "TIME", value_parser = from_now)]
-    pub at: Option<Timestamp>,
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    pub at: Option<Moment>,
     /// Send the messages in a JSON Lines file or JSON array; - for standard input
     #[arg(long = "file", visible_alias = "lines", value_name = "FILE", conflicts_with_all = ["event_type", "id", "session", "body", "binary", "content_type", "headers", "at"])]
     pub lines: Option<PathBuf>,
@@ -641,20 +641,25 @@ pub(crate) fn now() -> Timestamp {
 }
 
 pub(crate) fn ago(text: &str) -> Result<Timestamp, String> {
-    moment(text, |now, duration| now.before(duration))
+    Ok(match moment(text)? {
+        Moment::Absolute(time) => time,
+        Moment::Relative(duration) => now().before(duration),
+    })
 }
 
-fn from_now(text: &str) -> Result<Timestamp, String> {
-    moment(text, |now, duration| now.after(duration))
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Moment {
+    Absolute(Timestamp),
+    Relative(Duration),
 }
 
-fn moment(text: &str, apply: impl Fn(Timestamp, Duration) -> Timestamp) -> Result<Timestamp, String> {
+fn moment(text: &str) -> Result<Moment, String> {
     if text.trim_start().trim_start_matches('-').contains(['-', '/']) {
-        return text.parse::<sprag_api::time::Time>().map(|time| time.0);
+        return text.parse::<sprag_api::time::Time>().map(|time| Moment::Absolute(time.0));
     }
     let duration = config::parse_duration(text)
         .map_err(|error| format!("{error}. A time such as 2026-11-29T12:00:00Z is also accepted"))?;
-    Ok(apply(now(), duration))
+    Ok(Moment::Relative(duration))
 }
 
 #[cfg(test)]

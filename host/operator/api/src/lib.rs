@@ -411,6 +411,11 @@ pub trait Operations: Send + Sync + 'static {
     /// Newest change first. An uploaded component is audited.
     async fn replay(&self, request: ReplayRequest, caller: &Caller) -> Result<Listing<EventReplay>>;
 
+    /// The skew of the clock that decides when the entity's scheduled messages are due.
+    async fn clock_skew(&self, _entity: &EntityName) -> sprag_core::time::Skew {
+        Default::default()
+    }
+
     /// The results of the health checks.
     async fn health(&self) -> Health;
 }

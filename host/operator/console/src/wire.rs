@@ -18,6 +18,8 @@ use sprag_core::{
     message::{Body, Message, MessageType, Value, property},
 };
 
+const MAX_DELAY_MS: u64 = 36_525 * 86_400_000;
+
 /// A message to send. Field names match in any case, and ids may be integers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -51,6 +53,9 @@ pub struct NewMessage {
     /// Not visible to receivers before this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<Time>,
+    /// Instead of `at`: milliseconds until it becomes visible. Clock differences do not affect a delay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay_ms: Option<u64>,
     /// Milliseconds until it expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
@@ -79,8 +84,19 @@ impl NewMessage {
         }
     }
 
-    /// The message, or what is wrong with it.
+    /// Turns `delay_ms` into `at`.
+    pub fn sent_at(mut self, now: sprag_core::time::Timestamp) -> Self {
+        if let Some(delay) = self.delay_ms.take_if(|delay| self.at.is_none() && *delay <= MAX_DELAY_MS) {
+            self.at = Some(Time(now.after(Duration::from_millis(delay))));
+        }
+        self
+    }
+
+    /// The message, or what is wrong with it. Call [`Self::sent_at`] first if it is to be sent.
     pub fn into_message(self) -> Result<Message, String> {
+        if self.delay_ms.is_some_and(|delay| self.at.is_some() || delay > MAX_DELAY_MS) {
+            return Err("`delay_ms` must be at most 100 years, and cannot be combined with `at`".to_owned());
+        }
         let mut message = Message {
             message_id: self.id.map(|id| checked("id", &id).map(|()| id.into())).transpose()?,
             session_id: self

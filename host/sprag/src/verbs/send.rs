@@ -25,7 +25,7 @@ use sprag_core::input::text;
 
 use self::wait::{Tracked, Waiter};
 use crate::{
-    cli::SendArgs,
+    cli::{self, Moment, SendArgs},
     client::Client,
     failure::{Exit, Failure, Outcome},
     hostfile, output,
@@ -58,10 +58,14 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
         correlation_id: args.correlation_id.clone(),
         reply_to: args.reply_to.clone(),
         reply_to_session: args.reply_to_session.clone(),
-        at: args.at.map(Time),
         headers: headers(&args.headers)?,
         ..NewMessage::default()
     };
+    match args.at {
+        Some(Moment::Absolute(time)) => message.at = Some(Time(time)),
+        Some(Moment::Relative(delay)) => message.delay_ms = Some(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)),
+        None => {}
+    }
     if let Some(body) = &args.body {
         message.set_body(read_body(body, args.binary)?);
     }
@@ -69,8 +73,16 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
     let client = Client::connect(&args.host)?;
     let waiter = args.wait.then(|| Waiter::new(&client, &args)).transpose()?;
     let tracked = waiter.as_ref().map(|waiter| waiter.track(&message)).transpose()?;
-    let input = SendRequest { entity: &args.entity, messages: vec![&message], reason: args.reason.as_deref() };
-    let sent: AllSent = client.post("send", &[], &input).map_err(|failure| {
+    let post = |message: &NewMessage| {
+        let input = SendRequest { entity: &args.entity, messages: vec![message], reason: args.reason.as_deref() };
+        client.post::<AllSent>("send", &[], &input)
+    };
+    let sent = match post(&message) {
+        // Hosts up to 0.2.0 accept only `at`.
+        Err(failure) if failure.text.contains("unknown field `delay_ms`") => post(&message.sent_at(cli::now())),
+        result => result,
+    };
+    let sent = sent.map_err(|failure| {
         if failure.text.contains("has no session id") { failure.help("add --session ID") } else { failure }
     })?;
     output::unaudited(sent.audit_error.as_deref());

@@ -133,8 +133,9 @@ enum MessageInput {
 }
 
 async fn send(State(shared): Ops, by: By, headers: HeaderMap, Input(input): Input<SendInput>) -> Answer<AllSent> {
+    let now = shared.operations.clock_skew(&input.entity).await.apply(shared.now());
     let messages = read_batch(input.messages.iter().enumerate().map(|(index, raw)| {
-        let message = NewMessage::from_json(raw).and_then(NewMessage::into_message);
+        let message = NewMessage::from_json(raw).and_then(|message| message.sent_at(now).into_message());
         message.map_err(|error| format!("message {}: {error}", index + 1))
     }))?;
     shared.entity_of(&by.access, &input.entity).await?;
@@ -151,15 +152,16 @@ async fn send_file(
     TextBody(text): TextBody,
 ) -> Answer<AllSent> {
     shared.entity_of(&by.access, &entity).await?;
-    let messages = read_file(&text)?;
+    let messages = read_file(&text, shared.operations.clock_skew(&entity).await.apply(shared.now()))?;
     Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(why.reason)).await?))
 }
 
-fn read_file(text: &str) -> Result<Vec<Message>, Problem> {
+fn read_file(text: &str, now: sprag_core::time::Timestamp) -> Result<Vec<Message>, Problem> {
     let mut reader = MessageReader::new(text.as_bytes()).map_err(invalid_body)?;
     read_batch(std::iter::from_fn(|| reader.read().transpose()).map(|record| {
         let record = record?;
-        record.message.and_then(NewMessage::into_message).map_err(|error| format!("{}: {error}", record.position))
+        let message = record.message.and_then(|message| message.sent_at(now).into_message());
+        message.map_err(|error| format!("{}: {error}", record.position))
     }))
 }
 
