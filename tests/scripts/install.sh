@@ -28,6 +28,7 @@ find_missing() {
       /usr/bin/python3 -c 'import pika' 2>/dev/null || packages+=(python3-pika)
       ;;
     pgbouncer) have pgbouncer || [ -x /usr/sbin/pgbouncer ] || packages+=(pgbouncer) ;;
+    libfaketime) compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null || packages+=(libfaketime) ;;
     tinyproxy) have tinyproxy || packages+=(tinyproxy-bin) ;;
     chromium)
       [ -n "${SPRAG_CHROMIUM:-}" ] || have chromium-headless-shell || have chromium || have chromium-browser ||

@@ -5,7 +5,7 @@ extended_parts=(builds services guests azure api browser oidc deploy lint)
 # What each part needs besides the compilers; see `find_missing`.
 nextest=cargo-nextest@0.9.132
 declare -A tools_of=(
-  [core]="$nextest postgresql util-linux"
+  [core]="$nextest postgresql util-linux libfaketime"
   [services]="$nextest postgresql util-linux rabbitmq pgbouncer tinyproxy collector groff systemd-analyze"
   [builds]="$nextest postgresql util-linux"
   [guests]='make'

@@ -19,7 +19,7 @@ service_tests="(
   + binary(cli) & test(/^manual::/)
   + binary(process) & test(/^(azure|bank|deploy|deploys|entra|failover|hosts|interop|live_check|nimbus|otlp)::/)
   + binary(process) & test(/^(outage|payment_inbox|poolers|rabbitmq|repair|scenarios|strange_state|topology)::/)
-  + binary(process) & test(/^(outbox|webhooks)::|sql_server|slow_link/)
+  + binary(process) & test(/^(outbox|webhooks)::|^stalls::on_remote|sql_server|slow_link/)
   + test(/a_full_disk|a_folder_that_cannot_be_|resident_memory_is_flat|^sqlserver::purge::/)
 ) - ($build_tests) - ($repeated_tests)"
 
