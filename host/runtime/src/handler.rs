@@ -532,6 +532,7 @@ pub(crate) fn nothing() -> RunInput {
         source_entity: "".into(),
         speculative: false,
         record_success: false,
+        clock_skew: Default::default(),
         environment: None,
     }
 }

@@ -11,7 +11,7 @@ use sprag_core::{
     message::Message,
     run::{End, UnitOfWork, Version},
     sql::{Rows, Statement, StatementError},
-    time::Timestamp,
+    time::{Skew, Timestamp},
 };
 
 pub use sprag_core::message::Trace;
@@ -51,6 +51,8 @@ pub struct RunInput {
     pub speculative: bool,
     /// Also record a run that succeeds.
     pub record_success: bool,
+    /// Moves the handler's wall clock to the clock that decides when its scheduled messages are due.
+    pub clock_skew: Skew,
     /// Replaces the clock, randomness, network and log. `None` in production.
     pub environment: Option<Arc<dyn Environment>>,
 }

@@ -32,9 +32,11 @@ impl ClaimContext<'_> {
         arrival: &Arrival,
         commit: Commit,
     ) -> Result<Committed, CommitError> {
-        self.claim
-            .commit(vec![Decided { delivery: delivery.clone(), message_id: arrival.message_id.clone(), commit }])
-            .await
+        let decided = Decided { delivery: delivery.clone(), message_id: arrival.message_id.clone(), commit };
+        let committed = self.claim.commit(vec![decided]).await?;
+        // Also a postponement: the session then waits for a scheduled message, which is no stall.
+        self.endpoint.counters.progress.record_commit(|| self.endpoint.subject(arrival));
+        Ok(committed)
     }
 }
 

@@ -28,6 +28,7 @@ use crate::{
     flight::FlightRecorder,
     handlers::Handlers,
     identify::Reservations,
+    progress::Subject,
     renew::Renewals,
     signal::{Counters, Signals},
     stop::{Stop, Wait},
@@ -66,8 +67,13 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
+    /// The time on the clock that decides when this endpoint's scheduled messages are due.
     pub(crate) fn now(&self) -> Timestamp {
-        (self.clock)()
+        self.config.transport.clock_skew().apply((self.clock)())
+    }
+
+    pub(crate) fn subject(&self, arrival: &Arrival) -> Subject {
+        Subject::new(arrival.session.as_ref().filter(|_| self.rules.sessions), arrival.sequence)
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -82,6 +88,7 @@ impl Endpoint {
     /// Reports a failure of the store and waits before the next try. False when the host stops meanwhile.
     pub(crate) async fn wait_for_store(&self, error: &sprag_store::Error) -> bool {
         Counters::add(&self.counters.store_errors);
+        self.counters.progress.record_error(error);
         self.gate.closed.store(true, Ordering::Relaxed);
         self.gate.closing.notify_one();
         self.gate.log(&self.config.name, error);
@@ -132,7 +139,10 @@ impl Gate {
             };
             match endpoint.config.store.check(probe).await {
                 Ok(_) => self.works(),
-                Err(error) => self.log(&endpoint.config.name, &error),
+                Err(error) => {
+                    endpoint.counters.progress.record_error(&error);
+                    self.log(&endpoint.config.name, &error);
+                }
             }
         }
         true
@@ -151,6 +161,7 @@ pub(crate) struct Run {
     pub(crate) endpoint: EndpointName,
     pub(crate) event_id: EventId,
     pub(crate) session: Option<SessionId>,
+    pub(crate) subject: Subject,
     pub(crate) since: Instant,
 }
 
@@ -166,10 +177,11 @@ impl Drop for Shown {
 }
 
 impl InFlight {
-    pub(crate) fn enter(self: &Arc<Self>, endpoint: &EndpointName, arrival: &Arrival) -> Shown {
+    pub(crate) fn enter(self: &Arc<Self>, endpoint: &Endpoint, arrival: &Arrival) -> Shown {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let run = Run {
-            endpoint: endpoint.clone(),
+            endpoint: endpoint.config.name.clone(),
+            subject: endpoint.subject(arrival),
             event_id: arrival.event_id.clone(),
             session: arrival.session.clone(),
             since: Instant::now(),

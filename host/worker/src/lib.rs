@@ -19,6 +19,7 @@ mod lease;
 mod nimbus;
 mod observer;
 mod outgoing;
+pub mod progress;
 mod relay;
 mod renew;
 mod repair;

@@ -70,7 +70,7 @@ pub(crate) async fn admit<'a>(
         Step::release(machine::backoff_delay(&endpoint.rules, arrival.delivery_count))
     })?;
     context.pass.begins_run();
-    Ok(Admission { noted, _permit: permit, _in_flight: endpoint.in_flight.enter(name, arrival) })
+    Ok(Admission { noted, _permit: permit, _in_flight: endpoint.in_flight.enter(endpoint, arrival) })
 }
 
 /// Ends the admission, if there was one. A decided message also loses its count of crashes.
@@ -138,6 +138,7 @@ impl Run {
                 max_body: config.max_body,
                 trace: observer.trace().or_else(|| arrival.decoded.trace.clone()),
                 speculative,
+                clock_skew: config.transport.clock_skew(),
                 environment: None,
                 record_success: machine::keeps_completed(&endpoint.rules, arrival),
             },

@@ -366,6 +366,10 @@ impl Holder<'_> {
         if matches!(error, Error::LockLost) {
             Counters::add(&counters.lock_lost);
         }
+        match self.context.claim.session().cloned().map(crate::progress::Subject::Session) {
+            Some(session) => counters.progress.record_release(session, &error.to_string(), config.back_off),
+            None => counters.progress.record_error(error),
+        }
         warn!(endpoint = %config.name, session = self.session(), %error, "releasing the session after an error");
         config.back_off
     }

@@ -224,6 +224,11 @@ pub struct Counters {
     pub circuit_half_opened: AtomicU64,
     /// By probes that ended well, or by an operator.
     pub circuit_closed: AtomicU64,
+    pub progress: crate::progress::Progress,
+    /// The age of the endpoint's longest stall, or 0.
+    pub stalled_seconds: AtomicU64,
+    /// Milliseconds by which the clock of the endpoint's transport was last seen to be ahead of this machine's.
+    pub clock_skew: AtomicI64,
 }
 
 impl Counters {
@@ -458,7 +463,9 @@ impl Told {
         Self { count, signal, blocks: blocks.is_some(), blocked, enqueued_at: arrival.enqueued_at }
     }
 
-    pub(crate) fn tell(self, signals: &Signals, counters: &Counters) {
+    pub(crate) fn tell(mut self, signals: &Signals, counters: &Counters) {
+        // Observers compare it with this machine's clock.
+        self.enqueued_at.0 = self.enqueued_at.0.saturating_sub(counters.clock_skew.load(Ordering::Relaxed));
         if let Some(count) = self.count {
             Counters::add(match count {
                 Count::Completed => &counters.completed,

@@ -229,9 +229,10 @@ async fn alive() -> &'static str {
     "ok\n"
 }
 
-/// Names of checks and reasons, so without a token; nothing in them is a message's.
+/// Needs no token: see [`crate::readiness::redact`].
 async fn ready(State(shared): Ops) -> Response {
     let health = shared.readiness.look(shared.operations.health()).await;
+    let health = crate::readiness::redact(health, shared.names.is_empty());
     let status = if health.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(health)).into_response()
 }

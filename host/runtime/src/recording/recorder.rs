@@ -171,7 +171,7 @@ fn context(input: &RunInput) -> RunContext {
         session: input.session.clone(),
         attempt: input.attempt,
         enqueued_at: input.enqueued_at,
-        finished_at: Timestamp(0).after(system_time()),
+        finished_at: Timestamp(0).after(system_time(input.clock_skew)),
         max_body: input.max_body,
         database: input.sql.as_ref().map(|sql| sql.database().to_owned()),
         trace: input.trace.clone().map(|trace| (trace.traceparent, trace.tracestate)),

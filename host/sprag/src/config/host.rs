@@ -38,6 +38,9 @@ pub(crate) struct Host {
     /// How long shutdown waits for running handlers.
     #[schemars(transform = duration("0s", "1h"), extend("default" = "30s"))]
     pub shutdown_grace: Duration,
+    /// How long work may wait without progress before health checks report it.
+    #[schemars(transform = duration("1s", "1d"), extend("default" = "1m"))]
+    pub stall_after: Duration,
     /// Size of the embedded database at which new messages are rejected.
     #[schemars(transform = size("16MiB", "16TiB"), extend("default" = "10GiB"))]
     pub max_size: u64,

@@ -188,17 +188,20 @@ pub(crate) async fn schema_steps(
 
 /// Looks at one, and makes nothing: a check changes nothing.
 pub(crate) async fn look(config: &Config, name: &str, database: &Database) -> Result<(), Problem> {
-    inspect(config, name, database, drop).await
+    inspect(config, name, database, drop).await.map(drop)
 }
 
-/// Like [`look`], and reports unsafe settings to `warn`.
+/// Like [`look`], and reports unsafe settings to `warn`. Returns the skew of an SQL database's clock.
 pub(crate) async fn inspect(
     config: &Config,
     name: &str,
     database: &Database,
     warn: impl FnMut(String),
-) -> Result<(), Problem> {
-    connect(config, name, &Database { auto_create_table: false, ..database.clone() }, warn).await.map(drop)
+) -> Result<Option<sprag_core::time::Skew>, Problem> {
+    let opened = connect(config, name, &Database { auto_create_table: false, ..database.clone() }, warn).await?;
+    let Opened::Store(store) = opened else { return Ok(None) };
+    let skew = sprag_operations::measure_skew(&*store, crate::cli::now).await;
+    skew.map(Some).map_err(|error| Problem::Away(error.to_string()))
 }
 
 /// The schema of a live check. No other schema may be created or dropped.

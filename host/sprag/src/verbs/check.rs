@@ -163,7 +163,10 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
         for (name, database) in &config.stores {
             let warn = |text| all.push(found("warning", "SPR0504", format!("[store.{name}]: {text}")));
             match databases::inspect(config, name, database, warn).await {
-                Ok(()) => {}
+                Ok(skew) => {
+                    let text = skew.and_then(sprag_operations::describe_skew);
+                    all.extend(text.map(|text| found("warning", "SPR0540", format!("[store.{name}]: {text}"))));
+                }
                 Err(Problem::Schema(text)) if database.auto_create_table => {
                     let text = format!(
                         "[store.{name}]: the host will create or migrate the schema when it starts; currently: {text}"

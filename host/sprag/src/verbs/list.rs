@@ -20,7 +20,7 @@ use sprag_core::{input::text, outcome::Outcome as EventOutcome};
 
 use crate::{
     cli::{
-        self, AuditArgs, DeadLettersArgs, DeadLettersVerb, EventFilterArgs, EventListArgs, EventsArgs, EventsVerb,
+        AuditArgs, DeadLettersArgs, DeadLettersVerb, EventFilterArgs, EventListArgs, EventsArgs, EventsVerb,
         HandlersArgs, InboxArgs, OutboxArgs, OutboxVerb, PagedArgs, PeekArgs, PlaceArgs, PlainArgs, ScheduledArgs,
         ScheduledVerb, SessionsArgs, TailArgs,
     },
@@ -706,7 +706,7 @@ const TAIL: Duration = Duration::from_millis(500);
 
 pub(crate) fn tail(args: &TailArgs) -> Outcome {
     let client = Client::connect(&args.plain.host)?;
-    let mut cursor = super::tail::Cursor::new(args.filter.since.unwrap_or_else(cli::now));
+    let mut cursor = super::tail::Cursor::new(args.filter.since.map_or_else(|| super::tail::engine_time(&client), Ok)?);
     let mut seen = HashSet::new();
     // Nothing is ever sent: a receive with a bound is the wait between two looks.
     let (_never, tick) = std::sync::mpsc::channel::<()>();

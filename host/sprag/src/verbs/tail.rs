@@ -6,13 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sprag_api::view::LiveEvent;
-use sprag_core::time::Timestamp;
+use sprag_api::view::{Health, LiveEvent};
+use sprag_core::time::{Skew, Timestamp};
 
 use crate::{
     cli::TailArgs,
     client::Client,
-    failure::{Exit, Outcome},
+    failure::{Exit, Failure, Outcome},
     output::{self, BAD, FAINT, GOOD, PLAIN, WAITING, one_line},
 };
 
@@ -36,6 +36,12 @@ impl Cursor {
         let settled = self.polls.partition_point(|(ended, _)| *ended + OVERLAP <= poll.start);
         self.since = self.polls.drain(..settled).fold(self.since, |since, (_, newest)| since.max(newest));
     }
+}
+
+/// The present time on the clock that dates events.
+pub(super) fn engine_time(client: &Client) -> Result<Timestamp, Failure> {
+    let now = crate::cli::now();
+    Ok(Skew(client.get::<Health>("health", &[])?.clock_skew_ms).apply(now))
 }
 
 pub(crate) fn signals(args: &TailArgs) -> Outcome {

@@ -388,6 +388,11 @@ impl Transport for Engine {
         self.end_dead_letters(entity, sequences, messages::remove_dead).await
     }
 
+    async fn heads(&self, source: &EntityName) -> Result<Option<Vec<sprag_transport::Head>>, Error> {
+        let at = self.shared.topology().address(source)?.entity;
+        Ok(Some(self.shared.with_index(|index| index.heads(at))))
+    }
+
     async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
         let topology = self.shared.topology();
         let at = topology.address(entity)?.entity;

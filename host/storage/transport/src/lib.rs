@@ -5,14 +5,17 @@
 //!
 //! *Invariant:* this crate knows no runtime and no loop, and decides nothing: it only carries out.
 
+mod head;
+
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+pub use head::{Head, HeadState, Upkeep};
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message},
-    time::Timestamp,
+    time::{Skew, Timestamp},
 };
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -307,6 +310,21 @@ pub trait Transport: Send + Sync + 'static {
     /// The bounded queries of a remote broker. `None` if peeking is free.
     fn metered(&self) -> Option<&dyn Metered> {
         None
+    }
+
+    /// The skew of the clock that decides when scheduled messages are due. Compute due times with it. Zero if unknown.
+    fn clock_skew(&self) -> Skew {
+        Skew::default()
+    }
+
+    /// A bounded sample of the messages that are next in line. `None` if the broker cannot provide one.
+    async fn heads(&self, _source: &EntityName) -> Result<Option<Vec<Head>>, Error> {
+        Ok(None)
+    }
+
+    /// `None` unless hosts do the broker's background work.
+    async fn upkeep(&self) -> Result<Option<Upkeep>, Error> {
+        Ok(None)
     }
 
     /// How many operations the broker has throttled.

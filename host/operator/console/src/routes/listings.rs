@@ -419,8 +419,10 @@ async fn overview(State(shared): Ops, Extension(access): May, Asked(asked): Aske
     Ok(Json(shared.operations.overview(endpoint.as_ref()).await?))
 }
 
-async fn health(State(shared): Ops) -> Answer<Health> {
-    Ok(Json(shared.operations.health().await))
+async fn health(State(shared): Ops, Extension(access): Extension<Access>) -> Answer<Health> {
+    let mut health = shared.operations.health().await;
+    health.stalls.retain(|stall| access.endpoint.is_none() || access.endpoint == stall.endpoint);
+    Ok(Json(health))
 }
 
 async fn me(Extension(access): May) -> Json<Access> {

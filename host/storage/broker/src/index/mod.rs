@@ -10,6 +10,7 @@
 //! [`Index::posts`]; whoever unlocks the index hands them to the writer.
 
 mod flight;
+mod heads;
 mod peek;
 mod plain;
 mod session;

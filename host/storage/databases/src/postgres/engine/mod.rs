@@ -13,6 +13,7 @@ mod commit;
 mod ingress;
 mod lane;
 mod lease;
+mod monitor;
 mod send;
 mod transport;
 mod upkeep;
@@ -48,6 +49,7 @@ struct Inner {
     releases: Together<calls::Release>,
     routing: send::State,
     transport: transport::State,
+    upkeep_error: monitor::UpkeepError,
 }
 
 impl PostgresEngine {
@@ -65,6 +67,7 @@ impl PostgresEngine {
             releases: Together::new(2),
             routing: send::State::default(),
             transport: transport::State::default(),
+            upkeep_error: monitor::UpkeepError::default(),
         }));
         engine.load_catalog().await.map_err(|error| OpenError::Unavailable(error.to_string()))?;
         tokio::spawn(upkeep::run(Arc::downgrade(&engine.0)));

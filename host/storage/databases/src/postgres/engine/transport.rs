@@ -201,6 +201,18 @@ impl Transport for PostgresEngine {
         Ok(EntitySettings { requires_session, lock_duration, max_delivery_count })
     }
 
+    fn clock_skew(&self) -> sprag_core::time::Skew {
+        self.0.catalog.read().observed.skew()
+    }
+
+    async fn heads(&self, source: &EntityName) -> Result<Option<Vec<sprag_transport::Head>>, Error> {
+        super::monitor::heads(self, source).await.map(Some)
+    }
+
+    async fn upkeep(&self) -> Result<Option<sprag_transport::Upkeep>, Error> {
+        super::monitor::upkeep(self).await.map(Some)
+    }
+
     async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
         let (entity, _) = self.catalog().address(entity)?;
         Ok(browse::describe(self, &[entity]).await?.remove(0))

@@ -46,6 +46,11 @@ pub(super) async fn run(inner: Weak<Inner>) {
     while let Some(engine) = inner.upgrade().map(PostgresEngine) {
         let (mut declared, observed) = (engine.0.wake.subscribe(HINT), Arc::clone(&engine.catalog().observed));
         let result = upkeep.round(&engine).await;
+        match &result {
+            Ok(Round::Worked) => engine.0.upkeep_error.clear(),
+            Ok(Round::Idle { .. }) => {}
+            Err(error) => engine.0.upkeep_error.set(error),
+        }
         drop(engine);
         let was_failing = std::mem::replace(&mut is_failing, result.is_err());
         let delay = match result {

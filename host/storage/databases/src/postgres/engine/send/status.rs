@@ -3,12 +3,12 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant, SystemTime},
 };
 
 use async_trait::async_trait;
 use parking_lot::RwLock;
-use sprag_core::time::Timestamp;
+use sprag_core::time::{Skew, Timestamp};
 use sprag_store::Error;
 use tokio::sync::Notify;
 
@@ -41,6 +41,9 @@ const STATUS: &str = concat!(
 pub(crate) struct Status {
     pub(crate) now: Timestamp,
     received: Instant,
+    /// The same moment on this machine's wall clock.
+    received_at: Timestamp,
+    round_trip: Duration,
     version: i64,
     pub(crate) next_due: Option<Timestamp>,
     pub(crate) next_expiry: Option<Timestamp>,
@@ -56,6 +59,7 @@ pub(crate) struct Status {
 #[derive(Default)]
 pub(crate) struct Observed {
     latest: RwLock<Option<Arc<Status>>>,
+    skew: RwLock<Skew>,
     /// This host is scheduling a message that may be due before the next poll.
     pub(crate) due_soon: Notify,
 }
@@ -64,6 +68,10 @@ impl Observed {
     /// The database's clock. The estimate lags by a reply's latency, so no message becomes active early.
     pub(super) fn now(&self) -> Timestamp {
         self.latest.read().as_ref().map_or(Timestamp(0), |status| status.now.after(status.received.elapsed()))
+    }
+
+    pub(crate) fn skew(&self) -> Skew {
+        *self.skew.read()
     }
 
     /// The size of an entity with `max_size`.
@@ -80,10 +88,13 @@ impl Call for ReadStatus {
 
     async fn run(link: &mut Link, calls: &[Self]) -> Results<Arc<Status>> {
         let lanes: Vec<&Key> = calls.iter().flat_map(|call| &call.0).collect();
+        let began = Instant::now();
         let row = link.postgres().rows(STATUS, &[&lanes]).await?.remove(0);
         let status = Arc::new(Status {
             now: Timestamp(row.try_get(0)?),
             received: Instant::now(),
+            received_at: Timestamp(0).after(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
+            round_trip: began.elapsed(),
             version: row.try_get(1)?,
             next_due: row.try_get::<_, Option<i64>>(2)?.map(Timestamp),
             next_expiry: row.try_get::<_, Option<i64>>(3)?.map(Timestamp),
@@ -105,6 +116,8 @@ impl PostgresEngine {
             let mut latest = catalog.observed.latest.write();
             if latest.as_ref().is_none_or(|latest| latest.received < status.received) {
                 *latest = Some(Arc::clone(&status));
+                let mut skew = catalog.observed.skew.write();
+                *skew = skew.adjusted(status.now, status.received_at, status.round_trip);
             }
         }
         if status.version > catalog.version {
