@@ -13,6 +13,7 @@ mod commit;
 mod ingress;
 mod lane;
 mod lease;
+mod monitor;
 mod send;
 mod transport;
 mod upkeep;
@@ -50,6 +51,7 @@ struct Inner {
     transport: transport::State,
     /// The sources whose delivery limit an endpoint enforces.
     keeps_exhausted: RwLock<HashSet<i32>>,
+    upkeep_error: monitor::UpkeepError,
 }
 
 impl PostgresEngine {
@@ -68,6 +70,7 @@ impl PostgresEngine {
             routing: send::State::default(),
             transport: transport::State::default(),
             keeps_exhausted: RwLock::default(),
+            upkeep_error: monitor::UpkeepError::default(),
         }));
         engine.load_catalog().await.map_err(|error| OpenError::Unavailable(error.to_string()))?;
         tokio::spawn(upkeep::run(Arc::downgrade(&engine.0)));
