@@ -25,6 +25,7 @@ use crate::faults::Faults;
 pub enum Call {
     Check,
     Fence,
+    CloseClaim,
     Write,
     DecisionDone,
     State,
@@ -89,6 +90,8 @@ delegate! {
     Write write(endpoint: &EndpointName, write: StoreWrite) -> Written;
     Write write_all(endpoint: &EndpointName, writes: Vec<StoreWrite>) -> ();
     Fence fence(endpoint: &EndpointName, session: &SessionId) -> i64;
+    Fence open_claim(endpoint: &EndpointName, session: &SessionId) -> sprag_store::OpenedClaim;
+    CloseClaim close_claim(endpoint: &EndpointName, session: &SessionId) -> ();
     DecisionDone decisions_done(endpoint: &EndpointName, message_ids: &[MessageId]) -> ();
     State state_get(endpoint: &EndpointName, key: &str) -> Option<Versioned>;
     State state_scan(endpoint: &EndpointName, prefix: &str, after: Option<&str>, limit: u32) -> Vec<(String, Versioned)>;

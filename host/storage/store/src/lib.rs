@@ -142,6 +142,14 @@ pub enum Try {
     Again,
 }
 
+/// The result of [`Records::open_claim`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OpenedClaim {
+    pub token: i64,
+    /// Earlier claims on the session that have not been closed.
+    pub unclosed: u32,
+}
+
 /// A value with its version.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Versioned {
@@ -194,6 +202,17 @@ pub trait Records: Send + Sync + 'static {
     /// Issues the session a token that is higher than all its earlier ones. Once this returns, a write with an earlier
     /// token has either committed or will fail with [`Error::Fenced`]. See also [`rules::FENCE_RETENTION`].
     async fn fence(&self, endpoint: &EndpointName, session: &SessionId) -> Result<i64, Error>;
+
+    /// [`Records::fence`], which also counts the claim until [`Records::close_claim`]. A claim that stays open is
+    /// evidence of a crash. A store in the data directory need not count, because the flight recorder is there too.
+    async fn open_claim(&self, endpoint: &EndpointName, session: &SessionId) -> Result<OpenedClaim, Error> {
+        Ok(OpenedClaim { token: self.fence(endpoint, session).await?, unclosed: 0 })
+    }
+
+    /// Subtracts one from the session's open claims, if it has any. Its newest token stays valid.
+    async fn close_claim(&self, _endpoint: &EndpointName, _session: &SessionId) -> Result<(), Error> {
+        Ok(())
+    }
 
     async fn write(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error>;
 

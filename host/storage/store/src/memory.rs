@@ -82,7 +82,15 @@ impl Records for MemoryStore {
     }
 
     async fn fence(&self, endpoint: &EndpointName, session: &SessionId) -> Result<i64, Error> {
-        self.call(|tables, now| tables.fence(endpoint, session, now))
+        Ok(self.open_claim(endpoint, session).await?.token)
+    }
+
+    async fn open_claim(&self, endpoint: &EndpointName, session: &SessionId) -> Result<crate::OpenedClaim, Error> {
+        self.call(|tables, now| tables.open_claim(endpoint, session, now))
+    }
+
+    async fn close_claim(&self, endpoint: &EndpointName, session: &SessionId) -> Result<(), Error> {
+        self.call(|tables, _| tables.close_claim(endpoint, session))
     }
 
     async fn decisions_done(&self, endpoint: &EndpointName, message_ids: &[MessageId]) -> Result<(), Error> {

@@ -199,3 +199,27 @@ pub async fn events_are_taken_as_the_rules_say(store: &Subject) {
         assert!(matches!(both, (true, Err(Error::EventTaken)) | (false, Ok(_))), "{old:?} {new:?}: {both:?}");
     }
 }
+
+/// For the stores that several hosts can share.
+pub async fn open_claims_are_counted([one, other]: &[Subject; 2]) {
+    let (endpoint, session) = (endpoint(), "s".into());
+    let open = async |store: &Subject| store.open_claim(&endpoint, &session).await.expect("a token");
+    let close = async |store: &Subject| store.close_claim(&endpoint, &session).await.expect("closed");
+    close(one).await;
+    assert_eq!([open(one).await.unclosed, open(other).await.unclosed], [0, 1]);
+    assert_eq!(one.open_claim(&endpoint, &"t".into()).await.expect("a token").unclosed, 0);
+    let newest = open(one).await;
+    assert_eq!(newest.unclosed, 2);
+    tokio::join!(close(one), close(other));
+    let fence = Fence { session: "s".into(), token: newest.token };
+    assert_eq!(write(one, fenced(&fence, success("m"))).await, Written::Done, "closing keeps the token valid");
+    assert_eq!(open(other).await.unclosed, 1);
+    assert!(matches!(one.write(&endpoint, fenced(&fence, success("n"))).await, Err(Error::Fenced)));
+    tokio::join!(close(one), close(one), close(one));
+    assert_eq!([open(one).await.unclosed, open(one).await.unclosed], [0, 1], "the count stops at zero");
+    for _ in 0..130 {
+        open(one).await;
+    }
+    let last = open(one).await;
+    assert!(last.unclosed >= 100 && last.token > newest.token, "{last:?}");
+}

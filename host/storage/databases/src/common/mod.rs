@@ -2,6 +2,7 @@
 
 pub(crate) mod check;
 pub(crate) mod fault;
+pub(crate) mod fence;
 pub(crate) mod plan;
 pub(crate) mod retention;
 pub(crate) mod row;

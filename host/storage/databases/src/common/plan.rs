@@ -69,7 +69,7 @@ pub(crate) struct Plan<'a> {
 impl<'a> Plan<'a> {
     /// Has the effect of committing the writes one after another. A write that scanned must come first.
     pub(crate) fn new(batch: &[&'a Prepared], locked: &Locked) -> Result<Self, Fault> {
-        let tokens = locked.fences.iter().map(|row| Ok((bytes(row, 0)?, number(row, 1)?)));
+        let tokens = locked.fences.iter().map(|row| Ok((bytes(row, 0)?, super::fence::token(number(row, 1)?))));
         let tokens = tokens.collect::<Result<HashMap<_, _>, Fault>>()?;
         let mut current: HashMap<i64, Vec<(&str, Version)>> = HashMap::new();
         for row in &locked.state {

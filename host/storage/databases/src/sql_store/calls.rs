@@ -156,6 +156,25 @@ impl Call for TakeFence {
     }
 }
 
+pub(super) struct CloseClaim(pub(super) Key);
+
+#[async_trait]
+impl Call for CloseClaim {
+    type Output = ();
+    const CAN_FAIL_ALONE: bool = true;
+
+    fn keys(&self) -> Vec<&Key> {
+        vec![&self.0]
+    }
+
+    async fn run(link: &mut Link, calls: &[Self]) -> Results<()> {
+        let mut keys: Vec<&Key> = calls.iter().map(|call| &call.0).collect();
+        keys.sort_unstable();
+        dialect!(link, fences::close(&keys))?;
+        Ok(vec![Ok(()); calls.len()])
+    }
+}
+
 pub(super) struct GetState(pub(super) EndpointName, pub(super) String);
 
 #[async_trait]

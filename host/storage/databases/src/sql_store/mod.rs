@@ -35,12 +35,13 @@ use sprag_store::{
 use crate::{
     common::{
         check::Asked,
+        fence,
         row::{Parameter, bytes, scalar, state_key, state_value},
         write::{Line, Prepared, digest_key, event_key, message_key, millis, session_key},
     },
     together::Together,
 };
-use calls::{Call, ForgetDecisions, GetState, TakeFence};
+use calls::{Call, CloseClaim, ForgetDecisions, GetState, TakeFence};
 use link::{Link, Pool, dialect, sql};
 use transactions::{HandlerRole, Transactions};
 
@@ -51,6 +52,7 @@ pub struct SqlStore {
     checks: Together<Vec<Asked>>,
     writes: Together<Vec<Prepared>>,
     fences: Together<TakeFence>,
+    closed_claims: Together<CloseClaim>,
     state_reads: Together<GetState>,
     decision_deletes: Together<ForgetDecisions>,
     transactions: Option<Arc<Transactions>>,
@@ -73,6 +75,7 @@ impl SqlStore {
             checks: Together::new(in_flight),
             writes: Together::new(in_flight),
             fences: Together::new(in_flight),
+            closed_claims: Together::new(in_flight),
             state_reads: Together::new(in_flight),
             decision_deletes: Together::new(in_flight),
             transactions: role.map(|role| Arc::new(Transactions::new(role, pool_size))),
@@ -143,7 +146,19 @@ impl Records for SqlStore {
     }
 
     async fn fence(&self, endpoint: &EndpointName, session: &SessionId) -> Result<i64, Error> {
-        TakeFence(session_key(endpoint, session)).submit(&self.fences, &self.pool).await
+        Ok(self.open_claim(endpoint, session).await?.token)
+    }
+
+    async fn open_claim(
+        &self,
+        endpoint: &EndpointName,
+        session: &SessionId,
+    ) -> Result<sprag_store::OpenedClaim, Error> {
+        TakeFence(session_key(endpoint, session)).submit(&self.fences, &self.pool).await.map(fence::opened)
+    }
+
+    async fn close_claim(&self, endpoint: &EndpointName, session: &SessionId) -> Result<(), Error> {
+        CloseClaim(session_key(endpoint, session)).submit(&self.closed_claims, &self.pool).await
     }
 
     async fn write(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error> {

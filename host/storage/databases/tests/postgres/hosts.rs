@@ -211,3 +211,9 @@ async fn two_hosts_race_on_batches_and_fences() {
     let (one, database) = fresh().await;
     sprag_testkit::store::batches::race(&[one, Arc::new(open(database.url()).await)]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_hosts_count_open_claims() {
+    let (one, database) = fresh().await;
+    sprag_testkit::store::batches::open_claims_are_counted(&[one, Arc::new(open(database.url()).await)]).await;
+}

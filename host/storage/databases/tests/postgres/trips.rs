@@ -136,6 +136,7 @@ async fn tables_that_were_analysed_empty_are_not_scanned() {
     ask(&store, "m").await.unwrap();
     store.write(&shop(), StoreWrite { fence, ..stateful("m", "k", "k") }).await.unwrap();
     store.decision_done(&shop(), &"m".into()).await.unwrap();
+    store.close_claim(&shop(), &"s".into()).await.unwrap();
     let plans = &server.log()[before..];
     assert!(plans.contains("using sprag_decision_pkey") && !plans.contains("Seq Scan on sprag_"), "{plans}");
 }

@@ -214,6 +214,8 @@ forward! { Records {
     }
 }
     fence(endpoint: &EndpointName, session: &SessionId) -> i64;
+    open_claim(endpoint: &EndpointName, session: &SessionId) -> crate::OpenedClaim;
+    close_claim(endpoint: &EndpointName, session: &SessionId) -> ();
     // The caller learned of the decision from a check or a write, and neither returns before the records are stored.
     decisions_done(endpoint: &EndpointName, message_ids: &[MessageId]) -> ();
     state_get(endpoint: &EndpointName, key: &str) -> Option<Versioned>;

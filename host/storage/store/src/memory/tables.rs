@@ -43,7 +43,8 @@ pub(super) struct Endpoint {
     finals: BTreeMap<MessageId, Timestamp>,
     decisions: BTreeMap<MessageId, (Decision, Timestamp)>,
     state: BTreeMap<String, Versioned>,
-    fences: BTreeMap<SessionId, (i64, Timestamp)>,
+    /// Token, time and open claims.
+    fences: BTreeMap<SessionId, (i64, Timestamp, u32)>,
     pub(super) events: BTreeMap<EventId, Event>,
     pub(super) history: BTreeMap<EventId, Vec<HistoryLine>>,
 }
@@ -133,10 +134,18 @@ impl Tables {
         }
     }
 
-    pub(super) fn fence(&mut self, name: &EndpointName, session: &SessionId, now: Timestamp) -> i64 {
+    pub(super) fn open_claim(&mut self, name: &EndpointName, session: &SessionId, now: Timestamp) -> crate::OpenedClaim {
         let token = self.next();
-        self.endpoints.entry(name.clone()).or_default().fences.insert(session.clone(), (token, now));
-        token
+        let fences = &mut self.endpoints.entry(name.clone()).or_default().fences;
+        let unclosed = fences.get(session).map_or(0, |(.., open)| *open);
+        fences.insert(session.clone(), (token, now, unclosed.saturating_add(1)));
+        crate::OpenedClaim { token, unclosed }
+    }
+
+    pub(super) fn close_claim(&mut self, name: &EndpointName, session: &SessionId) {
+        if let Some((.., open)) = self.endpoints.get_mut(name).and_then(|endpoint| endpoint.fences.get_mut(session)) {
+            *open = open.saturating_sub(1);
+        }
     }
 
     pub(super) fn write(&mut self, name: &EndpointName, write: StoreWrite, now: Timestamp) -> Result<Written, Error> {
@@ -160,7 +169,7 @@ impl Tables {
                 rules::is_event_taken(source_id, stored.session.as_ref().map(SessionId::as_str), claim)
             })
         };
-        let token = |session| fences.get(session).map(|(token, _)| *token);
+        let token = |session| fences.get(session).map(|(token, ..)| *token);
         let standing = rules::admit(Facts {
             fenced: write.fence.as_ref().is_some_and(|fence| token(&fence.session) != Some(fence.token)),
             lease_lost,
@@ -309,7 +318,7 @@ impl Tables {
         for endpoint in self.endpoints.values_mut() {
             room -= endpoint.purge(bodies, outcomes, room);
             room -= drop_some(&mut endpoint.state, room, |_, found| !rules::is_live(found.expires_at, keep.now));
-            room -= drop_some(&mut endpoint.fences, room, |_, (_, at)| *at < keep.now.before(rules::FENCE_RETENTION));
+            room -= drop_some(&mut endpoint.fences, room, |_, (_, at, _)| *at < keep.now.before(rules::FENCE_RETENTION));
         }
         let old = self.audit.iter().filter(|(_, (entry, _))| entry.at < audit);
         let old: Vec<i64> = old.map(|(id, _)| *id).take(room as usize).collect();
