@@ -96,6 +96,7 @@ async fn query(
 fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance) -> CrashEvidence {
     let recorded = recorder.ended(&config.name, provenance.key);
     let recorded_alone = recorded > 0 && recorder.ended_alone(&config.name, provenance.key);
+    let recorded = recorded.max(provenance.crashed_claims);
     CrashEvidence { recorded, recorded_alone, deliveries: provenance.counted_deliveries }
 }
 

@@ -97,7 +97,7 @@ impl Holder<'_> {
         };
         endpoint.config.unreadable.forget(session);
         self.since = Instant::now();
-        while self.has_turn() {
+        while self.has_turn() || self.may_continue() && claim.finish_prefetch() {
             let limit = endpoint.fetch_limit.load(Ordering::Relaxed);
             let is_ordinary = !pass.is_probe() && self.live.state.parked == 0;
             let fetched = self.fetch(if is_ordinary { limit } else { 1 }).await?;

@@ -103,6 +103,10 @@ impl Claim for CrashingClaim {
         self.inner.fetch(limit).await
     }
 
+    fn finish_prefetch(&self) -> bool {
+        self.inner.finish_prefetch()
+    }
+
     async fn fetch_parked(&self) -> Result<Parked, Error> {
         self.inner.fetch_parked().await
     }

@@ -52,12 +52,18 @@ pub trait Claim: Send + Sync {
     /// A message must not use up its deliveries behind a predecessor that fails or crashes the host repeatedly.
     async fn fetch(&self, limit: usize) -> Result<Vec<Delivery>, Error>;
 
+    /// The session's turn is over. Returns true if it has prefetched messages that a release would waste. The next
+    /// [`Claim::fetch`] then takes only those, and requests no more.
+    fn finish_prefetch(&self) -> bool {
+        false
+    }
+
     /// The session's oldest parked message. Fetched messages may be unsettled meanwhile.
     async fn fetch_parked(&self) -> Result<Parked, Error>;
 
     /// The evidence about crashes during earlier deliveries of a fetched message.
     fn provenance(&self, delivery: &Delivery) -> Provenance {
-        Provenance { key: delivery.sequence, counted_deliveries: None }
+        Provenance { key: delivery.sequence, counted_deliveries: None, crashed_claims: 0 }
     }
 
     /// Extends the lock and returns its remaining time. Runs concurrently with the other calls.
@@ -111,6 +117,8 @@ pub struct Provenance {
     pub key: SequenceNumber,
     /// Earlier deliveries, if they may have gone to other hosts. `None`: this host's flight recorder knows them all.
     pub counted_deliveries: Option<u32>,
+    /// Claims on the message's session that ended with their hosts since a run in that session last finished.
+    pub crashed_claims: u32,
 }
 
 /// The result of a commit whose store write failed.

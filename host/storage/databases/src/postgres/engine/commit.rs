@@ -83,7 +83,7 @@ impl Claim for LaneClaim {
     }
 
     fn provenance(&self, delivery: &Delivery) -> Provenance {
-        Provenance { key: delivery.sequence, counted_deliveries: Some(delivery.delivery_count - 1) }
+        Provenance { key: delivery.sequence, counted_deliveries: Some(delivery.delivery_count - 1), crashed_claims: 0 }
     }
 
     async fn renew(&self) -> Result<Duration, Error> {
