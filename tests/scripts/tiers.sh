@@ -19,7 +19,7 @@ service_tests="(
   + binary(cli) & test(/^manual::/)
   + binary(process) & test(/^(azure|bank|deploy|deploys|entra|failover|hosts|interop|live_check|nimbus|otlp)::/)
   + binary(process) & test(/^(outage|payment_inbox|poolers|rabbitmq|repair|scenarios|strange_state|topology)::/)
-  + binary(process) & test(/^(outbox|webhooks)::|sql_server|slow_link/)
+  + binary(process) & test(/^(crash_limit|outbox|webhooks)::|sql_server|slow_link/)
   + test(/a_full_disk|a_folder_that_cannot_be_|resident_memory_is_flat|^sqlserver::purge::/)
 ) - ($build_tests) - ($repeated_tests)"
 
@@ -27,6 +27,6 @@ core_tests="all() - ($build_tests) - ($repeated_tests) - ($service_tests)"
 
 # Besides the repetitions, the tests that do more when SPRAG_SOAK is set.
 soak_tests="($repeated_tests)
-  + binary(process) & test(/^(bank|failover|hosts|outage|reload|repair|walk)::/) + package(sprag-amqp)
+  + binary(process) & test(/^(bank|crash_limit|failover|hosts|outage|reload|repair|walk)::/) + package(sprag-amqp)
   + test(/^(accounting|azure|batching|counts|crash|order|scale|engine::hosts)::/)
   + test(/resident_memory_is_flat|output_limit_by_count|cut_again_and_again|a_counter_that_all|skipping_a_session/)"

@@ -53,7 +53,8 @@ pub(crate) fn transport(
         peek_rate: namespace.peek_rate,
         dead_letter_interval: namespace.dead_letter_interval,
         operation_timeout: namespace.operation_timeout,
-        idle_timeout: namespace.idle_timeout,
+        idle_timeout: namespace.usable_idle_timeout(),
+        max_message_size: namespace.max_message_size,
         extra_roots: namespace.authorities.clone(),
         ..sprag_servicebus::Config::new(namespace.connection.clone())
     };

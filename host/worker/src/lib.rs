@@ -22,6 +22,7 @@ mod outgoing;
 mod relay;
 mod renew;
 mod repair;
+mod resend;
 mod resolver;
 mod run;
 mod session;

@@ -318,7 +318,7 @@ fn resubmission(kept: Option<Message>, row: &query::EventRow, wish: &EventAction
     message.session_id = row.outcome.session.clone().or(message.session_id);
     // It is to run now, and to wait as long as it must.
     message.scheduled_for = None;
-    message.time_to_live = None;
+    message.clear_expiry();
     Ok(message)
 }
 

@@ -327,6 +327,7 @@ impl Config {
                 unbounded.join("; ")
             ));
         }
+        warnings.extend(self.servicebus.iter().filter_map(|(name, namespace)| namespace.warning(name)));
         for hook in &self.webhooks {
             if let WebhookTo::Web { address, .. } = &hook.to
                 && address.is_open()

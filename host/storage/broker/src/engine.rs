@@ -173,6 +173,7 @@ fn load(connection: &Connection, options: &Options) -> Result<(Topology, Index),
     let topology = admin::load(connection)?;
     let now = Instant::now();
     let mut index = Index::new(u64::try_from((options.clock)().0).unwrap_or(0) << 20);
+    index.expires_sessions = options.emulate.is_some();
     index.declare(&topology);
     let by_id: HashMap<i64, EntityIndex> =
         topology.entities.iter().enumerate().map(|(n, entity)| (entity.id, n)).collect();

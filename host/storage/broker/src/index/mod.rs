@@ -283,6 +283,8 @@ pub(crate) struct Index {
     deadlines: BTreeMap<(Instant, u64), Deadline>,
     /// Messages with a time to live: (end, number).
     expiry: BTreeMap<(i64, i64), (EntityIndex, Option<SessionId>)>,
+    /// An expired message expires its whole session, as on Service Bus.
+    pub(crate) expires_sessions: bool,
     next_token: u64,
     pub(crate) posts: Vec<Post>,
 }
@@ -316,6 +318,7 @@ impl Index {
             due_of: HashMap::new(),
             deadlines: BTreeMap::new(),
             expiry: BTreeMap::new(),
+            expires_sessions: false,
             next_token: first_token,
             posts: Vec::new(),
         }

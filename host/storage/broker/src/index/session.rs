@@ -419,6 +419,9 @@ impl Index {
             reason: "TTLExpiredException",
             description: "the message's time to live has expired".to_owned(),
         });
+        if let (Some(session), Place::Active) = (session, place) {
+            self.expire_session(entity, session);
+        }
     }
 
     /// A command that uses the session's lock is on its way to the writer.
