@@ -7,6 +7,7 @@ mod bank;
 mod cluster;
 mod compatibility;
 mod crash;
+mod crash_limit;
 mod demo;
 mod deploy;
 mod deploys;

@@ -6,16 +6,19 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{
+    effect::HistoryKind,
     ids::{SequenceNumber, SessionId},
+    limits::header_size,
     message::{Delivery, Origin},
 };
 use sprag_engine::{Claim, CommitError, Committed, Decided, Error, Parked, Provenance};
 use sprag_transport::Settlement;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     cleanup::Cleanup,
     commit::{Lock, Pipeline},
+    open_claims::{ClaimRecord, OwnClaims},
     parts::Parts,
 };
 
@@ -23,26 +26,49 @@ use crate::{
 const PARKED_KEY: i64 = 1 << 62;
 const WINDOW_FACTOR: usize = 4;
 const WINDOW_BYTES: usize = 512 << 10;
+/// After a crash, this many messages are fetched singly. Any message of the interrupted batch may have been the cause,
+/// and a further crash then counts against that message.
+const SINGLE_FETCHES: usize = 64;
+/// How long prefetched messages can extend a turn. They are about a second's work, unless the handler has slowed down.
+const FINISH_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) struct SplitClaim {
     pipeline: Arc<Pipeline>,
     window: Mutex<Window>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Window {
     /// The most messages for the next fetch. Starts at one, because the first message may be a redelivery.
     size: usize,
     is_prefetching: bool,
+    /// Messages that were requested from the broker and have not been fetched.
+    requested: usize,
+    fetches: usize,
+    /// The next fetch takes only requested messages.
+    is_finishing: bool,
+    finishing_since: Option<Instant>,
 }
 
 impl SplitClaim {
-    pub(crate) fn new(parts: &Arc<Parts>, cleanup: &Arc<Cleanup>, lock: Lock) -> Self {
+    pub(crate) fn new(parts: &Arc<Parts>, cleanup: &Arc<Cleanup>, own: &Arc<OwnClaims>, lock: Lock) -> Self {
+        let record = ClaimRecord::new(Arc::clone(parts), Arc::clone(own));
         Self {
-            pipeline: Arc::new(Pipeline::new(Arc::clone(parts), Arc::clone(cleanup), lock)),
-            window: Mutex::new(Window { size: 1, is_prefetching: false }),
+            pipeline: Arc::new(Pipeline::new(Arc::clone(parts), Arc::clone(cleanup), record, lock)),
+            window: Mutex::new(Window { size: 1, ..Window::default() }),
         }
     }
+
+    async fn clear_crashes(&self) {
+        if let Some(session) = self.session() {
+            self.pipeline.record.clear_crashes(session).await;
+        }
+    }
+}
+
+/// False for a message that an earlier claim had processed already, and only failed to settle.
+fn is_progress(decided: &Decided) -> bool {
+    decided.commit.write().is_some_and(|it| it.history.as_ref().is_none_or(|line| line.kind != HistoryKind::Duplicate))
 }
 
 #[async_trait]
@@ -77,14 +103,31 @@ impl Claim for SplitClaim {
             self.pipeline.flush().await;
         }
         self.pipeline.status()?;
-        let deliveries = session.receive_many(window.size.min(limit)).await?;
+        let count = window.size.min(limit).min(if window.is_finishing { window.requested } else { usize::MAX });
+        let deliveries = session.receive_many(count).await?;
+        let follows_crash = self.pipeline.record.follows_crash() && window.fetches < SINGLE_FETCHES;
         // An expired lock counts a delivery for every fetched message. Taking redeliveries singly limits that to once.
-        let is_fresh = deliveries.last().is_some_and(|last| last.delivery_count == 1 && last.max_delivery_count > 2);
-        let largest = deliveries.iter().map(|it| it.message.body.len()).fold(1, usize::max);
+        let is_fresh = !follows_crash
+            && deliveries.last().is_some_and(|last| last.delivery_count == 1 && last.max_delivery_count > 2);
+        let largest = deliveries.iter().map(|it| it.message.body.len() + header_size(&it.message)).fold(1, usize::max);
         let size = if is_fresh { limit.min(window.size * WINDOW_FACTOR).min(WINDOW_BYTES / largest).max(1) } else { 1 };
-        let is_prefetching = is_fresh && session.prefetch(size);
-        *self.window.lock() = Window { size, is_prefetching };
+        let left = window.requested.saturating_sub(deliveries.len());
+        let next = Window { size, fetches: window.fetches + 1, ..Window::default() };
+        *self.window.lock() = if is_fresh && window.is_finishing {
+            Window { is_prefetching: true, requested: left, finishing_since: window.finishing_since, ..next }
+        } else if is_fresh && session.prefetch(size) {
+            Window { is_prefetching: true, requested: left.max(size), ..next }
+        } else {
+            next
+        };
         Ok(deliveries)
+    }
+
+    fn finish_prefetch(&self) -> bool {
+        let mut window = self.window.lock();
+        let elapsed = window.finishing_since.get_or_insert_with(Instant::now).elapsed();
+        window.is_finishing = window.requested > 0 && elapsed < FINISH_TIME;
+        window.is_finishing
     }
 
     async fn fetch_parked(&self) -> Result<Parked, Error> {
@@ -96,7 +139,9 @@ impl Claim for SplitClaim {
         let tag = if is_parked && parts.expected.is_some() { PARKED_KEY } else { 0 };
         Provenance {
             key: SequenceNumber(delivery.sequence.0 | tag),
-            counted_deliveries: (parts.is_shared && !is_parked).then(|| delivery.delivery_count.saturating_sub(1)),
+            counted_deliveries: (parts.has_other_holders() && !is_parked)
+                .then(|| delivery.delivery_count.saturating_sub(1)),
+            crashed_claims: self.pipeline.record.crashes(),
         }
     }
 
@@ -106,13 +151,21 @@ impl Claim for SplitClaim {
 
     async fn commit(&self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
         let (reply, result) = oneshot::channel();
+        let is_progress = batch.iter().any(is_progress);
         tokio::spawn(Arc::clone(&self.pipeline).commit(batch, reply));
-        let written =
-            result.await.map_err(|_| CommitError::Unavailable("the commit task ended early".to_owned()))??;
+        let result = result.await;
+        // Also after a failed commit, because the host has survived it.
+        if is_progress {
+            self.clear_crashes().await;
+        }
+        let written = result.map_err(|_| CommitError::Unavailable("the commit task ended early".to_owned()))??;
         Ok(Committed { written, sent: 0 })
     }
 
     async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error> {
+        if counts_as_delivery {
+            self.clear_crashes().await;
+        }
         if !counts_as_delivery && delivery.origin == Origin::Main && self.session().is_some() {
             // The release that follows returns it. Azure documents that closing a session counts no delivery.
             return Ok(());
@@ -123,6 +176,8 @@ impl Claim for SplitClaim {
 
     async fn release(&self, delay: Duration) -> Result<(), Error> {
         self.pipeline.flush().await;
+        // Before the broker's release, so that the next holder does not find this claim open.
+        self.pipeline.record.close().await;
         match &self.pipeline.lock {
             Lock::Session(session) => session.release(delay).await?,
             Lock::Message { confirmed_at, .. } if confirmed_at.lock().is_none() => {}

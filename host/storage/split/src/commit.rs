@@ -24,7 +24,7 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
-use crate::{cleanup::Cleanup, parts::Parts};
+use crate::{cleanup::Cleanup, open_claims::ClaimRecord, parts::Parts};
 
 /// Commits of one claim whose completions may be unconfirmed at once.
 const DEPTH: u32 = 32;
@@ -43,6 +43,7 @@ pub(crate) enum Lock {
 pub(crate) struct Pipeline {
     pub(crate) parts: Arc<Parts>,
     pub(crate) lock: Lock,
+    pub(crate) record: ClaimRecord,
     cleanup: Arc<Cleanup>,
     /// Set only after the broker has confirmed the lock since the token was issued. A host that froze before it asked
     /// for its token gets a newer one than its successor, and must never use it.
@@ -53,9 +54,9 @@ pub(crate) struct Pipeline {
 }
 
 impl Pipeline {
-    pub(crate) fn new(parts: Arc<Parts>, cleanup: Arc<Cleanup>, lock: Lock) -> Self {
+    pub(crate) fn new(parts: Arc<Parts>, cleanup: Arc<Cleanup>, record: ClaimRecord, lock: Lock) -> Self {
         let in_flight = Semaphore::new(DEPTH as usize);
-        Self { parts, lock, cleanup, fence: OnceLock::new(), in_flight, failure: OnceLock::new() }
+        Self { parts, lock, record, cleanup, fence: OnceLock::new(), in_flight, failure: OnceLock::new() }
     }
 
     pub(crate) async fn commit(
@@ -179,11 +180,9 @@ impl Pipeline {
     }
 
     async fn missing_fence(&self) -> Result<Option<Fence>, sprag_store::Error> {
-        // A single host can succeed itself: a remote link drops during a run, and it accepts the session again.
-        let is_fenced = self.parts.is_shared || self.parts.expected.is_some();
         match &self.lock {
-            Lock::Session(session) if is_fenced && self.fence.get().is_none() => {
-                let token = self.parts.store.fence(&self.parts.endpoint, session.id()).await?;
+            Lock::Session(session) if self.parts.has_other_holders() && self.fence.get().is_none() => {
+                let token = self.record.open(session.id()).await?;
                 Ok(Some(Fence { session: session.id().clone(), token }))
             }
             _ => Ok(None),

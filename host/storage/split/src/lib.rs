@@ -1,10 +1,12 @@
 //! The engine for a broker and a store that cannot commit together.
 //!
 //! This file claims work, `claim` holds it, `commit` applies decisions and `cleanup` deletes them afterwards.
+//! `open_claims` detects crashed holders.
 
 mod claim;
 mod cleanup;
 mod commit;
+mod open_claims;
 mod parts;
 
 use std::{
@@ -20,7 +22,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{claim::SplitClaim, cleanup::Cleanup, commit::Lock};
+use crate::{claim::SplitClaim, cleanup::Cleanup, commit::Lock, open_claims::OwnClaims};
 pub use parts::Parts;
 
 /// An accept that succeeds within this time suggests a backlog. Additional accepts wait no longer than this.
@@ -29,6 +31,7 @@ const BACKLOG_WAIT: Duration = Duration::from_secs(1);
 pub struct SplitEngine {
     parts: Arc<Parts>,
     cleanup: Arc<Cleanup>,
+    own_claims: Arc<OwnClaims>,
     settings: OnceLock<EntitySettings>,
     requests: Mutex<Requests>,
 }
@@ -53,7 +56,13 @@ struct Response {
 
 impl SplitEngine {
     pub fn new(parts: Parts) -> Self {
-        Self { parts: Arc::new(parts), cleanup: Arc::default(), settings: OnceLock::new(), requests: Mutex::default() }
+        Self {
+            parts: Arc::new(parts),
+            cleanup: Arc::default(),
+            own_claims: Arc::default(),
+            settings: OnceLock::new(),
+            requests: Mutex::default(),
+        }
     }
 
     fn top_up(&self, requests: &mut Requests, settings: EntitySettings, max: usize, wait: Duration) {
@@ -72,10 +81,10 @@ impl SplitEngine {
     }
 
     fn request(&self, requests: &mut Requests, settings: EntitySettings, count: usize, wait: Duration) {
-        let (parts, cleanup) = (Arc::clone(&self.parts), Arc::clone(&self.cleanup));
+        let (parts, cleanup, own) = (Arc::clone(&self.parts), Arc::clone(&self.cleanup), Arc::clone(&self.own_claims));
         let began = Instant::now();
         let claims = async move {
-            let claim = |lock| Arc::new(SplitClaim::new(&parts, &cleanup, lock)) as Arc<dyn Claim>;
+            let claim = |lock| Arc::new(SplitClaim::new(&parts, &cleanup, &own, lock)) as Arc<dyn Claim>;
             if settings.requires_session {
                 let session = parts.transport.accept_next(&parts.source, wait).await?;
                 return Ok(session.into_iter().map(Lock::Session).map(claim).collect());

@@ -16,3 +16,11 @@ pub struct Parts {
     /// Other hosts may receive from the source.
     pub is_shared: bool,
 }
+
+impl Parts {
+    /// Whether a message's earlier holder can be unknown to this process. That is so even for a single host on a remote
+    /// source: it accepts a session again after a link drops during a run, or restarts with a new disk.
+    pub(crate) fn has_other_holders(&self) -> bool {
+        self.is_shared || self.expected.is_some()
+    }
+}

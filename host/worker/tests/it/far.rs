@@ -363,3 +363,23 @@ async fn a_dead_letter_with_a_lower_sequence_number_is_found() {
     }
     world.end().await;
 }
+
+/// Each receive costs a credit, so a session finishes its prefetched messages before it yields its slot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sessions_that_take_turns_receive_each_message_once() {
+    let setup = Setup { concurrency: 1, runs_ahead: true, ..Setup::default() };
+    let mut world = World::build(Bench::ServiceBus, setup, |_, _| async {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        (End::Done, UnitOfWork::default())
+    })
+    .await;
+    world.endpoint.max_batch = 4;
+    // The first session has more than a turn's work.
+    let messages = (0..150).map(|n| event("s", &format!("E{n}"))).chain([event("t", "other")]);
+    world.send(messages.collect()).await;
+    world.go().await;
+    world.until_completed(151).await;
+    assert_eq!(world.script.began().last().map(String::as_str), Some("E149"), "the session has yielded");
+    assert_eq!(world.engine().meter().count(Operation::Receive), 151);
+    world.end().await;
+}

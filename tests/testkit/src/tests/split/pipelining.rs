@@ -187,3 +187,63 @@ async fn large_bodies_limit_the_prefetch_window() {
         assert_eq!(session.fetch(64).await.unwrap().len(), window);
     }
 }
+
+fn crashes(claim: &dyn Claim, delivery: &Delivery) -> u32 {
+    claim.provenance(delivery).crashed_claims
+}
+
+#[tokio::test(start_paused = true)]
+async fn crashed_claims_count_until_a_message_is_processed() {
+    let world = World::filled("orders", 10, |_| Some("s")).await;
+    for expected in 0..3 {
+        let crashing = claim(&world.host("orders")).await;
+        assert_eq!(crashes(&*crashing, &next(&*crashing).await), expected);
+        world.transport.lose_all();
+    }
+    let released = claim(&world.host("orders")).await;
+    release(&*released).await;
+    let session = claim(&world.host("orders")).await;
+    let duplicate = StoreWrite { history: Some(sample::line("0", HistoryKind::Duplicate)), ..StoreWrite::default() };
+    session.commit(vec![completed(&next(&*session).await, duplicate)]).await.unwrap();
+    for expected in [3, 0, 0] {
+        let fetched = session.fetch(64).await.unwrap();
+        assert_eq!((fetched.len(), crashes(&*session, &fetched[0])), (1, expected));
+        session.commit(vec![recorded(&fetched[0])]).await.unwrap();
+    }
+    release(&*session).await;
+    let session = claim(&world.host("orders")).await;
+    assert_eq!(crashes(&*session, &next(&*session).await), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_outage_during_a_release_is_not_a_crash() {
+    let world = World::filled("orders", 1, |_| Some("s")).await;
+    let (host, faults) = (world.host("orders"), world.store.faults());
+    for _ in 0..4 {
+        let session = claim(&host).await;
+        assert_eq!(crashes(&*session, &next(&*session).await), 0, "the host knows its own open claims");
+        faults.outage(Some(sprag_store::Error::Unavailable("planned".into())));
+        release(&*session).await;
+        faults.outage(None);
+    }
+    tokio::time::sleep(WAIT).await;
+    let session = claim(&world.host("orders")).await;
+    assert_eq!(crashes(&*session, &next(&*session).await), 0, "they were closed after the outage");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_finished_turn_fetches_only_what_was_prefetched() {
+    for (run_time, expected) in [(Duration::ZERO, &[3, 1][..]), (Duration::from_secs(3), &[3])] {
+        let world = World::filled("orders", 20, |_| Some("s")).await;
+        let session = claim(&world.engine).await;
+        session.commit(session.fetch(64).await.unwrap().iter().map(recorded).collect()).await.unwrap();
+        let mut sizes = vec![];
+        while session.finish_prefetch() {
+            let fetched = session.fetch(3).await.unwrap();
+            sizes.push(fetched.len());
+            session.commit(fetched.iter().map(recorded).collect()).await.unwrap();
+            tokio::time::advance(run_time).await;
+        }
+        assert_eq!(sizes, expected);
+    }
+}
