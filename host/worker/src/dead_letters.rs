@@ -19,6 +19,7 @@ use crate::{
     config::EndpointConfig,
     endpoint::Endpoint,
     identify::{self, Identified},
+    resend,
     signal::{Signal, SignalKind, Signals},
     stop::{Stop, Wait},
 };
@@ -142,8 +143,10 @@ impl Watched {
                     self.seen.remove(&removed);
                 }
                 if !self.seen.contains(&number) {
-                    let noted = note(config, &rules.seal, signals, endpoint.now(), dead, *is_transports).await;
-                    noted.map_err(|error| error.to_string())?;
+                    if !resend::replace(endpoint, &dead).await? {
+                        let noted = note(config, &rules.seal, signals, endpoint.now(), dead, *is_transports).await;
+                        noted.map_err(|error| error.to_string())?;
+                    }
                     self.seen.insert(number);
                 }
                 from = after(&number);

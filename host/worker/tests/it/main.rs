@@ -41,6 +41,7 @@ mod resubmission;
 mod retries;
 mod scale;
 mod script;
+mod session_expiry;
 mod size;
 mod sql;
 mod stopping;

@@ -89,6 +89,23 @@ impl Index {
         }
     }
 
+    /// Emulates the rule in "Message expiration" on Microsoft's page "Message sessions": one expired message expires
+    /// all of its session. Scheduled messages and those that a receiver holds are left.
+    pub(super) fn expire_session(&mut self, entity: EntityIndex, session: &SessionId) {
+        let state = &mut self.entities[entity];
+        let dead = state.dead_on_expiry;
+        let Some(sess) = state.sessions.get_mut(session).filter(|_| self.expires_sessions) else { return };
+        for slot in std::mem::take(&mut sess.active) {
+            self.forget_expiry(slot);
+            self.posts.push(Post::Bury {
+                taken: Taken { entity, session: Some(session.clone()), slot, place: Place::Active },
+                dead,
+                reason: "TTLExpiredException",
+                description: "the time to live of another message in its session has expired".to_owned(),
+            });
+        }
+    }
+
     fn take_expired(&mut self, entity: EntityIndex, session: Option<&SessionId>, seq: i64) -> Option<Taken> {
         let Some(session) = session.filter(|_| self.entities[entity].requires_session) else {
             return self.take_expired_plain(entity, seq);
