@@ -148,6 +148,18 @@ fn a_missing_destination_fails_the_event_and_a_wrong_lock_duration_is_logged() {
 }
 
 #[test]
+fn a_time_to_live_in_a_session_is_logged_once() {
+    let fixture = Fixture::new(BROKER, "", r#"queue = "work""#);
+    let host = fixture.client.run();
+    for (id, ttl_ms, warnings) in [("a", None, 0), ("b", Some(3_600_000), 1), ("c", Some(3_600_000), 1)] {
+        let message = json!({ "id": id, "session": id, "type": "Work", "body": "ok", "ttl_ms": ttl_ms });
+        fixture.broker.send("work", &[message]);
+        host.outcome(id, "completed");
+        assert_eq!(host.log().matches("has a time to live").count(), warnings, "{}", host.log());
+    }
+}
+
+#[test]
 fn monitoring_and_listings_cost_the_same_with_any_backlog() {
     let backlog = if is_soak() { 100_000 } else { 3_000 };
     // Premium does not throttle, which keeps the test short. It counts the same credits.

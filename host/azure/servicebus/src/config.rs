@@ -74,6 +74,8 @@ pub struct Config {
     pub operation_timeout: Duration,
     /// A broker that is silent for so long is gone (it is asked for a sign of life at half of it). Default 30 s.
     pub idle_timeout: Duration,
+    /// The size limit of the namespace's messages. It bounds how many a session prefetches.
+    pub max_message_size: u64,
     /// Between two tries to connect, at first and at most. Default 200 ms and 30 s.
     pub backoff: (Duration, Duration),
     /// Certificates (PEM) of authorities beside the platform's.
@@ -102,6 +104,7 @@ impl Config {
             throttle_delay: Duration::from_secs(2),
             operation_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(30),
+            max_message_size: 256 << 10,
             backoff: (Duration::from_millis(200), Duration::from_secs(30)),
             extra_roots: Vec::new(),
         }

@@ -179,6 +179,10 @@ impl Link {
         }
     }
 
+    pub(crate) fn has_buffered(&self) -> bool {
+        !self.shared.state.lock().ready.is_empty()
+    }
+
     /// Up to `max` buffered messages.
     pub(crate) fn take(&self, max: usize) -> Vec<Arrival> {
         let ready = &mut self.shared.state.lock().ready;

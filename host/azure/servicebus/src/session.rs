@@ -49,6 +49,12 @@ const RENEW_AT: u32 = 3;
 pub(crate) const ROUND_TRIPS: u32 = 2;
 /// One that the broker shows comes within this time. What has expired it may show and never hand over.
 pub(crate) const SEEN: Duration = Duration::from_secs(1);
+/// The most that a session requests ahead. Credit counts messages, so each is assumed to have the maximum size.
+const PREFETCH_BYTES: u64 = 16 << 20;
+/// The header's largest time to live, about 49 days. Messages without a time to live can arrive with this or more.
+const UNLIMITED_TTL: Duration = Duration::from_millis(u32::MAX as u64);
+const TTL_WARNING: &str = "a message in a session has a time to live; when it expires, Service Bus expires all \
+                           messages of its session; send messages with a session id without a time to live";
 
 impl HeldSession {
     /// `since` is a moment before the lock was asked for.
@@ -187,12 +193,15 @@ impl Session for HeldSession {
 
     /// The session's lock covers the buffered messages, so none expires on its own.
     fn prefetch(&self, count: usize) -> bool {
-        self.prefetched_at.lock().get_or_insert_with(Instant::now);
-        self.link.want(count);
+        if !self.shared.client.throttle.is_paused() {
+            self.prefetched_at.lock().get_or_insert_with(Instant::now);
+            self.link.want(count.min(self.max_credit()));
+        }
         true
     }
 
     async fn receive_parked(&self) -> Result<Parked, Error> {
+        self.shared.client.throttle.admit().await;
         self.check()?;
         self.parked.receive(&self.hands).await
     }
@@ -276,11 +285,24 @@ async fn unlock_messages(link: Arc<Link>, mut arrivals: Vec<Arrival>) {
 }
 
 impl HeldSession {
+    fn max_credit(&self) -> usize {
+        let count = PREFETCH_BYTES / self.shared.client.config.max_message_size.max(1);
+        usize::try_from(count).unwrap_or(usize::MAX).max(1)
+    }
+
     async fn deliver(&self, limit: usize, until: Instant) -> Result<Vec<Delivery>, Error> {
-        self.link.want(limit);
+        // While the namespace throttles, its credits are left to renewals and sends. Buffered messages cost nothing.
+        let throttle = &self.shared.client.throttle;
+        if !(throttle.is_paused() && self.link.has_buffered()) {
+            throttle.admit().await;
+            self.link.want(limit.min(self.max_credit()));
+        }
         let Some(first) = self.next(until).await? else { return self.check().map(|()| Vec::new()) };
         let deliveries = std::iter::once(first).chain(self.link.take(limit - 1)).map(|mut arrival| {
             self.way.read(&mut arrival.received.message);
+            if arrival.received.message.time_to_live.is_some_and(|ttl| ttl < UNLIMITED_TTL) {
+                self.shared.warn_once(&self.source, TTL_WARNING);
+            }
             let hand = Hand { arrival, link: Arc::clone(&self.link), origin: Origin::Main };
             self.hands.deliver(self.shared.locks.next(), hand, &self.settings)
         });

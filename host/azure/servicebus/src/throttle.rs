@@ -78,6 +78,10 @@ impl Throttle {
         Backoff::new(self.delay, self.delay * MAX_GROWTH).delay(retries).mul_f64(1.0 + random() / 2.0)
     }
 
+    pub(crate) fn is_paused(&self) -> bool {
+        *self.paused_until.lock() > Instant::now()
+    }
+
     /// Delays new work after a throttled operation, which leaves the credits to messages in flight.
     pub(crate) async fn admit(&self) {
         let until = *self.paused_until.lock();

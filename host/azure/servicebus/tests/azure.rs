@@ -13,7 +13,7 @@ use sprag_transport::{Metered as _, Parked, Part, SCAN_LIMIT, Settlement, Transp
 
 use crate::{
     namespace::Namespace,
-    support::{Broker, EVENTUALLY, config, message, queue, transport, way::Way, with_sessions},
+    support::{Broker, EVENTUALLY, HOUR, config, message, queue, transport, way::Way, with_sessions},
 };
 
 const START: SequenceNumber = SequenceNumber(0);
@@ -229,4 +229,40 @@ async fn an_entity_can_be_deleted() {
     namespace.administration.create(&path, &[], None).await.unwrap();
     namespace.administration.delete(&path).await.unwrap();
     assert!(namespace.administration.delete(&path).await.unwrap_err().is_not_found());
+}
+
+#[tokio::test]
+async fn a_held_session_requests_nothing_while_the_namespace_throttles() {
+    let (namespace, _) = start().await;
+    let config = Config { throttle_delay: HOUR, ..config(namespace.broker.address(), &specs()) };
+    let (client, meter) = (ServiceBus::new(config).unwrap(), namespace.broker.engine.meter());
+    fill(&namespace, "orders", 10, |_| "s".into()).await;
+    let session = client.accept_next(&"orders".into(), EVENTUALLY).await.unwrap().unwrap();
+    session.prefetch(2);
+    crate::support::until("two messages are prefetched", || meter.count(Operation::Receive) == 2).await;
+    // The response to a request follows the transfers and flow frames that were sent before it.
+    session.state().await.unwrap();
+    meter.throttle_next(Operation::RenewSessionLock, 1);
+    session.renew().await.unwrap_err();
+    session.prefetch(8);
+    assert_eq!(session.receive_many(8).await.unwrap().len(), 2);
+    tokio::select! {
+        biased;
+        received = session.receive_many(8) => panic!("received during the pause: {received:?}"),
+        () = async { for _ in 0..3 { session.state().await.unwrap(); } } => {}
+    }
+    assert_eq!(meter.count(Operation::Receive), 2);
+}
+
+#[tokio::test]
+async fn a_session_prefetches_at_most_16_mib_of_the_largest_messages() {
+    let (namespace, _) = start().await;
+    let config = Config { max_message_size: 4 << 20, ..config(namespace.broker.address(), &specs()) };
+    let (client, meter) = (ServiceBus::new(config).unwrap(), namespace.broker.engine.meter());
+    fill(&namespace, "orders", 20, |_| "s".into()).await;
+    let session = client.accept_next(&"orders".into(), EVENTUALLY).await.unwrap().unwrap();
+    session.prefetch(64);
+    crate::support::until("messages are prefetched", || meter.count(Operation::Receive) >= 4).await;
+    session.state().await.unwrap();
+    assert_eq!(meter.count(Operation::Receive), 4);
 }

@@ -27,6 +27,26 @@ pub(crate) struct ServiceBus {
     options: Options,
 }
 
+/// The client announces half of its idle timeout, and Azure refuses a connection that announces less than 10 s.
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl ServiceBus {
+    /// Lower values are raised rather than rejected, because earlier releases accepted them.
+    pub(crate) fn usable_idle_timeout(&self) -> Duration {
+        if self.connection.plain { self.idle_timeout } else { self.idle_timeout.max(MIN_IDLE_TIMEOUT) }
+    }
+
+    pub(super) fn warning(&self, name: &str) -> Option<String> {
+        (self.usable_idle_timeout() != self.idle_timeout).then(|| {
+            let (given, used) = (units::show_duration(self.idle_timeout), units::show_duration(MIN_IDLE_TIMEOUT));
+            format!(
+                "servicebus.{name}.idle_timeout is {given}, but Azure refuses connections below {used}, so Sprag uses \
+                 {used}; set it to {used} or more"
+            )
+        })
+    }
+}
+
 impl Deref for ServiceBus {
     type Target = Options;
 
@@ -108,5 +128,25 @@ impl ServiceBusSection {
             proxy,
             options: Options { authorities: node.document.paths(&self.options.authorities), ..self.options },
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::parse::parse;
+
+    #[test]
+    fn an_idle_timeout_that_azure_refuses_is_raised_with_a_warning() {
+        for (suffix, given, used) in [("", 5, 20), ("", 20, 20), (";UseDevelopmentEmulator=true", 5, 5)] {
+            let dir = tempfile::tempdir().unwrap();
+            let connection = format!("Endpoint=sb://localhost;SharedAccessKeyName=a;SharedAccessKey=b{suffix}");
+            std::fs::write(dir.path().join("connection"), connection).unwrap();
+            let text = format!("[servicebus.prod]\nconnection = 'file:connection'\nidle_timeout = '{given}s'");
+            let config = parse(&text, dir.path()).unwrap_or_else(|findings| panic!("{findings:?}"));
+            assert_eq!(config.servicebus["prod"].usable_idle_timeout(), Duration::from_secs(used));
+            let is_reported = config.warnings().iter().any(|it| it.starts_with("servicebus.prod.idle_timeout is 5s"));
+            assert_eq!(is_reported, given != used);
+        }
     }
 }
