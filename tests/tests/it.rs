@@ -8,6 +8,7 @@ mod clock_skew;
 mod cluster;
 mod compatibility;
 mod crash;
+mod crash_limit;
 mod demo;
 mod deploy;
 mod deploys;

@@ -23,6 +23,7 @@ pub mod progress;
 mod relay;
 mod renew;
 mod repair;
+mod resend;
 mod resolver;
 mod rollout;
 mod run;
