@@ -9,6 +9,7 @@ pub mod action;
 pub mod backoff;
 pub mod circuit;
 pub mod effect;
+pub mod excerpt;
 pub mod format;
 pub mod identity;
 pub mod ids;

@@ -1,4 +1,4 @@
-//! Azure Service Bus's limits on one message, from Microsoft's "Service Bus quotas".
+//! Limits on one message: Sprag's own on everything but the body, and those of Microsoft's "Service Bus quotas".
 //!
 //! They are checked before a run commits. A message that the broker rejects later would stay in the outbox and hold
 //! back its session's other output.
@@ -7,6 +7,10 @@ use crate::{
     identity::utf16_len,
     message::{Message, Value},
 };
+
+/// The most bytes of a new message outside its body: headers, subject, ids and addresses. It holds whatever an entity's
+/// `max_message_size` is, because headers take many times their size in memory.
+pub const MAX_METADATA_BYTES: usize = 1 << 20;
 
 /// The longest message id or session id, in UTF-16 units.
 pub const MAX_ID: usize = 128;
@@ -17,13 +21,24 @@ const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// AMQP section headers and annotations, and the trace context that the commit may add.
 const RESERVED_BYTES: usize = 384;
 
-/// Why Service Bus would reject a message.
+/// Why a broker would reject a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
     #[error("{0}")]
     Invalid(String),
     #[error("{0}")]
     TooLarge(String),
+}
+
+/// Checks the size of everything but the body against [`MAX_METADATA_BYTES`].
+pub fn check_metadata(bytes: usize) -> Result<(), String> {
+    if bytes <= MAX_METADATA_BYTES {
+        return Ok(());
+    }
+    Err(format!(
+        "the headers and other fields of the message exceed {} MiB; put large data in the body",
+        MAX_METADATA_BYTES >> 20
+    ))
 }
 
 /// Checks a message that a handler or the host has built. `max_size` covers the body and the properties.

@@ -75,7 +75,9 @@ fn line_after(text: &[u8]) -> usize {
 pub fn decode_utf16_prefix(bytes: &[u8], big_endian: bool) -> (String, usize) {
     let unit = if big_endian { u16::from_be_bytes } else { u16::from_le_bytes };
     let units = bytes.as_chunks().0.iter().copied().map(unit);
-    let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
+    // Enough for any text, and resident only where used. A buffer that grows would hold a large text twice.
+    let mut text = String::with_capacity(bytes.len() / 2 * 3);
+    text.extend(char::decode_utf16(units).map_while(Result::ok));
     let used = 2 * text.encode_utf16().count();
     (text, used)
 }

@@ -11,6 +11,7 @@ use super::{
     view::{base64, base64_decode},
 };
 use sprag_core::{
+    excerpt::excerpt,
     ids::{EndpointName, EventId, EventType, MessageId, SessionId},
     message::{Body, Message, MessageType, Value, property, uuid_of, uuid_text},
     outcome::Outcome,
@@ -237,7 +238,11 @@ fn read(json: &Json) -> Result<Value, String> {
     };
     let name = object.get("type").and_then(Json::as_str).ok_or("an object needs a `type` and a `value`")?;
     let value = object.get("value").unwrap_or(&Json::Null);
-    let wrong = || format!("{value} is not a valid {name}");
+    let wrong = || match value {
+        Json::String(text) => format!("{:?} is not a valid {name}", excerpt(text, 200)),
+        Json::Array(_) | Json::Object(_) => format!("a list or an object is not a valid {name}"),
+        _ => format!("{value} is not a valid {name}"),
+    };
     let text = || value.as_str().ok_or_else(wrong);
     let bytes = || text().and_then(|text| base64_decode(text).ok_or_else(wrong));
     /// A number of the type that the variant has.
@@ -270,7 +275,7 @@ fn read(json: &Json) -> Result<Value, String> {
         "array" => items(value)?.iter().map(read).collect::<Result<_, _>>().map(Value::Array),
         "map" => items(value)?.iter().map(pair).collect::<Result<_, _>>().map(Value::Map),
         "described" => Ok(Value::Described(Box::new(pair(value)?))),
-        other => Err(format!("there is no type {other:?}")),
+        other => Err(format!("there is no type {:?}", excerpt(other, 200))),
     }
 }
 

@@ -25,7 +25,7 @@ use sha2::{Digest, Sha256};
 use crate::{
     MAX_REQUEST,
     access::Access,
-    problem::{BAD_REQUEST, KEY_IN_USE, KEY_REUSED, Problem, TOO_LARGE},
+    problem::{BAD_REQUEST, KEY_IN_USE, KEY_REUSED, Problem},
     routes::Shared,
 };
 
@@ -106,9 +106,9 @@ pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, ne
     let sender = request.extensions().get::<Access>().map_or("", |access| access.name.as_str());
     let key = format!("{sender} {key}");
     let (parts, body) = request.into_parts();
-    let Ok(body) = to_bytes(body, MAX_REQUEST).await else {
-        return Problem::new(TOO_LARGE, format!("the request exceeds the limit of {MAX_REQUEST} bytes"))
-            .into_response();
+    let body = match crate::body::read(&parts.headers, body, MAX_REQUEST).await {
+        Ok(body) => body,
+        Err(problem) => return problem.into_response(),
     };
     let mut hash = Sha256::new();
     hash.update(parts.method.as_str());

@@ -7,6 +7,7 @@
 
 mod access;
 mod api;
+mod body;
 pub mod duration;
 mod gate;
 mod idempotency;

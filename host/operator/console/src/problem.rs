@@ -6,6 +6,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::{Deserialize, Serialize};
+use sprag_core::excerpt::{MAX_ERROR_BYTES, excerpt};
 
 /// An error response (RFC 9457).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -41,7 +42,7 @@ impl Problem {
             kind: format!("urn:sprag:error:{code}"),
             title: status.canonical_reason().unwrap_or("Error").to_owned(),
             status: status.as_u16(),
-            detail: detail.into(),
+            detail: excerpt(&detail.into(), MAX_ERROR_BYTES).into_owned(),
             code: code.to_owned(),
             choices: Vec::new(),
         }

@@ -12,21 +12,20 @@ mod state;
 mod storage;
 mod tokens;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{borrow::Cow, net::SocketAddr, sync::Arc};
 
 use axum::{
     Extension, Json, Router,
-    body::Bytes,
     extract::{
-        DefaultBodyLimit, FromRequest, FromRequestParts, Path, Query, Request, State,
-        rejection::{BytesRejection, PathRejection, QueryRejection},
+        FromRequest, FromRequestParts, Path, Query, Request, State,
+        rejection::{PathRejection, QueryRejection},
     },
     http::{StatusCode, request::Parts},
     middleware,
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, de::DeserializeOwned};
 use sprag_api::{Caller, Operations, view::LiveEvent};
 use sprag_core::{
     ids::EntityName,
@@ -39,18 +38,20 @@ use crate::{
     Config, MAX_REQUEST,
     access::{Access, Tokens, shared::TokenStore},
     api::Api,
-    gate,
+    body, gate,
     idempotency::{self, Answers},
     limit::Limits,
     live,
     oidc::Provider,
-    problem::{BAD_REQUEST, NO_SUCH_PLACE, Problem, TOO_LARGE, WRONG_METHOD},
+    problem::{BAD_REQUEST, NO_SUCH_PLACE, Problem, WRONG_METHOD},
     readiness::Readiness,
     web,
 };
 
 /// Most messages of one send.
 pub(crate) const MOST_MESSAGES: usize = 1_000;
+/// Most headers of all messages of one send. Each takes about 100 bytes of memory, however short it is.
+const MAX_HEADERS: usize = 100_000;
 
 /// What every request can reach.
 pub(crate) struct Shared {
@@ -153,7 +154,6 @@ pub(crate) fn app(shared: Arc<Shared>) -> Router {
         .route("/readyz", get(ready))
         .fallback(no_such_place)
         .method_not_allowed_fallback(wrong_method)
-        .layer(DefaultBodyLimit::max(MAX_REQUEST))
         .layer(middleware::from_fn_with_state(shared.clone(), gate::protect))
         .merge(web::pages(&shared))
         .with_state(shared)
@@ -167,37 +167,44 @@ pub(crate) async fn wrong_method(request: Request) -> Problem {
     Problem::new(WRONG_METHOD, format!("method {} is not allowed for {}", request.method(), request.uri().path()))
 }
 
-/// A request body, decoded from UTF-8 or UTF-16.
-struct TextBody(String);
+/// A request body of at most `LIMIT` bytes, decoded from UTF-8 or UTF-16.
+struct TextBody<const LIMIT: usize = MAX_REQUEST>(String);
 
-impl FromRequest<Arc<Shared>> for TextBody {
+impl<const LIMIT: usize> FromRequest<Arc<Shared>> for TextBody<LIMIT> {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<Self, Problem> {
-        let bytes = Bytes::from_request(request, shared).await.map_err(|rejection| match rejection {
-            BytesRejection::FailedToBufferBody(error) if error.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-                Problem::new(TOO_LARGE, format!("the request exceeds the limit of {} MiB", MAX_REQUEST >> 20))
-            }
-            other => Problem::new(BAD_REQUEST, other.body_text()),
-        })?;
-        let text = text::decode(&bytes).map_err(invalid_body)?;
-        Ok(Self(text.into_owned()))
+    async fn from_request(request: Request, _: &Arc<Shared>) -> Result<Self, Problem> {
+        let (parts, content) = request.into_parts();
+        let bytes = body::read(&parts.headers, content, LIMIT).await?;
+        let bom = match text::decode(&bytes).map_err(invalid_body)? {
+            Cow::Owned(converted) => return Ok(Self(converted)),
+            Cow::Borrowed(text) => bytes.len() - text.len(),
+        };
+        // This reuses the buffer.
+        String::from_utf8(bytes.into()).map_err(invalid_body).map(|mut text| {
+            text.drain(..bom);
+            Self(text)
+        })
     }
+}
+
+/// An empty body counts as `{}`.
+fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, Problem> {
+    json::from_str(if text.trim().is_empty() { "{}" } else { text }).map_err(invalid_body)
 }
 
 fn invalid_body(error: impl std::fmt::Display) -> Problem {
     Problem::new(BAD_REQUEST, format!("invalid request body: {error}"))
 }
 
-/// A JSON body whose mistakes are problems. No body counts as `{}`.
-struct Input<T>(T);
+/// A JSON body of at most `LIMIT` bytes.
+struct Input<T, const LIMIT: usize = MAX_REQUEST>(T);
 
-impl<T: DeserializeOwned> FromRequest<Arc<Shared>> for Input<T> {
+impl<T: DeserializeOwned, const LIMIT: usize> FromRequest<Arc<Shared>> for Input<T, LIMIT> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<Self, Problem> {
-        let TextBody(text) = TextBody::from_request(request, shared).await?;
-        json::from_str(if text.trim().is_empty() { "{}" } else { &text }).map(Self).map_err(invalid_body)
+        parse(&TextBody::<LIMIT>::from_request(request, shared).await?.0).map(Self)
     }
 }
 

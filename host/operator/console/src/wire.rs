@@ -6,15 +6,17 @@ mod utf8;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::Error as _};
 use serde_json::{Value as Json, value::RawValue};
 use sprag_api::{
     time::Time,
     view::{base64, base64_decode},
 };
 use sprag_core::{
+    excerpt::excerpt,
     identity,
     input::json,
+    limits,
     message::{Body, Message, MessageType, Value, property},
 };
 
@@ -34,7 +36,7 @@ pub struct NewMessage {
     pub body: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body_base64: Option<String>,
-    #[serde(default, alias = "application_properties", deserialize_with = "null_as_empty")]
+    #[serde(default, alias = "application_properties", deserialize_with = "read_headers")]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, Json>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,7 +66,10 @@ impl NewMessage {
             Ok(message) => return Ok(message),
             Err(error) => error,
         };
-        let members = json::members(raw).map_err(|_| "not a JSON object")?;
+        if !raw.get().starts_with('{') {
+            return Err("not a JSON object".to_owned());
+        }
+        let members = json::unique_members(raw, |_| None).map_err(|error| json::cause(&error))?;
         if members.iter().any(|(key, _)| key.eq_ignore_ascii_case("specversion")) {
             return cloud_event::read(raw);
         }
@@ -81,6 +86,9 @@ impl NewMessage {
 
     /// The message, or what is wrong with it.
     pub fn into_message(self) -> Result<Message, String> {
+        let texts = [&self.subject, &self.content_type, &self.correlation_id, &self.reply_to];
+        let headers = self.headers.iter().map(|(name, value)| name.len() + value.as_str().map_or(1, str::len));
+        limits::check_metadata(texts.into_iter().flatten().map(String::len).chain(headers).sum())?;
         let mut message = Message {
             message_id: self.id.map(|id| checked("id", &id).map(|()| id.into())).transpose()?,
             session_id: self
@@ -106,18 +114,18 @@ impl NewMessage {
             (Some(_), Some(_)) => return Err("use `body` or `body_base64`, not both".to_owned()),
             (None, None) => Body::None,
             (Some(text), None) if text.get().starts_with('"') => {
-                Body::Data(json::from_member::<String>("body", &text).map_err(|error| error.to_string())?.into())
+                let text = json::unescape(Box::<str>::from(text).into());
+                Body::Data(text.map_err(|error| format!("`body`: {}", json::cause(&error)))?.into())
             }
             (Some(json), None) => {
                 message.content_type.get_or_insert_with(|| "application/json".into());
-                Body::Data(json.get().to_owned().into())
+                Body::Data(String::from(Box::<str>::from(json)).into())
             }
-            (None, Some(text)) => Body::Data(base64_decode(&text).ok_or("`body_base64` is not base64")?.into()),
+            (None, Some(text)) => Body::Data(decode_base64_in_place(text).ok_or("`body_base64` is not base64")?.into()),
         };
         for (name, json) in self.headers {
             may_be_sent(&name, json.as_str())?;
-            let value = header_value(&json)
-                .ok_or_else(|| format!("header {name:?} is a list or an object; use a string, number or boolean"))?;
+            let value = header_value(&json).ok_or_else(|| not_a_scalar(&name))?;
             message.properties.insert(name.into(), value);
         }
         if let Some(event_type) = self.event_type {
@@ -131,7 +139,7 @@ impl NewMessage {
 /// Whether a sender may set an application property (P31).
 pub fn may_be_sent(name: &str, value: Option<&str>) -> Result<(), String> {
     if name.is_empty() || name.chars().any(char::is_control) {
-        return Err(format!("the header name {name:?} is empty or has control characters"));
+        return Err(format!("the header name {:?} is empty or has control characters", excerpt(name, 200)));
     }
     let reserved = property::RESERVED.contains(&name)
         || (name == property::MESSAGE_TYPE
@@ -144,7 +152,7 @@ fn checked(what: &str, text: &str) -> Result<(), String> {
         return Err(format!("`{what}` is blank"));
     }
     if text.chars().any(char::is_control) {
-        return Err(format!("`{what}` {text:?} has control characters"));
+        return Err(format!("`{what}` {:?} has control characters", excerpt(text, 200)));
     }
     match identity::utf16_len(text) {
         units if units > identity::MAX_MESSAGE_ID => {
@@ -169,12 +177,48 @@ fn header_value(json: &Json) -> Option<Value> {
 }
 
 fn text_body(text: &str) -> Box<RawValue> {
-    serde_json::value::to_raw_value(text).expect("a string is valid JSON")
+    // A buffer that grows would hold a large body twice.
+    let mut literal = Vec::with_capacity(text.len() + text.matches(['"', '\\']).count() + 2);
+    serde_json::to_writer(&mut literal, text).expect("writing to memory cannot fail");
+    RawValue::from_string(String::from_utf8(literal).expect("JSON is UTF-8")).expect("a string is valid JSON")
 }
 
-/// .NET, Go and PowerShell write an unset dictionary as null.
-fn null_as_empty<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, Json>, D::Error> {
-    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+/// Reuses the text's buffer, so that a large body is not held a third time.
+fn decode_base64_in_place(text: String) -> Option<Vec<u8>> {
+    const PIECE: usize = 64 << 10;
+    let (length, mut written) = (text.trim_end_matches('=').len(), 0);
+    let mut bytes = text.into_bytes();
+    for start in (0..length).step_by(PIECE) {
+        let piece = str::from_utf8(&bytes[start..length.min(start + PIECE)]).ok().filter(|it| !it.ends_with('='))?;
+        let decoded = base64_decode(piece)?;
+        bytes[written..written + decoded.len()].copy_from_slice(&decoded);
+        written += decoded.len();
+    }
+    bytes.truncate(written);
+    Some(bytes)
+}
+
+fn not_a_scalar(name: &str) -> String {
+    format!("header {:?} is a list or an object; use a string, number or boolean", excerpt(name, 200))
+}
+
+/// Reads one header's value, unless it is a list or an object or takes the running total `bytes` over the limit.
+fn read_header(name: &str, raw: &RawValue, bytes: &mut usize) -> serde_json::Result<Json> {
+    if raw.get().starts_with(['[', '{']) {
+        return Err(serde_json::Error::custom(not_a_scalar(name)));
+    }
+    *bytes += name.len() + raw.get().len();
+    limits::check_metadata(*bytes).map_err(serde_json::Error::custom)?;
+    json::from_member(name, raw)
+}
+
+pub(crate) fn read_headers<'de, D: serde::Deserializer<'de>>(input: D) -> Result<BTreeMap<String, Json>, D::Error> {
+    // .NET, Go and PowerShell write an unset dictionary as null.
+    let Some(object) = Option::<&RawValue>::deserialize(input)? else { return Ok(BTreeMap::new()) };
+    let mut bytes = 0;
+    let read = |(name, raw): (String, _)| read_header(&name, raw, &mut bytes).map(|value| (name, value));
+    let headers = json::unique_members(object, |_| None).and_then(|members| members.into_iter().map(read).collect());
+    headers.map_err(|error| D::Error::custom(json::cause(&error)))
 }
 
 #[cfg(test)]
@@ -215,6 +259,15 @@ mod tests {
         }
         let sent = message(r#"{"headers":{"a":19.90,"A":0.10000000000000001}}"#);
         assert_eq!([sent.property("a"), sent.property("A")], [Some(&Value::Double(19.9)), Some(&Value::Double(0.1))]);
+    }
+
+    #[test]
+    fn a_large_base64_body_is_decoded_whole() {
+        let body: Vec<u8> = (0..200_003_u32).map(|number| (number % 251) as u8).collect();
+        let mut text = base64(&body);
+        assert!(decode_base64_in_place(text.clone()) == Some(body));
+        text.replace_range(65_535..65_536, "=");
+        assert_eq!(decode_base64_in_place(text), None);
     }
 
     fn message(line: &str) -> Message {

@@ -3,6 +3,7 @@
 
 use sprag_amqp::{condition, performative::AmqpError, value::Symbol};
 use sprag_broker::{DeclareError, Throttled, client::Error};
+use sprag_core::excerpt::{MAX_ERROR_BYTES, excerpt};
 
 use super::message::Unreadable;
 
@@ -33,7 +34,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     fn new(status: i32, condition: Symbol, text: impl Into<String>) -> Self {
-        Self { status, condition, text: text.into() }
+        Self { status, condition, text: excerpt(&text.into(), MAX_ERROR_BYTES).into_owned() }
     }
 
     pub(crate) fn unauthorized(text: impl Into<String>) -> Self {

@@ -22,13 +22,13 @@ use sprag_core::{
     message::{Message, Trace, property},
 };
 
-use super::{Answer, Asked, By, Input, MOST_MESSAGES, Named, Ops, Shared, TextBody, invalid_body};
+use super::{Answer, Asked, By, Input, MAX_HEADERS, MOST_MESSAGES, Named, Ops, Shared, TextBody, invalid_body, parse};
 use crate::{
     access::Role,
     api::{Api, Nothing, Place},
     idempotency::Unkept,
     problem::{BAD_REQUEST, Problem},
-    wire::{NewMessage, reader::MessageReader},
+    wire::{self, NewMessage, reader::MessageReader},
 };
 
 /// Longest that a request waits for an action.
@@ -70,7 +70,7 @@ pub(super) fn add(api: Api) -> Api {
         mend_session,
     )
     .get::<Wait, Action, _, _>("/actions/{number}", "getAction", "Get an action's status", action)
-    .post::<Nothing, SendInput, AllSent, _, _>(place("/send", "send", "Send messages atomically"), send)
+    .post::<Nothing, SendInput<'_>, AllSent, _, _>(place("/send", "send", "Send messages atomically"), send)
     .post::<Why, Vec<MessageInput>, AllSent, _, _>(
         place("/send/{entity}", "sendFile", "Send a JSON array, a CloudEvents batch or JSON Lines atomically"),
         send_file,
@@ -116,11 +116,12 @@ pub(super) fn add(api: Api) -> Api {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct SendInput {
+struct SendInput<'a> {
     entity: EntityName,
     reason: Option<String>,
     #[schemars(with = "Vec<MessageInput>", length(min = 1, max = 1_000))]
-    messages: Vec<Box<RawValue>>,
+    #[serde(borrow)]
+    messages: Vec<&'a RawValue>,
 }
 
 /// A message, or a CloudEvent in the JSON format.
@@ -132,14 +133,15 @@ enum MessageInput {
     CloudEvent { specversion: String, id: String, source: String, r#type: String, data: Option<serde_json::Value> },
 }
 
-async fn send(State(shared): Ops, by: By, headers: HeaderMap, Input(input): Input<SendInput>) -> Answer<AllSent> {
-    let messages = read_batch(input.messages.iter().enumerate().map(|(index, raw)| {
+async fn send(State(shared): Ops, by: By, headers: HeaderMap, TextBody(text): TextBody) -> Answer<AllSent> {
+    let SendInput { entity, reason, messages } = parse(&text)?;
+    let messages = read_batch(messages.into_iter().enumerate().map(|(index, raw)| {
         let message = NewMessage::from_json(raw).and_then(NewMessage::into_message);
         message.map_err(|error| format!("message {}: {error}", index + 1))
     }))?;
-    shared.entity_of(&by.access, &input.entity).await?;
-    let caller = by.because(input.reason);
-    Ok(Json(shared.operations.send(&input.entity, messages, trace_of(&headers).as_ref(), &caller).await?))
+    drop(text);
+    shared.entity_of(&by.access, &entity).await?;
+    Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(reason)).await?))
 }
 
 async fn send_file(
@@ -152,11 +154,12 @@ async fn send_file(
 ) -> Answer<AllSent> {
     shared.entity_of(&by.access, &entity).await?;
     let messages = read_file(&text)?;
+    drop(text);
     Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(why.reason)).await?))
 }
 
 fn read_file(text: &str) -> Result<Vec<Message>, Problem> {
-    let mut reader = MessageReader::new(text.as_bytes()).map_err(invalid_body)?;
+    let mut reader = MessageReader::in_memory(text);
     read_batch(std::iter::from_fn(|| reader.read().transpose()).map(|record| {
         let record = record?;
         record.message.and_then(NewMessage::into_message).map_err(|error| format!("{}: {error}", record.position))
@@ -164,7 +167,15 @@ fn read_file(text: &str) -> Result<Vec<Message>, Problem> {
 }
 
 fn read_batch(messages: impl Iterator<Item = Result<Message, String>>) -> Result<Vec<Message>, Problem> {
-    let batch: Vec<_> = messages.take(MOST_MESSAGES + 1).collect::<Result<_, _>>().map_err(invalid_body)?;
+    let (mut batch, mut headers) = (Vec::new(), 0);
+    for message in messages.take(MOST_MESSAGES + 1) {
+        let message = message.map_err(invalid_body)?;
+        headers += message.properties.len();
+        if headers > MAX_HEADERS {
+            return Err(invalid_body(format!("more than {MAX_HEADERS} headers in total; send fewer messages at once")));
+        }
+        batch.push(message);
+    }
     if !(1..=MOST_MESSAGES).contains(&batch.len()) {
         return Err(invalid_body(format!("a request must contain 1 to {MOST_MESSAGES} messages")));
     }
@@ -188,7 +199,7 @@ struct ActionInput {
     body: Option<Box<RawValue>>,
     body_base64: Option<String>,
     /// Application properties to add or replace.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "wire::read_headers")]
     headers: BTreeMap<String, serde_json::Value>,
     /// Use the original message, without the edits of earlier resubmissions.
     #[serde(default)]

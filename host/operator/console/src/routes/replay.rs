@@ -2,8 +2,7 @@
 
 use axum::{
     Extension, Json,
-    body::{Body, to_bytes},
-    extract::State,
+    extract::{Request, State},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -20,7 +19,7 @@ use crate::{
     access::{Access, Role},
     api::{Api, Nothing, Place},
     idempotency::Unkept,
-    problem::{BAD_REQUEST, Problem, TOO_LARGE},
+    problem::{BAD_REQUEST, Problem},
 };
 
 type Replays = Result<(Extension<Unkept>, Json<Listing<EventReplay>>), Problem>;
@@ -70,11 +69,10 @@ async fn deployed(State(shared): Ops, by: By, Input(selection): Input<ReplaySele
     Ok((Extension(Unkept), Json(shared.operations.replay(request, &by.caller).await?)))
 }
 
-async fn uploaded(State(shared): Ops, by: By, Asked(selection): Asked<ReplaySelection>, body: Body) -> Replays {
+async fn uploaded(State(shared): Ops, by: By, Asked(selection): Asked<ReplaySelection>, upload: Request) -> Replays {
     by.access.unlimited("component uploads")?;
     let mut request = selection.into_request(&by.access)?;
-    request.component = Some(to_bytes(body, MAX_COMPONENT).await.map_err(|error| {
-        Problem::new(TOO_LARGE, format!("cannot read the component (at most {} MiB): {error}", MAX_COMPONENT >> 20))
-    })?);
+    let (parts, content) = upload.into_parts();
+    request.component = Some(crate::body::read(&parts.headers, content, MAX_COMPONENT).await?);
     Ok((Extension(Unkept), Json(shared.operations.replay(request, &by.caller).await?)))
 }

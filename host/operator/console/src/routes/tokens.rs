@@ -163,7 +163,7 @@ struct SignedIn {
 }
 
 /// Exchanges what a one-time link carried for a token. Without one, so it counts as a caller that is not known.
-pub(super) async fn exchange(State(shared): State<Arc<Shared>>, Input(input): Input<Ticket>) -> Response {
+pub(super) async fn exchange(State(shared): State<Arc<Shared>>, Input(input): Input<Ticket, 4_096>) -> Response {
     if let Err(wait) = shared.limits.unknown() {
         return too_many(wait, "too many failed authentication attempts");
     }

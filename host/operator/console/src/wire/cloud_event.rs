@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, value::RawValue};
-use sprag_core::{input::json, message::property};
+use sprag_core::{excerpt::excerpt, input::json, limits::MAX_METADATA_BYTES, message::property};
 
-use super::{NewMessage, text_body};
+use super::{NewMessage, read_header, text_body};
 
 /// Members whose names match in any case. Other extensions keep their spelling.
 const KNOWN: [&str; 13] = [
@@ -27,48 +27,50 @@ const KNOWN: [&str; 13] = [
 /// Attributes become `cloudEvents:` headers. The type also becomes the event type, so that subscription filters see
 /// it. The session is the `sessionid` extension, or else the subject.
 pub(super) fn read(event: &RawValue) -> Result<NewMessage, String> {
-    let mut message = split(event).map_err(|error| json::cause(&error))?;
+    let (mut message, data) = split(event).map_err(|error| json::cause(&error))?;
     let required = |name: &str| attribute(&message.headers, name)?.ok_or(format!("a CloudEvent needs `{name}`"));
     let version = required("specversion")?;
     if version != "1.0" {
-        return Err(format!("CloudEvents {} is not supported; use 1.0", version.escape_debug()));
+        return Err(format!("CloudEvents {} is not supported; use 1.0", excerpt(&version, 100).escape_debug()));
     }
     message.id = Some(required("id")?);
     message.event_type = Some(required("type")?);
     required("source")?;
     message.session = message.session.or(attribute(&message.headers, "subject")?);
-    if let Some(data) = &mut message.body
-        && is_json(message.content_type.get_or_insert_with(|| "application/json".to_owned()))
-        && data.get().starts_with('"')
-    {
+    if let Some(data) = data {
         // With a JSON content type, the quotes of a string are part of the data.
-        *data = text_body(data.get());
+        let keeps_quotes = is_json(message.content_type.get_or_insert_with(|| "application/json".to_owned()));
+        message.body =
+            Some(if keeps_quotes && data.get().starts_with('"') { text_body(data.get()) } else { data.to_owned() });
     }
     Ok(message)
 }
 
-fn split(event: &RawValue) -> serde_json::Result<NewMessage> {
-    let mut message = NewMessage::default();
+/// Returns the event without its `data`, and the data.
+fn split(event: &RawValue) -> serde_json::Result<(NewMessage, Option<&RawValue>)> {
+    let (mut message, mut data, mut bytes) = (NewMessage::default(), None, 0);
     let known = |key: &str| KNOWN.into_iter().find(|name| name.eq_ignore_ascii_case(key));
     for (name, raw) in json::unique_members(event, known)? {
         let text = || json::from_member::<Option<String>>(&name, raw);
         match name.as_str() {
-            "data" => message.body = json::from_raw(raw)?,
+            "data" => data = json::from_raw(raw)?,
             "data_base64" => message.body_base64 = text()?,
             "datacontenttype" => message.content_type = text()?,
-            "sessionid" if raw.get().parse::<f64>().is_ok() => message.session = Some(raw.get().to_owned()),
+            "sessionid" if raw.get().len() <= MAX_METADATA_BYTES && raw.get().parse::<f64>().is_ok() => {
+                message.session = Some(raw.get().to_owned())
+            }
             "sessionid" => message.session = text()?,
             property::TRACEPARENT | property::TRACESTATE => {
                 message.headers.insert(name.clone(), text()?.into());
             }
             _ => {
                 let is_id = matches!(name.as_str(), "id" | "subject");
-                let value = if is_id { text()?.into() } else { json::from_member(&name, raw)? };
+                let value = if is_id { text()?.into() } else { read_header(&name, raw, &mut bytes)? };
                 message.headers.insert(format!("cloudEvents:{name}"), value);
             }
         }
     }
-    Ok(message)
+    Ok((message, data))
 }
 
 fn attribute(headers: &BTreeMap<String, Value>, name: &str) -> Result<Option<String>, String> {

@@ -5,6 +5,7 @@
 use std::{
     fmt,
     io::{self, BufRead as _, BufReader, Read},
+    ops::Range,
 };
 
 use serde::de::IgnoredAny;
@@ -42,13 +43,30 @@ pub struct MessageReader<'a> {
     /// The current line and, inside an array, the number of items started.
     position: Position,
     previous: u8,
-    record: Vec<u8>,
+    /// The bytes consumed since the current record began.
+    range: Range<usize>,
+    /// The whole input, if it is in memory. Otherwise the current record is copied to `buffer`.
+    text: Option<&'a [u8]>,
+    buffer: Vec<u8>,
 }
 
 impl<'a> MessageReader<'a> {
     pub fn new(input: impl Read + 'a) -> io::Result<Self> {
-        let input = BufReader::with_capacity(64 << 10, utf8::reader(input)?);
-        Ok(Self { input, position: Position { line: 1, item: None }, previous: 0, record: Vec::new() })
+        Ok(Self::over(utf8::reader(input)?, None))
+    }
+
+    /// Reads decoded text without copying its records.
+    pub(crate) fn in_memory(text: &'a str) -> Self {
+        Self::over(Box::new(text.as_bytes()), Some(text.as_bytes()))
+    }
+
+    fn over(input: Box<dyn Read + 'a>, text: Option<&'a [u8]>) -> Self {
+        let (input, position) = (BufReader::with_capacity(64 << 10, input), Position { line: 1, item: None });
+        Self { input, position, previous: 0, range: 0..0, text, buffer: Vec::new() }
+    }
+
+    fn record(&self) -> &[u8] {
+        self.text.map_or(&self.buffer, |text| &text[self.range.clone()])
     }
 
     /// The next entry, or None at the end. An error means that the rest of the file cannot be split reliably.
@@ -59,7 +77,7 @@ impl<'a> MessageReader<'a> {
         self.position.item = self.position.item.map(|item| item + 1);
         let position = self.position;
         self.scan_record()?;
-        let record = self.record.trim_ascii_end();
+        let record = self.record().trim_ascii_end();
         let record = record.strip_suffix(b",").unwrap_or(record);
         let message = match str::from_utf8(record).map(serde_json::from_str) {
             Err(error) => Err(format!("not UTF-8 (byte {}); save the file as UTF-8", error.valid_up_to() + 1)),
@@ -77,7 +95,8 @@ impl<'a> MessageReader<'a> {
     /// Skips separators and array brackets. Returns false at the end of the input.
     fn find_record(&mut self) -> Result<bool, String> {
         loop {
-            self.record.clear();
+            self.buffer.clear();
+            self.range.start = self.range.end;
             let in_array = self.position.item.is_some();
             let Some(byte) = self.peek()? else {
                 let unclosed = format!("line {}: the array is not closed; is the file truncated?", self.position.line);
@@ -118,6 +137,9 @@ impl<'a> MessageReader<'a> {
                 _ if escaped => escaped = false,
                 b'\\' if in_string => escaped = true,
                 b'"' => in_string = !in_string,
+                b'{' | b'[' if !in_string && depth == json::MAX_VALUES => {
+                    return Err(format!("{}: values are nested more than {depth} deep", self.position));
+                }
                 b'{' | b'[' if !in_string => depth += 1,
                 b'}' | b']' if !in_string => depth = depth.saturating_sub(1),
                 _ => {}
@@ -129,7 +151,7 @@ impl<'a> MessageReader<'a> {
 
     /// Tells the first line of an indented object from a broken line of JSON Lines.
     fn continues_on_next_line(&mut self) -> Result<bool, String> {
-        let is_valid_so_far = serde_json::from_slice::<IgnoredAny>(&self.record).is_err_and(|error| error.is_eof());
+        let is_valid_so_far = serde_json::from_slice::<IgnoredAny>(self.record()).is_err_and(|error| error.is_eof());
         while let Some(byte) = self.peek()?.filter(|byte| is_newline(*byte)) {
             self.take(byte)?;
         }
@@ -143,12 +165,15 @@ impl<'a> MessageReader<'a> {
 
     /// Moves the byte that was peeked into the record.
     fn take(&mut self, byte: u8) -> Result<(), String> {
-        if self.record.len() >= MAX_RECORD {
+        if self.range.len() >= MAX_RECORD {
             return Err(format!("{}: the message is longer than {} MiB", self.position, MAX_RECORD >> 20));
         }
         self.position.line += usize::from(is_newline(byte) && (self.previous, byte) != (b'\r', b'\n'));
         self.previous = byte;
-        self.record.push(byte);
+        self.range.end += 1;
+        if self.text.is_none() {
+            self.buffer.push(byte);
+        }
         self.input.consume(1);
         Ok(())
     }

@@ -253,7 +253,7 @@ fn scheduled(entry: &Value) -> Result<Message, Failure> {
     let entry = entry.as_map().ok_or_else(|| Failure::argument("messages: maps are required"))?;
     let encoded = body::optional(entry, "message").and_then(Value::as_binary);
     let encoded = encoded.ok_or_else(|| Failure::argument("message: the encoded message is required"))?;
-    let message = message::read(encoded.clone())?;
+    let message = message::read_checked(encoded.clone())?;
     match message.scheduled_for {
         Some(_) => Ok(message),
         None => Err(Failure::argument(format!(

@@ -288,3 +288,14 @@ fn messages_of_the_host_are_written_too() {
     assert_eq!(back.properties().unwrap().unwrap().message_id, Some(MessageId::String("id".into())));
     assert_eq!(back.value().unwrap(), Some(Wire::List(vec![Wire::Int(1), Wire::from("mixed")])));
 }
+
+#[test]
+fn large_properties_are_refused_before_they_are_decoded() {
+    // AMQP 1.0, part 3.2: a described section, here with a 32-bit length and 2 MiB of content.
+    let section = |descriptor: u8, constructor: u8| {
+        Bytes::from([&[0, 0x53, descriptor, constructor, 0, 0x20, 0, 0][..], &vec![0xff; 2 << 20]].concat())
+    };
+    assert_eq!(super::read_checked(section(0x75, 0xb0)).unwrap().body.len(), 2 << 20);
+    let failure = super::read_checked(section(0x74, 0xd1)).unwrap_err();
+    assert_eq!(failure.condition, sprag_amqp::condition::MESSAGE_SIZE_EXCEEDED);
+}

@@ -99,7 +99,7 @@ impl Peer {
 fn read_all(format: u32, payload: &Bytes) -> Result<Vec<Message>, Failure> {
     let payload = Bytes::copy_from_slice(payload);
     if format != BATCH_FORMAT {
-        return Ok(vec![message::read(payload)?]);
+        return Ok(vec![message::read_checked(payload)?]);
     }
-    batch(payload)?.messages.into_iter().map(|one| message::read(one).map_err(Failure::from)).collect()
+    batch(payload)?.messages.into_iter().map(message::read_checked).collect()
 }

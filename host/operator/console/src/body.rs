@@ -1,0 +1,48 @@
+//! Reads a request body into one buffer, so that it is in memory only once.
+
+use std::time::Duration;
+
+use axum::{
+    body::{Body, HttpBody as _},
+    http::{HeaderMap, header},
+};
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+
+use crate::problem::{BAD_REQUEST, Problem, TOO_LARGE};
+
+/// How long the rest of a refused body is discarded. Many clients read the response only after they have sent all of it.
+const LINGER: Duration = Duration::from_secs(10);
+/// A body of unknown length that outgrows this gets a buffer of the maximum size, which is resident only where used.
+const SMALL_BODY: usize = 256 << 10;
+
+/// Refuses a body that announces more than `limit` bytes without reading it.
+pub(crate) async fn read(headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes, Problem> {
+    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let mut chunks = body.into_data_stream();
+    if announced <= limit {
+        let mut buffer = Vec::new();
+        loop {
+            let Some(chunk) = chunks.next().await else { return Ok(buffer.into()) };
+            let chunk =
+                chunk.map_err(|error| Problem::new(BAD_REQUEST, format!("cannot read the request: {error}")))?;
+            let length = buffer.len() + chunk.len();
+            if length > limit {
+                break;
+            }
+            if chunk.len() == announced {
+                return Ok(chunk);
+            }
+            if announced > 0 || length > SMALL_BODY {
+                buffer.reserve_exact(if announced > 0 { announced } else { limit }.saturating_sub(buffer.len()));
+            }
+            buffer.extend_from_slice(&chunk);
+        }
+    }
+    // Reading would tell a client that waits for `100 Continue` to send the body.
+    if announced <= limit || !headers.contains_key(header::EXPECT) {
+        tokio::spawn(tokio::time::timeout(LINGER, async move { while let Some(Ok(_)) = chunks.next().await {} }));
+    }
+    let limit = if limit >> 20 > 0 { format!("{} MiB", limit >> 20) } else { format!("{limit} bytes") };
+    Err(Problem::new(TOO_LARGE, format!("the request exceeds the limit of {limit}")))
+}
