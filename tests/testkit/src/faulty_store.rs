@@ -116,6 +116,7 @@ delegate! {
     Queries to inner {}
     Actions create_actions(actions: Vec<NewAction>, audit: query::AuditEntry) -> Vec<Result<ActionId, ActionRefused>>;
     Actions action_snapshot() -> ActionSnapshot;
+    Actions open_actions(endpoint: &EndpointName, session: &SessionId) -> Vec<Action>;
     Actions action(id: ActionId) -> Option<Action>;
     Actions action_of_key(key: &str) -> Option<ActionId>;
     Actions skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool;

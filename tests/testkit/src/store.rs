@@ -113,6 +113,7 @@ macro_rules! store_conformance {
             actions::a_record_is_skipped_as_it_was_seen
             actions::what_an_operator_changed_stays_as_it_was_too
             actions::audit_shows_who_when_why
+            actions::open_actions_are_those_of_one_session
             actions::an_action_that_ended_after_the_snapshot_still_wins
             actions::unrelated_and_ineffective_actions_do_not_compete
             claims::a_taken_event_id_refuses_the_whole_write

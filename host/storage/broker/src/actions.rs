@@ -143,6 +143,17 @@ pub(crate) fn snapshot(connection: &Connection) -> rusqlite::Result<ActionSnapsh
     Ok(ActionSnapshot { newest: ActionId(newest), open })
 }
 
+pub(crate) fn open_in_session(
+    connection: &Connection,
+    endpoint: &EndpointName,
+    session: &SessionId,
+) -> rusqlite::Result<Vec<Action>> {
+    connection
+        .prepare_cached(&format!("{COLUMNS} WHERE a.state = 0 AND p.name = ?1 AND a.session = ?2"))?
+        .query_map([endpoint.as_str(), session.as_str()], read)?
+        .collect()
+}
+
 pub(crate) fn of_key(connection: &Connection, key: &str) -> rusqlite::Result<Option<ActionId>> {
     connection
         .prepare_cached("SELECT id FROM action WHERE idempotency_key = ?1")?

@@ -290,6 +290,10 @@ impl Queries for Engine {
         Ok(self.shared.write(bytes, move |tx| actions::create(tx, &actions, &audit)).await?)
     }
 
+    async fn open_actions(&self, endpoint: &EndpointName, session: &SessionId) -> Result<Vec<Action>, Error> {
+        Ok(self.shared.read(|connection| Ok(actions::open_in_session(connection, endpoint, session)?))?)
+    }
+
     async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {
         Ok(self.shared.read(|connection| Ok(actions::snapshot(connection)?))?)
     }

@@ -283,6 +283,8 @@ pub trait Queries: Send + Sync + 'static {
         audit: query::AuditEntry,
     ) -> Result<Vec<Result<ActionId, ActionRefused>>, Error>;
     async fn action_snapshot(&self) -> Result<race::ActionSnapshot, Error>;
+    /// The open actions on a session and its events.
+    async fn open_actions(&self, endpoint: &EndpointName, session: &SessionId) -> Result<Vec<Action>, Error>;
     async fn action(&self, id: ActionId) -> Result<Option<Action>, Error>;
     /// The action that a request with this key was answered with, open or ended.
     async fn action_of_key(&self, key: &str) -> Result<Option<ActionId>, Error>;

@@ -170,6 +170,10 @@ impl Queries for MemoryStore {
         self.call(|tables, now| tables.create_actions(actions, audit, now))
     }
 
+    async fn open_actions(&self, endpoint: &EndpointName, session: &SessionId) -> Result<Vec<Action>, Error> {
+        self.call(|tables, _| tables.open_actions(endpoint, session))
+    }
+
     async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {
         self.call(|tables, _| tables.action_snapshot())
     }

@@ -311,6 +311,21 @@ pub async fn audit_shows_who_when_why(store: &Subject) {
     assert_eq!((actions[0].id, &actions[0].state), (id, &ActionState::Applied { text: "skipped".into(), at: at(200) }));
 }
 
+pub async fn open_actions_are_those_of_one_session(store: &Subject) {
+    write(store, only(failed("e1", "trap", "boom"))).await;
+    let id = create_one(store, wish(ActionKind::Skip, "e1", "ann")).await.expect("accepted");
+    let other = create_one(store, whole_session("Customer-1 \\ é", "ann")).await.expect("accepted");
+    let open = async |endpoint: sprag_core::ids::EndpointName, session: &str| {
+        let found = store.open_actions(&endpoint, &session.into()).await.expect("the open actions");
+        Vec::from_iter(found.into_iter().map(|action| action.id))
+    };
+    assert_eq!(open(endpoint(), "customer-1").await, [id]);
+    assert_eq!(open(endpoint(), "Customer-1 \\ é").await, [other]);
+    assert_eq!(open("elsewhere".into(), "customer-1").await, []);
+    end(store, id, applied("done")).await;
+    assert_eq!(open(endpoint(), "customer-1").await, []);
+}
+
 /// The winner is accepted and ends between the loser's read and its insert, and the event is still failed.
 pub async fn an_action_that_ended_after_the_snapshot_still_wins(store: &Subject) {
     write(store, only(failed("e1", "trap", "boom"))).await;

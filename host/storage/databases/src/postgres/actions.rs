@@ -35,6 +35,8 @@ pub(crate) const NEWEST: &str = "SELECT coalesce(max(id), 0) FROM sprag_action";
 pub(crate) const ACCEPTED_AFTER: &str = concat!("SELECT ", columns!(), " FROM sprag_action WHERE id > $1 ORDER BY id");
 pub(crate) const OPEN_IN_SNAPSHOT: &str =
     concat!("SELECT ", columns!(), " FROM sprag_action WHERE state = 'open' AND (event_id IS NULL OR id > $1)");
+pub(crate) const OPEN_IN_SESSION: &str =
+    concat!("SELECT ", columns!(), " FROM sprag_action WHERE state = 'open' AND endpoint = $1 AND session = $2");
 pub(crate) const OF_AUDIT: &str =
     concat!("SELECT ", columns!(), ", audit FROM sprag_action WHERE audit = ANY($1::bigint[]) ORDER BY id");
 

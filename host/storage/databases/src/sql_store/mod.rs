@@ -227,6 +227,10 @@ implement! { Queries(link)
         link.end(result).await
     };
     action_snapshot() -> ActionSnapshot = actions::snapshot(link).await;
+    open_actions(endpoint: &EndpointName, session: &SessionId) -> Vec<Action> = {
+        let rows = sql!(link.rows(actions::OPEN_IN_SESSION, endpoint.to_string(), session.to_string()))?;
+        rows.iter().map(actions::read).collect()
+    };
     action(id: ActionId) -> Option<Action> = sql!(link.rows(actions::FIND, id.0))?.first().map(actions::read).transpose();
     action_of_key(key: &str) -> Option<ActionId> = actions::of_key(link, &key).await;
     skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool =

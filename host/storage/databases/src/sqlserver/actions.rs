@@ -45,6 +45,11 @@ pub(crate) const OPEN_IN_SNAPSHOT: &str = concat!(
     columns!(),
     " FROM #action WHERE (event_id IS NULL OR id > ?) AND id IN (SELECT action_id FROM #open_action)"
 );
+pub(crate) const OPEN_IN_SESSION: &str = concat!(
+    "SELECT ",
+    columns!(),
+    " FROM #action WHERE endpoint = ? AND session_id = ? AND id IN (SELECT action_id FROM #open_action)"
+);
 pub(crate) const OF_AUDIT: &str =
     concat!("SELECT ", columns!(), ", audit FROM #action WHERE audit IN (...) ORDER BY id;");
 

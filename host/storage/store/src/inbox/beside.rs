@@ -249,6 +249,7 @@ forward! { Queries {
 }
     create_actions(actions: Vec<NewAction>, audit: query::AuditEntry) -> Vec<Result<ActionId, ActionRefused>>;
     action_snapshot() -> ActionSnapshot;
+    open_actions(endpoint: &EndpointName, session: &SessionId) -> Vec<Action>;
     action(id: ActionId) -> Option<Action>;
     action_of_key(key: &str) -> Option<ActionId>;
     skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool;

@@ -545,6 +545,11 @@ impl Tables {
         ActionSnapshot { newest, open: open.cloned().collect() }
     }
 
+    pub(super) fn open_actions(&self, endpoint: &EndpointName, session: &SessionId) -> Vec<Action> {
+        let open = self.actions.values().filter(|it| it.state == ActionState::Open);
+        open.filter(|it| it.endpoint == *endpoint && it.session.as_ref() == Some(session)).cloned().collect()
+    }
+
     pub(super) fn action(&self, id: ActionId) -> Option<Action> {
         self.actions.get(&id).cloned()
     }
