@@ -66,7 +66,9 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
                 backoff.reset();
                 let mut received = vec![];
                 for claim in claims {
-                    let message = if claim.session().is_none() { claim.fetch(1).await } else { Ok(vec![]) };
+                    // A large message is fetched by its task, which renews the lock while it waits for room.
+                    let fetches_now = claim.session().is_none() && !crate::budget::applies(&endpoint);
+                    let message = if fetches_now { claim.fetch(1).await } else { Ok(vec![]) };
                     received.extend(message.iter().flatten().cloned());
                     tasks.spawn(session::hold(Arc::clone(&endpoint), claim, message, Arc::clone(&pass), slot().await));
                 }

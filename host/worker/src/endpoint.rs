@@ -58,6 +58,7 @@ pub(crate) struct Endpoint {
     pub(crate) in_flight: Arc<InFlight>,
     /// How many messages the next fetch asks for. It adapts to their size, their run time and conflicts.
     pub(crate) fetch_limit: AtomicUsize,
+    pub(crate) budget: crate::budget::Budget,
     /// Keeps messages without sessions within `concurrency`, although some are received ahead.
     pub(crate) turns: Semaphore,
     pub(crate) traced: TracedEndpoint,

@@ -2,12 +2,14 @@
 
 use sprag_core::{
     format::{self, PublishContext, PublishFormat, nimbus},
-    limits::Violation,
+    ids::EntityName,
+    limits::{self, Violation},
     machine::{self, Arrival},
-    message::{Value, property},
+    message::{Message, Value, property},
     outcome::{Failure, kind},
     run::Outgoing,
 };
+use sprag_store::codec;
 
 use crate::{config::EndpointConfig, endpoint::Endpoint};
 
@@ -53,8 +55,25 @@ fn check_limits(config: &EndpointConfig, outgoing: &Outgoing, payload_size: usiz
         let text = format!("the message to {entity} has {size} bytes with its envelope; the limit is {limit}");
         return Err(Failure::new(kind::OUTPUT_LIMIT, text));
     }
-    config.destinations.check_message(message).map_err(|violation| {
+    let checked = config.destinations.check_message(message);
+    checked.and_then(|()| config.check_size(entity, message).map_err(Violation::TooLarge)).map_err(|violation| {
         let kind = if matches!(violation, Violation::TooLarge(_)) { kind::OUTPUT_LIMIT } else { kind::COMPONENT_ERROR };
         Failure::new(kind, format!("cannot publish to {entity}: {violation}"))
     })
+}
+
+impl EndpointConfig {
+    /// Checks a new message, with its headers, against the entity's `max_message_size`. The engines exempt imports,
+    /// resubmissions and timers from that limit, and leave a published message that exceeds it in the outbox.
+    pub fn check_size(&self, entity: &EntityName, message: &Message) -> Result<(), String> {
+        let (header, body) = codec::encode(message).map_err(|error| error.to_string())?;
+        limits::check_metadata(header.len())?;
+        let size = (header.len() + body.len()) as u64;
+        match self.transport.max_message_size(entity) {
+            Some(limit) if size > limit => {
+                Err(format!("the message has {size} bytes with its headers; `max_message_size` of {entity} is {limit}"))
+            }
+            _ => Ok(()),
+        }
+    }
 }

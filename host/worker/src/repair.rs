@@ -73,7 +73,7 @@ async fn is_requested(endpoint: &Endpoint, session: &SessionId, mut from: Sequen
             from = from.max(SequenceNumber(it.sequence.0.saturating_add(1)));
         }
         config.unreadable.looked(session, from);
-        if found.len() < PAGE_SIZE {
+        if found.is_empty() {
             return Ok(false);
         }
     }
@@ -95,13 +95,17 @@ async fn is_repair_request(endpoint: &Endpoint, session: &SessionId, message: &M
 
 async fn rebuild(endpoint: &Endpoint, session: &SessionId) -> Result<SessionState, Fault> {
     let config = &endpoint.config;
-    let parked =
-        config.transport.peek(&config.source, Part::Parked, Some(session), SequenceNumber(0), usize::MAX).await?;
-    let next = parked.iter().filter_map(|copy| copy.parked_as).max().map_or(0, |last| last.saturating_add(1));
+    let (mut from, mut count, mut next) = (SequenceNumber(0), 0, 0);
+    loop {
+        let page = config.transport.peek(&config.source, Part::Parked, Some(session), from, usize::MAX).await?;
+        let Some(last) = page.iter().map(|copy| copy.sequence).max() else { break };
+        next = page.iter().filter_map(|copy| copy.parked_as).map(|it| it.saturating_add(1)).fold(next, u32::max);
+        (from, count) = (SequenceNumber(last.0.saturating_add(1)), count + page.len());
+    }
     Ok(SessionState {
         block: blocker(&*config.store, &config.name, session).await?,
         // A peek can miss messages. Too high a count costs an empty drain; too low a count breaks the order.
-        parked: u32::try_from(parked.len()).unwrap_or(u32::MAX).saturating_add(1),
+        parked: u32::try_from(count).unwrap_or(u32::MAX).saturating_add(1),
         next_sequence: next,
         ..SessionState::default()
     })

@@ -9,7 +9,7 @@ use sprag_core::{
     action::{Action, ActionKind},
     ids::SessionId,
     machine::{self, Arrival},
-    message::Delivery,
+    message::{Delivery, Origin},
     session_state::SessionState,
 };
 use sprag_engine::{Claim, Error, Parked};
@@ -18,6 +18,7 @@ use tracing::{debug, error, warn};
 
 use crate::{
     batch::Batch,
+    budget::{self, Reservation},
     context::{ClaimContext, Incoming, Live, Step},
     delivery,
     endpoint::Endpoint,
@@ -60,7 +61,7 @@ pub(crate) async fn hold(
     let renewed = endpoint.renewals.add(&claim);
     let slot = Some(slot).into();
     let context = ClaimContext { endpoint: &endpoint, claim: &*claim, pass: &pass, slot: &slot };
-    let mut holder = Holder { context, live: Live::default(), since: Instant::now() };
+    let mut holder = Holder { context, live: Live::default(), since: Instant::now(), memory: Reservation::default() };
     let delay = holder.serve(message).await.err().unwrap_or_default();
     drop(renewed);
     // An immediate release only waits for the broker, so the next claim can start meanwhile.
@@ -74,12 +75,16 @@ struct Holder<'a> {
     context: ClaimContext<'a>,
     live: Live,
     since: Instant,
+    memory: Reservation<'a>,
 }
 
 impl Holder<'_> {
-    async fn serve(&mut self, message: Result<Vec<Delivery>, Error>) -> Flow {
+    async fn serve(&mut self, mut message: Result<Vec<Delivery>, Error>) -> Flow {
         let ClaimContext { endpoint, claim, pass, .. } = self.context;
         let Some(session) = claim.session() else {
+            if budget::applies(endpoint) && message.as_ref().is_ok_and(Vec::is_empty) {
+                message = Ok(self.fetch(1).await?.into_iter().map(|it| it.delivery).collect());
+            }
             for delivery in message.map_err(|error| self.lost(&error))? {
                 let _turn = endpoint.turns.acquire().await;
                 if !self.may_continue() {
@@ -113,7 +118,15 @@ impl Holder<'_> {
         Ok(())
     }
 
-    async fn fetch(&self, limit: usize) -> Flow<Vec<Incoming>> {
+    async fn reserve(&mut self, origin: Origin) -> Flow {
+        self.memory.wait(self.context.endpoint, self.context.claim, origin).await.map_err(|error| self.lost(&error))
+    }
+
+    async fn fetch(&mut self, limit: usize) -> Flow<Vec<Incoming>> {
+        self.reserve(Origin::Main).await?;
+        if !self.may_continue() {
+            return Ok(Vec::new());
+        }
         let began = Instant::now();
         let deliveries = self.context.claim.fetch(limit).await.map_err(|error| self.lost(&error))?;
         // Singly, so that a message's trace does not depend on whether it was prefetched.
@@ -264,6 +277,7 @@ impl Holder<'_> {
         let since = Instant::now();
         let (mut looked_twice, mut turn, mut check_skips_at) = (false, None, since);
         loop {
+            self.reserve(Origin::Parked).await?;
             if !self.may_continue() || !looked_twice && turn.is_some_and(|turn| self.must_yield(since, turn)) {
                 // A count of zero would end the drain before it has seen that nothing is left.
                 if self.live.changed && self.live.state.parked > 0 {
@@ -332,7 +346,9 @@ impl Holder<'_> {
                 && action.session.as_ref() == claim.session()
                 && endpoint.now().since(action.at) < SKIP_WAIT
         };
-        if !config.store.action_snapshot().await.map_err(|error| error.to_string())?.open.iter().any(is_waiting) {
+        let Some(session) = claim.session() else { return Ok(false) };
+        let open = config.store.open_actions(&config.name, session).await.map_err(|error| error.to_string())?;
+        if !open.iter().any(is_waiting) {
             return Ok(false);
         }
         let (commit, state) = machine::pause_drain(rules, &next.arrival, &self.live.state, endpoint.now());

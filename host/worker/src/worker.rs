@@ -153,6 +153,7 @@ impl Worker {
                 is_saturated: false.into(),
                 in_flight: Arc::clone(&in_flight),
                 fetch_limit: 1.into(),
+                budget: Default::default(),
                 turns: Semaphore::new(config.concurrency),
                 traced: TracedEndpoint {
                     name: config.name.clone(),

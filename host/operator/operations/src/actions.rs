@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem::take,
     sync::Arc,
     time::Duration,
 };
@@ -243,7 +244,11 @@ pub(super) fn resubmit_as(
     message: Option<Message>,
     caller: &Caller,
 ) -> Result<NewAction> {
-    carried_by(resubmission(message, row, wish)?, host, guard, row, wish, caller)
+    let message = resubmission(message, row, wish)?;
+    if wish.body.is_some() || !wish.headers.is_empty() {
+        guard.endpoint.check_size(&guard.endpoint.source, &message).map_err(Error::Invalid)?;
+    }
+    carried_by(message, host, guard, row, wish, caller)
 }
 
 fn carried_by(
@@ -449,8 +454,12 @@ pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller
     let (store, endpoint) = (*store, host.endpoint(&first.endpoint)?);
     let guard = snapshots.at(host, endpoint)?;
     let mut actions = Vec::new();
-    let mut events: Vec<EventId> = Vec::new();
+    let (mut events, mut bytes): (Vec<EventId>, _) = (Vec::new(), 0);
     for (_, row) in &found {
+        if bytes >= GROUP_TRANSACTION_BYTES {
+            accept_group(host, endpoint, (&wish, caller), take(&mut events), take(&mut actions), &mut result).await?;
+            bytes = 0;
+        }
         let event = EventAction::new(wish.kind, row.outcome.event_id.as_str(), &row.endpoint);
         let event = EventAction { reason: wish.reason.clone(), ..event };
         let made = match guard.check_event(row).await.and_then(|()| check_state(wish.kind, row, false)) {
@@ -461,6 +470,7 @@ pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller
         };
         match made {
             Ok(action) => {
+                bytes += action.as_ref().map_or(0, |action| action.control.body.len());
                 actions.extend(action);
                 events.push(row.outcome.event_id.clone());
             }
@@ -474,16 +484,31 @@ pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller
         (result.count, result.events) = (events.len() as u64, events);
         return Ok(result);
     }
-    if actions.is_empty() {
-        return Ok(result);
+    if !actions.is_empty() {
+        accept_group(host, endpoint, (&wish, caller), events, actions, &mut result).await?;
     }
-    // One transaction: after a crash either all are open or none is (A39).
+    Ok(result)
+}
+
+/// A group's messages are in memory until they are written, so a group with more than this takes several transactions.
+const GROUP_TRANSACTION_BYTES: usize = 64 << 20;
+
+/// One transaction: after a crash either all are open or none is (A39).
+async fn accept_group(
+    host: &Host,
+    endpoint: &EndpointConfig,
+    (wish, caller): (&GroupAction, &Caller),
+    events: Vec<EventId>,
+    actions: Vec<NewAction>,
+    result: &mut view::GroupResult,
+) -> Result<()> {
+    let store = host.store_index(endpoint);
     let verb = format!("{}-group", wish.kind.name());
     let entry = host.audit_entry(
         Some(&endpoint.name),
         caller,
         &verb,
-        group_target(&wish),
+        group_target(wish),
         wish.reason.clone(),
         actions.len() as u64,
     );
@@ -496,7 +521,7 @@ pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller
         }
     }
     result.accepted = result.actions.len() as u64;
-    Ok(result)
+    Ok(())
 }
 
 pub(super) async fn copy_to(

@@ -7,6 +7,7 @@ use sprag_api::{
 };
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, Published, StoreWrite},
+    excerpt::excerpt,
     format,
     ids::{EndpointName, EventId, MessageId},
     message::{Value, property},
@@ -18,6 +19,9 @@ use super::{
     actions::{fresh_id, refuse_reserved},
     listings, record,
 };
+
+/// The longest event id or type of an imported file, in bytes.
+const MAX_EVENT_TEXT: usize = 16 << 10;
 
 pub(super) async fn export(
     host: &Host,
@@ -75,12 +79,20 @@ pub(super) async fn import(host: &Host, wish: Import, caller: &Caller) -> Result
     if !file.masked.is_empty() {
         return Err(Error::Invalid(format!(
             "parts of the body are hidden ({}); export it again with --unmasked",
-            file.masked.join(", ")
+            file.masked.iter().take(20).map(|path| excerpt(path, 200)).collect::<Vec<_>>().join(", ")
         )));
+    }
+    // Both become headers and appear in the audit log.
+    for (name, text) in [("event_id", file.event.event_id.as_str()), ("event_type", file.event.event_type.as_str())] {
+        if text.len() > MAX_EVENT_TEXT {
+            let problem = format!("`{name}` has {} bytes; at most {MAX_EVENT_TEXT} are allowed", text.len());
+            return Err(Error::Invalid(problem));
+        }
     }
     let endpoint = host.endpoint(to.as_ref().unwrap_or(&file.event.endpoint))?;
     let mut message = file.message.into_message().map_err(Error::Invalid)?;
     refuse_reserved(&message)?;
+    endpoint.check_size(&endpoint.source, &message).map_err(Error::Invalid)?;
     let original = message.message_id.clone().unwrap_or_else(|| file.event.event_id.as_str().into());
     let (message_id, event_id) = match keep_id {
         true => (original, file.event.event_id.clone()),

@@ -296,6 +296,9 @@ fn takes(filter: &PlaceFilter, labeller: &Labeller<'_>, peeked: &Peeked) -> bool
 /// How many messages are looked at together, at least, where some may be left out: they are in memory with their bodies.
 const AT_ONCE: usize = 100;
 
+/// A page of messages with their bodies ends with the one that reaches this size.
+const MAX_PEEK_BYTES: usize = 16 << 20;
+
 /// Messages of a part of several entities, in order of their numbers.
 async fn peek_places<T>(
     host: &Host,
@@ -303,11 +306,12 @@ async fn peek_places<T>(
     all: bool,
     part: Part,
     page: Page,
+    max_body_bytes: usize,
     make: impl Fn(&EntityName, Option<&EndpointName>, Label, Peeked) -> Option<T>,
 ) -> Result<view::Listing<T>> {
     let from = cursor(&page)?;
     let limit = page.limit as usize;
-    let mut items = Vec::new();
+    let (mut items, mut body_bytes) = (Vec::new(), 0);
     let mut start = number(from.within.as_deref())?;
     let is_narrow = filter.event_type.is_some() || filter.since.is_some() || filter.until.is_some();
     let mut places = places(host, filter.endpoint.as_ref(), filter.entity.as_ref(), all).await?;
@@ -327,16 +331,18 @@ async fn peek_places<T>(
             let Scan { messages: mut peeked, resume_at } = transport
                 .peek_bounded(entity, convert::part(part), filter.session.as_ref(), SequenceNumber(start), many)
                 .await?;
-            let whole = peeked.len() < many;
+            // A local page also ends at a size limit. On a remote broker, another peek would cost credits.
+            let whole = peeked.is_empty() || transport.metered().is_some() && peeked.len() < many;
             examined += peeked.len();
             peeked.sort_by_key(|message| message.sequence);
             for message in peeked {
-                if items.len() == limit {
+                if items.len() == limit || body_bytes >= max_body_bytes {
                     return Ok(view::Listing { items, next: Some(format!("{place}:{start}")) });
                 }
                 start = message.sequence.0.saturating_add(1);
                 if takes(filter, &labeller, &message) {
                     let label = labeller.label(&message).await;
+                    body_bytes += message.message.body.len();
                     items.extend(make(entity, endpoint.as_ref(), label, message));
                 }
             }
@@ -376,7 +382,7 @@ pub(super) async fn parked(
     let places = places(host, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await?;
     // A remote broker numbers copies as they are parked, so paging by sequence number keeps their order.
     if filter.session.is_none() || places.iter().any(|place| place.transport.metered().is_some()) {
-        return peek_places(host, filter, false, Part::Parked, page, line).await;
+        return peek_places(host, filter, false, Part::Parked, page, usize::MAX, line).await;
     }
     // One session comes in parking order, which is not the order of numbers: page by position.
     let from = cursor(&page)?;
@@ -386,21 +392,35 @@ pub(super) async fn parked(
     for at in places {
         let Place { transport, entity, endpoint } = &at;
         let mut labeller = at.labeller(host)?;
-        let peeked = transport
-            .peek(entity, sprag_transport::Part::Parked, filter.session.as_ref(), SequenceNumber(0), MOST_IN_SESSION)
-            .await?;
-        for message in peeked {
-            if !takes(filter, &labeller, &message) {
-                continue;
-            }
-            if position == end {
-                return Ok(view::Listing { items, next: Some(format!("0:{end}")) });
-            }
-            if position >= skip {
+        let read = async |from| {
+            let part = sprag_transport::Part::Parked;
+            let page = transport.peek(entity, part, filter.session.as_ref(), from, MOST_IN_SESSION).await?;
+            let next = page.iter().map(|it| SequenceNumber(it.sequence.0.saturating_add(1))).max();
+            Ok::<_, Error>(next.map(|next| (page, next)))
+        };
+        // The bodies may not fit in memory together, so one pass finds the order and another reads the page's messages.
+        let (mut order, mut from) = (Vec::new(), SequenceNumber(0));
+        while let Some((page, next)) = read(from).await? {
+            order.extend(page.iter().filter(|it| takes(filter, &labeller, it)).map(|it| (it.parked_as, it.sequence)));
+            from = next;
+        }
+        order.sort_unstable();
+        let on_page = order.iter().take(end - position).skip(skip.saturating_sub(position));
+        let (mut wanted, mut lines) = (BTreeSet::from_iter(on_page.map(|(_, sequence)| *sequence)), Vec::new());
+        while let Some(first) = wanted.first().copied()
+            && let Some((page, next)) = read(first).await?
+        {
+            for message in page.into_iter().filter(|it| wanted.contains(&it.sequence)) {
                 let label = labeller.label(&message).await;
-                items.extend(line(entity, endpoint.as_ref(), label, message));
+                lines.extend(line(entity, endpoint.as_ref(), label, message));
             }
-            position += 1;
+            wanted = wanted.split_off(&next);
+        }
+        lines.sort_by_key(|it| (it.position, it.sequence_number));
+        items.append(&mut lines);
+        position += order.len();
+        if position > end {
+            return Ok(view::Listing { items, next: Some(format!("0:{end}")) });
         }
     }
     Ok(view::Listing::whole(items))
@@ -411,7 +431,7 @@ pub(super) async fn scheduled(
     filter: &PlaceFilter,
     page: Page,
 ) -> Result<view::Listing<view::ScheduledMessage>> {
-    peek_places(host, filter, true, Part::Scheduled, page, |entity, endpoint, label, peeked| {
+    peek_places(host, filter, true, Part::Scheduled, page, usize::MAX, |entity, endpoint, label, peeked| {
         Some(view::ScheduledMessage {
             entity: entity.clone(),
             endpoint: endpoint.cloned(),
@@ -434,7 +454,7 @@ pub(super) async fn dead_letters(
     filter: &PlaceFilter,
     page: Page,
 ) -> Result<view::Listing<view::DeadLetter>> {
-    peek_places(host, filter, true, Part::DeadLetters, page, |entity, endpoint, label, peeked| {
+    peek_places(host, filter, true, Part::DeadLetters, page, usize::MAX, |entity, endpoint, label, peeked| {
         Some(view::DeadLetter {
             entity: entity.clone(),
             endpoint: endpoint.cloned(),
@@ -461,7 +481,7 @@ pub(super) async fn peek(
     page: Page,
 ) -> Result<view::Listing<view::PeekedMessage>> {
     let filter = PlaceFilter { entity: Some(entity.clone()), session: session.cloned(), ..PlaceFilter::default() };
-    peek_places(host, &filter, false, part, page, |entity, _, label, peeked| {
+    peek_places(host, &filter, false, part, page, MAX_PEEK_BYTES, |entity, _, label, peeked| {
         Some(view::PeekedMessage {
             event_id: Some(label.event_id),
             event_type: Some(label.event_type),

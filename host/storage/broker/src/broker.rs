@@ -107,6 +107,22 @@ impl Shared {
         })
     }
 
+    /// Reads a locked message without a session. An unreadable one returns to its queue for another try.
+    pub(crate) fn read_locked(
+        &self,
+        snapshot: &mut Snapshot<'_>,
+        at: Address,
+        handed: Handed,
+    ) -> Result<Delivery, Error> {
+        let topology = self.topology();
+        let spec = &topology.entities[at.entity].spec;
+        let limit = if at.is_dead() { u32::MAX } else { spec.max_delivery_count };
+        self.delivery(snapshot, handed, Origin::Main, limit).inspect_err(|error| {
+            let back = self.with_index(|index| index.unhand_plain(at, handed.lock, true, Instant::now()));
+            tracing::error!(entity = %spec.name, sequence = handed.slot.seq, %error, given_back = back.is_ok(), "a message cannot be read");
+        })
+    }
+
     /// Settlements that end a message go to the writer; the others change the index only.
     pub(crate) async fn settle_plain(&self, at: Address, lock: LockToken, settlement: Settlement) -> Result<(), Error> {
         let now = Instant::now();
@@ -142,6 +158,28 @@ fn plain_entity(topology: &Topology, name: &EntityName) -> Result<Address, Error
 }
 
 impl Engine {
+    /// Locks up to `max` messages of an entity without sessions, and does not read them yet.
+    pub(crate) async fn lock_messages(
+        &self,
+        source: &EntityName,
+        max: usize,
+        wait: Duration,
+    ) -> Result<(Address, Vec<Handed>), Error> {
+        let at = plain_entity(&self.shared.topology(), source)?;
+        let _in_use = self.shared.using(at.entity);
+        let wake = self.shared.with_index(|index| Arc::clone(&index.plain(at).wake));
+        let found = look_until(&wake, wait, || {
+            self.shared.refuse_when_closed()?;
+            let wall = self.shared.now().0;
+            let handed = self.shared.with_index(|index| {
+                index.open(at).map_err(|shut| shut_error(shut, source))?;
+                Ok::<_, Error>(index.take_plain(at, max.max(1), Instant::now(), wall))
+            })?;
+            Ok::<_, Error>((!handed.is_empty()).then_some(handed))
+        });
+        Ok((at, found.await?.unwrap_or_default()))
+    }
+
     /// Locks up to `max` sessions, longest waiting first, as soon as there is one.
     pub(crate) async fn accept_sessions(
         &self,
@@ -242,34 +280,12 @@ impl Transport for Engine {
     }
 
     async fn receive(&self, source: &EntityName, max: usize, wait: Duration) -> Result<Vec<Delivery>, Error> {
-        let topology = self.shared.topology();
-        let at = plain_entity(&topology, source)?;
-        let _in_use = self.shared.using(at.entity);
-        let wake = self.shared.with_index(|index| Arc::clone(&index.plain(at).wake));
-        let found = look_until(&wake, wait, || {
-            self.shared.refuse_when_closed()?;
-            let wall = self.shared.now().0;
-            let handed = self.shared.with_index(|index| {
-                index.open(at).map_err(|shut| shut_error(shut, source))?;
-                Ok::<_, Error>(index.take_plain(at, max.max(1), Instant::now(), wall))
-            })?;
-            Ok::<_, Error>((!handed.is_empty()).then_some(handed))
-        });
-        let limit = if at.is_dead() { u32::MAX } else { topology.entities[at.entity].spec.max_delivery_count };
-        let mut deliveries = Vec::new();
-        let mut failed = None;
-        let found = found.await?.unwrap_or_default();
-        let mut snapshot = self.shared.snapshot();
+        let (at, found) = self.lock_messages(source, max, wait).await?;
+        let (mut snapshot, mut deliveries, mut failed) = (self.shared.snapshot(), Vec::new(), None);
         for handed in found {
-            match self.shared.delivery(&mut snapshot, handed, Origin::Main, limit) {
+            match self.shared.read_locked(&mut snapshot, at, handed) {
                 Ok(delivery) => deliveries.push(delivery),
-                Err(error) => {
-                    // It may be readable later; nothing else is held up by it.
-                    let back =
-                        self.shared.with_index(|index| index.unhand_plain(at, handed.lock, true, Instant::now()));
-                    tracing::error!(entity = %source, sequence = handed.slot.seq, %error, given_back = back.is_ok(), "a message cannot be read");
-                    failed = Some(error);
-                }
+                Err(error) => failed = Some(error),
             }
         }
         match failed {
@@ -369,6 +385,11 @@ impl Transport for Engine {
         let transfer = Place::new(transfer_dead_letters(source), Part::DeadLetters);
         let transfer = Place { is_transports: true, ..transfer };
         own.map(|part| Place::new(source.clone(), part)).into_iter().chain([transfer]).collect()
+    }
+
+    fn max_message_size(&self, entity: &EntityName) -> Option<u64> {
+        let topology = self.shared.topology();
+        topology.position(entity).map(|at| topology.entities[at].spec.max_message_size)
     }
 
     fn transfer_dead_letters(&self, entity: &EntityName) -> Option<EntityName> {

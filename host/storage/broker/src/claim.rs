@@ -10,12 +10,18 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{
     ids::{EndpointName, EntityName, SessionId},
-    message::{Delivery, LockToken},
+    message::{Delivery, LockToken, Origin},
 };
 use sprag_engine::{Claim, CommitError, Committed, Decided, EntitySettings, Error, Parked};
 use sprag_transport::{Session as _, Settlement, Transport as _};
 
-use crate::{Engine, entity::Address, index::Index, session::Handle, shared::Shared};
+use crate::{
+    Engine,
+    entity::Address,
+    index::{Handed, Index},
+    session::Handle,
+    shared::Shared,
+};
 
 impl Engine {
     /// The engine of one endpoint. From now on, the endpoint's operator actions are enqueued in the transaction that
@@ -49,8 +55,9 @@ impl sprag_engine::Engine for Endpoint {
             let sessions = self.engine.accept_sessions(&self.source, max, wait).await?;
             return Ok(sessions.into_iter().map(Scope::Session).map(claim).collect());
         }
-        let single = |delivery: Delivery| Scope::Message { lock: delivery.lock, unfetched: Mutex::new(Some(delivery)) };
-        Ok(self.engine.receive(&self.source, max, wait).await?.into_iter().map(single).map(claim).collect())
+        let single = |it: Handed| Scope::Message { lock: LockToken(it.lock), unfetched: Mutex::new(Some(it)) };
+        let (_, locked) = self.engine.lock_messages(&self.source, max, wait).await?;
+        Ok(locked.into_iter().map(single).map(claim).collect())
     }
 }
 
@@ -63,7 +70,7 @@ struct LocalClaim {
 
 enum Scope {
     Session(Handle),
-    Message { lock: LockToken, unfetched: Mutex<Option<Delivery>> },
+    Message { lock: LockToken, unfetched: Mutex<Option<Handed>> },
 }
 
 #[async_trait]
@@ -90,8 +97,21 @@ impl Claim for LocalClaim {
     async fn fetch(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
         match &self.scope {
             Scope::Session(session) => session.receive_many(limit).await,
-            Scope::Message { unfetched, .. } => Ok(unfetched.lock().take().into_iter().collect()),
+            Scope::Message { unfetched, .. } => {
+                let read = |handed| self.shared.read_locked(&mut self.shared.snapshot(), self.at, handed);
+                let handed = unfetched.lock().take();
+                handed.into_iter().map(read).collect()
+            }
         }
+    }
+
+    async fn next_fetch_size(&self, origin: Origin) -> Result<u64, Error> {
+        Ok(match &self.scope {
+            Scope::Session(it) => {
+                self.shared.with_index(|index| index.next_fetch_size(self.at.entity, it.id(), origin))
+            }
+            Scope::Message { unfetched, .. } => unfetched.lock().map_or(0, |handed| handed.slot.size.into()),
+        })
     }
 
     async fn fetch_parked(&self) -> Result<Parked, Error> {

@@ -1,8 +1,9 @@
 //! Reads the rows of messages that a peek has selected from the index.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use sprag_core::ids::SessionId;
+use sprag_transport::PAGE_BYTES;
 
 use crate::{
     error::ReadFailure,
@@ -11,10 +12,11 @@ use crate::{
     shared::Shared,
 };
 
-/// Returns up to `max` messages from sequence number `from` on, each with the details that `select` gave it.
+/// Returns up to `max` messages from sequence number `from` on, each with the details that `select` gave it. The page
+/// ends with the message that reaches [`PAGE_BYTES`].
 ///
 /// `select(index, from, max)` lists at most `max` candidates, or all of them. A candidate can be settled before its row
-/// is read. Later ones then take its place, because callers take a short page for the end of the queue.
+/// is read. Later ones then take its place, because callers take an empty page for the end of the queue.
 pub(crate) async fn read_page<T: Send + 'static>(
     shared: &Arc<Shared>,
     session: Option<&SessionId>,
@@ -22,24 +24,31 @@ pub(crate) async fn read_page<T: Send + 'static>(
     max: usize,
     select: impl Fn(&Index, i64, usize) -> Vec<(i64, T)>,
 ) -> Result<Vec<(i64, T, MessageRow)>, ReadFailure> {
-    let mut page = Vec::new();
-    while page.len() < max {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    while page.len() < max && bytes < PAGE_BYTES {
         let wanted = max - page.len();
         let candidates = shared.with_index(|index| select(index, from, wanted));
         let cut_after = candidates.iter().map(|(seq, _)| *seq).max().filter(|_| candidates.len() == wanted);
         let session = session.cloned();
         let read = shared.read_long(move |connection| {
-            for (seq, details) in candidates {
-                if page.len() == max {
+            // Parked messages are listed in parking order, but a page must not skip a sequence number.
+            let mut candidates: Vec<_> = candidates.into_iter().enumerate().collect();
+            candidates.sort_by_key(|(_, (seq, _))| *seq);
+            let mut rows = BTreeMap::new();
+            for (position, (seq, details)) in candidates {
+                if rows.len() == wanted || bytes >= PAGE_BYTES {
                     break;
                 }
                 let row = messages::read_row(connection, seq)?;
-                let row = row.filter(|row| session.is_none() || row.message.session_id == session);
-                page.extend(row.map(|row| (seq, details, row)));
+                if let Some(row) = row.filter(|row| session.is_none() || row.message.session_id == session) {
+                    bytes += row.size as usize;
+                    rows.insert(position, (seq, details, row));
+                }
             }
-            Ok(page)
+            page.extend(rows.into_values());
+            Ok((page, bytes))
         });
-        page = read.await?;
+        (page, bytes) = read.await?;
         let Some(last) = cut_after else { break };
         from = last + 1;
     }

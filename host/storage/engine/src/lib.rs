@@ -12,10 +12,13 @@ pub use ingress::{Feed, Inbound, Ingress, Rejection};
 use sprag_core::{
     effect::Commit,
     ids::{MessageId, SequenceNumber, SessionId},
-    message::Delivery,
+    message::{Delivery, Origin},
 };
 pub use sprag_store::Written;
 pub use sprag_transport::{CommitError, EntitySettings, Error, Parked};
+
+/// A fetch of up to this many bytes needs no share of the worker's memory budget. It is the default `max_message_size`.
+pub const SMALL_FETCH: u64 = 1 << 20;
 
 /// The source of one endpoint, together with the store that its commits go to.
 #[async_trait]
@@ -54,6 +57,11 @@ pub trait Claim: Send + Sync {
 
     /// The session's oldest parked message. Fetched messages may be unsettled meanwhile.
     async fn fetch_parked(&self) -> Result<Parked, Error>;
+
+    /// The most bytes that the next [`Claim::fetch`] or [`Claim::fetch_parked`] reads, or 0 if that is unknown.
+    async fn next_fetch_size(&self, _origin: Origin) -> Result<u64, Error> {
+        Ok(0)
+    }
 
     /// The evidence about crashes during earlier deliveries of a fetched message.
     fn provenance(&self, delivery: &Delivery) -> Provenance {

@@ -152,6 +152,9 @@ pub struct Depth {
     pub caveat: Option<String>,
 }
 
+/// The size at which Sprag's own engines end a page of peeked or received messages.
+pub const PAGE_BYTES: usize = 4 << 20;
+
 /// The result of [`Metered::scan`].
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Scan {
@@ -243,6 +246,9 @@ pub trait Transport: Send + Sync + 'static {
     async fn cancel_scheduled_id(&self, source: &EntityName, id: &MessageId) -> Result<bool, Error>;
 
     /// Looks without locking, from a sequence number on, in sequence order (parked: in parking order). Empty when there is nothing.
+    ///
+    /// Only an empty page marks the end: Sprag's own engines end a page with the message that reaches [`PAGE_BYTES`].
+    /// Such a page has the lowest sequence numbers, so the next one starts after its highest.
     async fn peek(
         &self,
         entity: &EntityName,
@@ -268,6 +274,11 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Where messages of the entity stay that it could not forward, as [`Transport::peek`] takes it. None: it forwards none.
     fn transfer_dead_letters(&self, _entity: &EntityName) -> Option<EntityName> {
+        None
+    }
+
+    /// The entity's limit on the stored size of a message, if this transport enforces one itself.
+    fn max_message_size(&self, _entity: &EntityName) -> Option<u64> {
         None
     }
 

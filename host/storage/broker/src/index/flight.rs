@@ -2,8 +2,8 @@
 
 use std::{collections::HashSet, time::Instant};
 
-use sprag_core::ids::SessionId;
-use sprag_transport::Error;
+use sprag_core::{ids::SessionId, message::Origin};
+use sprag_transport::{Error, PAGE_BYTES};
 
 use super::{
     CameFrom, EntityIndex, Handed, Index, NEVER, Place, Post, SessionPin, Settled, Slot,
@@ -40,7 +40,7 @@ impl Index {
             Demand::Next if holder.in_hand().any(|it| it.from == CameFrom::Active) => return Ok(Vec::new()),
             Demand::Next => (1, u64::MAX, Counted::Oldest),
             Demand::Prefetch(max) => (max, PREFETCH_BYTES, Counted::Oldest),
-            Demand::Credit(max) => (max, u64::MAX, Counted::All),
+            Demand::Credit(max) => (max, PAGE_BYTES as u64, Counted::All),
         };
         holder.counted = counted;
         let mut handed = Vec::new();
@@ -54,6 +54,22 @@ impl Index {
             handed.push(self.held_holder(entity, session, token, now)?.deliver(lock, slot, CameFrom::Active, 0));
         }
         Ok(handed)
+    }
+
+    /// The most bytes that a worker's next fetch from the session reads.
+    pub(crate) fn next_fetch_size(&self, entity: EntityIndex, session: &SessionId, origin: Origin) -> u64 {
+        let Some(session) = self.entities[entity].sessions.get(session) else { return 0 };
+        if origin == Origin::Parked {
+            return session.parked.front().map_or(0, |(_, slot)| slot.size.into());
+        }
+        let mut bytes = 0;
+        for slot in &session.active {
+            bytes += u64::from(slot.size);
+            if bytes >= PREFETCH_BYTES {
+                break;
+            }
+        }
+        bytes
     }
 
     /// The deferred messages of these numbers, all or none; the first that is not there is answered.

@@ -86,13 +86,14 @@ impl Index {
     /// Up to `max` messages, oldest first.
     pub(crate) fn take_plain(&mut self, at: Address, max: usize, now: Instant, wall: i64) -> Vec<Handed> {
         let until = now + self.entities[at.entity].lock_duration;
-        let mut handed = Vec::new();
-        while handed.len() < max {
+        let (mut handed, mut bytes) = (Vec::new(), 0);
+        while handed.len() < max && bytes < sprag_transport::PAGE_BYTES {
             let Some((_, mut slot)) = self.plain(at).available.pop_first() else { break };
             if !at.is_dead() && self.bury_if_over(at.entity, None, slot, Place::Active, wall) {
                 continue;
             }
             slot.deliveries += 1;
+            bytes += slot.size as usize;
             let lock = self.lock_plain(at, slot, until, false);
             handed.push(Handed { lock, slot });
         }

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
-    message::{Body, Message},
+    message::{Body, Message, Origin},
     time::Timestamp,
 };
 use sprag_entities::{Letters, check_session};
@@ -37,23 +37,44 @@ const REPLAY_BATCH: usize = 64;
 
 /// Fetching writes nothing, so the delivery in flight is inferred: it is the first message of a held lane.
 macro_rules! select_messages {
-    ($condition:literal) => {
+    ($($source:literal),+) => {
         concat!(
             "SELECT seq, enqueued_at, deliveries + (part = 0 AND seq IS NOT DISTINCT FROM (SELECT \
              (SELECT seq FROM sprag_message WHERE lane = l.lane AND part = 0 AND seq >= l.head ORDER BY seq LIMIT 1) \
              FROM sprag_lane l WHERE lane = m.lane AND num_nulls(token) = 0))::int, \
-             parked_as, moved_at, reason, description, id_assigned, session, header, body FROM sprag_message m WHERE ",
-            $condition
+             parked_as, moved_at, reason, description, id_assigned, session, header, body FROM ",
+            $($source),+
         )
     };
 }
 
-const PEEK: &str = select_messages!(
-    "entity = $3 AND part = $4 AND seq >= $1 AND ($5::text IS NULL OR session = $5) ORDER BY seq LIMIT $2"
-);
-const PEEK_ACTIVE: &str = select_messages!("lane = $3 AND part = 0 AND seq >= $1 ORDER BY seq LIMIT $2");
-const PEEK_PARKED: &str = select_messages!("lane = $3 AND part = 2 AND seq >= $1 ORDER BY parked_as, seq LIMIT $2");
-const READ_DEAD: &str = select_messages!("entity = $1 AND part = $2 AND seq = ANY ($3::bigint[]) ORDER BY seq");
+/// Up to `$2` messages from number `$1` on, ending with the one that reaches [`sprag_transport::PAGE_BYTES`].
+macro_rules! select_page {
+    ($condition:literal, $order:literal) => {
+        select_messages!(
+            "(SELECT *, sum(size) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) - size AS before \
+             FROM (SELECT * FROM sprag_message WHERE seq >= $1 AND ",
+            $condition,
+            " ORDER BY ",
+            $order,
+            " LIMIT $2) m) m WHERE before < 4194304 ORDER BY ",
+            $order
+        )
+    };
+}
+
+const PEEK: &str = select_page!("entity = $3 AND part = $4 AND ($5::text IS NULL OR session = $5)", "seq");
+const PEEK_ACTIVE: &str = select_page!("lane = $3 AND part = 0", "seq");
+const PEEK_PARKED: &str = select_page!("lane = $3 AND part = 2", "parked_as, seq");
+const READ_DEAD: &str =
+    select_messages!("sprag_message m WHERE entity = $1 AND part = $2 AND seq = ANY ($3::bigint[]) ORDER BY seq");
+
+/// The bytes that the next fetch from a lane reads. A fetch of active messages ends with the one that reaches 512 KiB.
+const ACTIVE_SIZE: &str = "SELECT coalesce(sum(size), 0)::bigint FROM (SELECT size, \
+     sum(size) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) - size AS before FROM sprag_message \
+     WHERE lane = $1 AND part = 0 AND seq >= $2 ORDER BY seq LIMIT 1024) m WHERE before < 524288";
+const PARKED_SIZE: &str =
+    "SELECT coalesce((SELECT size FROM sprag_message WHERE lane = $1 AND part = 2 ORDER BY parked_as, seq LIMIT 1), 0)";
 
 const DEPTH: &str =
     "SELECT entity, part, sum(messages)::bigint FROM sprag_depth WHERE entity = ANY ($1::int[]) GROUP BY entity, part";
@@ -179,6 +200,19 @@ pub(super) async fn peek(
         ),
     };
     read_all(&query(engine, sql, values).await?, |row| read_message(row, part))
+}
+
+pub(super) async fn next_fetch_size(
+    engine: &PostgresEngine,
+    lane: &Lane,
+    head: i64,
+    origin: Origin,
+) -> Result<u64, Error> {
+    let rows = match origin {
+        Origin::Main => query(engine, ACTIVE_SIZE, vec![Box::new(lane.0.clone()), Box::new(head)]).await?,
+        Origin::Parked => query(engine, PARKED_SIZE, vec![Box::new(lane.0.clone())]).await?,
+    };
+    Ok(read_all::<_, Vec<_>>(&rows, |row| Ok(count(row.try_get(0)?)))?.into_iter().sum())
 }
 
 pub(super) async fn describe(engine: &PostgresEngine, entities: &[Arc<Entity>]) -> Result<Vec<EntityInfo>, Error> {

@@ -114,7 +114,9 @@ impl PostgresEngine {
         loop {
             let mut leases = self.take(&entity, CLAIM_READY, entity.id, Box::new(max)).await?;
             leases.sort_by_key(Lease::head);
-            if entity.spec.requires_session || leases.is_empty() {
+            // Large messages are read only when the worker has room for them.
+            let may_be_large = entity.spec.max_message_size > sprag_engine::SMALL_FETCH;
+            if entity.spec.requires_session || may_be_large || leases.is_empty() {
                 return Ok(leases);
             }
             // Callers fetch single messages one claim after another, which would take a round trip each.

@@ -82,6 +82,10 @@ impl Claim for LaneClaim {
         self.lease.fetch_parked().await
     }
 
+    async fn next_fetch_size(&self, origin: sprag_core::message::Origin) -> Result<u64, Error> {
+        super::browse::next_fetch_size(&self.lease.engine, &self.lease.lane, self.lease.head(), origin).await
+    }
+
     fn provenance(&self, delivery: &Delivery) -> Provenance {
         Provenance { key: delivery.sequence, counted_deliveries: Some(delivery.delivery_count - 1) }
     }

@@ -42,7 +42,7 @@ pub(super) struct Lease {
     pub(super) engine: PostgresEngine,
     pub(super) entity: Arc<Entity>,
     pub(super) session: Option<SessionId>,
-    lane: Lane,
+    pub(super) lane: Lane,
     token: i64,
     single_until: i64,
     held: Mutex<Held>,

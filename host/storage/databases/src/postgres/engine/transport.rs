@@ -176,6 +176,10 @@ impl Transport for PostgresEngine {
         browse::peek(self, entity, part, session, from, max).await
     }
 
+    fn max_message_size(&self, entity: &EntityName) -> Option<u64> {
+        self.catalog().get(entity).ok().map(|entity| entity.spec.max_message_size)
+    }
+
     fn places(&self, source: &EntityName) -> Vec<Place> {
         let own = [Part::Active, Part::Scheduled, Part::Parked, Part::DeadLetters];
         let transfer = Place { is_transports: true, ..Place::new(transfer_name(source), Part::DeadLetters) };
