@@ -123,16 +123,32 @@ impl Meters {
         if self.event_types.read().contains(event_type) {
             return event_type.clone();
         }
-        if event_type.as_str().len() <= LONGEST_EVENT_TYPE {
+        if event_type.as_str().len() <= LONGEST_EVENT_TYPE
+            && let label = escape_controls(event_type)
+            && label.as_str().len() <= LONGEST_EVENT_TYPE
+        {
             let mut known = self.event_types.write();
-            if known.len() < MOST_EVENT_TYPES || known.contains(event_type) {
-                known.insert(event_type.clone());
-                return event_type.clone();
+            if known.len() < MOST_EVENT_TYPES || known.contains(&label) {
+                known.insert(label.clone());
+                return label;
             }
         }
         self.folded.fetch_add(1, Relaxed);
         OTHER.into()
     }
+}
+
+/// The exposition format escapes only the line feed. Any other control character would reach terminals and dashboards.
+fn escape_controls(event_type: &EventType) -> EventType {
+    let mut label = String::new();
+    for character in event_type.as_str().chars() {
+        match character {
+            '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => label.extend(character.escape_unicode()),
+            _ if character.is_control() => label.extend(character.escape_debug()),
+            _ => label.push(character),
+        }
+    }
+    label.into()
 }
 
 impl Observer for Meters {

@@ -102,7 +102,15 @@ impl Begun {
     }
 
     pub(super) fn end(self, scope: InstrumentationScope) -> SpanData {
-        let Self { context, parent, links: others, attributes, kind, name, at, exception, status, .. } = self;
+        let Self { context, parent, links: others, mut attributes, kind, name, at, exception, status, .. } = self;
+        // A collector refuses a whole batch of spans if one sender's id makes it too large.
+        for attribute in &mut attributes {
+            if let opentelemetry::Value::String(text) = &attribute.value
+                && let std::borrow::Cow::Owned(short) = sprag_core::excerpt::excerpt(text.as_str(), 4 * LONGEST_TEXT)
+            {
+                attribute.value = short.into();
+            }
+        }
         let mut links = SpanLinks::default();
         links.links.extend(others.into_iter().map(Link::with_context));
         let mut events = SpanEvents::default();
