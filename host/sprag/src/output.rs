@@ -5,10 +5,12 @@ use std::io::{self, Write as _};
 use anstyle::{AnsiColor, Style};
 use serde::Serialize;
 use sprag_api::{time::Time, view::Listing};
-use sprag_core::outcome::Outcome;
+use sprag_core::{
+    excerpt::{MAX_ERROR_BYTES, excerpt},
+    outcome::Outcome,
+};
 
-pub(crate) use crate::cli::id::quote as id;
-use crate::failure::Failure;
+use crate::{cli::id::quote, failure::Failure};
 
 pub(crate) const ERROR: Style = AnsiColor::Red.on_default().bold();
 pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
@@ -52,7 +54,20 @@ pub(crate) fn cell(value: impl ToString) -> Cell {
     Cell(one_line(&value.to_string()), PLAIN)
 }
 
-/// A value that commands accept as an argument. It is never shortened.
+/// The longest id or state key that Sprag accepts has this many characters.
+const LONGEST_ID: usize = 1_024;
+
+/// An id as one shell word. Only a text that is too long to be a valid id, as in a dead letter, is shortened.
+pub(crate) fn id(text: &str) -> String {
+    if text.chars().nth(LONGEST_ID).is_some() { quote(&excerpt(text, WIDEST + 16)) } else { quote(text) }
+}
+
+/// An error's text, with control characters replaced and very long lines shortened.
+pub(crate) fn error_text(text: &str) -> String {
+    safe(&text.split('\n').map(|line| excerpt(line, MAX_ERROR_BYTES)).collect::<Vec<_>>().join("\n"))
+}
+
+/// A value that commands accept as an argument.
 pub(crate) fn id_cell(value: impl AsRef<str>) -> Cell {
     Cell(id(value.as_ref()), PLAIN)
 }
@@ -182,7 +197,7 @@ pub(crate) fn listing<T: Serialize>(
     table.write(&mut text).map_err(|error| Failure::failed(error.to_string()))?;
     line(String::from_utf8_lossy(&text).trim_end())?;
     if let Some(next) = &listing.next {
-        anstream::eprintln!("next page: --after {}", id(next));
+        anstream::eprintln!("next page: --after {}", quote(next));
     }
     Ok(())
 }
@@ -195,6 +210,16 @@ mod tests {
     fn a_cell_cannot_move_the_cursor() {
         assert_eq!(one_line("a\u{1b}[31mb\nc"), "a [31mb c");
         assert_eq!(one_line(&"x".repeat(100)).chars().count(), WIDEST);
+    }
+
+    #[test]
+    fn only_impossible_ids_and_long_error_lines_are_shortened() {
+        assert_eq!(id(&"é".repeat(LONGEST_ID)), "é".repeat(LONGEST_ID));
+        let ends = "s".repeat(20);
+        assert_eq!(id_cell("s".repeat(100_000)).0, format!("'{ends}…(99960 bytes cut)…{ends}'"));
+        let lines = "a finding\n".repeat(1_000);
+        assert_eq!(error_text(&lines), lines);
+        assert!(error_text(&"x".repeat(100_000)).len() <= MAX_ERROR_BYTES);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use sprag_api::{
         base64_decode,
     },
 };
-use sprag_core::{input::text, outcome::Outcome as EventOutcome};
+use sprag_core::{excerpt::excerpt, input::text, outcome::Outcome as EventOutcome};
 
 use crate::{
     cli::{
@@ -282,7 +282,8 @@ pub(super) fn show_log(entry: &History) -> Result<(), Failure> {
 
 fn show_message(message: &MessageView) -> Result<(), Failure> {
     for (name, value) in &message.headers {
-        output::line(&format!("{FAINT}{}:{FAINT:#} {}", name.escape_debug(), output::escape_json(&value.to_string())))?;
+        let (name, value) = (excerpt(name, 300), output::escape_json(&excerpt(&value.to_string(), 4_096)));
+        output::line(&format!("{FAINT}{}:{FAINT:#} {value}", name.escape_debug()))?;
     }
     match (body_text(message), &message.body_base64) {
         (Some(body), _) => output::line(&output::safe(&body)),
