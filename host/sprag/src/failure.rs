@@ -65,7 +65,7 @@ impl Failure {
     pub(crate) fn report(&self) {
         let error = output::ERROR;
         let code = self.code.as_ref().map(|code| format!(" [{code}]")).unwrap_or_default();
-        anstream::eprintln!("{error}error:{error:#} {}{code}", output::safe(&self.text));
+        anstream::eprintln!("{error}error:{error:#} {}{code}", output::error_text(&self.text));
         if let Some(help) = &self.help {
             anstream::eprintln!("  {}", output::safe(help));
         }

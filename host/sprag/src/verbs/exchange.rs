@@ -171,8 +171,10 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
     let input = json!({ "endpoint": args.endpoint, "unmasked": args.unmasked });
     let path = format!("events/{}/export", encode(&args.event));
     let response: Box<RawValue> = Client::connect(&args.host)?.post(&path, &[], &input)?;
-    // `serde_json` alone can change the last digit of a header that is a double.
+    // `serde_json` alone can change the last digit of a header that is a double. It reads only the exports that
+    // exceed the limits on input.
     let exported: ExportedEvent = input::json::from_raw(&response)
+        .or_else(|_| serde_json::from_str(response.get()))
         .map_err(|error| Failure::failed(format!("cannot read the host's export: {error}")).code("SPR0303"))?;
     if !exported.masked.is_empty() {
         anstream::eprintln!(
