@@ -18,7 +18,7 @@ run_bench() {
   fi
   sprag="$target/release/sprag"
   local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate'
-  local shapes='servicebus|backlog|recording|rabbitmq|scale-out|million|steady'
+  local shapes='servicebus|backlog|recording|rabbitmq|scale-out|million|steady|refusals|large'
   local bench=(cargo bench --workspace --bench) tools=(compilers)
   [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || tools+=(rabbitmq)

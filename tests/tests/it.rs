@@ -20,6 +20,7 @@ mod hosts;
 mod http;
 mod inboxes;
 mod interop;
+mod limits;
 mod live_check;
 mod migrations;
 mod nimbus;
