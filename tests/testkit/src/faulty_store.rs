@@ -10,8 +10,8 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question, Records,
-    Retention, Sql, Store, Try, Versioned, Written,
+    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question,
+    Records, Retention, Sql, Store, Try, Versioned, Written,
     lease::{Leased, Leases},
     memory::MemoryStore,
     query,
@@ -104,7 +104,8 @@ delegate! {
 
 delegate! {
     Outbox to inner {}
-    Outbox outbox_claim(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration) -> Vec<OutboxRow>;
+    Outbox outbox_claim_filtered(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration, filter: &ClaimFilter)
+        -> Vec<OutboxRow>;
     Outbox outbox_sent(ids: &[i64]) -> ();
     Outbox outbox_release(ids: &[i64]) -> ();
     Outbox outbox_failed(ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> ();

@@ -96,6 +96,7 @@ macro_rules! store_conformance {
             outbox::a_claimed_session_waits_and_others_go
             outbox::a_failed_row_backs_off_and_holds_its_session
             outbox::a_relay_gets_rows_of_its_endpoints_only
+            outbox::a_claim_keeps_to_its_destinations_and_bytes
             outbox::a_poison_row_waits_for_an_operator
             outbox::rows_are_counted_by_endpoint
             outbox::messages_without_a_session_do_not_wait_for_each_other

@@ -3,7 +3,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use sprag_core::ids::{EndpointName, EntityName};
-use sprag_store::{OutboxRow, Try};
+use sprag_store::{ClaimFilter, OutboxRow, Try};
 
 use crate::{codec, error::Stop, writer::Tx};
 
@@ -14,20 +14,25 @@ pub(crate) fn claim(
     which: Try,
     max: u32,
     lease: Duration,
+    filter: &ClaimFilter,
 ) -> Result<Vec<OutboxRow>, Stop> {
     let now = tx.now.0;
     let (mut seen, mut held): (HashSet<(String, String)>, HashSet<_>) = Default::default();
-    let mut ids = Vec::new();
+    let (mut ids, mut bytes) = (Vec::new(), 0);
     {
         let names: Vec<&str> = endpoints.iter().map(EndpointName::as_str).collect();
         let mut statement = tx.connection.prepare_cached(
-            "SELECT id, entity, session, tries, again_at, claimed_until FROM outbox \
+            "SELECT id, entity, session, tries, again_at, claimed_until, length(header) + length(body) FROM outbox \
              WHERE endpoint IN (SELECT id FROM endpoint WHERE name IN (SELECT value FROM json_each(?1))) ORDER BY id",
         )?;
         let mut rows = statement.query([serde_json::json!(names).to_string()])?;
         while ids.len() < max as usize
+            && bytes < i64::from(filter.bytes)
             && let Some(row) = rows.next()?
         {
+            if !filter.destinations.includes(&row.get::<_, String>(1)?) {
+                continue;
+            }
             let lane = row
                 .get::<_, Option<String>>(2)?
                 .map(|session| Ok::<_, rusqlite::Error>((row.get(1)?, session)))
@@ -44,6 +49,7 @@ pub(crate) fn claim(
             }
             if due && has_failed == (which == Try::Again) && (is_oldest || !has_failed) {
                 ids.push(row.get::<_, i64>(0)?);
+                bytes += row.get::<_, i64>(6)?;
             }
         }
     }

@@ -13,7 +13,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, Error, EventOwner, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question,
+    ActionRefused, Answer, ClaimFilter, Error, EventOwner, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question,
     Records, Retention, Sql, StoredOutcome, Try, Versioned, Written,
     lease::Leases,
     query::{self, Listing, Page},
@@ -227,12 +227,13 @@ impl Purge for Engine {
 
 #[async_trait]
 impl Outbox for Engine {
-    async fn outbox_claim(
+    async fn outbox_claim_filtered(
         &self,
         endpoints: &[EndpointName],
         which: Try,
         max: u32,
         lease: Duration,
+        filter: &ClaimFilter,
     ) -> Result<Vec<OutboxRow>, Error> {
         // A look that finds nothing costs no transaction: the relay looks often.
         let some = self
@@ -241,8 +242,8 @@ impl Outbox for Engine {
         if !some {
             return Ok(Vec::new());
         }
-        let endpoints = endpoints.to_vec();
-        Ok(self.shared.write(1_024 * max as usize, move |tx| outbox::claim(tx, &endpoints, which, max, lease)).await?)
+        let (endpoints, filter, bytes) = (endpoints.to_vec(), filter.clone(), 1_024 * max as usize);
+        Ok(self.shared.write(bytes, move |tx| outbox::claim(tx, &endpoints, which, max, lease, &filter)).await?)
     }
 
     async fn outbox_sent(&self, ids: &[i64]) -> Result<(), Error> {

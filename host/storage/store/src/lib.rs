@@ -5,6 +5,7 @@
 //!
 //! *Invariant:* this crate knows no transport, no runtime and no loop.
 
+mod claim;
 pub mod clock;
 pub mod codec;
 pub mod decision;
@@ -33,6 +34,7 @@ use sprag_core::{
     time::Timestamp,
 };
 
+pub use claim::{ClaimFilter, Destinations};
 pub use sql::Sql;
 
 /// A store's failure is never an answer: it says nothing about whether something is recorded.
@@ -257,6 +259,17 @@ pub trait Outbox: Send + Sync + 'static {
         which: Try,
         max: u32,
         lease: Duration,
+    ) -> Result<Vec<OutboxRow>, Error> {
+        self.outbox_claim_filtered(endpoints, which, max, lease, &ClaimFilter::ALL).await
+    }
+    /// Like [`Self::outbox_claim`], for some destinations and up to a size.
+    async fn outbox_claim_filtered(
+        &self,
+        endpoints: &[EndpointName],
+        which: Try,
+        max: u32,
+        lease: Duration,
+        filter: &ClaimFilter,
     ) -> Result<Vec<OutboxRow>, Error>;
     async fn outbox_sent(&self, ids: &[i64]) -> Result<(), Error>;
     /// Ends claims of a relay that will not send these rows now. Only while the claims last: after that they may be another relay's.

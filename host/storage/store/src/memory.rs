@@ -21,7 +21,7 @@ use sprag_core::{
 };
 
 use crate::{
-    ActionRefused, Answer, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question, Records,
+    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question, Records,
     Retention, Try, Versioned, Written, clock,
     lease::{Leased, Leases},
     query,
@@ -129,14 +129,15 @@ impl Purge for MemoryStore {
 
 #[async_trait]
 impl Outbox for MemoryStore {
-    async fn outbox_claim(
+    async fn outbox_claim_filtered(
         &self,
         endpoints: &[EndpointName],
         which: Try,
         max: u32,
         lease: Duration,
+        filter: &ClaimFilter,
     ) -> Result<Vec<OutboxRow>, Error> {
-        self.call(|tables, now| tables.outbox_claim(endpoints, which, max, now, lease))
+        self.call(|tables, now| tables.outbox_claim(endpoints, which, max, now, lease, filter))
     }
 
     async fn outbox_sent(&self, ids: &[i64]) -> Result<(), Error> {

@@ -5,7 +5,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 use sprag_core::{
     effect::StoreWrite,
     ids::EndpointName,
-    message::Message,
+    message::{Body, Message},
     run::{Outgoing, UnitOfWork},
     time::Timestamp,
 };
@@ -15,7 +15,7 @@ use super::{
     sample::{self, sends, write},
 };
 use sprag_store::{
-    OutboxRow, Try,
+    ClaimFilter, Destinations, OutboxRow, Try,
     query::{OutboxSize, Page},
 };
 
@@ -203,6 +203,32 @@ pub async fn a_relay_gets_rows_of_its_endpoints_only(store: &Subject) {
     assert_eq!(of(Vec::new()).await, [""; 0]);
     assert_eq!(of(vec![other.clone()]).await, ["2"], "another endpoint's row does not hold it");
     assert_eq!(of(vec![sample::endpoint(), other]).await, ["1"]);
+}
+
+pub async fn a_claim_keeps_to_its_destinations_and_bytes(store: &Subject) {
+    let mut rows = sends(&[
+        ("a", Some("s"), "1"),
+        ("b", Some("s"), "2"),
+        ("b", None, "3"),
+        ("b", None, "4"),
+        ("a", None, "5"),
+        ("c", None, "6"),
+    ]);
+    for outgoing in &mut rows.unit.outgoing {
+        outgoing.message.body = Body::Data(vec![0; 10_000].into());
+    }
+    write(store, rows).await;
+    for (destinations, bytes, expected) in [
+        (Destinations::Only(vec![]), u32::MAX, &[][..]),
+        (Destinations::Except(vec!["a".into()]), 15_000, &["2", "3"]),
+        (Destinations::Only(vec!["a".into(), "c".into()]), 1, &["1"]),
+        (Destinations::Only(vec!["c".into()]), u32::MAX, &["6"]),
+        (Destinations::Except(vec![]), u32::MAX, &["4", "5"]),
+    ] {
+        let filter = ClaimFilter { destinations, bytes };
+        let rows = store.outbox_claim_filtered(&[sample::endpoint()], Try::First, 10, LONG, &filter).await;
+        assert_eq!(ids(&rows.expect("the claim succeeds")), expected, "{filter:?}");
+    }
 }
 
 /// There is no order without a session: one failing message does not hold the others.

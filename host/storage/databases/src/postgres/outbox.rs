@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprag_core::ids::EndpointName;
-use sprag_store::Try;
+use sprag_store::{ClaimFilter, Try};
 
 use super::{
     connections::{Around, Connection, Step},
@@ -20,11 +20,13 @@ const CLAIM_LOCK: i64 = 0x73_70_72_61_67_00_00_02;
 const CLAIM: &str = concat!(
     "WITH clock AS (SELECT ",
     now!(),
-    " AS now), due AS (SELECT o.id FROM sprag_outbox o CROSS JOIN clock c WHERE o.again_at <= c.now AND o.claimed_until <= c.now \
-     AND o.endpoint = ANY($3::text[]) AND (o.tries > 0) = $4 \
+    " AS now), due AS (SELECT o.id, octet_length(o.header)::bigint + octet_length(o.body) AS size \
+     FROM sprag_outbox o CROSS JOIN clock c WHERE o.again_at <= c.now AND o.claimed_until <= c.now \
+     AND o.endpoint = ANY($3::text[]) AND (o.tries > 0) = $4 AND (o.entity = ANY($5::text[])) = $6 \
      AND NOT EXISTS (SELECT 1 FROM sprag_outbox p WHERE o.lane IS NOT NULL AND p.lane = o.lane AND p.id < o.id AND p.endpoint = ANY($3::text[]) \
-     AND (p.again_at IS NULL OR p.again_at > c.now OR p.claimed_until > c.now OR p.tries > 0 OR o.tries > 0)) ORDER BY o.id LIMIT $1) \
-     UPDATE sprag_outbox o SET claimed_until = c.now + $2 FROM due, clock c WHERE o.id = due.id \
+     AND (p.again_at IS NULL OR p.again_at > c.now OR p.claimed_until > c.now OR p.tries > 0 OR o.tries > 0)) ORDER BY o.id LIMIT $1), \
+     sized AS (SELECT id, sum(size) OVER (ORDER BY id) - size AS before FROM due) \
+     UPDATE sprag_outbox o SET claimed_until = c.now + $2 FROM sized, clock c WHERE o.id = sized.id AND sized.before < $7::bigint \
      RETURNING o.id",
 );
 /// Runs after the claim has committed: a frozen host must not hold its lock while the server sends the bodies.
@@ -48,13 +50,24 @@ pub(crate) async fn claim(
     which: Try,
     max: u32,
     lease: Duration,
+    filter: &ClaimFilter,
 ) -> Result<Vec<Row>, Fault> {
     let lock = Step { sql: "SELECT pg_advisory_xact_lock($1)", values: vec![Box::new(CLAIM_LOCK)] };
     let endpoints: Vec<_> = endpoints.iter().map(Text).collect();
     let (max, is_retry) = (i64::from(max), which == Try::Again);
+    let (entities, are_included) = filter.destinations.names();
+    let entities: Vec<_> = entities.iter().map(Text).collect();
     let claim = Step {
         sql: CLAIM,
-        values: vec![Box::new(max), Box::new(millis(lease)), Box::new(endpoints), Box::new(is_retry)],
+        values: vec![
+            Box::new(max),
+            Box::new(millis(lease)),
+            Box::new(endpoints),
+            Box::new(is_retry),
+            Box::new(entities),
+            Box::new(are_included),
+            Box::new(i64::from(filter.bytes)),
+        ],
     };
     let claimed = connection.together(Around::Both, &[lock, claim]).await?.remove(1);
     let ids = claimed.iter().map(|row| row.try_get(0)).collect::<Result<Vec<i64>, _>>()?;

@@ -24,8 +24,8 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question, Records,
-    Retention, Sql, Try, Versioned, Written,
+    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question,
+    Records, Retention, Sql, Try, Versioned, Written,
     lease::{Leased, Leases},
     query::{self, Listing, Page},
     race::ActionSnapshot,
@@ -208,8 +208,9 @@ implement! { Purge(link)
 }
 
 implement! { Outbox(link)
-    outbox_claim(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration) -> Vec<OutboxRow> = {
-        let rows = dialect!(link, outbox::claim(&endpoints, which, max, lease))?;
+    outbox_claim_filtered(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration, filter: &ClaimFilter)
+        -> Vec<OutboxRow> = {
+        let rows = dialect!(link, outbox::claim(&endpoints, which, max, lease, &filter))?;
         outbox::decode_claimed(link, rows).await
     };
     outbox_sent(ids: &[i64]) -> () = sql!(link.execute(outbox::SENT, ids)).map(drop);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprag_core::ids::EndpointName;
-use sprag_store::{Error, Try};
+use sprag_store::{ClaimFilter, Error, Try};
 
 use super::{
     connections::Connection,
@@ -21,7 +21,7 @@ use crate::common::{
 /// that are due, and in each lane none behind one that is claimed, failing or poison. One that has failed comes behind none. The second list of endpoints
 /// keeps rows that another relay sends from holding up this one's. Only ids are given back: an answer that a host does not take must not fill the line
 /// before the transaction has ended.
-fn claim_sql(endpoints: &str, which: Try) -> String {
+fn claim_sql(endpoints: &str, entities: &str, which: Try) -> String {
     let tries = match which {
         Try::First => "o.tries = 0",
         Try::Again => "o.tries > 0",
@@ -30,10 +30,13 @@ fn claim_sql(endpoints: &str, which: Try) -> String {
     format!(
         "UPDATE #gate SET passed = {now} WHERE slot = {slot}; \
          UPDATE #outbox SET claimed_until = (SELECT passed FROM #gate WHERE slot = {slot}) + ? OUTPUT inserted.id WHERE id IN \
-         (SELECT TOP (?) o.id FROM #outbox AS o INNER JOIN #gate AS g ON g.slot = {slot} \
-         WHERE o.again_at <= g.passed AND o.claimed_until <= g.passed AND o.endpoint_key IN {endpoints} AND {tries} \
+         (SELECT s.id FROM (SELECT d.id, SUM(d.bytes) OVER (ORDER BY d.id) - d.bytes AS earlier FROM \
+         (SELECT TOP (?) o.id, CAST(DATALENGTH(o.header) AS bigint) + DATALENGTH(o.body) AS bytes \
+         FROM #outbox AS o INNER JOIN #gate AS g ON g.slot = {slot} \
+         WHERE o.again_at <= g.passed AND o.claimed_until <= g.passed AND o.endpoint_key IN {endpoints} AND {tries}{entities} \
          AND NOT EXISTS (SELECT 1 FROM #outbox AS p WHERE p.lane = o.lane AND p.id < o.id AND p.endpoint_key IN {endpoints} \
-         AND (p.again_at IS NULL OR p.again_at > g.passed OR p.claimed_until > g.passed OR p.tries > 0 OR o.tries > 0)) ORDER BY o.id);"
+         AND (p.again_at IS NULL OR p.again_at > g.passed OR p.claimed_until > g.passed OR p.tries > 0 OR o.tries > 0)) ORDER BY o.id) AS d) AS s \
+         WHERE s.earlier < ?);"
     )
 }
 
@@ -56,8 +59,10 @@ pub(crate) async fn claim(
     which: Try,
     max: u32,
     lease: Duration,
+    filter: &ClaimFilter,
 ) -> Result<Vec<Row>, Fault> {
-    if endpoints.is_empty() || max == 0 {
+    let (entities, are_included) = filter.destinations.names();
+    if endpoints.is_empty() || max == 0 || (are_included && entities.is_empty()) {
         return Ok(Vec::new());
     }
     if endpoints.len() > rows_together(2) {
@@ -66,7 +71,14 @@ pub(crate) async fn claim(
     let names = connection.names();
     let mut script = Script::new(&names);
     let endpoints = script.hashes(endpoints.iter().map(|name| digest_key(name.as_str()).into()));
-    script.add(&claim_sql(&endpoints, which), vec![millis(lease).into(), i64::from(max).into()]);
+    let entities = if entities.is_empty() {
+        String::new()
+    } else {
+        let operator = if are_included { "IN" } else { "NOT IN" };
+        format!(" AND o.entity {operator} {}", script.list(entities.iter().map(|name| name.as_str().into())))
+    };
+    let values = vec![millis(lease).into(), i64::from(max).into(), i64::from(filter.bytes).into()];
+    script.add(&claim_sql(&endpoints, &entities, which), values);
     let ids = connection.rows(script.in_one_transaction()).await?;
     let ids = ids.iter().map(|row| number(row, 0)).collect::<Result<Vec<_>, _>>()?;
     driver::rows(connection, CLAIMED, vec![ids.into()]).await

@@ -50,7 +50,7 @@ use sprag_core::{
 
 use super::Inbox;
 use crate::{
-    ActionRefused, Answer, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Store, Try, Versioned,
+    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Store, Try, Versioned,
     Written,
     query::{self, Listing, Page},
     race::ActionSnapshot,
@@ -234,7 +234,8 @@ forward! { Purge {
 }
 
 forward! { Outbox {}
-    outbox_claim(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration) -> Vec<OutboxRow>;
+    outbox_claim_filtered(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration, filter: &ClaimFilter)
+        -> Vec<OutboxRow>;
     outbox_sent(ids: &[i64]) -> ();
     outbox_release(ids: &[i64]) -> ();
     outbox_failed(ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> ();

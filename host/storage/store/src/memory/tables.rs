@@ -18,7 +18,7 @@ use sprag_core::{
 };
 
 use crate::{
-    ActionRefused, Answer, Error, EventOwner, EventPurge, NewAction, OutboxRow, Question, Retention, StoredOutcome,
+    ActionRefused, Answer, ClaimFilter, Error, EventOwner, EventPurge, NewAction, OutboxRow, Question, Retention, StoredOutcome,
     Try, Versioned, Written,
     query::AuditEntry,
     race::{self, ActionSnapshot, Rivals},
@@ -353,12 +353,16 @@ impl Tables {
         max: u32,
         now: Timestamp,
         lease: Duration,
+        filter: &ClaimFilter,
     ) -> Vec<OutboxRow> {
         let (mut seen, mut held): (HashSet<(EntityName, SessionId)>, HashSet<_>) = Default::default();
-        let mut claimed = Vec::new();
+        let (mut claimed, mut bytes) = (Vec::new(), 0);
         for (id, row) in self.outbox.iter_mut().filter(|(_, row)| endpoints.contains(&row.endpoint)) {
-            if claimed.len() == max as usize {
+            if claimed.len() == max as usize || bytes >= filter.bytes as usize {
                 break;
+            }
+            if !filter.destinations.includes(row.entity.as_str()) {
+                continue;
             }
             let place = row.message.session_id.clone().map(|session| (row.entity.clone(), session));
             if place.as_ref().is_some_and(|place| held.contains(place)) {
@@ -377,6 +381,7 @@ impl Tables {
             }
             if due && has_failed == (which == Try::Again) && (is_oldest || !has_failed) {
                 row.standing = Standing::Claimed { until: now.after(lease) };
+                bytes += row.message.body.len() + sprag_core::limits::header_size(&row.message);
                 claimed.push(OutboxRow {
                     id: *id,
                     endpoint: row.endpoint.clone(),
