@@ -1,4 +1,4 @@
-//! Repairs incoming frames that lapin cannot parse.
+//! Measures incoming frames, and repairs those that lapin cannot parse.
 //!
 //! RabbitMQ forwards any bytes in ids, header names and routing keys, but lapin closes the connection unless they are
 //! UTF-8. One such message would be redelivered forever and stop its queue.
@@ -11,9 +11,11 @@ pub(crate) const UNREADABLE: &str = "unreadable-properties";
 
 const METHOD: u8 = 1;
 const HEADER: u8 = 2;
+const BODY: u8 = 3;
 /// Type, channel and payload size.
 const PREFIX: usize = 7;
 const END: u8 = 0xce;
+pub(crate) const HEARTBEAT: [u8; 8] = [8, 0, 0, 0, 0, 0, 0, END];
 /// Class, weight and body size precede the properties.
 const PROPERTIES: usize = PREFIX + 12;
 const BASIC_DELIVER: [u8; 4] = [0, 60, 0, 60];
@@ -24,6 +26,9 @@ const MAX_FRAME: usize = 1 << 20;
 pub(crate) fn repair_next(buffer: &mut BytesMut) -> Option<usize> {
     let &[kind, _, _, a, b, c, d] = buffer.first_chunk::<PREFIX>()?;
     let length = (u32::from_be_bytes([a, b, c, d]) as usize).saturating_add(PREFIX + 1);
+    if kind == HEADER && buffer.len() < PROPERTIES.min(length) {
+        return None;
+    }
     if !matches!(kind, METHOD | HEADER) || length > MAX_FRAME {
         return Some(length);
     }
@@ -42,6 +47,25 @@ pub(crate) fn repair_next(buffer: &mut BytesMut) -> Option<usize> {
         return Some(repaired_length);
     }
     Some(length)
+}
+
+/// The part of a message that a frame carries, in bytes.
+pub(crate) enum Content {
+    Header { properties: u64, body: u64 },
+    Body(u64),
+}
+
+/// Describes the frame for which [`repair_next`] has returned `length`.
+pub(crate) fn content(buffer: &[u8], length: usize) -> Option<Content> {
+    let after = |start: usize| length.saturating_sub(start + 1) as u64;
+    match *buffer.first()? {
+        HEADER => {
+            let body = u64::from_be_bytes(*buffer.get(..PROPERTIES)?.last_chunk()?);
+            Some(Content::Header { properties: after(PROPERTIES), body })
+        }
+        BODY => Some(Content::Body(after(PREFIX))),
+        _ => None,
+    }
 }
 
 /// The last argument of `basic.deliver`, after consumer tag, delivery tag, redelivered flag and exchange.

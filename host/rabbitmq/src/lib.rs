@@ -5,9 +5,11 @@
 
 mod connection;
 mod error;
+mod exclusion;
 mod frames;
 pub mod mapping;
 mod options;
+mod oversized;
 mod publisher;
 mod socket;
 mod source;

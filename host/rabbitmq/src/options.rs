@@ -10,35 +10,54 @@ use sprag_core::{
 
 use crate::mapping::RoutingKey;
 
-/// An `amqp://` or `amqps://` URL. `Display` and `Debug` omit the credentials.
+const FORM: &str =
+    "expected amqp[s]://USER:PASSWORD@HOST:PORT[,HOST:PORT...]/VHOST, with special characters percent-encoded";
+
+/// An `amqp://` or `amqps://` URL with one or more hosts. `Display` and `Debug` omit the credentials.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Url(pub(crate) AMQPUri);
+pub struct Url(pub(crate) Vec<AMQPUri>);
 
 impl Url {
     /// The error never quotes `text`.
     pub fn parse(text: &str) -> Result<Self, String> {
-        const FORM: &str = "expected amqp[s]://USER:PASSWORD@HOST:PORT/VHOST, with special characters percent-encoded";
         let text = text.trim();
-        let rest = text.strip_prefix("amqp://").or_else(|| text.strip_prefix("amqps://")).ok_or(FORM)?;
+        let (scheme, rest) = text.split_once("://").filter(|(it, _)| matches!(*it, "amqp" | "amqps")).ok_or(FORM)?;
+        if rest.contains("amqp://") || rest.contains("amqps://") {
+            return Err(format!("list all hosts in one URL; {FORM}"));
+        }
+        let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         // An unescaped delimiter in a password would turn parts of it into the port and virtual host, which are logged.
-        if rest.split_once(['/', '?', '#']).is_some_and(|(_, tail)| tail.contains('@')) {
+        if tail.contains('@') {
             return Err(FORM.to_owned());
         }
-        let mut uri: AMQPUri = text.parse().map_err(|error| format!("{error}; {FORM}"))?;
-        // Most clients read a trailing slash as the default virtual host.
-        if uri.vhost.is_empty() {
-            uri.vhost.push('/');
-        }
-        Ok(Self(uri))
+        let (login, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+        let parse = |host: &str| {
+            if host.trim().is_empty() && hosts.contains(',') {
+                return Err(format!("a host is empty; {FORM}"));
+            }
+            let text = format!("{scheme}://{login}{}{tail}", host.trim());
+            let mut uri: AMQPUri = text.parse().map_err(|error| format!("{error}; {FORM}"))?;
+            // Most clients read a trailing slash as the default virtual host.
+            if uri.vhost.is_empty() {
+                uri.vhost.push('/');
+            }
+            Ok(uri)
+        };
+        hosts.split(',').map(parse).collect::<Result<_, _>>().map(Self)
     }
+}
+
+/// `HOST:PORT`.
+pub(crate) fn host_and_port(AMQPUri { authority, .. }: &AMQPUri) -> String {
+    let (open, close) = if authority.host.contains(':') { ("[", "]") } else { ("", "") };
+    format!("{open}{}{close}:{}", authority.host, authority.port)
 }
 
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let AMQPUri { scheme, authority, vhost, .. } = &self.0;
-        let (open, close) = if authority.host.contains(':') { ("[", "]") } else { ("", "") };
-        let vhost = if vhost == "/" { "" } else { vhost };
-        write!(f, "{scheme}://{open}{}{close}:{}/{vhost}", authority.host, authority.port)
+        let AMQPUri { scheme, vhost, .. } = &self.0[0];
+        let hosts: Vec<_> = self.0.iter().map(host_and_port).collect();
+        write!(f, "{scheme}://{}/{}", hosts.join(","), if vhost == "/" { "" } else { vhost })
     }
 }
 
@@ -76,6 +95,10 @@ pub struct SourceOptions {
     pub prefetch: u16,
     /// Consuming pauses while `target` has this many active messages.
     pub max_backlog: u64,
+    /// Of the body and the properties together. Larger messages move to a side queue.
+    pub max_message_size: u64,
+    /// The type with which the side queue is created.
+    pub queue_type: String,
     /// `None`: the messages have no order to preserve.
     pub session_from: Option<Selector>,
     pub formats: FormatConfig,
@@ -91,10 +114,14 @@ mod tests {
             ("amqp://app:s3cret@mq", "amqp://mq:5672/"),
             ("amqps://app:s3cret@[::1]/", "amqps://[::1]:5671/"),
             ("amqp://app:s3cret%2F@mq:1/shop\n", "amqp://mq:1/shop"),
+            ("amqp://app:a,s3cret@a,[::1]:2, c:3/shop?connection_timeout=9", "amqp://a:5672,[::1]:2,c:3/shop"),
         ] {
             assert_eq!(format!("{:?}", Url::parse(text).unwrap()), shown);
         }
-        for text in ["s3cret://mq", "amqp://app:12/s3cret@mq", "amqp://app:s3cret", "amqp://app:s3cret@mq:x"] {
+        for text in ["s3cret://mq", "amqp://app:12/s3cret@mq", "amqp://app:s3cret", "amqp://app:s3cret@mq:x"]
+            .into_iter()
+            .chain(["amqp://app:s3cret@a,", "amqp://app:s3cret@a,amqp://app:s3cret@b", "amqp://a/v amqp://b/v"])
+        {
             assert!(!Url::parse(text).unwrap_err().contains("s3cret"));
         }
     }

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use lapin::{
     Channel, Confirmation,
-    options::{BasicPublishOptions, ConfirmSelectOptions},
+    options::{BasicPublishOptions, BasicQosOptions, ConfirmSelectOptions},
     protocol::basic::gen_properties,
 };
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use tokio::{
 
 use crate::{
     Broker, DestinationOptions, Error, Status,
-    connection::{Connection, RECONNECT, short},
+    connection::{Connection, RECONNECT, request, short},
     mapping::{self, Outbound},
 };
 
@@ -32,7 +32,7 @@ const STALLED: Duration = Duration::from_secs(2);
 const STATUS_POLL: Duration = Duration::from_millis(200);
 /// The bytes of a content header frame other than the properties.
 const HEADER_OVERHEAD: u64 = 20;
-const BLOCKED: &str = "RabbitMQ has blocked publishing because of a memory or disk alarm";
+pub(crate) const BLOCKED: &str = "RabbitMQ has blocked publishing because of a memory or disk alarm";
 
 struct ChannelPool {
     connection: Connection,
@@ -136,6 +136,25 @@ impl Destination {
         }
         let reason = if self.is_blocked() { BLOCKED } else { "RabbitMQ is not confirming messages" };
         Err(SendError::Unavailable(reason.to_owned()))
+    }
+
+    /// Makes a round trip on the publishing connection. Every error is `Unavailable`.
+    pub async fn probe(&self) -> Result<(), SendError> {
+        let round_trip = async {
+            let pool = self.pool().await?;
+            if self.is_blocked() {
+                return Err(Error::Unavailable(BLOCKED.to_owned()));
+            }
+            let channel = pool.take().await?;
+            channel.basic_qos(0, BasicQosOptions::default()).await?;
+            pool.idle.lock().push(channel);
+            Ok(())
+        };
+        request(round_trip).await.map_err(|error| {
+            // The connection was at fault, so the destination does not count as stalled afterwards.
+            *self.waiting_since.lock() = None;
+            SendError::Unavailable(error.to_string())
+        })
     }
 
     fn is_blocked(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The stream under a lapin connection. It adds what lapin lacks: backpressure on reads, and an immediate abort.
 
 use std::{
+    collections::VecDeque,
     io,
     net::SocketAddr,
     os::fd::{AsFd, AsRawFd},
@@ -17,17 +18,25 @@ use async_compat::Compat;
 use async_rs::{Tokio, traits::Reactor};
 use bytes::{Buf as _, BytesMut};
 use futures_util::{Stream, task::AtomicWaker};
+use parking_lot::Mutex;
 use sprag_http::connect::Wire;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
-use crate::frames;
+use crate::frames::{self, Content, HEARTBEAT};
 
 const READ_SIZE: usize = 64 << 10;
+
+/// The messages that lapin has begun to receive and the consumer has not taken.
+struct ReadAhead {
+    limit: u64,
+    sizes: VecDeque<u64>,
+    total: u64,
+}
 
 /// Controls a [`Socket`] that lapin's I/O thread owns.
 pub(crate) struct SocketControl {
     bytes_read: AtomicU64,
-    read_limit: AtomicU64,
+    read_ahead: Mutex<Option<ReadAhead>>,
     is_aborted: AtomicBool,
     reader: AtomicWaker,
 }
@@ -37,12 +46,23 @@ impl SocketControl {
         self.bytes_read.load(SeqCst)
     }
 
-    /// Reading pauses after this many more bytes.
-    pub(crate) fn allow(&self, bytes: u64) {
-        let previous = self.read_limit.swap(self.bytes_read().saturating_add(bytes), SeqCst);
-        if self.bytes_read() >= previous {
+    /// Reading pauses between messages while those not yet taken have `limit` bytes. Counting starts with this call.
+    pub(crate) fn limit_read_ahead(&self, limit: Option<u64>) {
+        *self.read_ahead.lock() = limit.map(|limit| ReadAhead { limit, sizes: VecDeque::new(), total: 0 });
+        self.reader.wake();
+    }
+
+    /// Takes the oldest message out of the read-ahead, and returns the size of its properties and body.
+    pub(crate) fn take_message(&self) -> Option<u64> {
+        let mut guard = self.read_ahead.lock();
+        let ahead = guard.as_mut()?;
+        let (size, was_full) = (ahead.sizes.pop_front()?, ahead.total >= ahead.limit);
+        ahead.total = ahead.total.saturating_sub(size);
+        drop(guard);
+        if was_full {
             self.reader.wake();
         }
+        Some(size)
     }
 
     /// Fails all further reads and writes, which ends the I/O thread and closes the socket.
@@ -62,25 +82,63 @@ pub(crate) struct Socket {
     buffer: BytesMut,
     /// The bytes of the current frame that lapin has yet to read.
     frame_rest: usize,
+    /// The bytes of the current message's body in frames that have not begun.
+    body_rest: u64,
+    /// A pause hides the broker's heartbeats, so lapin gets one for each of its own writes. Otherwise it would
+    /// disconnect.
+    owes_heartbeat: bool,
 }
 
 impl Socket {
     pub(crate) fn new(stream: Box<dyn Wire>) -> (Self, Arc<SocketControl>) {
         let control = Arc::new(SocketControl {
             bytes_read: 0.into(),
-            read_limit: u64::MAX.into(),
+            read_ahead: Mutex::new(None),
             is_aborted: false.into(),
             reader: AtomicWaker::new(),
         });
-        (Self { stream, control: Arc::clone(&control), buffer: BytesMut::new(), frame_rest: 0 }, control)
+        (
+            Self {
+                stream,
+                control: Arc::clone(&control),
+                buffer: BytesMut::new(),
+                frame_rest: 0,
+                body_rest: 0,
+                owes_heartbeat: false,
+            },
+            control,
+        )
+    }
+
+    /// A message is always read to its end, because lapin delivers only whole ones.
+    fn is_paused(&self) -> bool {
+        (self.frame_rest, self.body_rest) == (0, 0)
+            && self.control.read_ahead.lock().as_ref().is_some_and(|ahead| ahead.total >= ahead.limit)
+    }
+
+    fn begin_frame(&mut self) {
+        let Some(length) = frames::repair_next(&mut self.buffer) else { return };
+        self.frame_rest = length;
+        match frames::content(&self.buffer, length) {
+            Some(Content::Header { properties, body }) => {
+                self.body_rest = body;
+                if let Some(ahead) = &mut *self.control.read_ahead.lock() {
+                    let size = properties.saturating_add(body);
+                    ahead.sizes.push_back(size);
+                    ahead.total = ahead.total.saturating_add(size);
+                }
+            }
+            Some(Content::Body(bytes)) => self.body_rest = self.body_rest.saturating_sub(bytes),
+            None => {}
+        }
     }
 
     /// Returns whether there were bytes to copy.
     fn copy_frames(&mut self, out: &mut ReadBuf<'_>) -> bool {
         let before = out.remaining();
         loop {
-            if self.frame_rest == 0 {
-                self.frame_rest = frames::repair_next(&mut self.buffer).unwrap_or(0);
+            if self.frame_rest == 0 && !self.is_paused() {
+                self.begin_frame();
             }
             let count = self.frame_rest.min(self.buffer.len()).min(out.remaining());
             if count == 0 {
@@ -98,9 +156,17 @@ impl AsyncRead for Socket {
         let this = self.get_mut();
         this.control.reader.register(context.waker());
         this.control.ensure_open()?;
-        while out.remaining() > 0 && !this.copy_frames(out) {
-            if this.control.bytes_read() >= this.control.read_limit.load(SeqCst) {
+        while out.remaining() > 0 {
+            // Checked first: a pause that ends during `copy_frames` could leave a whole frame in the buffer.
+            if this.is_paused() {
+                if out.remaining() >= HEARTBEAT.len() && std::mem::take(&mut this.owes_heartbeat) {
+                    out.put_slice(&HEARTBEAT);
+                    break;
+                }
                 return Poll::Pending;
+            }
+            if this.copy_frames(out) {
+                break;
             }
             this.buffer.reserve(READ_SIZE);
             let count = ready!(pin!(this.stream.read_buf(&mut this.buffer)).poll(context))?;
@@ -116,6 +182,10 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.control.ensure_open()?;
+        if self.is_paused() {
+            self.owes_heartbeat = true;
+            self.control.reader.wake();
+        }
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -168,17 +238,21 @@ mod tests {
 
     #[tokio::test]
     async fn reads_pause_at_the_allowance_and_fail_after_an_abort() {
-        const HEARTBEAT: [u8; 8] = [8, 0, 0, 0, 0, 0, 0, 0xce];
-        let (client, mut server) = tokio::io::duplex(64);
+        // Two bytes of property flags, and a body of two bytes in two frames.
+        const HEADER: &[u8] = &[2, 0, 1, 0, 0, 0, 14, 0, 60, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0xce];
+        const BODY: &[u8] = &[3, 0, 1, 0, 0, 0, 1, b'x', 0xce];
+        let message = [HEADER, BODY, BODY].concat();
+        let (client, mut server) = tokio::io::duplex(1024);
         let (mut socket, control) = Socket::new(Box::new(client));
-        let mut frame = [0; 8];
-        control.allow(8);
-        server.write_all(&HEARTBEAT).await.unwrap();
-        socket.read_exact(&mut frame).await.unwrap();
-        server.write_all(&HEARTBEAT).await.unwrap();
+        let mut frame = vec![0; 1024];
+        control.limit_read_ahead(Some(1));
+        server.write_all(&message.repeat(3)).await.unwrap();
+        assert_eq!(socket.read(&mut frame).await.unwrap(), message.len());
         assert!(socket.read(&mut frame).now_or_never().is_none());
-        let (read, ()) = tokio::join!(socket.read(&mut frame), async { control.allow(8) });
-        assert_eq!((read.unwrap(), frame), (8, HEARTBEAT));
+        socket.write_all(&HEARTBEAT).await.unwrap();
+        assert_eq!(socket.read(&mut frame).await.unwrap(), HEARTBEAT.len());
+        let (read, size) = tokio::join!(socket.read(&mut frame), async { control.take_message() });
+        assert_eq!((&frame[..read.unwrap()], size), (&message[..], Some(4)));
         let (read, ()) = tokio::join!(socket.read(&mut frame), async { control.abort() });
         assert!(read.is_err() && socket.write(&HEARTBEAT).await.is_err());
     }

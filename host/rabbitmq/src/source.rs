@@ -1,10 +1,9 @@
 //! Moves the messages of a RabbitMQ queue into an engine: store a batch, then acknowledge it.
-//!
-//! The engine's lease selects the consuming host and fences its predecessor's writes. That alone does not preserve
-//! order, because a frozen predecessor still holds the oldest messages. The successor therefore also waits until
-//! RabbitMQ has disconnected the predecessor and requeued them.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Once, OnceLock},
+    time::Duration,
+};
 
 use futures_util::{
     FutureExt as _,
@@ -13,19 +12,23 @@ use futures_util::{
 use lapin::message::Delivery;
 use sprag_core::backoff::Backoff;
 use sprag_engine::{Feed, Inbound, Ingress, Rejection};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::{
+    task::{JoinError, JoinSet},
+    time::{Instant, sleep, timeout, timeout_at},
+};
 use tracing::{debug, info, warn};
 
 use crate::{
     Broker, Error, SourceOptions, Status,
     connection::{Connection, RECONNECT},
-    frames, mapping,
-    subscription::Subscription,
+    exclusion::Exclusion,
+    frames, mapping, oversized,
+    subscription::{Received, Subscription},
     topology,
 };
 
 /// Polling for the lease, the predecessor's departure and the backlog, and retries of the engine.
-const POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+pub(crate) const POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// The longest drain before a pause. It stays below one minute, the shortest `consumer_timeout` that RabbitMQ supports.
 const PAUSE_DRAIN: Duration = Duration::from_secs(30);
 const SHUTDOWN_DRAIN: Duration = Duration::from_secs(1);
@@ -33,13 +36,22 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Shutdown = Shared<BoxFuture<'static, ()>>;
 
+/// An oversized message, and the result of copying it to the side queue.
+type Moved = (Received, Result<(), Error>);
+
 pub struct Source {
-    pub broker: Broker,
-    pub options: SourceOptions,
-    pub status: Status,
+    pub(crate) broker: Broker,
+    pub(crate) options: SourceOptions,
+    pub(crate) status: Status,
+    first_priority: OnceLock<u8>,
+    priority_warning: Once,
 }
 
 impl Source {
+    pub fn new(broker: Broker, options: SourceOptions, status: Status) -> Self {
+        Self { broker, options, status, first_priority: OnceLock::new(), priority_warning: Once::new() }
+    }
+
     /// Runs until `shutdown` completes, and reconnects after every error.
     pub async fn run(self, ingress: Arc<dyn Ingress>, shutdown: BoxFuture<'static, ()>) {
         let (shutdown, mut backoff) = (shutdown.shared(), RECONNECT);
@@ -96,16 +108,29 @@ impl Source {
 
     async fn consume(&self, connection: &Connection, feed: &dyn Feed, shutdown: &Shutdown) -> Result<(), Error> {
         let SourceOptions { queue, prefetch, .. } = &self.options;
-        if until(shutdown, self.lock_queue(connection)).await.transpose()?.is_none() {
+        let Some(mut exclusion) = until(shutdown, Exclusion::acquire(self, connection)).await.transpose()? else {
             return Ok(());
-        }
+        };
         info!(queue, "{} is active on this host", self.status.name());
-        while let Some(mut room) = until(shutdown, self.wait_for_room(connection, feed)).await.transpose()? {
+        // At most one oversized message moves at a time, while the messages after it are stored.
+        let mut moves = JoinSet::new();
+        while let Some(mut room) =
+            until(shutdown, self.wait_for_room(connection, feed, &mut exclusion)).await.transpose()?
+        {
             let mut subscription = Subscription::open(connection, queue, *prefetch).await?;
             self.status.set_healthy();
-            while let Some(batch) = until(shutdown, subscription.next_batch()).await.transpose()? {
+            loop {
+                let batch = tokio::select! {
+                    biased;
+                    () = shutdown.clone() => break,
+                    Some(moved) = moves.join_next() => {
+                        self.record_move(feed, moved, &mut subscription).await?;
+                        continue;
+                    }
+                    batch = subscription.next_batch() => batch?,
+                };
                 room = room.saturating_sub(batch.len() as u64);
-                self.store(feed, batch).await?;
+                self.accept(feed, batch, &mut subscription, &mut moves).await?;
                 if room == 0 {
                     room = self.room(feed).await;
                 }
@@ -115,68 +140,95 @@ impl Source {
                 }
                 subscription.acknowledge().await?;
             }
+            self.finish_move(feed, &mut subscription, &mut moves).await?;
             // Prefetched messages are stored too. Holding them would trip `consumer_timeout`, and requeueing them would
             // count against a quorum queue's delivery limit.
             let began = Instant::now();
             while began.elapsed() < if shutdown.clone().now_or_never().is_some() { SHUTDOWN_DRAIN } else { PAUSE_DRAIN }
                 && let Some(batch) = subscription.remaining_batch().await?
             {
-                self.store(feed, batch).await?;
+                self.accept(feed, batch, &mut subscription, &mut moves).await?;
+                self.finish_move(feed, &mut subscription, &mut moves).await?;
             }
             subscription.close().await?;
         }
         Ok(())
     }
 
-    /// Excludes a predecessor that froze just before it subscribed, which the consumer count cannot reveal.
-    async fn lock_queue(&self, connection: &Connection) -> Result<(), Error> {
-        if self.options.session_from.is_none() {
-            return Ok(());
+    /// Stores the messages that are within the size limit, and starts to move the others.
+    async fn accept(
+        &self,
+        feed: &dyn Feed,
+        batch: Vec<Received>,
+        subscription: &mut Subscription<'_>,
+        moves: &mut JoinSet<Moved>,
+    ) -> Result<(), Error> {
+        let (fitting, oversized): (Vec<_>, _) =
+            batch.into_iter().partition(|it| it.size <= self.options.max_message_size);
+        if !fitting.is_empty() {
+            self.store(feed, fitting.into_iter().map(|it| self.convert(it.delivery)).collect()).await?;
         }
-        let (queue, mut backoff) = (&self.options.queue, POLL);
-        loop {
-            self.wait_for_other_consumers(connection).await?;
-            match topology::lock(connection, queue).await {
-                Err(Error::Locked(_)) => self.report_other_consumer(),
-                Err(Error::Refused(error)) => {
-                    warn!(queue, error, "cannot create the lock queue; see `sprag explain SPR0506`");
-                    return Ok(());
-                }
-                result => return result,
-            }
-            sleep(backoff.next_delay()).await;
-        }
-    }
-
-    async fn wait_for_other_consumers(&self, connection: &Connection) -> Result<(), Error> {
-        let (began, mut backoff) = (Instant::now(), POLL);
-        while self.options.session_from.is_some()
-            && topology::inspect_queue(connection, &self.options.queue).await?.consumers > 0
-        {
-            // RabbitMQ briefly counts a consumer whose channel has closed, including this host's own.
-            if began.elapsed() > Duration::from_millis(500) {
-                self.report_other_consumer();
-            }
-            sleep(backoff.next_delay()).await;
+        for received in oversized {
+            self.finish_move(feed, subscription, moves).await?;
+            subscription.hold(received.delivery.delivery_tag);
+            let (broker, options) = (self.broker.clone(), self.options.clone());
+            moves.spawn(async move {
+                let result = oversized::copy(&broker, &options, &received.delivery).await;
+                (received, result)
+            });
         }
         Ok(())
     }
 
-    fn report_other_consumer(&self) {
-        let queue = &self.options.queue;
-        self.status.set_problem(format!(
-            "queue {queue:?} has another consumer; to preserve order, waiting until it disconnects"
-        ));
+    async fn finish_move(
+        &self,
+        feed: &dyn Feed,
+        subscription: &mut Subscription<'_>,
+        moves: &mut JoinSet<Moved>,
+    ) -> Result<(), Error> {
+        match moves.join_next().await {
+            Some(moved) => self.record_move(feed, moved, subscription).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Stores the dead letter for an oversized message. If the message could not be moved, that is the whole message.
+    async fn record_move(
+        &self,
+        feed: &dyn Feed,
+        moved: Result<Moved, JoinError>,
+        subscription: &mut Subscription<'_>,
+    ) -> Result<(), Error> {
+        let (Received { delivery, size }, result) =
+            moved.map_err(|error| Error::Unavailable(format!("cannot move an oversized message: {error}")))?;
+        let side_queue = oversized::side_queue(&self.options);
+        let outcome = match &result {
+            Ok(()) => format!("it was moved to the RabbitMQ queue {side_queue:?}"),
+            Err(error) => format!("it is stored here because it could not be moved to {side_queue:?}: {error}"),
+        };
+        let rejection = oversized::rejection(size, &self.options, &outcome);
+        warn!(queue = self.options.queue, "{}", rejection.description);
+        let dead_letter = match result {
+            Ok(()) => oversized::notice(delivery, rejection),
+            Err(_) => Inbound { rejection: Some(rejection), ..self.convert(delivery) },
+        };
+        self.store(feed, vec![dead_letter]).await?;
+        subscription.end_hold().await
     }
 
     /// Returns how many messages may be stored, once this host can subscribe.
-    async fn wait_for_room(&self, connection: &Connection, feed: &dyn Feed) -> Result<u64, Error> {
+    async fn wait_for_room(
+        &self,
+        connection: &Connection,
+        feed: &dyn Feed,
+        exclusion: &mut Exclusion<'_>,
+    ) -> Result<u64, Error> {
         let mut backoff = POLL;
         loop {
             connection.ensure_connected()?;
             let room = self.room(feed).await;
             if room > 0 {
-                self.wait_for_other_consumers(connection).await?;
+                exclusion.wait_for_other_consumers().await?;
                 return Ok(room);
             }
             sleep(backoff.next_delay()).await;
@@ -194,8 +246,7 @@ impl Source {
     }
 
     /// Retries for as long as the lease lasts. Reconnecting instead would use up the messages' delivery limit.
-    async fn store(&self, feed: &dyn Feed, batch: Vec<Delivery>) -> Result<(), Error> {
-        let batch: Vec<Inbound> = batch.into_iter().map(|delivery| self.convert(delivery)).collect();
+    async fn store(&self, feed: &dyn Feed, batch: Vec<Inbound>) -> Result<(), Error> {
         let mut backoff = POLL;
         loop {
             match feed.store(batch.clone()).await {
@@ -211,6 +262,13 @@ impl Source {
 
     fn convert(&self, Delivery { exchange, routing_key, properties, data, .. }: Delivery) -> Inbound {
         let SourceOptions { session_from, formats, .. } = &self.options;
+        let priority = properties.priority().unwrap_or(0);
+        if session_from.is_some() && *self.first_priority.get_or_init(|| priority) != priority {
+            self.priority_warning.call_once(|| {
+                let advice = "RabbitMQ can reorder a session unless all its messages have the same priority";
+                warn!(queue = self.options.queue, "the queue has messages with different priorities; {advice}");
+            });
+        }
         let mut inbound = mapping::inbound(
             exchange.as_str(),
             routing_key.as_str(),

@@ -25,11 +25,17 @@ use crate::{
     socket::SocketControl,
 };
 
-/// How much the socket reads while earlier deliveries are being stored.
-const READ_AHEAD_BYTES: u64 = 8 << 20;
-const BATCH_BYTES: usize = 4 << 20;
+/// How much the socket reads while earlier deliveries are being stored. Each limit can be exceeded by one message.
+const READ_AHEAD_BYTES: u64 = 4 << 20;
+const BATCH_BYTES: u64 = 4 << 20;
 /// After this much silence, the queue is probably empty.
 const IDLE: Duration = Duration::from_millis(200);
+
+pub(crate) struct Received {
+    pub(crate) delivery: Delivery,
+    /// Of the properties and the body.
+    pub(crate) size: u64,
+}
 
 pub(crate) struct Subscription<'a> {
     socket: &'a SocketControl,
@@ -40,6 +46,8 @@ pub(crate) struct Subscription<'a> {
     /// Delivery tags, which count from 1 on each channel.
     last_taken: u64,
     last_acknowledged: u64,
+    /// A delivery that acknowledgements skip.
+    held: Option<u64>,
 }
 
 impl<'a> Subscription<'a> {
@@ -47,22 +55,25 @@ impl<'a> Subscription<'a> {
         let channel = connection.channel().await?;
         request(channel.basic_qos(prefetch, BasicQosOptions::default())).await?;
         let socket = connection.socket();
-        socket.allow(READ_AHEAD_BYTES);
+        socket.limit_read_ahead(Some(READ_AHEAD_BYTES));
         let options = BasicConsumeOptions::default();
         let consumer = request(channel.basic_consume(short(queue)?, "".into(), options, FieldTable::default())).await?;
-        Ok(Self { socket, channel, consumer, prefetch, ready: VecDeque::new(), last_taken: 0, last_acknowledged: 0 })
+        Ok(Self {
+            socket,
+            channel,
+            consumer,
+            prefetch,
+            ready: VecDeque::new(),
+            last_taken: 0,
+            last_acknowledged: 0,
+            held: None,
+        })
     }
 
     /// Waits for one delivery and adds those that have arrived. Cancelling the call loses nothing.
-    pub(crate) async fn next_batch(&mut self) -> Result<Vec<Delivery>, Error> {
+    pub(crate) async fn next_batch(&mut self) -> Result<Vec<Received>, Error> {
         if self.ready.is_empty() {
-            let mut next = self.consumer.next().now_or_never();
-            if next.is_none() {
-                // One message can be larger than the allowance.
-                self.socket.allow(u64::MAX);
-                next = Some(self.consumer.next().await);
-            }
-            self.socket.allow(READ_AHEAD_BYTES);
+            let mut next = Some(self.consumer.next().await);
             while let Some(delivery) = next {
                 let cancelled = "RabbitMQ cancelled the consumer: the queue was deleted or is unavailable";
                 self.ready.push_back(delivery.ok_or_else(|| Error::Unavailable(cancelled.to_owned()))??);
@@ -75,15 +86,16 @@ impl<'a> Subscription<'a> {
             && batch.len() < usize::from(self.prefetch.div_ceil(2))
             && let Some(delivery) = self.ready.pop_front()
         {
-            bytes += delivery.data.len();
+            let size = self.socket.take_message().expect("the socket has counted every delivery");
+            bytes += size;
             self.last_taken = delivery.delivery_tag;
-            batch.push(delivery);
+            batch.push(Received { delivery, size });
         }
         Ok(batch)
     }
 
     /// The next batch, or `None` if no more deliveries are expected without an acknowledgement.
-    pub(crate) async fn remaining_batch(&mut self) -> Result<Option<Vec<Delivery>>, Error> {
+    pub(crate) async fn remaining_batch(&mut self) -> Result<Option<Vec<Received>>, Error> {
         while self.has_credit() {
             let before = self.socket.bytes_read();
             match tokio::time::timeout(IDLE, self.next_batch()).await {
@@ -99,23 +111,52 @@ impl<'a> Subscription<'a> {
         self.last_taken - self.last_acknowledged < u64::from(self.prefetch)
     }
 
-    /// Acknowledges all batches taken so far.
+    /// Acknowledges all batches taken so far, except a held delivery.
     pub(crate) async fn acknowledge(&mut self) -> Result<(), Error> {
-        if self.last_acknowledged < self.last_taken {
+        if let Some(held) = self.held {
+            for tag in (self.last_acknowledged + 1..=self.last_taken).filter(|tag| *tag != held) {
+                request(self.channel.basic_ack(tag, BasicAckOptions::default())).await?;
+            }
+        } else if self.last_acknowledged < self.last_taken {
             request(self.channel.basic_ack(self.last_taken, BasicAckOptions { multiple: true })).await?;
-            self.last_acknowledged = self.last_taken;
         }
+        self.last_acknowledged = self.last_taken;
         Ok(())
+    }
+
+    /// Keeps one delivery unacknowledged until [`Self::end_hold`].
+    pub(crate) fn hold(&mut self, tag: u64) {
+        self.held = Some(tag);
+    }
+
+    /// Acknowledges the held delivery if it was skipped. Otherwise the next acknowledgement covers it.
+    pub(crate) async fn end_hold(&mut self) -> Result<(), Error> {
+        match self.held.take().filter(|tag| *tag <= self.last_acknowledged) {
+            Some(tag) => request(self.channel.basic_ack(tag, BasicAckOptions::default())).await,
+            None => Ok(()),
+        }
     }
 
     /// Acknowledges all batches taken so far and returns other deliveries to the queue.
     pub(crate) async fn close(mut self) -> Result<(), Error> {
-        self.socket.allow(u64::MAX);
-        if !self.has_credit() {
-            request(self.channel.basic_cancel(self.consumer.tag(), BasicCancelOptions::default())).await?;
+        // The replies follow the deliveries in transit, which are discarded so that they do not pile up.
+        let (socket, mut consumer) = (self.socket, self.consumer.clone());
+        let discard = async {
+            while let Some(Ok(_)) = consumer.next().await {}
+            std::future::pending().await
+        };
+        socket.limit_read_ahead(None);
+        let close = async {
+            if !self.has_credit() {
+                request(self.channel.basic_cancel(self.consumer.tag(), BasicCancelOptions::default())).await?;
+            }
+            self.acknowledge().await?;
+            request(self.channel.close(REPLY_SUCCESS, "OK".into())).await
+        };
+        tokio::select! {
+            result = close => result,
+            never = discard => never,
         }
-        self.acknowledge().await?;
-        request(self.channel.close(REPLY_SUCCESS, "OK".into())).await
     }
 }
 

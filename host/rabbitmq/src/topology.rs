@@ -1,12 +1,13 @@
 //! Inspects and creates exchanges, queues and bindings. Existing ones are never changed or deleted.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use lapin::{
     ExchangeKind,
     options::{ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions},
     types::{AMQPValue, FieldTable},
 };
+use tokio::time::timeout;
 
 use crate::{
     Broker, Error,
@@ -15,6 +16,10 @@ use crate::{
 
 /// Practically unlimited. RabbitMQ 4 would drop a message after 20 requeues, and 3.10 does not accept -1.
 const DELIVERY_LIMIT: i32 = 1_000_000;
+/// A dead node keeps its lock queue, so there are spare ones for two dead nodes.
+const LOCK_SUFFIXES: [&str; 3] = ["sprag-lock", "sprag-lock-2", "sprag-lock-3"];
+/// A lock queue is empty, so it responds at once unless its node is down.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `kind` is RabbitMQ's name for the type. It matters only when the entity is created.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,8 +66,18 @@ pub struct QueueCounts {
     pub consumers: u32,
 }
 
+/// The state of a queue's lock queues.
+#[derive(Debug, Default)]
+pub struct Locks {
+    /// Whether a connected host has one. The ones after it are not inspected.
+    pub is_held: bool,
+    /// How many are on a node that is down.
+    pub dead: u32,
+    pub(crate) free: Option<String>,
+}
+
 /// A connection for administration.
-pub struct Client(Connection);
+pub struct Client(pub(crate) Connection);
 
 impl Client {
     pub async fn connect(broker: &Broker) -> Result<Self, Error> {
@@ -127,13 +142,20 @@ impl Client {
         }
     }
 
-    /// Whether a host holds the queue's lock, and so accounts for one consumer.
-    pub async fn is_locked(&self, queue: &str) -> Result<bool, Error> {
-        match inspect_queue(&self.0, &lock_name(queue)).await {
-            Ok(_) | Err(Error::Locked(_)) => Ok(true),
-            Err(Error::NotFound(_) | Error::Refused(_)) => Ok(false),
-            Err(error) => Err(error),
+    pub async fn locks(&self, queue: &str) -> Result<Locks, Error> {
+        let mut locks = Locks::default();
+        for name in LOCK_SUFFIXES.map(|suffix| format!("{queue}.{suffix}")) {
+            let (channel, passive) = (self.0.channel().await?, QueueDeclareOptions::default().passive());
+            let find = async { Ok(channel.queue_declare(short(&name)?, passive, FieldTable::default()).await?) };
+            match timeout(LOCK_TIMEOUT, find).await {
+                Ok(Ok(_) | Err(Error::Locked(_))) => return Ok(Locks { is_held: true, ..locks }),
+                Ok(Err(Error::NotFound(text))) if !text.contains("no queue") => locks.dead += 1,
+                Ok(Err(Error::NotFound(_) | Error::Refused(_))) => locks.free = locks.free.or(Some(name)),
+                Ok(Err(error)) => return Err(error),
+                Err(_) => locks.dead += 1,
+            }
         }
+        Ok(locks)
     }
 }
 
@@ -143,16 +165,10 @@ pub(crate) async fn inspect_queue(connection: &Connection, name: &str) -> Result
     Ok(QueueCounts { messages: queue.message_count(), consumers: queue.consumer_count() })
 }
 
-fn lock_name(queue: &str) -> String {
-    format!("{queue}.sprag-lock")
-}
-
 /// Takes a lock that lasts as long as the connection, in the form of an exclusive queue. An exclusive consumer would
 /// not do: quorum queues ignore that flag, and classic queues with a single active consumer refuse it.
-pub(crate) async fn lock(connection: &Connection, queue: &str) -> Result<(), Error> {
+pub(crate) async fn lock(connection: &Connection, name: &str) -> Result<(), Error> {
     let (channel, mut arguments) = (connection.channel().await?, FieldTable::default());
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("classic".into()));
-    request(channel.queue_declare(short(&lock_name(queue))?, QueueDeclareOptions::exclusive(), arguments))
-        .await
-        .map(drop)
+    request(channel.queue_declare(short(name)?, QueueDeclareOptions::exclusive(), arguments)).await.map(drop)
 }

@@ -10,15 +10,24 @@
 //!
 //! Consecutive rows of a lane leave in one send. If the broker refuses it, they are sent singly to find the poison row.
 //!
-//! Rows for a [`Sink`] leave singly. A sink can hang while the transport works, so the relay continues to claim rows
-//! while a slow batch is in progress.
+//! Each [`Target`] gets its own batches. One can hang while the others work, so the relay continues to claim rows while
+//! a slow batch is in progress. Rows for a target that this host cannot reach are left to the other hosts.
 //!
 //! What was sent is marked while others are sent, whatever has come together at a time. A crash in between sends it again, in its order and under the
 //! same ids.
 //!
 //! A broker that takes nothing now will take it later: that never makes a message poison. What it refuses for good does, after some tries.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+mod targets;
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use sprag_core::{
@@ -28,31 +37,35 @@ use sprag_core::{
     limits,
     message::property,
 };
-use sprag_store::{OutboxRow, Store, Try};
+use sprag_store::{ClaimFilter, OutboxRow, Store, Try};
 use sprag_transport::{Error, Transport};
 use tokio::{
     sync::{mpsc, watch},
-    task::JoinSet,
+    task::{self, JoinError, JoinSet},
     time::Instant,
 };
 use tracing::{error, warn};
 
+use self::targets::Target;
+pub(crate) use self::targets::Targets;
 use crate::{
     config::Named,
     signal::{Counters, CountersByEndpoint, Signals},
-    sink::{Sink, Sinks},
+    sink::Sinks,
     stop::{Stop, Wait},
     trace,
 };
 
 const BATCH: u32 = 100;
+/// A claim ends at this size. No more is claimed for a target while as much is being sent to it.
+const BATCH_BYTES: u32 = 4 << 20;
 /// Lanes that are sent at the same time.
 const SIDE_BY_SIDE: usize = 32;
 const POLL: Duration = Duration::from_secs(1);
 /// How long a claimed row is left to one relay.
 const LEASE: Duration = Duration::from_secs(30);
 const MIN_LEASE: Duration = Duration::from_secs(5);
-/// How long a batch with rows for a sink delays the next claim, and how many such batches may be in progress.
+/// How long a batch delays the next claim, and how many batches may be in progress for one sink.
 const SLOW_BATCH: Duration = Duration::from_millis(250);
 const MAX_SLOW_BATCHES: usize = 16;
 /// Failed tries after which a row that the broker refuses waits for an operator.
@@ -68,7 +81,7 @@ const TOLD_AGAIN: Duration = Duration::from_secs(60);
 pub(crate) struct Relay {
     pub(crate) store: Named<dyn Store>,
     pub(crate) transport: Arc<dyn Transport>,
-    pub(crate) sinks: Sinks,
+    pub(crate) targets: Targets,
     pub(crate) lease: Duration,
     /// Those whose messages leave through this transport.
     pub(crate) endpoints: Vec<EndpointName>,
@@ -101,6 +114,8 @@ impl Told {
 enum Became {
     Sent,
     Failed(Failure),
+    /// This host cannot reach the target, which is no fault of the row.
+    Unreachable(String),
     /// It was not tried.
     GivenBack,
 }
@@ -111,6 +126,39 @@ struct Failure {
     error: String,
     tries: u32,
     again: Option<Duration>,
+}
+
+/// The claimed rows for one target.
+struct Batch {
+    target: Arc<Target>,
+    claimed_at: Instant,
+    /// The claims were given up early, because the target is unreachable.
+    is_released: AtomicBool,
+}
+
+/// The batches in progress, with the index of their target and their bytes.
+#[derive(Default)]
+struct InFlight {
+    tasks: JoinSet<()>,
+    loads: HashMap<task::Id, (usize, usize)>,
+}
+
+impl InFlight {
+    fn has_room(&self, target: usize) -> bool {
+        let sizes = || self.loads.values().filter(|(index, _)| *index == target).map(|(_, bytes)| bytes);
+        let max_batches = if target == Targets::TRANSPORT { 1 } else { MAX_SLOW_BATCHES };
+        sizes().count() < max_batches && sizes().sum::<usize>() < BATCH_BYTES as usize
+    }
+
+    /// Waits for a batch to end. `None` if there is none.
+    async fn join_next(&mut self) -> Option<()> {
+        let ended = self.tasks.join_next_with_id().await?;
+        self.loads.remove(&ended.as_ref().map_or_else(JoinError::id, |(id, ())| *id));
+        if let Err(error) = ended {
+            error!(%error, "sending an outbox batch failed; its rows are sent when their claims expire");
+        }
+        Some(())
+    }
 }
 
 /// What will not mend itself. All else may, however long it takes.
@@ -141,10 +189,10 @@ fn lanes(rows: Vec<OutboxRow>) -> Vec<Vec<OutboxRow>> {
 }
 
 /// Runs without a session share a lane while it remains a single send.
-fn merge(mut lanes: Vec<Vec<OutboxRow>>) -> Vec<Vec<OutboxRow>> {
+fn merge(mut lanes: Vec<Vec<OutboxRow>>, target: &Target) -> Vec<Vec<OutboxRow>> {
     lanes.sort_by_key(|lane| lane[0].message.session_id.is_none().then(|| lane[0].entity.clone()));
     lanes.dedup_by(|next, lane| {
-        let fits = batch_len(lane.iter().chain(&*next)) == lane.len() + next.len();
+        let fits = target.accepts_batch(&lane[0]) && batch_len(lane.iter().chain(&*next)) == lane.len() + next.len();
         if fits {
             lane.append(next);
         }
@@ -158,11 +206,15 @@ fn batch_len<'a>(rows: impl Iterator<Item = &'a OutboxRow>) -> usize {
     let (mut first, mut bytes) = (None, 0);
     let fits = |row: &&'a OutboxRow| {
         let key = (&row.entity, &row.message.session_id, &row.message.partition_key);
-        bytes += row.message.body.len() + limits::header_size(&row.message);
+        bytes += size(row);
         let is_plain = row.tries == 0 && row.message.scheduled_for.is_none() && !is_for_source(row);
         is_plain && bytes <= SEND_BYTES && *first.get_or_insert(key) == key
     };
     rows.take_while(fits).count().max(1)
+}
+
+fn size(row: &OutboxRow) -> usize {
+    row.message.body.len() + limits::header_size(&row.message)
 }
 
 fn action_of(row: &OutboxRow) -> Option<ActionId> {
@@ -177,48 +229,59 @@ fn is_for_source(row: &OutboxRow) -> bool {
 impl Relay {
     /// Sends what was never tried, or what has failed. Each at its own pace, so that what cannot leave keeps nothing waiting that can.
     pub(crate) async fn run(self: Arc<Self>, which: Try, stop: Stop) {
-        let mut nudge = self.nudge.clone();
-        let mut batches = JoinSet::new();
+        // Both loops share the targets, so one of them watches for the end of outages.
+        let _watchers = (which == Try::First).then(|| self.targets.watch());
+        let (mut nudge, mut in_flight) = (self.nudge.clone(), InFlight::default());
         loop {
-            let claimed_at = Instant::now();
-            let goes_on = match self.store.outbox_claim(&self.endpoints, which, BATCH, self.lease).await {
-                Ok(rows) => {
-                    let full = rows.len() == BATCH as usize;
-                    if rows.iter().any(|row| self.sink(row).is_some()) {
-                        let relay = Arc::clone(&self);
-                        let mut batch = Box::pin(async move { relay.send(rows, claimed_at).await });
-                        if tokio::time::timeout(SLOW_BATCH, &mut batch).await.is_err() {
-                            batches.spawn(batch);
-                        }
-                    } else {
-                        self.send(rows, claimed_at).await;
-                    }
-                    full || self.is_late(claimed_at)
-                }
-                Err(error) => {
-                    if self.told.is_news(None) {
-                        warn!(%error, "cannot read the outbox; retrying");
-                    }
-                    false
-                }
-            };
-            let may_claim = batches.len() < MAX_SLOW_BATCHES;
+            let goes_on = self.claim_and_send(which, &mut in_flight).await;
             let wait = tokio::select! {
                 biased;
                 // The end of a batch makes the later rows of its sessions available.
-                Some(_) = batches.join_next() => Wait::Passed,
-                () = std::future::ready(()), if may_claim && goes_on => Wait::Passed,
-                wait = pause(which, &mut nudge, &stop), if may_claim => wait,
+                Some(()) = in_flight.join_next() => Wait::Passed,
+                () = std::future::ready(()), if goes_on => Wait::Passed,
+                wait = pause(which, &mut nudge, &stop) => wait,
             };
             if stop.is_set() || wait == Wait::Stopped {
                 break;
             }
         }
-        while batches.join_next().await.is_some() {}
+        while in_flight.join_next().await.is_some() {}
     }
 
-    fn sink(&self, row: &OutboxRow) -> Option<&Arc<dyn Sink>> {
-        self.sinks.get(&row.entity).filter(|_| !is_for_source(row))
+    /// Returns whether more rows are probably waiting.
+    async fn claim_and_send(self: &Arc<Self>, which: Try, in_flight: &mut InFlight) -> bool {
+        let Some(destinations) = self.targets.claimable(|index| in_flight.has_room(index)) else { return false };
+        let (filter, claimed_at) = (ClaimFilter { destinations, bytes: BATCH_BYTES }, Instant::now());
+        let rows = match self.store.outbox_claim_filtered(&self.endpoints, which, BATCH, self.lease, &filter).await {
+            Ok(rows) => rows,
+            Err(error) => {
+                if self.told.is_news(None) {
+                    warn!(%error, "cannot read the outbox; retrying");
+                }
+                return false;
+            }
+        };
+        // The store measures encoded rows, and `size` only estimates them.
+        let is_full = rows.len() == BATCH as usize || rows.iter().map(size).sum::<usize>() >= BATCH_BYTES as usize / 2;
+        let mut by_target: BTreeMap<usize, Vec<OutboxRow>> = BTreeMap::new();
+        for row in rows {
+            let index = if is_for_source(&row) { Targets::TRANSPORT } else { self.targets.index_of(&row.entity) };
+            by_target.entry(index).or_default().push(row);
+        }
+        let mut started = HashSet::new();
+        for (index, rows) in by_target {
+            let batch = Batch { target: self.targets.get(index), claimed_at, is_released: false.into() };
+            let bytes = rows.iter().map(size).sum();
+            let id = in_flight.tasks.spawn(Arc::clone(self).send(rows, Arc::new(batch))).id();
+            in_flight.loads.insert(id, (index, bytes));
+            started.insert(id);
+        }
+        let expected = in_flight.loads.len() - started.len();
+        let deadline = Instant::now() + SLOW_BATCH;
+        while started.iter().any(|id| in_flight.loads.contains_key(id))
+            && tokio::time::timeout_at(deadline, in_flight.join_next()).await.is_ok()
+        {}
+        is_full || in_flight.loads.len() < expected || self.is_late(claimed_at)
     }
 
     /// Another relay may soon take the claimed rows, so no further send begins.
@@ -227,38 +290,58 @@ impl Relay {
     }
 
     /// Sends lanes side by side, and notes meanwhile what became of their rows.
-    async fn send(self: &Arc<Self>, rows: Vec<OutboxRow>, claimed_at: Instant) {
+    async fn send(self: Arc<Self>, rows: Vec<OutboxRow>, batch: Arc<Batch>) {
         // It has room for all.
         let (notes, noted) = mpsc::channel(BATCH as usize);
-        let sending = async move {
-            let (external, rows) = rows.into_iter().partition(|row| self.sink(row).is_some());
-            let send_lane = |lane| Arc::clone(self).send_lane(lane, claimed_at, notes.clone());
-            let mut to_sinks: JoinSet<()> = lanes(external).into_iter().map(send_lane).collect();
+        let noting = self.note(noted, rows.iter().map(|row| (row.id, row.tries)).collect(), &batch);
+        let sending = async {
+            let notes = notes;
+            // A sink limits its own concurrency.
+            let concurrency = if batch.target.sink.is_some() { usize::MAX } else { SIDE_BY_SIDE };
             let mut under_way = JoinSet::new();
-            for lane in merge(lanes(rows)) {
-                if under_way.len() == SIDE_BY_SIDE {
+            for lane in merge(lanes(rows), &batch.target) {
+                if under_way.len() == concurrency {
                     under_way.join_next().await;
                 }
-                under_way.spawn(send_lane(lane));
+                under_way.spawn(Arc::clone(&self).send_lane(lane, Arc::clone(&batch), notes.clone()));
             }
-            while under_way.join_next().await.is_some() || to_sinks.join_next().await.is_some() {}
+            while under_way.join_next().await.is_some() {}
         };
-        tokio::join!(sending, self.note(noted, claimed_at));
+        tokio::join!(sending, noting);
     }
 
     /// In a session the rows behind one that is not sent are given back.
-    async fn send_lane(self: Arc<Self>, lane: Vec<OutboxRow>, claimed_at: Instant, notes: mpsc::Sender<(i64, Became)>) {
-        let (mut rest, mut may_batch, mut is_blocked) = (&lane[..], self.sink(&lane[0]).is_none(), false);
+    async fn send_lane(self: Arc<Self>, lane: Vec<OutboxRow>, batch: Arc<Batch>, notes: mpsc::Sender<(i64, Became)>) {
+        let Batch { target, claimed_at, is_released } = &*batch;
+        let (mut rest, mut may_batch, mut is_blocked) = (&lane[..], target.accepts_batch(&lane[0]), false);
+        // The rows of a refused batch that have yet to be accepted singly.
+        let mut suspects = 0;
         while !rest.is_empty() {
             let (rows, later) = rest.split_at(if may_batch { batch_len(rest.iter()) } else { 1 });
-            let sent = if is_blocked || self.is_late(claimed_at) { None } else { Some(self.send_rows(rows).await) };
-            if rows.len() > 1 && matches!(&sent, Some(Err(error)) if is_for_good(error)) {
-                may_batch = false;
-                continue;
+            let may_send = !is_blocked && !is_released.load(Relaxed) && !self.is_late(*claimed_at);
+            let sent = if may_send { Some(self.send_rows(target, rows).await) } else { None };
+            let mut outage = None;
+            match &sent {
+                Some(Err(error)) if rows.len() > 1 && is_for_good(error) => {
+                    (may_batch, suspects) = (false, if matches!(error, Error::Refused(_)) { rows.len() } else { 0 });
+                    continue;
+                }
+                Some(Ok(())) if suspects > 0 => {
+                    suspects -= 1;
+                    if suspects == 0 {
+                        target.stop_batching(&rows[0]);
+                    }
+                }
+                Some(Err(Error::Unavailable(_))) => (suspects, outage) = (0, target.check().await),
+                _ => suspects = 0,
             }
             for row in rows {
-                let became = match &sent {
-                    Some(sent) if !is_blocked => self.conclude(row, sent.clone()).await,
+                let became = match (&sent, &outage) {
+                    (Some(_), Some(reason)) if !is_blocked => {
+                        Counters::add(&self.counters.of(&row.endpoint).outbox_failed);
+                        Became::Unreachable(reason.clone())
+                    }
+                    (Some(sent), None) if !is_blocked => self.conclude(row, sent.clone()).await,
                     _ => Became::GivenBack,
                 };
                 is_blocked = !matches!(became, Became::Sent) && row.message.session_id.is_some();
@@ -270,11 +353,11 @@ impl Relay {
     }
 
     /// Sends all or none.
-    async fn send_rows(&self, rows: &[OutboxRow]) -> Result<(), Error> {
+    async fn send_rows(&self, target: &Target, rows: &[OutboxRow]) -> Result<(), Error> {
         let span = |row: &OutboxRow| self.signals.tracer()?.relays(&row.endpoint, &row.entity, &row.message);
         let spans: Vec<_> = rows.iter().map(span).collect();
         let began = Instant::now();
-        let sent = match (rows, self.sink(&rows[0])) {
+        let sent = match (rows, &target.sink) {
             ([row], Some(sink)) => sink.send(&row.message).await,
             ([row], None) if is_for_source(row) => self.transport.enqueue(&row.entity, row.message.clone()).await,
             _ => {
@@ -317,17 +400,34 @@ impl Relay {
         Became::Failed(failure)
     }
 
-    /// Writes down what has come together, at a time, until all lanes have ended.
-    async fn note(&self, mut noted: mpsc::Receiver<(i64, Became)>, claimed_at: Instant) {
-        let (mut some, mut sent) = (vec![], vec![]);
-        while noted.recv_many(&mut some, BATCH as usize).await > 0 {
+    /// Records results in groups until all lanes have ended. `held` has the failed tries of each row that is still
+    /// claimed. If the target stops responding, those rows are released without waiting for the sends in progress.
+    async fn note(&self, mut noted: mpsc::Receiver<(i64, Became)>, mut held: HashMap<i64, u32>, batch: &Batch) {
+        let (mut some, mut sent, mut _suspension) = (vec![], vec![], None);
+        let mut outage = std::pin::pin!(batch.target.until_unreachable());
+        loop {
+            tokio::select! {
+                biased;
+                count = noted.recv_many(&mut some, BATCH as usize) => if count == 0 { break },
+                reason = &mut outage, if !batch.is_released.load(Relaxed) => {
+                    batch.is_released.store(true, Relaxed);
+                    _suspension = Some(batch.target.suspend());
+                    some.extend(held.keys().map(|id| (*id, Became::Unreachable(reason.clone()))));
+                }
+            }
+            // Expired claims may be another relay's by now.
+            let is_claimed = batch.claimed_at.elapsed() < self.lease;
             let mut failed: HashMap<Failure, Vec<i64>> = HashMap::new();
             let mut back = vec![];
             for (id, became) in some.drain(..) {
-                match became {
-                    Became::Sent => sent.push(id),
-                    Became::Failed(failure) => failed.entry(failure).or_default().push(id),
-                    Became::GivenBack => back.push(id),
+                match (became, held.remove(&id)) {
+                    (Became::Sent, _) => sent.push(id),
+                    (Became::Failed(failure), Some(_)) => failed.entry(failure).or_default().push(id),
+                    (Became::Unreachable(error), Some(tries)) if is_claimed => {
+                        failed.entry(Failure { error, tries, again: Some(Duration::ZERO) }).or_default().push(id);
+                    }
+                    (Became::GivenBack, Some(_)) if is_claimed => back.push(id),
+                    _ => {}
                 }
             }
             self.mark(&mut sent).await;
@@ -337,9 +437,7 @@ impl Relay {
                     warn!(%error, rows = ids.len(), "cannot record failed sends; they are retried when their claims expire");
                 }
             }
-            // Claims that have lapsed may be another relay's by now.
             if !back.is_empty()
-                && claimed_at.elapsed() < self.lease
                 && let Err(error) = self.store.outbox_release(&back).await
             {
                 warn!(%error, "cannot release unsent outbox rows; they are sent when their claims expire");

@@ -11,6 +11,9 @@ use sprag_transport::Error;
 pub trait Sink: Send + Sync + 'static {
     /// Returns once the message is durable. The sink limits its own concurrency, and fails at once during an outage.
     async fn send(&self, message: &Message) -> Result<(), Error>;
+
+    /// Makes a round trip to the broker. `Unavailable` means that this host cannot send to it.
+    async fn probe(&self) -> Result<(), Error>;
 }
 
 /// By the name that handlers publish to.

@@ -14,6 +14,6 @@ pub use routing_key::RoutingKey;
 /// Starts the names of properties that describe a delivery. They are neither taken from headers nor published.
 const PREFIX: &str = "rabbitmq.";
 /// RabbitMQ reads these headers as additional routing keys.
-const ROUTING_HEADERS: [&str; 2] = ["CC", "BCC"];
+pub(crate) const ROUTING_HEADERS: [&str; 2] = ["CC", "BCC"];
 /// BareWire carries this header in the `type` property.
 const BAREWIRE_TYPE: &str = "BW-MessageType";

@@ -21,7 +21,8 @@ pub(super) const SOURCE_KEYS: &[&str] = &["session_from", "max_backlog", "max_me
 
 #[derive(Clone, Deserialize, JsonSchema)]
 pub(crate) struct RabbitMq {
-    /// amqp://USER:PASSWORD@HOST:5672/VHOST, or amqps:// for TLS. Percent-encode special characters.
+    /// amqp://USER:PASSWORD@HOST:5672/VHOST, or amqps:// for TLS. Percent-encode special characters. For a
+    /// cluster, list its nodes: HOST1:5672,HOST2:5672.
     #[schemars(transform = secret, example = &"env:RABBITMQ_URL")]
     pub url: String,
     #[serde(skip)]
@@ -79,7 +80,7 @@ pub(super) struct SourceKeys {
     /// RabbitMQ only: stop consuming while this many stored messages wait to be processed.
     #[schemars(range(min = 1, max = 1_000_000_000), extend("default" = 10_000))]
     max_backlog: u64,
-    /// RabbitMQ only: larger messages are dead-lettered.
+    /// RabbitMQ only: a larger message, with its headers, moves to the queue QUEUE.sprag-oversized.
     #[schemars(transform = size("1KiB", "100MiB"), extend("default" = "16MiB"))]
     pub max_message_size: u64,
     /// RabbitMQ only: type with which `sprag topology apply` creates the queue.
@@ -111,6 +112,7 @@ pub(crate) struct RabbitSource {
     pub queue: String,
     pub session_from: Option<Selector>,
     pub max_backlog: u64,
+    pub max_message_size: u64,
     pub queue_type: String,
     pub bindings: Vec<Binding>,
 }
@@ -168,9 +170,17 @@ impl SourceKeys {
         for (item, binding) in node.get("bindings").items().iter().zip(&mut self.bindings) {
             binding.resolve(item, exchanges);
         }
-        let Self { session_from, max_backlog, queue_type, bindings, .. } = self;
+        let Self { session_from, max_backlog, max_message_size, queue_type, bindings } = self;
         let session_from = session_from.and_then(|text| node.get("session_from").check(BAD_VALUE, text.parse()));
-        RabbitSource { transport, queue: queue.into(), session_from, max_backlog, queue_type, bindings }
+        RabbitSource {
+            transport,
+            queue: queue.into(),
+            session_from,
+            max_backlog,
+            max_message_size,
+            queue_type,
+            bindings,
+        }
     }
 }
 

@@ -46,6 +46,10 @@ impl Sink for ExchangeSink {
     async fn send(&self, message: &Message) -> Result<(), sprag_transport::Error> {
         self.0.send(message).await
     }
+
+    async fn probe(&self) -> Result<(), sprag_transport::Error> {
+        self.0.probe().await
+    }
 }
 
 #[derive(Clone, Default)]
@@ -91,11 +95,13 @@ impl Connectors {
                     target: endpoint.source.clone(),
                     prefetch: section.prefetch,
                     max_backlog: source.max_backlog,
+                    max_message_size: source.max_message_size,
+                    queue_type: source.queue_type.clone(),
                     session_from: source.session_from.clone(),
                     formats: endpoint.formats.clone(),
                 };
                 let status = this.health.add(&format!("connector {}", endpoint.name));
-                this.sources.push(Source { broker: broker.clone(), options, status });
+                this.sources.push(Source::new(broker.clone(), options, status));
             }
             if section.exchanges.is_empty() {
                 continue;

@@ -21,6 +21,7 @@ use sprag_store::{
 };
 use sprag_testkit::memory_transport::Call;
 use sprag_transport::{Error, Part};
+use sprag_worker::Sink;
 use tokio::time::sleep;
 
 use crate::{
@@ -37,8 +38,12 @@ async fn world() -> World {
 
 /// Leaves messages in the outbox as one run would: session and id.
 async fn leave(world: &World, messages: &[(&str, &str)]) {
+    leave_for(world, OUT, messages).await;
+}
+
+async fn leave_for(world: &World, entity: &str, messages: &[(&str, &str)]) {
     let outgoing = |(session, id): &(&str, &str)| Outgoing {
-        entity: OUT.into(),
+        entity: entity.into(),
         message: Message {
             message_id: Some((*id).into()),
             session_id: (!session.is_empty()).then(|| (*session).into()),
@@ -203,6 +208,70 @@ async fn a_refused_batch_blames_only_its_poison_row() {
         })
         .await;
         assert_eq!(sent(&world).await, arrived);
+        world.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_destination_that_refuses_batches_gets_only_one() {
+    let world = world().await;
+    let faults = world.memory().transport.faults();
+    faults.fail(Call::Send, 1, Error::Refused("a batch needs a partition key".to_owned()));
+    // The refused batch and its rows, three single rows, and a batch with a session.
+    for (session, calls) in [("", 4), ("", 7), ("s", 8)] {
+        leave(&world, &["1", "2", "3"].map(|id| (session, id))).await;
+        until("all are sent", async || waiting(&world).await.is_empty()).await;
+        assert_eq!(faults.calls(Call::Send), calls);
+    }
+    world.end().await;
+}
+
+/// Counts the messages that it gets.
+#[derive(Default)]
+struct CountingSink(AtomicU64);
+
+#[async_trait::async_trait]
+impl Sink for CountingSink {
+    async fn send(&self, _: &Message) -> Result<(), Error> {
+        self.0.fetch_add(1, Ordering::SeqCst);
+        Ok(())
+    }
+
+    async fn probe(&self) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// The test's own claims stand for another host.
+#[tokio::test(start_paused = true)]
+async fn rows_for_an_unreachable_transport_are_left_to_other_hosts() {
+    for is_silent in [false, true] {
+        let handle = |_, _| async { (End::Done, UnitOfWork::default()) };
+        let (mut world, sink) = (World::build(Bench::Memory, Setup::default(), handle).await, Arc::default());
+        world.sinks.insert("exchange".into(), Arc::<CountingSink>::clone(&sink));
+        world.go().await;
+        let transport = &world.memory().transport;
+        match is_silent {
+            true => transport.freeze(),
+            false => transport.faults().outage(Some(Error::Unavailable("connection refused".to_owned()))),
+        }
+        leave(&world, &[("s", "1"), ("s", "2")]).await;
+        sleep(Duration::from_secs(5)).await;
+        assert!(waiting(&world).await[0].error.is_some(), "an operator sees why the row waits");
+        let sends = transport.faults().calls(Call::Send);
+
+        leave(&world, &[("s", "3"), ("t", "4")]).await;
+        leave_for(&world, "exchange", &[("s", "5")]).await;
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!((sink.0.load(Ordering::SeqCst), transport.faults().calls(Call::Send)), (1, sends));
+        let others = world.store.outbox_claim(&[ENDPOINT.into()], Try::First, 100, WITH_PAUSES).await.expect("a claim");
+        assert_eq!(others.len(), 4, "no row is claimed or delayed");
+
+        world.store.outbox_release(&Vec::from_iter(others.iter().map(|row| row.id))).await.expect("a release");
+        transport.faults().outage(None);
+        transport.thaw();
+        until("all are sent", async || waiting(&world).await.is_empty()).await;
+        assert_eq!(sent(&world).await, ["1", "2", "3", "4"]);
         world.end().await;
     }
 }

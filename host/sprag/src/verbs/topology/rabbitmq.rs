@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use sprag_rabbitmq::{
     Broker, Error,
-    topology::{Client, Entity, QueueCounts, State},
+    topology::{Client, Entity, Locks, QueueCounts, State},
 };
 
 use crate::{
@@ -169,10 +169,12 @@ pub(crate) async fn problems(
             (_, State::Missing) => {
                 problems.push(("error", format!("{entity} does not exist; run `sprag topology apply`")))
             }
-            (Entity::Queue { name, is_ordered: true, .. }, State::Exists(Some(counts)))
-                if counts.consumers > u32::from(client.is_locked(name).await?) =>
-            {
-                problems.push(("warning", format!("{entity} has another consumer; sessions require a single one")));
+            (Entity::Queue { name, is_ordered: true, .. }, State::Exists(Some(counts))) if counts.consumers > 0 => {
+                // Each lock accounts for one consumer.
+                let Locks { is_held, dead, .. } = client.locks(name).await?;
+                if counts.consumers > u32::from(is_held) + dead {
+                    problems.push(("warning", format!("{entity} has another consumer; sessions require a single one")));
+                }
             }
             _ => {}
         }

@@ -1,0 +1,183 @@
+//! Makes this host the only consumer of an ordered queue.
+//!
+//! The engine's lease selects the consuming host and fences its predecessor's writes. That alone does not preserve
+//! order, because a frozen predecessor still holds the oldest messages. The successor therefore waits until RabbitMQ has
+//! disconnected the predecessor and requeued them. A lock queue excludes a predecessor that froze just before it
+//! subscribed, which the consumer count cannot reveal.
+//!
+//! A cluster keeps the lock and the consumer of a dead node until that node returns. A dead lock does not respond, so
+//! it is skipped. A dead consumer is only a number, so it is ignored once its messages must have been requeued.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use crate::{
+    Error, Source,
+    connection::Connection,
+    source::POLL,
+    topology::{self, Client, Locks, QueueCounts},
+};
+
+/// A cluster notices a silent node within 75 s by default. RabbitMQ 4.3 requeues 60 s after it has lost a node.
+const REQUEUE_TIME: Duration = Duration::from_secs(90);
+
+pub(crate) struct Exclusion<'a> {
+    source: &'a Source,
+    connection: &'a Connection,
+    consumers: OtherConsumers,
+}
+
+impl<'a> Exclusion<'a> {
+    pub(crate) async fn acquire(source: &'a Source, connection: &'a Connection) -> Result<Self, Error> {
+        // Without the lock, only the heartbeat removes a frozen predecessor.
+        let patience = REQUEUE_TIME.max(source.broker.heartbeat() * 4);
+        let mut this = Self { source, connection, consumers: OtherConsumers::new(patience) };
+        if source.options.session_from.is_some() {
+            this.lock().await?;
+        }
+        Ok(this)
+    }
+
+    async fn lock(&mut self) -> Result<(), Error> {
+        let (queue, mut backoff) = (&self.source.options.queue, POLL);
+        loop {
+            let Locks { dead, free, .. } = self.wait_for_live_locks().await?;
+            if dead > 0 {
+                warn!(queue, "the previous consumer's RabbitMQ node is down; ignoring its lock");
+            }
+            self.consumers.dead_locks = dead;
+            self.wait_for_other_consumers().await?;
+            let locked = match free {
+                Some(name) => topology::lock(self.connection, &name).await,
+                None => Err(Error::Refused("all lock queues are on nodes that are down".to_owned())),
+            };
+            match locked {
+                Err(Error::Locked(_)) => self.report_other_consumer(),
+                Err(Error::Refused(error)) => {
+                    warn!(queue, error, "cannot create the lock queue; see `sprag explain SPR0506`");
+                    return Ok(());
+                }
+                result => return result,
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Uses its own connection, because a request for a dead lock occupies its channel for a minute.
+    async fn wait_for_live_locks(&self) -> Result<Locks, Error> {
+        let (client, mut backoff) = (Client::connect(&self.source.broker).await?, POLL);
+        loop {
+            let locks = client.locks(&self.source.options.queue).await?;
+            if !locks.is_held {
+                client.close().await;
+                return Ok(locks);
+            }
+            self.report_other_consumer();
+            sleep(backoff.next_delay()).await;
+            self.connection.ensure_connected()?;
+        }
+    }
+
+    pub(crate) async fn wait_for_other_consumers(&mut self) -> Result<(), Error> {
+        let (queue, began, mut backoff) = (&self.source.options.queue, Instant::now(), POLL);
+        while self.source.options.session_from.is_some() {
+            let counts = topology::inspect_queue(self.connection, queue).await?;
+            match self.consumers.observe(counts, Instant::now()) {
+                Verdict::Gone => break,
+                Verdict::Dead => {
+                    warn!(
+                        queue,
+                        "the queue's other consumer appears to be on a RabbitMQ node that is down; ignoring it"
+                    );
+                    break;
+                }
+                // RabbitMQ briefly counts a consumer whose channel has closed, including this host's own.
+                Verdict::Present if began.elapsed() > Duration::from_millis(500) => self.report_other_consumer(),
+                Verdict::Present => {}
+            }
+            sleep(backoff.next_delay()).await;
+        }
+        Ok(())
+    }
+
+    fn report_other_consumer(&self) {
+        let queue = &self.source.options.queue;
+        self.source.status.set_problem(format!(
+            "queue {queue:?} has another consumer; to preserve order, waiting until it disconnects"
+        ));
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Gone,
+    Present,
+    Dead,
+}
+
+/// Decides from a queue's counts whether its consumers are dead.
+struct OtherConsumers {
+    patience: Duration,
+    /// Each explains one consumer.
+    dead_locks: u32,
+    /// Consumers that were found dead, and are still counted.
+    ignored: u32,
+    /// The previous counts, and since when no consumer has shown a sign of life.
+    previous: Option<(QueueCounts, Instant)>,
+}
+
+impl OtherConsumers {
+    fn new(patience: Duration) -> Self {
+        Self { patience, dead_locks: 0, ignored: 0, previous: None }
+    }
+
+    fn observe(&mut self, counts: QueueCounts, now: Instant) -> Verdict {
+        let previous = self.previous.take();
+        if counts.consumers <= self.ignored {
+            (self.ignored, self.dead_locks) = (counts.consumers, counts.consumers);
+            return Verdict::Gone;
+        }
+        // RabbitMQ 3 deletes a dead node's lock. The only evidence is then that nothing takes the waiting messages.
+        let seems_dead = |before: QueueCounts| {
+            let is_stalled = 0 < before.messages && before.messages <= counts.messages;
+            before.consumers == counts.consumers && (counts.consumers <= self.dead_locks || is_stalled)
+        };
+        let since = previous.filter(|(before, _)| seems_dead(*before)).map_or(now, |(_, since)| since);
+        if now - since >= self.patience {
+            self.ignored = counts.consumers;
+            return Verdict::Dead;
+        }
+        self.previous = Some((counts, since));
+        Verdict::Present
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Observes (ready messages, consumers) once a minute.
+    fn verdicts(dead_locks: u32, counts: &[(u32, u32)]) -> Vec<Verdict> {
+        let (mut others, start) = (OtherConsumers { dead_locks, ..OtherConsumers::new(REQUEUE_TIME) }, Instant::now());
+        let observe = |(minute, &(messages, consumers))| {
+            others.observe(QueueCounts { messages, consumers }, start + Duration::from_secs(60 * minute))
+        };
+        (0..).zip(counts).map(observe).collect()
+    }
+
+    #[test]
+    fn only_a_consumer_without_a_sign_of_life_is_ignored() {
+        use Verdict::{Dead, Gone, Present};
+        // It stays ignored after a pause, but not after its node has returned.
+        assert_eq!(
+            verdicts(1, &[(0, 1), (0, 1), (0, 1), (0, 1), (0, 0), (0, 1)]),
+            [Present, Present, Dead, Gone, Gone, Present]
+        );
+        assert_eq!(verdicts(0, &[(1, 1), (5, 1), (5, 1)]), [Present, Present, Dead]);
+        for (dead_locks, alive) in [(0, [(0, 1); 4]), (1, [(0, 2); 4]), (0, [(9, 1), (9, 1), (8, 1), (9, 1)])] {
+            assert_eq!(verdicts(dead_locks, &alive), [Present, Present, Present, Present]);
+        }
+    }
+}
