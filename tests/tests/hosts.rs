@@ -253,6 +253,27 @@ impl Drop for Closing<'_> {
     }
 }
 
+#[test]
+fn a_host_cut_off_from_service_bus_leaves_its_outbox_rows_to_the_other() {
+    /// The advisory lock under which relays claim rows.
+    const CLAIM_LOCK: i64 = 0x73_70_72_61_67_00_00_02;
+    let world = World::new(LONG_LOCK);
+    let await_rows = |condition: &str, count: usize| {
+        let sql = format!("SELECT count(*) FROM sprag_outbox WHERE {condition}");
+        let found = || usize::try_from(flow::number(&world.runtime, &world.connection, &sql));
+        until(&format!("{count} rows have {condition}"), PATIENCE, || (found() == Ok(count)).then_some(()));
+    };
+    world.execute(&format!("SELECT pg_advisory_lock({CLAIM_LOCK})"));
+    let _cut_off = world.run(0);
+    flow::send(&world.broker, 0..1);
+    await_rows("true", flow::SESSIONS);
+    world.proxies[0].silence(true);
+    world.execute("SELECT pg_advisory_unlock_all()");
+    await_rows("error LIKE '%did not respond%' AND tries = 0 AND claimed_until = 0", flow::SESSIONS);
+    let _healthy = world.run(1);
+    await_rows("true", 0);
+}
+
 /// Spec 8, A27, P5, P33: whoever is killed or frozen, the order of each session is kept, nothing is lost, and what is recorded does not run again.
 #[test]
 fn two_hosts_share_sessions_and_are_killed_in_turn() {

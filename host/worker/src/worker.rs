@@ -238,7 +238,7 @@ impl Worker {
                 None => relays.push(Relay {
                     store: records.clone(),
                     transport: Arc::clone(transport),
-                    sinks: self.sinks.clone(),
+                    targets: relay::Targets::new(transport, &endpoint.config.source, &self.sinks),
                     lease,
                     endpoints: vec![name.clone()],
                     nudge: outbox.subscribe(),

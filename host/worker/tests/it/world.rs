@@ -169,6 +169,7 @@ pub(crate) struct World {
     pub(crate) endpoint: EndpointConfig,
     /// How long the next host waits for running handlers when it stops.
     pub(crate) grace: Duration,
+    pub(crate) sinks: sprag_worker::Sinks,
     purges: bool,
     flight: PathBuf,
     clock: fn() -> Timestamp,
@@ -286,6 +287,7 @@ impl World {
             commits,
             observed,
             grace: HOUR,
+            sinks: Default::default(),
             script,
             counters,
             purges: setup.purges,
@@ -338,7 +340,7 @@ impl World {
             clock: self.clock,
         };
         let worker = Worker::build(config, stop).await.map_err(|error| error.to_string())?;
-        let task = tokio::spawn(worker.run(self.grace));
+        let task = tokio::spawn(worker.with_sinks(self.sinks.clone()).run(self.grace));
         let before = self.running.lock().replace(Running { stop: sender, task, alive });
         assert!(before.is_none(), "one host at a time");
         Ok(())
