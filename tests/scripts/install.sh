@@ -99,6 +99,15 @@ install_cargo_tool() {
   cargo install --locked --debug --root "$work" "$1"
 }
 
+# The cluster test needs RabbitMQ 4.2, which Debian does not have.
+install_rabbitmq_4() {
+  [ ! -x "$work/rabbitmq/lib/rabbitmq/sbin/rabbitmq-server" ] || return 0
+  have micromamba || die "RabbitMQ 4.2 is installed from conda-forge: install micromamba and run the command again"
+  log "  installing RabbitMQ 4.2 into .work/ with micromamba"
+  micromamba create --quiet --yes --prefix "$work/rabbitmq" --override-channels --channel conda-forge \
+    rabbitmq-server=4.2 >&2
+}
+
 # An OpenTelemetry collector for tests/tests/otlp.rs. The wheel contains the executable.
 install_collector() {
   rm -rf "$work/collector"

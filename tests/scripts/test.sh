@@ -95,10 +95,17 @@ run_screenshots() {
 
 test_mutants() { cargo mutants --config .config/mutants.toml --package sprag-core --gitignore true --output "$work"; }
 
+test_rabbitmq_cluster() {
+  install_rabbitmq_4
+  PATH="$work/rabbitmq/bin:$PATH" RABBITMQ_BIN="$work/rabbitmq/lib/rabbitmq/sbin" \
+    nextest soak --run-ignored only -E 'binary(process) & test(/^rabbitmq::/)'
+}
+
 run_soak() {
   install_tools openssl chromium cargo-mutants@27.1.0
   prepare core services builds
   SPRAG_SOAK=1 try_step 'Soak: rust' nextest soak -E "$soak_tests" "$@"
+  try_step 'Soak: RabbitMQ cluster' test_rabbitmq_cluster
   try_step 'Soak: mutants' test_mutants
   SPRAG_SOAK=300 SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" try_step 'Soak: azure' test_azure rust soak
   SPRAG_SOAK=1 try_step 'Soak: browser' test_browser

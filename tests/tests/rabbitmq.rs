@@ -12,6 +12,7 @@ use sprag_testkit::databases::{
 use sprag_tests::{
     flow,
     host::{Host, PATIENCE, Place, until},
+    proxy::{Proxy, Slowness},
 };
 
 const EMBEDDED: &str = "[embedded]\nlisten = 'off'\nadministration = 'off'";
@@ -181,6 +182,40 @@ fn an_alarm_blocks_only_publishing(server: &RabbitMq, place: &Place, host: &Host
     await_health(host, "rabbitmq main", None);
 }
 
+/// The limit is the default of 16 MiB. The second message exceeds it only with its header.
+fn oversized_messages_move_to_a_side_queue(server: &RabbitMq, host: &Host) {
+    produce(
+        server,
+        "send('huge', 'a', 'x' * 17_000_000, expiration='600000')\n\
+         send('padded', 'k' * 2000, 'x' * (2**24 - 1000))\nsend('after-huge', 'a', 'ok')",
+    );
+    host.outcome("after-huge", "completed");
+    for id in ["huge:oversized", "padded:oversized"] {
+        let letter =
+            until(id, PATIENCE, || host.items("/api/dead-letters").into_iter().find(|it| it["message_id"] == id));
+        assert_eq!(letter["reason"], "MessageSizeExceeded");
+        assert!(contains(&letter["description"], "moved to the RabbitMQ queue \"work.sprag-oversized\""), "{letter}");
+    }
+    let moved = server.pika(
+        "for _ in range(2):\n _, p, body = channel.basic_get('work.sprag-oversized', True)\n \
+         print(p.message_id, p.type, body.count(b'x'), len(p.headers['key']), p.expiration, \
+         p.headers['sprag-original-routing-key'])",
+    );
+    assert_eq!(moved, "huge probe 17000000 1 None work\npadded probe 16776216 2000 None work\n");
+
+    // A message that cannot be moved is kept whole.
+    produce(
+        server,
+        "channel.queue_delete('work.sprag-oversized')\n\
+         channel.queue_declare('work.sprag-oversized', durable=True, \
+         arguments={'x-max-length': 0, 'x-overflow': 'reject-publish'})\nsend('unmovable', 'a', 'x' * 17_000_000)",
+    );
+    let letter = until("the message is stored", PATIENCE, || {
+        host.items("/api/dead-letters").into_iter().find(|it| it["message_id"] == "unmovable")
+    });
+    assert!(contains(&letter["description"], "could not be moved"), "{letter}");
+}
+
 #[test]
 fn the_embedded_engine_consumes_and_publishes_over_tls() {
     let pem = |name: &str| Path::new(CERTIFICATES).join(format!("{name}.pem"));
@@ -233,6 +268,11 @@ fn the_embedded_engine_consumes_and_publishes_over_tls() {
     undeliverable_messages_wait_in_the_outbox(&server, &place, &host);
     produce(&server, "send('large', 'a', 'ok ' + 'x' * 9_000_000)");
     host.outcome("large", "completed");
+    oversized_messages_move_to_a_side_queue(&server, &host);
+    assert!(!host.log().contains("different priorities"));
+    produce(&server, "send('urgent', 'a', 'ok', priority=9)");
+    host.outcome("urgent", "completed");
+    until("the host warns about priorities", PATIENCE, || host.log().contains("different priorities").then_some(()));
 
     server.pika("channel.queue_delete('work')");
     await_health(&host, "connector work", Some("no queue 'work'"));
@@ -282,4 +322,121 @@ fn order_survives_a_frozen_connector_on_postgresql() {
     unreadable_messages_become_dead_letters(&server, &second, &host);
     an_alarm_blocks_only_publishing(&server, &second, &host);
     assert_eq!(host.stop(), Some(0));
+}
+
+/// The server's URL with other ports on loopback.
+fn url_with_ports(server: &RabbitMq, ports: &[u16]) -> String {
+    let hosts: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    server.url().replace(&format!("127.0.0.1:{}", server.port()), &hosts.join(","))
+}
+
+#[test]
+fn a_host_without_the_broker_leaves_publishing_to_the_others() {
+    let (server, runtime) = (RabbitMq::start(Setup::default()), flow::runtime());
+    let database = runtime.block_on(migrated_database());
+    let client = runtime.block_on(database.client());
+    let start_proxy = || Proxy::start(&runtime, ([127, 0, 0, 1], server.port()).into(), Slowness::default());
+    let (line, silent) = (start_proxy(), start_proxy());
+    silent.silence(true);
+    // A bound socket that does not listen refuses connections.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let [line_port, silent_port, closed_port] =
+        [line.address(), silent.address(), closed.local_addr().unwrap()].map(|address| address.port());
+    // The second broker's exchange `direct` delivers to the queue of that name. No heartbeat reveals the partition.
+    let host_with = |main: &[u16]| {
+        let place = project(POSTGRES, &url_with_ports(&server, main), "heartbeat = '5m'", &["work"]);
+        let file = place.path().join("sprag.toml");
+        let section = "[rabbitmq.second]\nurl = 'file:second.txt'\nexchanges = [{ name = 'direct', exchange = '' }]";
+        fs::write(&file, fs::read_to_string(&file).unwrap() + section).unwrap();
+        fs::write(place.path().join("second.txt"), server.url()).unwrap();
+        flow::set_url(&place, database.url());
+        place
+    };
+    let publish = |host: &Host, id: &str, session: &str, body: &str| {
+        host.send("work.inbound", &[json!({ "id": id, "type": "probe", "session": session, "body": body })]);
+    };
+    let publish_numbers = |host: &Host, numbers: Range<usize>| {
+        for n in numbers {
+            publish(host, &format!("work-{n}"), &format!("work-{}", n % 2), &format!("publish-id work-{n}"));
+        }
+    };
+    let await_free_rows = |count: i64| {
+        let free = "SELECT count(*) FROM sprag_outbox WHERE tries = 0 AND claimed_until = 0 \
+                    AND again_at <= extract(epoch FROM clock_timestamp()) * 1000";
+        until("no row is claimed or delayed", PATIENCE, || {
+            (flow::number(&runtime, &client, free) == count).then_some(())
+        });
+    };
+
+    let partitioned = host_with(&[closed_port, line_port]);
+    apply_topology(&server, &partitioned);
+    server.pika("channel.queue_declare('direct', durable=True)");
+    let partitioned = partitioned.run();
+    await_health(&partitioned, "rabbitmq main", None);
+    line.silence(true);
+    publish_numbers(&partitioned, 0..4);
+    await_outbox_error(&partitioned, "out", "did not respond");
+    publish_numbers(&partitioned, 4..8);
+    publish(&partitioned, "marker", "work-0", "publish-done direct");
+    until("the other broker gets its message", PATIENCE, || (counts(&server, "direct").0 == 1).then_some(()));
+    await_free_rows(8);
+
+    let refused = host_with(&[closed_port]);
+    let refused = refused.run();
+    await_outbox_error(&refused, "out", "refused");
+    await_free_rows(8);
+
+    let healthy = host_with(&[silent_port, server.port()]);
+    let healthy = healthy.run();
+    publish_numbers(&refused, 8..12);
+    expect_numbers(&server, &["work"], 0..12);
+
+    // Reconnecting starts with the address that worked.
+    await_health(&healthy, "connector work", None);
+    partitioned.kill();
+    let attempts = silent.accepted();
+    server.ctl(&["close_all_connections", "test"]);
+    flow::execute(&runtime, &client, flow::EXPIRE_LEASES);
+    round_trip(&server, 12..16);
+    assert_eq!(silent.accepted(), attempts);
+}
+
+/// `work` has a single active consumer. `plain` has none, so RabbitMQ also keeps counting its dead consumer.
+#[test]
+#[ignore = "needs RabbitMQ 4.2 and takes minutes; ./x soak runs it"]
+fn an_ordered_source_resumes_while_its_node_stays_dead() {
+    const QUEUES: &[&str] = &["work", "plain"];
+    let first = RabbitMq::start(Setup::default());
+    let (second, third) = (first.add_node(), first.add_node());
+    let (runtime, url) = (flow::runtime(), url_with_ports(&first, &[third.port(), second.port(), first.port()]));
+    let database = runtime.block_on(migrated_database());
+    let places = ["heartbeat = '5s'", ""].map(|broker| project(POSTGRES, &url, broker, QUEUES));
+    places.iter().for_each(|place| flow::set_url(place, database.url()));
+    first.pika(
+        "for q in ['plain', 'results']: channel.queue_declare(q, durable=True, arguments={'x-queue-type': 'quorum'})",
+    );
+    places[0].sprag(&["topology", "apply"]).done();
+    first.pika("channel.queue_bind('results', 'out', '#')");
+    let host = places[0].run();
+    send_numbers(&first, QUEUES, 0..8);
+    expect_numbers(&first, QUEUES, 0..8);
+
+    // The node dies while its consumers hold unacknowledged messages.
+    host.signal(libc::SIGSTOP).unwrap();
+    send_numbers(&first, QUEUES, 8..24);
+    third.kill();
+    host.signal(libc::SIGCONT).unwrap();
+    until("the dead consumer is ignored", 3 * PATIENCE, || host.log().contains("other consumer appears").then_some(()));
+    expect_numbers(&first, QUEUES, 8..24);
+    assert!(host.log().contains("ignoring its lock"));
+    assert!(!places[0].sprag(&["check"]).done().stderr.contains("SPR0506"));
+
+    // The spare lock excludes a successor for as long as its holder is connected.
+    host.signal(libc::SIGSTOP).unwrap();
+    flow::execute(&runtime, &runtime.block_on(database.client()), flow::EXPIRE_LEASES);
+    send_numbers(&first, &["work"], 24..48);
+    let successor = places[1].run();
+    expect_numbers(&first, &["work"], 24..48);
+    assert_eq!(successor.stop(), Some(0));
 }

@@ -32,15 +32,37 @@ pub struct RabbitMq {
     process: Mutex<Option<Child>>,
     directory: TempDir,
     ports: Ports,
+    /// The port of the cluster's first node.
+    seed: u16,
     tls: bool,
 }
 
 impl RabbitMq {
     /// Returns once the server accepts connections.
     pub fn start(setup: Setup) -> Self {
-        let directory = tempfile::tempdir().expect("create a temporary directory");
-        let server = Self { process: Mutex::new(None), directory, ports: Ports::reserve(), tls: setup.tls.is_some() };
+        Self::start_node(setup, None)
+    }
+
+    /// Starts another node in this one's cluster. It needs this node's port mapper, so end this node last.
+    pub fn add_node(&self) -> Self {
+        Self::start_node(Setup::default(), Some(self))
+    }
+
+    fn start_node(setup: Setup, first: Option<&Self>) -> Self {
+        let (directory, ports) = (tempfile::tempdir().expect("create a temporary directory"), Ports::reserve());
+        let seed = first.map_or(ports.first, Self::port);
+        let server = Self { process: Mutex::new(None), directory, ports, seed, tls: setup.tls.is_some() };
         let mut config = format!("default_user = {USER}\ndefault_pass = {PASSWORD}\n{}\n", setup.settings);
+        if let Some(first) = first {
+            const COOKIE: &str = ".erlang.cookie";
+            fs::copy(first.directory().join(COOKIE), server.directory().join(COOKIE)).expect("copy the cookie");
+            config += &format!(
+                "cluster_formation.peer_discovery_backend = classic_config\n\
+                 cluster_formation.classic_config.nodes.1 = sprag@localhost\n\
+                 cluster_formation.classic_config.nodes.2 = sprag{}@localhost\n",
+                server.port()
+            );
+        }
         if let Some((certificate, key)) = setup.tls {
             config += &format!(
                 "listeners.ssl.1 = 127.0.0.1:{}\nssl_options.certfile = {}\nssl_options.keyfile = {}\n\
@@ -133,6 +155,7 @@ impl RabbitMq {
     fn launcher(&self) -> Command {
         let mut command = Command::new(LAUNCHER);
         command.arg(self.directory()).arg(self.port().to_string()).stdin(Stdio::null());
+        command.env("SEED_PORT", self.seed.to_string());
         command
     }
 
