@@ -1,9 +1,8 @@
 //! Notices a consumer that is subscribed but receives nothing although its queue has messages.
 
-use lapin::message::Delivery;
 use tokio::time::timeout;
 
-use crate::{Error, Status, connection::Connection, subscription::Subscription, topology};
+use crate::{Error, Status, connection::Connection, subscription::{Received, Subscription}, topology};
 
 /// Like [`Subscription::next_batch`], and reports to `status` while it waits in vain. The usual cause is another
 /// consumer that is the queue's single active one. Consumers that keep the queue empty are no problem.
@@ -12,7 +11,7 @@ pub(crate) async fn next_batch(
     connection: &Connection,
     queue: &str,
     status: &Status,
-) -> Result<Vec<Delivery>, Error> {
+) -> Result<Vec<Received>, Error> {
     let mut waiting_samples = 0_u32;
     loop {
         if let Ok(batch) = timeout(status.stall_after / 4, subscription.next_batch()).await {
