@@ -67,8 +67,12 @@ impl Pulse {
 }
 
 /// Connects and negotiates encryption. `prelogin` is the driver's first packet.
-pub(crate) async fn open(host: &str, port: u16, mut prelogin: Vec<u8>, tls: &Tls) -> Result<(Wire, Pulse), Error> {
-    let tcp = Arc::new(connect(lookup_host((host, port)).await?.collect()).await?);
+pub(crate) async fn open(host: &str, port: u16, prelogin: Vec<u8>, tls: &Tls) -> Result<(Wire, Pulse), Error> {
+    connect(lookup_host((host, port)).await?.collect(), |tcp| negotiate(tcp, host, prelogin.clone(), tls)).await
+}
+
+async fn negotiate(tcp: TcpStream, host: &str, mut prelogin: Vec<u8>, tls: &Tls) -> Result<(Wire, Pulse), Error> {
+    let tcp = Arc::new(tcp);
     let socket = Socket(Arc::clone(&tcp));
     let secure = |config| handshake(socket.clone(), tls, config, host);
     let mut inner: Box<dyn Stream> = match tls.mode {
@@ -105,13 +109,19 @@ pub(crate) async fn open(host: &str, port: u16, mut prelogin: Vec<u8>, tls: &Tls
 }
 
 /// Returns the first connection that succeeds. In a multi-subnet availability group, all addresses but one are silent.
-async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(ErrorKind::NotFound, "its name has no address");
-    let (mut addresses, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
+/// The race includes `negotiate`, because a proxy or a frozen server accepts connections without responding.
+async fn connect<T, F: Future<Output = Result<T, Error>>>(
+    addresses: Vec<SocketAddr>,
+    negotiate: impl Fn(TcpStream) -> F,
+) -> Result<T, Error> {
+    let mut last = Error::Io(io::Error::new(ErrorKind::NotFound, "its name has no address"));
+    let (mut addresses, mut attempts, negotiate) = (addresses.into_iter(), FuturesUnordered::new(), &negotiate);
     loop {
-        attempts.extend(addresses.next().map(connect_one));
+        attempts.extend(addresses.next().map(|address| async move { negotiate(connect_one(address).await?).await }));
         match tokio::time::timeout(NEXT_ADDRESS_DELAY, attempts.next()).await {
-            Ok(Some(Ok(tcp))) => return Ok(tcp),
+            Ok(Some(Ok(connection))) => return Ok(connection),
+            // A refusal by another address must not hide a TLS error.
+            Ok(Some(Err(_))) if matches!(last, Error::Tls(_)) => {}
             Ok(Some(Err(error))) => last = error,
             Ok(None) => return Err(last),
             Err(_silent) => {}
@@ -410,7 +420,7 @@ mod tests {
     #[tokio::test]
     async fn idle_lines_are_looked_after() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let tcp = connect(vec![listener.local_addr().unwrap()]).await.unwrap();
+        let tcp = connect_one(listener.local_addr().unwrap()).await.unwrap();
         assert!(TcpSocket::from_std_stream(tcp.into_std().unwrap()).keepalive().unwrap());
     }
 
@@ -422,7 +432,11 @@ mod tests {
         let silent = silent.listen(0).unwrap();
         let _queued = TcpStream::connect(silent.local_addr().unwrap()).await.unwrap();
         let live = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let connecting = connect(vec![silent.local_addr().unwrap(), live.local_addr().unwrap()]);
-        tokio::time::timeout(Duration::from_secs(60), connecting).await.expect("the second address is tried").unwrap();
+        let frozen = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [&silent, &frozen, &live].map(|listener| listener.local_addr().unwrap());
+        tokio::spawn(async move { live.accept().await.unwrap().0.write_all(b"!").await });
+        let connecting = connect(addresses.into(), |mut tcp| async move { Ok(tcp.read_u8().await?) });
+        let greeting = tokio::time::timeout(Duration::from_secs(60), connecting).await.expect("each address is tried");
+        assert_eq!(greeting.unwrap(), b'!');
     }
 }
