@@ -19,7 +19,7 @@ use crate::Error;
 
 /// The system's CA certificates and those in these PEM files.
 pub fn roots(ca_files: &[PathBuf]) -> Result<RootCertStore, Error> {
-    Ok(load(ca_files)?.0)
+    Ok(load(ca_files, true)?.0)
 }
 
 /// `versions` must not be empty.
@@ -36,7 +36,7 @@ pub fn connector(ca_files: &[PathBuf]) -> Result<TlsConnector, Error> {
 }
 
 pub(crate) fn agent_config(ca_files: &[PathBuf]) -> Result<TlsConfig, Error> {
-    let certificates: Vec<_> = load(ca_files)?.1.iter().map(|it| Certificate::from_der(it).to_owned()).collect();
+    let certificates: Vec<_> = load(ca_files, true)?.1.iter().map(|it| Certificate::from_der(it).to_owned()).collect();
     Ok(TlsConfig::builder()
         .provider(TlsProvider::Rustls)
         .root_certs(RootCerts::new_with_certs(&certificates))
@@ -44,9 +44,10 @@ pub(crate) fn agent_config(ca_files: &[PathBuf]) -> Result<TlsConfig, Error> {
         .build())
 }
 
-fn load(ca_files: &[PathBuf]) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), Error> {
+/// The CA certificates in these PEM files and, if `with_system`, the system's: as trust anchors and as they were read.
+pub fn load(ca_files: &[PathBuf], with_system: bool) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), Error> {
     let mut roots = RootCertStore::empty();
-    let system = rustls_native_certs::load_native_certs();
+    let system = if with_system { rustls_native_certs::load_native_certs() } else { Default::default() };
     for error in &system.errors {
         tracing::debug!(%error, "some system certificates cannot be read");
     }

@@ -3,9 +3,12 @@
 //! New settings replace the current ones only after the server has accepted them. The file and the server can therefore
 //! be updated in either order, and a bad file causes no outage.
 
-use std::{fmt, path::PathBuf, sync::Arc};
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+
+/// A file system that hangs must not stop new connections.
+const READ_LIMIT: Duration = Duration::from_secs(5);
 
 /// Reads the current connection string. It may block, and its errors must not contain the secret.
 #[derive(Clone)]
@@ -88,7 +91,9 @@ impl<T: Connector> Rotating<T> {
             return None;
         }
         let (source, previous) = (self.source.clone(), Arc::clone(known));
-        let read = tokio::task::spawn_blocking(move || previous.reread(source.as_ref())).await;
+        let read = tokio::task::spawn_blocking(move || previous.reread(source.as_ref()));
+        let read = tokio::time::timeout(READ_LIMIT, read).await;
+        let read = read.unwrap_or_else(|_| Ok(Err("reading the files timed out".to_owned())));
         let result = match read.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(None) => Ok(None),
             Ok(Some(version)) => attempt(Arc::clone(&version)).await.map(|result| Some((version, result))),

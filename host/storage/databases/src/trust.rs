@@ -1,4 +1,4 @@
-//! Certificate checks for the TLS modes that ask for less than full verification.
+//! Certificate checks for the TLS modes that differ from rustls's own verification.
 
 use std::sync::Arc;
 
@@ -9,17 +9,26 @@ use tokio_rustls::rustls::{
     pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime},
 };
 
-/// Stops `config` from checking the host name. With `roots` the chain is still verified; without, any certificate is
-/// accepted. Handshake signatures are always checked.
-pub(crate) fn relax(mut config: ClientConfig, roots: Option<RootCertStore>) -> ClientConfig {
+/// Replaces the certificate check of `config`. Without `issuers`, any certificate is accepted. Handshake signatures are
+/// always checked.
+pub(crate) fn relax(mut config: ClientConfig, issuers: Option<Issuers>) -> ClientConfig {
     let algorithms = config.crypto_provider().signature_verification_algorithms;
-    config.dangerous().set_certificate_verifier(Arc::new(RelaxedVerifier { roots, algorithms }));
+    config.dangerous().set_certificate_verifier(Arc::new(RelaxedVerifier { issuers, algorithms }));
     config
+}
+
+/// The CAs that may have issued the server's certificate.
+#[derive(Debug)]
+pub(crate) struct Issuers {
+    pub(crate) roots: RootCertStore,
+    /// The certificates of `roots`. As with OpenSSL, a server may present one of them as its own.
+    pub(crate) certificates: Vec<CertificateDer<'static>>,
+    pub(crate) checks_name: bool,
 }
 
 #[derive(Debug)]
 struct RelaxedVerifier {
-    roots: Option<RootCertStore>,
+    issuers: Option<Issuers>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -28,13 +37,23 @@ impl ServerCertVerifier for RelaxedVerifier {
         &self,
         certificate: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
+        name: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(roots) = &self.roots {
-            let parsed = rustls::server::ParsedCertificate::try_from(certificate)?;
-            rustls::client::verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all)?;
+        let Some(Issuers { roots, certificates, checks_name }) = &self.issuers else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        let parsed = rustls::server::ParsedCertificate::try_from(certificate)?;
+        match rustls::client::verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all) {
+            // `openssl req -x509` marks a self-signed certificate as a CA. webpki has checked its dates by this point.
+            Err(rustls::Error::InvalidCertificate(CertificateError::Other(error)))
+                if matches!(error.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+                    && certificates.iter().any(|trusted| trusted == certificate) => {}
+            result => result?,
+        }
+        if *checks_name {
+            rustls::client::verify_server_name(&parsed, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -6,10 +6,10 @@
 mod libpq;
 mod npgsql;
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 
 use super::options::{OpenError, Options};
 
@@ -51,6 +51,35 @@ pub(crate) struct Address {
     pub(crate) config: tokio_postgres::Config,
     pub(crate) mode: TlsMode,
     pub(crate) roots: Vec<PathBuf>,
+    /// Whether the system's CAs are trusted as well as `roots`.
+    pub(crate) system_roots: bool,
+}
+
+/// One of the URL's hosts, or one address of that host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) host: Host,
+    pub(crate) port: u16,
+    /// `None` for a Unix socket, and for a name that has not been resolved.
+    pub(crate) ip: Option<IpAddr>,
+}
+
+impl Target {
+    /// Whether `other` is this address, or an address of this host.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        self.host == other.host && self.port == other.port && (self.ip.is_none() || self.ip == other.ip)
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.host, self.ip) {
+            (Host::Tcp(name), Some(ip)) if name.parse() != Ok(ip) => write!(f, "{name}:{} ({ip})", self.port),
+            (Host::Tcp(name), _) => write!(f, "{name}:{}", self.port),
+            #[cfg(unix)]
+            (Host::Unix(path), _) => write!(f, "{}:{}", path.display(), self.port),
+        }
+    }
 }
 
 impl Address {
@@ -123,6 +152,13 @@ impl Address {
             Some(TlsMode::Require) if !roots.is_empty() => TlsMode::VerifyCa,
             mode => mode.unwrap_or(TlsMode::Prefer),
         };
+        if mode == TlsMode::VerifyCa && roots.is_empty() {
+            return Err("`sslmode=verify-ca` does not check the host name, so it needs the server's own CA; set \
+                `sslrootcert=FILE`, or use `sslmode=verify-full` with the system's CAs"
+                .to_owned());
+        }
+        // As in libpq, `sslrootcert` replaces the system's CAs. Without a name check they would vouch for any server.
+        let system_roots = system_roots || mode == TlsMode::VerifyFull && roots.len() == options.extra_roots.len();
         // The driver's own error can repeat a part of the URL, so it goes nowhere.
         let mut config: tokio_postgres::Config = for_driver.parse().map_err(|_| EXPECTED)?;
         if config.get_hosts().is_empty() {
@@ -139,6 +175,13 @@ impl Address {
         if config.get_hosts().is_empty() {
             return Err("the host is missing".to_owned());
         }
+        let (hosts, addresses, ports) = (config.get_hosts().len(), config.get_hostaddrs().len(), config.get_ports().len());
+        if ![0, hosts].contains(&addresses) || ![0, 1, hosts].contains(&ports) {
+            return Err("the numbers of hosts, ports and `hostaddr` values do not match".to_owned());
+        }
+        if config.get_ssl_negotiation() == SslNegotiation::Direct && config.get_ssl_mode() != SslMode::Require {
+            return Err("`sslnegotiation=direct` requires `sslmode=require`, `verify-ca` or `verify-full`".to_owned());
+        }
         if config.get_user().is_none() {
             return Err("the user is missing".to_owned());
         }
@@ -148,25 +191,54 @@ impl Address {
         if config.get_application_name().is_none() {
             config.application_name("sprag");
         }
-        config.connect_timeout(options.connect_timeout);
         // A server that is gone without a word is noticed by these, not by the operating system's two hours.
         config.keepalives_idle(std::time::Duration::from_secs(30));
         config.tcp_user_timeout(options.statement_timeout + options.connect_timeout);
-        Ok(Self { config, mode, roots })
+        Ok(Self { config, mode, roots, system_roots })
+    }
+
+    /// The hosts in the URL's order.
+    pub(crate) fn hosts(&self) -> Vec<Target> {
+        let ports = self.config.get_ports();
+        let target = |(n, host): (usize, &Host)| Target {
+            host: host.clone(),
+            port: ports.get(n).or(ports.first()).copied().unwrap_or(5432),
+            ip: self.config.get_hostaddrs().get(n).copied(),
+        };
+        self.config.get_hosts().iter().enumerate().map(target).collect()
+    }
+
+    /// The driver's settings for one address. They are copied, because the driver cannot remove a host.
+    pub(crate) fn config_for(&self, target: &Target) -> tokio_postgres::Config {
+        let (all, mut one) = (&self.config, tokio_postgres::Config::new());
+        match &target.host {
+            Host::Tcp(name) => one.host(name),
+            #[cfg(unix)]
+            Host::Unix(path) => one.host_path(path),
+        };
+        one.port(target.port).ssl_mode(all.get_ssl_mode()).ssl_negotiation(all.get_ssl_negotiation());
+        one.channel_binding(all.get_channel_binding());
+        one.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
+        macro_rules! copy {
+            ($($setter:ident = $value:expr),+) => { $(if let Some(value) = $value { one.$setter(value); })+ };
+        }
+        copy!(
+            hostaddr = target.ip,
+            user = all.get_user(),
+            password = all.get_password(),
+            dbname = all.get_dbname(),
+            options = all.get_options(),
+            application_name = all.get_application_name(),
+            tcp_user_timeout = all.get_tcp_user_timeout().copied(),
+            keepalives_interval = all.get_keepalives_interval(),
+            keepalives_retries = all.get_keepalives_retries()
+        );
+        one
     }
 
     /// Hosts and ports, for people.
     pub(crate) fn at(&self) -> String {
-        let ports = self.config.get_ports();
-        let one = |(n, host): (usize, &Host)| {
-            let port = ports.get(n).or(ports.first()).copied().unwrap_or(5432);
-            match host {
-                Host::Tcp(name) => format!("{name}:{port}"),
-                #[cfg(unix)]
-                Host::Unix(path) => format!("{}:{port}", path.display()),
-            }
-        };
-        self.config.get_hosts().iter().enumerate().map(one).collect::<Vec<_>>().join(",")
+        self.hosts().into_iter().map(|host| Target { ip: None, ..host }.to_string()).collect::<Vec<_>>().join(",")
     }
 
     pub(crate) fn user(&self) -> String {
@@ -195,7 +267,7 @@ mod tests {
             ("?sslmode=prefer&connect_timeout=3", TlsMode::Prefer, SslMode::Prefer),
             ("?sslmode=require", TlsMode::Require, SslMode::Require),
             ("?sslmode=require&sslrootcert=%2Fetc%2Fa.pem", TlsMode::VerifyCa, SslMode::Require),
-            ("?application_name=x&sslmode=verify-ca", TlsMode::VerifyCa, SslMode::Require),
+            ("?application_name=x&sslmode=verify-ca&sslrootcert=a.pem", TlsMode::VerifyCa, SslMode::Require),
             ("?sslmode=verify-full", TlsMode::VerifyFull, SslMode::Require),
         ] {
             let address = read(&format!("postgres://u:p@h:1/d{query}")).unwrap();
@@ -217,6 +289,15 @@ mod tests {
             let address = read(text).unwrap();
             assert_eq!((&address.config, address.mode), (&expected.config, expected.mode), "{text}");
         }
+    }
+
+    #[test]
+    fn one_address_keeps_every_other_setting() {
+        let rest = "user=me password=p dbname=d options=-cx=1 application_name=a sslmode=require sslnegotiation=direct \
+            channel_binding=require keepalives=0 keepalives_interval=3 keepalives_count=4";
+        let both = read(&format!("host=one,two hostaddr=127.0.0.1,127.0.0.2 port=1,2 {rest}")).unwrap();
+        let second = read(&format!("host=two hostaddr=127.0.0.2 port=2 {rest}")).unwrap();
+        assert_eq!(both.config_for(&both.hosts()[1]), second.config);
     }
 
     #[test]
@@ -249,6 +330,9 @@ mod tests {
             "Host=h Password=hush;Username=u",
             "Host=h;Username=u;SSL Key=hush",
             "postgres://u:hush@/d",
+            "postgres://u:hush@h/d?target_session_attrs=read-only",
+            "host=a,b,c port=1,2 user=u password=hush",
+            "host=a,b hostaddr=127.0.0.1 user=u password=hush",
             "postgres://h/d?password=hush",
         ] {
             let Err(error) = read(url) else { panic!("{url} is taken") };

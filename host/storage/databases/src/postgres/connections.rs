@@ -10,9 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use deadpool_postgres::{
-    Hook, HookError, Manager, ManagerConfig, Object, Pool, PoolError, QueueMode, RecyclingMethod, Runtime, TimeoutType,
-};
+use deadpool::managed::{self, Manager as _, QueueMode, TimeoutType};
+use deadpool_postgres::{ClientWrapper, Runtime};
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use parking_lot::Mutex;
 use sprag_store::Error;
@@ -20,14 +19,19 @@ use tokio::sync::Notify;
 use tokio_postgres::{Row, error::SqlState, types::ToSql};
 
 use super::{
+    abandoned,
     fault::{Fault, Peer},
-    login::{Dedicated, Login, PoolLogin},
+    login::{Login, LoginError, PoolLogin, Session},
     options::{OpenError, Options},
 };
 use crate::{
     pool::{self, Backoff, IDLE},
     rotation::Rotating,
 };
+
+type Pool = managed::Pool<PoolLogin>;
+type Object = managed::Object<PoolLogin>;
+type PoolError = managed::PoolError<LoginError>;
 
 /// Values for a statement's places.
 pub(crate) type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
@@ -37,7 +41,6 @@ pub(crate) struct Connections(Arc<Inner>);
 
 struct Inner {
     pool: Pool,
-    login: PoolLogin,
     peer: Peer,
     /// Longest wait for the answer to one statement: the server gives up before.
     patience: Duration,
@@ -47,9 +50,16 @@ struct Inner {
     /// When the server was last asked for a connection, if it has none left.
     full: Mutex<Option<Instant>>,
     /// A connection has come back.
-    freed: Arc<Notify>,
+    freed: Notify,
+    /// How long a transaction may wait for this host.
+    idle_limit: Duration,
+    /// A statement that has had no response for this long starts a [probe](Connections::probe).
+    probe_after: Duration,
+    probing: Arc<tokio::sync::Mutex<()>>,
 }
 
+/// The shortest time between two probes.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
 /// A server that has no connection left is asked for one this often, by all callers together.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
 /// The same, while the pool has a connection to work with. A refused attempt is slow and holds up a whole batch.
@@ -60,29 +70,22 @@ impl Connections {
         pool::check_limits(options.pool_size, [options.statement_timeout, options.connect_timeout])
             .map_err(OpenError::Options)?;
         let login = Login::new(options.clone())?;
-        let (peer, config) = (login.peer(), tokio_postgres::Config::new());
-        let login = PoolLogin::new(Rotating::new(login, Some(options.url.reveal()), options.url_source.clone()));
-        let settings = settings(options);
-        let manager =
-            Manager::from_connect(config, login.clone(), ManagerConfig { recycling_method: RecyclingMethod::Fast });
-        let pool = Pool::builder(manager)
+        let (peer, probe_after) = (login.peer(), login.timeout().min(options.statement_timeout) / 2);
+        let idle_limit = options.idle_limit.unwrap_or(options.statement_timeout * 2);
+        let login = Rotating::new(login, Some(options.url.reveal()), options.url_source.clone());
+        // A login limits each of its steps. A limit on the whole would let one silent address use up the others' time.
+        let pool = Pool::builder(PoolLogin { login, settings: settings(options, idle_limit) })
             .max_size(options.pool_size)
             // The same few are used again, and the others can be given back.
             .queue_mode(QueueMode::Lifo)
             .runtime(Runtime::Tokio1)
             .wait_timeout(Some(options.statement_timeout))
-            .create_timeout(Some(options.connect_timeout))
-            .recycle_timeout(Some(options.connect_timeout))
-            .post_create(Hook::async_fn(move |client, _| {
-                let settings = settings.clone();
-                Box::pin(async move { client.batch_execute(&settings).await.map_err(HookError::Backend) })
-            }))
             .build()
             .map_err(|error| OpenError::Options(error.to_string()))?;
         let patience = options.statement_timeout + options.connect_timeout;
         let wait = options.statement_timeout;
-        let (backoff, full, freed) = (Backoff::default(), Mutex::default(), Arc::default());
-        Ok(Self(Arc::new(Inner { pool, login, peer, patience, wait, backoff, full, freed })))
+        let (backoff, full, freed, probing) = Default::default();
+        Ok(Self(Arc::new(Inner { pool, peer, patience, wait, backoff, full, freed, idle_limit, probe_after, probing })))
     }
 
     pub(crate) fn peer(&self) -> &Peer {
@@ -95,9 +98,9 @@ impl Connections {
         work: impl for<'c> FnOnce(Connection<'c>) -> BoxFuture<'c, Result<T, OpenFault>> + Send,
     ) -> Result<T, OpenError> {
         tokio::spawn(give_back_idle(Arc::downgrade(&self.0)));
-        self.0.login.prefetch_token().await?;
+        self.0.pool.manager().prefetch_token().await?;
         // Hosts that start together may find the server full for a moment.
-        let mut lease = self.leased(self.get().await.map_err(|error| self.why(&error))?);
+        let mut lease = self.leased(self.get().await.map_err(open_error)?);
         let result = work(lease.connection()).await;
         lease.ended_well = result.is_ok();
         result.map_err(|fault| match fault {
@@ -107,10 +110,53 @@ impl Connections {
         })
     }
 
-    /// A connection outside the pool, which the caller drives.
-    pub(super) async fn dedicated(&self) -> Result<Dedicated, OpenError> {
-        let connected = tokio::time::timeout(self.0.patience, self.0.login.dedicated()).await;
-        connected.map_err(|_| self.why(&PoolError::Timeout(TimeoutType::Create)))?
+    /// A connection outside the pool, without the pool's settings, on which `setup` has run.
+    pub(super) async fn dedicated(&self, setup: &str) -> Result<Session, LoginError> {
+        self.0.pool.manager().connect(&format!("{}; {setup}", abandoned::KEEPALIVES)).await
+    }
+
+    pub(super) fn wrap<'c>(&'c self, client: &'c ClientWrapper) -> Connection<'c> {
+        Connection { client, patience: self.0.patience, connections: self }
+    }
+
+    /// Looks for the cause of a stalled or rejected statement, in the background. The probe's login closes the
+    /// connections to a former primary. It then ends abandoned transactions, whose waiters may occupy the whole pool.
+    fn probe(&self) {
+        let Ok(running) = Arc::clone(&self.0.probing).try_lock_owned() else { return };
+        let connections = self.clone();
+        tokio::spawn(async move {
+            let result = match connections.0.pool.manager().create().await {
+                Ok(client) => abandoned::terminate(connections.wrap(&client)).await.map_err(|it| it.to_string()),
+                Err(error) => Err(error.to_string()),
+            };
+            if let Err(error) = result {
+                tracing::debug!(%error, "probing the database failed");
+            }
+            drop(connections);
+            tokio::time::sleep(PROBE_PAUSE).await;
+            drop(running);
+        });
+    }
+
+    /// Ends other hosts' [abandoned] transactions until the pool is dropped.
+    pub(super) fn watch_for_abandoned_transactions(&self) {
+        let (inner, interval) = (Arc::downgrade(&self.0), self.0.idle_limit / 2);
+        tokio::spawn(async move {
+            let mut was_failing = false;
+            loop {
+                tokio::time::sleep(interval).await;
+                let Some(connections) = inner.upgrade().map(Self) else { return };
+                // The pool's other users report an outage.
+                let Ok(mut lease) = connections.lend().await else { continue };
+                let result = abandoned::terminate(lease.connection()).await;
+                lease.ended_well = result.is_ok();
+                if !std::mem::replace(&mut was_failing, result.is_err())
+                    && let Err(error) = result.map_err(Fault::into_error)
+                {
+                    tracing::warn!(%error, "cannot end the transactions of unresponsive hosts");
+                }
+            }
+        });
     }
 
     pub(crate) async fn lend(&self) -> Result<Lease, Error> {
@@ -124,9 +170,7 @@ impl Connections {
             Err(PoolError::Timeout(TimeoutType::Wait)) => {
                 Err(Error::Unavailable("no connection to the database became free in time".to_owned()))
             }
-            attempt => {
-                self.0.backoff.record(attempt.map(|object| self.leased(object)).map_err(|error| self.why(&error)))
-            }
+            attempt => self.0.backoff.record(attempt.map(|object| self.leased(object)).map_err(open_error)),
         }
     }
 
@@ -140,7 +184,7 @@ impl Connections {
             let status = inner.pool.status();
             if is_over || status.available > 0 || self.may_grow(status.size) {
                 match inner.pool.get().await {
-                    Err(error) if says_full(&error) && !is_over => {
+                    Err(PoolError::Backend(error)) if error.is_full && !is_over => {
                         *inner.full.lock() = Some(Instant::now());
                         // A connection may have come back during the attempt.
                         continue;
@@ -171,19 +215,14 @@ impl Connections {
     }
 
     fn leased(&self, object: Object) -> Lease {
-        Lease { object: Some(object), patience: self.0.patience, ended_well: false, freed: Arc::clone(&self.0.freed) }
+        Lease { object: Some(object), ended_well: false, connections: self.clone() }
     }
+}
 
-    fn why(&self, error: &PoolError) -> OpenError {
-        match error {
-            PoolError::Backend(error) | PoolError::PostCreateHook(HookError::Backend(error)) => {
-                self.0.login.token_error().map_or_else(|| self.0.peer.refused(error), OpenError::Token)
-            }
-            PoolError::Timeout(_) => {
-                OpenError::Unreachable { at: self.0.peer.at.clone(), problem: "the connection timed out".to_owned() }
-            }
-            other => OpenError::Unavailable(other.to_string()),
-        }
+fn open_error(error: PoolError) -> OpenError {
+    match error {
+        PoolError::Backend(failure) => failure.error,
+        other => OpenError::Unavailable(other.to_string()),
     }
 }
 
@@ -196,14 +235,6 @@ async fn give_back_idle(connections: Weak<Inner>) {
     }
 }
 
-/// The server, or what it allows this user or database, is used up (53300).
-fn says_full(error: &PoolError) -> bool {
-    let (PoolError::Backend(error) | PoolError::PostCreateHook(HookError::Backend(error))) = error else {
-        return false;
-    };
-    error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS)
-}
-
 /// Plans are cached. One made while a table is nearly empty, as the decisions and the outbox usually are, would scan
 /// the table once per key all through the next burst. JIT is off because the penalty on a scan would trigger it.
 pub(super) const STORE_PLANNER: &str = "SET enable_seqscan = off; SET jit = off";
@@ -211,7 +242,7 @@ pub(super) const STORE_PLANNER: &str = "SET enable_seqscan = off; SET jit = off"
 pub(super) const DEFAULT_PLANNER: &str = "SET LOCAL enable_seqscan TO DEFAULT; SET LOCAL jit TO DEFAULT";
 
 /// What is set on every connection before its first call.
-fn settings(options: &Options) -> String {
+fn settings(options: &Options, idle_limit: Duration) -> String {
     let timeout = options.statement_timeout.as_millis();
     let search_path = options
         .schema
@@ -221,14 +252,17 @@ fn settings(options: &Options) -> String {
     // No other timeout ends a server process that is blocked sending rows to a frozen host.
     let send_limit =
         options.idle_limit.map(|limit| format!("SET tcp_user_timeout = {}; ", limit.as_millis())).unwrap_or_default();
+    // Between statements a host may be uploading the next one. Migrations have no `idle_limit`, and may idle on purpose.
+    let between_statements = options.idle_limit.map(|limit| limit.max(options.statement_timeout));
+    let (keepalives, limits) = (abandoned::KEEPALIVES, abandoned::publish_limits(idle_limit, between_statements));
     // Nobody is told *done* before it is on the disk, whatever the database's or the user's default is; stronger settings stay. A temporary table, which a
     // handler can make by a SELECT, is found after the host's table of that name and not before it.
     format!(
-        "{search_path}{send_limit}SET statement_timeout = {timeout}; SET {}; {STORE_PLANNER}; \
+        "{search_path}{send_limit}{keepalives}; {limits}; SET statement_timeout = {timeout}; SET {}; {STORE_PLANNER}; \
          SET default_transaction_isolation = 'read committed'; SET client_min_messages = 'warning'; SET standard_conforming_strings = on; \
          SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'; \
          SELECT set_config('search_path', current_setting('search_path') || ', pg_temp', false) WHERE current_schema() IS NOT NULL",
-        end_of_idle(options.idle_limit, options.statement_timeout, Duration::ZERO)
+        end_of_idle(Some(idle_limit), options.statement_timeout, Duration::ZERO)
     )
 }
 
@@ -250,14 +284,13 @@ pub(crate) enum OpenFault {
 /// A connection that is lent. Unless its call ended well it is closed when it comes back.
 pub(crate) struct Lease {
     object: Option<Object>,
-    patience: Duration,
     pub(crate) ended_well: bool,
-    freed: Arc<Notify>,
+    connections: Connections,
 }
 
 impl Lease {
     pub(crate) fn connection(&self) -> Connection<'_> {
-        Connection { client: self.object.as_ref().expect("it is there until it is dropped"), patience: self.patience }
+        self.connections.wrap(self.object.as_ref().expect("it is there until it is dropped"))
     }
 }
 
@@ -268,7 +301,7 @@ impl Drop for Lease {
             // Back into the pool.
             object => drop(object),
         }
-        self.freed.notify_one();
+        self.connections.0.freed.notify_one();
     }
 }
 
@@ -339,12 +372,13 @@ impl<F: Future> Future for InOrder<F> {
 /// A connection for one call.
 #[derive(Clone, Copy)]
 pub(crate) struct Connection<'c> {
-    client: &'c Object,
+    client: &'c ClientWrapper,
+    connections: &'c Connections,
     patience: Duration,
 }
 
 impl Connection<'_> {
-    pub(crate) fn client(&self) -> &Object {
+    pub(crate) fn client(&self) -> &ClientWrapper {
         self.client
     }
 
@@ -436,14 +470,28 @@ impl Connection<'_> {
     }
 
     async fn bounded<T>(&self, work: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T, Fault> {
-        match tokio::time::timeout(self.patience, work).await {
-            // The engine's statements abort a transaction with these codes.
-            Ok(result) => result.map_err(|error| match error.code().map(SqlState::code) {
-                Some("SP001") => Error::Fenced.into(),
-                Some("SP002") => Error::StateConflict.into(),
-                _ => error.into(),
-            }),
-            Err(_) => Err(Fault::NoAnswer),
+        let (mut work, mut waited) = (std::pin::pin!(work), Duration::ZERO);
+        while waited < self.patience {
+            // The probes become rare during a long statement, such as a migration.
+            let step = self.connections.0.probe_after.max(waited / 4).min(self.patience - waited);
+            if let Ok(result) = tokio::time::timeout(step, &mut work).await {
+                return result.map_err(|error| self.fault(error));
+            }
+            self.connections.probe();
+            waited += step;
+        }
+        Err(Fault::NoAnswer)
+    }
+
+    fn fault(&self, error: tokio_postgres::Error) -> Fault {
+        if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+            self.connections.probe();
+        }
+        // The engine's statements abort a transaction with these codes.
+        match error.code().map(SqlState::code) {
+            Some("SP001") => Error::Fenced.into(),
+            Some("SP002") => Error::StateConflict.into(),
+            _ => error.into(),
         }
     }
 }

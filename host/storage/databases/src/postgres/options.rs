@@ -14,7 +14,7 @@ pub struct Options {
     pub tokens: Option<Arc<dyn crate::Tokens>>,
     /// Replaces the `search_path` with this schema.
     pub schema: Option<String>,
-    /// Authorities beside the platform's, in PEM. The URL's `sslrootcert` is one more.
+    /// PEM files with CA certificates. `verify-full` also trusts the system's, unless the URL has an `sslrootcert`.
     pub extra_roots: Vec<PathBuf>,
     /// Connections at most. At least as many as the endpoints' concurrency where handlers use SQL (P36).
     pub pool_size: usize,
@@ -24,10 +24,10 @@ pub struct Options {
     pub statement_timeout: Duration,
     /// The role that handlers' SQL is carried out as (P37): one without rights on the host's tables that the store's user may take. None: no SQL.
     pub sql_role: Option<String>,
-    /// Longest time until a new connection is ready for statements.
+    /// The limit for the login at one address, unless the URL has a `connect_timeout`.
     pub connect_timeout: Duration,
-    /// How long the server lets a transaction wait for this host. Default: twice the statement timeout, plus a
-    /// handler's run time; 2 s for the engine.
+    /// How long a transaction may wait for this host. Default: 2 s for the engine, and the statement timeout but at
+    /// least 2 s for a store.
     pub idle_limit: Option<Duration>,
 }
 

@@ -3,7 +3,7 @@
 //! The probe sets nothing, so it leaves no state on connections that other applications share.
 
 use tokio::time::timeout;
-use tokio_postgres::{Client, Error, SimpleQueryMessage, error::SqlState};
+use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
 use super::{OpenError, Options, login::Login};
 
@@ -11,14 +11,16 @@ use super::{OpenError, Options, login::Login};
 pub async fn check_pooler(options: &Options) -> Result<Option<String>, OpenError> {
     let login = Login::new(options.clone())?;
     let (peer, token) = (login.peer(), login.token().await?);
-    let first = match timeout(options.connect_timeout, login.connect(token.as_deref())).await {
-        Ok(Ok((client, _))) => client,
-        // Only the server itself reports this, and the store waits for a free connection.
-        Ok(Err(error)) if error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS) => return Ok(None),
-        Ok(Err(error)) => return Err(peer.refused(&error)),
-        Err(_) => return Err(OpenError::Unreachable { at: peer.at, problem: "the connection timed out".to_owned() }),
+    let first = match login.connect(token.as_deref(), "").await {
+        Ok(session) => session.client,
+        // The store waits for a free connection.
+        Err(failure) if failure.is_full => return Ok(None),
+        Err(failure) => return Err(failure.error),
     };
-    let probe = async { shares_backends(&first, &login.connect(token.as_deref()).await?.0).await };
+    let probe = async {
+        let second = login.connect(token.as_deref(), "").await.map_err(|failure| failure.to_string())?;
+        shares_backends(&first, &second.client).await.map_err(|error| error.to_string())
+    };
     let shared = timeout(options.statement_timeout, probe).await;
     if !matches!(shared, Ok(Ok(true))) {
         // A connection limit or an exhausted session pool can block the second client.

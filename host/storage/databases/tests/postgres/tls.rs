@@ -57,7 +57,7 @@ async fn each_mode_checks_what_it_says() {
         (&by_number, "require", None, Some(true)),
         (&by_number, "require", Some("root.pem"), Some(true)),
         (&by_number, "require", Some("other-root.pem"), None),
-        (&by_name, "verify-ca", None, None),
+        (&by_name, "verify-full", None, None),
         (&by_number, "verify-ca", Some("root.pem"), Some(true)),
         (&by_number, "verify-ca", Some("other-root.pem"), None),
         (&by_name, "verify-full", Some("root.pem"), Some(true)),

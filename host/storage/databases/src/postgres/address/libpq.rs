@@ -45,8 +45,11 @@ pub(super) fn translate<'a>(index: usize, key: &'a str, value: &'a str) -> Resul
         ("client_encoding" | "fallback_application_name" | "sslcompression", _) => None,
         ("gssencmode", "disable" | "prefer") | ("sslsni", "1") => None,
         ("keepalives_count", _) => Some(("keepalives_retries", value)),
-        // Sprag writes, so a primary is only of use if it accepts writes.
-        ("target_session_attrs", "primary") => Some((key, "read-write")),
+        // Sprag writes, so every login checks that the server accepts writes.
+        ("target_session_attrs", "any" | "primary" | "read-write" | "") | ("sslrootcert", "") => None,
+        ("target_session_attrs", _) => {
+            return Err("Sprag needs the primary; remove `target_session_attrs` or set it to `read-write`".to_owned());
+        }
         ("host", _) if value.contains([';', '=']) => return Err("`host` is not a host name".to_owned()),
         _ if is_in(SUPPORTED) => Some((key, value)),
         _ if is_in(UNSUPPORTED) => return Err(format!("`{key}` is not supported")),

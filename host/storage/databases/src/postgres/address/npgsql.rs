@@ -6,7 +6,7 @@ use super::Settings;
 
 /// Keywords that tune Npgsql's own pool, buffers, timeouts and logging.
 const IGNORED: &str = "pooling minimumpoolsize minpoolsize maximumpoolsize maxpoolsize connectionidlelifetime \
-    connectionpruninginterval connectionlifetime loadbalancetimeout timeout commandtimeout cancellationtimeout \
+    connectionpruninginterval connectionlifetime loadbalancetimeout commandtimeout cancellationtimeout \
     internalcommandtimeout hostrecheckseconds keepalive tcpkeepalive tcpkeepalivetime tcpkeepaliveinterval \
     readbuffersize writebuffersize socketreceivebuffersize socketsendbuffersize maxautoprepare autoprepareminusages \
     noresetonclose multiplexing enlist encoding clientencoding persistsecurityinfo logparameters includeerrordetail \
@@ -30,6 +30,7 @@ pub(super) fn parse(text: &str) -> Result<Settings, String> {
             "username" | "userid" | "uid" | "user" => ("user", value),
             "password" | "psw" | "pwd" => ("password", value),
             "applicationname" => ("application_name", value),
+            "timeout" => ("connect_timeout", value),
             "options" => ("options", value),
             "searchpath" => ("search_path", value),
             "timezone" => ("timezone", value),

@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    future::poll_fn,
     sync::Arc,
     time::Duration,
 };
@@ -15,14 +14,15 @@ use sprag_core::backoff::Backoff;
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
-    time::sleep,
+    time::{sleep, timeout},
 };
-use tokio_postgres::AsyncMessage;
 
-use crate::postgres::connections::Connections;
+use crate::postgres::{connections::Connections, fault::Fault, login::Session};
 
 /// The shortest time between two notifications of one host.
 const SPACING: Duration = Duration::from_millis(10);
+/// How often an idle listener checks that its connection still works.
+const HEARTBEAT: Duration = Duration::from_secs(10);
 
 pub(super) struct Wake {
     hints: Arc<Hints>,
@@ -94,12 +94,13 @@ impl Hints {
     }
 
     async fn listen(&self, connections: &Connections, backoff: &mut Backoff) -> Result<(), String> {
-        let (client, mut connection) = connections.dedicated().await.map_err(|error| error.to_string())?;
+        let listening = connections.dedicated("SET synchronous_commit = off; LISTEN sprag").await;
+        let Session { client, mut notifications } = listening.map_err(|error| error.to_string())?;
+        let connection = connections.wrap(&client);
         let own = std::sync::OnceLock::new();
         let receive = async {
-            while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
-                if let AsyncMessage::Notification(hint) = message?
-                    && own.get() != Some(&hint.process_id())
+            while let Some(hint) = notifications.recv().await {
+                if own.get() != Some(&hint.process_id())
                     && let Ok(id) = hint.payload().parse()
                 {
                     self.wake(id);
@@ -108,18 +109,18 @@ impl Hints {
             Ok(())
         };
         let send = async {
-            client.batch_execute("SET synchronous_commit = off; LISTEN sprag").await?;
-            let pid: i32 = client.query_one("SELECT pg_backend_pid()", &[]).await?.try_get(0)?;
+            let pid: i32 = connection.row("SELECT pg_backend_pid()", &[]).await?.ok_or(Fault::NoAnswer)?.try_get(0)?;
             own.get_or_init(|| pid);
             backoff.reset();
             loop {
-                self.has_unsent.notified().await;
+                // After a timeout the request is empty, and serves as a heartbeat.
+                _ = timeout(HEARTBEAT, self.has_unsent.notified()).await;
                 let ids = std::mem::take(&mut *self.unsent.lock());
-                client.batch_execute(&String::from_iter(ids.iter().map(|id| format!("NOTIFY sprag, '{id}';")))).await?;
+                connection.batch(&String::from_iter(ids.iter().map(|id| format!("NOTIFY sprag, '{id}';")))).await?;
                 sleep(SPACING).await;
             }
         };
-        let result: Result<(), tokio_postgres::Error> = tokio::select! {
+        let result: Result<(), Fault> = tokio::select! {
             result = receive => result,
             result = send => result,
         };
