@@ -1,10 +1,12 @@
 //! A bad network between a host and what it needs: slow, silent for a while, or with connections that are there and carry nothing any more.
 
+mod cut;
+
 use std::{
     net::{SocketAddr, ToSocketAddrs as _},
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -16,6 +18,9 @@ use tokio::{
     runtime::Runtime,
     sync::watch,
 };
+
+use cut::Scanner;
+pub use cut::{Cut, Message};
 
 /// How slow it is, each way.
 #[derive(Debug, Clone, Copy, Default)]
@@ -33,7 +38,7 @@ pub struct Proxy {
 }
 
 struct Shared {
-    to: SocketAddr,
+    to: Mutex<SocketAddr>,
     slowness: Slowness,
     /// Connections that began before the last freeze carry no answers any more.
     era: AtomicU64,
@@ -44,6 +49,9 @@ struct Shared {
     silent: watch::Sender<bool>,
     /// Silence begins when a client sends this text.
     trigger: Mutex<Option<&'static str>>,
+    /// Whether clients' PostgreSQL messages are scanned for `cut`.
+    is_postgres: AtomicBool,
+    cut: Mutex<Option<Cut>>,
     /// A change closes the server's side of every connection.
     severed: watch::Sender<()>,
 }
@@ -53,7 +61,7 @@ impl Proxy {
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("there is a free port");
         let address = listener.local_addr().expect("it is bound");
         let shared = Arc::new(Shared {
-            to,
+            to: Mutex::new(to),
             slowness,
             era: AtomicU64::default(),
             stuck: AtomicUsize::default(),
@@ -61,6 +69,8 @@ impl Proxy {
             accepted: AtomicUsize::default(),
             silent: watch::Sender::new(false),
             trigger: Mutex::default(),
+            is_postgres: AtomicBool::default(),
+            cut: Mutex::default(),
             severed: watch::Sender::new(()),
         });
         let accepting = Arc::clone(&shared);
@@ -82,6 +92,27 @@ impl Proxy {
         (proxy, url)
     }
 
+    /// Starts a proxy for a PostgreSQL server without TLS. It supports [`Proxy::silence_after`].
+    pub fn for_postgres(runtime: &Runtime, to: SocketAddr) -> Self {
+        Self::start(runtime, to, Slowness::default()).scanning()
+    }
+
+    /// Like [`Proxy::for_postgres`], and also returns the URL that leads through the proxy.
+    pub fn for_postgres_url(runtime: &Runtime, url: &str) -> (Self, String) {
+        let (proxy, url) = Self::for_database(runtime, url, Slowness::default());
+        (proxy.scanning(), url.replace("sslmode=prefer", "sslmode=disable"))
+    }
+
+    fn scanning(self) -> Self {
+        self.shared.is_postgres.store(true, SeqCst);
+        self
+    }
+
+    /// Sends new connections to another server.
+    pub fn redirect(&self, to: SocketAddr) {
+        *self.shared.to.lock() = to;
+    }
+
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -94,13 +125,23 @@ impl Proxy {
     /// Nothing gets through, on new connections neither, and nothing is closed. What was said meanwhile arrives when that is over.
     pub fn silence(&self, silent: bool) {
         let mut trigger = self.shared.trigger.lock();
-        *trigger = None;
+        (*trigger, *self.shared.cut.lock()) = (None, None);
         self.shared.silent.send_replace(silent);
     }
 
     /// Starts a silence when a client next sends this text, before the server receives it. [`Proxy::silence`] cancels this.
     pub fn silence_at(&self, text: &'static str) {
         *self.shared.trigger.lock() = Some(text);
+    }
+
+    /// Starts a silence once the server has received a client's messages up to the cut. [`Proxy::silence`] cancels this.
+    pub fn silence_after(&self, cut: Cut) {
+        assert!(self.shared.is_postgres.load(SeqCst), "the proxy was not started for PostgreSQL");
+        *self.shared.cut.lock() = Some(cut);
+    }
+
+    pub fn is_silent(&self) -> bool {
+        *self.shared.silent.borrow()
     }
 
     /// Starts a silence and closes the server's side of every connection. Clients notice when the silence ends.
@@ -126,7 +167,8 @@ impl Proxy {
 
 impl Shared {
     async fn carry(self: Arc<Self>, client: TcpStream) {
-        let Ok(server) = TcpStream::connect(self.to).await else { return };
+        let to = *self.to.lock();
+        let Ok(server) = TcpStream::connect(to).await else { return };
         // Small pieces at once: what is slow here is slow on purpose.
         _ = client.set_nodelay(true);
         _ = server.set_nodelay(true);
@@ -152,14 +194,29 @@ impl Shared {
     }
 
     async fn ask(self: Arc<Self>, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
-        let mut piece = vec![0; 16 << 10];
+        let (mut piece, mut scanner) = (vec![0; 16 << 10], Scanner::default());
         while let Ok(length @ 1..) = from.read(&mut piece).await {
             self.check_trigger(&piece[..length]);
+            let (before_cut, rest) = piece[..length].split_at(self.check_cut(&mut scanner, &piece[..length]));
+            if to.write_all(before_cut).await.is_err() {
+                return;
+            }
             self.slow(length).await;
-            if to.write_all(&piece[..length]).await.is_err() {
+            if to.write_all(rest).await.is_err() {
                 return;
             }
         }
+    }
+
+    /// Starts the silence if the cut is in `sent`, and returns the number of bytes that still pass.
+    fn check_cut(&self, scanner: &mut Scanner, sent: &[u8]) -> usize {
+        let mut cut = self.cut.lock();
+        let position = if self.is_postgres.load(SeqCst) { scanner.scan(sent, *cut) } else { None };
+        if position.is_some() {
+            *cut = None;
+            self.silent.send_replace(true);
+        }
+        position.unwrap_or(0)
     }
 
     fn check_trigger(&self, sent: &[u8]) {

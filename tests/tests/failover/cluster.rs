@@ -3,20 +3,19 @@
 use std::{fs, net::TcpListener};
 
 use sprag_testkit::databases::{
-    Client, Server, Setup,
+    Client,
     rabbitmq::{self, RabbitMq},
 };
 use sprag_tests::{
     flow,
-    host::{Host, Place, until_none_is_left_expiring},
+    host::{Host, PATIENCE, Place, until, until_none_is_left_expiring},
     random::is_soak,
 };
 use tokio::runtime::{Builder, Runtime};
 
-use super::HostFault;
+use super::{HostFault, database::Database};
 
 pub(super) const HOSTS: usize = 3;
-const DATABASE: &str = "postgres";
 
 pub(super) struct Cluster {
     /// `None` while killed.
@@ -24,7 +23,7 @@ pub(super) struct Cluster {
     directories: [Place; HOSTS],
     client: Client,
     runtime: Runtime,
-    postgres: Server,
+    pub(super) database: Database,
     pub(super) rabbitmq: RabbitMq,
     /// The HTTP server that the probe handler may call.
     pub(super) probe_listener: TcpListener,
@@ -32,17 +31,16 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn start() -> Self {
-        // Killed processes do not lose the page cache.
-        let postgres = Server::start(Setup { settings: vec![("fsync".into(), "off".into())], ..Setup::default() });
+        let database = Database::start();
         let rabbitmq = RabbitMq::start(rabbitmq::Setup::default());
         let probe_listener = TcpListener::bind("127.0.0.1:0").expect("bind a port");
         probe_listener.set_nonblocking(true).expect("configure the listener");
         let config = include_str!("sprag.toml")
             .replace("LEASE", if is_soak() { "1s" } else { "5m" })
             .replace("PROBE", &probe_listener.local_addr().expect("the listener is bound").to_string());
-        let directories = [(); HOSTS].map(|()| {
+        let directories: [Place; HOSTS] = std::array::from_fn(|host| {
             let directory = Place::new(&config, &[("test-counter", "counter"), ("conformance-rust", "probe")]);
-            for (name, url) in [("database.txt", postgres.url(DATABASE)), ("rabbitmq.txt", rabbitmq.url())] {
+            for (name, url) in [("database.txt", database.url(host)), ("rabbitmq.txt", rabbitmq.url())] {
                 fs::write(directory.path().join(name), url).expect("write the URL");
             }
             directory
@@ -51,8 +49,8 @@ impl Cluster {
         rabbitmq.pika("channel.queue_declare('out', durable=True); channel.queue_bind('out', 'out')");
         let hosts = directories.each_ref().map(|directory| Some(directory.run()));
         let runtime = Builder::new_current_thread().enable_all().build().expect("create a runtime");
-        let client = runtime.block_on(postgres.client(DATABASE));
-        Self { hosts, directories, client, runtime, postgres, rabbitmq, probe_listener }
+        let client = runtime.block_on(database.client());
+        Self { hosts, directories, client, runtime, database, rabbitmq, probe_listener }
     }
 
     pub(super) fn host(&self, index: usize) -> &Host {
@@ -84,6 +82,7 @@ impl Cluster {
     pub(super) fn fail(&mut self, victim: usize, fault: HostFault) {
         match fault {
             HostFault::Freeze => self.host(victim).signal(libc::SIGSTOP).expect("freeze the host"),
+            HostFault::Partition => self.database.partition(victim),
             HostFault::Kill | HostFault::Wipe => self.hosts[victim].take().expect("the host is running").kill(),
         }
         if matches!(fault, HostFault::Wipe) {
@@ -92,19 +91,25 @@ impl Cluster {
     }
 
     pub(super) fn recover(&mut self, victim: usize) {
+        self.database.end_silence();
         match &self.hosts[victim] {
-            Some(frozen) => frozen.signal(libc::SIGCONT).expect("resume the host"),
+            Some(running) => running.signal(libc::SIGCONT).expect("resume the host"),
             None => self.hosts[victim] = Some(self.directories[victim].run()),
         }
     }
 
     pub(super) fn restart_postgres(&mut self, crash: bool) {
-        match crash {
-            true => self.postgres.kill(),
-            false => self.postgres.stop_in_order(),
-        }
-        self.postgres.start_again();
-        self.client = self.runtime.block_on(self.postgres.client(DATABASE));
+        self.database.restart_primary(crash);
+        self.client = self.runtime.block_on(self.database.client());
+    }
+
+    pub(super) fn promote_standby(&mut self) {
+        self.database.promote_standby();
+        self.client = self.runtime.block_on(self.database.client());
+    }
+
+    pub(super) fn wait_for_log(&self, text: &str) {
+        until(text, PATIENCE, || self.hosts.iter().flatten().find(|host| host.log().contains(text)).map(drop));
     }
 
     pub(super) fn restart_rabbitmq(&self, crash: bool) {
@@ -142,7 +147,7 @@ impl Drop for Cluster {
                 let log = fs::read_to_string(directory.path().join("host.log"));
                 print_tail(&format!("host {index}"), &log.unwrap_or_else(|error| error.to_string()));
             }
-            print_tail("PostgreSQL", &self.postgres.log());
+            print_tail("PostgreSQL", &self.database.primary().log());
             print_tail("RabbitMQ", &self.rabbitmq.log());
         }
     }

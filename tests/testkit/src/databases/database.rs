@@ -174,7 +174,7 @@ impl Drop for Database {
 }
 
 /// Connects without TLS; the task of the connection ends with the client.
-pub(super) async fn connect(url: &str) -> Client {
+pub async fn connect(url: &str) -> Client {
     let plain = url.replace("sslmode=prefer", "sslmode=disable");
     let (client, connection) = tokio_postgres::connect(&plain, NoTls).await.expect("the test server lets us in");
     tokio::spawn(async move {

@@ -2,8 +2,11 @@
 
 use std::{
     fs::{self, File, TryLockError},
-    net::TcpListener,
-    os::unix::{fs::chown, process::CommandExt as _},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    os::unix::{
+        fs::{DirBuilderExt as _, chown},
+        process::CommandExt as _,
+    },
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::atomic::{AtomicU32, Ordering},
@@ -43,17 +46,55 @@ pub struct Server {
 
 impl Server {
     pub fn start(setup: Setup) -> Self {
+        Self::start_with(setup, |folder, setup| {
+            let shared = folder::named("");
+            let shared_guard = folder::lock(&shared);
+            let _shared_use = folder::enter(&shared, &shared_guard, IDLE_SECONDS);
+            let initial = initial_data(&shared, &shared_guard);
+            drop(shared_guard);
+            initialize(folder, &initial, setup);
+        })
+    }
+
+    /// Starts a streaming standby of this server, with the same settings.
+    pub fn start_standby(&self) -> Self {
+        Self::start_with(self.setup.clone(), |folder, _| {
+            let data = folder.join("data");
+            fs::DirBuilder::new().mode(0o700).create(&data).expect("create the data directory");
+            if let Some(owner) = programs::owner() {
+                chown(&data, Some(owner.uid), Some(owner.gid)).expect("change the data directory's owner");
+            }
+            let mut backup = programs::command("pg_basebackup", folder);
+            backup.args(["--write-recovery-conf", "--checkpoint=fast", "--no-sync", "--no-manifest", "-D"]).arg(data);
+            let output = backup.args(["-d", &self.url("postgres")]).output().expect("run pg_basebackup");
+            assert!(output.status.success(), "{output:?}");
+        })
+    }
+
+    /// Makes this standby a primary, and returns when it accepts writes.
+    pub async fn promote(&self) {
+        let promoted = self.client("postgres").await.execute("SELECT WHERE pg_promote()", &[]).await;
+        assert_eq!(promoted.expect("the server is a standby"), 1, "the promotion timed out");
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.port).into()
+    }
+
+    /// Runs `psql` with this connection string, ignoring the user's own files, and returns whether it connects.
+    pub fn psql_connects(url: &str, environment: &[(&str, &Path)]) -> bool {
+        let mut psql = Command::new(programs::folder().join("psql"));
+        psql.env_clear().env("HOME", "/nonexistent").envs(environment.iter().copied());
+        psql.args(["-Xwc", "SELECT", url]).output().expect("run psql").status.success()
+    }
+
+    fn start_with(setup: Setup, create_data: impl FnOnce(&Path, &Setup)) -> Self {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let folder = folder::named(&format!("-{}-{number}", std::process::id()));
         let guard = folder::lock(&folder);
         let in_use = folder::enter(&folder, &guard, 0);
-        let shared = folder::named("");
-        let shared_guard = folder::lock(&shared);
-        let _shared_use = folder::enter(&shared, &shared_guard, IDLE_SECONDS);
-        let initial = initial_data(&shared, &shared_guard);
-        drop(shared_guard);
-        initialize(&folder, &initial, &setup);
+        create_data(&folder, &setup);
         let ports = Ports::reserve();
         let port = run(&folder, &setup, Some(ports.first));
         Self { folder, port, setup, _ports: ports, _use: in_use }
