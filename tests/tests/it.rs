@@ -29,6 +29,7 @@ mod outbox;
 mod pause;
 mod payment_inbox;
 mod poolers;
+mod postgres_tls;
 mod rabbitmq;
 mod reload;
 mod repair;

@@ -1,5 +1,6 @@
 //! The PostgreSQL dialect of [`SqlStore`]: connections, schema and statements.
 
+mod abandoned;
 pub(crate) mod actions;
 mod address;
 pub(crate) mod batch;
@@ -7,6 +8,7 @@ pub(crate) mod check;
 pub(crate) mod connections;
 pub(crate) mod driver;
 pub(crate) mod engine;
+mod failover;
 mod fault;
 pub(crate) mod fences;
 pub(crate) mod leases;
@@ -38,6 +40,8 @@ pub enum PostgresStore {}
 impl PostgresStore {
     /// Connects, and makes sure of the tables.
     pub async fn open(options: Options) -> Result<SqlStore, OpenError> {
+        let idle_limit = options.idle_limit.unwrap_or(options.statement_timeout.max(engine::IDLE_LIMIT));
+        let options = Options { idle_limit: Some(idle_limit), ..options };
         Self::open_on(Connections::new(&options)?, options).await
     }
 
@@ -55,6 +59,7 @@ impl PostgresStore {
                 })
             })
             .await?;
+        connections.watch_for_abandoned_transactions();
         let (timeout, idle_limit) = (options.statement_timeout, options.idle_limit);
         let role = options
             .sql_role

@@ -272,7 +272,7 @@ async fn lock_waits_that_add_up_to_the_time_limit_are_a_conflict() {
 
 /// P22: a run may do something else for as long as it lasts, though the server ends idle transactions. A commit that found its transaction gone would be
 /// an outage, and the run would begin again and again.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_run_that_does_something_else_for_long_commits() {
     let database = migrated_database().await;
     let options = Options { sql_role: Some(prepare(&database).await), idle_limit: None, ..options(database.url()) };
@@ -282,7 +282,11 @@ async fn a_run_that_does_something_else_for_long_commits() {
                 RETURNING current_setting('idle_in_transaction_session_timeout')";
     let take = Statement { run_time: ENDLESS, ..statement(take, vec![]) };
     let limit = store.sql().expect("the store has SQL").statement(id, take).await.unwrap();
-    assert_eq!(limit.rows, [[Value::Text("62min".to_owned())]], "the run's time and two statement timeouts");
+    assert_eq!(limit.rows, [[Value::Text("1min".to_owned())]], "a dead host's locks do not last for the run's time");
+    let client = database.client().await;
+    sprag_testkit::wait::skip(crate::support::HANG_GUARD / 4).await;
+    let pinged = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND query = 'SELECT'";
+    crate::support::until("the transaction is pinged", async || client.execute(pinged, &[]).await.unwrap() == 1).await;
     let mut write = sample::record(&["m"]);
     write.unit.transaction = Some(id);
     assert_eq!(store.write(&sample::endpoint(), write).await.unwrap(), Written::Done);

@@ -32,7 +32,7 @@ use crate::{SqlStore, common::fault::Fault, sql_store::link::Pool, together::Tog
 use catalog::Catalog;
 
 /// The server ends a transaction whose host is silent for this long, so that a frozen host keeps no locks.
-const IDLE_LIMIT: Duration = Duration::from_secs(2);
+pub(super) const IDLE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Cheap to clone.
 #[derive(Clone)]
