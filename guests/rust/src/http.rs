@@ -63,17 +63,23 @@ pub struct Request {
     headers: Vec<(String, Vec<u8>)>,
     body: Option<Vec<u8>>,
     timeout: Option<Duration>,
+    /// The index of the `Content-Type` that `json` added.
+    default_type: Option<usize>,
 }
 
 impl Request {
     /// `url` is absolute: `https://api.example.com/v1/charges?expand=card`.
     pub fn new(method: impl Into<String>, url: impl Into<String>) -> Self {
-        Self { method: method.into(), url: url.into(), headers: Vec::new(), body: None, timeout: None }
+        Self { method: method.into(), url: url.into(), headers: Vec::new(), body: None, timeout: None, default_type: None }
     }
 
     /// Adds a header. The host sets `Host` and the connection headers itself.
     pub fn header(mut self, name: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
-        self.headers.push((name.into(), value.as_ref().to_vec()));
+        let name = name.into();
+        if let Some(index) = self.default_type.take_if(|_| name.eq_ignore_ascii_case("content-type")) {
+            self.headers.remove(index);
+        }
+        self.headers.push((name, value.as_ref().to_vec()));
         self
     }
 
@@ -82,12 +88,18 @@ impl Request {
         self
     }
 
+    /// Sets the body. `Content-Type` is `application/json` unless [`Self::header`] sets it.
+    ///
     /// # Panics
     ///
     /// If the value cannot be serialized as JSON, such as a map with non-string keys.
-    pub fn json(self, value: &impl Serialize) -> Self {
+    pub fn json(mut self, value: &impl Serialize) -> Self {
         let body = serde_json::to_vec(value).expect("a value that JSON can hold");
-        self.header("Content-Type", "application/json").body(body)
+        if !self.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("content-type")) {
+            self.default_type = Some(self.headers.len());
+            self.headers.push(("Content-Type".to_owned(), b"application/json".to_vec()));
+        }
+        self.body(body)
     }
 
     /// The timeout applies to connecting, to the first byte and to each read. It defaults to, and is capped at, the

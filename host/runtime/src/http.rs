@@ -7,6 +7,7 @@
 
 mod capture;
 mod grant;
+mod length;
 mod stub;
 
 use std::{
@@ -23,7 +24,7 @@ use hyper::{
     Method, Request, Response, Uri,
     body::{Body, Frame, Incoming, SizeHint},
     client::conn::http1,
-    header::{HOST, HeaderName, HeaderValue},
+    header::{HOST, HeaderName, HeaderValue, USER_AGENT},
     http::uri::Scheme,
 };
 use sprag_http::connect::{Connector, Fault, Place, Wire};
@@ -61,6 +62,9 @@ const MAX_FIELDS: usize = 32 << 10;
 const PIECE: usize = 16 << 10;
 /// Read ahead on one connection; an answer's header has to fit.
 const READ_AHEAD: usize = 64 << 10;
+
+/// Some servers, such as GitHub's API, refuse requests without a user agent.
+const DEFAULT_USER_AGENT: &str = concat!("sprag/", env!("CARGO_PKG_VERSION"));
 
 /// Links `wasi:http`. Its hooks cannot trap, so `handle` is wrapped to abort speculative runs.
 pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<()> {
@@ -283,6 +287,7 @@ impl Call {
         let wire = wire.unwrap_or_else(|_| Err(self.failed("the connection timed out", Error::ConnectionTimeout)))?;
 
         self.complete(&mut request);
+        let request = length::declare_if_empty(request).await;
         let (mut sender, traffic) = http1::Builder::new()
             .max_buf_size(READ_AHEAD)
             .handshake(TokioIo::new(wire))
@@ -349,6 +354,7 @@ impl Call {
         if let Ok(host) = HeaderValue::from_str(host) {
             headers.insert(HOST, host);
         }
+        headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(DEFAULT_USER_AGENT));
         let Some(Trace { traceparent, tracestate }) = &self.trace else { return };
         if !headers.contains_key("traceparent") {
             let all = [("traceparent", Some(traceparent)), ("tracestate", tracestate.as_ref())];

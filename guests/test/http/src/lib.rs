@@ -9,7 +9,7 @@ use sprag_handler::http::{self, HttpError, Request};
 use sprag_handler::{Failure, Success, state};
 use wasip2::http::{
     outgoing_handler,
-    types::{Fields, FutureIncomingResponse, OutgoingRequest, Scheme},
+    types::{Fields, FutureIncomingResponse, Method, OutgoingBody, OutgoingRequest, Scheme},
 };
 
 struct Http;
@@ -20,12 +20,16 @@ fn say(text: impl Into<String>) -> Result<Success, Failure> {
 
 /// Sends a request and does not wait for anything.
 fn begin(url: &str) -> FutureIncomingResponse {
+    outgoing_handler::handle(raw_request(url), None).expect("it is on its way")
+}
+
+fn raw_request(url: &str) -> OutgoingRequest {
     let (authority, path) = url.strip_prefix("http://").and_then(|rest| rest.split_once('/')).expect("an address");
     let request = OutgoingRequest::new(Fields::new());
     request.set_scheme(Some(&Scheme::Http)).expect("a scheme");
     request.set_authority(Some(authority)).expect("a host");
     request.set_path_with_query(Some(&format!("/{path}"))).expect("a path");
-    outgoing_handler::handle(request, None).expect("it is on its way")
+    request
 }
 
 impl Guest for Http {
@@ -60,6 +64,26 @@ impl Guest for Http {
             "header" => {
                 let (name, value) = second.split_once('=').expect("NAME=VALUE");
                 say(http::get(first).header(name, value).send()?.status.to_string())
+            }
+            "json" => {
+                let (name, value) = ("content-TYPE", "application/vnd.api+json");
+                http::post(rest).json(&1).send()?;
+                http::post(rest).header(name, value).json(&1).send()?;
+                say(http::post(rest).json(&1).header(name, value).send()?.status.to_string())
+            }
+            // Writes a body without declaring its length.
+            "stream" => {
+                let request = raw_request(first);
+                request.set_method(&Method::Post).expect("a method");
+                let body = request.body().expect("a body");
+                if !second.is_empty() {
+                    let stream = body.write().expect("a stream");
+                    assert!(stream.check_write().expect("it is open") > 0);
+                    stream.write(second.as_bytes()).expect("it is buffered");
+                }
+                OutgoingBody::finish(body, None).expect("it ends");
+                outgoing_handler::handle(request, None).expect("it is on its way").subscribe().block();
+                say("answered")
             }
             // One after another.
             "each" => {

@@ -137,7 +137,8 @@ async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
         if let Some((head, body)) = text.split_once("\r\n\r\n") {
             let length =
                 head.lines().find_map(|line| line.to_ascii_lowercase().strip_prefix("content-length: ")?.parse().ok());
-            if body.len() >= length.unwrap_or(0) {
+            let lacks_chunks = head.contains("transfer-encoding: chunked") && !body.ends_with("0\r\n\r\n");
+            if body.len() >= length.unwrap_or(0) && !lacks_chunks {
                 return Some(text.into_owned());
             }
         }
@@ -204,6 +205,34 @@ async fn a_request_arrives_as_it_was_made_and_its_answer_comes_back() {
     for header in [&*host, "idempotency-key: e-1", "traceparent: 00-ab-cd-01", "tracestate: x=y"] {
         assert_eq!(posted.lines().filter(|line| *line == header).count(), 1, "{header}: {posted}");
     }
+}
+
+/// RFC 9110: sections 8.6 (Content-Length), 10.1.5 (User-Agent) and 8.3 (one Content-Type).
+#[tokio::test]
+async fn requests_have_the_headers_that_strict_servers_require() {
+    let server = Server::start().await;
+    let (handler, url) = (handler(&[server.grant("127.0.0.1")]), server.url("/text"));
+    let agent = concat!("sprag/", env!("CARGO_PKG_VERSION"));
+    let custom = "application/vnd.api+json";
+    let cases: [(String, &str, &[&str]); 9] = [
+        (format!("method POST {url}"), "content-length", &["0"]),
+        (format!("method PUT {url}"), "content-length", &["0"]),
+        (format!("method PATCH {url}"), "content-length", &["0"]),
+        (format!("stream {url}"), "content-length", &["0"]),
+        (format!("get {url}"), "content-length", &[]),
+        (format!("get {url}"), "user-agent", &[agent]),
+        (format!("header {url} User-Agent=shop"), "user-agent", &["shop"]),
+        (format!("json {url}"), "content-type", &["application/json", custom, custom]),
+        (format!("stream {url} abc"), "transfer-encoding", &["chunked"]),
+    ];
+    for (command, header, expected) in cases {
+        let earlier = server.got().len();
+        said(&handler, input(&command)).await;
+        let requests = server.got()[earlier..].join("\n");
+        let values: Vec<_> = requests.lines().filter_map(|line| line.strip_prefix(header)?.strip_prefix(": ")).collect();
+        assert_eq!(values, expected, "{command}: {requests}");
+    }
+    assert!(server.got().last().unwrap().ends_with("\r\n\r\n3\r\nabc\r\n0\r\n\r\n"));
 }
 
 /// However it is written, and whatever name it has there.
