@@ -1,4 +1,7 @@
 //! Fencing tokens. A new row starts at the clock's microseconds, above every token of a row that was purged.
+//!
+//! Tokens are selected after the update. Babelfish computes `OUTPUT` before it locks the row, so an update that had to
+//! wait would return a stale token.
 
 use super::{
     connections::Connection,
@@ -7,8 +10,11 @@ use super::{
 use crate::common::{fault::Fault, row::Row, write::Key};
 
 /// Holds the tokens until the write commits, so that a successor's [`take`] waits for it.
-pub(super) const HOLD: &str =
-    concat!("UPDATE #fence SET held_at = ", now!(), " OUTPUT inserted.hash, inserted.token WHERE hash IN (...);");
+pub(super) const HOLD: &str = concat!(
+    "UPDATE #fence SET held_at = ",
+    now!(),
+    " WHERE hash IN (...); SELECT hash, token FROM #fence WHERE hash IN (...);"
+);
 
 /// Returns key and token. `keys` are sorted and distinct, and at most 512.
 pub(crate) async fn take(connection: &mut Connection, keys: &[&Key]) -> Result<Vec<Row>, Fault> {
@@ -19,8 +25,9 @@ pub(crate) async fn take(connection: &mut Connection, keys: &[&Key]) -> Result<V
     let sql = format!(
         "INSERT INTO #fence (hash, token, noted_at) SELECT v.hash, {now} * 1000, {now} FROM {table} AS v(hash, used) \
          WHERE v.used IS NOT NULL AND NOT EXISTS (SELECT 1 FROM #fence AS t WHERE t.hash = v.hash); \
-         UPDATE #fence SET token = token + 1, noted_at = {now} OUTPUT inserted.hash, inserted.token WHERE hash IN {list};"
+         UPDATE #fence SET token = token + 1, noted_at = {now} WHERE hash IN {list}; \
+         SELECT hash, token FROM #fence WHERE hash IN {list};"
     );
     script.add(&sql, vec![]);
-    connection.rows(script).await
+    connection.rows(script.in_one_transaction()).await
 }
