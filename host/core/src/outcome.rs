@@ -60,6 +60,8 @@ pub mod kind {
     /// The component returned `failed` without a kind of its own.
     pub const COMPONENT_ERROR: &str = "component-error";
     pub const TIMEOUT: &str = "timeout";
+    /// One of the handler's SQL statements ended its transaction.
+    pub const SQL_ABORTED: &str = "sql-aborted";
     pub const MEMORY_LIMIT: &str = "memory-limit";
     pub const OUTPUT_LIMIT: &str = "output-limit";
     pub const TRAP: &str = "trap";

@@ -93,6 +93,9 @@ pub enum StatementError {
     /// The transaction is over, and nothing of it takes effect: it or a statement took too long.
     #[error("{0}")]
     Over(String),
+    /// A statement ended the transaction, but not by taking too long. Nothing of it takes effect.
+    #[error("{0}")]
+    Aborted(String),
     /// Others were in the way (a deadlock, a serialization failure). The transaction is over; the run is to be repeated (P4).
     #[error("conflict with another transaction")]
     Conflict,

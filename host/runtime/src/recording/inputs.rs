@@ -43,6 +43,7 @@ enum SqlResult {
     Failed { code: String, constraint: Option<String>, text: String },
     TooLarge(String),
     TimedOut(String),
+    Aborted(String),
     Conflict,
     Unavailable(String),
 }
@@ -58,6 +59,7 @@ impl SqlCall {
             Err(StatementError::Failed { code, constraint, text }) => SqlResult::Failed { code, constraint, text },
             Err(StatementError::TooMuch(text)) => SqlResult::TooLarge(text),
             Err(StatementError::Over(text)) => SqlResult::TimedOut(text),
+            Err(StatementError::Aborted(text)) => SqlResult::Aborted(text),
             Err(StatementError::Conflict) => SqlResult::Conflict,
             Err(StatementError::Unavailable(text)) => SqlResult::Unavailable(text),
         };
@@ -85,6 +87,7 @@ impl SqlCall {
             SqlResult::Failed { code, constraint, text } => Err(StatementError::Failed { code, constraint, text }),
             SqlResult::TooLarge(text) => Err(StatementError::TooMuch(text)),
             SqlResult::TimedOut(text) => Err(StatementError::Over(text)),
+            SqlResult::Aborted(text) => Err(StatementError::Aborted(text)),
             SqlResult::Conflict => Err(StatementError::Conflict),
             SqlResult::Unavailable(text) => Err(StatementError::Unavailable(text)),
         })
@@ -101,6 +104,7 @@ impl SqlCall {
             | SqlResult::Failed { text, .. }
             | SqlResult::TooLarge(text)
             | SqlResult::TimedOut(text)
+            | SqlResult::Aborted(text)
             | SqlResult::Unavailable(text) => visit_text(text, visit),
             SqlResult::Conflict => {}
         }

@@ -151,7 +151,7 @@ pub async fn a_statement_that_makes_no_sense_is_never_half_done(store: &Subject)
                 assert_eq!(written.expect("it commits"), Written::Done);
                 assert_eq!(balances(store).await, [before[0] - 10, before[1] + 10], "{text}");
             }
-            Err(StatementError::Over(_)) => {
+            Err(StatementError::Aborted(_)) => {
                 assert!(matches!(written, Err(Error::Refused(_))), "{text}: {written:?}");
                 assert_eq!(balances(store).await, before, "{text}");
             }
@@ -238,7 +238,7 @@ pub async fn the_hosts_tables_are_out_of_reach(store: &Subject) {
             let refused = run(store, id, &text, vec![]).await;
             let is_refused = matches!(
                 refused,
-                Err(StatementError::Refused(_) | StatementError::Failed { .. } | StatementError::Over(_))
+                Err(StatementError::Refused(_) | StatementError::Failed { .. } | StatementError::Aborted(_))
             );
             assert!(is_refused, "{text}: {refused:?}");
             store.sql().expect("a store with SQL").roll_back(id);

@@ -117,9 +117,8 @@ impl Sql for Engine {
         let task = tokio::spawn(async move {
             let mut transaction = slot.lock_owned().await;
             let result = carry_out(&shared, &mut transaction, statement).await;
-            if let Err(error @ (StatementError::Over(_) | StatementError::Conflict | StatementError::Unavailable(_))) =
-                &result
-            {
+            use StatementError as E;
+            if let Err(error @ (E::Over(_) | E::Aborted(_) | E::Conflict | E::Unavailable(_))) = &result {
                 transaction.stage = Stage::Over(error.clone());
             }
             result
@@ -238,6 +237,10 @@ fn serve(
                 let answer = tx.shared.guard.during(deadline, || statement::write(tx, &statement));
                 let is_gone = tx.connection.is_autocommit();
                 let answer = match answer {
+                    // For example, INSERT OR ROLLBACK met a constraint.
+                    Err(error @ StatementError::Failed { .. }) if is_gone && Instant::now() < deadline => {
+                        Err(StatementError::Aborted(format!("the database has ended the transaction: {error}")))
+                    }
                     Err(_) if is_gone => Err(StatementError::Over(too_long(time))),
                     answer => answer,
                 };

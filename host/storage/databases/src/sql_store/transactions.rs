@@ -115,7 +115,8 @@ async fn keep_alive(slot: Weak<tokio::sync::Mutex<Transaction>>, interval: Durat
 
 /// Whether the error ends the transaction.
 pub(crate) fn is_over(error: &StatementError) -> bool {
-    matches!(error, StatementError::Over(_) | StatementError::Conflict | StatementError::Unavailable(_))
+    use StatementError as E;
+    matches!(error, E::Over(_) | E::Aborted(_) | E::Conflict | E::Unavailable(_))
 }
 
 #[async_trait]
