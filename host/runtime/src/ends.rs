@@ -50,6 +50,7 @@ pub(crate) fn name(came: Came, state: &RunState, limit: Duration) -> End {
         Some(error @ (StatementError::Conflict | StatementError::Unavailable(_))) => {
             return End::transient(format!("SQL could not be executed: {error}"));
         }
+        Some(StatementError::Aborted(text)) => return End::failed(kind::SQL_ABORTED, clip(text)),
         Some(error) => return End::failed(kind::TIMEOUT, error.to_string()),
         None => {}
     }

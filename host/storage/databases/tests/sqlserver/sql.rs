@@ -273,7 +273,7 @@ async fn errors_are_told_by_their_numbers() {
     let id = begin(&store).await;
     fake.plan("UPDATE account", 0, Trouble::Error(245));
     let failed = run(&store, id, TAKE, vec![Value::Integer(1)]).await;
-    assert!(matches!(failed, Err(StatementError::Over(_))), "{failed:?}");
+    assert!(matches!(failed, Err(StatementError::Aborted(_))), "{failed:?}");
     assert!(matches!(commit(&store, id, "o").await, Err(Error::Refused(_))));
     assert_eq!(balance(&fake).await, 100);
 }

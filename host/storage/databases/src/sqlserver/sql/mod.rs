@@ -176,7 +176,7 @@ async fn behind_savepoint(
             if open == Some(1) {
                 return Err(error);
             }
-            Err(StatementError::Over(format!("the database has ended the transaction: {error}")))
+            Err(StatementError::Aborted(format!("the database has ended the transaction: {error}")))
         }
     }
 }
@@ -266,7 +266,7 @@ impl Reading {
             .ok_or_else(|| unavailable(Fault::Unreadable("a statement's response is incomplete".to_owned())))?;
         // Should a statement have found a way to end the transaction or to become somebody else, it was the last one (P37).
         let Some(affected) = role::rows_of(&convert(end), cookie).map_err(unavailable)? else {
-            return Err(StatementError::Over(
+            return Err(StatementError::Aborted(
                 "a handler's statement ended its transaction or changed its user".to_owned(),
             ));
         };
