@@ -1,9 +1,14 @@
 //! `sprag migrate` on the embedded engine, PostgreSQL and the fake SQL Server. Tables are read with other clients.
 
+mod notations;
+mod postgres;
+
 use std::{fs, thread};
 
+use serde_json::{Value, json};
+use sprag_store::migrations::Dialect;
 use sprag_testkit::databases::{Database, fresh_database, tds::Fake};
-use sprag_tests::host::{PATIENCE, Place, until};
+use sprag_tests::host::{Host, PATIENCE, Place, until};
 use tokio::runtime::Runtime;
 
 fn project(store: &str) -> Place {
@@ -24,14 +29,24 @@ fn on_server(runtime: &Runtime, kind: &str, url: &str, database: &Database) -> (
 }
 
 fn write(place: &Place, name: &str, sql: &str) {
-    fs::write(place.path().join("migrations").join(name), sql).expect("a file");
+    let file = place.path().join("migrations").join(name);
+    fs::create_dir_all(file.parent().expect("a directory")).expect("a directory");
+    fs::write(file, sql).expect("a file");
+}
+
+/// The check of the store's migrations in `/readyz`, which must answer 200.
+fn health(host: &Host) -> Value {
+    let health = host.get("/readyz");
+    let mut checks = health["checks"].as_array().expect("a list").iter();
+    checks.find(|check| check["name"] == "migrations main").expect("the check exists").clone()
 }
 
 #[track_caller]
 fn assert_rejected(place: &Place, name: &str, sql: &str, expected: &str) {
     write(place, name, sql);
     let ended = place.sprag(&["migrate"]);
-    assert!(ended.code == Some(1) && ended.stderr.contains(name) && ended.stderr.contains(expected), "{ended:?}");
+    let first = name.split('/').next().unwrap_or(name);
+    assert!(ended.code == Some(1) && ended.stderr.contains(first) && ended.stderr.contains(expected), "{ended:?}");
     fs::remove_file(place.path().join("migrations").join(name)).expect("a file");
 }
 
@@ -154,4 +169,91 @@ fn the_fake_sql_server_applies_each_file_once_or_not_at_all() {
     let count = || runtime.block_on(client.query_one("SELECT count(*) FROM shop.item", &[])).unwrap().get(0);
     write(&place, "1_schema.sql", "CREATE SCHEMA [shop]");
     check_rules(&place, "[shop].[item]", "\nGO\n", 3, &count);
+}
+
+#[test]
+fn the_fake_sql_server_gives_way_resumes_and_understands_other_tools() {
+    let runtime = Runtime::new().unwrap();
+    let fake = runtime.block_on(Fake::start());
+    let (place, role) = on_server(&runtime, "sqlserver", &fake.url(), fake.database());
+    let client = runtime.block_on(fake.database().client());
+    let execute = |sql: &str| runtime.block_on(client.batch_execute(sql)).unwrap();
+    let count = || runtime.block_on(client.query_one("SELECT count(*) FROM shop.item", &[])).unwrap().get::<_, i64>(0);
+    let insert = "INSERT INTO [shop].[item] (n) VALUES (1)";
+    write(&place, "1_create.sql", "CREATE SCHEMA [shop]\n go -- next\nCREATE TABLE [shop].[item] (n bigint NOT NULL)");
+    write(&place, "2_dbmate.sql", &format!("-- migrate:up\n{insert}\n-- migrate:down\nDELETE FROM [shop].[item]"));
+    let prisma = format!(
+        "BEGIN TRY\n\nBEGIN TRAN;\n\n{insert};\n\nCOMMIT TRAN;\n\nEND TRY\nBEGIN CATCH\n\nIF @@TRANCOUNT > 0\nBEGIN\n    \
+         ROLLBACK TRAN;\nEND;\nTHROW\n\nEND CATCH\n"
+    );
+    write(&place, "3_prisma/migration.sql", &prisma);
+    let warnings = place.sprag(&["check"]).done().stderr;
+    assert!(warnings.contains("3 migrations are pending") && !warnings.contains("sprag.outbox"), "{warnings}");
+    place.sprag(&["migrate"]).done();
+    assert_eq!(count(), 2);
+    assert_rejected(&place, "4_a.sql", &format!("{insert}\n-- Down\nDELETE FROM [shop].[item]"), "down section");
+
+    write(&place, "4_steps.sql", &format!("-- no-transaction\n{insert}\nGO\nNONSENSE"));
+    assert!(place.sprag(&["migrate"]).stderr.contains("earlier statements stay applied"));
+    write(&place, "4_steps.sql", &format!("-- no-transaction\n{insert}\nGO\n{insert}"));
+    place.sprag(&["migrate"]).done();
+    assert_eq!(count(), 4);
+
+    write(&place, "5_blocked.sql", insert);
+    execute("BEGIN; LOCK TABLE shop.item");
+    let mut process = place.spawn(&["migrate", "--lock-wait", "1h"]);
+    until("the blocker is named", PATIENCE, || process.log().contains("is held by session").then_some(()));
+    execute("COMMIT");
+    assert!(process.wait(PATIENCE).success(), "{}", process.log());
+    assert_eq!(count(), 5);
+
+    execute(&format!("COMMENT ON ROLE {role} IS 'shop'; CREATE SCHEMA dbo; CREATE TABLE dbo.item (n bigint)"));
+    assert_rejected(&place, "6_a.sql", "DELETE FROM item", "dbo.item in a migration, but shop.item in a handler");
+}
+
+#[test]
+fn splits_at_go_and_rejects_transaction_statements() {
+    let directory = tempfile::tempdir().unwrap();
+    let batches = |sql: &str| {
+        fs::write(directory.path().join("1.sql"), sql).unwrap();
+        let loaded = sprag_store::migrations::load(directory.path(), Dialect::SqlServer, &[]).unwrap();
+        let script = loaded.migrations[0].script().map_err(|error| error.to_string())?;
+        Ok::<Vec<_>, String>(script.steps.iter().map(|step| (step.line, step.sql.clone())).collect())
+    };
+    let first = "SELECT 'it''s\nGO\n', [a]]commit] /* /* */\nGO\nCOMMIT */ -- ROLLBACK\n, 1";
+    let second = "-- Checks a.\nCREATE OR ALTER TRIGGER t ON a AFTER INSERT AS\n-- Rollback\nROLLBACK\n-- The end.";
+    let script = format!("{first}\n go -- next\n{second}\nGO\n-- end\n");
+    let found = batches(&script).unwrap();
+    assert_eq!(
+        found.iter().map(|(line, sql)| (*line, sql.trim())).collect::<Vec<_>>(),
+        [(1, first), (7, &*format!("-- next\n{second}"))]
+    );
+    assert!(batches("SELECT 1\nGO\nDROP TRIGGER t;commit").unwrap_err().contains("1.sql:3: remove the transaction"));
+    assert!(batches("BEGIN TRAN").unwrap_err().contains("1.sql:1: remove the transaction"));
+}
+
+#[test]
+fn the_embedded_engine_reports_pending_migrations_while_it_runs() {
+    let place = project("kind = 'embedded'");
+    write(&place, "1_create.sql", "CREATE TABLE item (n int)");
+    place.sprag(&["migrate"]).done();
+    write(&place, "2_fill.sql", "INSERT INTO item VALUES (1)");
+    let host = place.run();
+    assert_eq!(health(&host)["reason"], "migration 2_fill is pending; run `sprag migrate`");
+    assert!(place.sprag(&["check"]).done().stderr.contains("migration 2_fill is pending"));
+    assert_eq!(host.stop(), Some(0));
+}
+
+#[test]
+fn a_statement_that_ends_its_transaction_is_not_a_timeout() {
+    let config = "[host]\nconsole = '127.0.0.1:0'\nmigrations = 'migrations'\n[[queue]]\nname = 'q'\n[[endpoint]]\n\
+        name = 'q'\nsource = { queue = 'q' }\ninbox = { mode = 'transaction' }\n[handler.sql]\ngrant = ['sql:embedded']\n\
+        limits = { time = '60s', sql_time = '30s' }";
+    let place = Place::new(config, &[("test-sql", "sql")]);
+    write(&place, "1_create.sql", "CREATE TABLE item (n int NOT NULL)");
+    let host = place.dev();
+    host.send("q", &[json!({ "id": "m", "type": "t", "body": "INSERT OR ROLLBACK INTO item VALUES (NULL)" })]);
+    let event = host.outcome("m", "dead-lettered").to_string();
+    assert!(event.contains("\"sql-aborted\"") && event.contains("NOT NULL"), "{event}");
+    assert_eq!(host.stop(), Some(0));
 }

@@ -1,10 +1,17 @@
 //! Applies a project's SQL migrations to the stores in which its handlers run SQL.
 
-use std::time::Duration;
+mod status;
+
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use sprag_broker::Engine;
 use sprag_databases::{postgres::PostgresStore, sqlserver::SqlServerStore};
-use sprag_store::migrations::{self, Migration, MigrationError};
+use sprag_store::migrations::{self, Dialect, Migration, MigrationError};
+
+pub(crate) use status::{Status, warnings};
 
 use super::databases::{not_opened, postgres_options, sqlserver_options};
 use crate::{
@@ -14,12 +21,18 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// After a migration has given way, the handlers that queued behind it get this long before its next attempt.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+/// How long `dev` retries a file that cannot get its locks.
+const DEV_LOCK_WAIT: Duration = Duration::from_secs(60);
 
 /// A store and its migrations.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Target {
     pub store: StoreRef,
     pub migrations: Vec<Migration>,
+    /// Subdirectories with SQL files that belong to no store.
+    skipped: Vec<PathBuf>,
 }
 
 /// Reads the files of every store that has an endpoint with SQL. A subdirectory named after a store replaces the
@@ -27,14 +40,17 @@ pub(crate) struct Target {
 pub(crate) fn targets(config: &Config) -> Result<Vec<Target>, Failure> {
     let mut targets: Vec<Target> = Vec::new();
     let Some(shared) = &config.host.migrations else { return Ok(targets) };
+    let mut stores: Vec<&str> = config.stores.keys().map(String::as_str).collect();
+    stores.extend(config.endpoints.iter().map(|endpoint| endpoint.store.name()));
     for store in config.endpoints.iter().filter(|endpoint| endpoint.has_sql()).map(|endpoint| &endpoint.store) {
         let dialect = match config.stores.get(store.name()).map(|database| database.kind) {
-            None => "sqlite",
-            Some(StoreKind::SqlServer) => "sqlserver",
-            Some(_) => "postgres",
+            None => Dialect::Sqlite,
+            Some(StoreKind::SqlServer) => Dialect::SqlServer,
+            Some(_) => Dialect::Postgres,
         };
         let own = Some(shared.join(store.name())).filter(|own| own.is_dir());
-        let mut found = migrations::load(own.as_ref().unwrap_or(shared), dialect).map_err(failure)?;
+        let directory = migrations::load(own.as_ref().unwrap_or(shared), dialect, &stores).map_err(failure)?;
+        let (mut found, skipped) = (directory.migrations, directory.skipped);
         if own.is_some() {
             // Several names can refer to the embedded engine, which has one history.
             found.iter_mut().for_each(|migration| migration.name = format!("{}/{}", store.name(), migration.name));
@@ -44,66 +60,116 @@ pub(crate) fn targets(config: &Config) -> Result<Vec<Target>, Failure> {
                 found.retain(|migration| !target.migrations.contains(migration));
                 target.migrations.extend(found);
             }
-            None => targets.push(Target { store: store.clone(), migrations: found }),
+            None => targets.push(Target { store: store.clone(), migrations: found, skipped }),
         }
     }
     Ok(targets)
 }
 
 fn failure(error: MigrationError) -> Failure {
-    let exit = if matches!(error, MigrationError::Unavailable(_)) { Exit::TryAgain } else { Exit::Failed };
-    Failure::new(exit, error.to_string()).code("SPR0711").help("sprag explain SPR0711")
+    let (exit, advice) = match error {
+        MigrationError::Unavailable(_) => (Exit::TryAgain, ""),
+        MigrationError::Blocked { .. } => {
+            (Exit::TryAgain, "; end that transaction, or retry with a longer --lock-wait")
+        }
+        _ => (Exit::Failed, ""),
+    };
+    Failure::new(exit, format!("{error}{advice}")).code("SPR0711").help("sprag explain SPR0711")
+}
+
+fn print_wait(text: &str) {
+    anstream::eprintln!("{WAITING}waiting{WAITING:#}       {}", output::safe(text));
 }
 
 impl Target {
-    /// Applies and prints the pending migrations, and returns their number. The embedded store needs `engine`.
+    /// Applies and prints the pending migrations, and returns their number. The embedded store needs `engine`. A file
+    /// that cannot get its locks is retried for `lock_wait`.
     pub(crate) async fn apply(
         &self,
         config: &Config,
         engine: Option<&Engine>,
-        dry_run: bool,
+        lock_wait: Duration,
     ) -> Result<usize, Failure> {
-        let mut count = 0;
-        let print = |status: String, migration: &Migration| {
-            let file = output::safe(&migration.file.display().to_string());
-            anstream::println!("{status}       {file} on {}", self.store.name());
-        };
+        let (mut count, mut first_attempt) = (0, Instant::now());
         loop {
-            let pending = self.next(config, engine, dry_run).await?;
-            let Some(&index) = pending.first() else { return Ok(count) };
-            if dry_run {
-                pending
-                    .iter()
-                    .for_each(|index| print(format!("{WAITING}pending{WAITING:#}"), &self.migrations[*index]));
-                return Ok(pending.len());
+            match self.apply_next(config, engine).await? {
+                Ok(pending) => {
+                    let Some(&index) = pending.first() else { return Ok(count) };
+                    self.print(&format!("{GOOD}applied{GOOD:#}"), &self.migrations[index]);
+                    (count, first_attempt) = (count + 1, Instant::now());
+                }
+                Err(error @ MigrationError::Blocked { .. }) if first_attempt.elapsed() < lock_wait => {
+                    print_wait(&format!("{error}; retrying in {} s", RETRY_DELAY.as_secs()));
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(error) => return Err(failure(error)),
             }
-            print(format!("{GOOD}applied{GOOD:#}"), &self.migrations[index]);
-            count += 1;
         }
+    }
+
+    /// Prints the pending migrations and returns their number.
+    pub(crate) async fn print_pending(&self, config: &Config) -> Result<usize, Failure> {
+        let pending = self.pending(config).await?.map_err(failure)?;
+        for index in &pending {
+            self.print(&format!("{WAITING}pending{WAITING:#}"), &self.migrations[*index]);
+        }
+        Ok(pending.len())
+    }
+
+    fn print(&self, status: &str, migration: &Migration) {
+        let file = output::safe(&migration.file.display().to_string());
+        anstream::println!("{status}       {file} on {}", self.store.name());
+    }
+
+    /// Describes the subdirectories that were not read.
+    pub(crate) fn skipped(&self) -> impl Iterator<Item = String> {
+        let describe = |directory: &PathBuf| {
+            format!("the SQL files in {} are not applied: no store has that name", directory.display())
+        };
+        self.skipped.iter().map(describe)
     }
 
     /// Applies everything to a temporary engine.
     pub(crate) async fn apply_quietly(&self, engine: &Engine) -> Result<(), Failure> {
-        while engine.migrate_next(&self.migrations, false).await.map_err(failure)?.len() > 1 {}
+        while engine.migrate_next(&self.migrations).await.map_err(failure)?.len() > 1 {}
         Ok(())
     }
 
-    async fn next(&self, config: &Config, engine: Option<&Engine>, dry_run: bool) -> Result<Vec<usize>, Failure> {
+    /// The outer error means that the store could not be opened.
+    async fn pending(&self, config: &Config) -> Result<Result<Vec<usize>, MigrationError>, Failure> {
         let (name, migrations) = (self.store.name(), &self.migrations);
-        let result = match config.stores.get(name) {
-            None => engine.expect("the caller opens the embedded engine").migrate_next(migrations, dry_run).await,
+        match config.stores.get(name) {
+            None => Ok(Engine::pending_migrations(&config.host.data, migrations)),
             Some(database) if database.kind == StoreKind::SqlServer => {
-                SqlServerStore::migrate_next(&sqlserver_options(config, name, database), migrations, dry_run)
+                SqlServerStore::pending_migrations(&sqlserver_options(config, name, database), migrations)
                     .await
-                    .map_err(|error| not_opened(name, &error.into()))?
+                    .map_err(|error| not_opened(name, &error.into()))
+            }
+            Some(database) => PostgresStore::pending_migrations(&postgres_options(config, name, database), migrations)
+                .await
+                .map_err(|error| not_opened(name, &error.into())),
+        }
+    }
+
+    async fn apply_next(
+        &self,
+        config: &Config,
+        engine: Option<&Engine>,
+    ) -> Result<Result<Vec<usize>, MigrationError>, Failure> {
+        let (name, migrations) = (self.store.name(), &self.migrations);
+        match config.stores.get(name) {
+            None => Ok(engine.expect("the caller opens the embedded engine").migrate_next(migrations).await),
+            Some(database) if database.kind == StoreKind::SqlServer => {
+                SqlServerStore::migrate_next(&sqlserver_options(config, name, database), migrations)
+                    .await
+                    .map_err(|error| not_opened(name, &error.into()))
             }
             Some(database) => {
-                PostgresStore::migrate_next(&postgres_options(config, name, database), migrations, dry_run)
+                PostgresStore::migrate_next(&postgres_options(config, name, database), migrations, &print_wait)
                     .await
-                    .map_err(|error| not_opened(name, &error.into()))?
+                    .map_err(|error| not_opened(name, &error.into()))
             }
-        };
-        result.map_err(failure)
+        }
     }
 }
 
@@ -115,8 +181,9 @@ async fn apply_all(
 ) -> Result<(), Failure> {
     for target in targets {
         // An autosaved file may be incomplete, and a migration on a server cannot be undone.
-        let dry_run = on_save && config.stores.contains_key(target.store.name());
-        if target.apply(config, engine, dry_run).await? > 0 && dry_run {
+        if !on_save || !config.stores.contains_key(target.store.name()) {
+            target.apply(config, engine, DEV_LOCK_WAIT).await?;
+        } else if target.print_pending(config).await? > 0 {
             anstream::println!("run `sprag migrate` or restart `sprag dev` to apply pending migrations");
         }
     }

@@ -1,6 +1,6 @@
 //! `sprag migrate`.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 
@@ -8,12 +8,13 @@ use crate::{
     config::{Config, StoreRef},
     failure::{Exit, Failure, Outcome},
     host::{migrations, parts},
-    output,
+    output::{self, WAITING},
 };
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Applies the numbered SQL files in the directory that `migrations` under [host] names, each in one transaction.
+Applies the numbered SQL files in the directory that `migrations` under [host] names, each in one transaction unless
+it has the line `-- no-transaction`.
 
 Examples:
   sprag migrate
@@ -25,6 +26,9 @@ pub(crate) struct MigrateArgs {
     /// Migrate only this store [default: every store in which handlers run SQL]
     #[arg(long, value_name = "NAME")]
     store: Option<String>,
+    /// How long to retry a file that cannot get its locks. Each attempt waits for 2 s
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = crate::config::parse_duration)]
+    lock_wait: Duration,
     /// Configuration file
     #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE", default_value = "sprag.toml")]
     config: PathBuf,
@@ -46,12 +50,19 @@ pub(crate) fn migrate(args: &MigrateArgs) -> Outcome {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?.block_on(async {
-        let engine = match targets.iter().any(|target| matches!(target.store, StoreRef::Embedded(_))) {
+        let engine = match !args.dry_run && targets.iter().any(|target| matches!(target.store, StoreRef::Embedded(_))) {
             true => Some(parts::open(&config).await.map_err(explain_lock)?),
             false => None,
         };
         for target in &targets {
-            if target.apply(&config, engine.as_ref(), args.dry_run).await? == 0 {
+            for text in target.skipped() {
+                anstream::eprintln!("{WAITING}warning:{WAITING:#} {}", output::safe(&text));
+            }
+            let count = match args.dry_run {
+                true => target.print_pending(&config).await?,
+                false => target.apply(&config, engine.as_ref(), args.lock_wait).await?,
+            };
+            if count == 0 {
                 let (store, count) = (target.store.name(), target.migrations.len());
                 output::line(&format!("{store} is up to date; migrations so far: {count}"))?;
             }

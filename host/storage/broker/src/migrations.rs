@@ -1,19 +1,23 @@
 //! Applies migrations of handlers' tables to the engine's file.
 
-use std::{collections::BTreeMap, fmt::Display, sync::Arc};
+use std::{fmt::Display, path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 use rusqlite::{
-    Batch, Connection, Error, OptionalExtension as _, TransactionBehavior,
+    Batch, Connection, Error, OpenFlags, OptionalExtension as _, TransactionBehavior,
     fallible_iterator::FallibleIterator as _,
     hooks::{AuthAction, AuthContext, Authorization},
 };
 use sprag_store::{
     Sql,
-    migrations::{Migration, MigrationError, pending},
+    migrations::{History, Migration, MigrationError, pending},
 };
 
-use crate::{Engine, shared::Shared, sql::why_not};
+use crate::{Engine, FILE, shared::Shared, sql::why_not};
+
+const HISTORY: &str = "CREATE TABLE IF NOT EXISTS sprag_migration \
+    (name TEXT PRIMARY KEY, checksum TEXT NOT NULL, applied_at INTEGER NOT NULL)";
+const FOREIGN_KEY_PRAGMAS: [&str; 3] = ["foreign_keys", "defer_foreign_keys", "foreign_key_check"];
 
 /// Applies the restrictions of handlers' SQL to the statement that is running.
 #[derive(Default)]
@@ -25,6 +29,13 @@ struct Authorizer {
 
 impl Authorizer {
     fn check(&mut self, action: &AuthAction<'_>) -> Authorization {
+        // Prisma puts these around a table rebuild. Every migration already runs as they ask.
+        if let AuthAction::Pragma { pragma_name, .. } = action
+            && self.is_active
+            && FOREIGN_KEY_PRAGMAS.iter().any(|pragma| pragma_name.eq_ignore_ascii_case(pragma))
+        {
+            return Authorization::Ignore;
+        }
         self.alters_table |= matches!(action, AuthAction::AlterTable { .. } | AuthAction::DropTable { .. });
         // SQLite implements those two statements with these.
         let is_internal = matches!(
@@ -45,13 +56,26 @@ impl Authorizer {
 }
 
 impl Engine {
+    /// Returns the pending migrations of the engine in `directory`, whether or not a host has it open.
+    pub fn pending_migrations(directory: &Path, migrations: &[Migration]) -> Result<Vec<usize>, MigrationError> {
+        let file = directory.join(FILE);
+        if !file.try_exists().map_err(unavailable)? {
+            return pending(migrations, &History::new());
+        }
+        // A read-only connection could not remove the log files that it creates.
+        let has_log = directory.join(format!("{FILE}-wal")).exists();
+        let flags = if has_log { OpenFlags::SQLITE_OPEN_READ_ONLY } else { OpenFlags::SQLITE_OPEN_READ_WRITE };
+        let connection = Connection::open_with_flags(file, flags).map_err(unavailable)?;
+        pending(migrations, &history(&connection).map_err(unavailable)?)
+    }
+
     /// Applies the first pending migration and returns those that were pending.
-    pub async fn migrate_next(&self, migrations: &[Migration], dry_run: bool) -> Result<Vec<usize>, MigrationError> {
+    pub async fn migrate_next(&self, migrations: &[Migration]) -> Result<Vec<usize>, MigrationError> {
         // Holding the only handler transaction keeps a run from reading before the migration and writing after it.
         let turn = Sql::begin(self, &"migrations".into()).await.map_err(unavailable)?;
         let (engine, migrations) = (self.clone(), migrations.to_vec());
         let task = tokio::task::spawn_blocking(move || {
-            let result = apply(&engine.shared, &migrations, dry_run);
+            let result = apply(&engine.shared, &migrations);
             Sql::roll_back(&engine, turn);
             result
         });
@@ -63,26 +87,28 @@ fn unavailable(error: impl Display) -> MigrationError {
     MigrationError::Unavailable(error.to_string())
 }
 
-fn apply(shared: &Shared, migrations: &[Migration], dry_run: bool) -> Result<Vec<usize>, MigrationError> {
+fn apply(shared: &Shared, migrations: &[Migration]) -> Result<Vec<usize>, MigrationError> {
     let authorizer = Arc::<Mutex<Authorizer>>::default();
     let mut connection = connect(shared, Arc::clone(&authorizer)).map_err(unavailable)?;
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(unavailable)?;
     let pending = pending(migrations, &history(&transaction).map_err(unavailable)?)?;
-    let Some(migration) = pending.first().filter(|_| !dry_run).map(|index| &migrations[*index]) else {
+    let Some(migration) = pending.first().map(|index| &migrations[*index]) else {
         return Ok(pending);
     };
 
-    let executed = execute(&transaction, &migration.sql, &authorizer);
+    transaction.execute_batch(HISTORY).map_err(unavailable)?;
+    let sql = &migration.script()?.sql;
+    let executed = execute(&transaction, sql, &authorizer);
     if let Some(refusal) = std::mem::take(&mut *authorizer.lock()).refusal {
         return Err(migration.failed(None, format!("migrations have the same restrictions as handlers: {refusal}")));
     }
-    executed.map_err(|error| describe(migration, error))?;
+    executed.map_err(|error| describe(migration, sql, error))?;
     let orphan = transaction.query_row("PRAGMA foreign_key_check", [], |row| row.get::<_, String>(0)).optional();
     if let Some(table) = orphan.map_err(|error| migration.failed(None, error))? {
         return Err(migration.failed(None, format!("a row of {table} violates a foreign key")));
     }
     let row = (&migration.name, migration.checksum(), shared.now().0);
-    transaction.execute("INSERT INTO sprag_migration VALUES (?1, ?2, ?3)", row).map_err(unavailable)?;
+    transaction.execute("INSERT OR REPLACE INTO sprag_migration VALUES (?1, ?2, ?3)", row).map_err(unavailable)?;
     transaction.commit().map_err(unavailable)?;
     Ok(pending)
 }
@@ -98,11 +124,10 @@ fn connect(shared: &Shared, authorizer: Arc<Mutex<Authorizer>>) -> rusqlite::Res
     Ok(connection)
 }
 
-fn history(connection: &Connection) -> rusqlite::Result<BTreeMap<String, String>> {
-    connection.execute_batch(
-        "CREATE TABLE IF NOT EXISTS sprag_migration \
-         (name TEXT PRIMARY KEY, checksum TEXT NOT NULL, applied_at INTEGER NOT NULL)",
-    )?;
+fn history(connection: &Connection) -> rusqlite::Result<History> {
+    if !connection.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'sprag_migration'")?.exists([])? {
+        return Ok(History::new());
+    }
     let mut statement = connection.prepare("SELECT name, checksum FROM sprag_migration")?;
     statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
 }
@@ -117,12 +142,12 @@ fn execute(connection: &Connection, sql: &str, authorizer: &Mutex<Authorizer>) -
     }
 }
 
-fn describe(migration: &Migration, error: Error) -> MigrationError {
+fn describe(migration: &Migration, script: &str, error: Error) -> MigrationError {
     match error {
         // `sql` is the rest of the file from the failed statement on.
         Error::SqlInputError { msg, sql, offset, .. } => {
-            let end = migration.sql.len().saturating_sub(sql.len()) + usize::try_from(offset).unwrap_or(0);
-            migration.failed(migration.sql.get(..end).map(|before| before.split('\n').count()), msg)
+            let end = script.len().saturating_sub(sql.len()) + usize::try_from(offset).unwrap_or(0);
+            migration.failed(script.get(..end).map(|before| before.split('\n').count()), msg)
         }
         error => migration.failed(None, error),
     }

@@ -1,46 +1,142 @@
 //! Migrations of handlers' tables: reading the SQL files and comparing them with a database's history.
 //!
-//! Each store with SQL has a `migrate_next` function. Under a lock and in one transaction, it reads the history, calls
-//! [`pending`], applies the first of those unless this is a dry run, and returns them all.
+//! Each store with SQL has a `migrate_next` function. Under a lock, it reads the history, calls [`pending`], applies
+//! the first of those and returns them all.
+
+mod directives;
+mod files;
+mod lexer;
+mod script;
 
 use std::{
     collections::BTreeMap,
     fmt::Display,
-    fs,
     path::{Path, PathBuf},
+    sync::OnceLock,
+    time::Duration,
 };
 
-use sprag_core::{ids::Digest, input::text};
+use sprag_core::{ids::Digest, outcome::clip};
 
-/// `001_name.DIALECT.sql` replaces `001_name.sql` on that database.
-const DIALECTS: [&str; 3] = ["sqlite", "postgres", "sqlserver"];
-/// Other tools put the reverse migration after these comments. Executing it would undo the first half.
-const DOWN_MARKERS: [&str; 3] = ["-- migrate:down", "-- +goose down", "-- +migrate down"];
+pub use files::{Directory, load};
+pub use script::{Script, Step, StepKind};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// How long a migration waits for a lock, while other sessions queue behind it. Longer than PostgreSQL's default
+/// `deadlock_timeout`, after which autovacuum releases the table.
+pub const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Replaces the checksum while a file without a transaction is partly applied.
+const PARTIAL: &str = "partial:";
+
+/// The rows of `sprag_migration`: names and checksums.
+pub type History = BTreeMap<String, String>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dialect {
+    Sqlite,
+    Postgres,
+    SqlServer,
+}
+
+#[derive(Debug, Clone)]
 pub struct Migration {
-    /// The key in the history: the file name without extensions.
+    /// The key in the history: the file name without extensions, or the name of the migration's own directory.
     pub name: String,
     pub file: PathBuf,
-    /// Line ends are normalised, so that a checkout on Windows has the same checksum.
-    pub sql: String,
+    /// The directory that was loaded. Each has its own order.
+    directory: PathBuf,
+    dialect: Dialect,
+    /// The whole file. Line ends are normalised, so that a checkout on Windows has the same checksum.
+    text: String,
+    /// The `key = value` lines of Flyway's `.conf` or Diesel's `metadata.toml`.
+    settings: BTreeMap<String, String>,
+    /// Runs again whenever it changes.
+    is_repeatable: bool,
+    script: OnceLock<Result<Script, MigrationError>>,
+}
+
+impl PartialEq for Migration {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.name, &self.file, &self.text, &self.settings) == (&other.name, &other.file, &other.text, &other.settings)
+    }
 }
 
 impl Migration {
     pub fn checksum(&self) -> String {
-        Digest::of(self.sql.trim_end().as_bytes()).to_string()
+        Digest::of(self.text.trim_end().as_bytes()).to_string()
     }
 
+    /// Parses the file on first use. Applied files are never parsed, so a stricter rule cannot invalidate a history.
+    pub fn script(&self) -> Result<&Script, MigrationError> {
+        self.script.get_or_init(|| Script::parse(self)).as_ref().map_err(Clone::clone)
+    }
+
+    /// The history's value once the first `steps` of a file without a transaction have run.
+    pub fn checksum_after(&self, steps: usize) -> Result<String, MigrationError> {
+        let done: Vec<&str> = self.script()?.steps.iter().take(steps).map(|step| step.sql.as_str()).collect();
+        // SQL Server's column holds 64 characters.
+        Ok(format!("{PARTIAL}{steps}:{:.32}", Digest::of(done.join("\0").as_bytes()).to_string()))
+    }
+
+    /// The number of steps that an earlier attempt completed.
+    pub fn completed_steps(&self, history: &History) -> Result<usize, MigrationError> {
+        let Some(recorded) = history.get(&self.name) else { return Ok(0) };
+        let Some((steps, _)) = recorded.strip_prefix(PARTIAL).and_then(|rest| rest.split_once(':')) else {
+            return Ok(0);
+        };
+        match steps.parse() {
+            Ok(steps) if !self.script()?.in_transaction && self.checksum_after(steps)? == *recorded => Ok(steps),
+            _ => Err(self.invalid(
+                None,
+                format!(
+                    "its first {steps} statements already ran without a transaction, and the file has changed there; \
+                     restore them, or undo them and delete the row {:?} from sprag_migration",
+                    self.name
+                ),
+            )),
+        }
+    }
+
+    fn location(&self, line: Option<usize>) -> String {
+        format!("{}{}", self.file.display(), line.map(|line| format!(":{line}")).unwrap_or_default())
+    }
+
+    pub fn invalid(&self, line: Option<usize>, cause: impl Display) -> MigrationError {
+        MigrationError::Invalid { location: self.location(line), cause: clip(&cause.to_string()) }
+    }
+
+    /// The file failed and was rolled back.
     pub fn failed(&self, line: Option<usize>, cause: impl Display) -> MigrationError {
-        let line = line.map(|line| format!(":{line}")).unwrap_or_default();
-        MigrationError::Failed { location: format!("{}{line}", self.file.display()), cause: cause.to_string() }
+        MigrationError::Failed { location: self.location(line), cause: clip(&cause.to_string()) }
+    }
+
+    /// A step of a file without a transaction failed. `leftovers` describes what needs cleaning up.
+    pub fn incomplete(&self, line: Option<usize>, cause: impl Display, leftovers: &str) -> MigrationError {
+        let cause = format!("{}{leftovers}", clip(&cause.to_string()));
+        MigrationError::Incomplete { location: self.location(line), cause }
+    }
+
+    pub fn blocked(&self, line: Option<usize>, blocker: Option<String>) -> MigrationError {
+        let blocker = blocker.unwrap_or_else(|| "another session".to_owned());
+        MigrationError::Blocked { location: self.location(line), blocker: clip(&blocker) }
+    }
+
+    /// An unqualified name would mean one table to this file and another to handlers.
+    pub fn ambiguous(&self, name: &str, own_schema: &str, handlers_schema: &str) -> MigrationError {
+        self.invalid(
+            None,
+            format!(
+                "{name} means {own_schema}.{name} in a migration, but {handlers_schema}.{name} in a handler; write the \
+                 schema in the file, or drop the table that is not used"
+            ),
+        )
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MigrationError {
-    #[error("{file}: {cause}")]
-    Invalid { file: PathBuf, cause: String },
+    #[error("{location}: {cause}")]
+    Invalid { location: String, cause: String },
     #[error("{0} was changed after it was applied; restore it and put the change in a new file")]
     Changed(PathBuf),
     #[error("migration {0} was applied, but its file is missing; restore the file or its name")]
@@ -49,81 +145,48 @@ pub enum MigrationError {
     OutOfOrder { file: PathBuf, applied: String },
     #[error("{location}: {cause}; this migration changed nothing")]
     Failed { location: String, cause: String },
+    #[error(
+        "{location}: {cause}; this file runs without a transaction, so its earlier statements stay applied and the \
+         next `sprag migrate` continues after them"
+    )]
+    Incomplete { location: String, cause: String },
+    /// The attempt released its locks and can be repeated.
+    #[error("{location} needs a lock that is held by {blocker}")]
+    Blocked { location: String, blocker: String },
+    /// The history cannot be identified, read or written.
+    #[error("{0}")]
+    History(String),
     #[error("cannot migrate: {0}")]
     Unavailable(String),
 }
 
 fn invalid(file: &Path, cause: impl Display) -> MigrationError {
-    MigrationError::Invalid { file: file.to_owned(), cause: cause.to_string() }
+    MigrationError::Invalid { location: file.display().to_string(), cause: cause.to_string() }
 }
 
-/// Reads a directory's migrations for one dialect, in numeric order.
-pub fn load(directory: &Path, dialect: &str) -> Result<Vec<Migration>, MigrationError> {
-    let entries = fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut files: Vec<PathBuf> = entries.map_err(|error| invalid(directory, error))?;
-    files.sort();
-    let mut numbered: BTreeMap<u64, (String, BTreeMap<String, PathBuf>)> = BTreeMap::new();
-    for file in files {
-        let stem = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        if stem.starts_with('.') || !file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("sql")) {
-            continue;
-        }
-        let (name, variant) = match stem.split_once('.') {
-            None => (stem.as_str(), ""),
-            Some((name, "up")) => (name, ""),
-            Some((_, "down")) => continue,
-            Some((name, variant)) if DIALECTS.contains(&variant) => (name, variant),
-            Some((_, other)) => {
-                return Err(invalid(&file, format!("unknown dialect {other:?}; use {}", DIALECTS.join(", "))));
-            }
-        };
-        let digits = name.trim_start_matches(['V', 'v']).split(|c: char| !c.is_ascii_digit()).next();
-        let number = digits.and_then(|digits| digits.parse().ok());
-        let number = number.ok_or_else(|| invalid(&file, "the name must start with a number, as in 001_orders.sql"))?;
-        let (first, variants) = numbered.entry(number).or_insert_with(|| (name.to_owned(), BTreeMap::new()));
-        if first != name || variants.insert(variant.to_owned(), file.clone()).is_some() {
-            return Err(invalid(&file, format!("{first} has the same number; renumber one of them")));
-        }
-    }
-    numbered
-        .into_values()
-        .filter_map(|(name, variants)| Some(read(name, variants.get(dialect).or_else(|| variants.get(""))?)))
-        .collect()
-}
-
-fn read(name: String, file: &Path) -> Result<Migration, MigrationError> {
-    let bytes = fs::read(file).map_err(|error| invalid(file, error))?;
-    let sql = text::decode(&bytes).map_err(|error| invalid(file, error))?.replace("\r\n", "\n").replace('\r', "\n");
-    if sql.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with("--")) {
-        return Err(invalid(file, "the file has no statements"));
-    }
-    if sql.contains('\0') {
-        return Err(invalid(file, "the file contains a NUL character; save it as UTF-8"));
-    }
-    if sql.lines().any(|line| DOWN_MARKERS.iter().any(|marker| line.trim().to_lowercase().starts_with(marker))) {
-        return Err(invalid(file, "remove the down section: Sprag executes the whole file"));
-    }
-    Ok(Migration { name, file: file.to_owned(), sql })
-}
-
-/// The indexes of the migrations to apply. `history` maps applied names to checksums. Each directory has its own order.
-pub fn pending(migrations: &[Migration], history: &BTreeMap<String, String>) -> Result<Vec<usize>, MigrationError> {
+/// The indexes of the migrations to apply. Fails if any of them is invalid, before the first one runs.
+pub fn pending(migrations: &[Migration], history: &History) -> Result<Vec<usize>, MigrationError> {
     if let Some(name) = history.keys().find(|name| !migrations.iter().any(|migration| migration.name == **name)) {
         return Err(MigrationError::Missing(name.clone()));
     }
     let mut pending: Vec<usize> = Vec::new();
     for (index, migration) in migrations.iter().enumerate() {
-        let skipped = pending.iter().find(|earlier| migrations[**earlier].file.parent() == migration.file.parent());
-        match (history.get(&migration.name), skipped.copied()) {
-            (None, _) => pending.push(index),
-            (Some(_), Some(earlier)) => {
-                let file = migrations[earlier].file.clone();
-                return Err(MigrationError::OutOfOrder { file, applied: migration.name.clone() });
-            }
-            (Some(checksum), None) if *checksum != migration.checksum() => {
+        let recorded = history.get(&migration.name);
+        let skipped = pending.iter().find(|earlier| migrations[**earlier].directory == migration.directory);
+        if let (Some(_), Some(earlier), false) = (recorded, skipped, migration.is_repeatable) {
+            let file = migrations[*earlier].file.clone();
+            return Err(MigrationError::OutOfOrder { file, applied: migration.name.clone() });
+        }
+        match recorded {
+            Some(checksum) if *checksum == migration.checksum() => {}
+            Some(checksum) if !migration.is_repeatable && !checksum.starts_with(PARTIAL) => {
                 return Err(MigrationError::Changed(migration.file.clone()));
             }
-            (Some(_), None) => {}
+            _ => {
+                migration.script()?;
+                migration.completed_steps(history)?;
+                pending.push(index);
+            }
         }
     }
     Ok(pending)

@@ -9,12 +9,9 @@ use super::{
     connections::{Around, Connection, Step},
     driver::{convert, now},
     fault::Fault,
+    locks::AdvisoryLock,
 };
 use crate::common::{row::Row, text::Text, write::millis};
-
-/// "sprag" in the database's space of advisory locks: one claim at a time, for who comes second to see what the first has taken. A claim takes
-/// milliseconds, and hosts claim as often as they relay.
-const CLAIM_LOCK: i64 = 0x73_70_72_61_67_00_00_02;
 
 /// In the order of writing: rows that are due, and in each lane none behind one that is claimed, failing or poison. One that has failed comes behind none.
 const CLAIM: &str = concat!(
@@ -49,7 +46,7 @@ pub(crate) async fn claim(
     max: u32,
     lease: Duration,
 ) -> Result<Vec<Row>, Fault> {
-    let lock = Step { sql: "SELECT pg_advisory_xact_lock($1)", values: vec![Box::new(CLAIM_LOCK)] };
+    let lock = Step { sql: "SELECT pg_advisory_xact_lock($1)", values: vec![Box::new(AdvisoryLock::OutboxClaim.key())] };
     let endpoints: Vec<_> = endpoints.iter().map(Text).collect();
     let (max, is_retry) = (i64::from(max), which == Try::Again);
     let claim = Step {

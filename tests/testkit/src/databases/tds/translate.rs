@@ -296,6 +296,7 @@ impl Writer<'_> {
                 Token::Text(text) => (format!("'{text}'"), 1),
                 Token::Sign('*') if out.ends_with('.') => return Err("columns are named, not *".to_owned()),
                 Token::Sign(sign) => (sign.to_string(), 1),
+                Token::Global(name) if name == "SPID" => ("pg_backend_pid()".to_owned(), 1),
                 Token::Global(name) => return Err(format!("@@{name} is not known here")),
             };
             let glued = matches!(token, Token::Sign('.' | '(' | ')' | ',' | '=' | '<' | '>'))

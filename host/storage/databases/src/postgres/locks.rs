@@ -1,0 +1,23 @@
+//! The fixed keys of Sprag's advisory locks.
+
+/// Each key starts with "sprag" in ASCII. The compiler rejects duplicates. Hosts of different versions share a
+/// database during an upgrade, so a key never changes its meaning.
+#[derive(Debug, Clone, Copy)]
+#[repr(i64)]
+pub(super) enum AdvisoryLock {
+    /// One host at a time creates or migrates Sprag's own tables.
+    Schema = 0x73_70_72_61_67_00_00_01,
+    /// One claim of outbox rows at a time, so that each sees the rows that the previous one took.
+    OutboxClaim = 0x73_70_72_61_67_00_00_02,
+    /// One group of operator actions at a time, so that groups with the same events cannot deadlock.
+    AcceptActions = 0x73_70_72_61_67_00_00_03,
+    /// One migration of handlers' tables at a time. Version 0.3 takes [`Self::OutboxClaim`] instead; if it runs the
+    /// same file concurrently, the history's primary key lets only one of the two commit.
+    Migration = 0x73_70_72_61_67_00_00_04,
+}
+
+impl AdvisoryLock {
+    pub(super) const fn key(self) -> i64 {
+        self as i64
+    }
+}

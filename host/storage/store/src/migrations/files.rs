@@ -1,0 +1,259 @@
+//! Finds and orders the migrations of a directory, in the layouts of common tools.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
+
+use sprag_core::input::text;
+
+use super::{Dialect, Migration, MigrationError, invalid};
+
+/// `001_name.DIALECT.sql` replaces `001_name.sql` on that database.
+const DIALECTS: [(&str, Dialect); 3] =
+    [("sqlite", Dialect::Sqlite), ("postgres", Dialect::Postgres), ("sqlserver", Dialect::SqlServer)];
+/// The file in a migration's own directory: Prisma's and Diesel's.
+const DIRECTORY_FILES: [&str; 2] = ["migration", "up"];
+const DOWN_NAMES: [&str; 3] = ["down", "undo", "rollback"];
+/// Other tools run numbered files of these types, so skipping one would leave a gap.
+const OTHER_FORMATS: [&str; 19] = [
+    "go", "java", "kt", "js", "cjs", "mjs", "ts", "py", "rb", "rs", "cs", "sh", "ps1", "xml", "yaml", "yml", "psql",
+    "pgsql", "ddl",
+];
+
+#[derive(Debug, Default)]
+pub struct Directory {
+    pub migrations: Vec<Migration>,
+    /// Subdirectories with SQL files that were not read. They may belong to a store of another configuration.
+    pub skipped: Vec<PathBuf>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Position {
+    Version(Vec<u128>),
+    /// Flyway's `R__name.sql`, which follow all versions in the order of their names.
+    Repeatable(String),
+}
+
+struct Candidate {
+    name: String,
+    /// `None` is the file for every database.
+    dialect: Option<Dialect>,
+    file: PathBuf,
+    settings: PathBuf,
+}
+
+/// Reads a directory's migrations for one dialect, in order. Subdirectories named in `stores` are left to the caller.
+pub fn load(directory: &Path, dialect: Dialect, stores: &[&str]) -> Result<Directory, MigrationError> {
+    let mut found: BTreeMap<Position, Vec<Candidate>> = BTreeMap::new();
+    let mut skipped = Vec::new();
+    for path in entries(directory)? {
+        let candidates = if !path.is_dir() {
+            Vec::from_iter(candidate_file(&path)?)
+        } else if stores.contains(&file_name(&path).as_str()) {
+            continue;
+        } else {
+            candidates_in(&path, &mut skipped)?
+        };
+        for (position, candidate) in candidates {
+            found.entry(position).or_default().push(candidate);
+        }
+    }
+    if let Some(first) = skipped.first().filter(|_| found.is_empty()) {
+        let cause =
+            "this directory has SQL files, but is not named after a store; set `migrations` to it, or move them";
+        return Err(invalid(first, cause));
+    }
+    let mut migrations = Vec::new();
+    for (position, candidates) in found {
+        if let Some(Candidate { name, file, settings, .. }) = choose(candidates, dialect)? {
+            migrations.push(Migration {
+                name,
+                directory: directory.to_owned(),
+                dialect,
+                text: read(&file)?,
+                settings: read_settings(&settings)?,
+                is_repeatable: matches!(position, Position::Repeatable(_)),
+                script: OnceLock::new(),
+                file,
+            });
+        }
+    }
+    Ok(Directory { migrations, skipped })
+}
+
+/// The sorted entries that are not hidden.
+fn entries(directory: &Path) -> Result<Vec<PathBuf>, MigrationError> {
+    let entries = fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<PathBuf> = entries.map_err(|error| invalid(directory, error))?;
+    paths.retain(|path| !file_name(path).starts_with('.'));
+    paths.sort();
+    Ok(paths)
+}
+
+fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn extension(path: &Path) -> String {
+    path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
+}
+
+fn stem(path: &Path) -> String {
+    path.file_stem().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Reads `001`, `V1.10`, `V1_10` or `2026-01-05` from the start of a name.
+fn version(name: &str) -> Option<Vec<u128>> {
+    let mut parts = name.trim_start_matches(['V', 'v']).split(['.', '_', '-']);
+    let first = parts.next()?;
+    let digits = first.split(|c: char| !c.is_ascii_digit()).next()?;
+    let mut version = vec![digits.parse().ok()?];
+    if digits == first {
+        version.extend(parts.map_while(|part| part.parse::<u128>().ok()));
+    }
+    // As in Flyway, 1.0 is 1.
+    while version.last() == Some(&0) {
+        version.pop();
+    }
+    Some(version)
+}
+
+/// Whether a name has Flyway's form with this prefix, such as `U1.2__name`.
+pub(super) fn is_flyway(name: &str, prefix: char) -> bool {
+    let number = name.strip_prefix(prefix).and_then(|rest| rest.split_once("__"));
+    number.is_some_and(|(number, _)| number.chars().all(|c| c.is_ascii_digit() || ".-_".contains(c)))
+}
+
+/// Splits `001_name.up.postgres.sql` into its name and dialect. `None` for a down migration.
+fn split_suffixes(file: &Path) -> Result<Option<(String, Option<Dialect>)>, MigrationError> {
+    let stem = stem(file);
+    let mut parts = stem.split('.');
+    let (mut name, mut dialect) = (parts.next().unwrap_or_default().to_owned(), None);
+    if parts.clone().any(|part| DOWN_NAMES.iter().any(|down| part.eq_ignore_ascii_case(down))) {
+        return Ok(None);
+    }
+    for part in parts.filter(|part| *part != "up") {
+        match DIALECTS.iter().find(|(suffix, _)| *suffix == part) {
+            Some((_, known)) if dialect.is_none() => dialect = Some(*known),
+            _ if part.starts_with(|c: char| c.is_ascii_digit()) => name = format!("{name}.{part}"),
+            _ => {
+                let known = DIALECTS.map(|(suffix, _)| suffix).join(", ");
+                return Err(invalid(file, format!("unknown dialect {part:?}; use {known}, or remove the dot")));
+            }
+        }
+    }
+    Ok(Some((name, dialect)))
+}
+
+fn candidate_file(file: &Path) -> Result<Option<(Position, Candidate)>, MigrationError> {
+    let stem = stem(file);
+    if OTHER_FORMATS.contains(&extension(file).as_str()) && version(&stem).is_some() {
+        return Err(invalid(file, "Sprag applies only .sql files; convert this migration or move it elsewhere"));
+    }
+    if extension(file) != "sql" || is_flyway(&stem, 'U') {
+        return Ok(None);
+    }
+    if is_flyway(&stem, 'B') {
+        let cause = "Flyway's baseline migrations are not supported; remove this file if the V files that it \
+                     replaces exist, and otherwise change its B to V";
+        return Err(invalid(file, cause));
+    }
+    let Some((name, dialect)) = split_suffixes(file)? else { return Ok(None) };
+    let position = match version(&name) {
+        Some(version) => Position::Version(version),
+        None if name.starts_with("R__") => Position::Repeatable(name.replace('_', " ")),
+        None => return Err(invalid(file, "the name must start with a number, as in 001_orders.sql")),
+    };
+    let settings = file.with_file_name(format!("{}.conf", file_name(file)));
+    Ok(Some((position, Candidate { name, dialect, file: file.to_owned(), settings })))
+}
+
+/// The files of a migration that has its own directory. Any other directory with SQL is refused or added to `skipped`.
+fn candidates_in(directory: &Path, skipped: &mut Vec<PathBuf>) -> Result<Vec<(Position, Candidate)>, MigrationError> {
+    let (name, files) = (file_name(directory), sql_files(directory)?);
+    let role = |file: &Path| stem(file).split('.').next().unwrap_or_default().to_owned();
+    let is_up = |file: &Path| DIRECTORY_FILES.contains(&role(file).as_str());
+    let Some(version) = directory_version(&name) else {
+        if let Some(file) = files.iter().find(|file| is_up(file) || is_flyway(&stem(file), 'V')) {
+            let cause = format!(
+                "the directory {name:?} is not named after a store and does not start with a number; move or rename it"
+            );
+            return Err(invalid(file, cause));
+        }
+        skipped.extend((!files.is_empty()).then(|| directory.to_owned()));
+        return Ok(Vec::new());
+    };
+    let mut candidates = Vec::new();
+    for file in files.into_iter().filter(|file| !DOWN_NAMES.contains(&role(file).as_str())) {
+        if !is_up(&file) || file.parent() != Some(directory) {
+            let cause = "a migration's directory must hold migration.sql or up.sql; rename this file or move it up";
+            return Err(invalid(&file, cause));
+        }
+        if let Some((_, dialect)) = split_suffixes(&file)? {
+            let candidate = Candidate { name: name.clone(), dialect, file, settings: directory.join("metadata.toml") };
+            candidates.push((Position::Version(version.clone()), candidate));
+        }
+    }
+    if candidates.is_empty() {
+        return Err(invalid(directory, "this directory has no migration.sql or up.sql; add one or remove it"));
+    }
+    Ok(candidates)
+}
+
+/// Diesel has written both `20260105120000` and `2026-01-05-120000`, and compares them without the dashes.
+fn directory_version(name: &str) -> Option<Vec<u128>> {
+    let is_diesel = name.split(['-', '_']).take(4).map(str::len).eq([4, 2, 2, 6]);
+    if is_diesel { version(&name.replacen('-', "", 3)) } else { version(name) }
+}
+
+/// The SQL files at any depth.
+fn sql_files(directory: &Path) -> Result<Vec<PathBuf>, MigrationError> {
+    let mut files = Vec::new();
+    for path in entries(directory)? {
+        if path.is_dir() && !path.is_symlink() {
+            files.extend(sql_files(&path)?);
+        } else if extension(&path) == "sql" {
+            files.push(path);
+        }
+    }
+    Ok(files)
+}
+
+/// Picks the dialect's file among those with one version.
+fn choose(mut candidates: Vec<Candidate>, dialect: Dialect) -> Result<Option<Candidate>, MigrationError> {
+    // `001_a-down` reverses `001_a-up` or `001_a`. Without such a partner, `001_scale_down` is an ordinary name.
+    let names: Vec<String> = candidates.iter().map(|candidate| candidate.name.clone()).collect();
+    candidates.retain(|candidate| {
+        let Some((base, last)) = candidate.name.rsplit_once(['-', '_']) else { return true };
+        let is_partner = |name: &String| matches!(name.strip_prefix(base), Some("" | "-up" | "_up"));
+        !(DOWN_NAMES.contains(&last) && names.iter().any(is_partner))
+    });
+    for (index, candidate) in candidates.iter().enumerate() {
+        let conflicts = |other: &&Candidate| other.name != candidate.name || other.dialect == candidate.dialect;
+        if let Some(other) = candidates[..index].iter().find(conflicts) {
+            let cause = format!("{} has the same number; renumber one of them", other.file.display());
+            return Err(invalid(&candidate.file, cause));
+        }
+    }
+    candidates.retain(|candidate| candidate.dialect.is_none_or(|own| own == dialect));
+    Ok(candidates.into_iter().max_by_key(|candidate| candidate.dialect.is_some()))
+}
+
+fn read(file: &Path) -> Result<String, MigrationError> {
+    let bytes = fs::read(file).map_err(|error| invalid(file, error))?;
+    let text = text::decode(&bytes).map_err(|error| invalid(file, error))?.replace("\r\n", "\n").replace('\r', "\n");
+    if text.contains('\0') {
+        return Err(invalid(file, "the file contains a NUL character; save it as UTF-8"));
+    }
+    Ok(text)
+}
+
+fn read_settings(file: &Path) -> Result<BTreeMap<String, String>, MigrationError> {
+    let text = if file.exists() { read(file)? } else { String::new() };
+    let lines = text.lines().filter_map(|line| line.split('#').next()).filter(|line| !line.trim().is_empty());
+    let pairs = lines.map(|line| line.split_once('=').unwrap_or((line, "")));
+    Ok(pairs.map(|(key, value)| (key.trim().to_owned(), value.trim().to_ascii_lowercase())).collect())
+}

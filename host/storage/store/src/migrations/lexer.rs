@@ -1,0 +1,158 @@
+//! Splits a migration into tokens and statements, just far enough to tell code from comments and literals.
+
+use super::Dialect;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Word,
+    QuotedName,
+    Literal,
+    Symbol,
+    Comment,
+    /// A backslash and the rest of its line.
+    PsqlCommand,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Token<'a> {
+    pub kind: Kind,
+    pub text: &'a str,
+    /// The byte offset in the file.
+    pub start: usize,
+    pub line: usize,
+    pub starts_line: bool,
+}
+
+impl Token<'_> {
+    pub(super) fn end(&self) -> usize {
+        self.start + self.text.len()
+    }
+
+    /// Compares a word or symbol, ignoring case.
+    pub(super) fn is(&self, text: &str) -> bool {
+        self.text.eq_ignore_ascii_case(text)
+    }
+
+    pub(super) fn is_any(&self, texts: &[&str]) -> bool {
+        texts.iter().any(|text| self.is(text))
+    }
+
+    pub(super) fn is_code(&self) -> bool {
+        !matches!(self.kind, Kind::Comment | Kind::PsqlCommand)
+    }
+}
+
+/// An unterminated literal or comment extends to the end; the database reports it. With `hash_comments`, a line that
+/// starts with `#` is a comment.
+pub(super) fn tokenize(sql: &str, dialect: Dialect, hash_comments: bool) -> Vec<Token<'_>> {
+    let is_postgres = dialect == Dialect::Postgres;
+    let is_word =
+        |c: char| c.is_alphanumeric() || "_$".contains(c) || dialect == Dialect::SqlServer && "@#".contains(c);
+    let (mut tokens, mut start, mut line, mut starts_line) = (Vec::new(), 0, 1, true);
+    while let Some(first) = sql[start..].chars().next() {
+        let rest = &sql[start..];
+        if first.is_whitespace() {
+            starts_line |= first == '\n';
+            line += usize::from(first == '\n');
+            start += first.len_utf8();
+            continue;
+        }
+        let line_length = || rest.find('\n').unwrap_or(rest.len());
+        let dollar_quote = if is_postgres && first == '$' { dollar_quoted_length(rest) } else { None };
+        let (kind, length) = match (first, dollar_quote) {
+            (_, Some(length)) => (Kind::Literal, length),
+            ('-', _) if rest.starts_with("--") => (Kind::Comment, line_length()),
+            ('#', _) if hash_comments && starts_line => (Kind::Comment, line_length()),
+            ('/', _) if rest.starts_with("/*") => (Kind::Comment, comment_length(rest, dialect != Dialect::Sqlite)),
+            ('\\', _) if is_postgres => (Kind::PsqlCommand, line_length()),
+            ('\'', _) => (Kind::Literal, quoted_length(rest, b'\'', false)),
+            ('e' | 'E', _) if is_postgres && rest[1..].starts_with('\'') => {
+                (Kind::Literal, 1 + quoted_length(&rest[1..], b'\'', true))
+            }
+            ('"', _) => (Kind::QuotedName, quoted_length(rest, b'"', false)),
+            ('[', _) if !is_postgres => (Kind::QuotedName, quoted_length(rest, b']', false)),
+            ('`', _) if dialect == Dialect::Sqlite => (Kind::QuotedName, quoted_length(rest, b'`', false)),
+            _ if is_word(first) => (Kind::Word, rest.find(|c| !is_word(c)).unwrap_or(rest.len())),
+            _ => (Kind::Symbol, first.len_utf8()),
+        };
+        let text = &rest[..length];
+        tokens.push(Token { kind, text, start, line, starts_line });
+        line += text.matches('\n').count();
+        (start, starts_line) = (start + length, false);
+    }
+    tokens
+}
+
+/// A doubled closing character stands for itself.
+fn quoted_length(text: &str, closing: u8, backslash_escapes: bool) -> usize {
+    let (bytes, mut at) = (text.as_bytes(), 1);
+    while let Some(&byte) = bytes.get(at) {
+        if byte == closing && bytes.get(at + 1) != Some(&closing) {
+            return at + 1;
+        }
+        at += if byte == closing || backslash_escapes && byte == b'\\' { 2 } else { 1 };
+    }
+    text.len()
+}
+
+fn dollar_quoted_length(text: &str) -> Option<usize> {
+    let tag_end = 1 + text[1..].find(|c: char| !c.is_alphanumeric() && c != '_')?;
+    if !text[tag_end..].starts_with('$') || text[1..].starts_with(|c: char| c.is_ascii_digit()) {
+        return None;
+    }
+    let (tag, body) = text.split_at(tag_end + 1);
+    Some(body.find(tag).map_or(text.len(), |length| length + 2 * tag.len()))
+}
+
+fn comment_length(text: &str, nests: bool) -> usize {
+    let (mut depth, mut at) = (1, 2);
+    while let Some(pair) = text.as_bytes().get(at..at + 2) {
+        match pair {
+            b"*/" if depth == 1 => return at + 2,
+            b"*/" => (depth, at) = (depth - 1, at + 2),
+            b"/*" if nests => (depth, at) = (depth + 1, at + 2),
+            _ => at += 1,
+        }
+    }
+    text.len()
+}
+
+/// Splits code tokens at semicolons, or on SQL Server at `GO` lines. No part is empty or includes its separator.
+pub(super) fn statements<'t, 'a>(code: &'t [Token<'a>], dialect: Dialect) -> Vec<&'t [Token<'a>]> {
+    let (mut statements, mut start) = (Vec::new(), 0);
+    // Rules have semicolons in parentheses; SQL function bodies and SQLite's triggers have them in blocks.
+    let (mut parentheses, mut blocks) = (0_usize, 0_usize);
+    for (index, token) in code.iter().enumerate() {
+        let next = code.get(index + 1);
+        let opens_body = || match dialect {
+            Dialect::Postgres => next.is_some_and(|next| next.is("atomic")),
+            _ => code[start..index].iter().take(3).any(|earlier| earlier.is("trigger")),
+        };
+        if token.is("(") {
+            parentheses += 1;
+        } else if token.is(")") {
+            parentheses = parentheses.saturating_sub(1);
+        } else if token.is("begin") && opens_body() || token.is("case") && blocks > 0 {
+            blocks += 1;
+        } else if token.is("end") {
+            blocks = blocks.saturating_sub(1);
+        }
+        let is_separator = match dialect {
+            Dialect::SqlServer => token.is("go") && token.starts_line && next.is_none_or(|next| next.line > token.line),
+            _ => token.is(";") && parentheses == 0 && blocks == 0,
+        };
+        if is_separator {
+            statements.push(&code[start..index]);
+            start = index + 1;
+        }
+    }
+    statements.push(&code[start..]);
+    statements.retain(|statement| !statement.is_empty());
+    statements
+}
+
+/// Whether a SQL Server batch defines a routine, whose body is the rest of the batch.
+pub(super) fn is_routine(batch: &[Token<'_>]) -> bool {
+    let kind = batch.iter().find(|token| !token.is_any(&["create", "or", "alter"]));
+    kind.is_some_and(|kind| kind.is_any(&["proc", "procedure", "trigger", "function"]))
+}
