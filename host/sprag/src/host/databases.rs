@@ -186,6 +186,11 @@ pub(crate) async fn schema_steps(
     })
 }
 
+/// Whether a SQL database has no version of Sprag's schema yet.
+pub(crate) async fn has_no_tables(config: &Config, name: &str, database: &Database) -> bool {
+    schema_steps(config, name, database, None).await.is_ok_and(|steps| steps.found == 0)
+}
+
 /// Looks at one, and makes nothing: a check changes nothing.
 pub(crate) async fn look(config: &Config, name: &str, database: &Database) -> Result<(), Problem> {
     inspect(config, name, database, drop).await

@@ -314,6 +314,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     if plan.show.is_some() {
         migrations::apply_and_watch(&plan.config, engine.embedded()).await?;
     }
+    let migration_status = migrations::Status::watch(&plan.config, stopped.clone()).await;
     let endpoints = parts.endpoints(&plan.config);
     let served_by = Arc::new(Registered(Arc::clone(&registry)));
     let lifecycle = Signals::default();
@@ -384,6 +385,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
                     loaded.checks(),
                     hooks.checks(),
                     reloaded.checks(),
+                    migration_status.checks(),
                 ]
                 .concat()
             })

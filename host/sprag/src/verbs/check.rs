@@ -164,6 +164,13 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
             let warn = |text| all.push(found("warning", "SPR0504", format!("[store.{name}]: {text}")));
             match databases::inspect(config, name, database, warn).await {
                 Ok(()) => {}
+                Err(Problem::Schema(_)) if databases::has_no_tables(config, name, database).await => {
+                    let (level, advice) = match database.auto_create_table {
+                        true => ("warning", "the host will create them when it starts".to_owned()),
+                        false => ("error", format!("`sprag schema {name}` prints the SQL that creates them")),
+                    };
+                    all.push(found(level, "SPR0504", format!("[store.{name}]: Sprag's tables are missing; {advice}")));
+                }
                 Err(Problem::Schema(text)) if database.auto_create_table => {
                     let text = format!(
                         "[store.{name}]: the host will create or migrate the schema when it starts; currently: {text}"
@@ -177,6 +184,7 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
                 Err(problem) => all.push(found("error", "SPR0504", format!("[store.{name}]: {}", problem.text()))),
             }
         }
+        all.extend(host::migrations::warnings(config).await.into_iter().map(|text| found("warning", "SPR0711", text)));
         for (name, namespace) in &config.servicebus {
             let transport = namespaces::transport(config, name, namespace)?;
             let sources = config

@@ -31,7 +31,7 @@ pub(super) async fn open(config: &Config, endpoint: &Endpoint) -> Result<Arc<dyn
     let mut local = config.clone();
     local.stores.clear();
     for target in migrations::targets(&local)?.iter().filter(|target| target.store == endpoint.store) {
-        while !engine.migrate_next(&target.migrations, false).await.map_err(|error| failed(&error))?.is_empty() {}
+        while !engine.migrate_next(&target.migrations).await.map_err(|error| failed(&error))?.is_empty() {}
     }
     let transaction = engine.begin(&endpoint.name).await.map_err(|error| failed(&error))?;
     Ok(Arc::new(TemporaryDatabase {

@@ -10,9 +10,7 @@ use crate::common::{
     write::{Key, digest_key},
 };
 
-/// "sprag" in the database's space of advisory locks: who accepts actions is alone, so two groups that name the same events do not wait for
-/// each other crosswise. Operators are few.
-const ACCEPT_LOCK: i64 = 0x73_70_72_61_67_00_00_03;
+const ACCEPT_LOCK: i64 = super::locks::AdvisoryLock::AcceptActions.key();
 
 pub(crate) const OF_KEY: &str = "SELECT id FROM sprag_action WHERE idempotency_key = $1";
 pub(crate) const EVENT: &str = "SELECT 1 FROM sprag_event WHERE hash = $1 AND outcome IS NOT NULL";

@@ -41,8 +41,7 @@ const VERSION_TABLE: &str = "CREATE TABLE IF NOT EXISTS sprag_schema (one boolea
 /// The oldest server that has what is needed: identity columns, hash indexes that survive a crash, `starts_with`, incremental sort.
 const OLDEST_SERVER: i32 = 13;
 
-/// "sprag" in the database's space of advisory locks.
-const MIGRATION_LOCK: i64 = 0x73_70_72_61_67_00_00_01;
+const MIGRATION_LOCK: i64 = super::locks::AdvisoryLock::Schema.key();
 
 /// The check ignores other tables and columns.
 fn expected() -> Vec<Table> {
@@ -171,6 +170,10 @@ async fn take_steps(connection: &Connection<'_>) -> Result<(), OpenFault> {
     let found = version(connection).await?;
     // None: a newer host was here a moment ago.
     let Some(missing) = usize::try_from(found).ok().and_then(|done| STEPS.get(done..)) else { return Ok(()) };
+    // A schema that is earlier on the search path may have appeared since the tables were created.
+    let own_schema = "SELECT set_config('search_path', relnamespace::regnamespace || ', ' || current_setting('search_path'), true) \
+                      FROM pg_class WHERE oid = to_regclass('sprag_schema')";
+    connection.batch(own_schema).await?;
     connection.batch(VERSION_TABLE).await?;
     for step in missing {
         connection.batch(step).await.map_err(|fault| match fault {

@@ -51,7 +51,8 @@ impl HandlerRole for Role {
     async fn begin(self: Arc<Self>, run_time: Duration) -> Result<Box<dyn OpenTransaction>, StatementError> {
         let lease = self.connections.lend().await.map_err(|error| StatementError::Unavailable(error.to_string()))?;
         let idle = end_of_idle(self.idle_limit, self.timeout, run_time);
-        let begin = format!("BEGIN; {DEFAULT_PLANNER}; SET LOCAL {idle}; SET LOCAL ROLE {}", role::quoted(&self.role));
+        let (path, role) = (super::search_path::append("current_user", true), role::quoted(&self.role));
+        let begin = format!("BEGIN; {DEFAULT_PLANNER}; SET LOCAL {idle}; {path}; SET LOCAL ROLE {role}");
         lease.connection().batch(&begin).await.map_err(unavailable)?;
         Ok(Box::new(Open(lease, self)))
     }
@@ -114,7 +115,7 @@ async fn behind_savepoint(
             if who.is_some_and(|row| row.get(0)) {
                 return Ok(rows);
             }
-            Err(StatementError::Over("a handler's statement changed the database role".to_owned()))
+            Err(StatementError::Aborted("a handler's statement changed the database role".to_owned()))
         }
         Err(error) if is_over(&error) => Err(error),
         Err(error) => {
