@@ -5,10 +5,10 @@
 //! old hosts come back while they are replaced one by one. Tables that are too new for this binary are refused, because writing into them could
 //! lose what the newer one keeps there.
 
-use tokio_postgres::error::SqlState;
+use tokio_postgres::{Row, error::SqlState};
 
 use super::{
-    connections::{Connection, OpenFault},
+    connections::{Around, Connection, OpenFault, Step},
     fault::Fault,
     options::OpenError,
 };
@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 6;
+pub const VERSION: i32 = 7;
 
 /// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
@@ -32,6 +32,7 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v4.sql"),
     include_str!("schema_v5.sql"),
     concat!(include_str!("schema_v6.sql"), include_str!("engine/queues.sql"), include_str!("engine/routing.sql")),
+    concat!(include_str!("schema_v7.sql"), include_str!("sequences.sql"), include_str!("engine/send.sql")),
 ];
 
 /// `sprag_schema`, which tells the version of the rest.
@@ -129,9 +130,25 @@ pub(crate) async fn prepare(connection: Connection<'_>, auto_create: bool) -> Re
         }
     }
     match problems(&connection).await? {
-        problems if problems.is_empty() => Ok(()),
+        problems if problems.is_empty() => Ok(advance_sequences(connection).await?),
         problems => Err(OpenError::Schema(problems).into()),
     }
+}
+
+/// Runs a statement that may read whole tables, and therefore gets as long as a migration.
+pub(super) async fn scan(connection: Connection<'_>, sql: &'static str) -> Result<Vec<Row>, Fault> {
+    let timeout = crate::MIGRATION_TIMEOUT.as_millis().to_string();
+    let allow = Step { sql: "SELECT set_config('statement_timeout', $1, true)", values: vec![Box::new(timeout)] };
+    let steps = [allow, Step { sql, values: Vec::new() }];
+    Ok(connection.with_patience(crate::MIGRATION_TIMEOUT).together(Around::Both, &steps).await?.remove(1))
+}
+
+async fn advance_sequences(connection: Connection<'_>) -> Result<(), Fault> {
+    for row in scan(connection, "SELECT sprag_advance_sequences()").await? {
+        let sequence: &str = row.try_get(0)?;
+        tracing::warn!(sequence, "a sequence was behind the stored rows, as after logical replication; advanced it");
+    }
+    Ok(())
 }
 
 /// 0: there are no tables yet. A newer version than this binary's is one that it can go on with.

@@ -193,6 +193,31 @@ async fn version_5_is_migrated_with_its_data() {
     migrates_with_its_data(5, "").await;
 }
 
+/// Release 0.2.0 created `sprag_send` in step 6.
+#[tokio::test]
+async fn step_7_replaces_sprag_send_and_keeps_its_grants() {
+    let released = "CREATE FUNCTION sprag_send(destination text, body anycompatible, type text = NULL, \
+        session text = NULL, id text = NULL, properties jsonb = NULL, scheduled_for timestamptz = NULL, \
+        ttl interval = NULL, content_type text = NULL, subject text = NULL, correlation_id text = NULL, \
+        reply_to text = NULL, reply_to_session text = NULL) RETURNS text LANGUAGE sql AS 'SELECT id'; \
+        GRANT EXECUTE ON FUNCTION sprag_send TO PUBLIC; INSERT INTO sprag_staged (entity, header) VALUES (1, '{}')";
+    let functions = "SELECT array_agg(pg_get_functiondef(oid) ORDER BY proname), \
+        has_function_privilege('public', 'sprag_send'::regproc, 'EXECUTE'), (SELECT count(*) FROM sprag_staged) \
+        FROM pg_proc WHERE starts_with(proname::text, 'sprag_')";
+    let fresh = schema_sql(0).unwrap();
+    let upgrade = format!("{}{released}; {}", fresh.split_once("-- Version 7").unwrap().0, schema_sql(6).unwrap());
+    let mut found: Vec<(Vec<String>, bool, i64)> = Vec::new();
+    for script in [fresh, upgrade] {
+        let database = fresh_database().await;
+        let client = database.client().await;
+        client.batch_execute(&script).await.unwrap();
+        let row = client.query_one(functions, &[]).await.unwrap();
+        found.push((row.get(0), row.get(1), row.get(2)));
+    }
+    assert!(!found[0].1, "nobody may call a new function without a grant");
+    assert_eq!(found[1], (found[0].0.clone(), true, 1));
+}
+
 /// A step over a large table takes longer than a statement may otherwise, and so does the wait for who is at it.
 #[tokio::test]
 async fn making_the_tables_may_take_long() {
