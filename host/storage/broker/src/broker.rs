@@ -10,7 +10,7 @@ use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message, Origin},
 };
-use sprag_transport::{EntityInfo, Error, Part, Peeked, Place, Session, SessionInfo, Settlement, Transport};
+use sprag_transport::{EntityInfo, Error, Part, Peeked, Place, Receipt, Session, SessionInfo, Settlement, Transport};
 use tokio::sync::Notify;
 
 use crate::{
@@ -289,6 +289,14 @@ impl Transport for Engine {
     }
 
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
+        Ok(self.send_with_receipts(entity, messages).await?.iter().map(|receipt| receipt.sequence).collect())
+    }
+
+    fn unmatched(&self) -> Vec<(EntityName, u64)> {
+        self.shared.unmatched.totals(&self.shared.topology())
+    }
+
+    async fn send_with_receipts(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
         let topology = self.shared.topology();
         let at = topology.position(entity).ok_or_else(|| Error::NoSuchEntity(entity.clone()))?;
         let spec = &topology.entities[at].spec;
@@ -305,7 +313,7 @@ impl Transport for Engine {
         let bytes = prepared.iter().map(Prepared::bytes).sum();
         let sent = self.shared.write(bytes, move |tx| {
             capacity::check_room(tx, at, prepared.iter().map(|message| u64::from(message.size)).sum())?;
-            prepared.iter().map(|message| messages::send(tx, at, message)).collect::<Result<Vec<_>, Stop>>()
+            prepared.iter().map(|message| tx.send_with_receipt(at, message)).collect::<Result<Vec<_>, Stop>>()
         });
         Ok(sent.await?)
     }

@@ -24,6 +24,7 @@ mod error;
 mod idle;
 mod index;
 mod ingress;
+mod inventory;
 mod known;
 mod leases;
 mod listings;
@@ -56,13 +57,14 @@ pub use admin::{EntityCounts, EntityView, RuleView};
 pub use backup::{Beside, Present, RestoreError, restore};
 pub use capacity::{Capacity, Usage};
 pub use engine::{Engine, FILE};
+pub use inventory::read_inventory;
 pub use meter::{Meter, Operation, OperationCount, Throttled};
 pub use options::{Clock, OpenError, Options};
 pub use schema::VERSION as SCHEMA_VERSION;
 pub use sprag_entities::{
     Correlation, DEAD_LETTER_SUFFIX, DEFAULT_RULE, DUPLICATE_WINDOWS, DeclareError, EntityKind, EntitySpec,
     EntityStatus, FilterError, FilterSpec, FilterValue, MAX_HOPS, MAX_MESSAGE_ID, MAX_MESSAGE_SIZE, MAX_SESSION_ID,
-    RuleSpec, SqlText, TRANSFER_DEAD_LETTER_SUFFIX,
+    RuleSpec, SqlText, StoredEntity, TRANSFER_DEAD_LETTER_SUFFIX,
 };
 pub use stats::Stats;
 pub use tier::Tier;

@@ -25,7 +25,7 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::{
     cache::CachedMessage,
     counters::Local,
-    entity::Topology,
+    entity::{Topology, Unmatched},
     error::{SqlFailure, Stop},
     index::{Change, Pin},
     messages,
@@ -48,6 +48,8 @@ pub(crate) struct Tx<'a> {
     pub(crate) changes: Vec<Change>,
     /// For the cache of fresh messages, once this is committed.
     pub(crate) fresh: Vec<(i64, CachedMessage)>,
+    /// For the log and the metric, once this is committed.
+    pub(crate) unmatched: Vec<Unmatched>,
     /// Statements of a run stand before what is written now, behind a savepoint.
     pub(crate) in_run: bool,
 }
@@ -116,6 +118,7 @@ pub(crate) struct Queued {
     holds_permit: bool,
     changes: Vec<Change>,
     fresh: Vec<(i64, CachedMessage)>,
+    unmatched: Vec<Unmatched>,
     stop: Option<Stop>,
 }
 
@@ -135,6 +138,7 @@ impl Queued {
             holds_permit: false,
             changes: Vec::new(),
             fresh: Vec::new(),
+            unmatched: Vec::new(),
             stop: None,
         };
         (queued, answer)
@@ -350,6 +354,7 @@ impl Writer {
                 is_busy,
                 changes: Vec::new(),
                 fresh: Vec::new(),
+                unmatched: Vec::new(),
                 in_run: false,
             };
             queued.stop = match queued.command.apply(&mut tx) {
@@ -360,6 +365,7 @@ impl Writer {
             if queued.stop.is_none() {
                 queued.changes = tx.changes;
                 queued.fresh = tx.fresh;
+                queued.unmatched = tx.unmatched;
             }
         }
         messages::sweep(&self.connection, &mut self.local, is_busy)?;
@@ -377,6 +383,9 @@ impl Writer {
             for (seq, message) in group.iter().filter(|queued| queued.stop.is_none()).flat_map(|queued| &queued.fresh) {
                 cache.insert(*seq, message.clone());
             }
+        }
+        for unmatched in group.iter().filter(|queued| queued.stop.is_none()).flat_map(|queued| &queued.unmatched) {
+            self.shared.unmatched.record(unmatched);
         }
         self.shared.with_index(|index| {
             let now = Instant::now();

@@ -109,6 +109,14 @@ pub struct Peeked {
     pub message: Message,
 }
 
+/// The confirmation of one sent message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Receipt {
+    pub sequence: SequenceNumber,
+    /// The message was discarded, because it matched no subscription.
+    pub is_unmatched: bool,
+}
+
 /// Settings and counts of an entity.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EntityInfo {
@@ -230,6 +238,17 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends all or none. A message with `scheduled_for` becomes visible then. Answers the numbers, in order; none at all where the broker does not
     /// tell them (AMQP tells those of scheduled messages only). May refuse properties that are of no simple AMQP type.
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error>;
+
+    /// Like [`Transport::send`], with what the broker knows about routing. A remote broker reports nothing unmatched.
+    async fn send_with_receipts(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
+        let numbers = self.send(entity, messages).await?;
+        Ok(numbers.into_iter().map(|sequence| Receipt { sequence, is_unmatched: false }).collect())
+    }
+
+    /// For each topic that this process routes, how many messages have matched no subscription.
+    fn unmatched(&self) -> Vec<(EntityName, u64)> {
+        Vec::new()
+    }
 
     /// Sends one of the host's own messages to the source itself, bypassing duplicate detection. A remote broker may
     /// then hold the same id twice; the second copy is recognised on delivery.

@@ -180,7 +180,7 @@ pub(crate) async fn lock(connection: Connection<'_>, batch: &[&Prepared], begin:
 pub(crate) async fn commit(connection: Connection<'_>, plan: &Plan<'_>) -> Result<(), Fault> {
     match connection.together(Around::Commit, &steps(plan)).await {
         Err(Fault::Postgres(error)) if error.as_db_error().is_some_and(is_lost_claim) => Err(Error::EventTaken.into()),
-        other => other.map(drop),
+        other => other.map(|results| change::report_unmatched(&plan.queues, &results)),
     }
 }
 

@@ -41,13 +41,25 @@ impl PostgresStore {
         Self::open_on(Connections::new(&options)?, options).await
     }
 
+    /// Like [`Self::open`], but leaves sequences as they are.
+    pub async fn inspect(options: Options) -> Result<(), OpenError> {
+        Self::prepare(Connections::new(&options)?, options, false).await.map(drop)
+    }
+
     async fn open_on(connections: Connections, options: Options) -> Result<SqlStore, OpenError> {
+        Self::prepare(connections, options, true).await
+    }
+
+    async fn prepare(connections: Connections, options: Options, will_write: bool) -> Result<SqlStore, OpenError> {
         let auto_create = options.auto_create_table;
         let role = options.sql_role.clone();
         connections
             .open(move |connection| {
                 Box::pin(async move {
                     schema::prepare(connection, auto_create).await?;
+                    if will_write {
+                        schema::advance_sequences(connection).await?;
+                    }
                     match &role {
                         Some(role) => sql::check_role(connection, role).await,
                         None => Ok(()),

@@ -55,13 +55,15 @@ macro_rules! scan {
         )
     };
 }
+/// A key's version rises even if the sequence has been reset.
 const PUT: &str = concat!(
     "INSERT INTO sprag_state (endpoint, key, value, version, expires_at) \
      SELECT w.endpoint, w.key, w.value, nextval('sprag_version'), w.ttl + ",
     now!(once),
     " FROM unnest($1::text[], $2::bytea[], $3::bytea[], $4::bigint[]) AS w(endpoint, key, value, ttl) \
      ON CONFLICT (endpoint, key) DO UPDATE \
-     SET version = EXCLUDED.version, value = EXCLUDED.value, expires_at = EXCLUDED.expires_at"
+     SET version = greatest(EXCLUDED.version, sprag_state.version + 1), \
+     value = EXCLUDED.value, expires_at = EXCLUDED.expires_at"
 );
 const DELETE: &str = "DELETE FROM sprag_state WHERE ctid = ANY (ARRAY(SELECT s.ctid \
      FROM unnest($1::text[], $2::bytea[]) AS q(endpoint, key), \

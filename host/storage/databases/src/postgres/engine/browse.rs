@@ -293,6 +293,7 @@ async fn replay_batch(
             ],
         });
     }
-    let steps: Vec<_> = change::lock(&lanes).into_iter().chain(moves).collect();
-    Ok(connection.together(Around::Both, &steps).await?.iter().flatten().count() as u64)
+    let checked = [send::check_sequence(vec![*id], &lanes)];
+    let steps: Vec<_> = checked.into_iter().chain(change::lock(&lanes)).chain(moves).collect();
+    Ok(connection.together(Around::Both, &steps).await?[1..].iter().flatten().count() as u64)
 }

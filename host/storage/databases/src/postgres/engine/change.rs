@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use sprag_core::outcome::clip;
 use sprag_engine::Rejection;
+use tokio_postgres::Row;
 
 use super::{
     lane::{Lane, part},
@@ -107,11 +108,23 @@ pub(super) fn lock<'a>(lanes: impl IntoIterator<Item = &'a Lane>) -> Option<Step
     (!lanes.is_empty()).then_some(Step { sql: LOCK, values })
 }
 
+fn sent<'a>(changes: &[(&'a Change, bool)]) -> impl Iterator<Item = &'a Routed> {
+    changes.iter().flat_map(|&(it, is_new)| it.published.iter().filter(move |_| is_new).chain(&it.sends))
+}
+
+/// Follows the commit of [`steps`]. `results` ends with the rows of their last statement.
+pub(crate) fn report_unmatched(changes: &[(&Change, bool)], results: &[Vec<Row>]) {
+    if sent(changes).any(Routed::has_unmatched)
+        && let Err(error) = send::receipts(sent(changes), results)
+    {
+        tracing::warn!(%error, "cannot report the messages that matched no subscription");
+    }
+}
+
 /// Each change comes with whether its store write is new. The statements of [`send::steps`] are the last.
 pub(crate) fn steps<'a>(changes: &[(&'a Change, bool)]) -> Vec<Step<'a>> {
     let all = || changes.iter().map(|(change, _)| *change);
-    let sent = changes.iter().flat_map(|&(it, is_new)| it.published.iter().filter(move |_| is_new).chain(&it.sends));
-    let sent: Vec<&Routed> = sent.collect();
+    let sent: Vec<&Routed> = sent(changes).collect();
     let holds: Vec<_> = all().flat_map(|it| &it.hold).collect();
     let states: Vec<_> = all().filter_map(|it| Some((&it.hold.as_ref()?.0, it.state.as_ref()?))).collect();
     let (removed, moved): (Vec<&Move>, _) = all().flat_map(|it| &it.moves).partition(|it| it.to == Target::Removed);

@@ -15,7 +15,8 @@ use sprag_core::{
 };
 use sprag_entities::{EntitySpec, TRANSFER_DEAD_LETTER_SUFFIX, check_session};
 use sprag_transport::{
-    EntityInfo, EntitySettings, Error, Parked, Part, Peeked, Place, Session, SessionInfo, Settlement, Transport,
+    EntityInfo, EntitySettings, Error, Parked, Part, Peeked, Place, Receipt, Session, SessionInfo, Settlement,
+    Transport,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -149,7 +150,16 @@ impl Transport for PostgresEngine {
     }
 
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
+        Ok(self.send_messages(entity, messages).await?.iter().map(|receipt| receipt.sequence).collect())
+    }
+
+    async fn send_with_receipts(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
         self.send_messages(entity, messages).await
+    }
+
+    fn unmatched(&self) -> Vec<(EntityName, u64)> {
+        let catalog = self.catalog();
+        catalog.unmatched.totals(&catalog.topology)
     }
 
     async fn enqueue(&self, source: &EntityName, message: Message) -> Result<(), Error> {
@@ -207,11 +217,11 @@ impl Transport for PostgresEngine {
     }
 
     async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
-        browse::describe(self, self.catalog().all()).await
+        browse::describe(self, &Vec::from_iter(self.catalog().existing().cloned())).await
     }
 
     async fn names(&self) -> Result<Vec<EntityName>, Error> {
-        Ok(self.catalog().all().iter().map(|entity| entity.spec.name.clone()).collect())
+        Ok(self.catalog().existing().map(|entity| entity.spec.name.clone()).collect())
     }
 
     async fn sessions(

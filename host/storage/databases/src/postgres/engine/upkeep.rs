@@ -3,7 +3,9 @@
 //! A job reads a batch without locks, routes it, and commits only if its rows are still there. A short lease keeps
 //! hosts from doing the same work, but correctness does not depend on it.
 
+mod deleted;
 mod staged;
+mod stranded;
 mod sweep;
 
 use std::{
@@ -18,6 +20,8 @@ use tokio::time::sleep;
 
 use super::{Inner, PostgresEngine, catalog::Entity, lane::Lane, send::Status};
 use crate::postgres::driver::now;
+pub(super) use deleted::purge_deleted;
+pub(super) use stranded::rescue_stranded;
 use sweep::Sweep;
 
 /// The wake hint for a changed catalog.
@@ -101,6 +105,8 @@ impl Upkeep {
         if std::mem::replace(&mut self.catalog_version, catalog.version) != catalog.version {
             let forwarding = catalog.all().iter().filter(|it| it.spec.forward_dead_letters_to.is_some());
             self.dead_letters = forwarding.map(|it| (it.id, 0)).collect();
+            // An entity may have been deleted.
+            self.cleaned_at = None;
         }
         let may_expire = self.expiry_stalled_at.is_none_or(|at| at.elapsed() >= IDLE_POLL);
         let sweeps = [
@@ -153,7 +159,10 @@ impl Upkeep {
                 connection.execute(PURGE_SEEN, &[&PURGE_BATCH]).await
             })
         });
-        let has_more = purged.await? == PURGE_BATCH.unsigned_abs();
+        let has_more = purged.await? == PURGE_BATCH.unsigned_abs() || purge_deleted(engine).await?;
+        if !has_more && stranded::is_suspected(engine).await? {
+            rescue_stranded(engine).await?;
+        }
         self.cleaned_at.take_if(|_| has_more);
         Ok(has_more)
     }

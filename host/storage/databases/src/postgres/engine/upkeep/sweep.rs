@@ -68,6 +68,9 @@ const DELETE_EMPTY_LANES: &str = "DELETE FROM sprag_lane l WHERE lane = ANY ($1:
      AND (SELECT seq FROM sprag_message WHERE lane = l.lane AND part = 0 ORDER BY seq LIMIT 1) IS NULL \
      AND (SELECT seq FROM sprag_message WHERE lane = l.lane AND part = 2 ORDER BY parked_as, seq LIMIT 1) IS NULL";
 
+/// The statements that follow the change.
+const TIDY_LANES: [&str; 2] = [REVOKE, DELETE_EMPTY_LANES];
+
 #[derive(Clone, Copy)]
 pub(super) enum Sweep {
     /// Scheduled messages become active under a new number, behind those that are waiting.
@@ -111,7 +114,8 @@ impl Sweep {
             }
         }
         if !change.moves.is_empty() {
-            connection.together(Around::Both, &steps(&change, &sources)).await?;
+            let results = connection.together(Around::Both, &steps(&change, &sources)).await?;
+            change::report_unmatched(&[(&change, true)], &results[..results.len() - TIDY_LANES.len()]);
             engine.0.wake.notify(change.destinations());
         }
         Ok(last)
@@ -170,6 +174,6 @@ fn steps<'a>(change: &'a Change, sources: &'a [Lane]) -> Vec<Step<'a>> {
     steps.push(Step { sql: TAKE, values: keys });
     steps.extend(change::steps(&[(change, true)]));
     let sources = Vec::from_iter(sources);
-    steps.extend([REVOKE, DELETE_EMPTY_LANES].map(|sql| Step { sql, values: vec![column(&sources, |lane| &lane.0)] }));
+    steps.extend(TIDY_LANES.map(|sql| Step { sql, values: vec![column(&sources, |lane| &lane.0)] }));
     steps
 }
