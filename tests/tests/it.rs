@@ -11,6 +11,7 @@ mod demo;
 mod deploy;
 mod deploys;
 mod dev_loop;
+mod entities;
 mod entra;
 mod exchange;
 mod failover;

@@ -475,6 +475,10 @@ pub struct OutboxLine {
 pub struct Sent {
     pub message_id: Option<MessageId>,
     pub sequence_number: Option<SequenceNumber>,
+    /// The message matched no subscription and was discarded. False for a scheduled message, which is routed when it
+    /// is due, and on a remote broker, which does not report it.
+    #[serde(default)]
+    pub unmatched: bool,
 }
 
 /// Messages that were sent together.

@@ -4,6 +4,7 @@
 
 mod actions;
 mod backup;
+mod entities;
 mod exchange;
 mod handlers;
 mod listings;
@@ -133,7 +134,7 @@ impl FromRequestParts<Arc<Shared>> for By {
 
 pub(crate) fn app(shared: Arc<Shared>) -> Router {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
-    let (routes, document) = replay::add(state::add(handlers::add(api)))
+    let (routes, document) = replay::add(state::add(handlers::add(entities::add(api))))
         .stream::<live::LiveAsked, LiveEvent, _, _>(
             "/live",
             "live",

@@ -45,12 +45,15 @@ pub(super) async fn send(
     let transport = host.transport_of(entity).await?;
     let traced = trace_sent(host, transport, entity, &mut messages, within);
     let began = Instant::now();
-    let sent = transport.send(entity, messages).await;
+    let sent = transport.send_with_receipts(entity, messages).await;
     trace::tell(traced, began.elapsed(), sent.as_ref().err());
-    let sequences = sent?;
     // A message that duplicate detection dropped may have no number.
-    let mut sequences = sequences.into_iter();
-    Ok(ids.into_iter().map(|message_id| view::Sent { message_id, sequence_number: sequences.next() }).collect())
+    let mut receipts = sent?.into_iter();
+    let confirm = |message_id| {
+        let (sequence_number, unmatched) = receipts.next().map(|it| (it.sequence, it.is_unmatched)).unzip();
+        view::Sent { message_id, sequence_number, unmatched: unmatched == Some(true) }
+    };
+    Ok(ids.into_iter().map(confirm).collect())
 }
 
 /// Messages that carry no trace context get one: a span of their own, or, where nobody makes spans, what their sender is within.
@@ -529,7 +532,7 @@ pub(super) async fn copy_to(
     let target = format!("{} to {to}", row.outcome.event_id);
     let view::Done { audit_error, .. } =
         host.audited(Some(&row.endpoint), caller, "resubmit-to", target, None, 1).await;
-    Ok(view::Copied { sent: view::Sent { message_id: Some(id), sequence_number: None }, audit_error })
+    Ok(view::Copied { sent: view::Sent { message_id: Some(id), sequence_number: None, unmatched: false }, audit_error })
 }
 
 pub(super) async fn action(host: &Host, id: ActionId, wait: Duration) -> Result<view::Action> {

@@ -19,7 +19,7 @@ use sprag_api::{
     view::{HealthCheck, LiveEvent},
 };
 use sprag_core::{
-    ids::{EndpointName, SessionId},
+    ids::{EndpointName, EntityName, SessionId},
     session_state::SessionState,
     time::Timestamp,
 };
@@ -44,6 +44,8 @@ struct HostStatus {
     /// The index of the next live event that this host will publish.
     next_event: u64,
     endpoints: BTreeMap<EndpointName, EndpointStatus>,
+    /// The entities in this host's configuration. Release 0.2.0 does not report them.
+    entities: Option<BTreeSet<EntityName>>,
 }
 
 #[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -62,6 +64,7 @@ pub struct Cluster {
     /// Sorts by start time, and changes with every start.
     id: String,
     endpoints: Vec<EndpointConfig>,
+    entities: BTreeSet<EntityName>,
     rates: Arc<Rates>,
     clock: fn() -> Timestamp,
     remote_events: broadcast::Sender<LiveEvent>,
@@ -81,7 +84,7 @@ struct Published {
 
 impl Cluster {
     /// Call this before the worker starts, and [`Cluster::run`] afterwards.
-    pub async fn join(state: SharedState, config: &HostConfig) -> Result<Arc<Self>> {
+    pub async fn join(state: SharedState, config: &HostConfig, entities: BTreeSet<EntityName>) -> Result<Arc<Self>> {
         let published = Published {
             feed: Feed::new(&config.signals, config.clock),
             status: HostStatus::default(),
@@ -92,6 +95,7 @@ impl Cluster {
             id: format!("{:020}-{}", state.0.now().await?.0, crate::actions::fresh_id()?),
             state,
             endpoints: config.endpoints.clone(),
+            entities,
             rates: Arc::clone(&config.rates),
             clock: config.clock,
             remote_events: broadcast::Sender::new(4_096),
@@ -135,6 +139,7 @@ impl Cluster {
             has_listeners: is_serving && self.remote_events.receiver_count() > 0,
             next_event: published.feed.publish(&self.state, &self.id, is_wanted).await?,
             endpoints,
+            entities: Some(if is_serving { self.entities.clone() } else { BTreeSet::new() }),
         };
         if status != published.status || Instant::now() >= published.next_heartbeat {
             self.state.set(&format!("{HOSTS}{}", self.id), &status, STATUS_TTL).await?;
@@ -166,6 +171,16 @@ impl Cluster {
 
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<LiveEvent> {
         self.remote_events.subscribe()
+    }
+
+    /// For each other running host, the entities in its configuration, if it reports them.
+    pub(crate) async fn remote_entities(&self) -> Result<Vec<Option<BTreeSet<EntityName>>>> {
+        let peers = self.state.list::<HostStatus>(HOSTS, None).await?.into_iter().filter(|(id, _)| *id != self.id);
+        // The final status of a stopped host has no endpoints.
+        Ok(peers
+            .filter(|(_, it)| it.entities.is_some() || !it.endpoints.is_empty())
+            .map(|(_, it)| it.entities)
+            .collect())
     }
 
     /// The counts of the other hosts, including those that have stopped.

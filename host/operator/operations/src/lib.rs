@@ -6,6 +6,7 @@ mod actions;
 mod cluster;
 mod convert;
 mod detail;
+pub mod entities;
 mod exchange;
 mod intake;
 mod labels;
@@ -27,6 +28,7 @@ use async_trait::async_trait;
 use sprag_api::{
     AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, InboxFilter, Live, Operations, OutboxFilter,
     OutboxResolution, Page, Part, PlaceFilter, PurgeEvents, Result, SessionFilter, SkipSession, TakenBackup,
+    entities::{Entity, EntityDeletion},
     exchange::{ExportedEvent, Import, Imported},
     mask::Masks,
     record::{RecordCheck, RecordSkipped},
@@ -118,13 +120,14 @@ pub struct Host {
     /// Where they have their inboxes, each once.
     inboxes: Vec<Named<dyn Inbox>>,
     cluster: Option<Arc<Cluster>>,
+    entities: Option<Arc<dyn entities::EntityStore>>,
 }
 
 impl Host {
     pub fn new(config: HostConfig) -> Self {
         let stores = once(config.endpoints.iter().map(|endpoint| &endpoint.records));
         let inboxes = once(config.endpoints.iter().map(|endpoint| &endpoint.inbox_at));
-        Self { config, stores, inboxes, cluster: None }
+        Self { config, stores, inboxes, cluster: None, entities: None }
     }
 
     /// Includes the other hosts in live events and counts.
@@ -561,6 +564,14 @@ impl Operations for Host {
 
     async fn replay(&self, request: ReplayRequest, caller: &Caller) -> Result<view::Listing<EventReplay>> {
         replay::replay(self, &request, caller).await
+    }
+
+    async fn entities(&self) -> Result<view::Listing<Entity>> {
+        entities::list(self).await
+    }
+
+    async fn delete_entity(&self, name: &EntityName, dry_run: bool, caller: &Caller) -> Result<EntityDeletion> {
+        entities::delete(self, name, dry_run, caller).await
     }
 
     async fn health(&self) -> view::Health {

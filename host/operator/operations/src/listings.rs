@@ -560,6 +560,7 @@ pub(super) async fn health(host: &Host) -> view::Health {
     checks.extend(host.config.endpoints.iter().filter_map(|endpoint| purge(host, endpoint)));
     checks.extend(host.config.endpoints.iter().filter_map(|endpoint| outbox_check(host, endpoint)));
     checks.extend(host.cluster.as_ref().map(|cluster| cluster.health()));
+    checks.extend(super::entities::checks(host).await);
     checks.extend((host.config.beside)());
     view::Health::of(checks)
 }

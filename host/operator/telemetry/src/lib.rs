@@ -25,7 +25,7 @@ use std::{
 
 use prometheus_client::{encoding::prometheus_text, registry::Registry};
 use sprag_api::Operations;
-use sprag_core::time::Timestamp;
+use sprag_core::{ids::EntityName, time::Timestamp};
 use sprag_worker::signal::{CountersByEndpoint, Signals};
 use tracing::warn;
 
@@ -106,6 +106,8 @@ pub struct Sources {
     pub hooks: Arc<dyn Fn() -> Vec<Hook> + Send + Sync>,
     /// Throttling responses received from all remote namespaces.
     pub throttled: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// Messages that matched no subscription, by topic.
+    pub unmatched: Arc<dyn Fn() -> Vec<(EntityName, u64)> + Send + Sync>,
     pub clock: fn() -> Timestamp,
     pub version: &'static str,
 }

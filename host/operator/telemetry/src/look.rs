@@ -244,6 +244,9 @@ impl Looking {
     fn host(&self, page: &mut Page<'_>) -> fmt::Result {
         let help = "Throttling responses from Service Bus namespaces";
         page.counter("sprag_servicebus_throttled", help, (self.sources.throttled)())?;
+        page.counters("sprag_unmatched_messages", "Messages discarded because they matched no subscription", |add| {
+            (self.sources.unmatched)().iter().try_for_each(|(topic, count)| add(&[("topic", topic.as_str())], *count))
+        })?;
         let changes = &self.sources.changes;
         page.counters("sprag_handler_changes", "Handler reloads, including rejected files", |add| {
             add(&[("change", "loaded")], changes.loaded.load(Relaxed))?;

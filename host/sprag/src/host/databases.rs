@@ -198,7 +198,13 @@ pub(crate) async fn inspect(
     database: &Database,
     warn: impl FnMut(String),
 ) -> Result<(), Problem> {
-    connect(config, name, &Database { auto_create_table: false, ..database.clone() }, warn).await.map(drop)
+    let database = &Database { auto_create_table: false, ..database.clone() };
+    if database.kind != StoreKind::Postgres {
+        return connect(config, name, database, warn).await.map(drop);
+    }
+    let options = postgres_options(config, name, database);
+    postgres::check_pooler(&options).await?.into_iter().for_each(warn);
+    Ok(PostgresStore::inspect(options).await?)
 }
 
 /// The schema of a live check. No other schema may be created or dropped.

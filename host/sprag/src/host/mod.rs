@@ -13,6 +13,7 @@ pub(crate) mod engine;
 mod entities;
 mod handlers;
 mod hooks;
+pub(crate) mod inventory;
 pub(crate) mod log;
 pub(crate) mod migrations;
 mod network;
@@ -331,6 +332,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     engine.set_external(plan.config.exchanges().cloned().collect());
     // As late as possible: a new forwarding rule moves messages at once, which a failed start cannot undo.
     engine.declare(&plan.config).await?;
+    let entities = inventory::Inventory::start(&engine, &plan.config).await?;
     let worker = WorkerConfig {
         endpoints: endpoints.clone(),
         handlers: served_by.clone(),
@@ -391,10 +393,10 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         clock: crate::cli::now,
     };
     let cluster = match state {
-        Some(state) => Some(Cluster::join(state, &operations).await.map_err(shared::unavailable)?),
+        Some(state) => Some(Cluster::join(state, &operations, entities.names()).await.map_err(shared::unavailable)?),
         None => None,
     };
-    let operations: Arc<dyn Operations> = Arc::new(Operating::new(operations).with_cluster(cluster.clone()));
+    let operations: Arc<dyn Operations> = Arc::new(Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities));
     let cluster = cluster.map(|cluster| {
         let (stop, stopped) = oneshot::channel();
         (stop, tokio::spawn(cluster.run(stopped)))

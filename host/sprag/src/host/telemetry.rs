@@ -59,7 +59,7 @@ pub(super) fn start(
     }
     let engine = engine.cloned();
     let transports = Arc::<OnceLock<Vec<Arc<dyn Transport>>>>::default();
-    let observed = Arc::clone(&transports);
+    let (observed, routers) = (Arc::clone(&transports), Arc::clone(&transports));
     let telemetry = Telemetry::start(Sources {
         signals: signals.clone(),
         counters: Arc::clone(counters),
@@ -68,6 +68,7 @@ pub(super) fn start(
         engine: Arc::new(move || engine.as_ref().map(figures)),
         hooks: Arc::new(move || hooks.figures().into_iter().map(hook).collect()),
         throttled: Arc::new(move || observed.get().into_iter().flatten().map(|transport| transport.throttled()).sum()),
+        unmatched: Arc::new(move || routers.get().into_iter().flatten().flat_map(|it| it.unmatched()).collect()),
         clock: crate::cli::now,
         version: env!("CARGO_PKG_VERSION"),
     });

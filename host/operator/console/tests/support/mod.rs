@@ -430,6 +430,7 @@ impl Operations for Fake {
         let sent = |(number, message): (usize, &Message)| view::Sent {
             message_id: message.message_id.clone(),
             sequence_number: Some(SequenceNumber(number as i64 + 1)),
+            unmatched: false,
         };
         let messages = Listing::whole(messages.iter().enumerate().map(sent).collect());
         Ok(view::AllSent { messages, audit_error: caller.reason.as_ref().map(|_| "the disk is full".to_owned()) })
@@ -500,7 +501,7 @@ impl Operations for Fake {
         caller: &Caller,
     ) -> Result<view::Copied> {
         self.note(format!("copy {event} to {to}{}", because(caller)));
-        let sent = view::Sent { message_id: Some("copy".into()), sequence_number: None };
+        let sent = view::Sent { message_id: Some("copy".into()), sequence_number: None, unmatched: false };
         Ok(view::Copied { sent, audit_error: None })
     }
 
@@ -675,6 +676,14 @@ impl Operations for Fake {
 
     async fn replay(&self, _: ReplayRequest, _: &Caller) -> Result<Listing<EventReplay>> {
         Ok(Listing::whole(Vec::new()))
+    }
+
+    async fn entities(&self) -> Result<Listing<sprag_api::entities::Entity>> {
+        Ok(Listing::whole(Vec::new()))
+    }
+
+    async fn delete_entity(&self, _: &EntityName, dry_run: bool, _: &Caller) -> Result<sprag_api::entities::EntityDeletion> {
+        Ok(sprag_api::entities::EntityDeletion { entities: Vec::new(), dry_run, audit_error: None })
     }
 
     async fn health(&self) -> view::Health {

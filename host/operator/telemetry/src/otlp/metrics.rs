@@ -22,7 +22,7 @@ use super::{
 };
 
 /// Prometheus' name, OpenTelemetry's, and its unit (UCUM). `tests/tests/otlp.rs` holds `docs/telemetry.md` to it.
-const NAMES: [(&str, &str, &str); 58] = [
+const NAMES: [(&str, &str, &str); 59] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),
@@ -58,6 +58,7 @@ const NAMES: [(&str, &str, &str); 58] = [
     ("sprag_endpoint_running", "sprag.endpoint.running", "1"),
     ("sprag_health_check", "sprag.health.check", "1"),
     ("sprag_handler_changes_total", "sprag.handler.changes", "{change}"),
+    ("sprag_unmatched_messages_total", "sprag.unmatched.messages", "{message}"),
     ("sprag_servicebus_throttled_total", "sprag.servicebus.throttled", "{response}"),
     ("sprag_broker_operations_total", "sprag.broker.operations", "{operation}"),
     ("sprag_broker_throttled_total", "sprag.broker.throttled", "{operation}"),
