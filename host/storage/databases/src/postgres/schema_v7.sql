@@ -9,4 +9,4 @@ ALTER TABLE sprag_staged
   ADD COLUMN retry_at bigint,
   ADD COLUMN session text COLLATE "C",
   ADD COLUMN error text COLLATE "C";
-CREATE INDEX sprag_staged_failed ON sprag_staged (entity) WHERE session IS NOT NULL;
+CREATE INDEX sprag_staged_failed ON sprag_staged (session) WHERE retry_at IS NOT NULL;

@@ -28,7 +28,9 @@ const STATUS: &str = concat!(
     ", (SELECT coalesce(max(version), 0) FROM sprag_entity), \
      (SELECT due_at FROM sprag_message WHERE part = 1 ORDER BY due_at LIMIT 1), \
      (SELECT expires_at FROM sprag_message WHERE part IN (0, 2) AND expires_at IS NOT NULL ORDER BY 1 LIMIT 1), \
-     (SELECT id FROM sprag_staged ORDER BY id LIMIT 1) IS NOT NULL, \
+     (SELECT id FROM sprag_staged WHERE coalesce(retry_at, 0) <= ",
+    now!(once),
+    " ORDER BY id LIMIT 1) IS NOT NULL, \
      ARRAY(SELECT q.lane FROM unnest((SELECT $1::bytea[])) AS q(lane), \
      LATERAL (SELECT FROM sprag_outbox WHERE lane = q.lane LIMIT 1) o), \
      coalesce(array_agg(id) FILTER (WHERE forwards AND active > 0), '{}'), \

@@ -1,0 +1,57 @@
+//! The JSON in which `sprag_send` stages everything but the body.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use serde::Deserialize;
+use sprag_core::{
+    ids::{MessageId, SessionId},
+    message::{Body, Message, Value, property},
+    time::Timestamp,
+};
+
+#[derive(Deserialize)]
+pub(super) struct Header {
+    id: MessageId,
+    event_type: Option<Arc<str>>,
+    session: Option<SessionId>,
+    properties: BTreeMap<Arc<str>, serde_json::Value>,
+    content_type: Option<Arc<str>>,
+    subject: Option<Arc<str>>,
+    correlation_id: Option<Arc<str>>,
+    reply_to: Option<Arc<str>>,
+    reply_to_session: Option<Arc<str>>,
+    scheduled_for: Option<i64>,
+    ttl: Option<u64>,
+}
+
+impl Header {
+    pub(super) fn into_message(self, body: Body) -> Message {
+        let event_type = self.event_type.map(|name| (property::EVENT_TYPE_ID.into(), Value::String(name)));
+        Message {
+            message_id: Some(self.id),
+            session_id: self.session,
+            properties: self
+                .properties
+                .into_iter()
+                .map(|(name, json)| (name, scalar(&json)))
+                .chain(event_type)
+                .collect(),
+            content_type: self.content_type,
+            subject: self.subject,
+            correlation_id: self.correlation_id,
+            reply_to: self.reply_to,
+            reply_to_session_id: self.reply_to_session,
+            scheduled_for: self.scheduled_for.map(Timestamp),
+            time_to_live: self.ttl.map(Duration::from_millis),
+            body,
+            ..Message::default()
+        }
+    }
+}
+
+/// `sprag_send` has rejected arrays and objects.
+fn scalar(json: &serde_json::Value) -> Value {
+    let number =
+        json.as_i64().map(Value::Long).or(json.as_u64().map(Value::Ulong)).or(json.as_f64().map(Value::Double));
+    number.or(json.as_bool().map(Value::Bool)).or(json.as_str().map(Value::string)).unwrap_or(Value::Null)
+}
