@@ -130,7 +130,7 @@ pub(crate) async fn prepare(connection: Connection<'_>, auto_create: bool) -> Re
         }
     }
     match problems(&connection).await? {
-        problems if problems.is_empty() => Ok(advance_sequences(connection).await?),
+        problems if problems.is_empty() => Ok(()),
         problems => Err(OpenError::Schema(problems).into()),
     }
 }
@@ -143,7 +143,8 @@ pub(super) async fn scan(connection: Connection<'_>, sql: &'static str) -> Resul
     Ok(connection.with_patience(crate::MIGRATION_TIMEOUT).together(Around::Both, &steps).await?.remove(1))
 }
 
-async fn advance_sequences(connection: Connection<'_>) -> Result<(), Fault> {
+/// See `sequences.sql`.
+pub(super) async fn advance_sequences(connection: Connection<'_>) -> Result<(), Fault> {
     for row in scan(connection, "SELECT sprag_advance_sequences()").await? {
         let sequence: &str = row.try_get(0)?;
         tracing::warn!(sequence, "a sequence was behind the stored rows, as after logical replication; advanced it");

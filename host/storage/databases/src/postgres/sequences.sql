@@ -16,8 +16,8 @@ DECLARE
   highest bigint;
   drawn bigint;
 BEGIN
-  FOR item IN SELECT coalesce(name, pg_get_serial_sequence(source, field)) AS name, field, coalesce(query, source) AS source
-  FROM (VALUES
+  FOR item IN SELECT coalesce(name, pg_get_serial_sequence(source, field)) AS name, field,
+    coalesce(query, source) AS source FROM (VALUES
     ($$@schema@.sprag_sequence$$, NULL, 'seq', $$(
       SELECT (SELECT max(seq) FROM @schema@.sprag_message WHERE entity = e.id AND part = p::smallint) AS seq
       FROM @schema@.sprag_entity e, generate_series(0, 4) AS p UNION ALL SELECT max(head) FROM @schema@.sprag_lane)$$),
@@ -67,8 +67,9 @@ SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $body$
 DECLARE
   counter CONSTANT regclass := pg_get_serial_sequence(TG_RELID::regclass::text, TG_ARGV[0]);
 BEGIN
-  -- Reading the table would make concurrent serializable callers of sprag_send abort each other.
-  IF current_setting('transaction_isolation') = 'serializable' THEN
+  -- Reading the table makes concurrent serializable callers of sprag_send abort each other, so they check only a
+  -- sequence that is unused, as after a copy or a restart.
+  IF current_setting('transaction_isolation') = 'serializable' AND pg_sequence_last_value(counter) IS NOT NULL THEN
     RETURN NULL;
   END IF;
   CASE TG_TABLE_NAME

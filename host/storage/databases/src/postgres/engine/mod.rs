@@ -11,6 +11,7 @@ pub(crate) mod change;
 mod claim;
 mod commit;
 mod ingress;
+mod inventory;
 mod lane;
 mod lease;
 mod send;
@@ -66,7 +67,9 @@ impl PostgresEngine {
             routing: send::State::default(),
             transport: transport::State::default(),
         }));
-        engine.load_catalog().await.map_err(|error| OpenError::Unavailable(error.to_string()))?;
+        let unavailable = |error: sprag_store::Error| OpenError::Unavailable(error.to_string());
+        engine.load_catalog().await.map_err(unavailable)?;
+        upkeep::rescue_stranded(&engine).await.map_err(unavailable)?;
         tokio::spawn(upkeep::run(Arc::downgrade(&engine.0)));
         Ok(engine)
     }
