@@ -28,7 +28,8 @@ use crate::{
     cli::SendArgs,
     client::Client,
     failure::{Exit, Failure, Outcome},
-    hostfile, output,
+    hostfile,
+    output::{self, WAITING},
 };
 
 /// Largest body that the API takes; an entity may take less.
@@ -84,7 +85,16 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
         let id = sent.message_id.as_ref().map(|id| output::id(id.as_str())).unwrap_or_default();
         anstream::eprintln!("sent {id} to {}{number}", output::id(&args.entity));
     }
+    if sent.unmatched && !args.wait {
+        warn_unmatched("the message matched no subscription and was discarded");
+    }
     waiter.zip(tracked).map_or(Ok(Exit::Done), |(waiter, tracked)| waiter.wait(&[(tracked, sent.clone())]))
+}
+
+const UNMATCHED_HELP: &str = "check the filters of the topic's subscriptions";
+
+fn warn_unmatched(text: &str) {
+    anstream::eprintln!("{WAITING}warning:{WAITING:#} {text}; {UNMATCHED_HELP}");
 }
 
 /// Those of `--header K=V`.
@@ -154,6 +164,8 @@ struct Sender<'a> {
     pending_bytes: usize,
     sent: u64,
     bad: u64,
+    /// The number of messages that matched no subscription, and the position of the first.
+    unmatched: Option<(u64, Position)>,
     progress: Progress,
 }
 
@@ -176,12 +188,16 @@ fn lines(args: &SendArgs, file: &Path) -> Outcome {
         pending_bytes: 0,
         sent: 0,
         bad: 0,
+        unmatched: None,
         progress: Progress::new(size),
     };
     let reader = MessageReader::new(sender.progress.bar.wrap_read(input)).map_err(unreadable);
     let ended = reader.and_then(|reader| sender.all(reader));
     sender.progress.end();
     let (sent, bad) = (sender.sent, sender.bad);
+    if let Some((count, first)) = sender.unmatched {
+        warn_unmatched(&format!("{count} of {sent} matched no subscription and were discarded, the first at {first}"));
+    }
     if let Err(mut failure) = ended {
         failure.text = format!("{} ({sent} sent)", failure.text);
         return Err(failure);
@@ -268,6 +284,9 @@ impl Sender<'_> {
         let AllSent { messages: sent, audit_error } = self.client.post("send", &[], &input)?;
         self.progress.bar.suspend(|| output::unaudited(audit_error.as_deref()));
         self.sent += sent.items.len() as u64;
+        for (pending, _) in batch.iter().zip(&sent.items).filter(|(_, sent)| sent.unmatched) {
+            self.unmatched.get_or_insert((0, pending.position)).0 += 1;
+        }
         self.progress.sent(self.sent);
         if self.args.wait {
             self.tracked.extend(tracked.into_iter().zip(sent.items));

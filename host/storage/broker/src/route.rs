@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use sprag_entities::{EntityIndex, Placement, Router, Sink};
+use sprag_entities::{EntityIndex, Placement, Router, Sink, Unmatched};
+use sprag_transport::Receipt;
 
 use crate::{
     capacity::check_room,
@@ -15,6 +16,13 @@ use crate::{
 impl<'a> Tx<'a> {
     pub(crate) fn router(&self) -> Router<'a> {
         Router::new(self.topology, self.now)
+    }
+
+    /// Sends a message, and reports whether it was discarded without leaving a copy anywhere.
+    pub(crate) fn send_with_receipt(&mut self, entity: EntityIndex, message: &Prepared) -> Result<Receipt, Stop> {
+        let (copies, unmatched) = (self.changes.len(), self.unmatched.len());
+        let sequence = messages::send(self, entity, message)?;
+        Ok(Receipt { sequence, is_unmatched: self.changes.len() == copies && self.unmatched.len() > unmatched })
     }
 }
 
@@ -40,7 +48,8 @@ impl Sink for Tx<'_> {
         }
     }
 
-    fn discard(&mut self) -> i64 {
+    fn discard(&mut self, message: Unmatched) -> i64 {
+        self.unmatched.push(message);
         self.local.next_sequence()
     }
 

@@ -8,7 +8,9 @@ mod entity;
 mod filter;
 mod prepared;
 mod route;
+mod stored;
 mod topology;
+mod unmatched;
 
 pub use entity::{
     DEAD_LETTER_SUFFIX, DUPLICATE_WINDOWS, DeclareError, EntityKind, EntitySpec, EntityStatus, MAX_HOPS,
@@ -17,4 +19,6 @@ pub use entity::{
 pub use filter::{Correlation, DEFAULT_RULE, FilterError, FilterSpec, FilterValue, Rule, RuleSpec, SqlText};
 pub use prepared::{Prepared, hash8, name_the_reason};
 pub use route::{Placement, Refusal, Router, Sink};
+pub use stored::StoredEntity;
 pub use topology::{Address, Entity, EntityIndex, Letters, Live, Topology};
+pub use unmatched::{Unmatched, UnmatchedLog};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use sprag_core::{message::Message, time::Timestamp};
 use sprag_transport::Error;
 
-use crate::{EntityIndex, EntityKind, EntitySpec, MAX_HOPS, Prepared, Topology, filter, name_the_reason};
+use crate::{EntityIndex, EntityKind, EntitySpec, MAX_HOPS, Prepared, Topology, Unmatched, filter, name_the_reason};
 
 /// Azure documents the reasons for hops and sessions; the others are the names of its errors.
 mod reason {
@@ -55,8 +55,8 @@ pub trait Sink {
         placement: Placement<'_>,
     ) -> Result<Self::Number, Self::Error>;
 
-    /// Numbers a message that matched no subscription.
-    fn discard(&mut self) -> Self::Number;
+    /// Numbers a message that matched no subscription. The engine reports it once the transaction has committed.
+    fn discard(&mut self, message: Unmatched) -> Self::Number;
 
     /// Applies `route` only if the entity has not accepted this message id within `window`.
     fn deduplicate(
@@ -171,7 +171,7 @@ impl<'a> Router<'a> {
                 first.get_or_insert(number);
             }
         }
-        Ok(first.unwrap_or_else(|| sink.discard()))
+        Ok(first.unwrap_or_else(|| sink.discard(Unmatched::new(self.spec(topic), message))))
     }
 
     fn deliver<S: Sink>(

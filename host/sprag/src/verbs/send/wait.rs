@@ -91,6 +91,9 @@ impl<'a> Waiter<'a> {
         for (message, sent) in messages {
             let routed_at = message.due.unwrap_or(sent_at).max(sent_at).after(ROUTING_TIME);
             let (events, problem) = loop {
+                if sent.unmatched {
+                    break (Vec::new(), Some(unmatched(&message.id)));
+                }
                 let (is_routed, is_late) = (cli::now() >= routed_at, started.elapsed() >= self.args.timeout);
                 let (events, waiting) = self.poll(message)?;
                 if waiting.is_empty() && (is_routed || events.iter().any(|it| !it.duplicate || message.due.is_none())) {
@@ -219,6 +222,11 @@ fn exit_code(outcome: Outcome) -> Exit {
         Outcome::Failed | Outcome::DeadLettered | Outcome::Unsupported => Exit::Failed,
         Outcome::Pending | Outcome::Deferred => Exit::TryAgain,
     }
+}
+
+fn unmatched(id: &MessageId) -> Failure {
+    Failure::failed(format!("{} matched no subscription and was discarded", output::id(id.as_str())))
+        .help(super::UNMATCHED_HELP)
 }
 
 fn not_received(id: &MessageId) -> Failure {

@@ -13,13 +13,9 @@ use std::{
 
 use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
-use sprag_core::{
-    ids::{EntityName, SequenceNumber},
-    message::Message,
-    run::Outgoing,
-};
+use sprag_core::{ids::EntityName, message::Message, run::Outgoing};
 use sprag_entities::Prepared;
-use sprag_transport::Error;
+use sprag_transport::{Error, Receipt};
 
 use super::{
     PostgresEngine,
@@ -39,7 +35,7 @@ use crate::{
     },
     together::Together,
 };
-pub(super) use rows::{Routed, id_hash, steps};
+pub(super) use rows::{Routed, check_sequence, id_hash, receipts, steps};
 pub(super) use status::{Observed, Status};
 
 /// For this long after a message for a local entity went to the outbox, publishing reads the outbox first. That is
@@ -68,7 +64,7 @@ struct Insert(Change);
 
 #[async_trait]
 impl Call for Insert {
-    type Output = Vec<SequenceNumber>;
+    type Output = Vec<Receipt>;
     const CAN_FAIL_ALONE: bool = true;
 
     /// Limits a transaction to about 4 MiB.
@@ -76,7 +72,7 @@ impl Call for Insert {
         self.0.bytes().div_ceil(8 << 10)
     }
 
-    async fn run(link: &mut Link, calls: &[Self]) -> Results<Vec<SequenceNumber>> {
+    async fn run(link: &mut Link, calls: &[Self]) -> Results<Vec<Receipt>> {
         let steps = change::steps(&Vec::from_iter(calls.iter().map(|call| (&call.0, true))));
         let mut tries = 1;
         let results = loop {
@@ -85,13 +81,8 @@ impl Call for Insert {
                 result => break result?,
             }
         };
-        let (numbers, mut next): (Vec<i64>, _) = (results[steps.len() - 1][0].try_get(0)?, 0);
-        let mut number = |routed: &Routed| {
-            let first = numbers[next];
-            next += routed.entries.len();
-            SequenceNumber(first)
-        };
-        Ok(calls.iter().map(|call| Ok(call.0.sends.iter().map(&mut number).collect())).collect())
+        let mut receipts = receipts(calls.iter().flat_map(|call| &call.0.sends), &results)?.into_iter();
+        Ok(calls.iter().map(|call| Ok(receipts.by_ref().take(call.0.sends.len()).collect())).collect())
     }
 }
 
@@ -103,11 +94,7 @@ impl PostgresEngine {
         *self.0.routing.external.write() = destinations;
     }
 
-    pub(super) async fn send_messages(
-        &self,
-        name: &EntityName,
-        messages: Vec<Message>,
-    ) -> Result<Vec<SequenceNumber>, Error> {
+    pub(super) async fn send_messages(&self, name: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
         let messages = messages.into_iter().map(Prepared::new).collect::<Result<Vec<_>, _>>()?;
         self.route_and_commit(name, &|catalog, entity| catalog.route_sent(entity, &messages), |it| self.insert(it))
             .await
@@ -119,14 +106,14 @@ impl PostgresEngine {
         self.insert(Change { sends, ..Change::default() }).await.map(drop).map_err(transport_error)
     }
 
-    async fn insert(&self, change: Change) -> Result<Vec<SequenceNumber>, sprag_store::Error> {
+    async fn insert(&self, change: Change) -> Result<Vec<Receipt>, sprag_store::Error> {
         if change.sends.is_empty() {
             return Ok(Vec::new());
         }
         let destinations = change.destinations();
-        let numbers = Insert(change).submit(&self.0.routing.inserts, &self.0.pool).await?;
+        let receipts = Insert(change).submit(&self.0.routing.inserts, &self.0.pool).await?;
         self.0.wake.notify(destinations);
-        Ok(numbers)
+        Ok(receipts)
     }
 
     /// Repeats after each concurrent declaration, and never refuses on the evidence of a stale catalog.

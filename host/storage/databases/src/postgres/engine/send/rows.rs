@@ -1,19 +1,21 @@
 //! Collects the router's copies, and inserts those of many messages with one statement.
 
-use std::{collections::HashSet, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use sprag_core::{
-    ids::{Digest, MessageId},
+    ids::{Digest, MessageId, SequenceNumber},
     message::{Delivery, Message},
     outcome::clip,
     time::Timestamp,
 };
 use sprag_engine::Rejection;
-use sprag_entities::{EntityIndex, Placement, Prepared, Router, Sink, check_session};
-use sprag_transport::Error;
+use sprag_entities::{EntityIndex, Placement, Prepared, Router, Sink, Unmatched, UnmatchedLog, check_session};
+use sprag_transport::{Error, Receipt};
+use tokio_postgres::Row;
 
 use crate::{
     common::{
+        fault::Fault,
         text::Text,
         write::{Key, millis},
     },
@@ -48,6 +50,8 @@ pub(super) struct Entry {
     span: i64,
     /// The copy is dropped if a message with its `id_hash` is waiting.
     is_unique: bool,
+    /// Reported after the commit, unless the message turns out to be a duplicate.
+    unmatched: Option<(Unmatched, Arc<UnmatchedLog>)>,
 }
 
 #[derive(Debug)]
@@ -67,6 +71,10 @@ impl Routed {
 
     pub(crate) fn bytes(&self) -> usize {
         self.rows().map(|row| row.message.bytes()).sum()
+    }
+
+    pub(in super::super) fn has_unmatched(&self) -> bool {
+        self.entries.iter().any(|entry| entry.unmatched.is_some())
     }
 
     /// The lanes that may get an active message.
@@ -131,8 +139,9 @@ impl Sink for Collector<'_> {
         Ok(())
     }
 
-    fn discard(&mut self) {
-        self.entries.push(Entry::default());
+    fn discard(&mut self, message: Unmatched) {
+        let log = Arc::clone(&self.catalog.unmatched);
+        self.entries.push(Entry { unmatched: Some((message, log)), ..Entry::default() });
     }
 
     fn deduplicate(
@@ -217,7 +226,7 @@ impl Catalog {
 const INSERT: &str = concat!(
     "WITH drawn AS MATERIALIZED (SELECT sprag_number($3, $4, $5) AS numbers, ",
     now!(),
-    " AS now FROM sprag_check_routes($1, $2)), \
+    " AS now FROM sprag_check_routes($1, $2), sprag_check_sequence($9::int[], $14::bytea[])), \
      inserted AS (INSERT INTO sprag_message (entity, part, id_assigned, seq, enqueued_at, size, due_at, expires_at, \
      moved_at, lane, id_hash, session, reason, description, header, body) \
      SELECT entity, part, id_assigned, numbers[n], now, length(header) + length(body), CASE WHEN part = 1 THEN due END, \
@@ -267,4 +276,34 @@ pub(crate) fn steps<'a>(sent: &[&'a Routed]) -> Vec<Step<'a>> {
             column(&rows, |it| it.message.parts().1),
         ],
     }]
+}
+
+/// Reads the result of committed [`steps`], which is the last of `results`, and reports the unmatched messages.
+pub(crate) fn receipts<'a>(
+    sent: impl Iterator<Item = &'a Routed>,
+    results: &[Vec<Row>],
+) -> Result<Vec<Receipt>, Fault> {
+    let missing = || Fault::Unreadable("the numbers of sent messages are missing".into());
+    let numbers: Vec<i64> = results.last().and_then(|rows| rows.first()).ok_or_else(missing)?.try_get(0)?;
+    let (mut rest, mut receipts) = (&numbers[..], Vec::new());
+    for routed in sent {
+        let numbers = rest.split_off(..routed.entries.len()).ok_or_else(missing)?;
+        let (mut has_copy, mut was_discarded) = (false, false);
+        for (entry, _) in routed.entries.iter().zip(numbers).filter(|(_, number)| **number > 0) {
+            has_copy |= entry.row.is_some();
+            if let Some((message, log)) = &entry.unmatched {
+                was_discarded = true;
+                log.record(message);
+            }
+        }
+        let sequence = SequenceNumber(*numbers.first().ok_or_else(missing)?);
+        receipts.push(Receipt { sequence, is_unmatched: was_discarded && !has_copy });
+    }
+    Ok(receipts)
+}
+
+/// Precedes the locks of a transaction that renumbers messages of these lanes. See `sequences.sql`.
+pub(in super::super) fn check_sequence<'a>(entities: Vec<i32>, lanes: &'a [Lane]) -> Step<'a> {
+    let lanes = column(&Vec::from_iter(lanes), |lane| &lane.0);
+    Step { sql: "SELECT FROM sprag_check_sequence($1, $2)", values: vec![Box::new(entities), lanes] }
 }
