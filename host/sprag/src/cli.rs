@@ -88,6 +88,8 @@ pub(crate) enum Verb {
     /// List, pause or resume endpoints
     #[command(after_help = "Examples:\n  sprag endpoints\n  sprag endpoints pause billing --reason maintenance")]
     Endpoints(EndpointsArgs),
+    /// List the engine's queues, topics and subscriptions, or delete a removed one
+    Entities(crate::verbs::entities::EntitiesArgs),
     /// Show the audit log
     Audit(AuditArgs),
     /// List, retry or delete unsent outgoing messages

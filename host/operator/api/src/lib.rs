@@ -3,6 +3,7 @@
 //! Start at [`Operations`]. Its results are also the JSON of the API and of `--json`, so their fields stay compatible.
 //! An action on an event is only accepted here; the worker applies it under the session's lock.
 
+pub mod entities;
 pub mod exchange;
 pub mod mask;
 pub mod record;
@@ -16,6 +17,7 @@ use std::{collections::BTreeMap, fs::File, time::Duration};
 
 use async_trait::async_trait;
 
+use entities::{Entity, EntityDeletion};
 use exchange::{ExportedEvent, Import, Imported};
 use record::{RecordCheck, RecordSkipped};
 use replay::{EventReplay, ReplayRequest};
@@ -401,6 +403,11 @@ pub trait Operations: Send + Sync + 'static {
 
     /// Retires a handler on this host, or restores a retired one.
     async fn set_handler_retired(&self, name: &HandlerName, retired: bool, caller: &Caller) -> Result<Done>;
+
+    /// The queues, topics and subscriptions of the host's engine.
+    async fn entities(&self) -> Result<Listing<Entity>>;
+    /// Deletes an entity that no running host declares, with its messages; a topic also with its subscriptions.
+    async fn delete_entity(&self, name: &EntityName, dry_run: bool, caller: &Caller) -> Result<EntityDeletion>;
 
     /// By endpoint, then by key.
     async fn list_state(&self, filter: StateFilter, page: Page) -> Result<Listing<StateEntry>>;

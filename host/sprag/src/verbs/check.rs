@@ -160,9 +160,14 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
         {
             all.push(found("warning", "SPR0510", format!("[oidc]: {error}")));
         }
+        let mut is_engine_readable = true;
         for (name, database) in &config.stores {
             let warn = |text| all.push(found("warning", "SPR0504", format!("[store.{name}]: {text}")));
-            match databases::inspect(config, name, database, warn).await {
+            let inspected = databases::inspect(config, name, database, warn).await;
+            if config.host.engine.as_ref() == Some(name) {
+                is_engine_readable = matches!(inspected, Ok(()) | Err(Problem::Schema(_)));
+            }
+            match inspected {
                 Ok(()) => {}
                 Err(Problem::Schema(text)) if database.auto_create_table => {
                     let text = format!(
@@ -176,6 +181,12 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
                 }
                 Err(problem) => all.push(found("error", "SPR0504", format!("[store.{name}]: {}", problem.text()))),
             }
+        }
+        if is_engine_readable {
+            let warnings = host::inventory::check(config).await.unwrap_or_else(|error| {
+                vec![format!("cannot look for removed queues and subscriptions in the engine: {error}")]
+            });
+            all.extend(warnings.into_iter().map(|text| Found { level: "warning", text, ..Found::default() }));
         }
         for (name, namespace) in &config.servicebus {
             let transport = namespaces::transport(config, name, namespace)?;

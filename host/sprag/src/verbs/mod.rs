@@ -5,6 +5,7 @@ pub(crate) mod backup;
 mod check;
 pub(crate) mod demo;
 mod doctor;
+pub(crate) mod entities;
 pub(crate) mod exchange;
 mod explain;
 pub(crate) mod invoke;
@@ -66,6 +67,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
             Some(EndpointsVerb::Pause { name, reason, plain }) => act::pause_endpoint(&name, &reason, &plain),
             Some(EndpointsVerb::Resume { name, reason, plain }) => act::resume_endpoint(&name, reason.as_ref(), &plain),
         },
+        Verb::Entities(args) => entities::run(&args),
         Verb::Audit(args) => list::audit(&args),
         Verb::Outbox(args) => list::outbox(args),
         Verb::Peek(args) => list::peek(&args),

@@ -2,6 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
+mod deletion;
+mod sequences;
+mod staged;
+mod unmatched;
+
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},

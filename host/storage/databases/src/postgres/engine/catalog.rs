@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use sprag_core::{ids::EntityName, time::Timestamp};
 use sprag_entities::{
-    DEFAULT_RULE, DeclareError, EntityIndex, EntityKind, EntitySpec, Letters, MAX_RULES, RuleSpec, Topology,
+    DEFAULT_RULE, DeclareError, EntityIndex, EntityKind, EntitySpec, EntityStatus, Letters, MAX_RULES, RuleSpec,
+    Topology, UnmatchedLog,
 };
 use sprag_transport::Error;
 
@@ -20,12 +21,16 @@ pub(super) struct Entity {
     pub(super) spec: EntitySpec,
 }
 
-/// Entities are never removed, so an entity's id is its position plus one.
+/// The key in [`EntitySpec::other`] that marks a tombstone, with the name that the entity had.
+const DELETED: &str = "deleted";
+
+/// An entity's id is its position plus one, so a deleted entity leaves a tombstone.
 #[derive(Default)]
 pub(super) struct Catalog {
     pub(super) version: i64,
     pub(super) topology: Topology,
     pub(super) observed: Arc<Observed>,
+    pub(super) unmatched: Arc<UnmatchedLog>,
     entities: Vec<Arc<Entity>>,
 }
 
@@ -33,6 +38,23 @@ impl Entity {
     pub(super) fn index(&self) -> EntityIndex {
         self.id as usize - 1
     }
+
+    pub(super) fn is_deleted(&self) -> bool {
+        is_tombstone(&self.spec)
+    }
+
+    /// A disabled queue under a new name. Hosts of release 0.2.0 load it like any other, and route nothing to it.
+    fn tombstone(&self) -> EntitySpec {
+        EntitySpec {
+            status: EntityStatus::Disabled,
+            other: [(DELETED.to_owned(), self.spec.name.to_string())].into(),
+            ..EntitySpec::queue(format!("$deleted/{}", self.id))
+        }
+    }
+}
+
+pub(super) fn is_tombstone(spec: &EntitySpec) -> bool {
+    spec.other.contains_key(DELETED)
 }
 
 impl Catalog {
@@ -41,6 +63,7 @@ impl Catalog {
             version,
             topology: Topology::new(specs.iter().map(compile).collect::<Result<_, _>>()?),
             observed: Arc::clone(&self.observed),
+            unmatched: Arc::clone(&self.unmatched),
             entities: (1..).zip(specs).map(|(id, spec)| Arc::new(Entity { id, spec })).collect(),
         })
     }
@@ -55,8 +78,13 @@ impl Catalog {
         self.topology.address(name).map(|at| (Arc::clone(&self.entities[at.entity]), at.part))
     }
 
+    /// By index, and therefore with tombstones.
     pub(super) fn all(&self) -> &[Arc<Entity>] {
         &self.entities
+    }
+
+    pub(super) fn existing(&self) -> impl Iterator<Item = &Arc<Entity>> {
+        self.entities.iter().filter(|entity| !entity.is_deleted())
     }
 
     /// The entity of a stored row. A conflict if it is newer than this catalog.
@@ -127,7 +155,9 @@ fn compile(spec: &EntitySpec) -> Result<sprag_entities::Entity, DeclareError> {
     rules.sort_by(|a, b| a.name.cmp(&b.name));
     let rules = rules.into_iter().map(|rule| rule.check().and_then(|()| rule.compile(Timestamp(0))));
     let rules = rules.collect::<Result<_, _>>().map_err(|error| DeclareError::Filter { entity, error })?;
-    Ok(sprag_entities::Entity { rules, ..sprag_entities::Entity::new(spec.clone(), Timestamp(0)) })
+    let entity = sprag_entities::Entity { rules, ..sprag_entities::Entity::new(spec.clone(), Timestamp(0)) };
+    entity.set_gone(is_tombstone(spec));
+    Ok(entity)
 }
 
 const LOAD: &str = "SELECT version, name, spec FROM sprag_entity ORDER BY id";
@@ -140,8 +170,8 @@ const CHECK_EMPTY: &str = "SELECT sprag_raise('SP002', 'the entity is no longer 
 const COUNT: &str = "SELECT coalesce(sum(messages), 0)::bigint FROM sprag_depth WHERE entity = $1 AND part <= $2";
 
 const SAVE: &str = "INSERT INTO sprag_entity VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) \
-     ON CONFLICT (id) DO UPDATE SET version = $3, spec = $4, accepts_sends = $7, requires_session = $8, \
-     max_message_size = $9, max_size = $10, forwards = $11";
+     ON CONFLICT (id) DO UPDATE SET name = $2, version = $3, spec = $4, declared_name = $5, topic = $6, \
+     accepts_sends = $7, requires_session = $8, max_message_size = $9, max_size = $10, forwards = $11";
 
 impl PostgresEngine {
     /// Adds or updates entities for all hosts, all or none. The latest declaration of an entity wins. Entities that it
@@ -173,13 +203,41 @@ impl PostgresEngine {
             }
             steps.push(merged.save(entity)?);
         }
-        if steps.is_empty() {
-            return Ok(());
+        if steps.is_empty() { Ok(()) } else { self.replace_catalog(merged, steps).await }
+    }
+
+    /// Deletes an entity for all hosts; a topic with its subscriptions. Its messages become unreachable at once, and
+    /// upkeep purges those that exceed one batch. Declaring the name again creates an empty entity.
+    pub async fn remove_entity(&self, name: &EntityName) -> Result<(), DeclareError> {
+        loop {
+            self.load_catalog().await?;
+            match self.try_remove(name).await {
+                Err(DeclareError::Store(sprag_store::Error::StateConflict)) => {}
+                result => break result?,
+            }
         }
+        if let Err(error) = upkeep::purge_deleted(self).await {
+            tracing::warn!(entity = %name, %error, "cannot purge the messages of a deleted entity; upkeep will retry");
+        }
+        Ok(())
+    }
+
+    async fn try_remove(&self, name: &EntityName) -> Result<(), DeclareError> {
+        let current = self.catalog();
+        let index = current.topology.position(name).ok_or_else(|| DeclareError::NoSuchEntity(name.clone()))?;
+        let removed = [&[index], &current.topology.entities[index].subscriptions[..]].concat();
+        let spec = |it: &Arc<Entity>| if removed.contains(&it.index()) { it.tombstone() } else { it.spec.clone() };
+        let next = current.successor(current.version + 1, current.entities.iter().map(spec).collect())?;
+        let steps = removed.iter().map(|&index| next.save(&next.entities[index])).collect::<Result<_, _>>()?;
+        self.replace_catalog(next, steps).await
+    }
+
+    /// Commits the `steps` that store `next`. A conflict if the stored catalog is no longer its predecessor.
+    async fn replace_catalog(&self, next: Catalog, mut steps: Vec<Step<'static>>) -> Result<(), DeclareError> {
         steps.insert(0, Step { sql: LOCK, values: Vec::new() });
-        steps.insert(1, Step { sql: CHECK_VERSION, values: vec![Box::new(current.version)] });
+        steps.insert(1, Step { sql: CHECK_VERSION, values: vec![Box::new(next.version - 1)] });
         self.call(|connection| Box::pin(async move { connection.together(Around::Both, &steps).await })).await?;
-        self.install(merged);
+        self.install(next);
         self.0.wake.notify([upkeep::HINT]);
         Ok(())
     }

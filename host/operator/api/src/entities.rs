@@ -1,0 +1,76 @@
+//! The queues, topics and subscriptions that a host's engine holds.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sprag_core::ids::EntityName;
+
+/// A queue, topic or subscription in the host's engine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Entity {
+    pub entity: EntityName,
+    /// `queue`, `topic` or `subscription`.
+    pub kind: String,
+    pub origin: EntityOrigin,
+    pub active: u64,
+    pub scheduled: u64,
+    pub parked: u64,
+    pub dead_letters: u64,
+}
+
+/// Why an entity exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum EntityOrigin {
+    /// This host's configuration declares it.
+    Configuration,
+    /// Only another running host declares it, as during a rolling deployment.
+    OtherHost,
+    /// It was created through the Service Bus administration API.
+    Administration,
+    /// An earlier configuration declared it. It still accepts messages.
+    Removed,
+}
+
+impl EntityOrigin {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Configuration => "configuration",
+            Self::OtherHost => "other-host",
+            Self::Administration => "administration",
+            Self::Removed => "removed",
+        }
+    }
+}
+
+impl Entity {
+    pub fn messages(&self) -> u64 {
+        self.active + self.scheduled + self.parked + self.dead_letters
+    }
+
+    /// The counts in words, such as `7 messages (5 active, 2 dead-lettered)`.
+    pub fn contents(&self) -> String {
+        let parts = [
+            (self.active, "active"),
+            (self.scheduled, "scheduled"),
+            (self.parked, "parked"),
+            (self.dead_letters, "dead-lettered"),
+        ];
+        let parts = Vec::from_iter(parts.iter().filter(|it| it.0 > 0).map(|(count, name)| format!("{count} {name}")));
+        match self.messages() {
+            0 => "0 messages".to_owned(),
+            1 => format!("1 message ({})", parts.join(", ")),
+            total => format!("{total} messages ({})", parts.join(", ")),
+        }
+    }
+}
+
+/// The result of deleting an entity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EntityDeletion {
+    /// The entity and, for a topic, its subscriptions, with their counts just before the deletion.
+    pub entities: Vec<Entity>,
+    /// Nothing was deleted.
+    pub dry_run: bool,
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
+    pub audit_error: Option<String>,
+}
