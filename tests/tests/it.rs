@@ -13,6 +13,7 @@ mod demo;
 mod deploy;
 mod deploys;
 mod dev_loop;
+mod entities;
 mod entra;
 mod exchange;
 mod failover;

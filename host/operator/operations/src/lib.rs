@@ -6,6 +6,7 @@ mod actions;
 mod cluster;
 mod convert;
 mod detail;
+pub mod entities;
 mod exchange;
 mod intake;
 mod labels;
@@ -28,6 +29,7 @@ use async_trait::async_trait;
 use sprag_api::{
     AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, InboxFilter, Live, Operations, OutboxFilter,
     OutboxResolution, Page, Part, PlaceFilter, PurgeEvents, Result, SessionFilter, SkipSession, TakenBackup,
+    entities::{Entity, EntityDeletion},
     exchange::{ExportedEvent, Import, Imported},
     mask::Masks,
     record::{RecordCheck, RecordSkipped},
@@ -122,13 +124,14 @@ pub struct Host {
     cluster: Option<Arc<Cluster>>,
     /// Empty unless a [`Watchdog`] runs.
     report: watchdog::SharedReport,
+    entities: Option<Arc<dyn entities::EntityStore>>,
 }
 
 impl Host {
     pub fn new(config: HostConfig) -> Self {
         let stores = once(config.endpoints.iter().map(|endpoint| &endpoint.records));
         let inboxes = once(config.endpoints.iter().map(|endpoint| &endpoint.inbox_at));
-        Self { config, stores, inboxes, cluster: None, report: Default::default() }
+        Self { config, stores, inboxes, cluster: None, report: Default::default(), entities: None }
     }
 
     /// Includes the other hosts in live events and counts.
@@ -584,6 +587,14 @@ impl Operations for Host {
         }
         // The send that follows reports an unknown entity.
         self.transport_of(entity).await.map_or(skew, |transport| transport.clock_skew())
+    }
+
+    async fn entities(&self) -> Result<view::Listing<Entity>> {
+        entities::list(self).await
+    }
+
+    async fn delete_entity(&self, name: &EntityName, dry_run: bool, caller: &Caller) -> Result<EntityDeletion> {
+        entities::delete(self, name, dry_run, caller).await
     }
 
     async fn health(&self) -> view::Health {

@@ -203,8 +203,15 @@ pub(crate) async fn inspect(
     database: &Database,
     warn: impl FnMut(String),
 ) -> Result<Option<sprag_core::time::Skew>, Problem> {
-    let opened = connect(config, name, &Database { auto_create_table: false, ..database.clone() }, warn).await?;
-    let Opened::Store(store) = opened else { return Ok(None) };
+    let database = &Database { auto_create_table: false, ..database.clone() };
+    let store: Arc<dyn Store> = if database.kind == StoreKind::Postgres {
+        let options = postgres_options(config, name, database);
+        postgres::check_pooler(&options).await?.into_iter().for_each(warn);
+        Arc::new(PostgresStore::inspect(options).await?)
+    } else {
+        let Opened::Store(store) = connect(config, name, database, warn).await? else { return Ok(None) };
+        store
+    };
     let skew = sprag_operations::measure_skew(&*store, crate::cli::now).await;
     skew.map(Some).map_err(|error| Problem::Away(error.to_string()))
 }

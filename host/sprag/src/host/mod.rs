@@ -13,6 +13,7 @@ pub(crate) mod engine;
 mod entities;
 mod handlers;
 mod hooks;
+pub(crate) mod inventory;
 pub(crate) mod log;
 pub(crate) mod migrations;
 mod network;
@@ -332,6 +333,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     engine.set_external(plan.config.exchanges().cloned().collect());
     // As late as possible: a new forwarding rule moves messages at once, which a failed start cannot undo.
     engine.declare(&plan.config).await?;
+    let entities = inventory::Inventory::start(&engine, &plan.config).await?;
     let worker = WorkerConfig {
         endpoints: endpoints.clone(),
         handlers: served_by.clone(),
@@ -393,11 +395,12 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         clock: crate::cli::now,
     };
     let cluster = match state {
-        Some(state) => Some(Cluster::join(state, &operations).await.map_err(shared::unavailable)?),
+        Some(state) => Some(Cluster::join(state, &operations, entities.names()).await.map_err(shared::unavailable)?),
         None => None,
     };
-    let operations = Arc::new(Operating::new(operations).with_cluster(cluster.clone()));
-    let (watchdog, stopping) = (Watchdog::new(Arc::clone(&operations), worker.running(), plan.config.host.stall_after), stopped.clone());
+    let operations = Arc::new(Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities));
+    let watchdog = Watchdog::new(Arc::clone(&operations), worker.running(), plan.config.host.stall_after);
+    let stopping = stopped.clone();
     tokio::spawn(watchdog.run(async move { stopping.wait().await }));
     let operations: Arc<dyn Operations> = operations;
     let cluster = cluster.map(|cluster| {

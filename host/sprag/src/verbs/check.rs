@@ -160,9 +160,14 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
         {
             all.push(found("warning", "SPR0510", format!("[oidc]: {error}")));
         }
+        let mut is_engine_readable = true;
         for (name, database) in &config.stores {
             let warn = |text| all.push(found("warning", "SPR0504", format!("[store.{name}]: {text}")));
-            match databases::inspect(config, name, database, warn).await {
+            let inspected = databases::inspect(config, name, database, warn).await;
+            if config.host.engine.as_ref() == Some(name) {
+                is_engine_readable = matches!(inspected, Ok(_) | Err(Problem::Schema(_)));
+            }
+            match inspected {
                 Ok(skew) => {
                     let text = skew.and_then(sprag_operations::describe_skew);
                     all.extend(text.map(|text| found("warning", "SPR0540", format!("[store.{name}]: {text}"))));
@@ -188,6 +193,12 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
             }
         }
         all.extend(host::migrations::warnings(config).await.into_iter().map(|text| found("warning", "SPR0711", text)));
+        if is_engine_readable {
+            let warnings = host::inventory::check(config).await.unwrap_or_else(|error| {
+                vec![format!("cannot look for removed queues and subscriptions in the engine: {error}")]
+            });
+            all.extend(warnings.into_iter().map(|text| Found { level: "warning", text, ..Found::default() }));
+        }
         for (name, namespace) in &config.servicebus {
             let transport = namespaces::transport(config, name, namespace)?;
             let sources = config

@@ -47,13 +47,25 @@ impl PostgresStore {
         Self::open_on(Connections::new(&options)?, options).await
     }
 
+    /// Like [`Self::open`], but advances no sequence and ends no abandoned transaction.
+    pub async fn inspect(options: Options) -> Result<SqlStore, OpenError> {
+        Self::prepare(Connections::new(&options)?, options, false).await
+    }
+
     async fn open_on(connections: Connections, options: Options) -> Result<SqlStore, OpenError> {
+        Self::prepare(connections, options, true).await
+    }
+
+    async fn prepare(connections: Connections, options: Options, will_write: bool) -> Result<SqlStore, OpenError> {
         let auto_create = options.auto_create_table;
         let role = options.sql_role.clone();
         connections
             .open(move |connection| {
                 Box::pin(async move {
                     schema::prepare(connection, auto_create).await?;
+                    if will_write {
+                        schema::advance_sequences(connection).await?;
+                    }
                     match &role {
                         Some(role) => sql::check_role(connection, role).await,
                         None => Ok(()),
@@ -61,7 +73,9 @@ impl PostgresStore {
                 })
             })
             .await?;
-        connections.watch_for_abandoned_transactions();
+        if will_write {
+            connections.watch_for_abandoned_transactions();
+        }
         let (timeout, idle_limit) = (options.statement_timeout, options.idle_limit);
         let role = options
             .sql_role
