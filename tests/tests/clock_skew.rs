@@ -28,6 +28,9 @@ source = { queue = "work" }
 inbox = {}
 retry = { strategy = "fixed", base = "1h", max = "1h", attempts = 2, jitter = "none" }
 
+[handler.wasi]
+limits.time = "1h"
+
 [handler.conformance]
 limits.time = "1h"
 grant = ["state", "http:127.0.0.1"]
@@ -62,11 +65,15 @@ fn delays_keep_their_length(offset: &str, seconds: f64, direction: &str) {
     let (runtime, server) = (flow::runtime(), skewed_server(offset));
     let client = runtime.block_on(server.client("postgres"));
     let number = |sql: &str| flow::number(&runtime, &client, sql);
-    let place = Place::new(CONFIG, &[("conformance-rust", "conformance")]);
+    let place = Place::new(CONFIG, &[("conformance-rust", "conformance"), ("test-wasi", "wasi")]);
     fs::write(place.path().join("database.txt"), server.url("postgres")).unwrap();
     let host = place.run();
 
     let before = number(NOW);
+    // Handlers compute delayed publishes and handoff deadlines from their wall clock.
+    host.send("work", &[json!({ "id": "time", "session": "time", "type": "wasi", "body": "time" })]);
+    let handler_time = host.outcome("time", "skipped")["reason"].as_str().unwrap().parse::<i64>().unwrap() * 1_000;
+    let deadline = handler_time + 500 + HOUR;
     let timer = json!({ "op": "set-timer", "name": "t", "delay": HOUR, "event_type": "Conformance", "body": "{}" });
     let state = json!({ "op": "state-set", "key": "k", "value": "v", "ttl": HOUR });
     let end = |end| json!({ "steps": [], "end": end });
@@ -74,11 +81,13 @@ fn delays_keep_their_length(offset: &str, seconds: f64, direction: &str) {
         message("timer", json!({ "steps": [timer, state] })),
         message("retry", end(json!({ "as": "failed", "kind": "bank", "text": "down" }))),
         message("backoff", end(json!({ "as": "transient", "text": "busy", "retry_after": HOUR }))),
-        message("handoff", end(json!({ "as": "handoff", "reason": "job", "expected_by": HOUR }))),
+        message("handoff", end(json!({ "as": "handoff", "reason": "job", "expected_by": deadline }))),
         delayed("http", HOUR),
         delayed("soon", 200),
     ];
     host.send("work", &messages);
+    let both = json!({ "session": "both", "at": "2030-01-01T00:00:00Z", "delay_ms": 1 });
+    assert_eq!(host.api().send("work", &[both]).unwrap().status, 400);
     place.sprag(&["send", "work", "--session", "cli", "--type", "Conformance", "--at", "1h"]).done();
     host.outcome("soon", "completed");
     let scheduled = "SELECT count(*) FROM sprag_message WHERE part = 1";

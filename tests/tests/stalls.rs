@@ -181,13 +181,13 @@ fn locked_sessions_and_failing_upkeep_on_postgres() {
     host.outcome("locked", "completed");
 
     execute(
-        "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'disk quota'; END $$; \
+        "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE disk_full; END $$; \
          CREATE TRIGGER refuse BEFORE DELETE ON sprag_staged EXECUTE FUNCTION refuse(); \
          SELECT sprag_send('work', '{\"steps\": []}'::jsonb, 'Conformance', 'order-3', 'staged')",
     );
     let public =
         await_stall(&host, "/readyz", json!({ "kind": "routing", "entity": "work", "cause": "upkeep failed" }));
-    assert!(reason(&public, "routing").contains("disk quota"), "{public}");
+    assert!(reason(&public, "routing").contains("disk is full"), "{public}");
     execute("DROP TRIGGER refuse ON sprag_staged");
     host.outcome("staged", "completed");
     await_recovery(&host, json!({}));

@@ -207,6 +207,19 @@ mod tests {
         purging.abort();
     }
 
+    #[tokio::test]
+    async fn a_store_whose_clock_is_ahead_purges_nothing_early() {
+        use sprag_store::{Queries as _, memory::MemoryStore, query::AuditEntry};
+
+        let store = MemoryStore::with_clock(|| Timestamp(600_000));
+        let (by, verb, target) = ("operator".to_owned(), "send".to_owned(), "work".to_owned());
+        let entry = AuditEntry { at: Timestamp(0), by, verb, endpoint: None, target, reason: None, count: 1 };
+        store.add_audit(entry).await.unwrap();
+        let keep = Keep { audit: Duration::from_secs(300), ..Keep::default() };
+        assert_eq!(purge_old(&store, keep, || Timestamp(1_000)).await.unwrap(), 0);
+        assert_eq!(purge_old(&store, keep, || Timestamp(301_000)).await.unwrap(), 1);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_slow_purge_continues_at_half_speed_until_it_catches_up() {
         let (_running, stop) = Stop::new();
