@@ -103,7 +103,7 @@ fn delays_keep_their_length(offset: &str, seconds: f64, direction: &str) {
     let warning = format!(" s {direction} this machine's");
     until("the log warns", PATIENCE, || host.log().contains(&warning).then_some(()));
     assert!((host.metric("sprag_clock_skew_seconds") - seconds).abs() * 1_000.0 < TOLERANCE as f64);
-    let health = host.get("/readyz");
+    let health = host.get("/api/health");
     assert!(health["checks"].as_array().unwrap().iter().any(|it| it["name"] == "clock db" && it["ok"] == false));
     assert_eq!(host.stop(), Some(0));
     for (command, field, value) in [("doctor", "name", "clock db"), ("check", "code", "SPR0540")] {
