@@ -39,7 +39,8 @@ fn a_down_section_is_never_executed() {
     write(&place, "1_create.sql", "CREATE TABLE item (n int)");
     let rows = write_sections(&place);
     place.sprag(&["migrate"]).done();
-    for heading in ["-- Down Migration", "-- Down", "/* DOWN */", "-- == Rollback ==", "-- down: drop it", "-- Undo"] {
+    for heading in ["-- Down Migration", "-- Down", "/* DOWN */", "-- == Rollback ==", "-- down: drop it", "-- db:down"]
+    {
         let sql = format!("INSERT INTO item VALUES (1);\n{heading}\nDROP TABLE item;");
         assert_rejected(&place, "50_a.sql", &sql, ":2: this comment seems to start a down section");
     }

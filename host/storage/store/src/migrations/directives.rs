@@ -135,6 +135,8 @@ fn marker(token: &Token<'_>) -> Option<Marker> {
         ["up"] => Marker::PlainUp,
         ["down" | "downs", ref rest @ ..] if are_reversal(rest) => Marker::PlainDown,
         [ref rest @ .., "down"] | ["roll", "back", ref rest @ ..] if are_reversal(rest) => Marker::PossibleDown,
+        // Another tool's prefix, as in `-- db:down` or `-- +mig Down`.
+        [_, "down"] if comment.contains(':') || comment.starts_with(['+', '@', '!']) => Marker::PossibleDown,
         [_, ..] if are_reversal(&words) => Marker::PossibleDown,
         _ if ["down:", "down (", "down - "].iter().any(|start| comment.starts_with(start)) => Marker::PossibleDown,
         _ => return None,
