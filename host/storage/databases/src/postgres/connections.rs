@@ -142,7 +142,7 @@ impl Connections {
     pub(super) fn watch_for_abandoned_transactions(&self) {
         let (inner, interval) = (Arc::downgrade(&self.0), self.0.idle_limit / 2);
         tokio::spawn(async move {
-            let mut was_failing = false;
+            let mut was_denied = false;
             loop {
                 tokio::time::sleep(interval).await;
                 let Some(connections) = inner.upgrade().map(Self) else { return };
@@ -150,10 +150,15 @@ impl Connections {
                 let Ok(mut lease) = connections.lend().await else { continue };
                 let result = abandoned::terminate(lease.connection()).await;
                 lease.ended_well = result.is_ok();
-                if !std::mem::replace(&mut was_failing, result.is_err())
-                    && let Err(error) = result.map_err(Fault::into_error)
-                {
-                    tracing::warn!(%error, "cannot end the transactions of unresponsive hosts");
+                let is_denied =
+                    matches!(&result, Err(Fault::Postgres(it)) if it.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE));
+                if !std::mem::replace(&mut was_denied, is_denied) && is_denied {
+                    tracing::warn!(
+                        "the database user may not end the transactions of unresponsive hosts; give all hosts the same \
+                         user, or grant pg_signal_backend"
+                    );
+                } else if let Err(error) = result {
+                    tracing::debug!(%error, "cannot look for abandoned transactions");
                 }
             }
         });
