@@ -336,8 +336,10 @@ fn a_retry_that_waits_holds_nothing() {
     let client = runtime.block_on(database.client());
     host.send("work", &[json!({ "id": "m", "session": "s", "type": "Work", "body": "once" })]);
     host.outcome("m", "failed");
+    // The shared advisory locks only identify the host's connections.
     let held = "SELECT count(*) FROM pg_stat_activity a WHERE a.application_name = 'sprag' AND a.datname = current_database() \
-                AND (a.xact_start IS NOT NULL OR EXISTS (SELECT 1 FROM pg_locks l WHERE l.pid = a.pid AND l.locktype <> 'virtualxid'))";
+                AND (a.xact_start IS NOT NULL OR EXISTS (SELECT 1 FROM pg_locks l WHERE l.pid = a.pid AND l.locktype <> 'virtualxid' \
+                AND (l.locktype, l.mode, l.objsubid) <> ('advisory', 'ShareLock', 2)))";
     until("the retry is scheduled", PATIENCE, || host.items("/api/scheduled").pop());
     until("no connection holds anything", PATIENCE, || (flow::number(&runtime, &client, held) == 0).then_some(()));
     assert_eq!(host.stop(), Some(0));
