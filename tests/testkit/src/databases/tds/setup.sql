@@ -5,6 +5,7 @@ CREATE FUNCTION sysutcdatetime() RETURNS timestamp LANGUAGE sql VOLATILE AS $$ S
 CREATE FUNCTION datediff_big(unit text, one timestamp, other timestamp) RETURNS bigint LANGUAGE sql IMMUTABLE AS
   $$ SELECT CASE WHEN unit = 'millisecond' THEN floor(extract(epoch FROM other) * 1000)::bigint - floor(extract(epoch FROM one) * 1000)::bigint END $$;
 CREATE FUNCTION datalength(value text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$ SELECT octet_length(value)::bigint $$;
+CREATE FUNCTION datalength(value bytea) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$ SELECT octet_length(value)::bigint $$;
 CREATE FUNCTION charindex(part text, whole text) RETURNS int LANGUAGE sql IMMUTABLE AS
   $$ SELECT CASE WHEN part = '' THEN 0 ELSE strpos(whole, part) END $$;
 CREATE FUNCTION schema_name() RETURNS text LANGUAGE sql STABLE AS $$ SELECT 'dbo' $$;
