@@ -161,10 +161,10 @@ mod tests {
     /// Observes (ready messages, consumers) once a minute.
     fn verdicts(dead_locks: u32, counts: &[(u32, u32)]) -> Vec<Verdict> {
         let (mut others, start) = (OtherConsumers { dead_locks, ..OtherConsumers::new(REQUEUE_TIME) }, Instant::now());
-        let observe = |(minute, &(messages, consumers))| {
+        let observe = |(minute, &(messages, consumers)): (u64, &(u32, u32))| {
             others.observe(QueueCounts { messages, consumers }, start + Duration::from_secs(60 * minute))
         };
-        (0..).zip(counts).map(observe).collect()
+        (0_u64..).zip(counts).map(observe).collect()
     }
 
     #[test]
