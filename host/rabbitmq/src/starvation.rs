@@ -2,7 +2,12 @@
 
 use tokio::time::timeout;
 
-use crate::{Error, Status, connection::Connection, subscription::{Received, Subscription}, topology};
+use crate::{
+    Error, Status,
+    connection::Connection,
+    subscription::{Received, Subscription},
+    topology,
+};
 
 /// Like [`Subscription::next_batch`], and reports to `status` while it waits in vain. The usual cause is another
 /// consumer that is the queue's single active one. Consumers that keep the queue empty are no problem.
