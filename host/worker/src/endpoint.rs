@@ -149,19 +149,6 @@ impl Gate {
             }
             match endpoint.check_store().await {
                 Ok(()) => self.works(),
-                Err(error) => self.log(&endpoint.config.name, &error),
-            // With an id, so that an inbox in another store is asked, too.
-            let id = MessageId::from("probe");
-            let probe = sprag_store::Question {
-                endpoint: &endpoint.config.name,
-                message_id: Some(&id),
-                source_id: None,
-                event_id: &EventId::from("probe"),
-                inbox: endpoint.rules.inbox,
-                outcome: true,
-            };
-            match endpoint.config.store.check(probe).await {
-                Ok(_) => self.works(),
                 Err(error) => {
                     endpoint.counters.progress.record_error(&error);
                     self.log(&endpoint.config.name, &error);

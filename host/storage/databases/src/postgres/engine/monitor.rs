@@ -34,8 +34,9 @@ const HEADS: &str = concat!(
      WHERE (SELECT ready_at IS NOT NULL AND head <= m.seq FROM sprag_lane WHERE lane = m.lane) IS NOT TRUE"
 );
 
+/// Staged rows that have failed have their own health check.
 const PENDING: &str = concat!(
-    "(SELECT true, entity, id FROM sprag_staged ORDER BY id LIMIT 1) UNION ALL \
+    "(SELECT true, entity, id FROM sprag_staged WHERE retry_at IS NULL ORDER BY id LIMIT 1) UNION ALL \
      (SELECT false, entity, seq FROM sprag_message WHERE part = 1 AND due_at <= ",
     now!(once),
     " ORDER BY due_at, seq LIMIT 1)"
