@@ -6,6 +6,7 @@ use std::{error::Error as _, future::poll_fn, io, sync::Arc, time::Duration};
 
 use deadpool::managed::{Manager, Metrics, RecycleError, RecycleResult};
 use deadpool_postgres::ClientWrapper;
+use futures_util::FutureExt as _;
 use tokio::{
     net::lookup_host,
     sync::mpsc,
@@ -98,7 +99,7 @@ impl Login {
                 Vec::new()
             });
             for target in self.ordered(targets) {
-                match self.connect_to(&target, token, setup).await {
+                match self.connect_to(&target, token, setup).boxed().await {
                     Ok(session) => return Ok(session),
                     Err(failure) => failures.push(failure),
                 }
@@ -244,7 +245,8 @@ impl Manager for PoolLogin {
     type Error = LoginError;
 
     async fn create(&self) -> Result<ClientWrapper, LoginError> {
-        Ok(self.connect(&self.settings).await?.client)
+        // Boxing keeps the login's large future out of every call that takes a connection.
+        Ok(self.connect(&self.settings).boxed().await?.client)
     }
 
     async fn recycle(&self, client: &mut ClientWrapper, _: &Metrics) -> RecycleResult<LoginError> {
