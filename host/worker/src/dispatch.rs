@@ -29,11 +29,16 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
     let mut changes = endpoint.handlers.changes();
     let mut backoff = Backoff::new(config.back_off, MAX_BACKOFF);
     let mut has_served = false;
+    let budget = Arc::new(crate::budget::Budget::default());
     loop {
         std::iter::from_fn(|| tasks.try_join_next()).for_each(report);
-        endpoint.is_saturated.store(slots.available_permits() == 0, Ordering::Relaxed);
+        endpoint.is_saturated.store(slots.available_permits() == 0 || budget.room() == 0, Ordering::Relaxed);
+        if budget.room() == 0 {
+            // A claim that was requested earlier would wait unrenewed.
+            config.engine.suspend().await;
+        }
         tokio::select! {
-            _free = slot() => endpoint.is_saturated.store(false, Ordering::Relaxed),
+            _free = async { tokio::join!(slot(), budget.until_room()) } => endpoint.is_saturated.store(false, Ordering::Relaxed),
             () = stop.wait() => break,
         }
         let pass = {
@@ -42,6 +47,7 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
                 biased;
                 pass = &mut admitted => pass,
                 () = ready(()) => {
+                    budget.reset_estimate();
                     config.engine.suspend().await;
                     admitted.await
                 }
@@ -49,14 +55,15 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
         };
         let Some(pass) = pass.map(Arc::new) else { break };
         has_served = true;
-        let max = if pass.is_probe() { 1 } else { slots.available_permits() };
+        let free = slots.available_permits();
+        let max = if pass.is_probe() { 1 } else { free.min(budget.room().max(1)) };
         let began = Instant::now();
         let claimed = tokio::select! {
             biased;
             () = endpoint.gate.closing.notified() => continue,
             claimed = config.engine.claim(max, CLAIM_WAIT) => claimed,
             // The engine can ask for more as soon as another slot is free.
-            _ = slots.acquire_many(u32::try_from(max + 1).unwrap_or(u32::MAX)), if !pass.is_probe() => continue,
+            _ = slots.acquire_many(u32::try_from(free + 1).unwrap_or(u32::MAX)), if !pass.is_probe() => continue,
             () = config.intake.left(&pass) => continue,
             () = stop.wait() => break,
             _ = changes.changed() => continue,
@@ -68,7 +75,12 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
                 for claim in claims {
                     let message = if claim.session().is_none() { claim.fetch(1).await } else { Ok(vec![]) };
                     received.extend(message.iter().flatten().cloned());
-                    tasks.spawn(session::hold(Arc::clone(&endpoint), claim, message, Arc::clone(&pass), slot().await));
+                    let mut reserved = budget.reserve();
+                    if claim.session().is_none() {
+                        reserved.resize(message.iter().flatten());
+                    }
+                    let (endpoint, pass) = (Arc::clone(&endpoint), Arc::clone(&pass));
+                    tasks.spawn(session::hold(endpoint, claim, message, pass, slot().await, reserved));
                 }
                 if !received.is_empty() {
                     observer::fetched(&endpoint, &received, began.elapsed());

@@ -4,6 +4,7 @@
 //! loops over the messages of one claim. Decisions are `sprag_core::machine`'s.
 
 mod batch;
+mod budget;
 pub mod config;
 mod context;
 pub mod dead_letters;

@@ -18,6 +18,7 @@ use tracing::{debug, error, warn};
 
 use crate::{
     batch::Batch,
+    budget::Reservation,
     context::{ClaimContext, Incoming, Live, Step},
     delivery,
     endpoint::Endpoint,
@@ -56,13 +57,15 @@ pub(crate) async fn hold(
     message: Result<Vec<Delivery>, Error>,
     pass: Arc<Pass>,
     slot: OwnedSemaphorePermit,
+    reserved: Reservation,
 ) {
     let renewed = endpoint.renewals.add(&claim);
     let slot = Some(slot).into();
     let context = ClaimContext { endpoint: &endpoint, claim: &*claim, pass: &pass, slot: &slot };
-    let mut holder = Holder { context, live: Live::default(), since: Instant::now() };
+    let mut holder = Holder { context, live: Live::default(), since: Instant::now(), reserved };
     let delay = holder.serve(message).await.err().unwrap_or_default();
     drop(renewed);
+    holder.reserved.resize([]);
     // An immediate release only waits for the broker, so the next claim can start meanwhile.
     context.slot.lock().take_if(|_| delay.is_zero());
     if let Err(error) = claim.release(delay).await {
@@ -74,6 +77,7 @@ struct Holder<'a> {
     context: ClaimContext<'a>,
     live: Live,
     since: Instant,
+    reserved: Reservation,
 }
 
 impl Holder<'_> {
@@ -101,6 +105,7 @@ impl Holder<'_> {
             let limit = endpoint.fetch_limit.load(Ordering::Relaxed);
             let is_ordinary = !pass.is_probe() && self.live.state.parked == 0;
             let fetched = self.fetch(if is_ordinary { limit } else { 1 }).await?;
+            self.reserved.resize(fetched.iter().map(|it| &it.delivery));
             let Some(largest) = fetched.iter().map(|it| it.delivery.message.body.len()).max() else { break };
             let began = Instant::now();
             let result = self.process_all(&fetched).await;
@@ -109,6 +114,9 @@ impl Holder<'_> {
             let next = next.min(by_time).min(FETCH_BYTES / largest.max(1)).min(endpoint.config.max_batch);
             endpoint.fetch_limit.store(next.max(1), Ordering::Relaxed);
             result?;
+            if self.reserved.is_excess() {
+                break;
+            }
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ mod asking;
 mod batching;
 mod bench;
 mod blocking;
+mod budget;
 mod collisions;
 mod crash;
 mod crash_table;
