@@ -30,18 +30,17 @@ fn claim_sql(endpoints: &str, entities: &str, which: Try) -> String {
     format!(
         "UPDATE #gate SET passed = {now} WHERE slot = {slot}; \
          UPDATE #outbox SET claimed_until = (SELECT passed FROM #gate WHERE slot = {slot}) + ? OUTPUT inserted.id WHERE id IN \
-         (SELECT s.id FROM (SELECT d.id, SUM(d.bytes) OVER (ORDER BY d.id) - d.bytes AS earlier FROM \
-         (SELECT TOP (?) o.id, CAST(DATALENGTH(o.header) AS bigint) + DATALENGTH(o.body) AS bytes \
-         FROM #outbox AS o INNER JOIN #gate AS g ON g.slot = {slot} \
+         (SELECT TOP (?) o.id FROM #outbox AS o INNER JOIN #gate AS g ON g.slot = {slot} \
          WHERE o.again_at <= g.passed AND o.claimed_until <= g.passed AND o.endpoint_key IN {endpoints} AND {tries}{entities} \
          AND NOT EXISTS (SELECT 1 FROM #outbox AS p WHERE p.lane = o.lane AND p.id < o.id AND p.endpoint_key IN {endpoints} \
-         AND (p.again_at IS NULL OR p.again_at > g.passed OR p.claimed_until > g.passed OR p.tries > 0 OR o.tries > 0)) ORDER BY o.id) AS d) AS s \
-         WHERE s.earlier < ?);"
+         AND (p.again_at IS NULL OR p.again_at > g.passed OR p.claimed_until > g.passed OR p.tries > 0 OR o.tries > 0)) ORDER BY o.id);"
     )
 }
 
 pub(crate) const SENT: &str = "DELETE FROM #outbox WHERE id IN (...)";
 pub(crate) const RELEASE: &str = "UPDATE #outbox SET claimed_until = 0 WHERE id IN (...)";
+const SIZES: &str =
+    "SELECT id, CAST(DATALENGTH(header) AS bigint) + DATALENGTH(body) FROM #outbox WHERE id IN (...);";
 const CLAIMED: &str = "SELECT id, endpoint, entity, session_id, header, body, tries FROM #outbox WHERE id IN (...);";
 
 /// Without a pause there is no time for another try either.
@@ -77,9 +76,26 @@ pub(crate) async fn claim(
         let operator = if are_included { "IN" } else { "NOT IN" };
         format!(" AND o.entity {operator} {}", script.list(entities.iter().map(|name| name.as_str().into())))
     };
-    let values = vec![millis(lease).into(), i64::from(max).into(), i64::from(filter.bytes).into()];
-    script.add(&claim_sql(&endpoints, &entities, which), values);
+    script.add(&claim_sql(&endpoints, &entities, which), vec![millis(lease).into(), i64::from(max).into()]);
     let ids = connection.rows(script.in_one_transaction()).await?;
     let ids = ids.iter().map(|row| number(row, 0)).collect::<Result<Vec<_>, _>>()?;
+    let ids = if ids.len() > 1 { release_excess(connection, ids, filter.bytes).await? } else { ids };
     driver::rows(connection, CLAIMED, vec![ids.into()]).await
+}
+
+/// Returns the rows up to the one that reaches `limit` bytes. The store's subset of T-SQL has no running sum.
+async fn release_excess(connection: &mut Connection, ids: Vec<i64>, limit: u32) -> Result<Vec<i64>, Fault> {
+    let rows = driver::rows(connection, SIZES, vec![ids.into()]).await?;
+    let mut sizes = rows.iter().map(|row| Ok((number(row, 0)?, number(row, 1)?))).collect::<Result<Vec<_>, Fault>>()?;
+    sizes.sort_unstable();
+    let (mut kept, mut excess, mut total) = (Vec::new(), Vec::new(), 0);
+    for (id, size) in sizes {
+        let list = if total < i64::from(limit) { &mut kept } else { &mut excess };
+        list.push(id);
+        total += size;
+    }
+    if !excess.is_empty() {
+        driver::execute(connection, RELEASE, vec![excess.into()]).await?;
+    }
+    Ok(kept)
 }
