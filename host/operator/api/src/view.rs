@@ -711,7 +711,8 @@ pub struct HealthCheck {
     /// `source <entity>`, `store <name>`, `endpoint <name>` (handlers loaded), `intake <name>` (receiving), `engine`
     /// (writable), `purge <name>`, `outbox <name>` (poison messages), `handler <name>` (file accepted), `storage` (free
     /// space), `rabbitmq <name>` (publishing), `connector <endpoint>` (consuming from RabbitMQ), `webhook <name>`,
-    /// `progress <endpoint>` and `routing` (no stalls), `clock <store>` (no skew),
+    /// `progress <endpoint>` and `routing` (no stalls), `clock <store>` (no skew), `migrations <store>` (none pending),
+    /// `staged` (rows of `sprag_send` are routed),
     /// `reload`, or `amqp` and `administration` (port in use).
     pub name: String,
     pub ok: bool,
