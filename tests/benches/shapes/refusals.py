@@ -70,6 +70,7 @@ def shapes() -> Iterator[Shape]:
     yield Shape("over_the_limit", "send", body + fill(" "))
     yield Shape("file", "send/q", f'{{"session":"s","body":{text}}}')
     yield Shape("cloud_event_data", "send/q", f'{{{CLOUD_EVENT},"data":{text}}}')
+    yield Shape("cloud_event_quotes", "send/q", f'{{{CLOUD_EVENT},"data":"' + fill('\\"') + '"}')
     yield Shape("cloud_event_list", "send/q", f'{{{CLOUD_EVENT},"extension":{numbers}}}')
     yield Shape("cloud_event_extensions", "send/q", f"{{{CLOUD_EVENT},{many_keys}}}")
     yield Shape("import_body", "import", EXPORT % f'"body":{text}')

@@ -177,10 +177,7 @@ fn header_value(json: &Json) -> Option<Value> {
 }
 
 fn text_body(text: &str) -> Box<RawValue> {
-    // A buffer that grows would hold a large body twice.
-    let mut literal = Vec::with_capacity(text.len() + text.matches(['"', '\\']).count() + 2);
-    serde_json::to_writer(&mut literal, text).expect("writing to memory cannot fail");
-    RawValue::from_string(String::from_utf8(literal).expect("JSON is UTF-8")).expect("a string is valid JSON")
+    serde_json::value::to_raw_value(text).expect("a string is valid JSON")
 }
 
 /// Reuses the text's buffer, so that a large body is not held a third time.

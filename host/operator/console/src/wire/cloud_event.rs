@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, value::RawValue};
 use sprag_core::{excerpt::excerpt, input::json, limits::MAX_METADATA_BYTES, message::property};
 
-use super::{NewMessage, read_header, text_body};
+use super::{NewMessage, base64, read_header};
 
 /// Members whose names match in any case. Other extensions keep their spelling.
 const KNOWN: [&str; 13] = [
@@ -40,8 +40,12 @@ pub(super) fn read(event: &RawValue) -> Result<NewMessage, String> {
     if let Some(data) = data {
         // With a JSON content type, the quotes of a string are part of the data.
         let keeps_quotes = is_json(message.content_type.get_or_insert_with(|| "application/json".to_owned()));
-        message.body =
-            Some(if keeps_quotes && data.get().starts_with('"') { text_body(data.get()) } else { data.to_owned() });
+        if keeps_quotes && data.get().starts_with('"') && message.body_base64.is_none() {
+            // Escaping the string again could double its size.
+            message.body_base64 = Some(base64(data.get().as_bytes()));
+        } else {
+            message.body = Some(data.to_owned());
+        }
     }
     Ok(message)
 }
