@@ -50,6 +50,8 @@ pub struct Migration {
     text: String,
     /// The `key = value` lines of Flyway's `.conf` or Diesel's `metadata.toml`.
     settings: BTreeMap<String, String>,
+    /// Where the settings are, or would be.
+    settings_file: PathBuf,
     /// Runs again whenever it changes.
     is_repeatable: bool,
     script: OnceLock<Result<Script, MigrationError>>,

@@ -1,9 +1,10 @@
 //! Reads the comments with which migration tools mark down sections and files without a transaction.
 
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 use super::{
     Dialect, Migration, MigrationError,
+    files::file_name,
     lexer::{self, Kind, Token},
 };
 
@@ -12,9 +13,13 @@ const HEADING_WORDS: [&str; 10] =
     ["migration", "migrations", "migrate", "script", "section", "sql", "begin", "start", "changes", "here"];
 const REVERSAL_WORDS: [&str; 5] = ["rollback", "undo", "revert", "reverse", "downgrade"];
 
+/// The setting that says that none of a file's comments is a down heading.
+pub(super) const RUN_WHOLE_FILE: &str = "runWholeFile";
+
+/// Only exact markers start or end a down section. The other kinds can at most get the file refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Marker {
-    /// dbmate, goose, sql-migrate or Play. It also ends a down section.
+    /// dbmate, goose, sql-migrate, rambler or Play. It also ends a down section.
     ToolUp,
     /// The same tools, or node-pg-migrate.
     ToolDown,
@@ -24,8 +29,22 @@ enum Marker {
     PlainUp,
     /// `-- Down`.
     PlainDown,
+    /// An up marker with more text, such as `-- Up: any text`.
+    PossibleUp,
     /// `-- Rollback` or `-- Down: any text`: a heading, or only a remark.
     PossibleDown,
+    /// A `PossibleDown` that is never taken for a remark, such as `-- X down` in a file with `-- X up`.
+    LikelyDown,
+}
+
+impl Marker {
+    fn is_up(self) -> bool {
+        self == Self::ToolUp || self.is_plain_up()
+    }
+
+    fn is_plain_up(self) -> bool {
+        matches!(self, Self::PlainUp | Self::PossibleUp)
+    }
 }
 
 #[derive(Default)]
@@ -43,30 +62,40 @@ pub(super) fn is_play(text: &str) -> bool {
 pub(super) fn read(migration: &Migration) -> Result<Directives, MigrationError> {
     let (text, dialect) = (&migration.text, migration.dialect);
     let tokens = lexer::tokenize(text, dialect, is_play(text));
-    let markers = markers(&tokens, dialect);
-    let has_up = markers.iter().flatten().any(|marker| matches!(marker, Marker::ToolUp | Marker::PlainUp));
+    let mut markers = markers(&tokens, dialect);
+    if migration.settings.get(RUN_WHOLE_FILE).is_some_and(|value| value == "true") {
+        reject_tool_down(migration, &tokens, &markers)?;
+        markers.fill(None);
+    }
+    let has_tool_up = markers.contains(&Some(Marker::ToolUp));
+    let has_plain_up = markers.iter().flatten().any(|marker| marker.is_plain_up());
+    let has_up = has_tool_up || has_plain_up;
+    let header = &markers[..tokens.iter().take_while(|token| !token.is_code()).count()];
+    let starts_with_up_section = !has_up || header.iter().flatten().any(|marker| marker.is_up());
     let mut directives = Directives::default();
     let (mut down_start, mut has_seen_up, mut has_seen_code) = (None, false, false);
     for (index, (token, marker)) in tokens.iter().zip(&markers).enumerate() {
-        let following = &tokens[index + 1..];
+        let precedes_code = || tokens[index..].iter().any(Token::is_code);
         match marker {
             Some(Marker::DownToEnd) => {
                 down_start.get_or_insert(token.start);
                 break;
             }
             Some(Marker::ToolDown | Marker::PlainDown) if has_up => _ = down_start.get_or_insert(token.start),
-            Some(Marker::PlainUp) if has_seen_up => {}
-            Some(Marker::ToolUp | Marker::PlainUp) => {
+            Some(up) if *up == Marker::ToolUp || *up == Marker::PlainUp && !has_seen_up => {
                 has_seen_up = true;
                 directives.removed.extend(down_start.take().map(|start| start..token.start));
             }
+            Some(Marker::PlainUp | Marker::PossibleUp) if down_start.is_none() => has_seen_up = true,
+            Some(Marker::PlainUp | Marker::PossibleUp) if has_tool_up && tool_words(&content(token)).is_none() => {}
+            Some(Marker::PlainUp | Marker::PossibleUp) if precedes_code() => {
+                return Err(unclear_heading(migration, token, "end"));
+            }
             // A remark at the top, or a heading over statements that are commented out.
-            Some(Marker::PossibleDown) if !has_seen_code && (has_seen_up || !has_up) => {}
-            Some(Marker::PossibleDown) if starts_with_commented_sql(following) => {}
-            Some(_) if down_start.is_none() && following.iter().any(Token::is_code) => {
-                let cause = "this comment seems to start a down section; remove the section, mark the file's parts \
-                             with `-- migrate:up` and `-- migrate:down`, or reword the comment";
-                return Err(migration.invalid(Some(token.line), cause));
+            Some(Marker::PossibleDown) if !has_seen_code && starts_with_up_section => {}
+            Some(Marker::PossibleDown) if !has_plain_up && starts_with_commented_sql(&tokens[index..]) => {}
+            Some(_) if down_start.is_none() && precedes_code() => {
+                return Err(unclear_heading(migration, token, "start"));
             }
             _ => {}
         }
@@ -90,7 +119,34 @@ pub(super) fn read(migration: &Migration) -> Result<Directives, MigrationError> 
     Ok(directives)
 }
 
-/// The marker of each token. A plain heading counts only between statements, and only if no tool's down marker exists.
+fn unclear_heading(migration: &Migration, comment: &Token<'_>, verb: &str) -> MigrationError {
+    let cause = format!(
+        "this comment seems to {verb} a down section; remove the section, or mark the file's parts with \
+         `-- migrate:up` and `-- migrate:down`; if every statement should run, put {RUN_WHOLE_FILE}=true in {}",
+        file_name(&migration.settings_file)
+    );
+    migration.invalid(Some(comment.line), cause)
+}
+
+/// No setting makes a tool's down section run. `-- Down migration` is exempt, because it can also be a remark.
+fn reject_tool_down(
+    migration: &Migration,
+    tokens: &[Token<'_>],
+    markers: &[Option<Marker>],
+) -> Result<(), MigrationError> {
+    for (token, marker) in tokens.iter().zip(markers) {
+        if matches!(marker, Some(Marker::ToolDown | Marker::DownToEnd))
+            && words(&content(token)) != ["down", "migration"]
+        {
+            let cause =
+                format!("this marker starts a down section; remove the section or the setting {RUN_WHOLE_FILE}");
+            return Err(migration.invalid(Some(token.line), cause));
+        }
+    }
+    Ok(())
+}
+
+/// The marker of each token. A plain heading counts only between statements, and only if no more exact one exists.
 fn markers(tokens: &[Token<'_>], dialect: Dialect) -> Vec<Option<Marker>> {
     let code: Vec<Token<'_>> = tokens.iter().copied().filter(Token::is_code).collect();
     let mut statements = lexer::statements(&code, dialect);
@@ -100,13 +156,33 @@ fn markers(tokens: &[Token<'_>], dialect: Dialect) -> Vec<Option<Marker>> {
         let next = statements.partition_point(|statement| statement[statement.len() - 1].start < token.start);
         statements.get(next).is_some_and(|statement| statement[0].start < token.start)
     };
-    let has_tool_down = tokens.iter().any(|token| matches!(marker(token), Some(Marker::ToolDown | Marker::DownToEnd)));
-    let applies = |token: &Token<'_>, marker: &Marker| match marker {
-        Marker::ToolUp | Marker::ToolDown | Marker::DownToEnd => true,
-        Marker::PlainDown | Marker::PossibleDown if has_tool_down => false,
-        _ => token.starts_line && !is_in_statement(token),
+    let is_heading = |token: &Token<'_>| token.kind == Kind::Comment && token.starts_line && !is_in_statement(token);
+    let applies = |token: &Token<'_>, marker: &Marker| {
+        matches!(marker, Marker::ToolUp | Marker::ToolDown | Marker::DownToEnd) || is_heading(token)
     };
-    tokens.iter().map(|token| marker(token).filter(|marker| applies(token, marker))).collect()
+    let mut markers: Vec<Option<Marker>> =
+        tokens.iter().map(|token| marker(token).filter(|marker| applies(token, marker))).collect();
+
+    let has_tool_down = markers.iter().flatten().any(|marker| matches!(marker, Marker::ToolDown | Marker::DownToEnd));
+    let has_plain_up = markers.iter().flatten().any(|marker| marker.is_plain_up());
+    let has_up = markers.iter().flatten().any(|marker| marker.is_up());
+    let has_down = has_tool_down || has_up && markers.contains(&Some(Marker::PlainDown));
+    let headings = tokens.iter().filter(|token| is_heading(token));
+    let up_prefixes: BTreeSet<String> = headings.filter_map(|token| prefix_of(&content(token), "up")).collect();
+    for (token, marker) in tokens.iter().zip(&mut markers).filter(|(token, _)| is_heading(token)) {
+        let comment = content(token);
+        let is_paired = || prefix_of(&comment, "down").is_some_and(|prefix| up_prefixes.contains(&prefix));
+        let starts_with_reversal = || topic(&comment).first().is_some_and(|word| REVERSAL_WORDS.contains(word));
+        *marker = match *marker {
+            Some(Marker::PlainDown) if has_tool_down => None,
+            None | Some(Marker::PossibleDown | Marker::LikelyDown) if has_down => None,
+            None | Some(Marker::PossibleDown) if is_paired() => Some(Marker::LikelyDown),
+            Some(Marker::PossibleDown) if has_plain_up && names_reversal(&comment) => Some(Marker::LikelyDown),
+            None if has_plain_up && starts_with_reversal() => Some(Marker::PossibleDown),
+            other => other,
+        };
+    }
+    markers
 }
 
 /// A comment in lower case, with single spaces and without its delimiters.
@@ -115,30 +191,71 @@ fn content(comment: &Token<'_>) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase()
 }
 
+fn words(text: &str) -> Vec<&str> {
+    text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect()
+}
+
+/// The words that say what a heading is about. `to roll back the script` gives `rollback` and `the`.
+fn topic(text: &str) -> Vec<&str> {
+    let mut words = words(text);
+    words.retain(|word| !HEADING_WORDS.contains(word));
+    let words = words.strip_prefix(&["to"]).unwrap_or(&words);
+    words.strip_prefix(&["roll", "back"]).map_or_else(|| words.to_vec(), |rest| [&["rollback"][..], rest].concat())
+}
+
+/// Whether the text says no more than "down" or "rollback".
+fn names_reversal(text: &str) -> bool {
+    let topic = topic(text);
+    !topic.is_empty() && topic.iter().all(|word| REVERSAL_WORDS.contains(word) || ["down", "downs"].contains(word))
+}
+
+/// The `X` of `X up` or `X down`.
+fn prefix_of(comment: &str, direction: &str) -> Option<String> {
+    words(comment).strip_suffix(&[direction]).map(|prefix| prefix.join(" "))
+}
+
+/// The words after the prefix of dbmate, goose, sql-migrate or rambler.
+fn tool_words(comment: &str) -> Option<Vec<&str>> {
+    ["migrate:", "+goose ", "+migrate ", "rambler "].iter().find_map(|prefix| comment.strip_prefix(prefix)).map(words)
+}
+
+/// What a comment is by its own text.
 fn marker(token: &Token<'_>) -> Option<Marker> {
     if token.kind != Kind::Comment {
         return None;
     }
     let comment = content(token);
-    let tool = ["migrate:", "+goose ", "+migrate "].iter().find_map(|prefix| comment.strip_prefix(prefix));
-    let tool = tool.and_then(|rest| rest.split_whitespace().next());
+    if let Some([direction, options @ ..]) = tool_words(&comment).as_deref() {
+        let is_exact = matches!(options, [] | ["notransaction"] | ["transaction", "true" | "false"]);
+        match *direction {
+            "up" => return Some(if is_exact { Marker::ToolUp } else { Marker::PossibleUp }),
+            "down" => return Some(if is_exact { Marker::ToolDown } else { Marker::LikelyDown }),
+            _ => {}
+        }
+    }
     let is_line = token.starts_line && !token.text.starts_with("/*");
-    let words = comment.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
-    let words: Vec<&str> = words.filter(|word| !HEADING_WORDS.contains(word)).collect();
-    let are_reversal = |words: &[&str]| words.iter().all(|word| REVERSAL_WORDS.contains(word));
-    Some(match words[..] {
-        _ if tool == Some("up") || is_line && token.text.contains("!Ups") => Marker::ToolUp,
-        _ if tool == Some("down") || is_line && token.text.contains("!Downs") => Marker::ToolDown,
-        _ if is_line && comment.starts_with("down migration") => Marker::ToolDown,
-        _ if comment.starts_with("@undo") || comment == "create above / drop below" => Marker::DownToEnd,
-        _ if is_line && comment.starts_with("up migration") => Marker::PlainUp,
-        ["up"] => Marker::PlainUp,
-        ["down" | "downs", ref rest @ ..] if are_reversal(rest) => Marker::PlainDown,
-        [ref rest @ .., "down"] | ["roll", "back", ref rest @ ..] if are_reversal(rest) => Marker::PossibleDown,
+    // The text before an explanation, as in `Rollback: drop the table`.
+    let label = comment.split([':', '(', ',']).next().and_then(|label| label.split(" - ").next()).unwrap_or_default();
+    Some(match words(&comment)[..] {
+        ["ups"] if is_line && comment.contains('!') => Marker::ToolUp,
+        ["downs"] if is_line && comment.contains('!') => Marker::ToolDown,
+        ["down", "migration"] if is_line => Marker::ToolDown,
+        ["undo"] if comment.contains('@') => Marker::DownToEnd,
+        ["create", "above", "drop", "below"] => Marker::DownToEnd,
+        ["up"] | ["up", "migration"] | ["migrate", "up"] => Marker::PlainUp,
+        ["down" | "downs"] | ["down", "migration"] | ["migrate", "down"] => Marker::PlainDown,
+        _ if comment.contains("!downs") => Marker::LikelyDown,
+        _ if comment.starts_with("up migration") || comment.starts_with("!ups") => Marker::PossibleUp,
+        _ if topic(&comment) == ["up"] || topic(label) == ["up"] => Marker::PossibleUp,
+        _ if names_reversal(&comment) || names_reversal(label) || comment.starts_with("@undo") => Marker::PossibleDown,
+        ["down", second, ..] if HEADING_WORDS.contains(&second) => Marker::PossibleDown,
+        ["create", "above", "drop", "below", ..] => Marker::PossibleDown,
         // Another tool's prefix, as in `-- db:down` or `-- +mig Down`.
-        [_, "down"] if comment.contains(':') || comment.starts_with(['+', '@', '!']) => Marker::PossibleDown,
-        [_, ..] if are_reversal(&words) => Marker::PossibleDown,
-        _ if ["down:", "down (", "down - "].iter().any(|start| comment.starts_with(start)) => Marker::PossibleDown,
+        _ if matches!(topic(&comment)[..], [_, "down"])
+            && (comment.contains(':') || comment.starts_with(['+', '@', '!'])) =>
+        {
+            Marker::PossibleDown
+        }
         _ => return None,
     })
 }

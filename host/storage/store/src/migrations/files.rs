@@ -17,7 +17,7 @@ const DIALECTS: [(&str, Dialect); 3] =
 /// The file in a migration's own directory: Prisma's and Diesel's.
 const DIRECTORY_FILES: [&str; 2] = ["migration", "up"];
 const DOWN_NAMES: [&str; 3] = ["down", "undo", "rollback"];
-/// Other tools run numbered files of these types, so skipping one would leave a gap.
+/// Other tools run numbered files of these types, so skipping one leaves a gap unless an SQL file has its version.
 const OTHER_FORMATS: [&str; 19] = [
     "go", "java", "kt", "js", "cjs", "mjs", "ts", "py", "rb", "rs", "cs", "sh", "ps1", "xml", "yaml", "yml", "psql",
     "pgsql", "ddl",
@@ -26,7 +26,7 @@ const OTHER_FORMATS: [&str; 19] = [
 #[derive(Debug, Default)]
 pub struct Directory {
     pub migrations: Vec<Migration>,
-    /// Subdirectories with SQL files that were not read. They may belong to a store of another configuration.
+    /// Subdirectories with SQL files that were not read: archives, or the stores of another configuration.
     pub skipped: Vec<PathBuf>,
 }
 
@@ -45,20 +45,36 @@ struct Candidate {
     settings: PathBuf,
 }
 
+enum Subdirectory {
+    /// One migration's files. Empty if the directory has no SQL.
+    Migration(Vec<(Position, Candidate)>),
+    /// SQL files that are not applied. The error is set if they look like another tool's migrations.
+    Skipped(Option<MigrationError>),
+}
+
 /// Reads a directory's migrations for one dialect, in order. Subdirectories named in `stores` are left to the caller.
 pub fn load(directory: &Path, dialect: Dialect, stores: &[&str]) -> Result<Directory, MigrationError> {
     let mut found: BTreeMap<Position, Vec<Candidate>> = BTreeMap::new();
+    let (directories, files): (Vec<_>, Vec<_>) = entries(directory)?.into_iter().partition(|path| path.is_dir());
+    let mut candidates = Vec::new();
+    for file in &files {
+        candidates.extend(candidate_file(file)?);
+    }
+    let has_top_level = !candidates.is_empty();
     let mut skipped = Vec::new();
-    for path in entries(directory)? {
-        let candidates = if !path.is_dir() {
-            Vec::from_iter(candidate_file(&path)?)
-        } else if stores.contains(&file_name(&path).as_str()) {
-            continue;
-        } else {
-            candidates_in(&path, &mut skipped)?
-        };
-        for (position, candidate) in candidates {
-            found.entry(position).or_default().push(candidate);
+    for path in directories.into_iter().filter(|path| !stores.contains(&file_name(path).as_str())) {
+        match read_subdirectory(&path)? {
+            Subdirectory::Migration(own) => candidates.extend(own),
+            Subdirectory::Skipped(Some(error)) if !has_top_level => return Err(error),
+            Subdirectory::Skipped(_) => skipped.push(path),
+        }
+    }
+    for (position, candidate) in candidates {
+        found.entry(position).or_default().push(candidate);
+    }
+    for file in files.iter().filter(|file| OTHER_FORMATS.contains(&extension(file).as_str())) {
+        if version(&stem(file)).is_some_and(|version| !found.contains_key(&Position::Version(version))) {
+            return Err(invalid(file, "Sprag applies only .sql files; convert this migration or move it elsewhere"));
         }
     }
     if let Some(first) = skipped.first().filter(|_| found.is_empty()) {
@@ -75,6 +91,7 @@ pub fn load(directory: &Path, dialect: Dialect, stores: &[&str]) -> Result<Direc
                 dialect,
                 text: read(&file)?,
                 settings: read_settings(&settings)?,
+                settings_file: settings,
                 is_repeatable: matches!(position, Position::Repeatable(_)),
                 script: OnceLock::new(),
                 file,
@@ -93,7 +110,7 @@ fn entries(directory: &Path) -> Result<Vec<PathBuf>, MigrationError> {
     Ok(paths)
 }
 
-fn file_name(path: &Path) -> String {
+pub(super) fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
@@ -105,20 +122,32 @@ fn stem(path: &Path) -> String {
     path.file_stem().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Reads `001`, `V1.10`, `V1_10` or `2026-01-05` from the start of a name.
+/// Reads `001`, `1.10`, `V1_10__` or `2026-01-05` from the start of a name. In `002_2024_report`, the version is 2.
 fn version(name: &str) -> Option<Vec<u128>> {
-    let mut parts = name.trim_start_matches(['V', 'v']).split(['.', '_', '-']);
-    let first = parts.next()?;
-    let digits = first.split(|c: char| !c.is_ascii_digit()).next()?;
-    let mut version = vec![digits.parse().ok()?];
-    if digits == first {
-        version.extend(parts.map_while(|part| part.parse::<u128>().ok()));
+    let rest = name.trim_start_matches(['V', 'v']);
+    let numbers = |text: &str| text.split(['.', '_', '-']).map_while(|part| part.parse().ok()).collect::<Vec<u128>>();
+    let mut version = numbers(rest);
+    if !(is_flyway(name, 'V') || is_flyway(name, 'v') || starts_with_date(&version)) {
+        version = numbers(rest.split(|c: char| !c.is_ascii_digit() && c != '.').next()?);
+    }
+    if version.is_empty() {
+        return None;
     }
     // As in Flyway, 1.0 is 1.
     while version.last() == Some(&0) {
         version.pop();
     }
     Some(version)
+}
+
+/// `2026-01-05` or `20260105`. A time or a sequence number may follow.
+fn starts_with_date(numbers: &[u128]) -> bool {
+    let (year, month, day) = match *numbers {
+        [date, ..] if date >= 10_000_000 => (date / 10_000, date / 100 % 100, date % 100),
+        [year, month, day, ..] => (year, month, day),
+        _ => return false,
+    };
+    (1970..2200).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day)
 }
 
 /// Whether a name has Flyway's form with this prefix, such as `U1.2__name`.
@@ -150,9 +179,6 @@ fn split_suffixes(file: &Path) -> Result<Option<(String, Option<Dialect>)>, Migr
 
 fn candidate_file(file: &Path) -> Result<Option<(Position, Candidate)>, MigrationError> {
     let stem = stem(file);
-    if OTHER_FORMATS.contains(&extension(file).as_str()) && version(&stem).is_some() {
-        return Err(invalid(file, "Sprag applies only .sql files; convert this migration or move it elsewhere"));
-    }
     if extension(file) != "sql" || is_flyway(&stem, 'U') {
         return Ok(None);
     }
@@ -171,42 +197,46 @@ fn candidate_file(file: &Path) -> Result<Option<(Position, Candidate)>, Migratio
     Ok(Some((position, Candidate { name, dialect, file: file.to_owned(), settings })))
 }
 
-/// The files of a migration that has its own directory. Any other directory with SQL is refused or added to `skipped`.
-fn candidates_in(directory: &Path, skipped: &mut Vec<PathBuf>) -> Result<Vec<(Position, Candidate)>, MigrationError> {
+fn read_subdirectory(directory: &Path) -> Result<Subdirectory, MigrationError> {
     let (name, files) = (file_name(directory), sql_files(directory)?);
+    if files.is_empty() {
+        return Ok(Subdirectory::Migration(Vec::new()));
+    }
+    if let Some(file) = files.iter().find(|file| stem(file).starts_with("R__")) {
+        return Err(invalid(file, "Sprag does not apply repeatable migrations in subdirectories; move this file up"));
+    }
     let role = |file: &Path| stem(file).split('.').next().unwrap_or_default().to_owned();
     let is_up = |file: &Path| DIRECTORY_FILES.contains(&role(file).as_str());
     let Some(version) = directory_version(&name) else {
-        if let Some(file) = files.iter().find(|file| is_up(file) || is_flyway(&stem(file), 'V')) {
-            let cause = format!(
-                "the directory {name:?} is not named after a store and does not start with a number; move or rename it"
-            );
-            return Err(invalid(file, cause));
-        }
-        skipped.extend((!files.is_empty()).then(|| directory.to_owned()));
-        return Ok(Vec::new());
+        let cause = format!(
+            "the directory {name:?} is not named after a store and does not start with a number; move or rename it"
+        );
+        let migration = files.iter().find(|file| is_up(file) || is_flyway(&stem(file), 'V'));
+        return Ok(Subdirectory::Skipped(migration.map(|file| invalid(file, cause))));
     };
+    let (own, others): (Vec<_>, Vec<_>) =
+        files.into_iter().partition(|file| is_up(file) && file.parent() == Some(directory));
     let mut candidates = Vec::new();
-    for file in files.into_iter().filter(|file| !DOWN_NAMES.contains(&role(file).as_str())) {
-        if !is_up(&file) || file.parent() != Some(directory) {
-            let cause = "a migration's directory must hold migration.sql or up.sql; rename this file or move it up";
-            return Err(invalid(&file, cause));
-        }
+    for file in own {
         if let Some((_, dialect)) = split_suffixes(&file)? {
             let candidate = Candidate { name: name.clone(), dialect, file, settings: directory.join("metadata.toml") };
             candidates.push((Position::Version(version.clone()), candidate));
         }
     }
+    let cause = "a migration's directory must hold migration.sql or up.sql; rename this file or move it up";
+    let stray = others.iter().find(|file| !DOWN_NAMES.contains(&role(file).as_str())).map(|file| invalid(file, cause));
     if candidates.is_empty() {
-        return Err(invalid(directory, "this directory has no migration.sql or up.sql; add one or remove it"));
+        let missing = || invalid(directory, "this directory has no migration.sql or up.sql; add one or remove it");
+        return Ok(Subdirectory::Skipped(Some(stray.unwrap_or_else(missing))));
     }
-    Ok(candidates)
+    stray.map_or(Ok(Subdirectory::Migration(candidates)), Err)
 }
 
-/// Diesel has written both `20260105120000` and `2026-01-05-120000`, and compares them without the dashes.
+/// Diesel has written both `20260105120000` and `2026-01-05-120000`, and compares them without the dashes. A fourth
+/// dash introduces a sequence number.
 fn directory_version(name: &str) -> Option<Vec<u128>> {
     let is_diesel = name.split(['-', '_']).take(4).map(str::len).eq([4, 2, 2, 6]);
-    if is_diesel { version(&name.replacen('-', "", 3)) } else { version(name) }
+    if is_diesel { version(&name.replacen('-', "", 3).replacen('-', ".", 1)) } else { version(name) }
 }
 
 /// The SQL files at any depth.

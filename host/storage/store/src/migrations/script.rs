@@ -14,6 +14,9 @@ const PRISMA_WRAPPER: [&str; 2] = [
     "COMMIT TRAN ; END TRY BEGIN CATCH IF @@TRANCOUNT > 0 BEGIN ROLLBACK TRAN ; END ; THROW END CATCH",
 ];
 
+/// What Prisma writes when the schema has not changed.
+const PRISMA_EMPTY: &str = "-- This is an empty migration.";
+
 #[derive(Debug, Clone)]
 pub struct Script {
     /// The file with spaces in place of everything that is not executed, so that line numbers still match.
@@ -92,8 +95,9 @@ impl Script {
                 _ => steps.extend(group.iter().map(|only| (only[0].line, span(only), step_kind(only, dialect)))),
             }
         }
-        if steps.is_empty() {
-            return Err(migration.invalid(None, "the file has no statements to apply"));
+        if steps.is_empty() && is_unfinished(&up) {
+            let cause = "the file has no statements to apply; if that is intended, write /* empty */ in it";
+            return Err(migration.invalid(None, cause));
         }
         let sql = blank(&up, &removed);
         let steps =
@@ -102,13 +106,21 @@ impl Script {
     }
 }
 
-/// Reads the settings of Flyway and Diesel.
+/// Whether the text has only line comments, like a new file's template. `sprag dev` must not record such a file on its
+/// first save, because it could not be edited afterwards.
+fn is_unfinished(up: &str) -> bool {
+    let mut lines = up.lines().map(str::trim);
+    lines.all(|line| line.is_empty() || line.starts_with("--") && line != PRISMA_EMPTY)
+}
+
+/// Reads the settings of Flyway and Diesel, and refuses unknown ones.
 fn allows_transaction(migration: &Migration) -> Result<bool, MigrationError> {
     let mut is_allowed = true;
     for (key, value) in &migration.settings {
         match (key.as_str(), value.as_str()) {
             ("executeInTransaction" | "run_in_transaction", "true" | "false") => is_allowed = value == "true",
-            ("placeholderReplacement", "true" | "false") | ("encoding", "utf-8") | ("shouldExecute", "true") => {}
+            ("placeholderReplacement" | directives::RUN_WHOLE_FILE, "true" | "false") => {}
+            ("encoding", "utf-8") | ("shouldExecute", "true") => {}
             _ => {
                 let cause = format!("its .conf or metadata.toml sets {key} to a value that Sprag does not support");
                 return Err(migration.invalid(None, cause));
