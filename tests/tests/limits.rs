@@ -2,6 +2,7 @@
 //! measure the memory that they save.
 
 use std::{
+    fs,
     io::{BufRead as _, BufReader, Write as _},
     net::TcpStream,
 };
@@ -124,6 +125,69 @@ fn imports_edits_timers_and_published_messages_obey_max_message_size() {
             assert!(error["text"].as_str().is_some_and(|text| text.contains(expected)), "{error}");
         }
     });
+}
+
+/// An export of a failing message in the format of release 0.2.0, with the fields of `parts`.
+fn export_with(parts: &Value) -> Value {
+    let at = "2026-01-01T00:00:00.000Z";
+    let event = json!({
+        "event_id": "e", "endpoint": "large", "event_type": "Conformance", "outcome": "failed", "enqueued_at": at
+    });
+    let mut message = parts.clone();
+    message["headers"]["command"] = fail().to_string().into();
+    json!({ "sprag_event": 1, "exported_at": at, "event": event, "message": message, "masked": [] })
+}
+
+/// Imports a file with the CLI, and returns the export of the new event once it has failed.
+fn import_and_export(place: &Place, host: &Host, file: &Value) -> Value {
+    fs::write(place.path().join("event.json"), file.to_string()).expect("written");
+    let imported = place.sprag(&["import", "event.json", "--json"]).done().json();
+    let id = imported["event_id"].as_str().expect("an id");
+    host.outcome(id, "failed");
+    place.sprag(&["export", id]).done().json()
+}
+
+#[test]
+fn imports_are_limited_only_by_max_message_size() {
+    let place = place(EMBEDDED, &Gate::closed());
+    let host = place.run();
+    let (list, long) = (Vec::from_iter((0..100_000).map(|number| number % 100)), "x".repeat(1_200_000));
+    let map = Vec::from_iter((0..34_000).map(|number| json!([format!("k{number}"), number])));
+    for (session, pointer, parts) in [
+        ("1", "/body_value", json!({ "body_value": { "type": "list", "value": list } })),
+        ("2", "/body_value", json!({ "body_value": { "type": "map", "value": map } })),
+        ("3", "/headers/h", json!({ "headers": { "h": long } })),
+        ("4", "/correlation_id", json!({ "correlation_id": long })),
+    ] {
+        let mut file = export_with(&parts);
+        file["message"]["session"] = session.into();
+        let exported = import_and_export(&place, &host, &file);
+        assert!(exported["message"].pointer(pointer) == parts.pointer(pointer), "{pointer} has changed");
+        let request = json!({ "file": file, "to": "small" });
+        assert_refused(&host, "/api/import", &request, "`max_message_size` of small is 65536");
+    }
+}
+
+#[test]
+fn a_message_at_max_message_size_can_be_exported_and_imported_repeatedly() {
+    let place = place(EMBEDDED, &Gate::closed());
+    let host = place.run();
+    let send = |size| host.api().send("small", &[message("full", "0", &fail(), size)]).expect("a response");
+    let refusal = send(64 << 10).json["detail"].as_str().expect("a refusal").to_owned();
+    let size = refusal.split(' ').find_map(|word| word.parse::<usize>().ok()).expect("the message's size");
+    let body_bytes = (64 << 10) - (size - (64 << 10));
+    assert_ne!(send(body_bytes + 1).status, 200);
+    send(body_bytes).ok();
+    host.outcome("full", "failed");
+    let mut file = place.sprag(&["export", "full"]).done().json();
+    // The second file has the properties that the first import added.
+    for session in ["1", "2"] {
+        file["message"]["session"] = session.into();
+        file = import_and_export(&place, &host, &file);
+        assert_eq!(file["message"]["body"].as_str().map(str::len), Some(body_bytes));
+    }
+    file["message"]["body"] = "x".repeat(body_bytes + 1_025).into();
+    assert_refused(&host, "/api/import", &json!({ "file": file }), "`max_message_size` of small is 65536");
 }
 
 #[test]

@@ -1,10 +1,13 @@
 //! An event's message in a file: the shape of `sprag export`, which `sprag import` reads. `docs/exchange.md` describes it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value as Json, json};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{Error as _, MapAccess, SeqAccess, Visitor},
+};
+use serde_json::{Value as Json, json, value::RawValue};
 
 use super::{
     time::{self, Time},
@@ -13,6 +16,7 @@ use super::{
 use sprag_core::{
     excerpt::excerpt,
     ids::{EndpointName, EventId, EventType, MessageId, SessionId},
+    input,
     message::{Body, Message, MessageType, Value, property, uuid_of, uuid_text},
     outcome::Outcome,
     time::Timestamp,
@@ -40,6 +44,7 @@ pub struct ExportedEvent {
 pub struct ExportedFrom {
     pub event_id: EventId,
     pub endpoint: EndpointName,
+    #[serde(deserialize_with = "long_event_type")]
     pub event_type: EventType,
     pub outcome: Outcome,
     pub enqueued_at: Time,
@@ -51,20 +56,116 @@ pub struct ExportedFrom {
 pub struct ExportedMessage {
     pub message_id: Option<MessageId>,
     pub session: Option<SessionId>,
+    #[serde(deserialize_with = "long_text")]
     pub subject: Option<String>,
+    #[serde(deserialize_with = "long_text")]
     pub content_type: Option<String>,
+    #[serde(deserialize_with = "long_text")]
     pub content_encoding: Option<String>,
+    #[serde(deserialize_with = "long_id")]
     pub correlation_id: Option<String>,
+    #[serde(deserialize_with = "long_text")]
     pub to: Option<String>,
+    #[serde(deserialize_with = "long_text")]
     pub reply_to: Option<String>,
+    #[serde(deserialize_with = "long_text")]
     pub reply_to_session: Option<String>,
     /// Strings, numbers and booleans as JSON values; other AMQP types as `{"type": …, "value": …}`.
-    pub headers: BTreeMap<String, Json>,
+    #[schemars(with = "BTreeMap<String, Json>")]
+    pub headers: RawJson,
     /// The body as text; null when it has none or is not UTF-8.
     pub body: Option<String>,
     pub body_base64: Option<String>,
     /// A body that is an AMQP value, written as a header is.
-    pub body_value: Option<Json>,
+    #[schemars(with = "Option<Json>")]
+    pub body_value: Option<RawJson>,
+}
+
+/// JSON that stays text until the destination's size limit is known, because parsed values take many times the memory.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct RawJson(Box<RawValue>);
+
+impl RawJson {
+    /// Sets a member of an object, such as one header.
+    pub fn insert(&mut self, name: String, value: Json) {
+        let mut members: serde_json::Map<_, _> = serde_json::from_str(self.0.get()).expect("a JSON object");
+        members.insert(name, value);
+        *self = Json::from(members).into();
+    }
+}
+
+impl From<Json> for RawJson {
+    fn from(json: Json) -> Self {
+        Self(serde_json::value::to_raw_value(&json).expect("a JSON value can be serialized"))
+    }
+}
+
+impl Default for RawJson {
+    fn default() -> Self {
+        json!({}).into()
+    }
+}
+
+impl PartialEq for RawJson {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.get() == other.0.get()
+    }
+}
+
+/// Reads a string without the length limit of [`input::json`]. The destination's limit applies later.
+fn long_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    text_or(deserializer, |raw| input::json::from_raw(raw))
+}
+
+/// Like [`long_text`], but also accepts an integer.
+fn long_id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    text_or(deserializer, |raw| input::json::from_member("id", raw))
+}
+
+/// An event's type can be its message's subject, so it can be as long.
+fn long_event_type<'de, D: Deserializer<'de>>(deserializer: D) -> Result<EventType, D::Error> {
+    let raw = <&RawValue>::deserialize(deserializer)?;
+    let name = match raw.get().starts_with('"') && !raw.get().contains('\\') {
+        true => <&str>::deserialize(raw).map(EventType::from),
+        false => input::json::from_raw(raw),
+    };
+    name.map_err(|error| D::Error::custom(input::json::cause(&error)))
+}
+
+fn text_or<'de, D: Deserializer<'de>>(
+    deserializer: D,
+    other: fn(&RawValue) -> serde_json::Result<Option<String>>,
+) -> Result<Option<String>, D::Error> {
+    let raw = Box::<RawValue>::deserialize(deserializer)?;
+    let is_string = raw.get().starts_with('"');
+    let text = if is_string { input::json::unescape(Box::<str>::from(raw).into()).map(Some) } else { other(&raw) };
+    text.map_err(|error| D::Error::custom(input::json::cause(&error)))
+}
+
+/// Why an exported message cannot be imported.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ImportError {
+    TooLarge,
+    Invalid(String),
+}
+
+impl From<String> for ImportError {
+    fn from(problem: String) -> Self {
+        Self::Invalid(problem)
+    }
+}
+
+impl From<&str> for ImportError {
+    fn from(problem: &str) -> Self {
+        Self::Invalid(problem.to_owned())
+    }
+}
+
+impl From<serde_json::Error> for ImportError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Invalid(input::json::cause(&error))
+    }
 }
 
 /// What is to be imported, and where to.
@@ -122,32 +223,29 @@ impl From<&Message> for ExportedMessage {
             to: text(&message.to),
             reply_to: text(&message.reply_to),
             reply_to_session: text(&message.reply_to_session_id),
-            headers: headers.map(|(name, value)| (name.to_string(), written(value))).collect(),
+            headers: headers.map(|(name, value)| (name.to_string(), written(value))).collect::<Json>().into(),
             body,
             body_base64,
-            body_value,
+            body_value: body_value.map(RawJson::from),
         }
     }
 }
 
 impl ExportedMessage {
     /// The message, or what is wrong with it. Whether its headers may be sent is for others to say.
-    pub fn into_message(self) -> Result<Message, String> {
+    ///
+    /// A message whose contents exceed `limit` bytes is refused before it is built. The count omits some bytes of
+    /// framing, so the caller checks the exact size.
+    pub fn into_message(self, limit: usize) -> Result<Message, ImportError> {
+        self.measure(limit)?;
+        let mut reader = ValueReader { remaining: limit, builds: true };
         let text = |text: Option<String>| text.map(Arc::from);
         let body = match (self.body, self.body_base64, self.body_value) {
             (None, None, None) => Body::None,
             (Some(text), None, None) => Body::Data(text.into()),
             (None, Some(text), None) => Body::Data(base64_decode(&text).ok_or("`body_base64` is not base64")?.into()),
-            (None, None, Some(json)) => match json.get("type").and_then(Json::as_str) {
-                Some("sequences") => Body::Lists(
-                    items(&json["value"])?
-                        .iter()
-                        .map(|list| items(list)?.iter().map(read).collect())
-                        .collect::<Result<_, String>>()?,
-                ),
-                _ => Body::Value(read(&json)?),
-            },
-            _ => return Err("use only one of `body`, `body_base64` and `body_value`".to_owned()),
+            (None, None, Some(json)) => reader.body(&json.0)?,
+            _ => return Err("use only one of `body`, `body_base64` and `body_value`".into()),
         };
         let mut message = Message {
             message_id: self.message_id,
@@ -164,11 +262,18 @@ impl ExportedMessage {
         if let Some(encoding) = self.content_encoding {
             message.rare_mut().content_encoding = Some(encoding.into());
         }
-        for (name, json) in self.headers {
-            let value = read(&json).map_err(|error| format!("header {name:?}: {error}"))?;
-            message.properties.insert(name.into(), value);
-        }
+        reader.headers(&self.headers.0, &mut message)?;
         Ok(message)
+    }
+
+    fn measure(&self, limit: usize) -> Result<(), ImportError> {
+        let mut reader = ValueReader { remaining: limit, builds: false };
+        let addresses = [&self.to, &self.reply_to, &self.reply_to_session];
+        let texts = [&self.body, &self.subject, &self.content_type, &self.content_encoding, &self.correlation_id];
+        reader.count(texts.into_iter().chain(addresses).flatten().map(String::len).sum())?;
+        reader.count(self.body_base64.as_ref().map_or(0, |text| text.trim_end_matches('=').len() / 4 * 3))?;
+        reader.headers(&self.headers.0, &mut Message::default())?;
+        self.body_value.as_ref().map_or(Ok(()), |json| reader.body(&json.0).map(drop))
     }
 }
 
@@ -180,7 +285,7 @@ fn all(values: &[Value]) -> Json {
     values.iter().map(written).collect::<Vec<_>>().into()
 }
 
-/// A value in JSON, from which [`read`] makes the same again.
+/// A value in JSON, from which [`ValueReader`] makes the same again.
 fn written(value: &Value) -> Json {
     match value {
         Value::Null => Json::Null,
@@ -213,31 +318,196 @@ fn written(value: &Value) -> Json {
     }
 }
 
-fn items(json: &Json) -> Result<&Vec<Json>, String> {
-    json.as_array().ok_or_else(|| "a list is expected".to_owned())
+/// The deepest nesting that a store accepts.
+const MAX_DEPTH: u32 = 32;
+/// The longest escape of one byte in a JSON string: `\u0000`.
+const MAX_ESCAPE: usize = 6;
+
+/// Reads AMQP values from JSON text, and stops when their stored size exceeds a limit.
+struct ValueReader {
+    remaining: usize,
+    /// If false, each value is dropped once it is checked and counted, and collections are returned empty.
+    builds: bool,
 }
 
-fn pair(json: &Json) -> Result<(Value, Value), String> {
-    match items(json)?.as_slice() {
-        [first, second] => Ok((read(first)?, read(second)?)),
-        _ => Err("a pair is expected".to_owned()),
+impl ValueReader {
+    fn count(&mut self, bytes: usize) -> Result<(), ImportError> {
+        self.remaining = self.remaining.checked_sub(bytes).ok_or(ImportError::TooLarge)?;
+        Ok(())
+    }
+
+    fn headers(&mut self, object: &RawValue, message: &mut Message) -> Result<(), ImportError> {
+        if !object.get().starts_with('{') {
+            return Err("`headers` is not an object".into());
+        }
+        for_each(object, |key, raw| {
+            let name = self.text(key.expect("an object has keys"))?;
+            self.count(1 + name.len())?;
+            let invalid = |problem: &str| format!("header {:?}: {problem}", excerpt(&name, 200)).into();
+            let value = self.value(raw, 0).map_err(|error| match error {
+                ImportError::Invalid(problem) => invalid(&problem),
+                ImportError::TooLarge => error,
+            })?;
+            if self.builds && message.properties.insert(name.as_str().into(), value).is_some() {
+                return Err(invalid("the name is repeated; remove one"));
+            }
+            Ok(())
+        })
+    }
+
+    fn body(&mut self, raw: &RawValue) -> Result<Body, ImportError> {
+        if raw.get().starts_with('{')
+            && let (name, lists) = self.type_and_value(raw)?
+            && name == "sequences"
+        {
+            let list = |reader: &mut Self, raw: &RawValue| {
+                reader.count(1)?;
+                reader.list(raw, |reader, item| reader.value(item, 0))
+            };
+            return self.list(lists, list).map(Body::Lists);
+        }
+        self.value(raw, 0).map(Body::Value)
+    }
+
+    fn value(&mut self, raw: &RawValue, depth: u32) -> Result<Value, ImportError> {
+        if depth > MAX_DEPTH {
+            return Err(format!("a value has lists or maps more than {MAX_DEPTH} deep").into());
+        }
+        let value = if raw.get().starts_with('{') {
+            let (name, raw) = self.type_and_value(raw)?;
+            let item = |reader: &mut Self, raw: &RawValue| reader.value(raw, depth + 1);
+            match name.as_str() {
+                "list" => Value::List(self.list(raw, item)?),
+                "array" => Value::Array(self.list(raw, item)?),
+                "map" => Value::Map(self.list(raw, |reader, raw| reader.pair(raw, depth + 1))?),
+                "described" => Value::Described(Box::new(self.pair(raw, depth + 1)?)),
+                _ => typed_scalar(&name, &self.scalar(raw)?)?,
+            }
+        } else {
+            plain_scalar(self.scalar(raw)?)?
+        };
+        self.count(min_stored_size(&value))?;
+        Ok(value)
+    }
+
+    fn list<T>(
+        &mut self,
+        raw: &RawValue,
+        mut read: impl FnMut(&mut Self, &RawValue) -> Result<T, ImportError>,
+    ) -> Result<Vec<T>, ImportError> {
+        if !raw.get().starts_with('[') {
+            return Err("a list is expected".into());
+        }
+        let mut items = Vec::new();
+        for_each(raw, |_, raw| {
+            let item = read(self, raw)?;
+            if self.builds {
+                items.push(item);
+            }
+            Ok(())
+        })?;
+        Ok(items)
+    }
+
+    fn pair(&mut self, raw: &RawValue, depth: u32) -> Result<(Value, Value), ImportError> {
+        let pair = raw.get().starts_with('[').then(|| <(&RawValue, &RawValue)>::deserialize(raw).ok());
+        let (first, second) = pair.flatten().ok_or("a pair is expected")?;
+        Ok((self.value(first, depth)?, self.value(second, depth)?))
+    }
+
+    fn type_and_value<'a>(&self, object: &'a RawValue) -> Result<(String, &'a RawValue), ImportError> {
+        let (mut name, mut value) = (None, RawValue::NULL);
+        for_each(object, |key, raw| {
+            match self.text(key.expect("an object has keys"))?.as_str() {
+                "type" if raw.get().starts_with('"') => name = Some(self.text(raw)?),
+                "value" => value = raw,
+                _ => {}
+            }
+            Ok(())
+        })?;
+        Ok((name.ok_or("an object needs a `type` and a `value`")?, value))
+    }
+
+    /// A list or an object is never a valid scalar, so it is returned as an empty list without being parsed.
+    fn scalar(&self, raw: &RawValue) -> Result<Json, ImportError> {
+        match raw.get().as_bytes() {
+            [b'"', ..] => self.text(raw).map(Json::String),
+            [b'[' | b'{', ..] => Ok(json!([])),
+            _ => Ok(input::json::from_raw(raw)?),
+        }
+    }
+
+    fn text(&self, literal: &RawValue) -> Result<String, ImportError> {
+        // Short strings pass, because type names and the text of numbers are not stored.
+        if literal.get().len() / MAX_ESCAPE > self.remaining.max(64) {
+            return Err(ImportError::TooLarge);
+        }
+        Ok(input::json::unescape(literal.get().to_owned())?)
     }
 }
 
-fn read(json: &Json) -> Result<Value, String> {
-    let object = match json {
-        Json::Null => return Ok(Value::Null),
-        Json::Bool(value) => return Ok(Value::Bool(*value)),
-        Json::String(text) => return Ok(Value::string(text.as_str())),
+/// Visits the members of an object, or the items of a list without a key, and collects nothing.
+fn for_each<'a>(
+    raw: &'a RawValue,
+    visit: impl FnMut(Option<&'a RawValue>, &'a RawValue) -> Result<(), ImportError>,
+) -> Result<(), ImportError> {
+    struct Each<F>(F, Option<ImportError>);
+
+    impl<'a, F: FnMut(Option<&'a RawValue>, &'a RawValue) -> Result<(), ImportError>> Visitor<'a> for &mut Each<F> {
+        type Value = ();
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a list or an object")
+        }
+
+        fn visit_seq<A: SeqAccess<'a>>(self, mut list: A) -> Result<(), A::Error> {
+            while let (None, Some(item)) = (&self.1, list.next_element()?) {
+                self.1 = self.0(None, item).err();
+            }
+            Ok(())
+        }
+
+        fn visit_map<A: MapAccess<'a>>(self, mut object: A) -> Result<(), A::Error> {
+            while let (None, Some((key, value))) = (&self.1, object.next_entry()?) {
+                self.1 = self.0(Some(key), value).err();
+            }
+            Ok(())
+        }
+    }
+    let mut each = Each(visit, None);
+    let parsed = raw.deserialize_any(&mut each);
+    // Stopping early also fails the parser, so the visitor's error comes first.
+    each.1.map_or_else(|| parsed.map_err(ImportError::from), Err)
+}
+
+/// A lower bound on the bytes that a store writes for a value, without its items.
+fn min_stored_size(value: &Value) -> usize {
+    match value {
+        Value::Null | Value::Bool(_) | Value::Described(_) => 1,
+        Value::Byte(_) | Value::Ubyte(_) | Value::List(_) | Value::Array(_) | Value::Map(_) => 2,
+        Value::Short(_) | Value::Ushort(_) => 3,
+        Value::Int(_) | Value::Uint(_) | Value::Float(_) | Value::Char(_) => 5,
+        Value::Long(_) | Value::Ulong(_) | Value::Double(_) | Value::Timestamp(_) => 9,
+        Value::Uuid(_) => 17,
+        Value::Binary(bytes) | Value::Decimal(bytes) => 2 + bytes.len(),
+        Value::String(text) | Value::Symbol(text) => 2 + text.len(),
+    }
+}
+
+fn plain_scalar(json: Json) -> Result<Value, &'static str> {
+    match json {
+        Json::Null => Ok(Value::Null),
+        Json::Bool(value) => Ok(Value::Bool(value)),
+        Json::String(text) => Ok(Value::string(text)),
         Json::Number(number) => {
             let whole = number.as_i64().map(Value::Long).or_else(|| number.as_u64().map(Value::Ulong));
-            return Ok(whole.unwrap_or_else(|| Value::Double(number.as_f64().unwrap_or_default())));
+            Ok(whole.unwrap_or_else(|| Value::Double(number.as_f64().unwrap_or_default())))
         }
-        Json::Array(_) => return Err("a list is written as {\"type\": \"list\", \"value\": […]}".to_owned()),
-        Json::Object(object) => object,
-    };
-    let name = object.get("type").and_then(Json::as_str).ok_or("an object needs a `type` and a `value`")?;
-    let value = object.get("value").unwrap_or(&Json::Null);
+        Json::Array(_) | Json::Object(_) => Err("a list is written as {\"type\": \"list\", \"value\": […]}"),
+    }
+}
+
+fn typed_scalar(name: &str, value: &Json) -> Result<Value, String> {
     let wrong = || match value {
         Json::String(text) => format!("{:?} is not a valid {name}", excerpt(text, 200)),
         Json::Array(_) | Json::Object(_) => format!("a list or an object is not a valid {name}"),
@@ -271,10 +541,6 @@ fn read(json: &Json) -> Result<Value, String> {
         "binary" => Ok(Value::Binary(bytes()?.into())),
         "decimal" => Ok(Value::Decimal(bytes()?.into())),
         "symbol" => Ok(Value::Symbol(text()?.into())),
-        "list" => items(value)?.iter().map(read).collect::<Result<_, _>>().map(Value::List),
-        "array" => items(value)?.iter().map(read).collect::<Result<_, _>>().map(Value::Array),
-        "map" => items(value)?.iter().map(pair).collect::<Result<_, _>>().map(Value::Map),
-        "described" => Ok(Value::Described(Box::new(pair(value)?))),
         other => Err(format!("there is no type {:?}", excerpt(other, 200))),
     }
 }
@@ -285,7 +551,7 @@ mod tests {
 
     fn through(message: &Message) -> Message {
         let text = serde_json::to_string(&ExportedMessage::from(message)).expect("JSON");
-        serde_json::from_str::<ExportedMessage>(&text).expect("its own shape").into_message().expect("a message")
+        serde_json::from_str::<ExportedMessage>(&text).expect("its own shape").into_message(1_000).expect("a message")
     }
 
     #[test]
@@ -348,9 +614,10 @@ mod tests {
             message.set_property(name, Value::string("RetryRequest"));
         }
         let exported = ExportedMessage::from(&message);
-        assert_eq!(exported.headers.keys().collect::<Vec<_>>(), ["own"]);
+        assert_eq!(exported.headers, json!({ "own": "RetryRequest" }).into());
         message.set_property(property::MESSAGE_TYPE, Value::string("OrderPlaced"));
-        assert_eq!(ExportedMessage::from(&message).headers[property::MESSAGE_TYPE], "OrderPlaced");
+        let expected = json!({ property::MESSAGE_TYPE: "OrderPlaced", "own": "RetryRequest" });
+        assert_eq!(ExportedMessage::from(&message).headers, expected.into());
     }
 
     #[test]
@@ -362,8 +629,8 @@ mod tests {
             (json!({ "headers": { "a": { "type": "word", "value": 3 } } }), "no type \"word\""),
         ] {
             let message: ExportedMessage = serde_json::from_value(json).expect("the shape");
-            let error = message.into_message().expect_err(text);
-            assert!(error.contains(text), "{error}");
+            let error = message.into_message(1_000).expect_err(text);
+            assert!(matches!(&error, ImportError::Invalid(problem) if problem.contains(text)), "{error:?}");
         }
     }
 }

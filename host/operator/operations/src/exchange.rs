@@ -2,7 +2,7 @@
 
 use sprag_api::{
     Caller, Error, Result,
-    exchange::{ExportedEvent, ExportedFrom, ExportedMessage, Import, Imported, VERSION},
+    exchange::{ExportedEvent, ExportedFrom, ExportedMessage, Import, ImportError, Imported, VERSION},
     view,
 };
 use sprag_core::{
@@ -10,9 +10,11 @@ use sprag_core::{
     excerpt::excerpt,
     format,
     ids::{EndpointName, EventId, MessageId},
-    message::{Value, property},
+    message::{Message, Value, property},
     outcome::Outcome,
 };
+use sprag_store::codec;
+use sprag_worker::config::EndpointConfig;
 
 use super::{
     Host,
@@ -20,8 +22,13 @@ use super::{
     listings, record,
 };
 
-/// The longest event id or type of an imported file, in bytes.
+/// The longest event id or type that an import copies into a header, in bytes.
 const MAX_EVENT_TEXT: usize = 16 << 10;
+/// How far an import may exceed `max_message_size`. An exported message can have gained an id, a parent id, a type and
+/// a trace context since it was accepted.
+const IMPORT_ALLOWANCE: usize = 1 << 10;
+/// A stored value takes up to this many times its AMQP encoding: 9 bytes for a `ulong` of zero instead of 1.
+const MAX_STORED_EXPANSION: usize = 9;
 
 pub(super) async fn export(
     host: &Host,
@@ -82,17 +89,10 @@ pub(super) async fn import(host: &Host, wish: Import, caller: &Caller) -> Result
             file.masked.iter().take(20).map(|path| excerpt(path, 200)).collect::<Vec<_>>().join(", ")
         )));
     }
-    // Both become headers and appear in the audit log.
-    for (name, text) in [("event_id", file.event.event_id.as_str()), ("event_type", file.event.event_type.as_str())] {
-        if text.len() > MAX_EVENT_TEXT {
-            let problem = format!("`{name}` has {} bytes; at most {MAX_EVENT_TEXT} are allowed", text.len());
-            return Err(Error::Invalid(problem));
-        }
-    }
+    check_event_text("event_id", file.event.event_id.as_str())?;
     let endpoint = host.endpoint(to.as_ref().unwrap_or(&file.event.endpoint))?;
-    let mut message = file.message.into_message().map_err(Error::Invalid)?;
+    let mut message = read_message(file.message, endpoint)?;
     refuse_reserved(&message)?;
-    endpoint.check_size(&endpoint.source, &message).map_err(Error::Invalid)?;
     let original = message.message_id.clone().unwrap_or_else(|| file.event.event_id.as_str().into());
     let (message_id, event_id) = match keep_id {
         true => (original, file.event.event_id.clone()),
@@ -108,6 +108,7 @@ pub(super) async fn import(host: &Host, wish: Import, caller: &Caller) -> Result
     }
     let decoded = format::decode(&message, &endpoint.formats);
     if decoded.event_types.is_empty() && !file.event.event_type.as_str().is_empty() {
+        check_event_text("event_type", file.event.event_type.as_str())?;
         message.set_property(property::EVENT_TYPE_ID, Value::string(file.event.event_type.as_str()));
     }
     // A signed message is identified by its new message id. The id in its envelope would make it a duplicate.
@@ -126,6 +127,36 @@ pub(super) async fn import(host: &Host, wish: Import, caller: &Caller) -> Result
     let target = format!("{} to {}", file.event.event_id, endpoint.name);
     let view::Done { audit_error, .. } = host.audited(Some(&endpoint.name), caller, "import", target, None, 1).await;
     Ok(Imported { endpoint: endpoint.name.clone(), event_id, message_id, audit_error })
+}
+
+fn check_event_text(name: &str, text: &str) -> Result<()> {
+    if text.len() > MAX_EVENT_TEXT {
+        return Err(Error::Invalid(format!("`{name}` has {} bytes; at most {MAX_EVENT_TEXT} are allowed", text.len())));
+    }
+    Ok(())
+}
+
+/// Builds the message if it fits the endpoint's source. The limit on the headers of new messages does not apply, because
+/// earlier releases accepted and exported larger ones.
+fn read_message(exported: ExportedMessage, endpoint: &EndpointConfig) -> Result<Message> {
+    let source = &endpoint.source;
+    let (limit, max_stored) = match endpoint.transport.max_message_size(source) {
+        Some(limit) => (limit as usize, limit as usize + IMPORT_ALLOWANCE),
+        // A remote broker measures the AMQP encoding itself. This bound only protects the host's memory.
+        None => (endpoint.max_body, endpoint.max_body.saturating_mul(MAX_STORED_EXPANSION)),
+    };
+    let too_large = || {
+        Error::Invalid(format!("the message is too large with its headers; `max_message_size` of {source} is {limit}"))
+    };
+    let message = exported.into_message(max_stored).map_err(|error| match error {
+        ImportError::TooLarge => too_large(),
+        ImportError::Invalid(problem) => Error::Invalid(problem),
+    })?;
+    let (header, body) = codec::encode(&message).map_err(|error| Error::Invalid(error.to_string()))?;
+    if header.len() + body.len() > max_stored {
+        return Err(too_large());
+    }
+    Ok(message)
 }
 
 /// Whether the event's message is still parked or queued at the endpoint.

@@ -8,7 +8,8 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use serde_json::{json, value::RawValue};
+use serde::Serialize;
+use serde_json::json;
 use sprag_api::{
     exchange::{ExportedEvent, Imported},
     record::{Presence, RecordCheck, RecordSkipped},
@@ -170,12 +171,7 @@ pub(crate) fn skip_record(args: &RecordArgs, reason: &str) -> Outcome {
 pub(crate) fn export(args: &ExportArgs) -> Outcome {
     let input = json!({ "endpoint": args.endpoint, "unmasked": args.unmasked });
     let path = format!("events/{}/export", encode(&args.event));
-    let response: Box<RawValue> = Client::connect(&args.host)?.post(&path, &[], &input)?;
-    // `serde_json` alone can change the last digit of a header that is a double. It reads only the exports that
-    // exceed the limits on input.
-    let exported: ExportedEvent = input::json::from_raw(&response)
-        .or_else(|_| serde_json::from_str(response.get()))
-        .map_err(|error| Failure::failed(format!("cannot read the host's export: {error}")).code("SPR0303"))?;
+    let exported: ExportedEvent = Client::connect(&args.host)?.post(&path, &[], &input)?;
     if !exported.masked.is_empty() {
         anstream::eprintln!(
             "masked: {}; this export cannot be imported. Owners can export with --unmasked",
@@ -196,6 +192,14 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
     Ok(Exit::Done)
 }
 
+/// Unlike `json!`, this passes the file's values on as they are written.
+#[derive(Serialize)]
+struct ImportRequest<'a> {
+    file: ExportedEvent,
+    to: Option<&'a str>,
+    keep_id: bool,
+}
+
 pub(crate) fn import(args: &ImportArgs) -> Outcome {
     let wrong = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", args.file.display()));
     let bytes = if args.file.as_os_str() == "-" {
@@ -209,7 +213,7 @@ pub(crate) fn import(args: &ImportArgs) -> Outcome {
     let file: ExportedEvent = input::json::from_str(&text).map_err(|error| {
         wrong(&format!("not an exported event: {error}")).help("to send a file of messages, use `sprag send --file`")
     })?;
-    let input = json!({ "file": file, "to": args.to, "keep_id": args.keep_id });
+    let input = ImportRequest { file, to: args.to.as_deref(), keep_id: args.keep_id };
     let imported: Imported = Client::connect(&args.plain.host)?.post("import", &[], &input)?;
     output::unaudited(imported.audit_error.as_deref());
     if args.plain.json {
