@@ -1,7 +1,11 @@
 //! Moves the messages of a RabbitMQ queue into an engine: store a batch, then acknowledge it.
 
 use std::{
-    sync::{Arc, Once, OnceLock},
+    pin::pin,
+    sync::{
+        Arc, Once, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -22,8 +26,7 @@ use crate::{
     Broker, Error, SourceOptions, Status,
     connection::{Connection, RECONNECT},
     exclusion::Exclusion,
-    frames, mapping, oversized,
-    starvation::next_batch,
+    frames, mapping, oversized, starvation,
     subscription::{Received, Subscription},
     topology,
 };
@@ -120,6 +123,8 @@ impl Source {
         {
             let mut subscription = Subscription::open(connection, queue, *prefetch).await?;
             self.status.set_healthy();
+            let has_received = AtomicBool::new(false);
+            let mut starvation = pin!(starvation::watch(connection, queue, &self.status, &has_received));
             loop {
                 let batch = tokio::select! {
                     biased;
@@ -128,8 +133,10 @@ impl Source {
                         self.record_move(feed, moved, &mut subscription).await?;
                         continue;
                     }
-                    batch = next_batch(&mut subscription, connection, queue, &self.status) => batch?,
+                    never = &mut starvation => match never {},
+                    batch = subscription.next_batch() => batch?,
                 };
+                has_received.store(true, Relaxed);
                 room = room.saturating_sub(batch.len() as u64);
                 self.accept(feed, batch, &mut subscription, &mut moves).await?;
                 if room == 0 {

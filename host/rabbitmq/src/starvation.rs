@@ -1,36 +1,48 @@
 //! Notices a consumer that is subscribed but receives nothing although its queue has messages.
 
-use tokio::time::timeout;
-
-use crate::{
-    Error, Status,
-    connection::Connection,
-    subscription::{Received, Subscription},
-    topology,
+use std::{
+    convert::Infallible,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-/// Like [`Subscription::next_batch`], and reports to `status` while it waits in vain. The usual cause is another
-/// consumer that is the queue's single active one. Consumers that keep the queue empty are no problem.
-pub(crate) async fn next_batch(
-    subscription: &mut Subscription<'_>,
+use tokio::time::sleep;
+use tracing::debug;
+
+use crate::{Status, connection::Connection, topology};
+
+/// Samples in a row, within `stall_after`, that find waiting messages and no delivery.
+const SAMPLES: u32 = 4;
+
+/// Reports to `status` while nothing sets `has_received`. The usual cause is another consumer that is the queue's single
+/// active one. Consumers that keep the queue empty are no problem.
+///
+/// The caller must keep taking deliveries meanwhile, because the replies arrive behind them.
+pub(crate) async fn watch(
     connection: &Connection,
     queue: &str,
     status: &Status,
-) -> Result<Vec<Received>, Error> {
-    let mut waiting_samples = 0_u32;
+    has_received: &AtomicBool,
+) -> Infallible {
+    let mut samples = 0_u32;
     loop {
-        if let Ok(batch) = timeout(status.stall_after / 4, subscription.next_batch()).await {
-            return batch;
+        sleep(status.stall_after / SAMPLES).await;
+        let is_waiting = !has_received.swap(false, Relaxed) && has_messages(connection, queue).await;
+        if is_waiting {
+            samples = samples.saturating_add(1);
+        } else if std::mem::take(&mut samples) >= SAMPLES {
+            status.set_healthy();
         }
-        let counts = topology::inspect_queue(connection, queue).await?;
-        waiting_samples = if counts.messages == 0 { 0 } else { waiting_samples.saturating_add(1) };
-        match waiting_samples {
-            0 => status.set_healthy(),
-            1..4 => {}
-            4.. => status.set_problem(format!(
-                "queue {queue:?} has messages, but RabbitMQ delivers none to this host; look for another consumer \
-                 with `rabbitmqctl list_consumers`"
-            )),
+        if samples >= SAMPLES {
+            status.set_problem(format!(
+                "queue {queue:?} has messages, but RabbitMQ delivers none to this host; look for another consumer with \
+                 `rabbitmqctl list_consumers`"
+            ));
         }
     }
+}
+
+/// The consumer reports a lost connection or a deleted queue.
+async fn has_messages(connection: &Connection, queue: &str) -> bool {
+    let counts = topology::inspect_queue(connection, queue).await;
+    counts.inspect_err(|error| debug!(queue, %error, "cannot count the queue")).is_ok_and(|it| it.messages > 0)
 }

@@ -222,9 +222,9 @@ async fn not_committed(
     took: Duration,
 ) -> Step {
     if matches!(error, CommitError::Unavailable(_) | CommitError::Refused(_))
-        && let Some(delay) = store_faults::record(context, facts.provenance.key, error.to_string(), took).await
+        && let Some(delay) = store_faults::record(context, facts, error.to_string(), took).await
     {
-        return observer.failed_alone(facts.arrival(), error, delay).await;
+        return observer.failed_alone(facts.arrival(), error, delay);
     }
     observer.not_committed(facts.arrival(), facts.provenance, error).await
 }

@@ -209,13 +209,10 @@ impl<'a> DeliveryObserver<'a> {
     }
 
     /// Reports a store error that other requests do not get.
-    pub(crate) async fn failed_alone(&self, arrival: &Arrival, error: &CommitError, delay: Duration) -> Step {
+    pub(crate) fn failed_alone(&self, arrival: &Arrival, error: &CommitError, delay: Duration) -> Step {
         let Endpoint { config, counters, .. } = self.endpoint;
         Counters::add(&counters.store_errors);
-        warn!(endpoint = %config.name, event = %arrival.event_id, %error, "store error for one message; its event fails if this repeats");
-        if dead_letters::is_of_event(arrival) {
-            self.note(machine::uncommitted_note(arrival, self.endpoint.now(), error.to_string())).await;
-        }
+        warn!(endpoint = %config.name, event = %arrival.event_id, %error, "store error for one message; trying it again");
         self.put_back(arrival, error.to_string(), delay);
         Step::release(delay)
     }

@@ -11,7 +11,7 @@ use sprag_core::{
     message::{MessageType, Origin},
 };
 use sprag_store::Question;
-use sprag_transport::Peeked;
+use sprag_transport::{Error, Peeked};
 use tracing::warn;
 
 use crate::{dead_letters, endpoint::Endpoint};
@@ -57,8 +57,17 @@ pub(crate) async fn replace(endpoint: &Endpoint, dead: &Peeked) -> Result<bool, 
     }
     message.clear_expiry();
     // Sending comes first, because a second copy of a control message is harmless.
-    config.transport.enqueue(&config.source, message).await.map_err(|error| error.to_string())?;
+    let sent = config.transport.enqueue(&config.source, message).await;
     let (kind, session) = (arrival.kind.name(), arrival.session.as_ref().map(|session| session.as_str()));
+    if let Err(error) = sent {
+        warn!(endpoint = %config.name, session, kind, reason, %error, "cannot send a dead-lettered control message again");
+        // A refusal would repeat at every poll, and hide all later dead letters.
+        return if matches!(error, Error::Unavailable(_) | Error::Full(_)) {
+            Err(error.to_string())
+        } else {
+            Ok(false)
+        };
+    }
     warn!(endpoint = %config.name, session, kind, reason, "the broker dead-lettered a control message; it was sent again");
     let write = StoreWrite { finals: vec![marker], ..StoreWrite::default() };
     config.store.write(&config.name, write).await.map_err(|error| error.to_string())?;

@@ -21,7 +21,10 @@ use sprag_core::{
     run::{StateWrite, UnitOfWork},
 };
 use sprag_store::{Error, Store};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 use tracing::debug;
 
 use crate::{config::EndpointConfig, handlers, handlers::Handlers, stop::Stop};
@@ -31,6 +34,8 @@ const NAMESPACE: &str = "\u{1}event-types";
 const HEARTBEAT: Duration = Duration::from_secs(5);
 /// A host counts as live for this long after its last announcement.
 const TTL: Duration = Duration::from_secs(15);
+/// How long runs wait for an announcement. A silent store must not stop the endpoints of other stores.
+const ANNOUNCE_WAIT: Duration = Duration::from_secs(3);
 const PAGE: u32 = 100;
 
 /// This host's announcements, for the endpoints that it shares with other hosts.
@@ -39,7 +44,6 @@ pub(crate) struct Rollout {
     changes: watch::Receiver<u64>,
     /// The value of `changes` that was last announced.
     announced: AtomicU64,
-    announcing: tokio::sync::Mutex<()>,
     endpoints: Vec<Announcer>,
 }
 
@@ -47,6 +51,8 @@ struct Announcer {
     endpoint: EndpointName,
     store: Arc<dyn Store>,
     key: String,
+    /// The version of the handlers at the last finished attempt.
+    attempted: watch::Sender<Option<u64>>,
     contact: Mutex<Contact>,
 }
 
@@ -63,51 +69,55 @@ impl Rollout {
             endpoint: config.name.clone(),
             store: Arc::clone(&config.records.it),
             key: prefix(&config.name) + &host,
+            attempted: watch::Sender::new(None),
             contact: Mutex::new(Contact { announced_at: now, trusted_from: now }),
         };
         Arc::new(Self {
             changes: handlers.changes(),
             handlers,
             announced: AtomicU64::new(u64::MAX),
-            announcing: tokio::sync::Mutex::default(),
             endpoints: endpoints.iter().filter(|config| config.engine.is_shared()).map(announcer).collect(),
         })
     }
 
-    /// Repeats the announcements until the host stops.
+    /// Repeats the announcements until the host stops. Each endpoint has its own loop, so that a silent store delays
+    /// no other.
     pub(crate) async fn keep_announcing(self: Arc<Self>, stop: Stop) {
-        let mut changes = self.changes.clone();
-        while !self.endpoints.is_empty() {
-            self.announce(&self.announcing.lock().await).await;
-            tokio::select! {
-                () = tokio::time::sleep(HEARTBEAT) => {}
-                Ok(()) = changes.changed() => {}
-                () = stop.wait() => return,
+        let repeat = async |announcer: &Announcer| {
+            let mut changes = self.changes.clone();
+            loop {
+                let version = *changes.borrow_and_update();
+                if let Err(error) = announcer.announce(&self.handlers.event_types(&announcer.endpoint)).await {
+                    debug!(endpoint = %announcer.endpoint, %error, "cannot announce this host's event types; retrying");
+                }
+                announcer.attempted.send_replace(Some(version));
+                tokio::select! {
+                    () = sleep(HEARTBEAT) => {}
+                    Ok(()) = changes.changed() => {}
+                }
             }
+        };
+        tokio::select! {
+            _ = join_all(self.endpoints.iter().map(repeat)) => {}
+            () = stop.wait() => {}
         }
     }
 
     /// Call before each run: a new handler may publish a type that only this host claims yet.
-    pub(crate) async fn announce_changes(&self) {
-        let is_current = || self.announced.load(Relaxed) == *self.changes.borrow();
-        if !self.endpoints.is_empty() && !is_current() {
-            let turn = self.announcing.lock().await;
-            if !is_current() {
-                Box::pin(self.announce(&turn)).await;
-            }
+    pub(crate) async fn wait_until_announced(&self) {
+        if self.endpoints.is_empty() {
+            return;
         }
-    }
-
-    /// One endpoint's store must not stop the other endpoints, so a failed announcement waits for the next heartbeat.
-    async fn announce(&self, _turn: &tokio::sync::MutexGuard<'_, ()>) {
         let version = *self.changes.borrow();
-        let announce = async |announcer: &Announcer| {
-            if let Err(error) = announcer.announce(&self.handlers.event_types(&announcer.endpoint)).await {
-                debug!(endpoint = %announcer.endpoint, %error, "cannot announce this host's event types; retrying");
+        if self.announced.load(Relaxed) != version {
+            let attempted = async |announcer: &Announcer| {
+                announcer.attempted.subscribe().wait_for(|attempted| *attempted >= Some(version)).await.is_ok()
+            };
+            if timeout(ANNOUNCE_WAIT, join_all(self.endpoints.iter().map(attempted))).await.is_err() {
+                debug!("a store has not taken this host's event types yet; continuing");
             }
-        };
-        join_all(self.endpoints.iter().map(announce)).await;
-        self.announced.store(version, Relaxed);
+            self.announced.store(version, Relaxed);
+        }
     }
 
     pub(crate) fn has_peers(&self, endpoint: &EndpointName) -> bool {

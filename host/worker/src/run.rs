@@ -119,7 +119,7 @@ impl Run {
             let output = timers::not_run(End::Failed { failure, retry_after: None });
             return Some(Self { output, started_at, transaction: None });
         }
-        endpoint.rollout.announce_changes().await;
+        endpoint.rollout.wait_until_announced().await;
         let speculative = batch.is_some_and(|batch| !batch.is_empty());
         if speculative && !handler.can_run_ahead() {
             return None;

@@ -13,13 +13,14 @@ use sprag_core::{
     ids::SequenceNumber,
     machine,
     outcome::{Failure, kind},
-    run::{StateWrite, UnitOfWork},
+    run::{StateRead, StateWrite, UnitOfWork, Version},
     sql::Statement,
 };
 use sprag_runtime::RunSql as _;
+use sprag_store::Error;
 use tokio::time::Instant;
 
-use crate::{context::ClaimContext, endpoint::Endpoint, sql::Transaction};
+use crate::{context::ClaimContext, dead_letters, endpoint::Endpoint, facts::Facts, sql::Transaction};
 
 /// Errors in a row, each followed by a successful probe, that fail the event.
 const MAX_ERRORS: u32 = 5;
@@ -89,24 +90,31 @@ impl StoreFaults {
 /// Counts an attempt that ended with `error` after `took`. Returns the delay before the next one, if the store works.
 pub(crate) async fn record(
     context: ClaimContext<'_>,
-    message: SequenceNumber,
+    facts: &Facts,
     error: String,
     took: Duration,
 ) -> Option<Duration> {
-    let endpoint = context.endpoint;
+    let (endpoint, arrival) = (context.endpoint, facts.arrival());
+    let is_in_outage = !probe(endpoint).await;
     // A lock that is still held shows that the broker served this host during the attempt.
-    let store_works = probe(endpoint).await && context.claim.renew().await.is_ok();
-    let errors = endpoint.store_faults.update(message, |suspect| {
+    let mut store_works = !is_in_outage && context.claim.renew().await.is_ok();
+    if store_works && dead_letters::is_of_event(arrival) {
+        // The note shows operators the error, and tests the tables that the probe does not write.
+        let note = machine::uncommitted_note(arrival, endpoint.now(), error.clone());
+        store_works = endpoint.config.store.write(&endpoint.config.name, note).await.is_ok();
+    }
+    let errors = endpoint.store_faults.update(facts.provenance.key, |suspect| {
         if suspect.errors == 0 {
             (suspect.counted_since, suspect.has_fast_error) = (Instant::now(), false);
         }
         suspect.errors = if store_works { suspect.errors.saturating_add(1) } else { 0 };
         suspect.has_fast_error |= took < SLOW;
-        (suspect.error, suspect.is_in_outage) = (error, !store_works);
+        (suspect.error, suspect.is_in_outage) = (error, is_in_outage);
         suspect.errors
     });
-    // The jitter keeps messages that failed in one shared transaction from meeting again.
-    store_works.then(|| machine::backoff_delay(&endpoint.rules, errors).mul_f64(1.0 + random() / 4.0))
+    // The verdict needs no long delay. The jitter separates messages that failed in one shared transaction.
+    let step = if errors < MAX_ERRORS { errors } else { 1 };
+    store_works.then(|| machine::backoff_delay(&endpoint.rules, step).mul_f64(1.0 + random() / 4.0))
 }
 
 /// The failure that replaces the next run of a message that has been shown to cause its errors.
@@ -126,6 +134,8 @@ pub(crate) async fn verdict(endpoint: &Endpoint, message: SequenceNumber) -> Opt
         } else {
             return None;
         };
+        // If the failure cannot be committed either, the cause was wider, and the message gets new attempts.
+        (suspect.errors, suspect.outages) = (0, 0);
         let error = suspect.error.replace("the store is not available: ", "");
         Some(Failure::new(kind::STORE_ERROR, format!("{error} ({evidence})")))
     })
@@ -140,6 +150,16 @@ async fn probe(endpoint: &Endpoint) -> bool {
         let (key, value) = (endpoint.config.name.to_string(), Some(filler.take(PROBE_BYTES).collect()));
         let unit = UnitOfWork { writes: vec![StateWrite { key, value, ttl: Some(PROBE_TIME) }], ..Default::default() };
         store.write(&PROBE_NAMESPACE.into(), StoreWrite { unit, ..Default::default() }).await.ok()?;
+        if endpoint.rules.inbox && !store.has_separate_inbox() {
+            // No key has this version, so the store inserts the record and then rolls back.
+            let reads = vec![StateRead::Key { key: "absent".to_owned(), version: Version(-1) }];
+            let unit = UnitOfWork { reads, ..Default::default() };
+            let write = StoreWrite { record: vec!["probe".into()], unit, ..Default::default() };
+            matches!(store.write(&PROBE_NAMESPACE.into(), write).await, Err(Error::StateConflict)).then_some(())?;
+        }
+        if endpoint.config.engine.is_shared() {
+            store.fence(&PROBE_NAMESPACE.into(), &"probe".into()).await.ok()?;
+        }
         store.outbox_size().await.ok()?;
         let Some(database) = endpoint.config.sql.clone() else { return Some(()) };
         let statement = Statement {

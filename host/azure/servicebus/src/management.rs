@@ -91,6 +91,15 @@ impl Management {
         self.client.connected().await?.management(&self.path).await.map(drop)
     }
 
+    /// One request that transfers no message and is not retried. It succeeds with any reply of the broker.
+    pub(crate) async fn probe(&self) -> Result<(), Fault> {
+        let body = map([("from-sequence-number", Value::Long(i64::MAX)), ("message-count", Value::Int(1))]);
+        match self.ask_once("peek-message", body).await {
+            Ok(_) | Err(Fault::Broker { .. }) => Ok(()),
+            Err(fault) => Err(fault),
+        }
+    }
+
     /// Whether a session has a message that can be received. The first one is asked for alone: a page brings the bodies of all that are on it.
     pub(crate) async fn has_active(&self, session: &SessionId, from: SequenceNumber) -> Result<bool, Fault> {
         let Some(first) = self.peek(Some(session), from, 1).await?.pop() else { return Ok(false) };

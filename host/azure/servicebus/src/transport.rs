@@ -376,6 +376,10 @@ impl Transport for ServiceBus {
         Ok(listing::scan(&self.shared, entity, query).await.map_err(|fault| fault.about(entity))?.messages)
     }
 
+    async fn probe(&self, source: &EntityName) -> Result<(), Error> {
+        Management::of(&self.shared.client, source).probe().await.map_err(|fault| fault.about(source))
+    }
+
     fn places(&self, source: &EntityName) -> Vec<Place> {
         let waiting = [Part::Active, Part::Scheduled].map(|part| Place::new(source.clone(), part));
         let parked = self.shared.parking(source).map(|it| Place { is_optional: true, ..Place::new(it, Part::Active) });

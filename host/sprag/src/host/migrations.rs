@@ -124,7 +124,10 @@ impl Target {
     /// Describes the subdirectories that were not read.
     pub(crate) fn skipped(&self) -> impl Iterator<Item = String> {
         let describe = |directory: &PathBuf| {
-            format!("the SQL files in {} are not applied: no store has that name", directory.display())
+            format!(
+                "the SQL files in {} are not applied: the directory is neither a migration nor named after a store",
+                directory.display()
+            )
         };
         self.skipped.iter().map(describe)
     }

@@ -40,7 +40,7 @@ pub struct Upkeep {
     pub staged: Option<(EntityName, i64)>,
     /// The first scheduled message that is due but not yet active, with its sequence number.
     pub overdue: Option<(EntityName, i64)>,
-    /// This host's latest error since its upkeep last moved a message.
+    /// The error of that staged row, or else this host's latest one since its upkeep last moved a message.
     pub error: Option<String>,
     /// That error is from one of the latest rounds.
     pub is_failing: bool,

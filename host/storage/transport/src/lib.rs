@@ -357,6 +357,12 @@ pub trait Transport: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Fails with [`Error::Unavailable`] if the broker does not respond. Any reply, also a refusal, shows that it does.
+    async fn probe(&self, source: &EntityName) -> Result<(), Error> {
+        // Peeking past the last message transfers none.
+        self.peek(source, Part::Active, None, SequenceNumber(i64::MAX), 1).await.map(drop)
+    }
+
     /// `None` unless hosts do the broker's background work.
     async fn upkeep(&self) -> Result<Option<Upkeep>, Error> {
         Ok(None)

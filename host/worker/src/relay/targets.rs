@@ -10,9 +10,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_core::ids::{EntityName, SequenceNumber};
+use sprag_core::ids::EntityName;
 use sprag_store::{Destinations, OutboxRow};
-use sprag_transport::{Error, Part, Transport};
+use sprag_transport::{Error, Transport};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -25,7 +25,7 @@ use crate::sink::{Sink, Sinks};
 /// The time between probes, during an outage and while a batch is slow.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this long, rows are tried again anyway: the probe can fail while sends work, if the source is disabled.
+/// After this long, rows are tried again anyway, in case the probe fails while sends work.
 const MAX_OUTAGE: Duration = Duration::from_secs(300);
 
 /// The endpoints' transport, followed by the sinks.
@@ -154,8 +154,7 @@ impl Target {
     async fn probe(&self) -> Option<String> {
         let result = match &self.sink {
             Some(sink) => sink.probe().await,
-            // Peeking past the last message transfers none.
-            None => self.transport.peek(&self.entity, Part::Active, None, SequenceNumber(i64::MAX), 1).await.map(drop),
+            None => self.transport.probe(&self.entity).await,
         };
         result.err().filter(|error| matches!(error, Error::Unavailable(_))).map(|error| error.to_string())
     }

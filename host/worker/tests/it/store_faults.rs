@@ -114,6 +114,9 @@ const TRIGGERS: &str = "
       RAISE 'bad value' USING ERRCODE = how;
     END $$;
     CREATE FUNCTION check_key() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+      IF TG_NAME = 'late' AND EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid()
+        AND relation = 'sprag_lane'::regclass) THEN RAISE 'a slow trigger would keep the session locked';
+      END IF;
       PERFORM fail(split_part(encode(NEW.key, 'escape'), '-', 2)); RETURN NEW;
     END $$;
     CREATE TABLE note (key bytea);
@@ -163,6 +166,23 @@ async fn any_error_code_at_any_step_fails_only_its_event() {
         assert!(id.ends_with("kill") || text.contains("bad value"), "{id}: {text}");
     }
     world.until_outcomes(&good, Outcome::Completed).await;
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_that_refuses_every_row_fails_no_event() {
+    let world = World::start(Bench::PostgresEngine, Setup::default(), |_, _| End::Done).await;
+    let client = world.database().client().await;
+    let refuse = "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE disk_full; END $$";
+    client.batch_execute(refuse).await.unwrap();
+    for table in ["sprag_inbox", "sprag_history"] {
+        let create = format!("CREATE TRIGGER refuse BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION refuse()");
+        client.batch_execute(&create).await.unwrap();
+        world.send_events("s", &[table]).await;
+        world.until_began(table, 20).await;
+        client.batch_execute(&format!("DROP TRIGGER refuse ON {table}")).await.unwrap();
+        world.until_outcome(table, Outcome::Completed).await;
+    }
     world.end().await;
 }
 

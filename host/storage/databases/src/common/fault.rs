@@ -29,7 +29,7 @@ pub(crate) trait DriverError {
     /// One of several coalesced calls may be the cause, so the others may succeed without it.
     fn is_of_one(&self) -> bool;
 
-    /// An error without values or statements. The details go to the debug log.
+    /// An error without statements. Only an unknown code comes with the server's message; other details go to the debug log.
     fn to_error(&self) -> Error;
 }
 

@@ -79,7 +79,7 @@ async fn what_each_number_means() {
         match store.write(&shop(), record(&["m"])).await {
             Err(Error::Unavailable(text)) => {
                 assert!(text.contains(what) && text.contains(&number.to_string()), "{number}: {text}");
-                assert!(!text.contains("geplant"), "no text of the server's: {text}");
+                assert_eq!(text.contains("geplant"), number == 50_000, "only unknown errors quote the server: {text}");
             }
             other => panic!("{number}: {other:?}"),
         }

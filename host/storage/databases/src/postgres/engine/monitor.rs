@@ -34,10 +34,10 @@ const HEADS: &str = concat!(
      WHERE (SELECT ready_at IS NOT NULL AND head <= m.seq FROM sprag_lane WHERE lane = m.lane) IS NOT TRUE"
 );
 
-/// Staged rows that have failed have their own health check.
+/// A staged row that is too large to read has become a dead letter, and no longer waits.
 const PENDING: &str = concat!(
-    "(SELECT true, entity, id FROM sprag_staged WHERE retry_at IS NULL ORDER BY id LIMIT 1) UNION ALL \
-     (SELECT false, entity, seq FROM sprag_message WHERE part = 1 AND due_at <= ",
+    "(SELECT true, entity, id, error FROM sprag_staged WHERE retry_at IS DISTINCT FROM 9223372036854775807 \
+     ORDER BY id LIMIT 1) UNION ALL (SELECT false, entity, seq, NULL FROM sprag_message WHERE part = 1 AND due_at <= ",
     now!(once),
     " ORDER BY due_at, seq LIMIT 1)"
 );
@@ -86,17 +86,19 @@ fn read_head(row: &Row) -> Result<Head, Fault> {
 pub(super) async fn upkeep(engine: &PostgresEngine) -> Result<Upkeep, Error> {
     let pending = engine.call(|connection| {
         Box::pin(async move {
-            let read = |row: &Row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get(2)?));
-            connection.rows(PENDING, &[]).await?.iter().map(read).collect::<Result<Vec<(bool, i32, i64)>, Fault>>()
+            let read = |row: &Row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get(2)?, row.try_get(3)?));
+            let rows = connection.rows(PENDING, &[]).await?;
+            rows.iter().map(read).collect::<Result<Vec<(bool, i32, i64, Option<String>)>, Fault>>()
         })
     });
     let (pending, catalog) = (pending.await.map_err(transport_error)?, engine.catalog());
     let first = |is_staged| {
-        let &(_, entity, position) = pending.iter().find(|row| row.0 == is_staged)?;
+        let &(_, entity, position, _) = pending.iter().find(|row| row.0 == is_staged)?;
         let name = catalog.by_id(entity).map_or_else(|_| format!("entity {entity}").into(), |it| it.spec.name.clone());
         Some((name, position))
     };
     let (failed_at, error) = engine.0.upkeep_error.0.lock().clone().unzip();
     let is_failing = failed_at.is_some_and(|at| at.elapsed() < RECENT);
+    let error = pending.iter().find_map(|row| row.3.clone()).or(error);
     Ok(Upkeep { staged: first(true), overdue: first(false), error, is_failing })
 }

@@ -88,9 +88,11 @@ impl OpenTransaction for Open {
     async fn leave_role(self: Box<Self>) -> Result<Link, Fault> {
         let (timeout, idle) =
             (self.1.timeout.as_millis(), end_of_idle(self.1.idle_limit, self.1.timeout, Duration::ZERO));
+        // Deferred triggers run here, because COMMIT has no time limit and would keep the session locked meanwhile.
+        let lock_timeout = timeout - timeout / 10;
         let reset = format!(
-            "RESET ROLE; {STORE_PLANNER}; SET LOCAL statement_timeout = {timeout}; \
-             SET LOCAL lock_timeout = 0; SET LOCAL {idle}"
+            "RESET ROLE; SET LOCAL statement_timeout = {timeout}; SET LOCAL lock_timeout = {lock_timeout}; \
+             SET CONSTRAINTS ALL IMMEDIATE; {STORE_PLANNER}; SET LOCAL lock_timeout = 0; SET LOCAL {idle}"
         );
         self.0.connection().batch(&reset).await?;
         Ok(Link::Postgres(Box::new(self.0)))
