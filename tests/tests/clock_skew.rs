@@ -1,5 +1,7 @@
 //! Delays on the PostgreSQL engine when the server's clock, shifted by libfaketime, differs from the host's.
 
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
 use std::{env::consts::ARCH, fs, path::Path};
 
 use serde_json::{Value, json};

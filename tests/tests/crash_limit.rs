@@ -2,6 +2,8 @@
 //!
 //! The handler of a poison message connects to the test, which then kills the host with SIGKILL.
 
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
 use std::{fs, net::TcpListener};
 
 use serde_json::{Value, json};

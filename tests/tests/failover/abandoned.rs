@@ -1,5 +1,7 @@
 //! A host falls silent within a request, where no timeout of the server applies. Another host ends its transaction.
 
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
 use std::time::Duration;
 
 use sprag_core::{

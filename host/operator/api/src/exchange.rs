@@ -86,15 +86,6 @@ pub struct ExportedMessage {
 #[serde(transparent)]
 pub struct RawJson(Box<RawValue>);
 
-impl RawJson {
-    /// Sets a member of an object, such as one header.
-    pub fn insert(&mut self, name: String, value: Json) {
-        let mut members: serde_json::Map<_, _> = serde_json::from_str(self.0.get()).expect("a JSON object");
-        members.insert(name, value);
-        *self = Json::from(members).into();
-    }
-}
-
 impl From<Json> for RawJson {
     fn from(json: Json) -> Self {
         Self(serde_json::value::to_raw_value(&json).expect("a JSON value can be serialized"))

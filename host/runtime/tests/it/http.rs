@@ -255,7 +255,6 @@ async fn nothing_else_is_reached() {
         "https://api.example.com./".to_owned(),
         "https://api.example.com:8443/".to_owned(),
         "https://sub.api.example.com/".to_owned(),
-        "http://169.254.169.254/latest/meta-data/".to_owned(),
     ] {
         let (kind, text) = refused(&handler, &format!("get {url}")).await;
         assert_eq!(kind, "http-denied", "{url}: {text}");

@@ -111,7 +111,7 @@ async fn an_exported_event_is_imported_as_a_new_one(bench: Bench) {
 
     // P31, and files of another shape.
     let mut forged = file.clone();
-    forged.message.headers.insert(property::INBOX_MESSAGE_ID.to_owned(), "m-E1".into());
+    forged.message.headers = serde_json::json!({ property::INBOX_MESSAGE_ID: "m-E1" }).into();
     let mut newer = file.clone();
     newer.sprag_event += 1;
     for (file, said) in [(forged, "reserved"), (newer, "versions up to 1")] {

@@ -1,5 +1,7 @@
 //! An error that one message causes fails its event. An outage fails none and uses up no deliveries.
 
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
 use std::time::Duration;
 
 use sprag_core::{

@@ -1,5 +1,7 @@
 //! Callers that go away, calls that do not end, and connections that break.
 
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
 use std::{sync::Arc, time::Duration};
 
 use sprag_databases::sqlserver::{Options, SqlServerStore};
