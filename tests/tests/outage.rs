@@ -265,7 +265,10 @@ fn a_line_that_is_slow_and_breaks_off_in_the_middle_of_answers() {
     settle_after_outage(&runtime, &client, &host);
     flow::check(&runtime, &client, &host, load.rounds());
     // Other connections may have worked meanwhile.
-    assert!(failures(&host) > 0 || host.log().contains("store error for one message"), "calls that were given up are told");
+    assert!(
+        failures(&host) > 0 || host.log().contains("store error for one message"),
+        "calls that were given up are told"
+    );
     assert_eq!(host.stop(), Some(0));
 }
 

@@ -79,7 +79,8 @@ mod tests {
     #[test]
     fn skew_follows_the_other_clock_but_not_latency() {
         let received = Timestamp(1_000_000);
-        let adjust = |skew, remote, millis| Skew(skew).adjusted(Timestamp(remote), received, Duration::from_millis(millis)).0;
+        let adjust =
+            |skew, remote, millis| Skew(skew).adjusted(Timestamp(remote), received, Duration::from_millis(millis)).0;
         assert_eq!(adjust(0, 995_000, 8_000), 0, "a slow reply from a clock that agrees");
         assert_eq!(adjust(0, 1_600_000, 10), 599_998);
         assert_eq!(adjust(0, 400_000, 10), -599_988);

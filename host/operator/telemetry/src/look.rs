@@ -16,7 +16,10 @@ use prometheus_client::{
     registry::Unit,
 };
 use sprag_api::view;
-use sprag_core::{ids::EndpointName, time::{Skew, Timestamp}};
+use sprag_core::{
+    ids::EndpointName,
+    time::{Skew, Timestamp},
+};
 use sprag_worker::signal::Counters;
 
 use crate::{Sources, meters::Meters};
@@ -138,11 +141,15 @@ impl Looking {
         })?;
         let help = "Age of the endpoint's longest stall, or 0";
         page.gauges("sprag_stall_age", help, Some(Unit::Seconds), |add| {
-            all.iter().try_for_each(|(endpoint, it)| add(&[("endpoint", endpoint.as_str())], it.stalled_seconds.load(Relaxed) as f64))
+            all.iter().try_for_each(|(endpoint, it)| {
+                add(&[("endpoint", endpoint.as_str())], it.stalled_seconds.load(Relaxed) as f64)
+            })
         })?;
         let help = "How far the clock that decides due times is ahead of the host's";
         page.gauges("sprag_clock_skew", help, Some(Unit::Seconds), |add| {
-            all.iter().try_for_each(|(endpoint, it)| add(&[("endpoint", endpoint.as_str())], it.clock_skew.load(Relaxed) as f64 / 1_000.0))
+            all.iter().try_for_each(|(endpoint, it)| {
+                add(&[("endpoint", endpoint.as_str())], it.clock_skew.load(Relaxed) as f64 / 1_000.0)
+            })
         })?;
         let help = "Time since the last complete inbox purge";
         page.gauges("sprag_inbox_purge_lag", help, Some(Unit::Seconds), |add| {

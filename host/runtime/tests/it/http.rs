@@ -229,7 +229,8 @@ async fn requests_have_the_headers_that_strict_servers_require() {
         let earlier = server.got().len();
         said(&handler, input(&command)).await;
         let requests = server.got()[earlier..].join("\n");
-        let values: Vec<_> = requests.lines().filter_map(|line| line.strip_prefix(header)?.strip_prefix(": ")).collect();
+        let values: Vec<_> =
+            requests.lines().filter_map(|line| line.strip_prefix(header)?.strip_prefix(": ")).collect();
         assert_eq!(values, expected, "{command}: {requests}");
     }
     assert!(server.got().last().unwrap().ends_with("\r\n\r\n3\r\nabc\r\n0\r\n\r\n"));

@@ -113,7 +113,9 @@ fn clocks(config: &Config) -> Vec<Finding> {
     };
     let compare = |(name, database): (&String, _)| {
         let (ok, text) = match runtime.block_on(databases::inspect(config, name, database, drop)) {
-            Ok(skew) => describe_skew(skew?).map_or((true, "agrees with this machine's".to_owned()), |text| (false, text)),
+            Ok(skew) => {
+                describe_skew(skew?).map_or((true, "agrees with this machine's".to_owned()), |text| (false, text))
+            }
             Err(problem) => (false, format!("not compared: {}", problem.text())),
         };
         Some(finding(format!("clock {name}"), ok, text))

@@ -13,8 +13,8 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, ClaimFilter, Error, EventOwner, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question,
-    Records, Retention, Sql, StoredOutcome, Try, Versioned, Written,
+    ActionRefused, Answer, ClaimFilter, Error, EventOwner, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries,
+    Question, Records, Retention, Sql, StoredOutcome, Try, Versioned, Written,
     lease::Leases,
     query::{self, Listing, Page},
     race::ActionSnapshot,

@@ -45,7 +45,8 @@ impl ServerCertVerifier for RelaxedVerifier {
             return Ok(ServerCertVerified::assertion());
         };
         let parsed = rustls::server::ParsedCertificate::try_from(certificate)?;
-        match rustls::client::verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all) {
+        match rustls::client::verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all)
+        {
             // `openssl req -x509` marks a self-signed certificate as a CA. webpki has checked its dates by this point.
             Err(rustls::Error::InvalidCertificate(CertificateError::Other(error)))
                 if matches!(error.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))

@@ -21,8 +21,8 @@ use sprag_core::{
 };
 
 use crate::{
-    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question, Records,
-    Retention, Try, Versioned, Written, clock,
+    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question,
+    Records, Retention, Try, Versioned, Written, clock,
     lease::{Leased, Leases},
     query,
     race::ActionSnapshot,

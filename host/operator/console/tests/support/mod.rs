@@ -13,6 +13,7 @@ use serde_json::Value as Json;
 use sprag_api::{
     AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, InboxFilter, Live, Operations, OutboxFilter,
     OutboxResolution, Page, Part, PlaceFilter, PurgeEvents, Result, SessionFilter, SkipSession, TakenBackup,
+    entities::{Entity, EntityDeletion},
     exchange::{ExportedEvent, ExportedFrom, Import, Imported, VERSION},
     record::{LookedAt, Presence, RecordCheck, RecordSkipped, RecordedEnd},
     replay::{EventReplay, ReplayRequest},
@@ -678,12 +679,12 @@ impl Operations for Fake {
         Ok(Listing::whole(Vec::new()))
     }
 
-    async fn entities(&self) -> Result<Listing<sprag_api::entities::Entity>> {
+    async fn entities(&self) -> Result<Listing<Entity>> {
         Ok(Listing::whole(Vec::new()))
     }
 
-    async fn delete_entity(&self, _: &EntityName, dry_run: bool, _: &Caller) -> Result<sprag_api::entities::EntityDeletion> {
-        Ok(sprag_api::entities::EntityDeletion { entities: Vec::new(), dry_run, audit_error: None })
+    async fn delete_entity(&self, _: &EntityName, dry_run: bool, _: &Caller) -> Result<EntityDeletion> {
+        Ok(EntityDeletion { entities: Vec::new(), dry_run, audit_error: None })
     }
 
     async fn health(&self) -> view::Health {

@@ -175,7 +175,8 @@ impl Address {
         if config.get_hosts().is_empty() {
             return Err("the host is missing".to_owned());
         }
-        let (hosts, addresses, ports) = (config.get_hosts().len(), config.get_hostaddrs().len(), config.get_ports().len());
+        let (hosts, addresses, ports) =
+            (config.get_hosts().len(), config.get_hostaddrs().len(), config.get_ports().len());
         if ![0, hosts].contains(&addresses) || ![0, 1, hosts].contains(&ports) {
             return Err("the numbers of hosts, ports and `hostaddr` values do not match".to_owned());
         }

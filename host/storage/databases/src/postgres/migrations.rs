@@ -79,7 +79,7 @@ impl PostgresStore {
     }
 
     /// Applies the first pending migration and returns those that were pending. Each call has its own connections,
-    /// so a file's settings do not reach the next one. `on_wait` is told of waits that have no short limit.
+    /// so a file's settings do not reach the next one. `on_wait` is called for waits that have no short limit.
     pub async fn migrate_next(
         options: &Options,
         migrations: &[Migration],

@@ -49,7 +49,8 @@ pub(crate) async fn claim(
     lease: Duration,
     filter: &ClaimFilter,
 ) -> Result<Vec<Row>, Fault> {
-    let lock = Step { sql: "SELECT pg_advisory_xact_lock($1)", values: vec![Box::new(AdvisoryLock::OutboxClaim.key())] };
+    let lock =
+        Step { sql: "SELECT pg_advisory_xact_lock($1)", values: vec![Box::new(AdvisoryLock::OutboxClaim.key())] };
     let endpoints: Vec<_> = endpoints.iter().map(Text).collect();
     let (max, is_retry) = (i64::from(max), which == Try::Again);
     let (entities, are_included) = filter.destinations.names();

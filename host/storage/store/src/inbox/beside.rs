@@ -50,8 +50,8 @@ use sprag_core::{
 
 use super::Inbox;
 use crate::{
-    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Store, Try, Versioned,
-    Written,
+    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Store, Try,
+    Versioned, Written,
     query::{self, Listing, Page},
     race::ActionSnapshot,
 };

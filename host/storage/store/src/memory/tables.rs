@@ -18,8 +18,8 @@ use sprag_core::{
 };
 
 use crate::{
-    ActionRefused, Answer, ClaimFilter, Error, EventOwner, EventPurge, NewAction, OutboxRow, Question, Retention, StoredOutcome,
-    Try, Versioned, Written,
+    ActionRefused, Answer, ClaimFilter, Error, EventOwner, EventPurge, NewAction, OutboxRow, Question, Retention,
+    StoredOutcome, Try, Versioned, Written,
     query::AuditEntry,
     race::{self, ActionSnapshot, Rivals},
     rules::{self, Facts},
@@ -134,7 +134,12 @@ impl Tables {
         }
     }
 
-    pub(super) fn open_claim(&mut self, name: &EndpointName, session: &SessionId, now: Timestamp) -> crate::OpenedClaim {
+    pub(super) fn open_claim(
+        &mut self,
+        name: &EndpointName,
+        session: &SessionId,
+        now: Timestamp,
+    ) -> crate::OpenedClaim {
         let token = self.next();
         let fences = &mut self.endpoints.entry(name.clone()).or_default().fences;
         let unclosed = fences.get(session).map_or(0, |(.., open)| *open);
@@ -318,7 +323,8 @@ impl Tables {
         for endpoint in self.endpoints.values_mut() {
             room -= endpoint.purge(bodies, outcomes, room);
             room -= drop_some(&mut endpoint.state, room, |_, found| !rules::is_live(found.expires_at, keep.now));
-            room -= drop_some(&mut endpoint.fences, room, |_, (_, at, _)| *at < keep.now.before(rules::FENCE_RETENTION));
+            room -=
+                drop_some(&mut endpoint.fences, room, |_, (_, at, _)| *at < keep.now.before(rules::FENCE_RETENTION));
         }
         let old = self.audit.iter().filter(|(_, (entry, _))| entry.at < audit);
         let old: Vec<i64> = old.map(|(id, _)| *id).take(room as usize).collect();

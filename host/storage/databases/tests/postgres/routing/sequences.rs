@@ -135,7 +135,7 @@ async fn stranded_messages_are_delivered_in_the_order_of_their_arrival() {
     delivered.sort();
     assert_eq!(delivered, ["before stranded after", "orphan"]);
 
-    // A running host finds an idle one in its next cleaning round, which a declaration brings forward.
+    // A running host finds a stranded message in an idle lane at its next cleanup, which declaring entities triggers.
     send(&engine, "idle", "late").await;
     client
         .batch_execute("UPDATE sprag_lane SET head = head + 9, token = NULL, ready_at = NULL WHERE entity = 1")
