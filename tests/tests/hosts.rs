@@ -164,6 +164,14 @@ impl World {
         fs::write(path, text.replace(from, to)).expect("written");
     }
 
+    /// Replaces the ledger on both hosts.
+    fn install_http_handler(&self, gate: &Gate) {
+        for client in 0..2 {
+            fs::copy(guest("test-http"), self.clients[client].handler("ledger")).expect("copied");
+            self.configure(client, "grant = [\"state\"]", &gate.grant());
+        }
+    }
+
     fn execute(&self, sql: &str) {
         flow::execute(&self.runtime, &self.connection, sql);
     }
@@ -478,12 +486,6 @@ fn reruns(world: &World) -> Vec<String> {
     found
 }
 
-/// The run of an event has begun in the host of this folder: its flight recorder has noted it.
-fn has_begun(place: &Place, event: &str) -> bool {
-    let noted = fs::read(place.path().join(".sprag/flight")).unwrap_or_default();
-    noted.windows(event.len()).any(|bytes| bytes == event.as_bytes())
-}
-
 /// `sprag check` looks at namespace and database, and changes nothing there.
 #[test]
 fn a_check_changes_nothing() {
@@ -532,31 +534,24 @@ fn a_broker_that_is_silent_for_a_while() {
 #[test]
 fn a_session_moves_to_the_other_host() {
     for (signal, name, lock) in [(libc::SIGKILL, "killed", LONG_LOCK), (libc::SIGSTOP, "frozen", SHORT_LOCK)] {
-        let world = World::new(lock);
+        let (world, gate) = (World::new(lock), Gate::closed());
+        world.install_http_handler(&gate);
         let first = world.run(0);
-        // The handler waits for this lock when it reads its state.
-        world.execute("BEGIN; LOCK TABLE sprag_state");
-        world.send(0, &["long", "next"].map(|id| Sent { id: id.into(), body: "ok".into() }));
-        until("the run has begun", PATIENCE, || has_begun(&world.clients[0], "long").then_some(()));
+        let get = |id, url| json!({ "id": id, "session": "s", "type": "http", "body": format!("get {url}") });
+        world.broker.send("work", &[get("long", gate.held_url()), get("next", gate.free_url())]);
+        gate.wait_for_request();
         first.signal(signal).expect("it is there");
-        world.execute("COMMIT");
         let second = world.run(1);
-        second.outcome("next", "completed");
-        world.observe_inbox();
+        gate.open();
+        // The handler discards a message after its request.
+        second.outcome("next", "skipped");
+        assert_eq!(second.get("/api/events/long")["outcome"], "skipped", "{name}: in order");
         if signal == libc::SIGSTOP {
             first.signal(libc::SIGCONT).expect("it is there");
             assert_eq!(first.stop(), Some(0), "it lets go of what it has lost");
         }
-        let long = second.get("/api/events/long");
-        assert_eq!(long["outcome"], "completed", "{long}");
         assert_eq!(second.stop(), Some(0));
-        let books = books(&world, BTreeSet::new());
-        let counted = |key: &str| books.state.get(&("work".to_owned(), key.to_owned())).cloned();
-        assert_eq!(counted("event/long").as_deref(), Some("1"), "{name}: it counted once");
-        assert_eq!(counted("log/s0").as_deref(), Some("long\nnext\n"), "{name}: in order");
-        assert_eq!(books.reruns, Vec::<String>::new(), "{name}");
-        let outcomes: BTreeMap<_, _> = books.outcomes;
-        assert_eq!(outcomes.keys().filter(|(endpoint, _)| endpoint == "work").count(), 2);
+        assert_eq!(books(&world, BTreeSet::new()).runs, 2, "{name}: one stored run per message");
     }
 }
 
@@ -565,9 +560,8 @@ fn a_session_moves_to_the_other_host() {
 #[test]
 fn the_database_refuses_the_late_commit_of_a_frozen_host() {
     let (world, gate) = (World::new(LONG_LOCK), Gate::closed());
+    world.install_http_handler(&gate);
     for client in 0..2 {
-        fs::copy(guest("test-http"), world.clients[client].handler("ledger")).expect("copied");
-        world.configure(client, "grant = [\"state\"]", &gate.grant());
         world.configure(client, "inbox = { mode = \"record\" }", "");
     }
     let frozen = world.run(0);
