@@ -7,6 +7,7 @@ mod bank;
 mod clock_skew;
 mod cluster;
 mod compatibility;
+mod console;
 mod crash;
 mod crash_limit;
 mod demo;
