@@ -164,8 +164,10 @@ fn what_the_broker_refused_is_sent_later_or_dropped() {
     until("two are shown", PATIENCE, || poison(2.0));
     let shown = place.sprag(&["outbox"]).done();
     assert!(shown.stdout.contains(&id("s0")) && shown.stdout.contains("tally"), "{shown:?}");
-    place.sprag(&["outbox", "retry", &id("s0")]).done();
+    assert_eq!(host.items("/api/outbox?poison=true").len(), 2);
+    place.sprag(&["outbox", "retry", &id("s0"), "--reason", "reopened"]).done();
     place.sprag(&["outbox", "drop", &id("s1")]).done();
+    assert_eq!(host.items("/api/audit?verb=outbox-retry")[0]["reason"], "reopened");
     until("none is shown", PATIENCE, || poison(0.0));
     settle(&host);
     flow::check_but(&runtime, &client, &host, 8, &[flow::id(1, 4)]);
