@@ -1,5 +1,7 @@
 //! The console's HTTP API on a real host. This file has the client and the sample data that the modules share.
 
+#![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
+
 mod access;
 mod actions;
 mod fields;
