@@ -1,0 +1,60 @@
+//! A send that commits together with a compare-and-set of one state key.
+
+use bytes::Bytes;
+use sprag_core::{
+    effect::StoreWrite,
+    ids::{EndpointName, EntityName},
+    message::Message,
+    run::{StateRead, StateWrite, UnitOfWork, Version},
+};
+use sprag_entities::Prepared;
+use sprag_transport::Error;
+
+use crate::{
+    Engine, capacity,
+    error::Stop,
+    messages,
+    tracking::{self, PreparedWrite},
+};
+
+impl Engine {
+    /// Sends `messages` and sets `key` in one transaction. Returns false, and does neither, unless `key` has `version`.
+    pub async fn send_and_set(
+        &self,
+        entity: &EntityName,
+        messages: Vec<Message>,
+        namespace: EndpointName,
+        (key, version): (&str, Version),
+        value: Bytes,
+    ) -> Result<bool, Error> {
+        let topology = self.shared.topology();
+        let at = topology.position(entity).ok_or_else(|| Error::NoSuchEntity(entity.clone()))?;
+        let spec = &topology.entities[at].spec;
+        spec.check_destination()?;
+        topology.entities[at].touch(self.shared.now());
+        let messages = messages.into_iter().map(Prepared::new).collect::<Result<Vec<_>, _>>()?;
+        messages.iter().try_for_each(|message| self.shared.check_sent(spec, message))?;
+        let unit = UnitOfWork {
+            reads: vec![StateRead::Key { key: key.to_owned(), version }],
+            writes: vec![StateWrite { key: key.to_owned(), value: Some(value), ttl: None }],
+            ..UnitOfWork::default()
+        };
+        let write = PreparedWrite::new(StoreWrite { unit, ..StoreWrite::default() }, false)?;
+        let bytes = write.bytes() + messages.iter().map(Prepared::bytes).sum::<usize>();
+        let written = self.shared.write(bytes, move |tx| {
+            // Everything that can refuse comes before the first write.
+            let standing = tracking::examine(tx, &namespace, &write, false)?;
+            messages::alive(tx, at)?;
+            capacity::check_room(tx, at, messages.iter().map(|message| u64::from(message.size)).sum())?;
+            for message in &messages {
+                tx.send_with_receipt(at, message)?;
+            }
+            tracking::write(tx, &namespace, &write, standing, false)
+        });
+        match written.await {
+            Ok(_) => Ok(true),
+            Err(Stop::Store(sprag_store::Error::StateConflict)) => Ok(false),
+            Err(stop) => Err(stop.into()),
+        }
+    }
+}
