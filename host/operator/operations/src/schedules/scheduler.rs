@@ -1,0 +1,284 @@
+//! Sends the messages of recurring schedules.
+//!
+//! Each schedule has a [`Cursor`] in the engine's shared state. Every host tries to send every time, in a transaction
+//! that also advances the cursor if it is unchanged. A cursor never moves back, so no time is sent twice.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sprag_api::{Error, Result, shared::SharedState, time::Time, view::HealthCheck};
+use sprag_core::{
+    backoff::Backoff,
+    ids::{EndpointName, EntityName},
+    message::Message,
+    run::Version,
+    time::Timestamp,
+};
+use sprag_schedules::{Due, MISSED_AFTER, Schedule};
+use sprag_transport::Transport;
+use sprag_worker::Stop;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+const CURSORS: &str = "schedule/";
+/// The most messages, and about the most bytes, in one transaction of a schedule that is catching up.
+const BATCH: usize = 100;
+const BATCH_BYTES: usize = 1 << 20;
+/// Sleeps use monotonic time, so they are short enough to notice a jump of the wall clock.
+const CLOCK_CHECK: Duration = Duration::from_secs(1);
+const CURSOR_CHECK: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+/// A schedule that this host lacks counts as removed once it is this overdue. A deployment that is rolled back sooner
+/// loses no times.
+const REMOVED_AFTER: Duration = Duration::from_secs(3600);
+const REMOVAL_CHECK: Duration = Duration::from_secs(600);
+
+/// An engine that can send messages and update [`SharedState`] in one transaction.
+#[async_trait]
+pub trait ScheduleEngine: Send + Sync + 'static {
+    /// Returns false, and changes nothing, unless the key has the given version.
+    async fn send_and_set(
+        &self,
+        entity: &EntityName,
+        messages: Vec<Message>,
+        key: (&str, Version),
+        value: Vec<u8>,
+    ) -> std::result::Result<bool, sprag_transport::Error>;
+}
+
+/// The progress of one schedule.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Cursor {
+    /// All times up to this one have been sent or skipped.
+    through: Time,
+    /// The expression and zone of the host that wrote the cursor last, and when they came into use.
+    timetable: String,
+    since: Time,
+    /// That host's next time and endpoints, from which other hosts tell whether the schedule was removed.
+    next: Option<Time>,
+    endpoints: Vec<EndpointName>,
+    is_removed: bool,
+    pub last_sent: Option<Time>,
+    pub skipped: Option<(Time, Time)>,
+}
+
+/// What this host knows about one of its schedules.
+#[derive(Clone, Default)]
+pub(super) struct Status {
+    /// When this host's timetable came into use. During a rollout, the cursor may describe another one.
+    since: Option<Timestamp>,
+    pub error: Option<String>,
+}
+
+impl Status {
+    /// The time after which the schedule continues. `None` until this host has started it.
+    pub(super) fn position(&self, cursor: Option<&Cursor>) -> Option<Timestamp> {
+        Some(self.since?.max(cursor?.through.0))
+    }
+}
+
+pub struct Scheduler {
+    pub(super) schedules: Vec<Schedule>,
+    pub(super) state: SharedState,
+    engine: Arc<dyn ScheduleEngine>,
+    transport: Arc<dyn Transport>,
+    endpoints: Vec<EndpointName>,
+    clock: fn() -> Timestamp,
+    statuses: Mutex<BTreeMap<String, Status>>,
+}
+
+impl Scheduler {
+    /// `state` and `transport` belong to `engine`. `endpoints` are this host's.
+    pub fn new(
+        schedules: Vec<Schedule>,
+        engine: Arc<dyn ScheduleEngine>,
+        state: SharedState,
+        transport: Arc<dyn Transport>,
+        endpoints: Vec<EndpointName>,
+        clock: fn() -> Timestamp,
+    ) -> Self {
+        Self { schedules, state, engine, transport, endpoints, clock, statuses: Mutex::default() }
+    }
+
+    /// Stopping can interrupt a transaction, which is as safe as a crash.
+    pub fn start(self: &Arc<Self>, stop: &Stop) {
+        for index in (0..self.schedules.len()).map(Some).chain([None]) {
+            let (scheduler, stop) = (Arc::clone(self), stop.clone());
+            tokio::spawn(async move {
+                let work = async {
+                    match index {
+                        Some(index) => scheduler.run(&scheduler.schedules[index]).await,
+                        None => scheduler.watch_removals().await,
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = stop.wait() => {}
+                    () = work => {}
+                }
+            });
+        }
+    }
+
+    /// A schedule that cannot send does not affect readiness, because a restart would not help.
+    pub fn checks(&self) -> Vec<HealthCheck> {
+        let check = |schedule: &Schedule| {
+            let reason = self.status(schedule).error;
+            HealthCheck { name: format!("schedule {}", schedule.name), ok: reason.is_none(), needed: false, reason }
+        };
+        self.schedules.iter().map(check).collect()
+    }
+
+    pub(super) fn status(&self, schedule: &Schedule) -> Status {
+        self.statuses.lock().get(&schedule.name).cloned().unwrap_or_default()
+    }
+
+    fn update_status(&self, schedule: &Schedule, update: impl FnOnce(&mut Status)) {
+        update(self.statuses.lock().entry(schedule.name.clone()).or_default());
+    }
+
+    pub(super) async fn cursor(&self, schedule: &Schedule) -> Result<(Option<Cursor>, Version)> {
+        self.state.get(&cursor_key(schedule)).await
+    }
+
+    /// Sends messages of `schedule` and sets `key`, unless another host has changed it.
+    pub(super) async fn commit(
+        &self,
+        schedule: &Schedule,
+        messages: Vec<Message>,
+        (key, version): (&str, Version),
+        value: &(impl Serialize + Sync),
+    ) -> Result<bool> {
+        if messages.is_empty() {
+            return self.state.compare_and_set(key, version, value, None).await;
+        }
+        let value = serde_json::to_vec(value).map_err(|error| Error::Invalid(error.to_string()))?;
+        Ok(self.engine.send_and_set(&schedule.entity, messages, (key, version), value).await?)
+    }
+
+    async fn run(&self, schedule: &Schedule) {
+        let full_batch = (BATCH_BYTES / schedule.body.len().max(1)).clamp(1, BATCH);
+        let (mut backoff, mut batch) = (BACKOFF, full_batch);
+        loop {
+            let result = self.advance(schedule, batch).await;
+            self.report(schedule, result.as_ref().err());
+            match result {
+                Ok(delay) => {
+                    backoff.reset();
+                    batch = full_batch.min(batch * 2);
+                    self.wait(delay).await;
+                }
+                Err(_) => {
+                    // A queue may have room for one message but never for a whole batch.
+                    batch = 1;
+                    sleep(backoff.next_delay()).await;
+                }
+            }
+        }
+    }
+
+    /// Sends up to `batch` due times, and returns the delay until the next one.
+    async fn advance(&self, schedule: &Schedule, batch: usize) -> Result<Duration> {
+        let (stored, version) = self.cursor(schedule).await?;
+        let now = self.state.0.now().await?;
+        let timetable = format!("{} {}", schedule.timetable.expression.as_str(), schedule.timetable.zone.name());
+        // A timetable that is new, changed or added again has no missed times.
+        let continued = stored.as_ref().filter(|it| it.timetable == timetable && !it.is_removed).map(|it| it.since.0);
+        let known = self.status(schedule).since.or(continued);
+        self.update_status(schedule, |status| status.since = known);
+        let since = known.unwrap_or(now);
+        let through = stored.as_ref().map_or(now, |it| it.through.0);
+        let position = since.max(through);
+
+        let Due { skipped, times } = schedule.due(position, now, batch);
+        let reached = times.last().copied().or(skipped.map(|(_, last)| last));
+        let next = schedule.timetable.next_after(reached.unwrap_or(position));
+        let is_registered = stored.is_some() && known.is_some();
+        if reached.is_some() || !is_registered {
+            let cursor = Cursor {
+                through: reached.unwrap_or(through).into(),
+                timetable,
+                since: since.into(),
+                next: next.map(Time),
+                endpoints: self.endpoints.clone(),
+                is_removed: false,
+                last_sent: times.last().copied().map(Time).or(stored.as_ref().and_then(|it| it.last_sent)),
+                skipped: skipped.map(|(first, last)| (Time(first), Time(last))).or(stored.and_then(|it| it.skipped)),
+            };
+            let messages = times.iter().map(|time| schedule.message(*time)).collect();
+            if !self.commit(schedule, messages, (&cursor_key(schedule), version), &cursor).await? {
+                return Ok(Duration::ZERO);
+            }
+            if let Some((first, last)) = skipped {
+                let rule = schedule.missed.name();
+                warn!(schedule = schedule.name, %first, %last, rule, "missed times were skipped");
+            }
+        }
+        self.update_status(schedule, |status| status.since = Some(since));
+        if position.since(now) > MISSED_AFTER {
+            return Err(Error::Conflict(format!(
+                "the engine's clock has gone back, and the schedule has already reached {position}; it continues \
+                 from there, or from now if you rename it"
+            )));
+        }
+        Ok(next.map_or(CURSOR_CHECK, |next| next.since(now).min(CURSOR_CHECK)))
+    }
+
+    /// Waits until `delay` has passed on the monotonic clock or on the engine's.
+    async fn wait(&self, delay: Duration) {
+        let engine_time = || self.transport.clock_skew().apply((self.clock)());
+        let (deadline, due) = (Instant::now() + delay, engine_time().after(delay));
+        while Instant::now() < deadline && engine_time() < due {
+            tokio::time::sleep_until(deadline.min(Instant::now() + CLOCK_CHECK)).await;
+        }
+    }
+
+    /// Logs when a schedule starts and stops failing.
+    fn report(&self, schedule: &Schedule, error: Option<&Error>) {
+        match (self.status(schedule).error, error) {
+            (None, Some(error)) => warn!(schedule = schedule.name, %error, "a schedule cannot send; retrying"),
+            (Some(_), None) => info!(schedule = schedule.name, "the schedule has recovered"),
+            _ => {}
+        }
+        self.update_status(schedule, |status| status.error = error.map(ToString::to_string));
+    }
+
+    async fn watch_removals(&self) {
+        loop {
+            if let Err(error) = self.mark_removed().await {
+                warn!(%error, "cannot check for removed schedules; retrying later");
+            }
+            sleep(REMOVAL_CHECK).await;
+        }
+    }
+
+    /// Only a host that starts later acts on the mark. A running host that still has the schedule ignores it.
+    async fn mark_removed(&self) -> Result<()> {
+        for (name, _) in self.state.list::<serde::de::IgnoredAny>(CURSORS, None).await? {
+            if self.schedules.iter().any(|schedule| schedule.name == name) {
+                continue;
+            }
+            let key = format!("{CURSORS}{name}");
+            let (Some(cursor), version) = self.state.get::<Cursor>(&key).await? else { continue };
+            // Hosts of other endpoints can share the engine, and their schedules are not this host's to judge.
+            let is_ours = cursor.endpoints == self.endpoints
+                || cursor.endpoints.iter().any(|endpoint| self.endpoints.contains(endpoint));
+            let now = self.state.0.now().await?;
+            let is_overdue = cursor.next.is_some_and(|next| now.since(next.0) > REMOVED_AFTER);
+            if is_ours
+                && is_overdue
+                && !cursor.is_removed
+                && self.state.compare_and_set(&key, version, &Cursor { is_removed: true, ..cursor }, None).await?
+            {
+                info!(schedule = name, "the schedule was removed; if it is added again, it will not catch up");
+            }
+        }
+        Ok(())
+    }
+}
+
+fn cursor_key(schedule: &Schedule) -> String {
+    format!("{CURSORS}{}", schedule.name)
+}
