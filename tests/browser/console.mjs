@@ -7,6 +7,7 @@ import { HANG_GUARD, Host, browse } from "./host.mjs";
 import { pages } from "./pages.mjs";
 import { repair } from "./repair.mjs";
 import { safety } from "./safety.mjs";
+import { schedules } from "./schedules.mjs";
 import { stalls } from "./stalls.mjs";
 import { state } from "./state.mjs";
 
@@ -73,5 +74,6 @@ pages(world);
 actions(world);
 repair(world);
 safety(world);
+schedules(world);
 stalls(world);
 state(world);

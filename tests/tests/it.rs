@@ -40,6 +40,7 @@ mod repair;
 mod replay;
 mod saved_input;
 mod scenarios;
+mod schedules;
 mod stalls;
 mod state;
 mod strange_state;

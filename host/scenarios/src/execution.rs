@@ -18,6 +18,7 @@ use crate::{
     file::{Input, Scenario, Step},
     http::FakeServer,
     journal::{Journal, Probe},
+    recurring::Recurring,
     schedule::Schedule,
     simulator::Simulator,
 };
@@ -44,6 +45,7 @@ pub(crate) fn execute(
         project.prepare(&broker).await.map_err(Problem::error)?;
         let mut simulator = Simulator::start(project, registry, broker.clone(), Arc::clone(&probe)).await?;
         check_endpoints(&simulator, scenario)?;
+        simulator.recurring = Recurring::start(project.schedules(), scenario)?;
         seed(&broker, scenario).await?;
         for (number, step) in (1..).zip(&scenario.steps) {
             let result = run_step(&mut simulator, scenario, number, step.get_ref()).await;

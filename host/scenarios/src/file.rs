@@ -34,6 +34,8 @@ pub(crate) type Patterns = Spanned<Vec<Spanned<Json>>>;
 pub(crate) struct Scenario {
     #[serde(default = "all_faults")]
     pub faults: Vec<Fault>,
+    /// The names of the schedules that fire. `None`: all.
+    pub schedules: Option<Vec<Spanned<String>>>,
     #[serde(default)]
     pub given: Given,
     #[serde(default)]
@@ -226,9 +228,6 @@ impl Scenario {
     }
 
     fn validate(&self) -> Result<(), Problem> {
-        if self.steps.iter().all(|step| step.get_ref().send.is_none()) {
-            return Err(Problem::error("the scenario sends nothing; add a [[step]] with `send`").at(1));
-        }
         for stub in &self.http {
             stub.get_ref().validate().map_err(|cause| self.error(stub, cause))?;
         }

@@ -13,6 +13,7 @@ mod handlers;
 mod http;
 mod journal;
 pub mod junit;
+mod recurring;
 mod schedule;
 mod simulator;
 
@@ -35,6 +36,8 @@ pub trait Project: Sync {
     fn registry(&self) -> &Arc<Registry>;
 
     fn tier(&self) -> Option<Tier>;
+
+    fn schedules(&self) -> &[sprag_schedules::Schedule];
 
     /// Creates the queues, topics and tables on an empty engine.
     async fn prepare(&self, engine: &Engine) -> Result<(), String>;

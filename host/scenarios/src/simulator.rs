@@ -22,6 +22,7 @@ use crate::{
     clock, effects,
     handlers::ProbedHandlers,
     journal::Probe,
+    recurring::Recurring,
     schedule::Schedule,
 };
 
@@ -46,6 +47,7 @@ pub(crate) struct Simulator<'a> {
     pub broker: sprag_broker::Engine,
     pub probe: Arc<Probe>,
     pub endpoints: Vec<Endpoint>,
+    pub recurring: Recurring,
     worker: JoinSet<Vec<Left>>,
     stop: (watch::Sender<bool>, Stop),
     claimed: usize,
@@ -61,9 +63,20 @@ impl<'a> Simulator<'a> {
         broker: sprag_broker::Engine,
         probe: Arc<Probe>,
     ) -> Result<Self, Problem> {
-        let (endpoints, worker, ready, held) = Default::default();
-        let mut simulator =
-            Self { project, registry, broker, probe, endpoints, worker, stop: Stop::new(), claimed: 0, ready, held };
+        let (endpoints, recurring, worker, ready, held) = Default::default();
+        let mut simulator = Self {
+            project,
+            registry,
+            broker,
+            probe,
+            endpoints,
+            recurring,
+            worker,
+            stop: Stop::new(),
+            claimed: 0,
+            ready,
+            held,
+        };
         simulator.restart().await?;
         Ok(simulator)
     }
@@ -101,7 +114,8 @@ impl<'a> Simulator<'a> {
     pub(crate) async fn advance(&mut self, duration: Duration) -> Result<(), Problem> {
         let end = clock::now().after(duration);
         loop {
-            let due = self.drain().await?;
+            self.recurring.fire(&self.broker, &self.probe).await?;
+            let due = self.drain().await?.into_iter().chain(self.recurring.next());
             if clock::now() == end {
                 return Ok(());
             }

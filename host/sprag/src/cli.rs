@@ -73,7 +73,7 @@ pub(crate) enum Verb {
     Sessions(SessionsArgs),
     /// List messages waiting in blocked sessions
     Parked(crate::verbs::exchange::ParkedArgs),
-    /// List or cancel scheduled messages
+    /// List or cancel single messages that have a delivery time
     #[command(after_help = "Examples:\n  sprag scheduled --session c1\n  sprag scheduled cancel orders 42")]
     Scheduled(ScheduledArgs),
     /// List, replay or delete dead letters
@@ -90,6 +90,8 @@ pub(crate) enum Verb {
     Endpoints(EndpointsArgs),
     /// List the engine's queues, topics and subscriptions, or delete a removed one
     Entities(crate::verbs::entities::EntitiesArgs),
+    /// List or trigger the recurring schedules of sprag.toml
+    Schedules(crate::verbs::schedules::SchedulesArgs),
     /// Show the audit log
     Audit(AuditArgs),
     /// List, retry or delete unsent outgoing messages

@@ -8,6 +8,7 @@ pub mod exchange;
 pub mod mask;
 pub mod record;
 pub mod replay;
+pub mod schedules;
 pub mod shared;
 pub mod state;
 pub mod time;
@@ -278,7 +279,7 @@ pub trait Live: Send {
 
 /// Everything an operator can see and do.
 #[async_trait]
-pub trait Operations: Send + Sync + 'static {
+pub trait Operations: schedules::Schedules + Send + Sync + 'static {
     /// Newest change first.
     async fn events(&self, filter: EventFilter, page: Page) -> Result<Listing<Event>>;
     /// One event with its history, by event id or message id.

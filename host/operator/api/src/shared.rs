@@ -13,7 +13,7 @@ use sprag_store::Store;
 use crate::{Error, Result};
 
 /// Endpoint names cannot contain control characters, so neither handlers nor the state API can reach these keys.
-const NAMESPACE: &str = "\u{1}cluster";
+pub const NAMESPACE: &str = "\u{1}cluster";
 const PAGE: u32 = 100;
 
 #[derive(Clone)]

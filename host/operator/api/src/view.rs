@@ -712,7 +712,7 @@ pub struct HealthCheck {
     /// (writable), `purge <name>`, `outbox <name>` (poison messages), `handler <name>` (file accepted), `storage` (free
     /// space), `rabbitmq <name>` (publishing), `connector <endpoint>` (consuming from RabbitMQ), `webhook <name>`,
     /// `progress <endpoint>` and `routing` (no stalls), `clock <store>` (no skew), `migrations <store>` (none pending),
-    /// `staged` (rows of `sprag_send` are routed),
+    /// `staged` (rows of `sprag_send` are routed), `schedule <name>` (sending),
     /// `reload`, or `amqp` and `administration` (port in use).
     pub name: String,
     pub ok: bool,

@@ -63,6 +63,7 @@ const FILES: &[File] = files! {
     "pages/live.js" SCRIPT,
     "pages/overview.js" SCRIPT,
     "pages/queues.js" SCRIPT,
+    "pages/schedules.js" SCRIPT,
     "pages/sessions.js" SCRIPT,
     "pages/state.js" SCRIPT,
     "style.css" "text/css; charset=utf-8",

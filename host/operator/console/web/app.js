@@ -9,6 +9,7 @@ import { endpoints, handlers } from "./pages/host.js";
 import { live } from "./pages/live.js";
 import { overview } from "./pages/overview.js";
 import { audit, deadLetters, inbox, outbox, parked, scheduled, waiting } from "./pages/queues.js";
+import { schedules } from "./pages/schedules.js";
 import { groups, sessions } from "./pages/sessions.js";
 import { state } from "./pages/state.js";
 
@@ -27,6 +28,7 @@ const PAGES = [
   { path: "state", title: "State", key: "v", render: state },
   { path: "handlers", title: "Handlers", key: "h", render: handlers, group: "Host" },
   { path: "endpoints", title: "Endpoints", key: "n", render: endpoints },
+  { path: "schedules", title: "Schedules", key: "c", render: schedules },
   { path: "audit", title: "Audit", key: "a", render: audit },
 ];
 const THEME = "sprag-theme";

@@ -19,6 +19,7 @@ mod rates;
 mod record;
 mod replay;
 mod scheduled;
+pub mod schedules;
 mod sessions;
 mod state;
 mod watchdog;
@@ -125,13 +126,14 @@ pub struct Host {
     /// Empty unless a [`Watchdog`] runs.
     report: watchdog::SharedReport,
     entities: Option<Arc<dyn entities::EntityStore>>,
+    scheduler: Option<Arc<schedules::Scheduler>>,
 }
 
 impl Host {
     pub fn new(config: HostConfig) -> Self {
         let stores = once(config.endpoints.iter().map(|endpoint| &endpoint.records));
         let inboxes = once(config.endpoints.iter().map(|endpoint| &endpoint.inbox_at));
-        Self { config, stores, inboxes, cluster: None, report: Default::default(), entities: None }
+        Self { config, stores, inboxes, cluster: None, report: Default::default(), entities: None, scheduler: None }
     }
 
     /// Includes the other hosts in live events and counts.

@@ -16,6 +16,7 @@ mod parse;
 mod rabbitmq;
 mod retry;
 mod sample;
+mod schedule;
 mod schema;
 mod secrets;
 mod servicebus;
@@ -79,6 +80,7 @@ pub(crate) struct Config {
     pub endpoints: Vec<Endpoint>,
     pub handlers: BTreeMap<HandlerName, HandlerConfig>,
     pub webhooks: Vec<Webhook>,
+    pub schedules: Vec<sprag_schedules::Schedule>,
     pub telemetry: Telemetry,
 }
 

@@ -9,7 +9,7 @@ use toml::de::{DeTable, DeValue};
 use super::{
     Config, Finding,
     document::{BAD_VALUE, Document, Node, SYNTAX},
-    endpoint, entities, environment, handler, host, identity, rabbitmq,
+    endpoint, entities, environment, handler, host, identity, rabbitmq, schedule,
     schema::Key,
     servicebus, store, telemetry, tracking,
     validate::validate,
@@ -43,6 +43,8 @@ pub(super) struct File {
     endpoint: Vec<endpoint::EndpointSection>,
     /// Optional settings for the handler with this file name.
     handler: BTreeMap<String, handler::HandlerSection>,
+    /// Send a message at recurring times (docs/schedules.md).
+    schedule: Vec<schedule::ScheduleSection>,
     /// Send notifications to a URL, queue or topic (docs/webhooks.md).
     webhook: Vec<webhook::WebhookSection>,
     /// OTLP export of traces and metrics. Off unless a collector is set here or in OTEL_* variables
@@ -96,6 +98,7 @@ impl File {
             endpoints: Vec::new(),
             handlers: BTreeMap::new(),
             webhooks: Vec::new(),
+            schedules: Vec::new(),
             telemetry: self.telemetry.resolve(&root.get("telemetry")),
         };
         entities::check_names(root, &config);
@@ -122,6 +125,9 @@ impl File {
         for (name, section) in self.handler {
             let handler = section.resolve(&root.get("handler").entry(&name), &name, &config);
             config.handlers.insert(name.into(), handler);
+        }
+        for (node, section) in root.get("schedule").items().iter().zip(self.schedule) {
+            config.schedules.extend(section.resolve(node, &config));
         }
         for (node, section) in root.get("webhook").items().iter().zip(self.webhook).filter(|_| is_online) {
             config.webhooks.extend(section.resolve(node, root, &config));

@@ -28,6 +28,8 @@ pub(crate) fn sample() -> String {
         let header = if section.kind() == Kind::List { format!("[[{path}]]") } else { format!("[{path}]") };
         // These need secrets or other servers.
         let is_enabled = !["oidc", "embedded", "servicebus", "rabbitmq", "store", "webhook"].contains(&section.name);
+        // A copy of the sample should not start to send messages.
+        let is_enabled = is_enabled && section.name != "schedule";
         text += &format!("\n{}{}{header}\n", comment("#", section), if is_enabled { "" } else { "# " });
         let mut keys: Vec<Key> = section.element().keys().collect();
         keys.sort_by_key(|key| !key.is_required);

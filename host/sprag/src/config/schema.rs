@@ -137,7 +137,7 @@ pub(super) enum Kind {
     TextOrTable,
     /// A table whose keys the user chooses.
     Map,
-    /// A map value that its section reads from the TOML tree.
+    /// A value that its section reads from the TOML tree.
     Any,
 }
 
@@ -228,7 +228,7 @@ impl Key {
     pub(super) fn to_toml(self, value: &Value) -> String {
         let parts: Vec<String> = match value {
             Value::Array(items) => items.iter().map(|item| self.element().to_toml(item)).collect(),
-            Value::Object(map) if self.kind() == Kind::Map => {
+            Value::Object(map) if matches!(self.kind(), Kind::Map | Kind::Any) => {
                 let quote = |name: &String| if name.contains('.') { format!("{name:?}") } else { name.clone() };
                 map.iter().map(|(name, value)| format!("{} = {value}", quote(name))).collect()
             }

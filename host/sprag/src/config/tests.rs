@@ -319,6 +319,7 @@ fn the_sample_can_be_used() {
         .replace("# [store.main]", "[store.main]")
         // The kind that has nearly all keys of a store.
         .replace("kind = \"postgres\"", "kind = \"sqlserver\"")
+        .replace("# [[schedule]]", "[[schedule]]")
         .replace("# [[webhook]]", "[[webhook]]")
         .replace("env:SPRAG_WEBHOOK_SECRET", &secret("webhook.txt"))
         .replace("env:SPRAG_OLD_WEBHOOK_SECRET", &secret("webhook.txt"))
@@ -393,7 +394,7 @@ fn the_sample_shows_every_section() {
 fn keys_are_documented_and_their_defaults_and_examples_are_valid() {
     let document = Document { is_offline: true, ..Document::new("", Path::new("."), &[]) };
     for key in all_keys() {
-        assert!(key.schema["description"].is_string() && key.kind() != schema::Kind::Any, "{}", key.name);
+        assert!(key.schema["description"].is_string() && !key.schema["type"].is_null(), "{}", key.name);
         for value in [key.schema.get("default"), key.schema["examples"].get(0)].into_iter().flatten() {
             let text = key.to_toml(value);
             let value = toml::de::DeValue::parse(&text).unwrap().into_inner();

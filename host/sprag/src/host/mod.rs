@@ -21,6 +21,7 @@ pub(crate) mod parts;
 pub(crate) mod rabbitmq;
 mod reload;
 mod say;
+mod schedules;
 mod service;
 mod shared;
 mod storage;
@@ -360,6 +361,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         is_dev: plan.show.is_some(),
     };
     let reloaded = reloader.status.clone();
+    let scheduler = schedules::scheduler(&plan.config, &engine);
     let loaded = Arc::clone(&board);
     let operations = HostConfig {
         endpoints,
@@ -379,6 +381,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         beside: {
             let (engine, hooks, clients) = (engine.clone(), hooks.view(), network.checks());
             let brokers = connectors.health();
+            let scheduler = Arc::clone(&scheduler);
             Arc::new(move || {
                 [
                     engine.embedded().map_or_else(Vec::new, |engine| vec![writes(engine), storage::check(engine)]),
@@ -386,6 +389,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
                     brokers.checks(),
                     loaded.checks(),
                     hooks.checks(),
+                    scheduler.checks(),
                     reloaded.checks(),
                     migration_status.checks(),
                 ]
@@ -398,7 +402,8 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         Some(state) => Some(Cluster::join(state, &operations, entities.names()).await.map_err(shared::unavailable)?),
         None => None,
     };
-    let operations = Arc::new(Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities));
+    let operations = Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities);
+    let operations = Arc::new(operations.with_scheduler(Arc::clone(&scheduler)));
     let watchdog = Watchdog::new(Arc::clone(&operations), worker.running(), plan.config.host.stall_after);
     let stopping = stopped.clone();
     tokio::spawn(watchdog.run(async move { stopping.wait().await }));
@@ -414,6 +419,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let reached = network.reached();
     let network = network.serve(engine.embedded(), &stopped);
     connectors.start(engine.ingress(), &stopped);
+    scheduler.start(&stopped);
     let served = tokio::spawn(console.serve(operations, async move { stopped.wait().await }));
     let in_flight = worker.running();
     let running = tokio::spawn(worker.run(plan.config.host.shutdown_grace));

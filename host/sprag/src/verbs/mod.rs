@@ -16,6 +16,7 @@ mod project;
 pub(crate) mod purge;
 pub(crate) mod replay;
 pub(crate) mod retire;
+pub(crate) mod schedules;
 mod schema;
 mod send;
 mod serve;
@@ -58,6 +59,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::Export(args) => exchange::export(&args),
         Verb::Import(args) => exchange::import(&args),
         Verb::Scheduled(args) => list::scheduled(args),
+        Verb::Schedules(args) => schedules::run(&args),
         Verb::DeadLetters(args) => list::dead_letters(args),
         Verb::Inbox(args) => list::inbox(&args),
         Verb::Handlers(args) => args.command.as_ref().map_or_else(|| list::handlers(&args), retire::run),

@@ -21,6 +21,7 @@ mod commit;
 mod counters;
 mod engine;
 mod error;
+mod guarded_send;
 mod idle;
 mod index;
 mod ingress;

@@ -182,6 +182,10 @@ impl Project for Sandbox {
         self.config.embedded.emulate
     }
 
+    fn schedules(&self) -> &[sprag_schedules::Schedule] {
+        &self.config.schedules
+    }
+
     async fn prepare(&self, engine: &Engine) -> Result<(), String> {
         for target in &self.migrations {
             target.apply_quietly(engine).await.map_err(|failure| {

@@ -3,6 +3,7 @@
 //! Routing uses the cached catalog, so a send is one round trip. The insert verifies the cache and fails with a
 //! conflict if it was stale. Only a route with a size limit is preceded by a read.
 
+mod guarded;
 mod rows;
 mod status;
 
