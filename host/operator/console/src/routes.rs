@@ -9,6 +9,7 @@ mod exchange;
 mod handlers;
 mod listings;
 mod replay;
+mod send;
 mod state;
 mod storage;
 mod tokens;
@@ -135,7 +136,7 @@ impl FromRequestParts<Arc<Shared>> for By {
 
 pub(crate) fn app(shared: Arc<Shared>) -> Router {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
-    let (routes, document) = replay::add(state::add(handlers::add(entities::add(api))))
+    let (routes, document) = replay::add(state::add(handlers::add(entities::add(send::add(api)))))
         .stream::<live::LiveAsked, LiveEvent, _, _>(
             "/live",
             "live",

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, future::Future, time::Duration};
 use axum::{
     Extension, Json,
     extract::State,
-    http::{HeaderMap, StatusCode},
+    http::StatusCode,
     response::{IntoResponse, Response},
 };
 use schemars::JsonSchema;
@@ -14,21 +14,20 @@ use serde_json::{json, value::RawValue};
 use sprag_api::{
     EventAction, EventFilter, GroupAction, OutboxResolution, Page, SkipSession,
     time::Time,
-    view::{Action, AllSent, Copied, Done, EndpointTurned, GroupResult, Replayed, SessionSkip},
+    view::{Action, Copied, Done, EndpointTurned, GroupResult, Replayed, SessionSkip},
 };
 use sprag_core::{
     action::ActionKind,
     ids::{ActionId, EndpointName, EntityName, SequenceNumber, SessionId},
-    message::{Message, Trace, property},
 };
 
-use super::{Answer, Asked, By, Input, MAX_HEADERS, MOST_MESSAGES, Named, Ops, Shared, TextBody, invalid_body, parse};
+use super::{Answer, Asked, By, Input, Named, Ops, Shared};
 use crate::{
     access::Role,
     api::{Api, Nothing, Place},
     idempotency::Unkept,
     problem::{BAD_REQUEST, Problem},
-    wire::{self, NewMessage, reader::MessageReader},
+    wire::{self, NewMessage},
 };
 
 /// Longest that a request waits for an action.
@@ -70,11 +69,6 @@ pub(super) fn add(api: Api) -> Api {
         mend_session,
     )
     .get::<Wait, Action, _, _>("/actions/{number}", "getAction", "Get an action's status", action)
-    .post::<Nothing, SendInput<'_>, AllSent, _, _>(place("/send", "send", "Send messages atomically"), send)
-    .post::<Why, Vec<MessageInput>, AllSent, _, _>(
-        place("/send/{entity}", "sendFile", "Send a JSON array, a CloudEvents batch or JSON Lines atomically"),
-        send_file,
-    )
     .post::<Nothing, CancelInput, Done, _, _>(
         place("/scheduled/cancel", "cancelScheduled", "Cancel a scheduled message or retry"),
         cancel_scheduled,
@@ -112,83 +106,6 @@ pub(super) fn add(api: Api) -> Api {
         },
         purge_inbox,
     )
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct SendInput<'a> {
-    entity: EntityName,
-    reason: Option<String>,
-    #[schemars(with = "Vec<MessageInput>", length(min = 1, max = 1_000))]
-    #[serde(borrow)]
-    messages: Vec<&'a RawValue>,
-}
-
-/// A message, or a CloudEvent in the JSON format.
-#[derive(JsonSchema)]
-#[serde(untagged)]
-#[expect(dead_code, reason = "only its schema is used")]
-enum MessageInput {
-    Message(Box<NewMessage>),
-    CloudEvent { specversion: String, id: String, source: String, r#type: String, data: Option<serde_json::Value> },
-}
-
-async fn send(State(shared): Ops, by: By, headers: HeaderMap, TextBody(text): TextBody) -> Answer<AllSent> {
-    let SendInput { entity, reason, messages } = parse(&text)?;
-    let now = shared.operations.clock_skew(&entity).await.apply(shared.now());
-    let messages = read_batch(messages.into_iter().enumerate().map(|(index, raw)| {
-        let message = NewMessage::from_json(raw).and_then(|message| message.sent_at(now).into_message());
-        message.map_err(|error| format!("message {}: {error}", index + 1))
-    }))?;
-    drop(text);
-    shared.entity_of(&by.access, &entity).await?;
-    Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(reason)).await?))
-}
-
-async fn send_file(
-    State(shared): Ops,
-    Named(entity): Named<EntityName>,
-    Asked(why): Asked<Why>,
-    by: By,
-    headers: HeaderMap,
-    TextBody(text): TextBody,
-) -> Answer<AllSent> {
-    shared.entity_of(&by.access, &entity).await?;
-    let messages = read_file(&text, shared.operations.clock_skew(&entity).await.apply(shared.now()))?;
-    drop(text);
-    Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(why.reason)).await?))
-}
-
-fn read_file(text: &str, now: sprag_core::time::Timestamp) -> Result<Vec<Message>, Problem> {
-    let mut reader = MessageReader::in_memory(text);
-    read_batch(std::iter::from_fn(|| reader.read().transpose()).map(|record| {
-        let record = record?;
-        let message = record.message.and_then(|message| message.sent_at(now).into_message());
-        message.map_err(|error| format!("{}: {error}", record.position))
-    }))
-}
-
-fn read_batch(messages: impl Iterator<Item = Result<Message, String>>) -> Result<Vec<Message>, Problem> {
-    let (mut batch, mut headers) = (Vec::new(), 0);
-    for message in messages.take(MOST_MESSAGES + 1) {
-        let message = message.map_err(invalid_body)?;
-        headers += message.properties.len();
-        if headers > MAX_HEADERS {
-            return Err(invalid_body(format!("more than {MAX_HEADERS} headers in total; send fewer messages at once")));
-        }
-        batch.push(message);
-    }
-    if !(1..=MOST_MESSAGES).contains(&batch.len()) {
-        return Err(invalid_body(format!("a request must contain 1 to {MOST_MESSAGES} messages")));
-    }
-    Ok(batch)
-}
-
-/// The trace context of a request.
-fn trace_of(headers: &HeaderMap) -> Option<Trace> {
-    let text = |name: &str| headers.get(name)?.to_str().ok().map(str::to_owned);
-    let trace = Trace { traceparent: text(property::TRACEPARENT)?, tracestate: text(property::TRACESTATE) };
-    trace.id().is_some().then_some(trace)
 }
 
 #[derive(Deserialize, JsonSchema)]
