@@ -3,7 +3,12 @@
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use sprag_core::{outcome::Outcome, time::Timestamp};
+pub(crate) use sprag_api::args::Moment;
+use sprag_api::{
+    AuditFilter, EventActionRequest, EventFilter, GroupAction, InboxFilter, PeekFilter, PurgeInbox, RepairSession,
+    Scope, SessionFilter, SkipSession, args::moment,
+};
+use sprag_core::time::Timestamp;
 
 use crate::{client::HostArgs, config};
 
@@ -70,7 +75,7 @@ pub(crate) enum Verb {
     Events(EventsArgs),
     /// List sessions and the events that block them
     #[command(after_help = "Example:\n  sprag sessions --blocked")]
-    Sessions(SessionsArgs),
+    Sessions(ListArgs<SessionFilter>),
     /// List messages waiting in blocked sessions
     Parked(crate::verbs::exchange::ParkedArgs),
     /// List or cancel scheduled messages
@@ -81,7 +86,7 @@ pub(crate) enum Verb {
     DeadLetters(DeadLettersArgs),
     /// List deduplication records
     #[command(after_help = "Example:\n  sprag inbox --message order-17")]
-    Inbox(InboxArgs),
+    Inbox(ListArgs<InboxFilter>),
     /// List handlers and their load errors; retire or restore a handler
     #[command(after_help = "Example:\n  sprag handlers --type OrderPlaced")]
     Handlers(HandlersArgs),
@@ -91,7 +96,8 @@ pub(crate) enum Verb {
     /// List the engine's queues, topics and subscriptions, or delete a removed one
     Entities(crate::verbs::entities::EntitiesArgs),
     /// Show the audit log
-    Audit(AuditArgs),
+    #[command(after_help = "Example:\n  sprag audit --endpoint billing --by on-call --since 1d")]
+    Audit(ListArgs<AuditFilter>),
     /// List, retry or delete unsent outgoing messages
     #[command(after_help = "Examples:\n  sprag outbox --poison\n  sprag outbox retry 42")]
     Outbox(OutboxArgs),
@@ -117,7 +123,7 @@ pub(crate) enum Verb {
     Import(crate::verbs::exchange::ImportArgs),
     /// Show queued messages without receiving them
     #[command(after_help = "Examples:\n  sprag peek orders\n  sprag peek shop/billing --subqueue dead-letters")]
-    Peek(PeekArgs),
+    Peek(ListArgs<PeekFilter>),
     /// Delete an endpoint's old deduplication records
     #[command(after_help = "Example:\n  sprag purge-inbox billing --before 30d --yes")]
     PurgeInbox(PurgeInboxArgs),
@@ -388,9 +394,6 @@ pub(crate) struct SendArgs {
 /// How an action is followed.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct FollowArgs {
-    /// Endpoint, if the id exists on more than one
-    #[arg(long)]
-    pub endpoint: Option<String>,
     /// Return as soon as the action is accepted
     #[arg(long)]
     pub no_wait: bool,
@@ -410,21 +413,8 @@ pub(crate) struct GroupArgs {
     /// Act on all failures in these groups, comma-separated (see `sprag events groups`)
     #[arg(long, value_name = "KEY", conflicts_with = "event")]
     pub group: Option<String>,
-    /// With --group: only failures of this session
-    #[arg(long, requires = "group", value_parser = id::parse)]
-    pub session: Option<String>,
-    /// With --group: only failures of the handler version with this digest prefix
-    #[arg(long, requires = "group")]
-    pub digest: Option<String>,
-    /// With --group: only failures since this time, or this long ago (1h)
-    #[arg(long, value_name = "TIME", value_parser = ago, requires = "group")]
-    pub since: Option<Timestamp>,
-    /// With --group: only failures until this time, or this long ago [default: now]
-    #[arg(long, value_name = "TIME", value_parser = ago, requires = "group")]
-    pub until: Option<Timestamp>,
-    /// With --group: list the affected events without changing them
-    #[arg(long, requires = "group")]
-    pub dry_run: bool,
+    #[command(flatten)]
+    pub request: GroupAction,
 }
 
 #[derive(Debug, Args)]
@@ -434,31 +424,22 @@ Examples:
   sprag resubmit order-17 --body @fixed.json
   sprag resubmit order-17 --header tenant=acme --reason 'missing tenant'
   sprag resubmit --group 3f2a9c01d4e5b677 --digest 9c01d4 --dry-run")]
+#[command(mut_arg("group", |group| group.conflicts_with_all(["original", "to", "again"])))]
 pub(crate) struct ResubmitArgs {
     /// Event id or message id
     #[arg(required_unless_present = "group", value_parser = id::parse)]
     pub event: Option<String>,
     /// Replace the body: literal text, @FILE, or - for standard input
-    #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true, conflicts_with = "group")]
+    #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true, conflicts_with_all = ["group", "to"])]
     pub body: Option<String>,
     /// Send the bytes of --body unchanged, whatever their encoding
     #[arg(long, requires = "body")]
     pub binary: bool,
     /// Add or replace an application property; can be repeated
-    #[arg(long = "header", value_name = "K=V", conflicts_with = "group")]
+    #[arg(long = "header", value_name = "K=V", conflicts_with_all = ["group", "to"])]
     pub headers: Vec<String>,
-    /// Use the original message, without the edits of earlier resubmissions
-    #[arg(long, conflicts_with = "group")]
-    pub original: bool,
-    /// Send a copy to another endpoint instead
-    #[arg(long, value_name = "ENDPOINT", conflicts_with_all = ["group", "again", "body", "headers", "original"])]
-    pub to: Option<String>,
-    /// Run a completed or skipped event again, as a new event
-    #[arg(long, conflicts_with = "group")]
-    pub again: bool,
-    /// Reason for the audit log
-    #[arg(long)]
-    pub reason: Option<String>,
+    #[command(flatten)]
+    pub request: EventActionRequest,
     #[command(flatten)]
     pub group: GroupArgs,
     #[command(flatten)]
@@ -475,6 +456,8 @@ pub(crate) struct SkipArgs {
     #[arg(long)]
     pub reason: String,
     #[command(flatten)]
+    pub scope: Scope,
+    #[command(flatten)]
     pub group: GroupArgs,
     #[command(flatten)]
     pub follow: FollowArgs,
@@ -486,12 +469,8 @@ pub(crate) struct SkipSessionArgs {
     /// Session id
     #[arg(value_parser = id::parse)]
     pub session: String,
-    /// Reason for the audit log
-    #[arg(long)]
-    pub reason: String,
-    /// Count the affected messages without changing them
-    #[arg(long)]
-    pub dry_run: bool,
+    #[command(flatten)]
+    pub request: SkipSession,
     #[command(flatten)]
     pub follow: FollowArgs,
 }
@@ -502,9 +481,8 @@ pub(crate) struct MendSessionArgs {
     /// Session id
     #[arg(value_parser = id::parse)]
     pub session: String,
-    /// Reason for the audit log
-    #[arg(long)]
-    pub reason: String,
+    #[command(flatten)]
+    pub request: RepairSession,
     #[command(flatten)]
     pub follow: FollowArgs,
 }
@@ -532,55 +510,18 @@ pub(crate) struct HandoffEndArgs {
     #[arg(long)]
     pub reason: Option<String>,
     #[command(flatten)]
-    pub follow: FollowArgs,
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub(crate) enum PartArg {
-    Active,
-    Scheduled,
-    Parked,
-    DeadLetters,
-}
-
-impl From<PartArg> for sprag_api::Part {
-    fn from(part: PartArg) -> Self {
-        match part {
-            PartArg::Active => Self::Active,
-            PartArg::Scheduled => Self::Scheduled,
-            PartArg::Parked => Self::Parked,
-            PartArg::DeadLetters => Self::DeadLetters,
-        }
-    }
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct PeekArgs {
-    /// Queue or topic/subscription
-    pub entity: String,
-    /// Subqueue to read
-    #[arg(long = "subqueue", alias = "part", value_name = "SUBQUEUE", value_enum, default_value = "active")]
-    pub part: PartArg,
-    /// Filter by session
-    #[arg(long, value_parser = id::parse)]
-    pub session: Option<String>,
+    pub scope: Scope,
     #[command(flatten)]
-    pub page: PagedArgs,
+    pub follow: FollowArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PurgeInboxArgs {
-    /// Endpoint
-    pub endpoint: String,
-    /// Delete records older than this time or age (7d)
-    #[arg(long, value_name = "TIME", value_parser = ago)]
-    pub before: Timestamp,
+    #[command(flatten)]
+    pub request: PurgeInbox,
     /// Confirm. Duplicates of purged messages will be processed again
     #[arg(long)]
     pub yes: bool,
-    /// Reason for the audit log
-    #[arg(long)]
-    pub reason: Option<String>,
     #[command(flatten)]
     pub host: HostArgs,
 }
@@ -595,7 +536,7 @@ pub(crate) struct TailArgs {
     #[arg(long, conflicts_with_all = ["session", "event_type", "outcome", "since", "until", "id", "error", "group", "digest"])]
     pub signals: bool,
     #[command(flatten)]
-    pub filter: EventFilterArgs,
+    pub filter: EventFilter,
     #[command(flatten)]
     pub plain: PlainArgs,
 }
@@ -626,42 +567,10 @@ pub(crate) struct DoctorArgs {
     pub host: HostArgs,
 }
 
-fn outcome(text: &str) -> Result<Outcome, String> {
-    Outcome::from_name(text).ok_or_else(|| {
-        let names = Outcome::ALL.map(Outcome::name);
-        match config::nearest(text, names.into_iter()) {
-            Some(near) => format!("did you mean {near}?"),
-            None => format!("expected one of {}", names.join(", ")),
-        }
-    })
-}
-
 /// Wall time now, for what is asked of a host.
 pub(crate) fn now() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
-}
-
-pub(crate) fn ago(text: &str) -> Result<Timestamp, String> {
-    Ok(match moment(text)? {
-        Moment::Absolute(time) => time,
-        Moment::Relative(duration) => now().before(duration),
-    })
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Moment {
-    Absolute(Timestamp),
-    Relative(Duration),
-}
-
-fn moment(text: &str) -> Result<Moment, String> {
-    if text.trim_start().trim_start_matches('-').contains(['-', '/']) {
-        return text.parse::<sprag_api::time::Time>().map(|time| Moment::Absolute(time.0));
-    }
-    let duration = config::parse_duration(text)
-        .map_err(|error| format!("{error}. A time such as 2026-11-29T12:00:00Z is also accepted"))?;
-    Ok(Moment::Relative(duration))
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! Speaks to a running host over its API.
 
 use std::{
+    collections::BTreeMap,
     io::{self, BufRead as _, BufReader},
     path::PathBuf,
     time::Duration,
 };
 
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
 use sprag_console::{AUDIT_ERROR, problem::Problem};
 
 use crate::{
@@ -165,6 +167,16 @@ impl Client {
         self.answer(request.send_json(body))
     }
 
+    /// Gets `path` with the request's fields as the query.
+    pub(crate) fn fetch<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T, Failure> {
+        self.get(&with_query(path, request), &[])
+    }
+
+    /// Posts the request's fields as a JSON object.
+    pub(crate) fn submit<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T, Failure> {
+        self.post(path, &[], &set_fields(request))
+    }
+
     /// Posts a body that may be large, and waits for the response however long it takes.
     pub(crate) fn upload<T: DeserializeOwned>(
         &self,
@@ -242,6 +254,25 @@ impl Client {
     }
 }
 
+/// A request's fields, without those that are null, false or empty. These are the defaults, and an older host would
+/// reject a field that it does not know. Raw values keep a message's JSON exactly as it was written.
+pub(crate) fn set_fields(request: &impl Serialize) -> BTreeMap<String, Box<RawValue>> {
+    let json = serde_json::to_string(request).and_then(|text| serde_json::from_str(&text));
+    let mut fields: BTreeMap<String, Box<RawValue>> = json.expect("a request is a JSON object");
+    fields.retain(|_, value| !matches!(value.get(), "null" | "false" | "[]" | "{}"));
+    fields
+}
+
+/// The path with the request's fields as its query.
+pub(crate) fn with_query(path: &str, request: &impl Serialize) -> String {
+    let mut url = path.to_owned();
+    for (index, (name, value)) in set_fields(request).iter().enumerate() {
+        let text = serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned());
+        url += &format!("{}{name}={}", if index == 0 { '?' } else { '&' }, encode(&text));
+    }
+    url
+}
+
 fn url(host: &str) -> String {
     let host = host.trim().trim_end_matches('/');
     if host.contains("://") { host.to_owned() } else { format!("http://{host}") }
@@ -262,4 +293,29 @@ pub(crate) fn encode(text: &str) -> String {
         }
         encoded
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::cli::{Cli, Verb};
+
+    fn parse(line: &str) -> Verb {
+        Cli::try_parse_from(line.split(' ')).unwrap().verb
+    }
+
+    #[test]
+    fn only_the_given_arguments_are_sent() {
+        let Verb::Events(events) = parse("sprag events --type false --outcome failed,handoff --id a&b") else {
+            panic!()
+        };
+        assert_eq!(
+            with_query("events", &events.list.query),
+            "events?id=a%26b&limit=100&outcome=failed%2Chandoff&type=false"
+        );
+        let Verb::Resubmit(resubmit) = parse("sprag resubmit e1 --again") else { panic!() };
+        assert_eq!(serde_json::to_string(&set_fields(&resubmit.request)).unwrap(), r#"{"again":true}"#);
+    }
 }

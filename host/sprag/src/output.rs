@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 
 use anstyle::{AnsiColor, Style};
 use serde::Serialize;
+pub(crate) use sprag_api::args::is_control;
 use sprag_api::{time::Time, view::Listing};
 use sprag_core::{
     excerpt::{MAX_ERROR_BYTES, excerpt},
@@ -138,11 +139,6 @@ pub(crate) fn one_line(text: &str) -> String {
 /// The same for text of several lines: line breaks stay.
 pub(crate) fn safe(text: &str) -> String {
     text.replace("\r\n", "\n").replace(|c| is_control(c) && c != '\n' && c != '\t', "\u{fffd}")
-}
-
-/// Control characters, and invisible characters that break or reorder a line.
-pub(crate) fn is_control(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{200b}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
 }
 
 /// Escapes the control characters that JSON allows unescaped. The value stays the same.

@@ -27,7 +27,7 @@ fn usage_is_exit_2_and_help_has_examples() {
     let help = sprag(folder.path(), &["send", "--help"]);
     assert!(help.exit == 0 && help.out.contains("Examples:"), "{help:?}");
     let outcome = sprag(folder.path(), &["events", "--outcome", "compleet"]);
-    assert!(outcome.exit == 2 && outcome.err.contains("did you mean completed?"), "{outcome:?}");
+    assert!(outcome.exit == 2 && outcome.err.contains("a similar value exists: 'completed'"), "{outcome:?}");
 }
 
 #[test]

@@ -1,8 +1,35 @@
 //! The queues, topics and subscriptions that a host's engine holds.
 
+use async_trait::async_trait;
+use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_core::ids::EntityName;
+
+use crate::{Caller, Result, args::parse_id, view::Listing};
+
+#[async_trait]
+pub trait Entities {
+    async fn entities(&self) -> Result<Listing<Entity>>;
+    /// Deletes an entity that no running host declares, with its messages; a topic also with its subscriptions.
+    async fn delete_entity(&self, request: DeleteEntity, caller: &Caller) -> Result<EntityDeletion>;
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "DeleteEntityInput")]
+pub struct DeleteEntity {
+    /// A queue, a topic or TOPIC/SUBSCRIPTION.
+    #[arg(value_parser = parse_id::<EntityName>)]
+    pub entity: EntityName,
+    /// Only report what would be deleted.
+    #[serde(default)]
+    #[arg(skip)]
+    pub dry_run: bool,
+    /// Reason for the audit log.
+    #[arg(long)]
+    pub reason: Option<String>,
+}
 
 /// A queue, topic or subscription in the host's engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

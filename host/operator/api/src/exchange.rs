@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use async_trait::async_trait;
+use clap::Args;
 use schemars::JsonSchema;
 use serde::{
     Deserialize, Deserializer, Serialize,
@@ -10,6 +12,7 @@ use serde::{
 use serde_json::{Value as Json, json, value::RawValue};
 
 use super::{
+    Caller,
     time::{self, Time},
     view::{base64, base64_decode},
 };
@@ -159,15 +162,38 @@ impl From<serde_json::Error> for ImportError {
     }
 }
 
-/// What is to be imported, and where to.
-#[derive(Debug, Clone, PartialEq)]
+#[async_trait]
+pub trait Exchange {
+    async fn export(&self, event: &str, request: Export, caller: &Caller) -> crate::Result<ExportedEvent>;
+    /// Sends an exported message to an endpoint's source.
+    async fn import(&self, request: Import, caller: &Caller) -> crate::Result<Imported>;
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ExportInput")]
+pub struct Export {
+    /// Endpoint, if the id exists on more than one.
+    #[arg(long)]
+    pub endpoint: Option<EndpointName>,
+    /// Include masked values. Requires the owner role, and is audited.
+    #[serde(default)]
+    #[arg(long)]
+    pub unmasked: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ImportInput")]
 pub struct Import {
     pub file: ExportedEvent,
-    /// None: the endpoint that it was exported from.
+    /// Destination endpoint. Default: the original endpoint.
     pub to: Option<EndpointName>,
-    /// Under its own ids, so that an inbox that knows them takes it for a duplicate. Else as a new event that names the original as its cause.
+    /// Keep the original ids, so that deduplication applies.
+    #[serde(default)]
     pub keep_id: bool,
-    /// The only endpoint that the caller sees; None: all. The history of another one's event does not tell of the import.
+    /// The endpoint to which the caller is restricted. The import is not noted in the history of another's event.
+    #[serde(skip)]
     pub only: Option<EndpointName>,
 }
 

@@ -4,14 +4,36 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
+use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Part, time::Time, view::Event};
+use super::{Caller, Part, Result, time::Time, view::Event};
 use sprag_core::{
-    ids::{EntityName, MessageId, SequenceNumber},
+    ids::{EndpointName, EntityName, MessageId, SequenceNumber},
     outcome::Outcome,
 };
+
+#[async_trait]
+pub trait Records {
+    /// Reports what is recorded of a deferred event, and whether the broker has its message. Changes nothing.
+    async fn check_record(&self, event: &str, endpoint: Option<&EndpointName>) -> Result<RecordCheck>;
+    /// Repeats the check, and marks the event as skipped if its message is missing. A concurrent write wins.
+    async fn skip_record(&self, event: &str, request: SkipRecord, caller: &Caller) -> Result<RecordSkipped>;
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "SkipInput")]
+pub struct SkipRecord {
+    /// Endpoint, if the id exists on more than one.
+    #[arg(long)]
+    pub endpoint: Option<EndpointName>,
+    /// Reason for the audit log.
+    #[arg(long)]
+    pub reason: String,
+}
 
 /// Messages that are looked at in one place.
 pub const MOST_LOOKED_AT: usize = 2_000;

@@ -1,22 +1,52 @@
 //! Replays of recorded attempts, which commit nothing.
 
+use async_trait::async_trait;
 use bytes::Bytes;
+use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_core::ids::{EndpointName, EventId, EventType};
 
-use crate::{EventFilter, Page};
+use crate::{Caller, Result, args::parse_id, view::Listing};
 
-#[derive(Debug, Clone, Default)]
+#[async_trait]
+pub trait Replays {
+    /// Replays on `component`, which is audited, or else on the deployed version.
+    async fn replay(
+        &self,
+        request: ReplayRequest,
+        component: Option<Bytes>,
+        caller: &Caller,
+    ) -> Result<Listing<EventReplay>>;
+}
+
+/// One event, or the most recently changed events that match the filters.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ReplaySelection")]
 pub struct ReplayRequest {
-    /// An event id or message id. `None`: a page of the events that match the filter.
+    /// Event id or message id.
+    #[arg(value_parser = parse_id::<String>)]
     pub event: Option<String>,
-    pub filter: EventFilter,
-    pub page: Page,
-    /// `None`: the deployed version.
-    pub component: Option<Bytes>,
-    /// Read the endpoint's current state instead of the recorded values, as a resubmission would.
+    /// Replay the failures in this group (see `sprag events groups`).
+    #[arg(long, value_name = "KEY", conflicts_with = "event")]
+    pub group: Option<String>,
+    /// Filter by endpoint.
+    #[arg(long)]
+    pub endpoint: Option<EndpointName>,
+    /// Filter by event type.
+    #[serde(rename = "type")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = parse_id::<EventType>, conflicts_with = "event")]
+    pub event_type: Option<EventType>,
+    /// Read the current state instead of the recorded values, as a resubmission would.
+    #[serde(default)]
+    #[arg(long)]
     pub current_state: bool,
+    #[arg(skip)]
+    pub after: Option<String>,
+    #[schemars(range(min = 1, max = 1_000))]
+    #[arg(skip)]
+    pub limit: Option<u32>,
 }
 
 /// The replay of one event's last recorded attempt.

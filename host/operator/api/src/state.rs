@@ -2,18 +2,96 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
+use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_core::ids::EndpointName;
 
-use crate::time::Time;
+use crate::{
+    Caller, Page, Result,
+    args::parse_id,
+    time::Time,
+    view::{Done, Listing},
+};
 
-#[derive(Debug, Clone, Default)]
+#[async_trait]
+pub trait HandlerState {
+    /// Sorted by endpoint, then by key.
+    async fn list_state(&self, filter: StateFilter, page: Page) -> Result<Listing<StateEntry>>;
+    async fn get_state(&self, request: GetState, caller: &Caller) -> Result<StateValue>;
+    async fn update_state(&self, update: StateUpdate, caller: &Caller) -> Result<Done>;
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
 pub struct StateFilter {
+    /// Filter by endpoint.
+    #[arg(long)]
     pub endpoint: Option<EndpointName>,
-    /// Timers are listed only if this starts with `$sprag`.
-    pub prefix: String,
+    /// Key prefix. Pending timers are listed only under `$sprag/timer/`.
+    #[arg(long, value_parser = parse_id::<String>, help = "Filter by key prefix")]
+    pub prefix: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct GetState {
+    /// Key.
+    #[arg(value_parser = parse_id::<String>)]
+    pub key: String,
+    /// Endpoint. Optional if the host has only one, or only one has this key.
+    #[arg(long)]
+    pub endpoint: Option<EndpointName>,
+    /// Include masked values. Requires the owner role, and is audited.
+    #[serde(default)]
+    #[arg(long)]
+    pub unmasked: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "SetStateInput")]
+pub struct SetState {
+    /// Key.
+    #[arg(value_parser = parse_id::<String>)]
+    pub key: String,
+    /// Endpoint. Optional if the host has only one, or only one has this key.
+    #[arg(long)]
+    pub endpoint: Option<EndpointName>,
+    /// The version that you read, or 0 to create the key. Any other current version is a conflict.
+    #[arg(skip)]
+    pub version: i64,
+    /// The value as text. Give either this or `value_base64`.
+    #[arg(skip)]
+    pub value: Option<String>,
+    #[arg(skip)]
+    pub value_base64: Option<String>,
+    /// Time to live, such as `1h`, or `none` to remove the expiry. By default, the expiry is kept.
+    #[arg(long, value_name = "DURATION")]
+    pub ttl: Option<String>,
+    /// Reason for the audit log.
+    #[arg(long)]
+    pub reason: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "DeleteStateInput")]
+pub struct DeleteState {
+    /// Key.
+    #[arg(value_parser = parse_id::<String>)]
+    pub key: String,
+    /// Endpoint. Optional if the host has only one, or only one has this key.
+    #[arg(long)]
+    pub endpoint: Option<EndpointName>,
+    /// The version that you read. Any other current version is a conflict.
+    #[arg(skip)]
+    pub version: i64,
+    /// Reason for the audit log.
+    #[arg(long)]
+    pub reason: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -23,7 +101,7 @@ pub struct StateKey {
     pub key: String,
 }
 
-/// A write that takes effect only while the key has `version`.
+/// A decoded [`SetState`] or [`DeleteState`]. It takes effect only while the key has `version`.
 #[derive(Debug, Clone)]
 pub struct StateUpdate {
     pub key: StateKey,

@@ -8,7 +8,6 @@
 mod access;
 mod api;
 mod body;
-pub mod duration;
 mod gate;
 mod idempotency;
 mod limit;
@@ -31,6 +30,7 @@ use std::{
 
 pub use access::{Access, NewToken, Revoked, Role, TokenLine};
 use access::{Tokens, shared::TokenStore};
+pub use sprag_api::duration;
 use sprag_api::{Operations, shared::SharedState};
 use sprag_core::time::Timestamp;
 use tokio::{net::TcpListener, sync::watch};

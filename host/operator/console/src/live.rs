@@ -14,9 +14,7 @@ use axum::{
         sse::{Event, KeepAlive},
     },
 };
-use schemars::JsonSchema;
-use serde::Deserialize;
-use sprag_api::{Live, view::LiveEvent};
+use sprag_api::{Live, Scope, view::LiveEvent};
 use sprag_core::ids::EndpointName;
 use tokio::{
     sync::watch,
@@ -31,16 +29,10 @@ use crate::{
 
 const KEPT_ALIVE: Duration = Duration::from_secs(15);
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct LiveAsked {
-    endpoint: Option<EndpointName>,
-}
-
 pub(crate) async fn live(
     State(shared): State<Arc<Shared>>,
     Extension(access): Extension<Access>,
-    Asked(asked): Asked<LiveAsked>,
+    Asked(asked): Asked<Scope>,
 ) -> Result<impl IntoResponse, Problem> {
     let only = access.only(asked.endpoint)?;
     let (tokens, live, stopped) = (Arc::clone(&shared.tokens), shared.operations.live(), shared.stopped());

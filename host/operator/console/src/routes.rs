@@ -8,6 +8,7 @@ mod entities;
 mod exchange;
 mod handlers;
 mod listings;
+mod paging;
 mod replay;
 mod send;
 mod state;
@@ -137,7 +138,7 @@ impl FromRequestParts<Arc<Shared>> for By {
 pub(crate) fn app(shared: Arc<Shared>) -> Router {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
     let (routes, document) = replay::add(state::add(handlers::add(entities::add(send::add(api)))))
-        .stream::<live::LiveAsked, LiveEvent, _, _>(
+        .stream::<sprag_api::Scope, LiveEvent, _, _>(
             "/live",
             "live",
             "Stream LiveEvent objects as server-sent events",

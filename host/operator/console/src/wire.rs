@@ -6,9 +6,11 @@ mod utf8;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use serde::{Deserialize, Serialize, de::Error as _};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, value::RawValue};
+pub(crate) use sprag_api::headers::read_headers;
 use sprag_api::{
+    headers::{not_a_scalar, read_header},
     time::Time,
     view::{base64, base64_decode},
 };
@@ -209,29 +211,6 @@ fn decode_base64_in_place(text: String) -> Option<Vec<u8>> {
     }
     bytes.truncate(written);
     Some(bytes)
-}
-
-fn not_a_scalar(name: &str) -> String {
-    format!("header {:?} is a list or an object; use a string, number or boolean", excerpt(name, 200))
-}
-
-/// Reads one header's value, unless it is a list or an object or takes the running total `bytes` over the limit.
-fn read_header(name: &str, raw: &RawValue, bytes: &mut usize) -> serde_json::Result<Json> {
-    if raw.get().starts_with(['[', '{']) {
-        return Err(serde_json::Error::custom(not_a_scalar(name)));
-    }
-    *bytes += name.len() + raw.get().len();
-    limits::check_metadata(*bytes).map_err(serde_json::Error::custom)?;
-    json::from_member(name, raw)
-}
-
-pub(crate) fn read_headers<'de, D: serde::Deserializer<'de>>(input: D) -> Result<BTreeMap<String, Json>, D::Error> {
-    // .NET, Go and PowerShell write an unset dictionary as null.
-    let Some(object) = Option::<&RawValue>::deserialize(input)? else { return Ok(BTreeMap::new()) };
-    let mut bytes = 0;
-    let read = |(name, raw): (String, _)| read_header(&name, raw, &mut bytes).map(|value| (name, value));
-    let headers = json::unique_members(object, |_| None).and_then(|members| members.into_iter().map(read).collect());
-    headers.map_err(|error| D::Error::custom(json::cause(&error)))
 }
 
 #[cfg(test)]

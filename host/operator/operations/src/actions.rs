@@ -7,7 +7,8 @@ use std::{
     time::Duration,
 };
 
-use sprag_api::{Caller, Error, EventAction, EventFilter, GroupAction, Result, view};
+use async_trait::async_trait;
+use sprag_api::{Actions, Caller, Error, EventAction, GroupAction, Result, view};
 use sprag_core::{
     action::ActionKind,
     backoff::Backoff,
@@ -110,34 +111,177 @@ fn reason_of(wish: &EventAction) -> Option<String> {
     })
 }
 
-pub(super) async fn act(host: &Host, wish: EventAction, caller: &Caller) -> Result<view::Action> {
-    if wish.kind == ActionKind::Skip {
-        needs_reason("skipping an event", wish.reason.as_deref())?;
-    }
-    refuse_other_event(&wish.headers)?;
-    let snapshots = Snapshots::take(host, wish.endpoint.as_ref()).await?;
-    let (index, row) = listings::find(host, &wish.event, wish.endpoint.as_ref()).await?;
-    let endpoint = host.endpoint(&row.endpoint)?;
-    // A repeated request is answered like the first, whatever has become of the event since.
-    if let Some(key) = idempotency_key(wish.kind, endpoint, &row.outcome.event_id, caller)
-        && let Some(first) = endpoint.store.action_of_key(&key).await?
-    {
-        return action(host, ActionId(host.public_id(index, first.0)), Duration::ZERO).await;
-    }
-    let guard = snapshots.at(host, endpoint)?;
-    guard.check_event(&row).await?;
-    guard.check_seen(&row, wish.seen_attempts).await?;
-    match check_state(wish.kind, &row, wish.again) {
-        Err(Error::Conflict(_)) if ends_a_stuck_block(endpoint, wish.kind, &row).await? => {
-            guard.check_unblocking(&row).await?
+#[async_trait]
+impl Actions for Host {
+    async fn act(&self, wish: EventAction, caller: &Caller) -> Result<view::Action> {
+        if wish.kind == ActionKind::Skip {
+            needs_reason("skipping an event", wish.reason.as_deref())?;
         }
-        Err(Error::Conflict(text)) => return Err(Error::Conflict(text + &guard.last_on_event(&row).await?)),
-        checked => checked?,
+        refuse_other_event(&wish.headers)?;
+        let snapshots = Snapshots::take(self, wish.endpoint.as_ref()).await?;
+        let (index, row) = listings::find(self, &wish.event, wish.endpoint.as_ref()).await?;
+        let endpoint = self.endpoint(&row.endpoint)?;
+        // A repeated request is answered like the first, whatever has become of the event since.
+        if let Some(key) = idempotency_key(wish.kind, endpoint, &row.outcome.event_id, caller)
+            && let Some(first) = endpoint.store.action_of_key(&key).await?
+        {
+            return self.action(ActionId(self.public_id(index, first.0)), Duration::ZERO).await;
+        }
+        let guard = snapshots.at(self, endpoint)?;
+        guard.check_event(&row).await?;
+        guard.check_seen(&row, wish.seen_attempts).await?;
+        match check_state(wish.kind, &row, wish.again) {
+            Err(Error::Conflict(_)) if ends_a_stuck_block(endpoint, wish.kind, &row).await? => {
+                guard.check_unblocking(&row).await?
+            }
+            Err(Error::Conflict(text)) => return Err(Error::Conflict(text + &guard.last_on_event(&row).await?)),
+            checked => checked?,
+        }
+        let new = new_action(self, index, &guard, &row, &wish, caller).await?;
+        let target = row.outcome.event_id.to_string();
+        let entry = self.audit_entry(Some(&endpoint.name), caller, wish.kind.name(), target, reason_of(&wish), 1);
+        self.action(create_one(self, endpoint, new, entry).await?, Duration::ZERO).await
     }
-    let new = new_action(host, index, &guard, &row, &wish, caller).await?;
-    let target = row.outcome.event_id.to_string();
-    let entry = host.audit_entry(Some(&endpoint.name), caller, wish.kind.name(), target, reason_of(&wish), 1);
-    action(host, create_one(host, endpoint, new, entry).await?, Duration::ZERO).await
+
+    async fn act_on_group(
+        &self,
+        kind: ActionKind,
+        keys: &str,
+        request: GroupAction,
+        caller: &Caller,
+    ) -> Result<view::GroupResult> {
+        if !matches!(kind, ActionKind::Resubmit | ActionKind::Skip) {
+            return Err(Error::Invalid("a group of failures can be resubmitted or skipped".to_owned()));
+        }
+        if kind == ActionKind::Skip {
+            needs_reason("skipping a group of failures", request.reason.as_deref())?;
+        }
+        let cut_off = request.until.map_or_else(|| self.now(), |until| until.0);
+        let snapshots = Snapshots::take(self, None).await?;
+        let mut found = Vec::new();
+        for key in keys.split(',').collect::<BTreeSet<_>>() {
+            let events = group_events(self, &request, key, cut_off).await?;
+            // A mistyped key among several would let the other groups overtake the one that was meant.
+            if events.is_empty() && !request.dry_run {
+                let (group, winner) =
+                    (group_target(key, &request), race::last_in_group(self, key, request.session.as_ref()).await?);
+                return Err(Error::NotFound(format!("no failures are in group {group:?} until {cut_off}{winner}")));
+            }
+            found.extend(events);
+        }
+        // In order of arrival: a session can have many unsupported events, and they must not overtake each other.
+        found.sort_by_key(|(_, row)| row.ordinal);
+        let mut result = view::GroupResult {
+            group: keys.to_owned(),
+            kind,
+            dry_run: request.dry_run,
+            cut_off: cut_off.into(),
+            count: found.len() as u64,
+            accepted: 0,
+            refused: Vec::new(),
+            events: Vec::new(),
+            actions: Vec::new(),
+        };
+        let Some((store, first)) = found.first() else { return Ok(result) };
+        if found.iter().any(|(_, row)| row.endpoint != first.endpoint) {
+            return Err(Error::Invalid(
+                "these groups belong to different endpoints; act on one endpoint at a time".into(),
+            ));
+        }
+        let (store, endpoint) = (*store, self.endpoint(&first.endpoint)?);
+        let guard = snapshots.at(self, endpoint)?;
+        let mut actions = Vec::new();
+        let (mut events, mut bytes): (Vec<EventId>, _) = (Vec::new(), 0);
+        for (_, row) in &found {
+            if bytes >= GROUP_TRANSACTION_BYTES {
+                accept_group(self, endpoint, (&request, caller), take(&mut events), take(&mut actions), &mut result)
+                    .await?;
+                bytes = 0;
+            }
+            let event = EventAction::new(kind, row.outcome.event_id.as_str(), &row.endpoint);
+            let event = EventAction { reason: request.reason.clone(), ..event };
+            let made = match guard.check_event(row).await.and_then(|()| check_state(kind, row, false)) {
+                Ok(()) if !request.dry_run => new_action(self, store, &guard, row, &event, caller).await.map(Some),
+                Ok(()) if kind == ActionKind::Resubmit && !row.has_message => Err(not_kept(row)),
+                Ok(()) => Ok(None),
+                Err(error) => Err(error),
+            };
+            match made {
+                Ok(action) => {
+                    bytes += action.as_ref().map_or(0, |action| action.control.body.len());
+                    actions.extend(action);
+                    events.push(row.outcome.event_id.clone());
+                }
+                Err(error @ (Error::Conflict(_) | Error::NotFound(_))) => {
+                    result
+                        .refused
+                        .push(view::Refused { event_id: row.outcome.event_id.clone(), text: error.to_string() });
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if request.dry_run {
+            (result.count, result.events) = (events.len() as u64, events);
+            return Ok(result);
+        }
+        if !actions.is_empty() {
+            accept_group(self, endpoint, (&request, caller), events, actions, &mut result).await?;
+        }
+        Ok(result)
+    }
+
+    async fn copy_to(
+        &self,
+        event: &str,
+        endpoint: Option<&EndpointName>,
+        to: &EndpointName,
+        caller: &Caller,
+    ) -> Result<view::Copied> {
+        let (index, row) = listings::find(self, event, endpoint).await?;
+        let target = self.endpoint(to)?;
+        if row.endpoint == *to {
+            return Err(Error::Invalid(format!(
+                "event {event:?} already belongs to endpoint {:?}; resubmit it without --to",
+                to.as_str()
+            )));
+        }
+        let kept = self.stores[index].kept_message(&row.endpoint, &row.outcome.event_id).await?;
+        let mut message = resubmission(kept, &row, &EventAction::new(ActionKind::Resubmit, event, to))?;
+        let id = fresh_id()?;
+        message.message_id = Some(id.clone());
+        message.set_property(property::EVENT_ID, Value::string(row.outcome.event_id.as_str()));
+        // The envelope's id would make the copy a duplicate. A signed event is identified by its own message id.
+        if format::decode(&message, &target.formats).deduplication_id.is_some() {
+            self.config.seal.sign(&mut message);
+        }
+        target.transport.enqueue(&target.source, message.clone()).await?;
+        let copy = Published::of([(&target.source, &message)].into_iter());
+        exchange::link(self, &row.endpoint, &row.outcome.event_id, format!("a copy was sent to {to}"), copy, caller)
+            .await;
+        let target = format!("{} to {to}", row.outcome.event_id);
+        let view::Done { audit_error, .. } =
+            self.audited(Some(&row.endpoint), caller, "resubmit-to", target, None, 1).await;
+        Ok(view::Copied {
+            sent: view::Sent { message_id: Some(id), sequence_number: None, unmatched: false },
+            audit_error,
+        })
+    }
+
+    async fn action(&self, id: ActionId, wait: Duration) -> Result<view::Action> {
+        let missing = || Error::NotFound(format!("there is no action {id}"));
+        let (store, inner) = self.private_id(id.0).ok_or_else(missing)?;
+        let until = Instant::now() + wait;
+        let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+        loop {
+            let action = store.action(ActionId(inner)).await?.ok_or_else(missing)?;
+            let action = convert::action(action, id.0);
+            let left = until.saturating_duration_since(Instant::now());
+            if !action.is_open() || left.is_zero() {
+                return Ok(action);
+            }
+            tokio::time::sleep(backoff.next_delay().min(left)).await;
+        }
+    }
 }
 
 /// What P13 allows, said with the state that stands against it (A38).
@@ -381,15 +525,15 @@ async fn group_events(
     key: &str,
     until: Timestamp,
 ) -> Result<Vec<(usize, query::EventRow)>> {
-    let filter = EventFilter {
+    let filter = query::EventFilter {
         outcomes: query::FailureGroup::OUTCOMES.to_vec(),
         group: Some(key.to_owned()),
         session: wish.session.clone(),
         digest: wish.digest.clone(),
-        since: wish.since,
+        since: wish.since.map(|since| since.0),
         // The store's bound is exclusive, the operator's is not.
         until: Some(until.after(Duration::from_millis(1))),
-        ..EventFilter::default()
+        ..Default::default()
     };
     let mut found = Vec::new();
     for (index, store) in host.stores.iter().enumerate() {
@@ -407,90 +551,14 @@ async fn group_events(
 }
 
 /// The group for the audit, with what part of it was meant.
-fn group_target(wish: &GroupAction) -> String {
+fn group_target(keys: &str, wish: &GroupAction) -> String {
     let parts = [
         ("session", wish.session.as_ref().map(ToString::to_string)),
         ("version", wish.digest.clone()),
         ("since", wish.since.as_ref().map(ToString::to_string)),
     ];
     let parts = parts.into_iter().filter_map(|(name, value)| Some(format!(" {name} {}", value?)));
-    std::iter::once(wish.group.clone()).chain(parts).collect()
-}
-
-pub(super) async fn act_on_group(host: &Host, wish: GroupAction, caller: &Caller) -> Result<view::GroupResult> {
-    if !matches!(wish.kind, ActionKind::Resubmit | ActionKind::Skip) {
-        return Err(Error::Invalid("a group of failures can be resubmitted or skipped".to_owned()));
-    }
-    if wish.kind == ActionKind::Skip {
-        needs_reason("skipping a group of failures", wish.reason.as_deref())?;
-    }
-    let cut_off = wish.until.unwrap_or_else(|| host.now());
-    let snapshots = Snapshots::take(host, None).await?;
-    let mut found = Vec::new();
-    for key in wish.group.split(',').collect::<BTreeSet<_>>() {
-        let events = group_events(host, &wish, key, cut_off).await?;
-        // A mistyped key among several would let the other groups overtake the one that was meant.
-        if events.is_empty() && !wish.dry_run {
-            let empty = GroupAction { group: key.to_owned(), ..wish.clone() };
-            let (group, winner) = (group_target(&empty), race::last_in_group(host, &empty).await?);
-            return Err(Error::NotFound(format!("no failures are in group {group:?} until {cut_off}{winner}")));
-        }
-        found.extend(events);
-    }
-    // In order of arrival: a session can have many unsupported events, and they must not overtake each other.
-    found.sort_by_key(|(_, row)| row.ordinal);
-    let mut result = view::GroupResult {
-        group: wish.group.clone(),
-        kind: wish.kind,
-        dry_run: wish.dry_run,
-        cut_off: cut_off.into(),
-        count: found.len() as u64,
-        accepted: 0,
-        refused: Vec::new(),
-        events: Vec::new(),
-        actions: Vec::new(),
-    };
-    let Some((store, first)) = found.first() else { return Ok(result) };
-    if found.iter().any(|(_, row)| row.endpoint != first.endpoint) {
-        return Err(Error::Invalid("these groups belong to different endpoints; act on one endpoint at a time".into()));
-    }
-    let (store, endpoint) = (*store, host.endpoint(&first.endpoint)?);
-    let guard = snapshots.at(host, endpoint)?;
-    let mut actions = Vec::new();
-    let (mut events, mut bytes): (Vec<EventId>, _) = (Vec::new(), 0);
-    for (_, row) in &found {
-        if bytes >= GROUP_TRANSACTION_BYTES {
-            accept_group(host, endpoint, (&wish, caller), take(&mut events), take(&mut actions), &mut result).await?;
-            bytes = 0;
-        }
-        let event = EventAction::new(wish.kind, row.outcome.event_id.as_str(), &row.endpoint);
-        let event = EventAction { reason: wish.reason.clone(), ..event };
-        let made = match guard.check_event(row).await.and_then(|()| check_state(wish.kind, row, false)) {
-            Ok(()) if !wish.dry_run => new_action(host, store, &guard, row, &event, caller).await.map(Some),
-            Ok(()) if wish.kind == ActionKind::Resubmit && !row.has_message => Err(not_kept(row)),
-            Ok(()) => Ok(None),
-            Err(error) => Err(error),
-        };
-        match made {
-            Ok(action) => {
-                bytes += action.as_ref().map_or(0, |action| action.control.body.len());
-                actions.extend(action);
-                events.push(row.outcome.event_id.clone());
-            }
-            Err(error @ (Error::Conflict(_) | Error::NotFound(_))) => {
-                result.refused.push(view::Refused { event_id: row.outcome.event_id.clone(), text: error.to_string() });
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    if wish.dry_run {
-        (result.count, result.events) = (events.len() as u64, events);
-        return Ok(result);
-    }
-    if !actions.is_empty() {
-        accept_group(host, endpoint, (&wish, caller), events, actions, &mut result).await?;
-    }
-    Ok(result)
+    std::iter::once(keys.to_owned()).chain(parts).collect()
 }
 
 /// A group's messages are in memory until they are written, so a group with more than this takes several transactions.
@@ -506,12 +574,12 @@ async fn accept_group(
     result: &mut view::GroupResult,
 ) -> Result<()> {
     let store = host.store_index(endpoint);
-    let verb = format!("{}-group", wish.kind.name());
+    let verb = format!("{}-group", result.kind.name());
     let entry = host.audit_entry(
         Some(&endpoint.name),
         caller,
         &verb,
-        group_target(wish),
+        group_target(&result.group, wish),
         wish.reason.clone(),
         actions.len() as u64,
     );
@@ -525,74 +593,4 @@ async fn accept_group(
     }
     result.accepted = result.actions.len() as u64;
     Ok(())
-}
-
-pub(super) async fn copy_to(
-    host: &Host,
-    event: &str,
-    endpoint: Option<&EndpointName>,
-    to: &EndpointName,
-    caller: &Caller,
-) -> Result<view::Copied> {
-    let (index, row) = listings::find(host, event, endpoint).await?;
-    let target = host.endpoint(to)?;
-    if row.endpoint == *to {
-        return Err(Error::Invalid(format!(
-            "event {event:?} already belongs to endpoint {:?}; resubmit it without --to",
-            to.as_str()
-        )));
-    }
-    let kept = host.stores[index].kept_message(&row.endpoint, &row.outcome.event_id).await?;
-    let mut message = resubmission(kept, &row, &EventAction::new(ActionKind::Resubmit, event, to))?;
-    let id = fresh_id()?;
-    message.message_id = Some(id.clone());
-    message.set_property(property::EVENT_ID, Value::string(row.outcome.event_id.as_str()));
-    // The envelope's id would make the copy a duplicate. A signed event is identified by its own message id.
-    if format::decode(&message, &target.formats).deduplication_id.is_some() {
-        host.config.seal.sign(&mut message);
-    }
-    target.transport.enqueue(&target.source, message.clone()).await?;
-    let copy = Published::of([(&target.source, &message)].into_iter());
-    exchange::link(host, &row.endpoint, &row.outcome.event_id, format!("a copy was sent to {to}"), copy, caller).await;
-    let target = format!("{} to {to}", row.outcome.event_id);
-    let view::Done { audit_error, .. } =
-        host.audited(Some(&row.endpoint), caller, "resubmit-to", target, None, 1).await;
-    Ok(view::Copied { sent: view::Sent { message_id: Some(id), sequence_number: None, unmatched: false }, audit_error })
-}
-
-pub(super) async fn action(host: &Host, id: ActionId, wait: Duration) -> Result<view::Action> {
-    let missing = || Error::NotFound(format!("there is no action {id}"));
-    let (store, inner) = host.private_id(id.0).ok_or_else(missing)?;
-    let until = Instant::now() + wait;
-    let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
-    loop {
-        let action = store.action(ActionId(inner)).await?.ok_or_else(missing)?;
-        let action = convert::action(action, id.0);
-        let left = until.saturating_duration_since(Instant::now());
-        if !action.is_open() || left.is_zero() {
-            return Ok(action);
-        }
-        tokio::time::sleep(backoff.next_delay().min(left)).await;
-    }
-}
-
-/// Rows deleted at once.
-const PURGE: u32 = 1_000;
-
-pub(super) async fn purge_inbox(
-    host: &Host,
-    endpoint: &EndpointName,
-    before: Timestamp,
-    caller: &Caller,
-) -> Result<view::Done> {
-    let store = &host.endpoint(endpoint)?.store;
-    let mut count = 0;
-    loop {
-        let deleted = store.purge_inbox(endpoint, before, PURGE).await?;
-        count += u64::from(deleted);
-        if deleted < PURGE {
-            break;
-        }
-    }
-    Ok(host.audited(Some(endpoint), caller, "purge-inbox", format!("before {before}"), None, count).await)
 }

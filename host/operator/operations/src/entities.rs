@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_api::{
-    Caller, Error, Result,
-    entities::{Entity, EntityDeletion, EntityOrigin},
+    Caller, Entities, Error, Result,
+    entities::{DeleteEntity, Entity, EntityDeletion, EntityOrigin},
     view::{HealthCheck, Listing},
 };
 use sprag_core::ids::EntityName;
@@ -111,31 +111,37 @@ impl Host {
     }
 }
 
-pub(super) async fn list(host: &Host) -> Result<Listing<Entity>> {
-    Ok(Listing::whole(host.inventory().await?.entities.into_iter().map(|(_, entity)| entity).collect()))
-}
+#[async_trait]
+impl Entities for Host {
+    async fn entities(&self) -> Result<Listing<Entity>> {
+        Ok(Listing::whole(self.inventory().await?.entities.into_iter().map(|(_, entity)| entity).collect()))
+    }
 
-pub(super) async fn delete(host: &Host, name: &EntityName, dry_run: bool, caller: &Caller) -> Result<EntityDeletion> {
-    let Inventory { entities, has_old_host } = host.inventory().await?;
-    let key = fold(name.as_str());
-    let (doomed, remaining): (Vec<_>, Vec<_>) = entities.into_iter().partition(|(StoredEntity { spec, .. }, _)| {
-        fold(spec.name.as_str()) == key || spec.topic_name().is_some_and(|topic| fold(topic) == key)
-    });
-    let entities = Vec::from_iter(doomed.into_iter().map(|(_, entity)| entity));
-    if entities.is_empty() {
-        return Err(Error::NotFound(format!("the host's engine has no entity {name:?}; `sprag entities` lists them")));
+    async fn delete_entity(&self, request: DeleteEntity, caller: &Caller) -> Result<EntityDeletion> {
+        let DeleteEntity { entity: ref name, dry_run, reason } = request;
+        let Inventory { entities, has_old_host } = self.inventory().await?;
+        let key = fold(name.as_str());
+        let (doomed, remaining): (Vec<_>, Vec<_>) = entities.into_iter().partition(|(StoredEntity { spec, .. }, _)| {
+            fold(spec.name.as_str()) == key || spec.topic_name().is_some_and(|topic| fold(topic) == key)
+        });
+        let entities = Vec::from_iter(doomed.into_iter().map(|(_, entity)| entity));
+        if entities.is_empty() {
+            return Err(Error::NotFound(format!(
+                "the host's engine has no entity {name:?}; `sprag entities` lists them"
+            )));
+        }
+        if let Some(problem) = entities.iter().find_map(|entity| obstacle(entity, &remaining, has_old_host)) {
+            return Err(Error::Conflict(format!("cannot delete {name:?}: {problem}")));
+        }
+        let mut audit_error = None;
+        if !dry_run {
+            self.entity_store()?.delete(name).await?;
+            let messages = entities.iter().map(Entity::messages).sum();
+            let target = entities[0].entity.to_string();
+            audit_error = self.audited(None, caller, "delete-entity", target, reason, messages).await.audit_error;
+        }
+        Ok(EntityDeletion { entities, dry_run, audit_error })
     }
-    if let Some(problem) = entities.iter().find_map(|entity| obstacle(entity, &remaining, has_old_host)) {
-        return Err(Error::Conflict(format!("cannot delete {name:?}: {problem}")));
-    }
-    let mut audit_error = None;
-    if !dry_run {
-        host.entity_store()?.delete(name).await?;
-        let messages = entities.iter().map(Entity::messages).sum();
-        let target = entities[0].entity.to_string();
-        audit_error = host.audited(None, caller, "delete-entity", target, None, messages).await.audit_error;
-    }
-    Ok(EntityDeletion { entities, dry_run, audit_error })
 }
 
 /// Why the entity must stay.

@@ -1,8 +1,9 @@
 //! An event's message into a file, and from a file to an endpoint.
 
+use async_trait::async_trait;
 use sprag_api::{
-    Caller, Error, Result,
-    exchange::{ExportedEvent, ExportedFrom, ExportedMessage, Import, ImportError, Imported, VERSION},
+    Caller, Error, Exchange, Result,
+    exchange::{Export, ExportedEvent, ExportedFrom, ExportedMessage, Import, ImportError, Imported, VERSION},
     view,
 };
 use sprag_core::{
@@ -30,103 +31,102 @@ const IMPORT_ALLOWANCE: usize = 1 << 10;
 /// A stored value takes up to this many times its AMQP encoding: 9 bytes for a `ulong` of zero instead of 1.
 const MAX_STORED_EXPANSION: usize = 9;
 
-pub(super) async fn export(
-    host: &Host,
-    id: &str,
-    endpoint: Option<&EndpointName>,
-    unmasked: bool,
-    caller: &Caller,
-) -> Result<ExportedEvent> {
-    let (index, row) = listings::find(host, id, endpoint).await?;
-    let kept = host.stores[index].kept_message(&row.endpoint, &row.outcome.event_id).await;
-    let kept = match kept? {
-        None if !row.outcome.outcome.is_final() => record::find_message(host, &row, true).await?,
-        kept => kept,
-    };
-    let Some(kept) = kept else {
-        return Err(Error::Conflict(format!(
-            "cannot export event {:?}: its message is no longer stored; see `keep_bodies` and `retention.bodies`",
-            row.outcome.event_id.as_str()
-        )));
-    };
-    let mut message = ExportedMessage::from(&kept);
-    let masked = match unmasked {
-        true => Vec::new(),
-        false => host.view_of(&kept).masked,
-    };
-    if !masked.is_empty() {
-        (message.body, message.body_base64, message.body_value) = (host.view_of(&kept).body, None, None);
-    }
-    // Before it is shown: what is shown cannot be taken back.
-    let (target, verb) = (row.outcome.event_id.to_string(), if unmasked { "export-unmasked" } else { "export" });
-    host.audit(Some(&row.endpoint), caller, verb, target, None, 1).await?;
-    Ok(ExportedEvent {
-        sprag_event: VERSION,
-        exported_at: host.now().into(),
-        event: ExportedFrom {
-            event_id: row.outcome.event_id,
-            endpoint: row.endpoint,
-            event_type: row.outcome.event_type,
-            outcome: row.outcome.outcome,
-            enqueued_at: row.outcome.enqueued_at.into(),
-        },
-        message,
-        masked,
-    })
-}
-
-pub(super) async fn import(host: &Host, wish: Import, caller: &Caller) -> Result<Imported> {
-    let Import { file, to, keep_id, only } = wish;
-    if !(1..=VERSION).contains(&file.sprag_event) {
-        return Err(Error::Invalid(format!(
-            "the file is of version {}; this build reads versions up to {VERSION}",
-            file.sprag_event
-        )));
-    }
-    if !file.masked.is_empty() {
-        return Err(Error::Invalid(format!(
-            "parts of the body are hidden ({}); export it again with --unmasked",
-            file.masked.iter().take(20).map(|path| excerpt(path, 200)).collect::<Vec<_>>().join(", ")
-        )));
-    }
-    check_event_text("event_id", file.event.event_id.as_str())?;
-    let endpoint = host.endpoint(to.as_ref().unwrap_or(&file.event.endpoint))?;
-    let mut message = read_message(file.message, endpoint)?;
-    refuse_reserved(&message)?;
-    let original = message.message_id.clone().unwrap_or_else(|| file.event.event_id.as_str().into());
-    let (message_id, event_id) = match keep_id {
-        true => (original, file.event.event_id.clone()),
-        false => {
-            message.set_property(property::PARENT_MESSAGE_ID, Value::string(original.as_str()));
-            let id = fresh_id()?;
-            (id.clone(), EventId::from(id.as_str()))
+#[async_trait]
+impl Exchange for Host {
+    async fn export(&self, id: &str, request: Export, caller: &Caller) -> Result<ExportedEvent> {
+        let Export { endpoint, unmasked } = request;
+        let (index, row) = listings::find(self, id, endpoint.as_ref()).await?;
+        let kept = self.stores[index].kept_message(&row.endpoint, &row.outcome.event_id).await;
+        let kept = match kept? {
+            None if !row.outcome.outcome.is_final() => record::find_message(self, &row, true).await?,
+            kept => kept,
+        };
+        let Some(kept) = kept else {
+            return Err(Error::Conflict(format!(
+                "cannot export event {:?}: its message is no longer stored; see `keep_bodies` and `retention.bodies`",
+                row.outcome.event_id.as_str()
+            )));
+        };
+        let mut message = ExportedMessage::from(&kept);
+        let masked = match unmasked {
+            true => Vec::new(),
+            false => self.view_of(&kept).masked,
+        };
+        if !masked.is_empty() {
+            (message.body, message.body_base64, message.body_value) = (self.view_of(&kept).body, None, None);
         }
-    };
-    message.message_id = Some(message_id.clone());
-    if event_id.as_str() != message_id.as_str() {
-        message.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
+        // Before it is shown: what is shown cannot be taken back.
+        let (target, verb) = (row.outcome.event_id.to_string(), if unmasked { "export-unmasked" } else { "export" });
+        self.audit(Some(&row.endpoint), caller, verb, target, None, 1).await?;
+        Ok(ExportedEvent {
+            sprag_event: VERSION,
+            exported_at: self.now().into(),
+            event: ExportedFrom {
+                event_id: row.outcome.event_id,
+                endpoint: row.endpoint,
+                event_type: row.outcome.event_type,
+                outcome: row.outcome.outcome,
+                enqueued_at: row.outcome.enqueued_at.into(),
+            },
+            message,
+            masked,
+        })
     }
-    let decoded = format::decode(&message, &endpoint.formats);
-    if decoded.event_types.is_empty() && !file.event.event_type.as_str().is_empty() {
-        check_event_text("event_type", file.event.event_type.as_str())?;
-        message.set_property(property::EVENT_TYPE_ID, Value::string(file.event.event_type.as_str()));
+
+    async fn import(&self, request: Import, caller: &Caller) -> Result<Imported> {
+        let Import { file, to, keep_id, only } = request;
+        if !(1..=VERSION).contains(&file.sprag_event) {
+            return Err(Error::Invalid(format!(
+                "the file is of version {}; this build reads versions up to {VERSION}",
+                file.sprag_event
+            )));
+        }
+        if !file.masked.is_empty() {
+            return Err(Error::Invalid(format!(
+                "parts of the body are hidden ({}); export it again with --unmasked",
+                file.masked.iter().take(20).map(|path| excerpt(path, 200)).collect::<Vec<_>>().join(", ")
+            )));
+        }
+        check_event_text("event_id", file.event.event_id.as_str())?;
+        let endpoint = self.endpoint(to.as_ref().unwrap_or(&file.event.endpoint))?;
+        let mut message = read_message(file.message, endpoint)?;
+        refuse_reserved(&message)?;
+        let original = message.message_id.clone().unwrap_or_else(|| file.event.event_id.as_str().into());
+        let (message_id, event_id) = match keep_id {
+            true => (original, file.event.event_id.clone()),
+            false => {
+                message.set_property(property::PARENT_MESSAGE_ID, Value::string(original.as_str()));
+                let id = fresh_id()?;
+                (id.clone(), EventId::from(id.as_str()))
+            }
+        };
+        message.message_id = Some(message_id.clone());
+        if event_id.as_str() != message_id.as_str() {
+            message.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
+        }
+        let decoded = format::decode(&message, &endpoint.formats);
+        if decoded.event_types.is_empty() && !file.event.event_type.as_str().is_empty() {
+            check_event_text("event_type", file.event.event_type.as_str())?;
+            message.set_property(property::EVENT_TYPE_ID, Value::string(file.event.event_type.as_str()));
+        }
+        // A signed message is identified by its new message id. The id in its envelope would make it a duplicate.
+        if !keep_id && (decoded.deduplication_id.is_some() || decoded.event_id.is_some()) {
+            self.config.seal.sign(&mut message);
+        }
+        let left = Published::of([(&endpoint.source, &message)].into_iter());
+        // Without an inbox, nothing else would stop both copies from running.
+        if !keep_id || !is_waiting(self, &endpoint.name, &event_id, &message_id).await? {
+            endpoint.transport.enqueue(&endpoint.source, message).await?;
+        }
+        if !keep_id && only.is_none_or(|only| only == file.event.endpoint) {
+            let to = &endpoint.name;
+            link(self, &file.event.endpoint, &file.event.event_id, format!("imported to {to}"), left, caller).await;
+        }
+        let target = format!("{} to {}", file.event.event_id, endpoint.name);
+        let view::Done { audit_error, .. } =
+            self.audited(Some(&endpoint.name), caller, "import", target, None, 1).await;
+        Ok(Imported { endpoint: endpoint.name.clone(), event_id, message_id, audit_error })
     }
-    // A signed message is identified by its new message id. The id in its envelope would make it a duplicate.
-    if !keep_id && (decoded.deduplication_id.is_some() || decoded.event_id.is_some()) {
-        host.config.seal.sign(&mut message);
-    }
-    let left = Published::of([(&endpoint.source, &message)].into_iter());
-    // Without an inbox, nothing else would stop both copies from running.
-    if !keep_id || !is_waiting(host, &endpoint.name, &event_id, &message_id).await? {
-        endpoint.transport.enqueue(&endpoint.source, message).await?;
-    }
-    if !keep_id && only.is_none_or(|only| only == file.event.endpoint) {
-        let to = &endpoint.name;
-        link(host, &file.event.endpoint, &file.event.event_id, format!("imported to {to}"), left, caller).await;
-    }
-    let target = format!("{} to {}", file.event.event_id, endpoint.name);
-    let view::Done { audit_error, .. } = host.audited(Some(&endpoint.name), caller, "import", target, None, 1).await;
-    Ok(Imported { endpoint: endpoint.name.clone(), event_id, message_id, audit_error })
 }
 
 fn check_event_text(name: &str, text: &str) -> Result<()> {

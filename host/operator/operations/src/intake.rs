@@ -1,39 +1,89 @@
-//! Pausing and resuming an endpoint, and how its intake is shown.
+//! Lists, pauses and resumes endpoints.
 
 use std::time::Duration;
 
-use sprag_api::{Caller, Result, view};
+use async_trait::async_trait;
+use sprag_api::{Caller, Endpoints, Pause, Reason, Result, view};
 use sprag_core::{circuit::State, ids::EndpointName, outcome::clip};
 
-use super::{Host, listings, needs_reason};
+use super::{Host, needs_reason};
 use sprag_worker::{
-    config::EndpointConfig,
+    config::{EndpointConfig, InboxConfig},
     intake::{Paused, Shown},
 };
 
-pub(super) async fn pause(
-    host: &Host,
-    name: &EndpointName,
-    reason: &str,
-    caller: &Caller,
-) -> Result<view::EndpointTurned> {
-    let reason = needs_reason("pausing an endpoint", Some(reason))?;
-    let endpoint = host.endpoint(name)?;
-    let paused = Paused { by: caller.name.clone(), reason: clip(reason), at: host.now_at(endpoint) };
-    endpoint.intake.pause(&*endpoint.store, name, paused).await?;
-    turned(host, endpoint, caller, "endpoint-pause", Some(clip(reason))).await
+#[async_trait]
+impl Endpoints for Host {
+    async fn endpoints(&self) -> Result<view::Listing<view::Endpoint>> {
+        let mut items = Vec::with_capacity(self.config.endpoints.len());
+        for endpoint in &self.config.endpoints {
+            items.push(describe(self, endpoint).await);
+        }
+        Ok(view::Listing::whole(items))
+    }
+
+    async fn pause_endpoint(
+        &self,
+        name: &EndpointName,
+        request: Pause,
+        caller: &Caller,
+    ) -> Result<view::EndpointTurned> {
+        let reason = needs_reason("pausing an endpoint", Some(&request.reason))?;
+        let endpoint = self.endpoint(name)?;
+        let paused = Paused { by: caller.name.clone(), reason: clip(reason), at: self.now_at(endpoint) };
+        endpoint.intake.pause(&*endpoint.store, name, paused).await?;
+        turned(self, endpoint, caller, "endpoint-pause", Some(clip(reason))).await
+    }
+
+    async fn resume_endpoint(
+        &self,
+        name: &EndpointName,
+        request: Reason,
+        caller: &Caller,
+    ) -> Result<view::EndpointTurned> {
+        let endpoint = self.endpoint(name)?;
+        let why = format!("resumed by {}", caller.name);
+        endpoint.intake.resume(&*endpoint.store, name, &why).await?;
+        turned(self, endpoint, caller, "endpoint-resume", request.reason.as_deref().map(clip)).await
+    }
 }
 
-pub(super) async fn resume(
-    host: &Host,
-    name: &EndpointName,
-    reason: Option<&str>,
-    caller: &Caller,
-) -> Result<view::EndpointTurned> {
-    let endpoint = host.endpoint(name)?;
-    let why = format!("resumed by {}", caller.name);
-    endpoint.intake.resume(&*endpoint.store, name, &why).await?;
-    turned(host, endpoint, caller, "endpoint-resume", reason.map(clip)).await
+/// Describes an endpoint, even if its source is unreachable.
+async fn describe(host: &Host, endpoint: &EndpointConfig) -> view::Endpoint {
+    let described = endpoint.transport.depth(&endpoint.source).await;
+    let (state, mut reasons) = state(host, endpoint);
+    let depth = described.map_err(|error| reasons.push(format!("cannot count its messages: {error}"))).ok();
+    let depth = depth.as_ref();
+    reasons.extend(depth.and_then(|depth| depth.caveat.clone()));
+    let info = depth.map(|depth| &depth.info);
+    let requires_session = match info {
+        Some(info) => Some(info.requires_session),
+        None => endpoint.engine.settings().await.ok().map(|settings| settings.requires_session),
+    };
+    view::Endpoint {
+        endpoint: endpoint.name.clone(),
+        source: endpoint.source.clone(),
+        state: state.to_owned(),
+        reasons,
+        requires_session,
+        concurrency: u32::try_from(endpoint.concurrency).unwrap_or(u32::MAX),
+        handlers: host.config.listing.of_endpoint(&endpoint.name),
+        inbox: endpoint.inbox.as_ref().map(|inbox| mode(endpoint, inbox).to_owned()),
+        active: info.map(|info| info.active),
+        scheduled: info.map(|info| info.scheduled),
+        parked: info.map(|info| info.parked),
+        dead_letters: info.map(|info| info.dead_letters),
+        oldest_parked_at: depth.and_then(|depth| depth.oldest_parked_at).map(Into::into),
+    }
+}
+
+/// The mode of an endpoint's inbox, as configuration names it.
+fn mode(endpoint: &EndpointConfig, inbox: &InboxConfig) -> &'static str {
+    match (inbox.lease, &endpoint.sql) {
+        (Some(_), _) => "lease",
+        (None, Some(_)) => "transaction",
+        (None, None) => "record",
+    }
 }
 
 async fn turned(
@@ -48,11 +98,11 @@ async fn turned(
         cluster.announce_intake_change(name);
     }
     let view::Done { audit_error, .. } = host.audited(Some(name), caller, verb, name.to_string(), reason, 1).await;
-    Ok(view::EndpointTurned { endpoint: listings::endpoint(host, endpoint).await, audit_error })
+    Ok(view::EndpointTurned { endpoint: describe(host, endpoint).await, audit_error })
 }
 
 /// The word for an endpoint's state, and why it is not running.
-pub(super) fn state(host: &Host, endpoint: &EndpointConfig) -> (&'static str, Vec<String>) {
+fn state(host: &Host, endpoint: &EndpointConfig) -> (&'static str, Vec<String>) {
     let is_ready = host.config.handlers.is_ready(&endpoint.name);
     let unready = if is_ready { vec![] } else { host.config.listing.reasons(&endpoint.name) };
     match closed(endpoint) {

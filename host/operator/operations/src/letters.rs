@@ -6,7 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use sprag_api::{Caller, Error, EventAction, Result, view};
+use async_trait::async_trait;
+use sprag_api::{
+    Caller, DeadLetters, DropDeadLetters, Error, EventAction, Page, PlaceFilter, ReplayDeadLetters, Result, view,
+};
 use sprag_core::{
     action::ActionKind,
     ids::{EntityName, SequenceNumber},
@@ -38,74 +41,126 @@ enum Way {
     Stays(String),
 }
 
-pub(super) async fn replay(
-    host: &Host,
-    entity: &EntityName,
-    sequences: &[SequenceNumber],
-    caller: &Caller,
-) -> Result<view::Replayed> {
-    let own = entity.as_str().strip_suffix(DEAD_LETTERS).filter(|own| !own.ends_with(TRANSFER));
-    let entity = &own.map_or_else(|| entity.clone(), EntityName::from);
-    let transport = &**host.transport_of(entity).await?;
-    let mut wanted: BTreeSet<SequenceNumber> = match sequences {
-        [] => there_now(transport, entity).await?,
-        some => some.iter().copied().collect(),
-    };
-    let endpoint = host.reader_of(entity);
-    // The address of a transfer dead-letter queue has no settings.
-    let needs_session = transport.settings(entity).await.is_ok_and(|it| it.requires_session);
-    let (mut back, mut resubmitted, mut stay) = (0, 0, Vec::new());
-    while let Some(letters) = next(transport, entity, &mut wanted).await? {
-        let (mut numbers, mut actions) = (Vec::new(), Vec::new());
-        let guard = match endpoint {
-            Some(endpoint) => Some(Snapshots::take(host, Some(&endpoint.name)).await?.at(host, endpoint)?),
-            None => None,
+#[async_trait]
+impl DeadLetters for Host {
+    async fn dead_letters(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::DeadLetter>> {
+        let part = sprag_api::Part::DeadLetters;
+        listings::peek_places(self, &filter, true, part, page, usize::MAX, |entity, endpoint, label, peeked| {
+            Some(view::DeadLetter {
+                entity: entity.clone(),
+                endpoint: endpoint.cloned(),
+                sequence_number: peeked.sequence,
+                event_id: label.event_id,
+                message_id: peeked.message.message_id.clone(),
+                event_type: label.event_type,
+                session: peeked.message.session_id.clone(),
+                reason: peeked.dead_letter_reason,
+                description: peeked.dead_letter_description,
+                delivery_count: peeked.delivery_count,
+                enqueued_at: peeked.enqueued_at.into(),
+                dead_at: peeked.moved_at.map(Into::into),
+            })
+        })
+        .await
+    }
+
+    async fn replay_dead_letters(&self, request: ReplayDeadLetters, caller: &Caller) -> Result<view::Replayed> {
+        let (entity, sequences) = (&request.entity, &request.sequence_numbers[..]);
+        let caller = &caller.because(request.reason);
+        let own = entity.as_str().strip_suffix(DEAD_LETTERS).filter(|own| !own.ends_with(TRANSFER));
+        let entity = &own.map_or_else(|| entity.clone(), EntityName::from);
+        let transport = &**self.transport_of(entity).await?;
+        let mut wanted: BTreeSet<SequenceNumber> = match sequences {
+            [] => there_now(transport, entity).await?,
+            some => some.iter().copied().collect(),
         };
-        for letter in letters {
-            let number = letter.sequence;
-            let has_session =
-                letter.message.session_id.as_ref().is_some_and(|id| sprag_entities::check_session(id).is_ok());
-            match &guard {
-                _ if needs_session && !has_session => {
-                    stay.push(format!("message {number} has no valid session id; send it again with one"))
+        let endpoint = self.reader_of(entity);
+        // The address of a transfer dead-letter queue has no settings.
+        let needs_session = transport.settings(entity).await.is_ok_and(|it| it.requires_session);
+        let (mut back, mut resubmitted, mut stay) = (0, 0, Vec::new());
+        while let Some(letters) = next(transport, entity, &mut wanted).await? {
+            let (mut numbers, mut actions) = (Vec::new(), Vec::new());
+            let guard = match endpoint {
+                Some(endpoint) => Some(Snapshots::take(self, Some(&endpoint.name)).await?.at(self, endpoint)?),
+                None => None,
+            };
+            for letter in letters {
+                let number = letter.sequence;
+                let has_session =
+                    letter.message.session_id.as_ref().is_some_and(|id| sprag_entities::check_session(id).is_ok());
+                match &guard {
+                    _ if needs_session && !has_session => {
+                        stay.push(format!("message {number} has no valid session id; send it again with one"))
+                    }
+                    None => numbers.push(number),
+                    Some(guard) => match way(self, guard, letter, caller).await? {
+                        Way::Back => numbers.push(number),
+                        Way::Resubmitted(action) => actions.push((number, *action)),
+                        Way::Stays(why) => stay.push(why),
+                    },
                 }
-                None => numbers.push(number),
-                Some(guard) => match way(host, guard, letter, caller).await? {
-                    Way::Back => numbers.push(number),
-                    Way::Resubmitted(action) => actions.push((number, *action)),
-                    Way::Stays(why) => stay.push(why),
-                },
+            }
+            if let Some(endpoint) = endpoint.filter(|_| !actions.is_empty()) {
+                let accepted = resubmit(self, endpoint, entity, actions, &mut stay, caller).await?;
+                resubmitted += accepted.len() as u64;
+                // Should this fail, a second replay finds them done.
+                transport.remove_dead_letters(entity, &accepted).await?;
+            }
+            if !numbers.is_empty() {
+                back += transport.replay_dead_letters(entity, &numbers).await?;
             }
         }
-        if let Some(endpoint) = endpoint.filter(|_| !actions.is_empty()) {
-            let accepted = resubmit(host, endpoint, entity, actions, &mut stay, caller).await?;
-            resubmitted += accepted.len() as u64;
-            // Should this fail, a second replay finds them done.
-            transport.remove_dead_letters(entity, &accepted).await?;
+        let count = back + resubmitted;
+        let (left, why_left) = (stay.len() as u64, stay.into_iter().next());
+        match &why_left {
+            Some(why) if count == 0 => {
+                let entity = entity.as_str();
+                return Err(Error::Conflict(format!(
+                    "nothing was replayed from the dead letters of {entity:?}: {why}"
+                )));
+            }
+            None if count == 0 && !sequences.is_empty() => {
+                return Err(Error::NotFound(format!("none of these is a dead letter of {:?}", entity.as_str())));
+            }
+            _ => {}
         }
-        if !numbers.is_empty() {
-            back += transport.replay_dead_letters(entity, &numbers).await?;
-        }
+        let name = endpoint.map(|endpoint| &endpoint.name);
+        // Those that are resubmitted have their lines of the audit trail, written with their actions.
+        let audit_error = match resubmitted > 0 && back == 0 {
+            true => None,
+            false => self.audited(name, caller, VERB, entity.to_string(), None, back).await.audit_error,
+        };
+        Ok(view::Replayed { count, left, why_left, audit_error })
     }
-    let count = back + resubmitted;
-    let (left, why_left) = (stay.len() as u64, stay.into_iter().next());
-    match &why_left {
-        Some(why) if count == 0 => {
-            let entity = entity.as_str();
-            return Err(Error::Conflict(format!("nothing was replayed from the dead letters of {entity:?}: {why}")));
+
+    /// Their events stay dead-lettered, with their history.
+    async fn drop_dead_letters(&self, request: DropDeadLetters, caller: &Caller) -> Result<view::Done> {
+        let (entity, sequences) = (&request.entity, &request.sequence_numbers[..]);
+        needs_reason("dropping dead letters", Some(&request.reason))?;
+        let transport = self.transport_of(entity).await?;
+        let mut count = 0;
+        if sequences.is_empty() {
+            let mut from = SequenceNumber(0);
+            loop {
+                let peeked = transport.peek(entity, Part::DeadLetters, None, from, AT_ONCE).await;
+                let numbers: Vec<_> = peeked?.into_iter().map(|letter| letter.sequence).collect();
+                let Some(last) = numbers.iter().max() else { break };
+                count += transport.remove_dead_letters(entity, &numbers).await?;
+                from = SequenceNumber(last.0.saturating_add(1));
+            }
+        } else {
+            count = transport.remove_dead_letters(entity, sequences).await?;
+            if count == 0 {
+                return Err(Error::NotFound(format!("none of these is a dead letter of {:?}", entity.as_str())));
+            }
         }
-        None if count == 0 && !sequences.is_empty() => {
-            return Err(Error::NotFound(format!("none of these is a dead letter of {:?}", entity.as_str())));
-        }
-        _ => {}
+        let endpoint = self.reader_of(entity).map(|endpoint| endpoint.name.clone());
+        let target = match sequences {
+            [one] => format!("{entity}#{one}"),
+            _ => entity.to_string(),
+        };
+        Ok(self.audited(endpoint.as_ref(), caller, "dead-letters-drop", target, Some(request.reason), count).await)
     }
-    let name = endpoint.map(|endpoint| &endpoint.name);
-    // Those that are resubmitted have their lines of the audit trail, written with their actions.
-    let audit_error = match resubmitted > 0 && back == 0 {
-        true => None,
-        false => host.audited(name, caller, VERB, entity.to_string(), None, back).await.audit_error,
-    };
-    Ok(view::Replayed { count, left, why_left, audit_error })
 }
 
 /// The numbers of the letters that are there now. What dies again meanwhile, or is put back and dies, has another number or is not asked for.
@@ -208,37 +263,4 @@ async fn resubmit(
         }
     }
     Ok(accepted)
-}
-
-/// Their events stay as they are: dead-lettered, with their history.
-pub(super) async fn drop(
-    host: &Host,
-    entity: &EntityName,
-    sequences: &[SequenceNumber],
-    caller: &Caller,
-) -> Result<view::Done> {
-    needs_reason("dropping dead letters", caller.reason.as_deref())?;
-    let transport = host.transport_of(entity).await?;
-    let mut count = 0;
-    if sequences.is_empty() {
-        let mut from = SequenceNumber(0);
-        loop {
-            let peeked = transport.peek(entity, Part::DeadLetters, None, from, AT_ONCE).await;
-            let numbers: Vec<_> = peeked?.into_iter().map(|letter| letter.sequence).collect();
-            let Some(last) = numbers.iter().max() else { break };
-            count += transport.remove_dead_letters(entity, &numbers).await?;
-            from = SequenceNumber(last.0.saturating_add(1));
-        }
-    } else {
-        count = transport.remove_dead_letters(entity, sequences).await?;
-        if count == 0 {
-            return Err(Error::NotFound(format!("none of these is a dead letter of {:?}", entity.as_str())));
-        }
-    }
-    let endpoint = host.reader_of(entity).map(|endpoint| endpoint.name.clone());
-    let target = match sequences {
-        [one] => format!("{entity}#{one}"),
-        _ => entity.to_string(),
-    };
-    Ok(host.audited(endpoint.as_ref(), caller, "dead-letters-drop", target, None, count).await)
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{AuditFilter, Error, GroupAction, Result, view};
+use sprag_api::{Error, Result, view};
 use sprag_core::{
     action::{Action, ActionKind, ActionState},
     effect::HistoryLine,
@@ -14,7 +14,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    query::{AuditRow, EventFilter, EventRow, FailureGroup, Page},
+    query::{AuditFilter, AuditRow, EventFilter, EventRow, FailureGroup, Page},
     race::ActionSnapshot,
 };
 
@@ -206,14 +206,14 @@ pub(super) async fn last_in_session(host: &Host, only: Option<&EndpointName>, se
 }
 
 /// The end of a refusal that names the action that has just emptied a group. Empty if there is none.
-pub(super) async fn last_in_group(host: &Host, request: &GroupAction) -> Result<String> {
-    let in_scope = |action: &Action| request.session.is_none() || request.session == action.session;
+pub(super) async fn last_in_group(host: &Host, group: &str, session: Option<&SessionId>) -> Result<String> {
+    let in_scope = |action: &Action| session.is_none() || session == action.session.as_ref();
     for endpoint in &host.config.endpoints {
         for entry in recent_audit(host, endpoint).await? {
             // The actions of one entry come from one request, so the first stands for all.
             let Some(action) = effective(vec![entry]).find(in_scope) else { continue };
             for row in affected_events(endpoint, &action).await? {
-                if was_in_group(endpoint, row, &request.group).await? {
+                if was_in_group(endpoint, row, group).await? {
                     return Ok(came_first(host, endpoint, &action));
                 }
             }

@@ -1,8 +1,12 @@
 //! A deferred event whose message may be missing (seed 003): two observations, and the skip of its record.
 
+use async_trait::async_trait;
 use sprag_api::{
-    Caller, Error, Result,
-    record::{LOOK_BUDGET, LookedAt, MOST_LOOKED_AT, Presence, RecordCheck, RecordSkipped, RecordedEnd, UNCHANGED_FOR},
+    Caller, Error, Records, Result,
+    record::{
+        LOOK_BUDGET, LookedAt, MOST_LOOKED_AT, Presence, RecordCheck, RecordSkipped, RecordedEnd, SkipRecord,
+        UNCHANGED_FOR,
+    },
     view,
 };
 use sprag_core::{
@@ -24,9 +28,51 @@ use sprag_worker::{config::EndpointConfig, dead_letters};
 /// Messages that are looked at with one request: they are in memory with their bodies.
 const AT_ONCE: usize = 100;
 
-pub(super) async fn check(host: &Host, id: &str, endpoint: Option<&EndpointName>) -> Result<RecordCheck> {
-    let (index, row) = listings::find(host, id, endpoint).await?;
-    inspect(host, index, row).await
+#[async_trait]
+impl Records for Host {
+    async fn check_record(&self, id: &str, endpoint: Option<&EndpointName>) -> Result<RecordCheck> {
+        let (index, row) = listings::find(self, id, endpoint).await?;
+        inspect(self, index, row).await
+    }
+
+    async fn skip_record(&self, id: &str, request: SkipRecord, caller: &Caller) -> Result<RecordSkipped> {
+        let reason = needs_reason("skipping a record", Some(&request.reason))?;
+        let (index, row) = listings::find(self, id, request.endpoint.as_ref()).await?;
+        let seen = row.outcome.clone();
+        let name = row.endpoint.clone();
+        let checked = inspect(self, index, row).await?;
+        if let Some(why) = checked.why_not {
+            return Err(Error::Conflict(format!(
+                "the record of event {:?} is not skipped: {why}",
+                seen.event_id.as_str()
+            )));
+        }
+        let line = HistoryLine {
+            outcome: Some(Outcome::Skipped),
+            attempt: seen.attempts,
+            reason: Some(clip(&format!("tracking record only: {reason}"))),
+            by: Some(caller.name.clone()),
+            ..HistoryLine::new(seen.event_id.clone(), HistoryKind::Action, self.now())
+        };
+        let (at, said) = (line.at, line.reason.clone());
+        if !self.stores[index].skip_record(&name, &seen, line).await? {
+            return Err(Error::Conflict(format!(
+                "the record of event {:?} changed during the search for its message; check it again",
+                seen.event_id.as_str()
+            )));
+        }
+        let (verb, target) = ("skip-record", seen.event_id.to_string());
+        let view::Done { audit_error, .. } =
+            self.audited(Some(&name), caller, verb, target, Some(clip(reason)), 1).await;
+        let event = view::Event {
+            outcome: Outcome::Skipped,
+            reason: said,
+            error: None,
+            updated_at: at.into(),
+            ..checked.event
+        };
+        Ok(RecordSkipped { event, audit_error })
+    }
 }
 
 async fn inspect(host: &Host, index: usize, row: EventRow) -> Result<RecordCheck> {
@@ -195,40 +241,4 @@ fn without_host_properties(mut message: Message) -> Message {
         message.properties.remove(name);
     }
     message
-}
-
-pub(super) async fn skip(
-    host: &Host,
-    id: &str,
-    endpoint: Option<&EndpointName>,
-    reason: &str,
-    caller: &Caller,
-) -> Result<RecordSkipped> {
-    let reason = needs_reason("skipping a record", Some(reason))?;
-    let (index, row) = listings::find(host, id, endpoint).await?;
-    let seen = row.outcome.clone();
-    let name = row.endpoint.clone();
-    let checked = inspect(host, index, row).await?;
-    if let Some(why) = checked.why_not {
-        return Err(Error::Conflict(format!("the record of event {:?} is not skipped: {why}", seen.event_id.as_str())));
-    }
-    let line = HistoryLine {
-        outcome: Some(Outcome::Skipped),
-        attempt: seen.attempts,
-        reason: Some(clip(&format!("tracking record only: {reason}"))),
-        by: Some(caller.name.clone()),
-        ..HistoryLine::new(seen.event_id.clone(), HistoryKind::Action, host.now())
-    };
-    let (at, said) = (line.at, line.reason.clone());
-    if !host.stores[index].skip_record(&name, &seen, line).await? {
-        return Err(Error::Conflict(format!(
-            "the record of event {:?} changed during the search for its message; check it again",
-            seen.event_id.as_str()
-        )));
-    }
-    let (verb, target) = ("skip-record", seen.event_id.to_string());
-    let view::Done { audit_error, .. } = host.audited(Some(&name), caller, verb, target, Some(clip(reason)), 1).await;
-    let event =
-        view::Event { outcome: Outcome::Skipped, reason: said, error: None, updated_at: at.into(), ..checked.event };
-    Ok(RecordSkipped { event, audit_error })
 }

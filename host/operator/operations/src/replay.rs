@@ -8,8 +8,10 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
+use bytes::Bytes;
 use sprag_api::{
-    Caller, Error, Page, Result,
+    Caller, Error, EventFilter, Events as _, Page, Replays, Result,
     replay::{EventReplay, ReplayReport, ReplayRequest},
     view::{Event, Listing},
 };
@@ -30,54 +32,64 @@ const PAGE_TIME: Duration = Duration::from_secs(20);
 const PAGE_BYTES: usize = 16 << 20;
 const STEP: u32 = 20;
 
-pub(crate) async fn replay(host: &Host, request: &ReplayRequest, caller: &Caller) -> Result<Listing<EventReplay>> {
-    let mut selected = select(host, request, request.page.after.clone(), request.page.limit).await?;
-    if let Some(component) = &request.component {
-        // The component reads unmasked data, so it does not run without an audit entry.
-        let scope = request.event.as_deref().or(request.filter.group.as_deref()).unwrap_or("recent events");
-        let target = format!("{scope} on {}", Digest::of(component));
-        host.audit(request.filter.endpoint.as_ref(), caller, "replay-component", target, None, 1).await?;
-    }
-    let mut replayer = Replayer { host, request, sandboxes: HashMap::new() };
-    let (mut items, mut bytes, started) = (Vec::new(), 0, Instant::now());
-    loop {
-        for event in selected.items {
-            let (report, why_not) = match replayer.run(&event).await {
-                Ok(report) => (Some(report), None),
-                Err(Error::Conflict(why) | Error::NotFound(why)) => (None, Some(why)),
-                Err(error) => return Err(error),
-            };
-            bytes += serde_json::to_vec(&report).map_or(0, |json| json.len());
-            let Event { event_id, endpoint, event_type, .. } = event;
-            items.push(EventReplay { event_id, endpoint, event_type, report, why_not });
+#[async_trait]
+impl Replays for Host {
+    async fn replay(
+        &self,
+        request: ReplayRequest,
+        component: Option<Bytes>,
+        caller: &Caller,
+    ) -> Result<Listing<EventReplay>> {
+        let (request, limit) = (&request, request.limit.unwrap_or(Page::DEFAULT));
+        let mut selected = select(self, request, request.after.clone(), limit).await?;
+        if let Some(component) = &component {
+            // The component reads unmasked data, so it does not run without an audit entry.
+            let scope = request.event.as_deref().or(request.group.as_deref()).unwrap_or("recent events");
+            let target = format!("{scope} on {}", Digest::of(component));
+            self.audit(request.endpoint.as_ref(), caller, "replay-component", target, None, 1).await?;
         }
-        let left = request.page.limit.saturating_sub(items.len() as u32);
-        if selected.next.is_none() || left == 0 || bytes > PAGE_BYTES || started.elapsed() > PAGE_TIME {
-            break;
+        let mut replayer = Replayer { host: self, request, component, sandboxes: HashMap::new() };
+        let (mut items, mut bytes, started) = (Vec::new(), 0, Instant::now());
+        loop {
+            for event in selected.items {
+                let (report, why_not) = match replayer.run(&event).await {
+                    Ok(report) => (Some(report), None),
+                    Err(Error::Conflict(why) | Error::NotFound(why)) => (None, Some(why)),
+                    Err(error) => return Err(error),
+                };
+                bytes += serde_json::to_vec(&report).map_or(0, |json| json.len());
+                let Event { event_id, endpoint, event_type, .. } = event;
+                items.push(EventReplay { event_id, endpoint, event_type, report, why_not });
+            }
+            let left = limit.saturating_sub(items.len() as u32);
+            if selected.next.is_none() || left == 0 || bytes > PAGE_BYTES || started.elapsed() > PAGE_TIME {
+                break;
+            }
+            selected = select(self, request, selected.next, left).await?;
         }
-        selected = select(host, request, selected.next, left).await?;
+        // A component may lack the grants of one handler and suit another. If it suits none, the request is wrong.
+        if request.after.is_none()
+            && replayer.sandboxes.values().all(|sandbox| sandbox.is_err())
+            && let Some((name, Err(error))) = replayer.sandboxes.iter().next()
+        {
+            return Err(Error::Invalid(cannot_load(name, error)));
+        }
+        Ok(Listing { items, next: selected.next })
     }
-    // A component may lack the grants of one handler and suit another. If it suits none, the request is wrong.
-    if request.page.after.is_none()
-        && replayer.sandboxes.values().all(|sandbox| sandbox.is_err())
-        && let Some((name, Err(error))) = replayer.sandboxes.iter().next()
-    {
-        return Err(Error::Invalid(cannot_load(name, error)));
-    }
-    Ok(Listing { items, next: selected.next })
 }
 
 async fn select(host: &Host, request: &ReplayRequest, after: Option<String>, limit: u32) -> Result<Listing<Event>> {
-    let mut filter = request.filter.clone();
+    let ReplayRequest { endpoint, group, event_type, .. } = request.clone();
+    let mut filter = EventFilter { endpoint, group, event_type, ..EventFilter::default() };
     if let Some(id) = &request.event {
         let (_, row) = listings::find(host, id, filter.endpoint.as_ref()).await?;
         return Ok(Listing::whole(vec![convert::event(row)]));
     }
-    filter.outcomes = vec![Outcome::Failed, Outcome::DeadLettered];
+    filter.outcome = vec![Outcome::Failed, Outcome::DeadLettered];
     if host.selected(filter.endpoint.as_ref())?.iter().any(|endpoint| endpoint.keep_bodies) {
-        filter.outcomes.extend([Outcome::Completed, Outcome::Skipped, Outcome::Handoff]);
+        filter.outcome.extend([Outcome::Completed, Outcome::Skipped, Outcome::Handoff]);
     }
-    listings::events(host, filter, Page { after, limit: limit.min(STEP) }).await
+    host.events(filter, Page { after, limit: limit.min(STEP) }).await
 }
 
 fn cannot_load(name: &HandlerName, error: &LoadError) -> String {
@@ -87,6 +99,7 @@ fn cannot_load(name: &HandlerName, error: &LoadError) -> String {
 struct Replayer<'a> {
     host: &'a Host,
     request: &'a ReplayRequest,
+    component: Option<Bytes>,
     /// One per handler, because grants, limits and configuration differ.
     sandboxes: HashMap<HandlerName, std::result::Result<Sandbox, LoadError>>,
 }
@@ -115,7 +128,7 @@ impl Replayer<'_> {
             Entry::Vacant(entry) => {
                 let missing = || Error::NotFound(format!("handler {handler} is not loaded; see `sprag handlers`"));
                 let deployed = self.host.config.listing.deployed(handler).ok_or_else(missing)?;
-                entry.insert(match &self.request.component {
+                entry.insert(match &self.component {
                     Some(bytes) => Sandbox::load(&deployed, bytes.to_vec()).await,
                     None => Sandbox::new(&deployed),
                 })

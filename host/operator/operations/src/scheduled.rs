@@ -1,9 +1,9 @@
-//! What was to come later, taken back.
+//! Lists and cancels scheduled messages.
 
-use sprag_api::{Caller, Error, Result, view};
+use async_trait::async_trait;
+use sprag_api::{Caller, CancelScheduled, Error, Page, PlaceFilter, Result, ScheduledMessages, view};
 use sprag_core::{
     effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, StoreWrite},
-    ids::{EntityName, SequenceNumber},
     machine::Arrival,
     message::MessageType,
     outcome::clip,
@@ -11,49 +11,75 @@ use sprag_core::{
 use sprag_store::query::EventRow;
 use sprag_transport::{Part, Peeked};
 
-use super::Host;
+use super::{Host, convert, listings::peek_places};
 use sprag_worker::{config::EndpointConfig, dead_letters};
 
-pub(super) async fn cancel(
-    host: &Host,
-    entity: &EntityName,
-    sequence: SequenceNumber,
-    caller: &Caller,
-) -> Result<view::Done> {
-    let transport = host.transport_of(entity).await?;
-    let endpoint = host.reader_of(entity);
-    // Once it is gone, nothing tells what it was.
-    let found = match endpoint {
-        Some(_) => {
-            let scan = transport.peek_bounded(entity, Part::Scheduled, None, sequence, 1).await;
-            scan?.messages
-        }
-        None => Vec::new(),
-    };
-    if let Some(endpoint) = endpoint
-        && let Some(peeked) = found.iter().find(|peeked| peeked.sequence == sequence)
-    {
-        let arrival = dead_letters::read(endpoint, &host.config.seal, peeked);
-        if arrival.kind == MessageType::DrainTrigger {
-            let text = "this message resumes a session that is backing off; skip the waiting event instead";
-            return Err(Error::Conflict(text.to_owned()));
-        }
-        // Closed first: a message without its action is ignored, but an action without its message stays open.
-        if let Some(id) = arrival.action {
-            let result = ActionResult::Conflict { text: format!("cancelled by {}", caller.name) };
-            let write =
-                StoreWrite { action: Some(ActionWrite { id, result, at: host.now() }), ..StoreWrite::default() };
-            endpoint.store.write(&endpoint.name, write).await?;
-        }
+#[async_trait]
+impl ScheduledMessages for Host {
+    async fn scheduled(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::ScheduledMessage>> {
+        peek_places(
+            self,
+            &filter,
+            true,
+            sprag_api::Part::Scheduled,
+            page,
+            usize::MAX,
+            |entity, endpoint, label, peeked| {
+                Some(view::ScheduledMessage {
+                    entity: entity.clone(),
+                    endpoint: endpoint.cloned(),
+                    sequence_number: peeked.sequence,
+                    kind: convert::scheduled_kind(&peeked.message).to_owned(),
+                    event_id: label.event_id,
+                    message_id: peeked.message.message_id.clone(),
+                    event_type: label.event_type,
+                    session: peeked.message.session_id.clone(),
+                    attempt: convert::attempt(&peeked.message),
+                    due_at: peeked.message.scheduled_for.map(Into::into),
+                    enqueued_at: peeked.enqueued_at.into(),
+                })
+            },
+        )
+        .await
     }
-    transport.cancel_scheduled(entity, sequence).await?;
-    if let Some(endpoint) = endpoint
-        && let Some(cancelled) = found.into_iter().find(|peeked| peeked.sequence == sequence)
-    {
-        tell(host, endpoint, &cancelled, caller).await;
+
+    async fn cancel_scheduled(&self, request: CancelScheduled, caller: &Caller) -> Result<view::Done> {
+        let (entity, sequence, caller) = (&request.entity, request.sequence_number, &caller.because(request.reason));
+        let transport = self.transport_of(entity).await?;
+        let endpoint = self.reader_of(entity);
+        // Once it is gone, nothing tells what it was.
+        let found = match endpoint {
+            Some(_) => {
+                let scan = transport.peek_bounded(entity, Part::Scheduled, None, sequence, 1).await;
+                scan?.messages
+            }
+            None => Vec::new(),
+        };
+        if let Some(endpoint) = endpoint
+            && let Some(peeked) = found.iter().find(|peeked| peeked.sequence == sequence)
+        {
+            let arrival = dead_letters::read(endpoint, &self.config.seal, peeked);
+            if arrival.kind == MessageType::DrainTrigger {
+                let text = "this message resumes a session that is backing off; skip the waiting event instead";
+                return Err(Error::Conflict(text.to_owned()));
+            }
+            // Closed first: a message without its action is ignored, but an action without its message stays open.
+            if let Some(id) = arrival.action {
+                let result = ActionResult::Conflict { text: format!("cancelled by {}", caller.name) };
+                let write =
+                    StoreWrite { action: Some(ActionWrite { id, result, at: self.now() }), ..StoreWrite::default() };
+                endpoint.store.write(&endpoint.name, write).await?;
+            }
+        }
+        transport.cancel_scheduled(entity, sequence).await?;
+        if let Some(endpoint) = endpoint
+            && let Some(cancelled) = found.into_iter().find(|peeked| peeked.sequence == sequence)
+        {
+            tell(self, endpoint, &cancelled, caller).await;
+        }
+        let target = format!("{entity}#{sequence}");
+        Ok(self.audited(endpoint.map(|it| &it.name), caller, "scheduled-cancel", target, None, 1).await)
     }
-    let target = format!("{entity}#{sequence}");
-    Ok(host.audited(endpoint.map(|it| &it.name), caller, "scheduled-cancel", target, None, 1).await)
 }
 
 /// The event that waits for it learns that it does not come.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use sprag_api::{Caller, Error, Page, Result, SessionFilter, SkipSession, view};
+use async_trait::async_trait;
+use sprag_api::{Actions as _, Caller, Error, Page, RepairSession, Result, SessionFilter, Sessions, SkipSession, view};
 use sprag_core::{
     action::ActionKind,
     ids::{ActionId, EndpointName, SessionId},
@@ -14,7 +15,7 @@ use sprag_transport::SessionInfo;
 
 use super::{
     Host,
-    actions::{self, create_one, fresh_id, own_key},
+    actions::{create_one, fresh_id, own_key},
     listings::{self, Cursor},
     needs_reason,
     race::{self, RaceGuard, Snapshots},
@@ -26,60 +27,185 @@ const AT_ONCE: usize = 1_000;
 /// What blocks a session whose state is none of ours.
 const UNREADABLE: &str = "unreadable";
 
-pub(super) async fn list(host: &Host, filter: &SessionFilter, page: Page) -> Result<view::Listing<view::SessionLine>> {
-    let Cursor { place: first, within } = listings::cursor(&page)?;
-    let limit = page.limit as usize;
-    let batch = if filter.blocked { AT_ONCE } else { AT_ONCE.min(limit + 2) };
-    let mut items = Vec::new();
-    let mut after = within.map(SessionId::from);
-    let places = listings::places(host, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await?;
-    for (place, at) in places.into_iter().enumerate().skip(first) {
-        let Some(name) = at.endpoint else { continue };
-        let endpoint = host.endpoint(&name)?;
-        // Without sessions there are none to list.
-        if !has_sessions(endpoint).await? {
-            continue;
-        }
-        if let Some(metered) = endpoint.transport.metered().filter(|_| filter.session.is_none()) {
-            if items.len() == limit {
-                return Ok(view::Listing { items, next: Some(format!("{place}:")) });
+#[async_trait]
+impl Sessions for Host {
+    async fn sessions(&self, filter: SessionFilter, page: Page) -> Result<view::Listing<view::SessionLine>> {
+        let Cursor { place: first, within } = listings::cursor(&page)?;
+        let limit = page.limit as usize;
+        let batch = if filter.blocked { AT_ONCE } else { AT_ONCE.min(limit + 2) };
+        let mut items = Vec::new();
+        let mut after = within.map(SessionId::from);
+        let places = listings::places(self, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await?;
+        for (place, at) in places.into_iter().enumerate().skip(first) {
+            let Some(name) = at.endpoint else { continue };
+            let endpoint = self.endpoint(&name)?;
+            // Without sessions there are none to list.
+            if !has_sessions(endpoint).await? {
+                continue;
             }
-            let cursor = after.take();
-            let cursor = cursor.as_ref().map(SessionId::as_str).filter(|cursor| !cursor.is_empty());
-            let page = metered.session_page(&endpoint.source, cursor, filter.blocked, limit - items.len()).await?;
-            for info in page.sessions {
-                let line = line(endpoint, info).await?;
-                items.extend((!filter.blocked || line.blocked == Some(true)).then_some(line));
-            }
-            match page.next {
-                Some(next) => return Ok(view::Listing { items, next: Some(format!("{place}:{next}")) }),
-                None => continue,
-            }
-        }
-        loop {
-            let found = match &filter.session {
-                Some(session) => look(endpoint, session).await?.into_iter().collect(),
-                None => endpoint.transport.sessions(&endpoint.source, after.as_ref(), batch).await?,
-            };
-            let whole = found.len() < batch;
-            for info in found {
+            if let Some(metered) = endpoint.transport.metered().filter(|_| filter.session.is_none()) {
                 if items.len() == limit {
-                    let last = after.as_ref().map(ToString::to_string).unwrap_or_default();
-                    return Ok(view::Listing { items, next: Some(format!("{place}:{last}")) });
+                    return Ok(view::Listing { items, next: Some(format!("{place}:")) });
                 }
-                after = Some(info.session.clone());
-                let line = line(endpoint, info).await?;
-                if !filter.blocked || line.blocked == Some(true) {
-                    items.push(line);
+                let cursor = after.take();
+                let cursor = cursor.as_ref().map(SessionId::as_str).filter(|cursor| !cursor.is_empty());
+                let page = metered.session_page(&endpoint.source, cursor, filter.blocked, limit - items.len()).await?;
+                for info in page.sessions {
+                    let line = line(endpoint, info).await?;
+                    items.extend((!filter.blocked || line.blocked == Some(true)).then_some(line));
+                }
+                match page.next {
+                    Some(next) => return Ok(view::Listing { items, next: Some(format!("{place}:{next}")) }),
+                    None => continue,
                 }
             }
-            if whole {
-                break;
+            loop {
+                let found = match &filter.session {
+                    Some(session) => look(endpoint, session).await?.into_iter().collect(),
+                    None => endpoint.transport.sessions(&endpoint.source, after.as_ref(), batch).await?,
+                };
+                let whole = found.len() < batch;
+                for info in found {
+                    if items.len() == limit {
+                        let last = after.as_ref().map(ToString::to_string).unwrap_or_default();
+                        return Ok(view::Listing { items, next: Some(format!("{place}:{last}")) });
+                    }
+                    after = Some(info.session.clone());
+                    let line = line(endpoint, info).await?;
+                    if !filter.blocked || line.blocked == Some(true) {
+                        items.push(line);
+                    }
+                }
+                if whole {
+                    break;
+                }
             }
+            after = None;
         }
-        after = None;
+        Ok(view::Listing { items, next: None })
     }
-    Ok(view::Listing { items, next: None })
+
+    async fn blocked_sessions(&self) -> Vec<(EndpointName, Option<u64>)> {
+        let mut stores = Vec::with_capacity(self.stores.len());
+        for store in &self.stores {
+            stores.push(store.blocked_sessions().await.ok());
+        }
+        let mut found = Vec::with_capacity(self.config.endpoints.len());
+        for endpoint in &self.config.endpoints {
+            let settings = endpoint.transport.settings(&endpoint.source).await;
+            // Without sessions nobody waits for an event that has failed.
+            if settings.as_ref().is_ok_and(|settings| !settings.requires_session) {
+                continue;
+            }
+            let blocked = stores[self.store_index(endpoint)].as_ref().filter(|_| settings.is_ok());
+            let unreadable = match &self.cluster {
+                Some(cluster) => cluster.count_unreadable(endpoint).await.ok(),
+                None => Some(endpoint.unreadable.count()),
+            };
+            let own = |all: &Vec<(EndpointName, u64)>| {
+                let known = all.iter().find(|(name, _)| *name == endpoint.name).map_or(0, |(_, count)| *count);
+                Some(known + unreadable?)
+            };
+            found.push((endpoint.name.clone(), blocked.and_then(own)));
+        }
+        found
+    }
+
+    async fn skip_session(
+        &self,
+        session: &SessionId,
+        request: SkipSession,
+        caller: &Caller,
+    ) -> Result<view::SessionSkip> {
+        needs_reason("skipping a session", Some(&request.reason))?;
+        let snapshots = Snapshots::take(self, request.endpoint.as_ref()).await?;
+        let winner = || race::last_in_session(self, request.endpoint.as_ref(), session);
+        let mut found = everywhere(self, session, request.endpoint.as_ref()).await?;
+        found.retain(|(_, line, _)| line.blocked_by.is_some() || line.parked > 0 || request.endpoint.is_some());
+        if found.len() > 1 {
+            return Err(ambiguous(session, &found));
+        }
+        let Some((endpoint, line, queued)) = found.pop() else {
+            return Err(Error::NotFound(format!(
+                "no session {:?} is blocked or has parked messages{}",
+                session.as_str(),
+                winner().await?
+            )));
+        };
+        if is_unreadable(&line) {
+            return Err(Error::Conflict(format!(
+                "the state of session {:?} of endpoint {:?} cannot be read; run `sprag repair-session` first",
+                session.as_str(),
+                endpoint.name.as_str()
+            )));
+        }
+        if line.blocked_by.is_none() && line.parked == 0 {
+            return Err(Error::Conflict(format!(
+                "nothing blocks session {:?} of endpoint {:?} and nothing is parked in it{}",
+                session.as_str(),
+                endpoint.name.as_str(),
+                winner().await?
+            )));
+        }
+        let mut result = view::SessionSkip {
+            endpoint: endpoint.name.clone(),
+            session: session.clone(),
+            dry_run: request.dry_run,
+            cut_off: self.now_at(endpoint).into(),
+            blocked_by: line.blocked_by.as_ref().and_then(|block| block.event_id.clone()),
+            parked: line.parked,
+            queued,
+            action: None,
+        };
+        if request.dry_run {
+            return Ok(result);
+        }
+        // A repeated request does not compete with its own action.
+        if let Some(key) = idempotency_key(ActionKind::SkipSession, endpoint, session, caller)
+            && let Some(first) = endpoint.store.action_of_key(&key).await?
+        {
+            result.action = Some(ActionId(self.public_id(self.store_index(endpoint), first.0)));
+            return Ok(result);
+        }
+        let guard = snapshots.at(self, endpoint)?;
+        guard.check_session(&line).await?;
+        // What is queued before the action's message is parked before the loop comes to it: the message is the cut-off.
+        let count = u64::from(result.blocked_by.is_some()) + result.parked + result.queued;
+        let id = accept(self, &guard, ActionKind::SkipSession, session, &request.reason, count, caller).await?;
+        result.action = Some(id);
+        Ok(result)
+    }
+
+    /// The session's holder repairs it before it takes another message. The action ends when its own message is processed.
+    async fn repair_session(
+        &self,
+        session: &SessionId,
+        request: RepairSession,
+        caller: &Caller,
+    ) -> Result<view::Action> {
+        let (endpoint, reason) = (request.endpoint.as_ref(), request.reason.as_str());
+        needs_reason("repairing a session", Some(reason))?;
+        let snapshots = Snapshots::take(self, endpoint).await?;
+        let mut found = everywhere(self, session, endpoint).await?;
+        let is_there = !found.is_empty();
+        // Of one that somebody else holds it may not be known here. Who names its endpoint is believed: a state that can be read stays as it is.
+        found.retain(|(_, line, _)| is_unreadable(line) || line.blocked.is_none() && endpoint.is_some());
+        if found.len() > 1 {
+            return Err(ambiguous(session, &found));
+        }
+        let Some((endpoint, ..)) = found.pop() else {
+            let session = session.as_str();
+            return Err(match is_there {
+                true => {
+                    Error::Conflict(format!("the state of session {session:?} can be read: there is nothing to repair"))
+                }
+                false => Error::NotFound(format!("there is no session {session:?} with messages or a state")),
+            });
+        };
+        let guard = snapshots.at(self, endpoint)?;
+        let id = accept(self, &guard, ActionKind::MendSession, session, reason, 1, caller).await?;
+        self.action(id, Duration::ZERO).await
+    }
 }
 
 async fn has_sessions(endpoint: &EndpointConfig) -> Result<bool> {
@@ -151,97 +277,6 @@ async fn everywhere<'h>(
 fn ambiguous(session: &SessionId, found: &[(&EndpointConfig, view::SessionLine, u64)]) -> Error {
     let choices = found.iter().map(|(endpoint, ..)| endpoint.name.to_string()).collect();
     Error::Ambiguous { id: session.to_string(), choices }
-}
-
-pub(super) async fn skip(host: &Host, wish: SkipSession, caller: &Caller) -> Result<view::SessionSkip> {
-    needs_reason("skipping a session", Some(&wish.reason))?;
-    let snapshots = Snapshots::take(host, wish.endpoint.as_ref()).await?;
-    let winner = || race::last_in_session(host, wish.endpoint.as_ref(), &wish.session);
-    let mut found = everywhere(host, &wish.session, wish.endpoint.as_ref()).await?;
-    found.retain(|(_, line, _)| line.blocked_by.is_some() || line.parked > 0 || wish.endpoint.is_some());
-    if found.len() > 1 {
-        return Err(ambiguous(&wish.session, &found));
-    }
-    let Some((endpoint, line, queued)) = found.pop() else {
-        return Err(Error::NotFound(format!(
-            "no session {:?} is blocked or has parked messages{}",
-            wish.session.as_str(),
-            winner().await?
-        )));
-    };
-    if is_unreadable(&line) {
-        return Err(Error::Conflict(format!(
-            "the state of session {:?} of endpoint {:?} cannot be read; run `sprag repair-session` first",
-            wish.session.as_str(),
-            endpoint.name.as_str()
-        )));
-    }
-    if line.blocked_by.is_none() && line.parked == 0 {
-        return Err(Error::Conflict(format!(
-            "nothing blocks session {:?} of endpoint {:?} and nothing is parked in it{}",
-            wish.session.as_str(),
-            endpoint.name.as_str(),
-            winner().await?
-        )));
-    }
-    let mut result = view::SessionSkip {
-        endpoint: endpoint.name.clone(),
-        session: wish.session.clone(),
-        dry_run: wish.dry_run,
-        cut_off: host.now_at(endpoint).into(),
-        blocked_by: line.blocked_by.as_ref().and_then(|block| block.event_id.clone()),
-        parked: line.parked,
-        queued,
-        action: None,
-    };
-    if wish.dry_run {
-        return Ok(result);
-    }
-    // A repeated request does not compete with its own action.
-    if let Some(key) = idempotency_key(ActionKind::SkipSession, endpoint, &wish.session, caller)
-        && let Some(first) = endpoint.store.action_of_key(&key).await?
-    {
-        result.action = Some(ActionId(host.public_id(host.store_index(endpoint), first.0)));
-        return Ok(result);
-    }
-    let guard = snapshots.at(host, endpoint)?;
-    guard.check_session(&line).await?;
-    // What is queued before the action's message is parked before the loop comes to it: the message is the cut-off.
-    let count = u64::from(result.blocked_by.is_some()) + result.parked + result.queued;
-    let id = accept(host, &guard, ActionKind::SkipSession, &wish.session, &wish.reason, count, caller).await?;
-    result.action = Some(id);
-    Ok(result)
-}
-
-/// The loop that holds the session carries it out before it takes anything else; the answer comes when the action's message has its turn.
-pub(super) async fn mend(
-    host: &Host,
-    session: &SessionId,
-    endpoint: Option<&EndpointName>,
-    reason: &str,
-    caller: &Caller,
-) -> Result<view::Action> {
-    needs_reason("repairing a session", Some(reason))?;
-    let snapshots = Snapshots::take(host, endpoint).await?;
-    let mut found = everywhere(host, session, endpoint).await?;
-    let is_there = !found.is_empty();
-    // Of one that somebody else holds it may not be known here. Who names its endpoint is believed: a state that can be read stays as it is.
-    found.retain(|(_, line, _)| is_unreadable(line) || line.blocked.is_none() && endpoint.is_some());
-    if found.len() > 1 {
-        return Err(ambiguous(session, &found));
-    }
-    let Some((endpoint, ..)) = found.pop() else {
-        let session = session.as_str();
-        return Err(match is_there {
-            true => {
-                Error::Conflict(format!("the state of session {session:?} can be read: there is nothing to repair"))
-            }
-            false => Error::NotFound(format!("there is no session {session:?} with messages or a state")),
-        });
-    };
-    let guard = snapshots.at(host, endpoint)?;
-    let id = accept(host, &guard, ActionKind::MendSession, session, reason, 1, caller).await?;
-    actions::action(host, id, Duration::ZERO).await
 }
 
 fn idempotency_key(

@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use sprag_api::{
-    Caller, Error, Page, Result,
+    Caller, Error, HandlerState, Page, Result,
     mask::{HIDDEN, Masks},
-    state::{Expiry, StateEntry, StateFilter, StateKey, StateUpdate, StateValue},
+    state::{Expiry, GetState, StateEntry, StateFilter, StateKey, StateUpdate, StateValue},
     view::{Done, Listing, MessageView},
 };
 use sprag_core::{
@@ -35,78 +36,83 @@ const MAX_TTL: Duration = Duration::from_secs(36_525 * 86_400);
 const SCAN_STEP: u32 = 32;
 const PREVIEW_CHARS: usize = 200;
 
-pub(crate) async fn list(host: &Host, filter: &StateFilter, page: &Page) -> Result<Listing<StateEntry>> {
-    let Cursor { place, within: mut after } = listings::cursor(page)?;
-    let hides_timers = !filter.prefix.starts_with("$sprag");
-    let mut items = Vec::new();
-    for (index, endpoint) in host.selected(filter.endpoint.as_ref())?.iter().enumerate().skip(place) {
-        loop {
-            let rows = endpoint.records.state_scan(&endpoint.name, &filter.prefix, after.as_deref(), SCAN_STEP).await?;
-            let is_last = rows.len() < SCAN_STEP as usize;
-            for (key, stored) in rows {
-                if hides_timers && timer::is_key(&key) {
-                    // Jumps over the remaining timers, of which there can be millions.
-                    after = Some(key.max(format!("{}{}", timer::KEY_PREFIX, char::MAX)));
-                } else if items.len() == page.limit as usize {
-                    return Ok(Listing { items, next: Some(format!("{index}:{}", after.unwrap_or_default())) });
-                } else {
-                    items.push(view(endpoint, &key, stored, &host.config.masks).entry);
-                    after = Some(key);
+#[async_trait]
+impl HandlerState for Host {
+    async fn list_state(&self, filter: StateFilter, page: Page) -> Result<Listing<StateEntry>> {
+        let Cursor { place, within: mut after } = listings::cursor(&page)?;
+        let prefix = filter.prefix.unwrap_or_default();
+        let hides_timers = !prefix.starts_with("$sprag");
+        let mut items = Vec::new();
+        for (index, endpoint) in self.selected(filter.endpoint.as_ref())?.iter().enumerate().skip(place) {
+            loop {
+                let rows = endpoint.records.state_scan(&endpoint.name, &prefix, after.as_deref(), SCAN_STEP).await?;
+                let is_last = rows.len() < SCAN_STEP as usize;
+                for (key, stored) in rows {
+                    if hides_timers && timer::is_key(&key) {
+                        // Jumps over the remaining timers, of which there can be millions.
+                        after = Some(key.max(format!("{}{}", timer::KEY_PREFIX, char::MAX)));
+                    } else if items.len() == page.limit as usize {
+                        return Ok(Listing { items, next: Some(format!("{index}:{}", after.unwrap_or_default())) });
+                    } else {
+                        items.push(view(endpoint, &key, stored, &self.config.masks).entry);
+                        after = Some(key);
+                    }
+                }
+                if is_last {
+                    break;
                 }
             }
-            if is_last {
-                break;
+            after = None;
+        }
+        Ok(Listing::whole(items))
+    }
+
+    async fn get_state(&self, request: GetState, caller: &Caller) -> Result<StateValue> {
+        let target = &StateKey { endpoint: request.endpoint, key: request.key };
+        let (endpoint, stored) = find(self, target).await?.ok_or_else(|| missing(target))?;
+        if !request.unmasked {
+            return Ok(view(endpoint, &target.key, stored, &self.config.masks));
+        }
+        self.audit(Some(&endpoint.name), caller, "state-get-unmasked", target.key.clone(), None, 1).await?;
+        Ok(view(endpoint, &target.key, stored, &Masks::default()))
+    }
+
+    async fn update_state(&self, update: StateUpdate, caller: &Caller) -> Result<Done> {
+        validate(&update, &self.config.masks).map_err(Error::Invalid)?;
+        let StateUpdate { key: target, version, value, expiry } = update;
+        let key = &target.key;
+        let conflict = |cause: &str| Err(Error::Conflict(format!("key {key:?} {cause}; nothing was changed")));
+        let (endpoint, expires_at) = match (find(self, &target).await?, self.selected(target.endpoint.as_ref())?) {
+            (Some((endpoint, stored)), _) if stored.version.0 == version => (endpoint, stored.expires_at),
+            (Some((_, stored)), _) if version == 0 => {
+                return conflict(&format!("exists with version {}", stored.version.0));
             }
+            (Some((_, stored)), _) => return conflict(&format!("has version {}, not {version}", stored.version.0)),
+            (None, _) if value.is_none() => return Err(missing(&target)),
+            (None, _) if version != 0 => return conflict("was deleted or has expired"),
+            (None, []) => return Err(Error::NotFound("this host has no endpoints".to_owned())),
+            (None, [endpoint]) => (endpoint, None),
+            (None, several) => {
+                let names: Vec<&str> = several.iter().map(|endpoint| endpoint.name.as_str()).collect();
+                return Err(Error::Invalid(format!("a new key needs an endpoint; name one of: {}", names.join(", "))));
+            }
+        };
+        let ttl = match (expiry, expires_at) {
+            (Expiry::After(ttl), _) => Some(ttl),
+            (Expiry::Keep, Some(at)) => Some(at.since(endpoint.records.now().await?)),
+            _ => None,
+        };
+        let action = if value.is_some() { "state-set" } else { "state-delete" };
+        let unit = UnitOfWork {
+            reads: vec![StateRead::Key { key: key.clone(), version: Version(version) }],
+            writes: vec![StateWrite { key: key.clone(), value, ttl }],
+            ..UnitOfWork::default()
+        };
+        match endpoint.records.write(&endpoint.name, StoreWrite { unit, ..StoreWrite::default() }).await {
+            Ok(_) => Ok(self.audited(Some(&endpoint.name), caller, action, key.clone(), None, 1).await),
+            Err(sprag_store::Error::StateConflict) => conflict("was written concurrently"),
+            Err(error) => Err(error.into()),
         }
-        after = None;
-    }
-    Ok(Listing::whole(items))
-}
-
-pub(crate) async fn get(host: &Host, target: &StateKey, unmasked: bool, caller: &Caller) -> Result<StateValue> {
-    let (endpoint, stored) = find(host, target).await?.ok_or_else(|| missing(target))?;
-    if !unmasked {
-        return Ok(view(endpoint, &target.key, stored, &host.config.masks));
-    }
-    host.audit(Some(&endpoint.name), caller, "state-get-unmasked", target.key.clone(), None, 1).await?;
-    Ok(view(endpoint, &target.key, stored, &Masks::default()))
-}
-
-pub(crate) async fn update(host: &Host, update: StateUpdate, caller: &Caller) -> Result<Done> {
-    validate(&update, &host.config.masks).map_err(Error::Invalid)?;
-    let StateUpdate { key: target, version, value, expiry } = update;
-    let key = &target.key;
-    let conflict = |cause: &str| Err(Error::Conflict(format!("key {key:?} {cause}; nothing was changed")));
-    let (endpoint, expires_at) = match (find(host, &target).await?, host.selected(target.endpoint.as_ref())?) {
-        (Some((endpoint, stored)), _) if stored.version.0 == version => (endpoint, stored.expires_at),
-        (Some((_, stored)), _) if version == 0 => {
-            return conflict(&format!("exists with version {}", stored.version.0));
-        }
-        (Some((_, stored)), _) => return conflict(&format!("has version {}, not {version}", stored.version.0)),
-        (None, _) if value.is_none() => return Err(missing(&target)),
-        (None, _) if version != 0 => return conflict("was deleted or has expired"),
-        (None, []) => return Err(Error::NotFound("this host has no endpoints".to_owned())),
-        (None, [endpoint]) => (endpoint, None),
-        (None, several) => {
-            let names: Vec<&str> = several.iter().map(|endpoint| endpoint.name.as_str()).collect();
-            return Err(Error::Invalid(format!("a new key needs an endpoint; name one of: {}", names.join(", "))));
-        }
-    };
-    let ttl = match (expiry, expires_at) {
-        (Expiry::After(ttl), _) => Some(ttl),
-        (Expiry::Keep, Some(at)) => Some(at.since(endpoint.records.now().await?)),
-        _ => None,
-    };
-    let action = if value.is_some() { "state-set" } else { "state-delete" };
-    let unit = UnitOfWork {
-        reads: vec![StateRead::Key { key: key.clone(), version: Version(version) }],
-        writes: vec![StateWrite { key: key.clone(), value, ttl }],
-        ..UnitOfWork::default()
-    };
-    match endpoint.records.write(&endpoint.name, StoreWrite { unit, ..StoreWrite::default() }).await {
-        Ok(_) => Ok(host.audited(Some(&endpoint.name), caller, action, key.clone(), None, 1).await),
-        Err(sprag_store::Error::StateConflict) => conflict("was written concurrently"),
-        Err(error) => Err(error.into()),
     }
 }
 

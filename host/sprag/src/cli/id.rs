@@ -5,7 +5,9 @@
 
 use std::convert::Infallible;
 
-use crate::output::{escape_json, is_control};
+use sprag_api::args::{needs_escaping, parse_id};
+
+use crate::output::escape_json;
 
 /// The id as one shell word.
 pub(crate) fn quote(id: &str) -> String {
@@ -16,16 +18,7 @@ pub(crate) fn quote(id: &str) -> String {
 
 /// The id that an argument stands for.
 pub(crate) fn parse(argument: &str) -> Result<String, Infallible> {
-    Ok(unescape(argument).unwrap_or_else(|| argument.to_owned()))
-}
-
-fn needs_escaping(id: &str) -> bool {
-    id.starts_with('-') || id.chars().any(is_control) || unescape(id).is_some()
-}
-
-/// Only the escapes that [`quote`] writes are undone, so an ordinary id in double quotes keeps them.
-fn unescape(word: &str) -> Option<String> {
-    serde_json::from_str::<String>(word).ok().filter(|id| needs_escaping(id))
+    parse_id(argument)
 }
 
 #[cfg(test)]
@@ -33,6 +26,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+    use crate::output::is_control;
 
     #[test]
     fn printed_ids_survive_a_shell() {

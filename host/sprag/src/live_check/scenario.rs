@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_api::{Caller, EventAction, Operations as _};
+use sprag_api::{Actions as _, Caller, EventAction};
 use sprag_core::{
     action::ActionKind,
     ids::EntityName,

@@ -2,17 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde::Serialize;
 use sprag_api::{
-    time::Time,
+    EventActionRequest, GroupAction, Wait,
     view::{Action, Copied, Done, EndpointTurned, GroupResult, SessionSkip, base64},
 };
 use sprag_core::ids::ActionId;
 
 use crate::{
     cli::{
-        FollowArgs, GroupArgs, HandoffArgs, HandoffVerb, MendSessionArgs, PlainArgs, PurgeInboxArgs, ResubmitArgs,
-        SkipArgs, SkipSessionArgs,
+        FollowArgs, HandoffArgs, HandoffVerb, MendSessionArgs, PlainArgs, PurgeInboxArgs, ResubmitArgs, SkipArgs,
+        SkipSessionArgs,
     },
     client::{Client, encode},
     failure::{Exit, Failure, Outcome},
@@ -22,21 +22,17 @@ use crate::{
 
 pub(crate) fn resubmit(args: ResubmitArgs) -> Outcome {
     let client = Client::connect(&args.follow.host)?;
-    if let Some(group) = &args.group.group {
-        return on_group(&client, group, "resubmit", args.reason.as_deref(), &args.group, &args.follow);
+    let mut request = args.request;
+    if let Some(keys) = &args.group.group {
+        return on_group(&client, keys, "resubmit", request, args.group.request, &args.follow);
     }
     let event = args.event.as_deref().expect("clap asks for an event without a group");
-    let mut input = json!({
-        "endpoint": args.follow.endpoint, "reason": args.reason, "again": args.again, "to": args.to, "headers": headers(&args.headers)?,
-    });
+    request.headers = headers(&args.headers)?;
     if let Some(body) = &args.body {
-        input["body_base64"] = base64(&read_body(body, args.binary)?).into();
+        request.body_base64 = Some(base64(&read_body(body, args.binary)?));
     }
-    if args.original {
-        input["original"] = true.into();
-    }
-    if args.to.is_some() {
-        let copied: Copied = client.post(&format!("events/{}/resubmit", encode(event)), &[], &input)?;
+    if request.to.is_some() {
+        let copied: Copied = client.submit(&format!("events/{}/resubmit", encode(event)), &request)?;
         if args.follow.json {
             output::json(&copied)?;
         } else {
@@ -45,16 +41,17 @@ pub(crate) fn resubmit(args: ResubmitArgs) -> Outcome {
         }
         return Ok(Exit::Done);
     }
-    on_event(&client, event, "resubmit", &input, &args.follow)
+    on_event(&client, event, "resubmit", &request, &args.follow)
 }
 
 pub(crate) fn skip(args: SkipArgs) -> Outcome {
     let client = Client::connect(&args.follow.host)?;
-    if let Some(group) = &args.group.group {
-        return on_group(&client, group, "skip", Some(&args.reason), &args.group, &args.follow);
+    let request = EventActionRequest { endpoint: args.scope.endpoint, reason: Some(args.reason), ..Default::default() };
+    if let Some(keys) = &args.group.group {
+        return on_group(&client, keys, "skip", request, args.group.request, &args.follow);
     }
     let event = args.event.as_deref().expect("clap asks for an event without a group");
-    on_event(&client, event, "skip", &json!({ "endpoint": args.follow.endpoint, "reason": args.reason }), &args.follow)
+    on_event(&client, event, "skip", &request, &args.follow)
 }
 
 pub(crate) fn handoff(args: HandoffArgs) -> Outcome {
@@ -63,19 +60,13 @@ pub(crate) fn handoff(args: HandoffArgs) -> Outcome {
         HandoffVerb::Fail(args) => ("handoff/fail", args),
     };
     let client = Client::connect(&args.follow.host)?;
-    on_event(
-        &client,
-        &args.event,
-        verb,
-        &json!({ "endpoint": args.follow.endpoint, "reason": args.reason }),
-        &args.follow,
-    )
+    let request = EventActionRequest { endpoint: args.scope.endpoint, reason: args.reason, ..Default::default() };
+    on_event(&client, &args.event, verb, &request, &args.follow)
 }
 
 pub(crate) fn skip_session(args: SkipSessionArgs) -> Outcome {
     let client = Client::connect(&args.follow.host)?;
-    let input = json!({ "endpoint": args.follow.endpoint, "reason": args.reason, "dry_run": args.dry_run });
-    let skip: SessionSkip = client.post(&format!("sessions/{}/skip", encode(&args.session)), &[], &input)?;
+    let skip: SessionSkip = client.submit(&format!("sessions/{}/skip", encode(&args.session)), &args.request)?;
     let blocker = skip.blocked_by.as_ref().map_or_else(
         || "no blocking event".to_owned(),
         |event| format!("the blocking event {}", output::id(event.as_str())),
@@ -103,21 +94,12 @@ pub(crate) fn skip_session(args: SkipSessionArgs) -> Outcome {
 
 pub(crate) fn mend_session(args: &MendSessionArgs) -> Outcome {
     let client = Client::connect(&args.follow.host)?;
-    let input = json!({ "endpoint": args.follow.endpoint, "reason": args.reason });
-    accepted(&client, &format!("sessions/{}/mend", encode(&args.session)), &input, &args.follow)
+    accepted(&client, &format!("sessions/{}/mend", encode(&args.session)), &args.request, &args.follow)
 }
 
-pub(crate) fn pause_endpoint(name: &str, reason: &str, plain: &PlainArgs) -> Outcome {
-    intake_changed(name, "pause", &json!({ "reason": reason }), plain)
-}
-
-pub(crate) fn resume_endpoint(name: &str, reason: Option<&String>, plain: &PlainArgs) -> Outcome {
-    intake_changed(name, "resume", &json!({ "reason": reason }), plain)
-}
-
-fn intake_changed(name: &str, verb: &str, input: &serde_json::Value, plain: &PlainArgs) -> Outcome {
+pub(crate) fn change_intake(name: &str, verb: &str, request: &impl Serialize, plain: &PlainArgs) -> Outcome {
     let client = Client::connect(&plain.host)?;
-    let turned: EndpointTurned = client.post(&format!("endpoints/{}/{verb}", encode(name)), &[], input)?;
+    let turned: EndpointTurned = client.submit(&format!("endpoints/{}/{verb}", encode(name)), request)?;
     output::unaudited(turned.audit_error.as_deref());
     if plain.json {
         output::json(&turned)?;
@@ -134,15 +116,11 @@ pub(crate) fn purge_inbox(args: &PurgeInboxArgs) -> Outcome {
     if !args.yes {
         return Err(Failure::usage(format!(
             "this deletes the inbox records of {:?} before {}; duplicates of those messages will be processed again",
-            args.endpoint, args.before
+            args.request.endpoint, args.request.before
         ))
         .help("add --yes to confirm"));
     }
-    let done: Done = Client::connect(&args.host)?.post(
-        "inbox/purge",
-        &[],
-        &json!({ "endpoint": args.endpoint, "before": Time(args.before), "reason": args.reason }),
-    )?;
+    let done: Done = Client::connect(&args.host)?.submit("inbox/purge", &args.request)?;
     output::unaudited(done.audit_error.as_deref());
     anstream::eprintln!("deleted: {}", done.count);
     Ok(Exit::Done)
@@ -153,12 +131,12 @@ fn deadline(follow: &FollowArgs) -> Instant {
     Instant::now() + follow.timeout.min(Duration::from_secs(u32::MAX.into()))
 }
 
-fn on_event(client: &Client, event: &str, verb: &str, input: &Value, follow: &FollowArgs) -> Outcome {
-    accepted(client, &format!("events/{}/{verb}", encode(event)), input, follow)
+fn on_event(client: &Client, event: &str, verb: &str, request: &EventActionRequest, follow: &FollowArgs) -> Outcome {
+    accepted(client, &format!("events/{}/{verb}", encode(event)), request, follow)
 }
 
-fn accepted(client: &Client, path: &str, input: &Value, follow: &FollowArgs) -> Outcome {
-    let action: Action = client.post(path, &[], input)?;
+fn accepted(client: &Client, path: &str, request: &impl Serialize, follow: &FollowArgs) -> Outcome {
+    let action: Action = client.submit(path, request)?;
     if follow.no_wait {
         return told_open(&action, follow.json);
     }
@@ -203,29 +181,28 @@ fn told(action: &Action, as_json: bool) -> Outcome {
 fn wait(client: &Client, id: ActionId, deadline: Instant) -> Result<Action, Failure> {
     loop {
         let left = deadline.saturating_duration_since(Instant::now()).min(Duration::from_secs(20));
-        let action: Action = client.get(&format!("actions/{id}"), &[("wait", format!("{}ms", left.as_millis()))])?;
+        let request = Wait { wait: Some(format!("{}ms", left.as_millis())) };
+        let action: Action = client.fetch(&format!("actions/{id}"), &request)?;
         if !action.is_open() || left.is_zero() {
             return Ok(action);
         }
     }
 }
 
+/// `common` has the arguments that a group shares with a single event.
 fn on_group(
     client: &Client,
-    key: &str,
+    keys: &str,
     verb: &str,
-    reason: Option<&str>,
-    group: &GroupArgs,
+    common: EventActionRequest,
+    group: GroupAction,
     follow: &FollowArgs,
 ) -> Outcome {
-    if follow.endpoint.is_some() {
+    if common.endpoint.is_some() {
         return Err(Failure::usage("--endpoint cannot be used with --group: the group determines the endpoint"));
     }
-    let input = json!({
-        "session": group.session, "digest": group.digest, "since": group.since.map(Time), "until": group.until.map(Time),
-        "reason": reason, "dry_run": group.dry_run,
-    });
-    let result: GroupResult = client.post(&format!("groups/{}/{verb}", encode(key)), &[], &input)?;
+    let request = GroupAction { reason: common.reason, ..group };
+    let result: GroupResult = client.submit(&format!("groups/{}/{verb}", encode(keys)), &request)?;
     if result.dry_run {
         if follow.json {
             output::json(&result)?;

@@ -1,14 +1,13 @@
 //! `sprag entities` and `sprag entities delete`.
 
 use clap::{Args, Subcommand};
-use serde_json::json;
 use sprag_api::{
-    entities::{Entity, EntityDeletion},
+    entities::{DeleteEntity, Entity, EntityDeletion},
     view::Listing,
 };
 
 use crate::{
-    cli::{PlainArgs, id},
+    cli::PlainArgs,
     client::Client,
     failure::{Exit, Failure, Outcome},
     output::{self, cell, id_cell},
@@ -40,15 +39,11 @@ enum EntitiesCommand {
 
 #[derive(Debug, Args)]
 struct DeleteArgs {
-    /// A queue, a topic or TOPIC/SUBSCRIPTION
-    #[arg(value_parser = id::parse)]
-    entity: String,
     /// Confirm the deletion
     #[arg(long)]
     yes: bool,
-    /// Reason for the audit log
-    #[arg(long)]
-    reason: Option<String>,
+    #[command(flatten)]
+    request: DeleteEntity,
     #[command(flatten)]
     plain: PlainArgs,
 }
@@ -72,8 +67,8 @@ fn list(args: &PlainArgs) -> Outcome {
 }
 
 fn delete(args: &DeleteArgs) -> Outcome {
-    let input = json!({ "entity": args.entity, "dry_run": !args.yes, "reason": args.reason });
-    let deletion: EntityDeletion = Client::connect(&args.plain.host)?.post("entities/delete", &[], &input)?;
+    let request = DeleteEntity { dry_run: !args.yes, ..args.request.clone() };
+    let deletion: EntityDeletion = Client::connect(&args.plain.host)?.submit("entities/delete", &request)?;
     output::unaudited(deletion.audit_error.as_deref());
     if args.plain.json {
         output::json(&deletion)?;

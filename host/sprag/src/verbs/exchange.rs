@@ -8,16 +8,15 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use serde::Serialize;
-use serde_json::json;
 use sprag_api::{
-    exchange::{ExportedEvent, Imported},
-    record::{Presence, RecordCheck, RecordSkipped},
+    PlaceFilter, Scope,
+    exchange::{Export, ExportedEvent, Import, Imported},
+    record::{Presence, RecordCheck, RecordSkipped, SkipRecord},
 };
-use sprag_core::input;
+use sprag_core::{ids::EndpointName, input};
 
 use crate::{
-    cli::{PlaceArgs, PlainArgs, id},
+    cli::{ListArgs, PlainArgs, id},
     client::{Client, HostArgs, encode},
     failure::{Exit, Failure, Outcome},
     output::{self, Cell, FAINT, GOOD, WAITING, cell},
@@ -36,33 +35,26 @@ pub(crate) struct ParkedArgs {
     #[command(subcommand)]
     pub verb: Option<ParkedVerb>,
     #[command(flatten)]
-    pub list: PlaceArgs,
+    pub list: ListArgs<PlaceFilter>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ParkedVerb {
     /// List parked messages
-    List(PlaceArgs),
+    List(ListArgs<PlaceFilter>),
     /// Check whether the broker still has a deferred event's message
-    Check(RecordArgs),
+    Check(RecordArgs<Scope>),
     /// Mark a deferred event as skipped when its message no longer exists
-    SkipRecord {
-        #[command(flatten)]
-        record: RecordArgs,
-        /// Reason for the audit log
-        #[arg(long)]
-        reason: String,
-    },
+    SkipRecord(RecordArgs<SkipRecord>),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct RecordArgs {
+pub(crate) struct RecordArgs<R: Args> {
     /// Event id or message id
     #[arg(value_parser = id::parse)]
     pub event: String,
-    /// Endpoint, if the id exists on more than one
-    #[arg(long)]
-    pub endpoint: Option<String>,
+    #[command(flatten)]
+    pub request: R,
     #[command(flatten)]
     pub plain: PlainArgs,
 }
@@ -73,15 +65,11 @@ pub(crate) struct ExportArgs {
     /// Event id or message id
     #[arg(value_parser = id::parse)]
     pub event: String,
-    /// Endpoint, if the id exists on more than one
-    #[arg(long)]
-    pub endpoint: Option<String>,
+    #[command(flatten)]
+    pub request: Export,
     /// Output file, which must not exist [default: standard output]
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
-    /// Include masked values; requires the owner role and is audited
-    #[arg(long)]
-    pub unmasked: bool,
     #[command(flatten)]
     pub host: HostArgs,
 }
@@ -96,7 +84,7 @@ pub(crate) struct ImportArgs {
     pub file: PathBuf,
     /// Destination endpoint [default: the original endpoint]
     #[arg(long, value_name = "ENDPOINT")]
-    pub to: Option<String>,
+    pub to: Option<EndpointName>,
     /// Keep the original ids, so that deduplication applies
     #[arg(long)]
     pub keep_id: bool,
@@ -104,10 +92,9 @@ pub(crate) struct ImportArgs {
     pub plain: PlainArgs,
 }
 
-pub(crate) fn check_record(args: &RecordArgs) -> Outcome {
-    let query: Vec<_> = args.endpoint.iter().map(|endpoint| ("endpoint", endpoint.clone())).collect();
+pub(crate) fn check_record(args: &RecordArgs<Scope>) -> Outcome {
     let path = format!("parked/{}/check", encode(&args.event));
-    let check: RecordCheck = Client::connect(&args.plain.host)?.get(&path, &query)?;
+    let check: RecordCheck = Client::connect(&args.plain.host)?.fetch(&path, &args.request)?;
     if args.plain.json {
         output::json(&check)?;
         return Ok(Exit::Done);
@@ -155,10 +142,9 @@ pub(crate) fn check_record(args: &RecordArgs) -> Outcome {
     Ok(Exit::Done)
 }
 
-pub(crate) fn skip_record(args: &RecordArgs, reason: &str) -> Outcome {
+pub(crate) fn skip_record(args: &RecordArgs<SkipRecord>) -> Outcome {
     let path = format!("parked/{}/skip-record", encode(&args.event));
-    let input = json!({ "endpoint": args.endpoint, "reason": reason });
-    let skipped: RecordSkipped = Client::connect(&args.plain.host)?.post(&path, &[], &input)?;
+    let skipped: RecordSkipped = Client::connect(&args.plain.host)?.submit(&path, &args.request)?;
     output::unaudited(skipped.audit_error.as_deref());
     if args.plain.json {
         output::json(&skipped)?;
@@ -169,9 +155,8 @@ pub(crate) fn skip_record(args: &RecordArgs, reason: &str) -> Outcome {
 }
 
 pub(crate) fn export(args: &ExportArgs) -> Outcome {
-    let input = json!({ "endpoint": args.endpoint, "unmasked": args.unmasked });
     let path = format!("events/{}/export", encode(&args.event));
-    let exported: ExportedEvent = Client::connect(&args.host)?.post(&path, &[], &input)?;
+    let exported: ExportedEvent = Client::connect(&args.host)?.submit(&path, &args.request)?;
     if !exported.masked.is_empty() {
         anstream::eprintln!(
             "masked: {}; this export cannot be imported. Owners can export with --unmasked",
@@ -192,14 +177,6 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// Unlike `json!`, this passes the file's values on as they are written.
-#[derive(Serialize)]
-struct ImportRequest<'a> {
-    file: ExportedEvent,
-    to: Option<&'a str>,
-    keep_id: bool,
-}
-
 pub(crate) fn import(args: &ImportArgs) -> Outcome {
     let wrong = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", args.file.display()));
     let bytes = if args.file.as_os_str() == "-" {
@@ -213,8 +190,8 @@ pub(crate) fn import(args: &ImportArgs) -> Outcome {
     let file: ExportedEvent = input::json::from_str(&text).map_err(|error| {
         wrong(&format!("not an exported event: {error}")).help("to send a file of messages, use `sprag send --file`")
     })?;
-    let input = ImportRequest { file, to: args.to.as_deref(), keep_id: args.keep_id };
-    let imported: Imported = Client::connect(&args.plain.host)?.post("import", &[], &input)?;
+    let request = Import { file, to: args.to.clone(), keep_id: args.keep_id, only: None };
+    let imported: Imported = Client::connect(&args.plain.host)?.submit("import", &request)?;
     output::unaudited(imported.audit_error.as_deref());
     if args.plain.json {
         output::json(&imported)?;

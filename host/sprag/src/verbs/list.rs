@@ -5,10 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use clap::Args;
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::json;
 use sprag_api::{
-    Part,
+    AuditFilter, EventFilter, InboxFilter, OutboxFilter, Page, Paged, PeekFilter, PlaceFilter, Reason, Scope,
+    SessionFilter,
     time::Time,
     view::{
         AuditLine, DeadLetter, Done, Endpoint, Event, EventDetail, EventRef, Group, Handler, History, InboxLine,
@@ -16,80 +17,48 @@ use sprag_api::{
         base64_decode,
     },
 };
-use sprag_core::{excerpt::excerpt, input::text, outcome::Outcome as EventOutcome};
+use sprag_core::{excerpt::excerpt, ids::EndpointName, input::text, outcome::Outcome as EventOutcome};
 
 use crate::{
     cli::{
-        AuditArgs, DeadLettersArgs, DeadLettersVerb, EventFilterArgs, EventListArgs, EventsArgs, EventsVerb,
-        HandlersArgs, InboxArgs, OutboxArgs, OutboxVerb, PagedArgs, PeekArgs, PlaceArgs, PlainArgs, ScheduledArgs,
-        ScheduledVerb, SessionsArgs, TailArgs,
+        DeadLettersArgs, DeadLettersVerb, EventsArgs, EventsVerb, HandlersArgs, ListArgs, OutboxArgs, OutboxVerb,
+        PlainArgs, RequestArgs, ScheduledArgs, ScheduledVerb, TailArgs,
     },
-    client::{Client, HostArgs, encode},
+    client::{Client, encode, with_query},
     failure::{Exit, Failure, Outcome},
     output::{self, Cell, FAINT, WAITING, cell, id_cell, optional_id_cell, time},
 };
 
-type Query = Vec<(&'static str, String)>;
-
-pub(super) fn add(query: &mut Query, name: &'static str, value: Option<impl ToString>) {
-    query.extend(value.map(|value| (name, value.to_string())));
-}
-
-pub(super) fn paged(page: &PagedArgs) -> Query {
-    let mut query = vec![("limit", page.limit.to_string())];
-    add(&mut query, "after", page.after.as_ref());
-    query
-}
-
-fn filtered(filter: &EventFilterArgs) -> Query {
-    let mut query = Query::new();
-    add(&mut query, "endpoint", filter.endpoint.as_ref());
-    add(&mut query, "session", filter.session.as_ref());
-    add(&mut query, "type", filter.event_type.as_ref());
-    if !filter.outcome.is_empty() {
-        query.push(("outcome", filter.outcome.iter().map(|outcome| outcome.name()).collect::<Vec<_>>().join(",")));
-    }
-    add(&mut query, "since", filter.since);
-    add(&mut query, "until", filter.until);
-    add(&mut query, "id", filter.id.as_ref());
-    add(&mut query, "error", filter.error.as_ref());
-    add(&mut query, "group", filter.group.as_ref());
-    add(&mut query, "digest", filter.digest.as_ref());
-    query
-}
-
-fn placed(place: &PlaceArgs) -> Query {
-    let mut query = paged(&place.page);
-    add(&mut query, "endpoint", place.endpoint.as_ref());
-    add(&mut query, "entity", place.entity.as_ref());
-    add(&mut query, "session", place.session.as_ref());
-    add(&mut query, "type", place.event_type.as_ref());
-    add(&mut query, "since", place.since);
-    add(&mut query, "until", place.until);
-    query
-}
-
-/// Asks for a listing and writes it.
+/// Prints a listing that has no pages.
 pub(super) fn list<T: Serialize + DeserializeOwned>(
     plain: &PlainArgs,
     path: &str,
-    query: &Query,
+    query: &[(&str, String)],
     nothing: &str,
     heads: &'static [&'static str],
     row: impl Fn(&T) -> Vec<Cell>,
 ) -> Outcome {
-    let client = Client::connect(&plain.host)?;
-    let mut listing: Listing<T> = client.get(path, query)?;
-    // A part that had to pass over many rows may be empty, and not the last.
-    while listing.items.is_empty()
-        && let Some(next) = listing.next.take()
-    {
-        let onwards: Query =
-            query.iter().filter(|(name, _)| *name != "after").cloned().chain([("after", next)]).collect();
-        listing = client.get(path, &onwards)?;
-    }
-    output::listing(&listing, plain.json, nothing, heads, row)?;
+    output::listing(&Client::connect(&plain.host)?.get(path, query)?, plain.json, nothing, heads, row)?;
     Ok(Exit::Done)
+}
+
+/// Prints one page of a listing.
+pub(super) fn list_page<F: Args + Serialize + Clone, T: Serialize + DeserializeOwned>(
+    args: &ListArgs<F>,
+    path: &str,
+    nothing: &str,
+    heads: &'static [&'static str],
+    row: impl Fn(&T) -> Vec<Cell>,
+) -> Outcome {
+    let (client, mut query) = (Client::connect(&args.plain.host)?, args.query.clone());
+    loop {
+        let listing: Listing<T> = client.fetch(path, &query)?;
+        // A page that scanned many rows can be empty without being the last.
+        if !listing.items.is_empty() || listing.next.is_none() {
+            return output::listing(&listing, args.plain.json, nothing, heads, row).map(|()| Exit::Done);
+        }
+        query.page.after = listing.next;
+    }
 }
 
 fn outcome_cell(outcome: EventOutcome) -> Cell {
@@ -107,10 +76,9 @@ pub(crate) fn events(args: EventsArgs) -> Outcome {
     match args.verb {
         None => list_events(&args.list),
         Some(EventsVerb::List(list)) => list_events(&list),
-        Some(EventsVerb::Groups(args)) => list(
-            &args.page.plain,
+        Some(EventsVerb::Groups(args)) => list_page(
+            &args,
             "groups",
-            &[paged(&args.page), filtered(&args.filter)].concat(),
             "no failures",
             &["GROUP", "COUNT", "ENDPOINT", "TYPE", "KIND", "ERROR", "NEWEST", "VERSIONS"],
             |group: &Group| {
@@ -129,17 +97,14 @@ pub(crate) fn events(args: EventsArgs) -> Outcome {
                 ]
             },
         ),
-        Some(EventsVerb::Show { id, endpoint, plain }) => show(&id, endpoint.as_ref(), &plain),
+        Some(EventsVerb::Show { id, scope, plain }) => show(&id, &scope, &plain),
     }
 }
 
-fn list_events(args: &EventListArgs) -> Outcome {
-    let mut query = paged(&args.page);
-    query.extend(filtered(&args.filter));
-    list(
-        &args.page.plain,
+fn list_events(args: &ListArgs<EventFilter>) -> Outcome {
+    list_page(
+        args,
         "events",
-        &query,
         "no events",
         &["EVENT", "ENDPOINT", "SESSION", "TYPE", "OUTCOME", "RUNS", "CHANGED", "REASON"],
         |event: &Event| {
@@ -158,22 +123,20 @@ fn list_events(args: &EventListArgs) -> Outcome {
 }
 
 /// The only event id that starts with `prefix`.
-fn complete_id(client: &Client, prefix: &str, filter: &Query, missing: Failure) -> Result<String, Failure> {
+fn complete_id(client: &Client, prefix: &str, scope: &Scope, missing: Failure) -> Result<String, Failure> {
     let mut ids = BTreeSet::new();
-    let mut after = None;
+    let filter = EventFilter { endpoint: scope.endpoint.clone(), id: Some(prefix.to_owned()), ..Default::default() };
+    let mut query = Paged { filter, page: Page::default() };
     loop {
-        let mut query = filter.clone();
-        add(&mut query, "id", Some(prefix));
-        add(&mut query, "after", after);
-        let page: Listing<Event> = client.get("events", &query)?;
+        let page: Listing<Event> = client.fetch("events", &query)?;
         ids.extend(page.items.into_iter().map(|event| event.event_id.to_string()));
         if ids.len() > 1 {
             return Err(
                 missing.help(format!("several ids start with it; see `sprag events --id {}`", output::id(prefix)))
             );
         }
-        after = page.next;
-        if after.is_none() {
+        query.page.after = page.next;
+        if query.page.after.is_none() {
             let id = ids.pop_first().ok_or(missing)?;
             anstream::eprintln!("showing the only event whose id starts with {}", output::id(prefix));
             return Ok(id);
@@ -181,15 +144,13 @@ fn complete_id(client: &Client, prefix: &str, filter: &Query, missing: Failure) 
     }
 }
 
-fn show(id: &str, endpoint: Option<&String>, plain: &PlainArgs) -> Outcome {
-    let mut query = Query::new();
-    add(&mut query, "endpoint", endpoint);
+fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
     let client = Client::connect(&plain.host)?;
-    let get = |id: &str| client.get::<EventDetail>(&format!("events/{}", encode(id)), &query);
+    let get = |id: &str| client.fetch::<EventDetail>(&format!("events/{}", encode(id)), scope);
     let detail = match get(id) {
         // A script that waits for `order-1` must not be given `order-17`, so --json needs the whole id.
         Err(missing) if missing.code.as_deref() == Some("SPR0201") && !plain.json => {
-            get(&complete_id(&client, id, &query, missing)?)?
+            get(&complete_id(&client, id, scope, missing)?)?
         }
         result => result?,
     };
@@ -358,18 +319,13 @@ fn short(digest: Option<&str>) -> String {
     digest.and_then(|digest| digest.get(..12)).unwrap_or_default().to_owned()
 }
 
-pub(crate) fn sessions(args: &SessionsArgs) -> Outcome {
-    let mut query = paged(&args.page);
-    add(&mut query, "endpoint", args.endpoint.as_ref());
-    add(&mut query, "entity", args.entity.as_ref());
-    add(&mut query, "session", args.session.as_ref());
-    add(&mut query, "blocked", args.blocked.then_some(true));
-    let plain = &args.page.plain;
-    let listing: Listing<SessionLine> = Client::connect(&plain.host)?.get("sessions", &query)?;
+pub(crate) fn sessions(args: &ListArgs<SessionFilter>) -> Outcome {
+    let plain = &args.plain;
+    let listing: Listing<SessionLine> = Client::connect(&plain.host)?.fetch("sessions", &args.query)?;
     output::listing(
         &listing,
         plain.json,
-        if args.blocked { "no blocked sessions" } else { "no sessions" },
+        if args.query.filter.blocked { "no blocked sessions" } else { "no sessions" },
         &["SESSION", "ENDPOINT", "BLOCKED BY", "KIND", "SINCE", "PARKED", "OLDEST"],
         |session: &SessionLine| {
             let block = session.blocked_by.as_ref();
@@ -394,11 +350,10 @@ pub(crate) fn sessions(args: &SessionsArgs) -> Outcome {
     Ok(Exit::Done)
 }
 
-pub(crate) fn parked(args: &PlaceArgs) -> Outcome {
-    list(
-        &args.page.plain,
+pub(crate) fn parked(args: &ListArgs<PlaceFilter>) -> Outcome {
+    list_page(
+        args,
         "parked",
-        &placed(args),
         "nothing is parked",
         &["EVENT", "ENDPOINT", "SESSION", "POSITION", "TYPE", "PARKED"],
         |message: &ParkedMessage| {
@@ -418,18 +373,16 @@ pub(crate) fn scheduled(args: ScheduledArgs) -> Outcome {
     let args = match args.verb {
         None => args.list,
         Some(ScheduledVerb::List(list)) => list,
-        Some(ScheduledVerb::Cancel { entity, sequence_number, reason, host }) => {
-            let body = json!({ "entity": entity, "sequence_number": sequence_number, "reason": reason });
-            let done: Done = Client::connect(&host)?.post("scheduled/cancel", &[], &body)?;
+        Some(ScheduledVerb::Cancel(RequestArgs { request, host })) => {
+            let done: Done = Client::connect(&host)?.submit("scheduled/cancel", &request)?;
             output::unaudited(done.audit_error.as_deref());
             anstream::eprintln!("cancelled");
             return Ok(Exit::Done);
         }
     };
-    list(
-        &args.page.plain,
+    list_page(
+        &args,
         "scheduled",
-        &placed(&args),
         "nothing is scheduled",
         &["DUE", "KIND", "EVENT", "ENDPOINT", "SESSION", "TYPE", "RUNS", "ENTITY", "NUMBER"],
         |message: &ScheduledMessage| {
@@ -452,16 +405,14 @@ pub(crate) fn dead_letters(args: DeadLettersArgs) -> Outcome {
     let args = match args.verb {
         None => args.list,
         Some(DeadLettersVerb::List(list)) => list,
-        Some(DeadLettersVerb::Drop { entity, sequence_numbers, all, reason, host }) => {
-            let body = json!({ "entity": entity, "sequence_numbers": sequence_numbers, "all": all, "reason": reason });
-            let done: Done = Client::connect(&host)?.post("dead-letters/drop", &[], &body)?;
+        Some(DeadLettersVerb::Drop(RequestArgs { request, host })) => {
+            let done: Done = Client::connect(&host)?.submit("dead-letters/drop", &request)?;
             output::unaudited(done.audit_error.as_deref());
             anstream::eprintln!("dropped: {}", done.count);
             return Ok(Exit::Done);
         }
-        Some(DeadLettersVerb::Replay { entity, sequence_numbers, all, reason, host }) => {
-            let body = json!({ "entity": entity, "sequence_numbers": sequence_numbers, "all": all, "reason": reason });
-            let done: Replayed = Client::connect(&host)?.post("dead-letters/replay", &[], &body)?;
+        Some(DeadLettersVerb::Replay(RequestArgs { request, host })) => {
+            let done: Replayed = Client::connect(&host)?.submit("dead-letters/replay", &request)?;
             output::unaudited(done.audit_error.as_deref());
             anstream::eprintln!("replayed: {}", done.count);
             let Some(why) = done.why_left else { return Ok(Exit::Done) };
@@ -469,10 +420,9 @@ pub(crate) fn dead_letters(args: DeadLettersArgs) -> Outcome {
             return Ok(Exit::Failed);
         }
     };
-    list(
-        &args.page.plain,
+    list_page(
+        &args,
         "dead-letters",
-        &placed(&args),
         "no dead letters",
         &["DEAD SINCE", "EVENT", "ENTITY", "NUMBER", "SESSION", "TYPE", "REASON", "DESCRIPTION"],
         |letter: &DeadLetter| {
@@ -490,16 +440,10 @@ pub(crate) fn dead_letters(args: DeadLettersArgs) -> Outcome {
     )
 }
 
-pub(crate) fn inbox(args: &InboxArgs) -> Outcome {
-    let mut query = paged(&args.page);
-    add(&mut query, "endpoint", args.endpoint.as_ref());
-    add(&mut query, "message_id", args.message_id.as_ref());
-    add(&mut query, "since", args.since);
-    add(&mut query, "until", args.until);
-    list(
-        &args.page.plain,
+pub(crate) fn inbox(args: &ListArgs<InboxFilter>) -> Outcome {
+    list_page(
+        args,
         "inbox",
-        &query,
         "the inbox is empty",
         &["MESSAGE", "ENDPOINT", "STATE", "RECORDED", "EXPIRES", "OWNER"],
         |row: &InboxLine| {
@@ -516,13 +460,10 @@ pub(crate) fn inbox(args: &InboxArgs) -> Outcome {
 }
 
 pub(crate) fn handlers(args: &HandlersArgs) -> Outcome {
-    let mut query = Query::new();
-    add(&mut query, "endpoint", args.endpoint.as_ref());
-    add(&mut query, "type", args.event_type.as_ref());
     list(
         &args.plain,
-        "handlers",
-        &query,
+        &with_query("handlers", &args.filter),
+        &[],
         "no handlers; build one with `sprag build PROJECT --out handlers`",
         &["HANDLER", "STATE", "VERSION", "TYPES", "ENDPOINTS", "GRANTS", "TIME", "MEMORY", "RUNS", "LOADED", "ERROR"],
         |handler: &Handler| {
@@ -552,7 +493,7 @@ pub(crate) fn endpoints(args: &PlainArgs) -> Outcome {
     list(
         args,
         "endpoints",
-        &Query::new(),
+        &[],
         "no endpoints",
         &["ENDPOINT", "STATE", "SOURCE", "INBOX", "ACTIVE", "SCHEDULED", "PARKED", "SINCE", "DEAD", "REASON"],
         |endpoint: &Endpoint| {
@@ -573,18 +514,10 @@ pub(crate) fn endpoints(args: &PlainArgs) -> Outcome {
     )
 }
 
-pub(crate) fn audit(args: &AuditArgs) -> Outcome {
-    let mut query = paged(&args.page);
-    add(&mut query, "endpoint", args.endpoint.as_ref());
-    add(&mut query, "by", args.by.as_ref());
-    add(&mut query, "verb", args.verb.as_ref());
-    add(&mut query, "target", args.target.as_ref());
-    add(&mut query, "since", args.since);
-    add(&mut query, "until", args.until);
-    list(
-        &args.page.plain,
+pub(crate) fn audit(args: &ListArgs<AuditFilter>) -> Outcome {
+    list_page(
+        args,
         "audit",
-        &query,
         "no matching audit entries",
         &["AT", "BY", "ACTION", "ENDPOINT", "TARGET", "COUNT", "OPEN", "APPLIED", "CONFLICT", "REASON"],
         |row: &AuditLine| {
@@ -604,27 +537,26 @@ pub(crate) fn audit(args: &AuditArgs) -> Outcome {
     )
 }
 
-fn resolve_poison(client: &Client, id: i64, verb: &str, reason: Option<&str>) -> Result<(), Failure> {
-    let done: Done = client.post(&format!("outbox/{id}/{verb}"), &[], &json!({ "reason": reason }))?;
+fn resolve_poison(client: &Client, id: i64, verb: &str, reason: &Reason) -> Result<(), Failure> {
+    let done: Done = client.submit(&format!("outbox/{id}/{verb}"), reason)?;
     output::unaudited(done.audit_error.as_deref());
     Ok(())
 }
 
 #[expect(clippy::disallowed_methods, reason = "the pause keeps requests below the rate limit of a named token")]
-fn retry_all_poison(client: &Client, endpoint: Option<&String>, reason: Option<&str>) -> Outcome {
-    let (mut after, mut count) = (None, 0);
+fn retry_all_poison(client: &Client, endpoint: Option<EndpointName>, reason: &Reason) -> Outcome {
+    let mut query =
+        Paged { filter: OutboxFilter { endpoint, poison: true, ..Default::default() }, page: Page::default() };
+    let mut count = 0;
     loop {
-        let mut query = vec![("poison", "true".to_owned())];
-        add(&mut query, "endpoint", endpoint);
-        add(&mut query, "after", after);
-        let page: Listing<OutboxLine> = client.get("outbox", &query)?;
+        let page: Listing<OutboxLine> = client.fetch("outbox", &query)?;
         for row in &page.items {
             resolve_poison(client, row.id, "retry", reason)?;
             count += 1;
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
-        after = page.next;
-        if after.is_none() {
+        query.page.after = page.next;
+        if query.page.after.is_none() {
             anstream::eprintln!("poison messages queued for another try: {count}");
             return Ok(Exit::Done);
         }
@@ -632,30 +564,23 @@ fn retry_all_poison(client: &Client, endpoint: Option<&String>, reason: Option<&
 }
 
 pub(crate) fn outbox(args: OutboxArgs) -> Outcome {
-    let resolve = |id: i64, verb: &str, reason: Option<String>, host: &HostArgs| {
-        resolve_poison(&Client::connect(host)?, id, verb, reason.as_deref())?;
+    let resolve = |id: i64, verb: &str, args: RequestArgs<Reason>| {
+        resolve_poison(&Client::connect(&args.host)?, id, verb, &args.request)?;
         anstream::eprintln!("done");
         Ok(Exit::Done)
     };
     let args = match args.verb {
         None => args.list,
         Some(OutboxVerb::List(list)) => list,
-        Some(OutboxVerb::Retry { id: Some(id), reason, host, .. }) => return resolve(id, "retry", reason, &host),
-        Some(OutboxVerb::Retry { endpoint, reason, host, .. }) => {
-            return retry_all_poison(&Client::connect(&host)?, endpoint.as_ref(), reason.as_deref());
+        Some(OutboxVerb::Retry { id: Some(id), args, .. }) => return resolve(id, "retry", args),
+        Some(OutboxVerb::Retry { endpoint, args, .. }) => {
+            return retry_all_poison(&Client::connect(&args.host)?, endpoint, &args.request);
         }
-        Some(OutboxVerb::Drop { id, reason, host }) => return resolve(id, "drop", reason, &host),
+        Some(OutboxVerb::Drop { id, args }) => return resolve(id, "drop", args),
     };
-    let mut query = paged(&args.page);
-    add(&mut query, "endpoint", args.endpoint.as_ref());
-    add(&mut query, "session", args.session.as_ref());
-    add(&mut query, "since", args.since);
-    add(&mut query, "until", args.until);
-    add(&mut query, "poison", args.poison.then_some(true));
-    list(
-        &args.page.plain,
+    list_page(
+        &args,
         "outbox",
-        &query,
         "the outbox is empty",
         &["ID", "ENDPOINT", "TO", "MESSAGE", "EVENT", "CREATED", "TRIES", "STATE", "ERROR"],
         |row: &OutboxLine| {
@@ -674,16 +599,10 @@ pub(crate) fn outbox(args: OutboxArgs) -> Outcome {
     )
 }
 
-pub(crate) fn peek(args: &PeekArgs) -> Outcome {
-    let mut query = paged(&args.page);
-    query.push(("entity", args.entity.clone()));
-    let part = serde_json::to_value(Part::from(args.part)).map_err(|error| Failure::failed(error.to_string()))?;
-    add(&mut query, "part", part.as_str());
-    add(&mut query, "session", args.session.as_ref());
-    list(
-        &args.page.plain,
+pub(crate) fn peek(args: &ListArgs<PeekFilter>) -> Outcome {
+    list_page(
+        args,
         "peek",
-        &query,
         "no messages",
         &["NUMBER", "MESSAGE", "EVENT", "TYPE", "SESSION", "ENQUEUED", "DELIVERIES", "BYTES", "BODY"],
         |peeked: &PeekedMessage| {
@@ -707,22 +626,23 @@ const TAIL: Duration = Duration::from_millis(500);
 
 pub(crate) fn tail(args: &TailArgs) -> Outcome {
     let client = Client::connect(&args.plain.host)?;
-    let mut cursor = super::tail::Cursor::new(args.filter.since.map_or_else(|| super::tail::engine_time(&client), Ok)?);
+    let mut cursor = super::tail::Cursor::new(match args.filter.since {
+        Some(since) => since.0,
+        None => super::tail::engine_time(&client)?,
+    });
     let mut seen = HashSet::new();
     // Nothing is ever sent: a receive with a bound is the wait between two looks.
     let (_never, tick) = std::sync::mpsc::channel::<()>();
     loop {
         let started = Instant::now();
-        let mut query = filtered(&EventFilterArgs { since: Some(cursor.since), ..args.filter.clone() });
-        query.push(("limit", "1000".to_owned()));
-        let mut events = Vec::new();
+        let filter = EventFilter { since: Some(Time(cursor.since)), ..args.filter.clone() };
+        let (mut query, mut events) = (Paged { filter, page: Page { limit: Page::MAX, after: None } }, Vec::new());
         loop {
-            let listing: Listing<Event> = client.get("events", &query)?;
+            let listing: Listing<Event> = client.fetch("events", &query)?;
             events.extend(listing.items);
-            query.retain(|(name, _)| *name != "after");
-            match listing.next {
-                Some(next) => query.push(("after", next)),
-                None => break,
+            query.page.after = listing.next;
+            if query.page.after.is_none() {
+                break;
             }
         }
         for event in events.iter().rev() {

@@ -53,7 +53,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
             None => list::parked(&args.list),
             Some(ParkedVerb::List(list)) => list::parked(&list),
             Some(ParkedVerb::Check(record)) => exchange::check_record(&record),
-            Some(ParkedVerb::SkipRecord { record, reason }) => exchange::skip_record(&record, &reason),
+            Some(ParkedVerb::SkipRecord(record)) => exchange::skip_record(&record),
         },
         Verb::Export(args) => exchange::export(&args),
         Verb::Import(args) => exchange::import(&args),
@@ -64,8 +64,10 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::Endpoints(args) => match args.verb {
             None => list::endpoints(&args.plain),
             Some(EndpointsVerb::List(plain)) => list::endpoints(&plain),
-            Some(EndpointsVerb::Pause { name, reason, plain }) => act::pause_endpoint(&name, &reason, &plain),
-            Some(EndpointsVerb::Resume { name, reason, plain }) => act::resume_endpoint(&name, reason.as_ref(), &plain),
+            Some(EndpointsVerb::Pause { name, request, plain }) => act::change_intake(&name, "pause", &request, &plain),
+            Some(EndpointsVerb::Resume { name, request, plain }) => {
+                act::change_intake(&name, "resume", &request, &plain)
+            }
         },
         Verb::Entities(args) => entities::run(&args),
         Verb::Audit(args) => list::audit(&args),

@@ -8,17 +8,17 @@ use std::{
 };
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 use sprag_api::{
     Page,
-    replay::{EventReplay, ReplayReport},
+    replay::{EventReplay, ReplayReport, ReplayRequest},
     view::Listing,
 };
 use sprag_console::MAX_COMPONENT;
 
 use crate::{
-    cli::{PlainArgs, id},
-    client::Client,
+    cli::PlainArgs,
+    client::{Client, set_fields, with_query},
     failure::{Exit, Failure, Outcome},
     output::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
 };
@@ -33,28 +33,16 @@ Examples:
   sprag replay --group 3f2a9c01d4e5b677 --component new/payment.wasm
   sprag replay --last 100 --type OrderPlaced --component new/payment.wasm
   sprag replay order-17 --current-state    # preview a resubmit")]
+#[command(mut_arg("event", |event| event.required_unless_present_any(["group", "last"])))]
 pub(crate) struct ReplayArgs {
-    /// Event id or message id
-    #[arg(required_unless_present_any = ["group", "last"], value_parser = id::parse)]
-    event: Option<String>,
-    /// Replay the failures in this group (see `sprag events groups`)
-    #[arg(long, value_name = "KEY", conflicts_with = "event")]
-    group: Option<String>,
+    #[command(flatten)]
+    request: ReplayRequest,
     /// Replay the N most recently changed events
     #[arg(long, value_name = "N", conflicts_with = "event", value_parser = clap::value_parser!(u32).range(1..))]
     last: Option<u32>,
-    /// Filter by endpoint
-    #[arg(long)]
-    endpoint: Option<String>,
-    /// Filter by event type
-    #[arg(long = "type", value_name = "TYPE", conflicts_with = "event", value_parser = id::parse)]
-    event_type: Option<String>,
     /// Component to upload and run. Requires the owner role [default: the deployed version]
     #[arg(long, value_name = "FILE")]
     component: Option<PathBuf>,
-    /// Read the current state instead of the recorded values
-    #[arg(long)]
-    current_state: bool,
     /// Print the log of each replay
     #[arg(long)]
     logs: bool,
@@ -65,26 +53,24 @@ pub(crate) struct ReplayArgs {
 pub(crate) fn run(args: &ReplayArgs) -> Outcome {
     let component = args.component.as_deref().map(read_component).transpose()?;
     let client = Client::connect(&args.plain.host)?;
-    let (mut replays, mut after) = (Vec::new(), None);
+    let (mut replays, mut request) = (Vec::new(), args.request.clone());
     let wanted = args.last.map_or(usize::MAX, |last| last as usize);
     while replays.len() < wanted {
-        let selection = json!({
-            "event": args.event, "group": args.group, "endpoint": args.endpoint, "type": args.event_type,
-            "current_state": args.current_state, "after": after,
-            "limit": (wanted - replays.len()).min(Page::MAX as usize),
-        });
+        request.limit = Some((wanted - replays.len()).min(Page::MAX as usize) as u32);
         let page: Listing<EventReplay> = match &component {
             Some(bytes) => {
-                client.upload("replay/component", &as_query(&selection), "application/octet-stream", bytes)?
+                client.upload(&with_query("replay/component", &request), &[], "application/octet-stream", bytes)?
             }
-            None => client.upload("replay", &[], "application/json", selection.to_string().as_bytes())?,
+            None => {
+                client.upload("replay", &[], "application/json", json!(set_fields(&request)).to_string().as_bytes())?
+            }
         };
         if !args.plain.json {
             page.items.iter().try_for_each(|replay| print(replay, args.logs))?;
         }
         replays.extend(page.items);
-        after = page.next;
-        if after.is_none() {
+        request.after = page.next;
+        if request.after.is_none() {
             break;
         }
     }
@@ -93,13 +79,6 @@ pub(crate) fn run(args: &ReplayArgs) -> Outcome {
         output::json(&Listing::whole(replays))?;
     }
     outcome
-}
-
-fn as_query(selection: &Value) -> Vec<(&str, String)> {
-    let given = selection.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
-    given
-        .map(|(name, value)| (name.as_str(), value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
-        .collect()
 }
 
 fn read_component(path: &Path) -> Result<Vec<u8>, Failure> {

@@ -1,8 +1,7 @@
 //! `handlers retire` and `handlers restore`.
 
 use clap::{Args, Subcommand};
-use serde_json::json;
-use sprag_api::view::Done;
+use sprag_api::{Reason, view::Done};
 
 use crate::{
     cli::PlainArgs,
@@ -29,9 +28,8 @@ pub(crate) enum HandlersCommand {
 pub(crate) struct RetirementArgs {
     /// The handler's name, as `sprag handlers` lists it
     name: String,
-    /// Reason for the audit log
-    #[arg(long)]
-    reason: Option<String>,
+    #[command(flatten)]
+    request: Reason,
     #[command(flatten)]
     plain: PlainArgs,
 }
@@ -42,7 +40,7 @@ pub(crate) fn run(command: &HandlersCommand) -> Outcome {
         HandlersCommand::Restore(args) => (args, "restore", "restored"),
     };
     let path = format!("handlers/{}/{action}", encode(&args.name));
-    let done: Done = Client::connect(&args.plain.host)?.post(&path, &[], &json!({ "reason": args.reason }))?;
+    let done: Done = Client::connect(&args.plain.host)?.submit(&path, &args.request)?;
     output::unaudited(done.audit_error.as_deref());
     if args.plain.json {
         output::json(&done)?;

@@ -3,15 +3,16 @@
 use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde::Serialize;
 use sprag_api::{
-    state::{StateEntry, StateValue},
+    state::{DeleteState, GetState, SetState, StateEntry, StateFilter, StateValue},
     view::{Done, base64, base64_decode},
 };
+use sprag_core::{ids::EndpointName, timer};
 
-use super::{list, send::read_body};
+use super::{list::list_page, send::read_body};
 use crate::{
-    cli::{PagedArgs, PlainArgs, id},
+    cli::{ListArgs, PlainArgs},
     client::Client,
     failure::{Exit, Failure, Outcome},
     output::{self, Cell, cell, id_cell},
@@ -35,101 +36,86 @@ pub(crate) struct StateArgs {
     #[command(subcommand)]
     command: Option<StateCommand>,
     #[command(flatten)]
-    list: ListArgs,
+    list: KeyListArgs,
 }
 
 #[derive(Debug, Subcommand)]
 enum StateCommand {
     /// List keys with their versions
-    List(ListArgs),
+    List(KeyListArgs),
     /// Print a value, and its version on standard error
     Get {
         #[command(flatten)]
-        target: KeyArgs,
-        /// Include masked values. Requires the owner role, and is audited
-        #[arg(long)]
-        unmasked: bool,
+        request: GetState,
+        #[command(flatten)]
+        plain: PlainArgs,
     },
     /// Create a key, or replace the version that you read
     Set {
         #[command(flatten)]
-        write: WriteArgs,
+        request: SetState,
         /// Literal text, @FILE, or - for standard input
         #[arg(allow_negative_numbers = true)]
         value: String,
         /// Store the bytes unchanged, whatever their encoding
         #[arg(long)]
         binary: bool,
-        /// Time to live (1h), or `none` to remove the expiry [default: keep the expiry]
-        #[arg(long, value_name = "DURATION")]
-        ttl: Option<String>,
+        #[command(flatten)]
+        write: WriteArgs,
     },
     /// Delete the version of a key that you read. Deleting a timer's key cancels the timer
-    Delete(WriteArgs),
+    Delete {
+        #[command(flatten)]
+        request: DeleteState,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
 }
 
 #[derive(Debug, Args)]
-struct ListArgs {
-    /// Filter by endpoint
-    #[arg(long)]
-    endpoint: Option<String>,
-    /// Filter by key prefix
-    #[arg(long, value_parser = id::parse)]
-    prefix: Option<String>,
+struct KeyListArgs {
     /// List pending timers instead; --prefix then applies to SESSION/NAME
     #[arg(long)]
     timers: bool,
     #[command(flatten)]
-    page: PagedArgs,
-}
-
-#[derive(Debug, Args)]
-struct KeyArgs {
-    /// Key
-    #[arg(value_parser = id::parse)]
-    key: String,
-    /// Endpoint [default: the only one, or the only one with this key]
-    #[arg(long)]
-    endpoint: Option<String>,
-    #[command(flatten)]
-    plain: PlainArgs,
+    list: ListArgs<StateFilter>,
 }
 
 #[derive(Debug, Args)]
 struct WriteArgs {
-    #[command(flatten)]
-    target: KeyArgs,
     /// The version that `state get` or `state list` showed; required if the key exists
     #[arg(long, value_name = "VERSION")]
     if_version: Option<i64>,
     /// Read the current version and use it as --if-version
     #[arg(long, conflicts_with = "if_version")]
     force: bool,
-    /// Reason for the audit log
-    #[arg(long)]
-    reason: Option<String>,
+    #[command(flatten)]
+    plain: PlainArgs,
 }
 
 pub(crate) fn run(args: StateArgs) -> Outcome {
     match args.command.unwrap_or(StateCommand::List(args.list)) {
-        StateCommand::List(args) => list_keys(&args),
-        StateCommand::Get { target, unmasked } => get(&target, unmasked),
-        StateCommand::Set { write, value, binary, ttl } => {
-            let input = json!({ "value_base64": base64(&read_body(&value, binary)?), "ttl": ttl });
-            update(&write, "state/set", input, "set")
+        StateCommand::List(args) => list_keys(args),
+        StateCommand::Get { request, plain } => get(&request, &plain),
+        StateCommand::Set { mut request, value, binary, write } => {
+            request.value_base64 = Some(base64(&read_body(&value, binary)?));
+            request.version = expected_version(&write, &request.key, request.endpoint.clone())?;
+            update(&write.plain, "state/set", &request, &format!("set {}", output::id(&request.key)))
         }
-        StateCommand::Delete(write) => update(&write, "state/delete", json!({}), "deleted"),
+        StateCommand::Delete { mut request, write } => {
+            request.version = expected_version(&write, &request.key, request.endpoint.clone())?;
+            update(&write.plain, "state/delete", &request, &format!("deleted {}", output::id(&request.key)))
+        }
     }
 }
 
-fn list_keys(args: &ListArgs) -> Outcome {
-    let mut query = list::paged(&args.page);
-    list::add(&mut query, "endpoint", args.endpoint.as_ref());
-    let namespace = if args.timers { sprag_core::timer::KEY_PREFIX } else { "" };
-    query.push(("prefix", [namespace, args.prefix.as_deref().unwrap_or_default()].concat()));
+fn list_keys(mut args: KeyListArgs) -> Outcome {
+    if args.timers {
+        args.list.query.filter.prefix.get_or_insert_default().insert_str(0, timer::KEY_PREFIX);
+    }
     let columns = &["KEY", "ENDPOINT", "VERSION", "BYTES", "EXPIRES", "VALUE"];
     let nothing = if args.timers { "no pending timers" } else { "no keys" };
-    list::list(&args.page.plain, "state", &query, nothing, columns, |entry: &StateEntry| {
+    list_page(&args.list, "state", nothing, columns, |entry: &StateEntry| {
         vec![
             id_cell(&entry.key),
             id_cell(&entry.endpoint),
@@ -141,15 +127,9 @@ fn list_keys(args: &ListArgs) -> Outcome {
     })
 }
 
-fn read(target: &KeyArgs, unmasked: bool) -> Result<StateValue, Failure> {
-    let mut query = vec![("key", target.key.clone()), ("unmasked", unmasked.to_string())];
-    list::add(&mut query, "endpoint", target.endpoint.as_ref());
-    Client::connect(&target.plain.host)?.get("state/value", &query)
-}
-
-fn get(target: &KeyArgs, unmasked: bool) -> Outcome {
-    let found = read(target, unmasked)?;
-    if target.plain.json {
+fn get(request: &GetState, plain: &PlainArgs) -> Outcome {
+    let found: StateValue = Client::connect(&plain.host)?.fetch("state/value", request)?;
+    if plain.json {
         return output::json(&found).map(|()| Exit::Done);
     }
     let StateValue { entry, value, value_base64, masked } = found;
@@ -181,28 +161,29 @@ fn get(target: &KeyArgs, unmasked: bool) -> Outcome {
     Ok(Exit::Done)
 }
 
-fn update(args: &WriteArgs, path: &str, mut input: Value, done: &str) -> Outcome {
-    let target = &args.target;
-    input["version"] = match args.force.then(|| read(target, false)) {
-        Some(Ok(current)) => json!(current.entry.version),
-        Some(Err(failure)) if failure.code.as_deref() != Some(NOT_FOUND) => return Err(failure),
-        _ => json!(args.if_version.unwrap_or(0)),
-    };
-    input["key"] = json!(target.key);
-    input["endpoint"] = json!(target.endpoint);
-    input["reason"] = json!(args.reason);
-    let result: Done = Client::connect(&target.plain.host)?.post(path, &[], &input).map_err(|failure| match failure
-        .code
-        .as_deref()
-    {
+/// The version that a write expects; 0 if the key must not exist.
+fn expected_version(args: &WriteArgs, key: &str, endpoint: Option<EndpointName>) -> Result<i64, Failure> {
+    if !args.force {
+        return Ok(args.if_version.unwrap_or(0));
+    }
+    let request = GetState { key: key.to_owned(), endpoint, unmasked: false };
+    match Client::connect(&args.plain.host)?.fetch::<StateValue>("state/value", &request) {
+        Err(failure) if failure.code.as_deref() == Some(NOT_FOUND) => Ok(0),
+        current => Ok(current?.entry.version),
+    }
+}
+
+fn update(plain: &PlainArgs, path: &str, request: &impl Serialize, done: &str) -> Outcome {
+    let result = Client::connect(&plain.host)?.submit(path, request);
+    let result: Done = result.map_err(|failure| match failure.code.as_deref() {
         Some(CONFLICT) => failure.help("check the key with `sprag state get`, then pass --if-version or --force"),
         _ => failure,
     })?;
     output::unaudited(result.audit_error.as_deref());
-    if target.plain.json {
+    if plain.json {
         output::json(&result)?;
     } else {
-        anstream::eprintln!("{done} {}", output::id(&target.key));
+        anstream::eprintln!("{done}");
     }
     Ok(Exit::Done)
 }

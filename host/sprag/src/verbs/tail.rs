@@ -6,12 +6,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sprag_api::view::{Health, LiveEvent};
+use sprag_api::{
+    Scope,
+    view::{Health, LiveEvent},
+};
 use sprag_core::time::{Skew, Timestamp};
 
 use crate::{
     cli::TailArgs,
-    client::Client,
+    client::{Client, with_query},
     failure::{Exit, Failure, Outcome},
     output::{self, BAD, FAINT, GOOD, PLAIN, WAITING, one_line},
 };
@@ -46,10 +49,14 @@ pub(super) fn engine_time(client: &Client) -> Result<Timestamp, Failure> {
 
 pub(crate) fn signals(args: &TailArgs) -> Outcome {
     let client = Client::connect(&args.plain.host)?;
-    let query: Vec<_> = args.filter.endpoint.iter().map(|endpoint| ("endpoint", endpoint.clone())).collect();
-    client.stream("live", &query, |event: LiveEvent| {
-        if args.plain.json { output::json_line(&event) } else { output::line(&line(&event)) }
-    })?;
+    let path = with_query("live", &Scope { endpoint: args.filter.endpoint.clone() });
+    client.stream(
+        &path,
+        &[],
+        |event: LiveEvent| {
+            if args.plain.json { output::json_line(&event) } else { output::line(&line(&event)) }
+        },
+    )?;
     // A stream ends with its host, or with the token that it was asked for with.
     match client.get::<serde_json::Value>("me", &[]) {
         Err(refused) if refused.code.as_deref() == Some("SPR0210") => Err(refused),

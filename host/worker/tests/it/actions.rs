@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use sprag_api::{Caller, Error, EventAction, EventFilter, GroupAction, Operations as _, Page, view::GroupResult};
+use sprag_api::{
+    Actions as _, AuditLog as _, Caller, Error, EventAction, EventFilter, Events as _, GroupAction, Page,
+    view::GroupResult,
+};
 use sprag_core::{
     action::{ActionKind, ActionState},
     message::{Message, Value, property},
@@ -42,17 +45,9 @@ async fn failed(bench: Bench) -> (World, Vec<String>) {
 async fn act_on_group(world: &World, kind: ActionKind, dry_run: bool) -> GroupResult {
     let groups = world.operations.groups(EventFilter::default(), Page::default()).await.expect("they are listed").items;
     assert_eq!(groups.len(), 1);
-    let wish = GroupAction {
-        kind,
-        group: groups[0].key.clone(),
-        session: None,
-        digest: None,
-        since: None,
-        until: None,
-        reason: Some("a test".into()),
-        dry_run,
-    };
-    world.operations.act_on_group(wish, &operator()).await.expect("the wish is accepted")
+    let wish =
+        GroupAction { session: None, digest: None, since: None, until: None, reason: Some("a test".into()), dry_run };
+    world.operations.act_on_group(kind, &groups[0].key, wish, &operator()).await.expect("the wish is accepted")
 }
 
 async fn until_run_twice(world: &World, events: &[String]) {

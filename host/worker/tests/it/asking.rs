@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use sprag_api::{
-    AuditFilter, Caller, Error, EventAction, EventFilter, GroupAction, Operations as _, OutboxFilter, OutboxResolution,
-    Page, PlaceFilter,
+    Actions as _, AuditFilter, AuditLog as _, Caller, CancelScheduled, DeadLetters as _, DropDeadLetters, Error,
+    EventAction, EventFilter, Events as _, GroupAction, Outbox as _, OutboxFilter, OutboxResolution, Page, PlaceFilter,
+    Queues as _, ScheduledMessages as _, Sending as _,
 };
 use sprag_core::{
     action::ActionKind,
@@ -34,6 +35,10 @@ fn because(reason: &str) -> Caller {
     Caller { reason: Some(reason.to_owned()), ..operator() }
 }
 
+fn cancellation(sequence_number: SequenceNumber) -> CancelScheduled {
+    CancelScheduled { entity: SOURCE.into(), sequence_number, reason: Some("too late".to_owned()) }
+}
+
 /// Spec 6: also of what takes effect at once. Dead letters are dropped for a reason, and are gone.
 async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
     let gives_up = End::DeadLetter { reason: "unreadable".into(), text: String::new() };
@@ -52,14 +57,18 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
     until("it is buried", async || !world.peek(SOURCE, Part::DeadLetters).await.is_empty()).await;
     let scheduled = world.operations.scheduled(PlaceFilter::default(), Page::default()).await.expect("a listing").items;
     let number = scheduled[0].sequence_number;
-    world.operations.cancel_scheduled(&source, number, &because("too late")).await.expect("it is cancelled");
+    world.operations.cancel_scheduled(cancellation(number), &operator()).await.expect("it is cancelled");
 
-    let unsaid = world.operations.drop_dead_letters(&source, &[], &operator()).await;
+    let drop = async |numbers: &[SequenceNumber], reason: &str| {
+        let (sequence_numbers, all) = (numbers.to_vec(), numbers.is_empty());
+        let request = DropDeadLetters { entity: SOURCE.into(), sequence_numbers, all, reason: reason.to_owned() };
+        world.operations.drop_dead_letters(request, &operator()).await
+    };
+    let unsaid = drop(&[], "").await;
     assert!(matches!(unsaid, Err(Error::Invalid(_))), "{unsaid:?}");
-    let none = world.operations.drop_dead_letters(&source, &[SequenceNumber(i64::MAX >> 2)], &because("r")).await;
+    let none = drop(&[SequenceNumber(i64::MAX >> 2)], "r").await;
     assert!(matches!(none, Err(Error::NotFound(_))), "{none:?}");
-    let dropped =
-        world.operations.drop_dead_letters(&source, &[], &because("a test's")).await.expect("they are dropped");
+    let dropped = drop(&[], "a test's").await.expect("they are dropped");
     assert_eq!((dropped.count, dropped.audit_error), (1, None));
     assert!(world.peek(SOURCE, Part::DeadLetters).await.is_empty());
     assert_eq!(world.outcome("E1").await, Some(Outcome::DeadLettered), "its record stays");
@@ -73,9 +82,12 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
     assert_eq!(listed(of_endpoint).await, all);
     assert_eq!(listed(AuditFilter { verb: Some("send".into()), ..AuditFilter::default() }).await, all[2..]);
     assert!(
-        listed(AuditFilter { until: Some(clock::now().before(Duration::from_secs(600))), ..AuditFilter::default() })
-            .await
-            .is_empty()
+        listed(AuditFilter {
+            until: Some(clock::now().before(Duration::from_secs(600)).into()),
+            ..AuditFilter::default()
+        })
+        .await
+        .is_empty()
     );
     world.end().await;
 }
@@ -84,7 +96,6 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
 /// line is not accepted without it.
 async fn what_was_done_without_its_audit_line_says_so(bench: Bench) {
     let world = World::start(bench, Setup::default(), |_, _| fails("no")).await;
-    let source: EntityName = SOURCE.into();
     let later = |id| Message { scheduled_for: Some(clock::now().after(Duration::from_secs(3_600))), ..event("l", id) };
     world.send(vec![event("s", "E1"), later("L1"), later("L2")]).await;
     world.until_outcome("E1", Outcome::Failed).await;
@@ -92,7 +103,7 @@ async fn what_was_done_without_its_audit_line_says_so(bench: Bench) {
     let client = world.database().client().await;
     client.batch_execute("ALTER TABLE sprag_audit RENAME TO elsewhere").await.expect("it is renamed");
 
-    let cancelled = world.operations.cancel_scheduled(&source, numbers[0], &because("too late")).await;
+    let cancelled = world.operations.cancel_scheduled(cancellation(numbers[0]), &operator()).await;
     let cancelled = cancelled.expect("it is cancelled all the same");
     assert!(cancelled.count == 1 && cancelled.audit_error.is_some_and(|why| !why.is_empty()));
     assert_eq!(world.peek(SOURCE, Part::Scheduled).await.len(), 1);
@@ -100,7 +111,7 @@ async fn what_was_done_without_its_audit_line_says_so(bench: Bench) {
     assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
 
     client.batch_execute("ALTER TABLE elsewhere RENAME TO sprag_audit").await.expect("it is back");
-    let cancelled = world.operations.cancel_scheduled(&source, numbers[1], &because("too late")).await;
+    let cancelled = world.operations.cancel_scheduled(cancellation(numbers[1]), &operator()).await;
     assert_eq!(cancelled.expect("it is cancelled").audit_error, None);
     assert_eq!(world.outcome("E1").await, Some(Outcome::Failed), "nobody skipped it");
     let lines = world.operations.audit(AuditFilter::default(), Page::default()).await.expect("a listing").items;
@@ -146,7 +157,8 @@ async fn parked_messages_are_found_by_type_and_time(bench: Bench) {
         (Some(clock::now().after(hour)), None, 0),
         (None, Some(clock::now().before(hour)), 0),
     ] {
-        let filter = PlaceFilter { since, until, ..PlaceFilter::default() };
+        let filter =
+            PlaceFilter { since: since.map(Into::into), until: until.map(Into::into), ..PlaceFilter::default() };
         let found = world.operations.parked(filter, Page::default()).await.expect("they are listed").items;
         assert_eq!(found.len(), count, "{since:?} {until:?}");
     }
@@ -163,8 +175,6 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
     let groups = world.operations.groups(Default::default(), Page::default()).await.expect("they are listed").items;
     assert_eq!((groups.len(), groups[0].count, groups[0].first_line.as_str()), (1, 2, "no E#"));
     let wish = |dry_run: bool| GroupAction {
-        kind: ActionKind::Skip,
-        group: groups[0].key.clone(),
         session: Some("a".into()),
         digest: None,
         since: None,
@@ -172,9 +182,11 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
         reason: Some("a is gone".into()),
         dry_run,
     };
+    let skip =
+        async |request| world.operations.act_on_group(ActionKind::Skip, &groups[0].key, request, &operator()).await;
     for reason in [None, Some(" ".to_owned())] {
         let unsaid = GroupAction { reason: reason.clone(), ..wish(false) };
-        let refused = world.operations.act_on_group(unsaid, &operator()).await.expect_err("nobody would know why");
+        let refused = skip(unsaid).await.expect_err("nobody would know why");
         assert!(refused.to_string().contains("`reason`"), "{refused}");
         let unsaid = EventAction {
             kind: ActionKind::Skip,
@@ -190,9 +202,9 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
         let refused = world.operations.act(unsaid, &operator()).await.expect_err("nobody would know why");
         assert!(matches!(&refused, Error::Invalid(text) if text.contains("`reason`")), "{refused}");
     }
-    let dry = world.operations.act_on_group(wish(true), &operator()).await.expect("it is looked at");
+    let dry = skip(wish(true)).await.expect("it is looked at");
     assert_eq!(dry.events.iter().map(|id| id.as_str()).collect::<Vec<_>>(), ["E1"]);
-    let done = world.operations.act_on_group(wish(false), &operator()).await.expect("it is accepted");
+    let done = skip(wish(false)).await.expect("it is accepted");
     assert_eq!((done.count, done.accepted), (1, 1));
     world.until_outcome("E1", Outcome::Skipped).await;
     assert_eq!(world.outcome("E2").await, Some(Outcome::Failed));
@@ -237,7 +249,7 @@ async fn a_whole_id_comes_before_what_else_begins_so(bench: Bench) {
     world.send_events("s", &events).await;
     world.until_outcomes(&events, Outcome::Completed).await;
     let search = async |id: &str, limit: u32| {
-        let filter = EventFilter { id_prefix: Some(id.to_owned()), ..EventFilter::default() };
+        let filter = EventFilter { id: Some(id.to_owned()), ..EventFilter::default() };
         let (mut parts, mut page) = (Vec::new(), Page { after: None, limit });
         loop {
             let part = world.operations.events(filter.clone(), page.clone()).await.expect("a listing");

@@ -1,6 +1,6 @@
 //! Dead letters: those that the transport made are seen (P24), and a replay runs what the endpoint had ended (P2, P13).
 
-use sprag_api::Operations as _;
+use sprag_api::DeadLetters as _;
 use sprag_core::{
     action::ActionKind,
     message::Delivery,
@@ -106,7 +106,11 @@ async fn a_letter_whose_event_is_in_hand_stays(bench: Bench) {
     until_buried(&world, 2).await;
     world.stop().await;
     let action = world.act(ActionKind::Resubmit, "E1").await.expect("it is accepted");
-    let some = world.operations.replay_dead_letters(&SOURCE.into(), &[], &operator()).await.expect("E2 goes back");
+    let some = world
+        .operations
+        .replay_dead_letters(crate::world::all_dead_letters(), &operator())
+        .await
+        .expect("E2 goes back");
     assert_eq!((some.count, some.left, some.audit_error), (1, 1, None));
     assert!(some.why_left.is_some_and(|why| why.contains("open action")));
     let refused = world.replay().await;

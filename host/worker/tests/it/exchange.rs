@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use sprag_api::{
-    Error, EventAction, Operations as _,
-    exchange::{ExportedEvent, Import},
+    Actions as _, Error, EventAction, Events as _, Exchange as _,
+    exchange::{Export, ExportedEvent, Import},
     mask::Masks,
 };
 use sprag_core::{
@@ -68,7 +68,7 @@ async fn what_a_run_published_leads_there_and_back(bench: Bench) {
 }
 
 async fn export(world: &World, event: &str, unmasked: bool) -> ExportedEvent {
-    world.operations.export(event, None, unmasked, &operator()).await.expect("it is exported")
+    world.operations.export(event, Export { endpoint: None, unmasked }, &operator()).await.expect("it is exported")
 }
 
 async fn an_exported_event_is_imported_as_a_new_one(bench: Bench) {

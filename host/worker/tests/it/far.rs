@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sprag_api::{Operations as _, Page, SessionFilter};
+use sprag_api::{Page, SessionFilter, Sessions as _};
 use sprag_broker::Operation;
 use sprag_core::{
     action::ActionKind,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{Operations, Page, view};
+use sprag_api::{AuditLog as _, Endpoints as _, Page, Pause, Reason, view};
 use sprag_core::{
     action::{ActionKind, ActionState},
     circuit::Settings,
@@ -26,13 +26,18 @@ on_every_bench! {
 
 impl World {
     async fn pause(&self, reason: &str) -> sprag_api::Result<view::Endpoint> {
-        let turned = self.operations.pause_endpoint(&ENDPOINT.into(), reason, &operator()).await?;
+        let turned =
+            self.operations.pause_endpoint(&ENDPOINT.into(), Pause { reason: reason.to_owned() }, &operator()).await?;
         assert_eq!(turned.audit_error, None);
         Ok(turned.endpoint)
     }
 
     async fn resume(&self) -> view::Endpoint {
-        self.operations.resume_endpoint(&ENDPOINT.into(), None, &operator()).await.expect("it is resumed").endpoint
+        self.operations
+            .resume_endpoint(&ENDPOINT.into(), Reason::default(), &operator())
+            .await
+            .expect("it is resumed")
+            .endpoint
     }
 
     /// The word for the endpoint's state, and why.
@@ -43,10 +48,7 @@ impl World {
     }
 
     async fn audit(&self) -> Vec<view::AuditLine> {
-        Operations::audit(&self.operations, Default::default(), Page::default())
-            .await
-            .expect("the audit is listed")
-            .items
+        self.operations.audit(Default::default(), Page::default()).await.expect("the audit is listed").items
     }
 }
 

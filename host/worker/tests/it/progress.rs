@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use sprag_api::Operations;
+use sprag_api::{CancelScheduled, ScheduledMessages as _};
 use sprag_core::{
     action::ActionKind,
     outcome::{Outcome, kind},
@@ -206,7 +206,8 @@ async fn a_postponed_resubmission_can_be_cancelled(bench: Bench) {
     let scheduled = async || world.peek(SOURCE, sprag_transport::Part::Scheduled).await;
     until("it is postponed", async || !scheduled().await.is_empty()).await;
     let sequence = scheduled().await[0].sequence;
-    world.operations.cancel_scheduled(&SOURCE.into(), sequence, &operator()).await.expect("it is scheduled");
+    let request = CancelScheduled { entity: SOURCE.into(), sequence_number: sequence, reason: None };
+    world.operations.cancel_scheduled(request, &operator()).await.expect("it is scheduled");
     world.act_and_wait(ActionKind::Skip, "E1").await;
     assert_eq!(world.outcome("E1").await, Some(Outcome::Skipped));
     world.end().await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{Operations as _, view};
+use sprag_api::{Monitoring as _, view};
 use sprag_core::{
     action::{ActionKind, ActionState},
     effect::{OutcomeWrite, StoreWrite},

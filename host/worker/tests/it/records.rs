@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use sprag_api::{
-    Error, Operations as _,
-    record::{MOST_LOOKED_AT, Presence, UNCHANGED_FOR},
+    Error, Records as _,
+    record::{MOST_LOOKED_AT, Presence, SkipRecord, UNCHANGED_FOR},
 };
 use sprag_core::{
     action::ActionKind,
@@ -67,7 +67,8 @@ async fn a_message_that_waits_is_found(bench: Bench) {
     assert_eq!((check.message, check.can_skip), (Presence::Found, false), "{check:?}");
     assert_eq!(check.places.iter().filter(|place| place.found.is_some()).count(), 1, "{check:?}");
     assert!(check.places.len() >= 4, "{check:?}");
-    let refused = world.operations.skip_record("E3", None, "gone", &operator()).await;
+    let refused =
+        world.operations.skip_record("E3", SkipRecord { endpoint: None, reason: "gone".into() }, &operator()).await;
     assert!(matches!(&refused, Err(Error::Conflict(text)) if text.contains("its message exists")), "{refused:?}");
     assert_eq!(world.outcome("E3").await, Some(Outcome::Deferred));
     let detail = world.detail("E3").await;
@@ -102,7 +103,7 @@ async fn a_record_without_a_message_is_skipped_alone(bench: Bench) {
 
     let skip = |id: &'static str, reason: &'static str| {
         let operations = &world.operations;
-        async move { operations.skip_record(id, None, reason, &operator()).await }
+        async move { operations.skip_record(id, SkipRecord { endpoint: None, reason: reason.into() }, &operator()).await }
     };
     assert!(matches!(skip("young", "gone").await, Err(Error::Conflict(_))));
     assert!(matches!(skip("old", " ").await, Err(Error::Invalid(_))));

@@ -1,6 +1,6 @@
 //! Messages that their source takes once, and no copy of: with what a host adds to it, each is too large (A42).
 
-use sprag_api::{EventAction, Operations as _};
+use sprag_api::{Actions as _, EventAction};
 use sprag_core::{
     action::{ActionKind, ActionState},
     message::{Body, Message, property},

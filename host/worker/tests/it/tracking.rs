@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use sprag_api::{Caller, EventAction, EventFilter, Operations as _, Page, PlaceFilter, view::MessageView};
+use sprag_api::{
+    Actions as _, CancelScheduled, EventAction, EventFilter, Events as _, Page, PlaceFilter, ScheduledMessages as _,
+    view::MessageView,
+};
 use sprag_core::{
     action::ActionKind,
     message::Body,
@@ -41,7 +44,7 @@ async fn what_is_given_back_is_pending(bench: Bench) {
     assert_eq!((found.event.session, found.event.message_id), (Some("s".into()), Some("m-E1".into())));
     assert_eq!(found.history[0].error.as_ref().expect("it says why").text, "the shop is closed");
     assert_eq!(found.message.expect("it waits in its queue").body.as_deref(), Some("body of E1"));
-    let filter = EventFilter { outcomes: vec![Outcome::Pending], ..EventFilter::default() };
+    let filter = EventFilter { outcome: vec![Outcome::Pending], ..EventFilter::default() };
     let listed = world.operations.events(filter, Page::default()).await.expect("they are listed").items;
     assert_eq!(listed.iter().map(|event| event.event_id.as_str()).collect::<Vec<_>>(), ["E1"]);
     gate.open();
@@ -66,8 +69,9 @@ async fn a_retry_is_announced_and_its_cancelling_told(bench: Bench) {
     assert_eq!((found.retry_at, found.history[0].retry_at), (retry.due_at, retry.due_at));
     assert!(retry.due_at.is_some());
 
-    let caller = Caller { reason: Some("the shop is gone".into()), ..operator() };
-    world.operations.cancel_scheduled(&SOURCE.into(), retry.sequence_number, &caller).await.expect("it is cancelled");
+    let reason = Some("the shop is gone".into());
+    let request = CancelScheduled { entity: SOURCE.into(), sequence_number: retry.sequence_number, reason };
+    world.operations.cancel_scheduled(request, &operator()).await.expect("it is cancelled");
     let found = world.detail("E1").await;
     assert_eq!((found.event.outcome, found.retry_at), (Outcome::Failed, None));
     let told = found.history.last().expect("a line");

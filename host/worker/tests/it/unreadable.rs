@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{Error, Operations as _, Page, SessionFilter, SkipSession, view};
+use sprag_api::{Error, Page, RepairSession, SessionFilter, Sessions as _, SkipSession, view};
 use sprag_core::{
     action::{ActionKind, ActionState},
     ids::SessionId,
@@ -40,7 +40,8 @@ async fn until_unreadable(world: &World, session: &str) {
 }
 
 async fn mend(world: &World, session: &str) -> Result<view::Action, Error> {
-    world.operations.mend_session(&session.into(), None, "left by the old consumer", &operator()).await
+    let request = RepairSession { endpoint: None, reason: "left by the old consumer".to_owned() };
+    world.operations.repair_session(&session.into(), request, &operator()).await
 }
 
 async fn a_session_stands_still_until_it_is_mended(bench: Bench) {
@@ -56,8 +57,8 @@ async fn a_session_stands_still_until_it_is_mended(bench: Bench) {
     assert_eq!(world.raw_state_now("s").await.as_deref(), Some(STRANGE), "nobody has wished for anything");
 
     let session = SessionId::from("s");
-    let skip = SkipSession { session, endpoint: None, reason: "all of it".into(), dry_run: false };
-    let refused = world.operations.skip_session(skip, &operator()).await;
+    let skip = SkipSession { endpoint: None, reason: "all of it".into(), dry_run: false };
+    let refused = world.operations.skip_session(&session, skip, &operator()).await;
     assert!(matches!(&refused, Err(Error::Conflict(text)) if text.contains("repair-session")), "{refused:?}");
     assert!(matches!(mend(&world, "nobody").await, Err(Error::NotFound(_))));
     assert_eq!(world.script.began(), ["F1"]);

@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use sprag_api::{Operations as _, OutboxResolution, Page, view::HealthCheck};
+use sprag_api::{Monitoring as _, Outbox as _, OutboxResolution, Page, view::HealthCheck};
 use sprag_core::{
     effect::StoreWrite,
     message::Message,

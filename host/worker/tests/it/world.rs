@@ -11,7 +11,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_api::{Caller, EventAction, Operations, SkipSession, mask::Masks, view};
+use sprag_api::{
+    Actions as _, Caller, DeadLetters as _, EventAction, Events as _, ReplayDeadLetters, Sessions as _, SkipSession,
+    mask::Masks, view,
+};
 use sprag_broker::Engine;
 use sprag_core::{
     action::{ActionKind, ActionState},
@@ -388,7 +391,7 @@ impl World {
 
     /// Puts all dead letters of the source back to work.
     pub(crate) async fn replay(&self) -> sprag_api::Result<u64> {
-        self.operations.replay_dead_letters(&SOURCE.into(), &[], &operator()).await.map(|done| done.count)
+        self.operations.replay_dead_letters(all_dead_letters(), &operator()).await.map(|done| done.count)
     }
 
     pub(crate) async fn send(&self, messages: Vec<Message>) {
@@ -597,8 +600,9 @@ impl World {
     /// Asks for everything in the session to be skipped.
     pub(crate) async fn skip_session_soon(&self, session: &str) -> ActionId {
         let reason = "all of it".to_owned();
-        let wish = SkipSession { endpoint: None, session: session.into(), reason, dry_run: false };
-        let skip = self.operations.skip_session(wish, &operator()).await.expect("the skip is accepted");
+        let wish = SkipSession { endpoint: None, reason, dry_run: false };
+        let skip =
+            self.operations.skip_session(&session.into(), wish, &operator()).await.expect("the skip is accepted");
         skip.action.expect("it is not a dry run")
     }
 
@@ -674,4 +678,8 @@ pub(crate) fn wish_for(kind: ActionKind, event: &str, body: Option<Body>) -> Eve
 
 pub(crate) fn operator() -> Caller {
     Caller { name: "ada".into(), reason: None, idempotency_key: None }
+}
+
+pub(crate) fn all_dead_letters() -> ReplayDeadLetters {
+    ReplayDeadLetters { entity: SOURCE.into(), sequence_numbers: Vec::new(), all: true, reason: None }
 }

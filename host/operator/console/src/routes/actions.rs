@@ -1,6 +1,6 @@
 //! What can be done. Each needs a role, and a token for one endpoint acts on that endpoint alone.
 
-use std::{collections::BTreeMap, future::Future, time::Duration};
+use std::{future::Future, time::Duration};
 
 use axum::{
     Extension, Json,
@@ -9,16 +9,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::{json, value::RawValue};
+use serde::Serialize;
+use serde_json::json;
 use sprag_api::{
-    EventAction, EventFilter, GroupAction, OutboxResolution, Page, SkipSession,
-    time::Time,
+    CancelScheduled, DropDeadLetters, EventAction, EventActionRequest, EventFilter, GroupAction, OutboxResolution,
+    Page, Pause, PurgeInbox, Reason, RepairSession, ReplayDeadLetters, SkipSession, Wait,
     view::{Action, Copied, Done, EndpointTurned, GroupResult, Replayed, SessionSkip},
 };
 use sprag_core::{
     action::ActionKind,
-    ids::{ActionId, EndpointName, EntityName, SequenceNumber, SessionId},
+    ids::{ActionId, EndpointName, SequenceNumber},
 };
 
 use super::{Answer, Asked, By, Input, Named, Ops, Shared};
@@ -27,7 +27,7 @@ use crate::{
     api::{Api, Nothing, Place},
     idempotency::Unkept,
     problem::{BAD_REQUEST, Problem},
-    wire::{self, NewMessage},
+    wire::NewMessage,
 };
 
 /// Longest that a request waits for an action.
@@ -39,20 +39,20 @@ fn place(path: &'static str, id: &'static str, says: &'static str) -> Place {
 }
 
 pub(super) fn add(api: Api) -> Api {
-    api.post::<Wait, ActionInput, Resubmitted, _, _>(
+    api.post::<Wait, EventActionRequest, Resubmitted, _, _>(
         place("/events/{id}/resubmit", "resubmitEvent", "Resubmit an event, optionally edited or to another endpoint"),
         resubmit,
     )
     .post::<Wait, SkipEventInput, Action, _, _>(place("/events/{id}/skip", "skipEvent", "Skip an event"), skip)
-    .post::<Wait, ActionInput, Action, _, _>(
+    .post::<Wait, EventActionRequest, Action, _, _>(
         place("/events/{id}/handoff/complete", "completeHandoff", "Complete a handoff"),
         handoff_complete,
     )
-    .post::<Wait, ActionInput, Action, _, _>(
+    .post::<Wait, EventActionRequest, Action, _, _>(
         place("/events/{id}/handoff/fail", "failHandoff", "Fail a handoff"),
         handoff_fail,
     )
-    .post::<Nothing, GroupInput, GroupResult, _, _>(
+    .post::<Nothing, GroupAction, GroupResult, _, _>(
         place("/groups/{key}/resubmit", "resubmitGroup", "Resubmit failure groups (comma-separated keys)"),
         group_resubmit,
     )
@@ -60,44 +60,44 @@ pub(super) fn add(api: Api) -> Api {
         place("/groups/{key}/skip", "skipGroup", "Skip failure groups (comma-separated keys)"),
         group_skip,
     )
-    .post::<Nothing, SkipSessionInput, SessionSkip, _, _>(
+    .post::<Nothing, SkipSession, SessionSkip, _, _>(
         place("/sessions/{session}/skip", "skipSession", "Skip all waiting messages of a session"),
         skip_session,
     )
-    .post::<Wait, MendSessionInput, Action, _, _>(
+    .post::<Wait, RepairSession, Action, _, _>(
         place("/sessions/{session}/mend", "mendSession", "Rebuild a session's unreadable state"),
-        mend_session,
+        repair_session,
     )
     .get::<Wait, Action, _, _>("/actions/{number}", "getAction", "Get an action's status", action)
-    .post::<Nothing, CancelInput, Done, _, _>(
+    .post::<Nothing, CancelScheduled, Done, _, _>(
         place("/scheduled/cancel", "cancelScheduled", "Cancel a scheduled message or retry"),
         cancel_scheduled,
     )
-    .post::<Nothing, ReplayInput, Replayed, _, _>(
+    .post::<Nothing, ReplayDeadLetters, Replayed, _, _>(
         place("/dead-letters/replay", "replayDeadLetters", "Replay dead letters"),
         replay,
     )
-    .post::<Nothing, DropInput, Done, _, _>(
+    .post::<Nothing, DropDeadLetters, Done, _, _>(
         place("/dead-letters/drop", "dropDeadLetters", "Delete dead letters permanently"),
         drop_letters,
     )
-    .post::<Nothing, Why, Done, _, _>(
+    .post::<Nothing, Reason, Done, _, _>(
         place("/outbox/{number}/retry", "retryOutbox", "Retry a poison outbox message"),
         outbox_retry,
     )
-    .post::<Nothing, Why, Done, _, _>(
+    .post::<Nothing, Reason, Done, _, _>(
         place("/outbox/{number}/drop", "dropOutbox", "Delete an outbox message without sending it"),
         outbox_drop,
     )
-    .post::<Nothing, PauseInput, EndpointTurned, _, _>(
+    .post::<Nothing, Pause, EndpointTurned, _, _>(
         place("/endpoints/{name}/pause", "pauseEndpoint", "Pause an endpoint"),
         pause_endpoint,
     )
-    .post::<Nothing, ResumeInput, EndpointTurned, _, _>(
+    .post::<Nothing, Reason, EndpointTurned, _, _>(
         place("/endpoints/{name}/resume", "resumeEndpoint", "Resume an endpoint and close its circuit breaker"),
         resume_endpoint,
     )
-    .post::<Nothing, PurgeInput, Done, _, _>(
+    .post::<Nothing, PurgeInbox, Done, _, _>(
         Place {
             path: "/inbox/purge",
             id: "purgeInbox",
@@ -108,34 +108,11 @@ pub(super) fn add(api: Api) -> Api {
     )
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct ActionInput {
-    endpoint: Option<EndpointName>,
-    reason: Option<String>,
-    /// Replacement body. A string is sent as its text, any other value as JSON exactly as written.
-    #[schemars(with = "Option<serde_json::Value>")]
-    body: Option<Box<RawValue>>,
-    body_base64: Option<String>,
-    /// Application properties to add or replace.
-    #[serde(default, deserialize_with = "wire::read_headers")]
-    headers: BTreeMap<String, serde_json::Value>,
-    /// Use the original message, without the edits of earlier resubmissions.
-    #[serde(default)]
-    original: bool,
-    #[serde(default)]
-    again: bool,
-    /// The event's `attempts` when you read it. The request is refused if another action has run the event since.
-    seen_attempts: Option<u32>,
-    /// Send a copy to this endpoint instead.
-    to: Option<EndpointName>,
-}
-
 /// An event action with a required reason.
 #[derive(JsonSchema)]
 #[schemars(transform = with_reason)]
 #[expect(dead_code, reason = "only its schema is used")]
-struct SkipEventInput(ActionInput);
+struct SkipEventInput(EventActionRequest);
 
 /// Says of a body with an optional `reason` that it is needed.
 fn with_reason(schema: &mut schemars::Schema) {
@@ -152,13 +129,6 @@ enum Resubmitted {
     Copied(Copied),
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Wait {
-    /// How long to wait for the action, at most one minute: seconds, or a duration such as `500ms` or `PT10S`.
-    wait: Option<String>,
-}
-
 /// 202 while it is open; 200 when it has ended.
 fn accepted(action: Action) -> Response {
     let status = if action.is_open() { StatusCode::ACCEPTED } else { StatusCode::OK };
@@ -170,7 +140,7 @@ async fn act(
     by: By,
     kind: ActionKind,
     event: String,
-    input: ActionInput,
+    input: EventActionRequest,
     wait: Wait,
 ) -> Result<Response, Problem> {
     let wait = waiting(wait)?;
@@ -181,7 +151,7 @@ async fn act(
         let detail = "`body`, `headers`, `original`, `again` and `to` are only valid for a resubmission";
         return Err(Problem::new(BAD_REQUEST, detail));
     }
-    let ActionInput { body, body_base64, headers, .. } = input;
+    let EventActionRequest { body, body_base64, headers, .. } = input;
     let message = NewMessage { body, body_base64, headers, ..NewMessage::default() };
     let message = message.into_message().map_err(|error| Problem::new(BAD_REQUEST, error))?;
     if let Some(to) = input.to {
@@ -251,7 +221,7 @@ macro_rules! event_action {
             Named(id): Named<String>,
             Asked(wait): Asked<Wait>,
             by: By,
-            Input(input): Input<ActionInput>,
+            Input(input): Input<EventActionRequest>,
         ) -> Result<Response, Problem> {
             act(&shared, by, $kind, id, input, wait).await
         }
@@ -261,22 +231,6 @@ event_action!(resubmit, ActionKind::Resubmit);
 event_action!(skip, ActionKind::Skip);
 event_action!(handoff_complete, ActionKind::HandoffComplete);
 event_action!(handoff_fail, ActionKind::HandoffFail);
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct GroupInput {
-    /// Only failures of this session.
-    session: Option<SessionId>,
-    /// Only failures of the handler version with this digest prefix.
-    digest: Option<String>,
-    /// Only failures at this time or later.
-    since: Option<Time>,
-    /// Only failures until this time. Default: now.
-    until: Option<Time>,
-    reason: Option<String>,
-    #[serde(default)]
-    dry_run: bool,
-}
 
 /// A dry run is over with its answer; what was accepted is not.
 fn begun(is_dry_run: bool, result: impl Serialize) -> Response {
@@ -290,14 +244,14 @@ fn begun(is_dry_run: bool, result: impl Serialize) -> Response {
 #[derive(JsonSchema)]
 #[schemars(transform = with_reason)]
 #[expect(dead_code, reason = "only its schema is used")]
-struct SkipGroupInput(GroupInput);
+struct SkipGroupInput(GroupAction);
 
 async fn act_on_group(
     shared: &Shared,
     by: By,
     kind: ActionKind,
     group: String,
-    input: GroupInput,
+    input: GroupAction,
 ) -> Result<Response, Problem> {
     if let Some(only) = &by.access.endpoint {
         for key in group.split(',') {
@@ -308,17 +262,7 @@ async fn act_on_group(
             }
         }
     }
-    let action = GroupAction {
-        kind,
-        group,
-        session: input.session,
-        digest: input.digest,
-        since: input.since.map(|at| at.0),
-        until: input.until.map(|at| at.0),
-        reason: input.reason,
-        dry_run: input.dry_run,
-    };
-    let result = shared.operations.act_on_group(action, &by.caller).await?;
+    let result = shared.operations.act_on_group(kind, &group, input, &by.caller).await?;
     Ok(begun(result.dry_run, result))
 }
 
@@ -326,7 +270,7 @@ async fn group_resubmit(
     State(shared): Ops,
     Named(key): Named<String>,
     by: By,
-    Input(input): Input<GroupInput>,
+    Input(input): Input<GroupAction>,
 ) -> Result<Response, Problem> {
     act_on_group(&shared, by, ActionKind::Resubmit, key, input).await
 }
@@ -335,54 +279,33 @@ async fn group_skip(
     State(shared): Ops,
     Named(key): Named<String>,
     by: By,
-    Input(input): Input<GroupInput>,
+    Input(input): Input<GroupAction>,
 ) -> Result<Response, Problem> {
     act_on_group(&shared, by, ActionKind::Skip, key, input).await
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct SkipSessionInput {
-    endpoint: Option<EndpointName>,
-    reason: String,
-    #[serde(default)]
-    dry_run: bool,
 }
 
 async fn skip_session(
     State(shared): Ops,
     Named(session): Named<String>,
     by: By,
-    Input(input): Input<SkipSessionInput>,
+    Input(mut input): Input<SkipSession>,
 ) -> Result<Response, Problem> {
-    let action = SkipSession {
-        session: session.into(),
-        endpoint: by.access.only(input.endpoint)?,
-        reason: input.reason,
-        dry_run: input.dry_run,
-    };
-    let result = shared.operations.skip_session(action, &by.caller).await?;
+    input.endpoint = by.access.only(input.endpoint)?;
+    let result = shared.operations.skip_session(&session.into(), input, &by.caller).await?;
     Ok(begun(result.dry_run, result))
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct MendSessionInput {
-    endpoint: Option<EndpointName>,
-    reason: String,
-}
-
-async fn mend_session(
+async fn repair_session(
     State(shared): Ops,
     Named(session): Named<String>,
     Asked(wait): Asked<Wait>,
     by: By,
-    Input(input): Input<MendSessionInput>,
+    Input(mut input): Input<RepairSession>,
 ) -> Result<Response, Problem> {
     let wait = waiting(wait)?;
-    let endpoint = by.access.only(input.endpoint)?;
-    let mended = shared.operations.mend_session(&session.into(), endpoint.as_ref(), &input.reason, &by.caller).await?;
-    followed(&shared, mended, wait).await
+    input.endpoint = by.access.only(input.endpoint)?;
+    let action = shared.operations.repair_session(&session.into(), input, &by.caller).await?;
+    followed(&shared, action, wait).await
 }
 
 async fn action(State(shared): Ops, Named(id): Named<i64>, Asked(wait): Asked<Wait>, by: By) -> Answer<Action> {
@@ -392,29 +315,9 @@ async fn action(State(shared): Ops, Named(id): Named<i64>, Asked(wait): Asked<Wa
     Ok(Json(action))
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct CancelInput {
-    entity: EntityName,
-    sequence_number: SequenceNumber,
-    reason: Option<String>,
-}
-
-async fn cancel_scheduled(State(shared): Ops, by: By, Input(input): Input<CancelInput>) -> Answer<Done> {
+async fn cancel_scheduled(State(shared): Ops, by: By, Input(input): Input<CancelScheduled>) -> Answer<Done> {
     shared.entity_of(&by.access, &input.entity).await?;
-    let caller = by.because(input.reason);
-    Ok(Json(shared.operations.cancel_scheduled(&input.entity, input.sequence_number, &caller).await?))
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct ReplayInput {
-    entity: EntityName,
-    #[serde(default)]
-    sequence_numbers: Vec<SequenceNumber>,
-    #[serde(default)]
-    all: bool,
-    reason: Option<String>,
+    Ok(Json(shared.operations.cancel_scheduled(input, &by.caller).await?))
 }
 
 /// None of the numbers means all of them, so that is said twice.
@@ -425,92 +328,52 @@ fn either(sequence_numbers: &[SequenceNumber], all: bool) -> Result<(), Problem>
     Err(Problem::new(BAD_REQUEST, "give either `sequence_numbers` or `all`"))
 }
 
-async fn replay(State(shared): Ops, by: By, Input(input): Input<ReplayInput>) -> Answer<Replayed> {
+async fn replay(State(shared): Ops, by: By, Input(input): Input<ReplayDeadLetters>) -> Answer<Replayed> {
     either(&input.sequence_numbers, input.all)?;
     shared.entity_of(&by.access, &input.entity).await?;
-    let caller = by.because(input.reason);
-    Ok(Json(shared.operations.replay_dead_letters(&input.entity, &input.sequence_numbers, &caller).await?))
+    Ok(Json(shared.operations.replay_dead_letters(input, &by.caller).await?))
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct DropInput {
-    entity: EntityName,
-    #[serde(default)]
-    sequence_numbers: Vec<SequenceNumber>,
-    #[serde(default)]
-    all: bool,
-    reason: String,
-}
-
-async fn drop_letters(State(shared): Ops, by: By, Input(input): Input<DropInput>) -> Answer<Done> {
+async fn drop_letters(State(shared): Ops, by: By, Input(input): Input<DropDeadLetters>) -> Answer<Done> {
     either(&input.sequence_numbers, input.all)?;
     shared.entity_of(&by.access, &input.entity).await?;
-    let caller = by.because(Some(input.reason));
-    Ok(Json(shared.operations.drop_dead_letters(&input.entity, &input.sequence_numbers, &caller).await?))
+    Ok(Json(shared.operations.drop_dead_letters(input, &by.caller).await?))
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct PurgeInput {
-    endpoint: EndpointName,
-    before: Time,
-    reason: Option<String>,
-}
-
-async fn purge_inbox(State(shared): Ops, by: By, Input(input): Input<PurgeInput>) -> Answer<Done> {
+async fn purge_inbox(State(shared): Ops, by: By, Input(input): Input<PurgeInbox>) -> Answer<Done> {
     by.access.only(Some(input.endpoint.clone()))?;
-    let caller = by.because(input.reason);
-    Ok(Json(shared.operations.purge_inbox(&input.endpoint, input.before.0, &caller).await?))
+    Ok(Json(shared.operations.purge_inbox(input, &by.caller).await?))
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Why {
-    reason: Option<String>,
-}
-
-async fn resolve_outbox(shared: &Shared, by: By, id: i64, resolution: OutboxResolution, why: Why) -> Answer<Done> {
+async fn resolve_outbox(shared: &Shared, by: By, id: i64, resolution: OutboxResolution, why: Reason) -> Answer<Done> {
     by.access.unlimited("outbox messages by id")?;
     Ok(Json(shared.operations.resolve_outbox(id, resolution, &by.because(why.reason)).await?))
 }
 
-async fn outbox_retry(State(shared): Ops, Named(id): Named<i64>, by: By, Input(why): Input<Why>) -> Answer<Done> {
+async fn outbox_retry(State(shared): Ops, Named(id): Named<i64>, by: By, Input(why): Input<Reason>) -> Answer<Done> {
     resolve_outbox(&shared, by, id, OutboxResolution::Retry, why).await
 }
 
-async fn outbox_drop(State(shared): Ops, Named(id): Named<i64>, by: By, Input(why): Input<Why>) -> Answer<Done> {
+async fn outbox_drop(State(shared): Ops, Named(id): Named<i64>, by: By, Input(why): Input<Reason>) -> Answer<Done> {
     resolve_outbox(&shared, by, id, OutboxResolution::Drop, why).await
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct PauseInput {
-    reason: String,
 }
 
 async fn pause_endpoint(
     State(shared): Ops,
     Named(name): Named<EndpointName>,
     by: By,
-    Input(input): Input<PauseInput>,
+    Input(input): Input<Pause>,
 ) -> Answer<EndpointTurned> {
     by.access.only(Some(name.clone()))?;
-    Ok(Json(shared.operations.pause_endpoint(&name, &input.reason, &by.caller).await?))
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct ResumeInput {
-    reason: Option<String>,
+    Ok(Json(shared.operations.pause_endpoint(&name, input, &by.caller).await?))
 }
 
 async fn resume_endpoint(
     State(shared): Ops,
     Named(name): Named<EndpointName>,
     by: By,
-    Input(input): Input<ResumeInput>,
+    Input(input): Input<Reason>,
 ) -> Answer<EndpointTurned> {
     by.access.only(Some(name.clone()))?;
-    Ok(Json(shared.operations.resume_endpoint(&name, input.reason.as_deref(), &by.caller).await?))
+    Ok(Json(shared.operations.resume_endpoint(&name, input, &by.caller).await?))
 }

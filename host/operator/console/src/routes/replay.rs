@@ -4,16 +4,12 @@ use axum::{
     Extension, Json,
     extract::{Request, State},
 };
-use schemars::JsonSchema;
-use serde::Deserialize;
 use sprag_api::{
-    EventFilter,
     replay::{EventReplay, ReplayRequest},
     view::Listing,
 };
-use sprag_core::ids::{EndpointName, EventType};
 
-use super::{Asked, By, Input, Ops, listings::page};
+use super::{Asked, By, Input, Ops, paging::check_limit};
 use crate::{
     MAX_COMPONENT,
     access::{Access, Role},
@@ -30,49 +26,30 @@ pub(super) fn add(api: Api) -> Api {
     // An uploaded component reads unmasked data and can re-encode it, so no mask can restrict its author.
     let says = "Replay recorded attempts on an uploaded component, committing nothing";
     let on_upload = Place { path: "/replay/component", id: "replayOnComponent", says, role: Role::Owner };
-    api.post::<Nothing, ReplaySelection, Listing<EventReplay>, _, _>(on_deployed, deployed)
-        .upload::<ReplaySelection, Listing<EventReplay>, _, _>(on_upload, "application/octet-stream", uploaded)
+    api.post::<Nothing, ReplayRequest, Listing<EventReplay>, _, _>(on_deployed, deployed)
+        .upload::<ReplayRequest, Listing<EventReplay>, _, _>(on_upload, "application/octet-stream", uploaded)
 }
 
-/// One event, or the most recently changed events that match the filters.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct ReplaySelection {
-    /// Event id or message id.
-    event: Option<String>,
-    endpoint: Option<EndpointName>,
-    /// The key of a failure group.
-    group: Option<String>,
-    #[serde(rename = "type")]
-    event_type: Option<EventType>,
-    /// Read the current state instead of the recorded values, as a resubmission would.
-    #[serde(default)]
-    current_state: bool,
-    after: Option<String>,
-    #[schemars(range(min = 1, max = 1_000))]
-    limit: Option<u32>,
-}
-
-impl ReplaySelection {
-    fn into_request(self, access: &Access) -> Result<ReplayRequest, Problem> {
-        let Self { event, endpoint, group, event_type, current_state, after, limit } = self;
-        if event.is_some() && (group.is_some() || event_type.is_some() || after.is_some()) {
-            return Err(Problem::new(BAD_REQUEST, "`event` cannot be combined with `group`, `type` or `after`"));
-        }
-        let filter = EventFilter { endpoint: access.only(endpoint)?, group, event_type, ..EventFilter::default() };
-        Ok(ReplayRequest { event, filter, page: page(after, limit)?, component: None, current_state })
+/// Validates a request and restricts it to the token's endpoint.
+fn admit(request: ReplayRequest, access: &Access) -> Result<ReplayRequest, Problem> {
+    let ReplayRequest { event, group, event_type, after, .. } = &request;
+    if event.is_some() && (group.is_some() || event_type.is_some() || after.is_some()) {
+        return Err(Problem::new(BAD_REQUEST, "`event` cannot be combined with `group`, `type` or `after`"));
     }
+    let endpoint = access.only(request.endpoint)?;
+    request.limit.map_or(Ok(()), check_limit)?;
+    Ok(ReplayRequest { endpoint, ..request })
 }
 
-async fn deployed(State(shared): Ops, by: By, Input(selection): Input<ReplaySelection>) -> Replays {
-    let request = selection.into_request(&by.access)?;
-    Ok((Extension(Unkept), Json(shared.operations.replay(request, &by.caller).await?)))
+async fn deployed(State(shared): Ops, by: By, Input(request): Input<ReplayRequest>) -> Replays {
+    let request = admit(request, &by.access)?;
+    Ok((Extension(Unkept), Json(shared.operations.replay(request, None, &by.caller).await?)))
 }
 
-async fn uploaded(State(shared): Ops, by: By, Asked(selection): Asked<ReplaySelection>, upload: Request) -> Replays {
+async fn uploaded(State(shared): Ops, by: By, Asked(request): Asked<ReplayRequest>, upload: Request) -> Replays {
     by.access.unlimited("component uploads")?;
-    let mut request = selection.into_request(&by.access)?;
+    let request = admit(request, &by.access)?;
     let (parts, content) = upload.into_parts();
-    request.component = Some(crate::body::read(&parts.headers, content, MAX_COMPONENT).await?);
-    Ok((Extension(Unkept), Json(shared.operations.replay(request, &by.caller).await?)))
+    let component = crate::body::read(&parts.headers, content, MAX_COMPONENT).await?;
+    Ok((Extension(Unkept), Json(shared.operations.replay(request, Some(component), &by.caller).await?)))
 }

@@ -1,17 +1,14 @@
 //! Routes for handlers' key-value state. Keys are not in the path, where clients would normalise `.` and `..`.
 
-use axum::{Json, extract::State};
-use schemars::JsonSchema;
-use serde::Deserialize;
+use axum::{Extension, Json, extract::State};
 use sprag_api::{
-    state::{Expiry, StateEntry, StateFilter, StateKey, StateUpdate, StateValue},
+    state::{DeleteState, Expiry, GetState, SetState, StateEntry, StateFilter, StateKey, StateUpdate, StateValue},
     view::{Done, Listing, base64_decode},
 };
-use sprag_core::ids::EndpointName;
 
-use super::{Answer, Asked, By, Input, Ops, invalid_body, listings::page};
+use super::{Answer, Asked, By, Input, Ops, invalid_body, paging::ListQuery};
 use crate::{
-    access::Role,
+    access::{Access, Role},
     api::{Api, Nothing, Place},
     duration,
 };
@@ -19,67 +16,34 @@ use crate::{
 pub(super) fn add(api: Api) -> Api {
     // Like logs, values can hold credentials and copies of masked fields, so readers see only the keys.
     let route = |path, id, says| Place { path, id, says, role: Role::Operator };
-    api.get::<ListQuery, Listing<StateEntry>, _, _>("/state", "listState", "List state keys in byte order", list)
-        .read::<GetQuery, StateValue, _, _>(route("/state/value", "getState", "Get a state value and its version"), get)
-        .post::<Nothing, SetStateInput, Done, _, _>(route("/state/set", "setState", "Create or replace a value"), set)
-        .post::<Nothing, DeleteStateInput, Done, _, _>(route("/state/delete", "deleteState", "Delete a key"), delete)
+    api.list("/state", "listState", "List state keys in byte order", list)
+        .read::<GetState, StateValue, _, _>(route("/state/value", "getState", "Get a state value and its version"), get)
+        .post::<Nothing, SetState, Done, _, _>(route("/state/set", "setState", "Create or replace a value"), set)
+        .post::<Nothing, DeleteState, Done, _, _>(route("/state/delete", "deleteState", "Delete a key"), delete)
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct ListQuery {
-    endpoint: Option<EndpointName>,
-    /// Key prefix. Pending timers are listed only under `$sprag/timer/`.
-    #[serde(default)]
-    prefix: String,
-    after: Option<String>,
-    #[schemars(range(min = 1, max = 1_000))]
-    limit: Option<u32>,
-}
-
-async fn list(State(shared): Ops, by: By, Asked(query): Asked<ListQuery>) -> Answer<Listing<StateEntry>> {
-    let filter = StateFilter { endpoint: by.access.only(query.endpoint)?, prefix: query.prefix };
-    let mut listing = shared.operations.list_state(filter, page(query.after, query.limit)?).await?;
-    if by.access.role < Role::Operator {
+async fn list(
+    State(shared): Ops,
+    Extension(access): Extension<Access>,
+    mut query: ListQuery<StateFilter>,
+) -> Answer<Listing<StateEntry>> {
+    query.filter.endpoint = access.only(query.filter.endpoint)?;
+    let mut listing = shared.operations.list_state(query.filter, query.page).await?;
+    if access.role < Role::Operator {
         listing.items.iter_mut().for_each(|entry| entry.preview = None);
     }
     Ok(Json(listing))
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct GetQuery {
-    endpoint: Option<EndpointName>,
-    key: String,
-    /// Include masked values. Requires the owner role, and is audited.
-    #[serde(default)]
-    unmasked: bool,
-}
-
-async fn get(State(shared): Ops, by: By, Asked(query): Asked<GetQuery>) -> Answer<StateValue> {
+async fn get(State(shared): Ops, by: By, Asked(mut query): Asked<GetState>) -> Answer<StateValue> {
     if query.unmasked {
         by.access.needs(Role::Owner)?;
     }
-    let key = StateKey { endpoint: by.access.only(query.endpoint)?, key: query.key };
-    Ok(Json(shared.operations.get_state(key, query.unmasked, &by.caller).await?))
+    query.endpoint = by.access.only(query.endpoint)?;
+    Ok(Json(shared.operations.get_state(query, &by.caller).await?))
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct SetStateInput {
-    endpoint: Option<EndpointName>,
-    key: String,
-    /// The version that you read, or 0 to create the key. Any other current version is a conflict.
-    version: i64,
-    /// The value as text. Give either this or `value_base64`.
-    value: Option<String>,
-    value_base64: Option<String>,
-    /// Time to live, such as `1h`, or `none` to remove the expiry. Null keeps the current expiry.
-    ttl: Option<String>,
-    reason: Option<String>,
-}
-
-async fn set(State(shared): Ops, by: By, Input(input): Input<SetStateInput>) -> Answer<Done> {
+async fn set(State(shared): Ops, by: By, Input(input): Input<SetState>) -> Answer<Done> {
     let key = StateKey { endpoint: by.access.only(input.endpoint)?, key: input.key };
     let value = match (input.value, input.value_base64) {
         (Some(text), None) => text.into_bytes(),
@@ -95,17 +59,7 @@ async fn set(State(shared): Ops, by: By, Input(input): Input<SetStateInput>) -> 
     Ok(Json(shared.operations.update_state(update, &by.because(input.reason)).await?))
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct DeleteStateInput {
-    endpoint: Option<EndpointName>,
-    key: String,
-    /// The version that you read. Any other current version is a conflict.
-    version: i64,
-    reason: Option<String>,
-}
-
-async fn delete(State(shared): Ops, by: By, Input(input): Input<DeleteStateInput>) -> Answer<Done> {
+async fn delete(State(shared): Ops, by: By, Input(input): Input<DeleteState>) -> Answer<Done> {
     let key = StateKey { endpoint: by.access.only(input.endpoint)?, key: input.key };
     let update = StateUpdate { key, version: input.version, value: None, expiry: Expiry::Never };
     Ok(Json(shared.operations.update_state(update, &by.because(input.reason)).await?))

@@ -1,0 +1,50 @@
+//! Endpoints, and the handlers that serve them.
+
+use async_trait::async_trait;
+use clap::Args;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sprag_core::ids::{EndpointName, EventType, HandlerName};
+
+use crate::{
+    Caller, Reason, Result,
+    args::parse_id,
+    view::{Done, Endpoint, EndpointTurned, Handler, Listing},
+};
+
+#[async_trait]
+pub trait Endpoints {
+    async fn endpoints(&self) -> Result<Listing<Endpoint>>;
+    /// Stops receiving until the endpoint is resumed, even across restarts. Pausing again replaces the reason.
+    async fn pause_endpoint(&self, name: &EndpointName, request: Pause, caller: &Caller) -> Result<EndpointTurned>;
+    /// Ends a pause and closes the circuit breaker. Also succeeds if the endpoint is running.
+    async fn resume_endpoint(&self, name: &EndpointName, request: Reason, caller: &Caller) -> Result<EndpointTurned>;
+}
+
+#[async_trait]
+pub trait Handlers {
+    async fn handlers(&self, filter: HandlerFilter) -> Result<Listing<Handler>>;
+    /// Retires a handler on this host, or restores a retired one.
+    async fn set_handler_retired(&self, name: &HandlerName, retired: bool, caller: &Caller) -> Result<Done>;
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "PauseInput")]
+pub struct Pause {
+    /// Reason, shown while the endpoint is paused.
+    #[arg(long)]
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct HandlerFilter {
+    /// Filter by endpoint.
+    #[arg(long)]
+    pub endpoint: Option<EndpointName>,
+    /// Filter by event type.
+    #[serde(rename = "type")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = parse_id::<EventType>)]
+    pub event_type: Option<EventType>,
+}

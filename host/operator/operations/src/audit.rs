@@ -1,0 +1,22 @@
+//! Reads the audit log, and adds entries for actions that other components perform.
+
+use async_trait::async_trait;
+use sprag_api::{AuditFilter, AuditLog, Caller, Page, Result, view};
+use sprag_store::query;
+
+use crate::{Host, convert, listings::across};
+
+#[async_trait]
+impl AuditLog for Host {
+    async fn audit(&self, filter: AuditFilter, page: Page) -> Result<view::Listing<view::AuditLine>> {
+        let filter = query::AuditFilter::from(filter);
+        across!(self.stores, page, audit(&filter), |index, row| {
+            let id = self.public_id(index, row.id);
+            convert::audit(row, id)
+        })
+    }
+
+    async fn note(&self, verb: &str, target: &str, caller: &Caller) -> Result<()> {
+        self.audit(None, caller, verb, target.to_owned(), None, 1).await
+    }
+}

@@ -1,0 +1,88 @@
+//! Lists events and failure groups.
+
+use async_trait::async_trait;
+use sprag_api::{Error, EventFilter, Events, Page, Result, view};
+use sprag_core::ids::EndpointName;
+use sprag_store::query;
+
+use crate::{Host, convert, detail, listings::across};
+
+/// Starts the cursors of a search whose first page had the exact matches of the id. Later pages omit them.
+const AFTER_EXACT: char = '~';
+
+#[async_trait]
+impl Events for Host {
+    async fn events(&self, filter: EventFilter, page: Page) -> Result<view::Listing<view::Event>> {
+        let filter = query::EventFilter::from(filter);
+        if let Some(name) = &filter.endpoint {
+            self.endpoint(name)?;
+        }
+        let Some(id) = filter.id_prefix.as_deref().filter(|id| !id.is_empty()) else {
+            return scan(self, &filter, page).await;
+        };
+        let (mut page, mut has_exact) = (page, false);
+        if let Some(after) = page.after.as_deref().and_then(|after| after.strip_prefix(AFTER_EXACT)) {
+            (page, has_exact) = (Page { after: Some(after.to_owned()), ..page }, true);
+        }
+        let mut items = Vec::new();
+        // No index is sorted by id. Exact matches come first, so that they need no scan.
+        if page.after.is_none() {
+            items = exact_matches(self, &filter, id).await?;
+            has_exact = (1..=page.limit as usize).contains(&items.len());
+        }
+        if !has_exact {
+            return scan(self, &filter, page).await;
+        }
+        page.limit -= u32::try_from(items.len()).unwrap_or(page.limit);
+        if page.limit == 0 {
+            return Ok(view::Listing { items, next: Some(format!("{AFTER_EXACT}0:")) });
+        }
+        let others = scan(self, &filter, page).await?;
+        items.extend(others.items.into_iter().filter(|event| event.event_id.as_str() != id));
+        Ok(view::Listing { items, next: others.next.map(|next| format!("{AFTER_EXACT}{next}")) })
+    }
+
+    async fn event(&self, id: &str, endpoint: Option<&EndpointName>) -> Result<view::EventDetail> {
+        detail::event(self, id, endpoint).await
+    }
+
+    /// The cursor is the count and the key of the last group.
+    async fn groups(&self, filter: EventFilter, page: Page) -> Result<view::Listing<view::Group>> {
+        let filter = query::EventFilter::from(filter);
+        let wrong = |text: &String| Error::Invalid(format!("{text:?} is not a cursor of this listing"));
+        let place = |text: &String| {
+            text.split_once(':').and_then(|(count, key)| Some((count.parse::<u64>().ok()?, key.to_owned())))
+        };
+        let after: Option<(u64, String)> =
+            page.after.as_ref().map(|text| place(text).ok_or_else(|| wrong(text))).transpose()?;
+        let mut groups = Vec::new();
+        for store in &self.stores {
+            groups.extend(store.failure_groups(&filter).await?.into_iter().map(convert::group));
+        }
+        groups.sort_by(|left, right| right.count.cmp(&left.count).then_with(|| left.key.cmp(&right.key)));
+        groups.retain(|group| {
+            after
+                .as_ref()
+                .is_none_or(|(count, key)| group.count < *count || (group.count == *count && group.key > *key))
+        });
+        let more = groups.len() > page.limit as usize;
+        groups.truncate(page.limit as usize);
+        let next = groups.last().filter(|_| more).map(|last| format!("{}:{}", last.count, last.key));
+        Ok(view::Listing { items: groups, next })
+    }
+}
+
+async fn scan(host: &Host, filter: &query::EventFilter, page: Page) -> Result<view::Listing<view::Event>> {
+    across!(host.stores, page, events(filter), |_index, row| convert::event(row))
+}
+
+/// The events with exactly this id that match the filter, most recently changed first.
+async fn exact_matches(host: &Host, filter: &query::EventFilter, id: &str) -> Result<Vec<view::Event>> {
+    let mut found = Vec::new();
+    for store in &host.stores {
+        let rows = store.find_events(id).await?;
+        found.extend(rows.into_iter().filter(|row| row.outcome.event_id.as_str() == id && filter.takes(row)));
+    }
+    found.sort_by_key(|row| std::cmp::Reverse(row.outcome.at));
+    Ok(found.into_iter().map(convert::event).collect())
+}

@@ -1,0 +1,83 @@
+//! Lists, retires and restores handlers.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use async_trait::async_trait;
+use sprag_api::{
+    Caller, Error, HandlerFilter, Handlers, Result,
+    view::{Done, Handler, Listing},
+};
+use sprag_core::ids::{EndpointName, HandlerName};
+
+use crate::Host;
+
+#[async_trait]
+impl Handlers for Host {
+    async fn handlers(&self, filter: HandlerFilter) -> Result<Listing<Handler>> {
+        let endpoint = filter.endpoint.as_ref();
+        let mut handlers = self.config.listing.handlers();
+        let of_type = filter.event_type.map(|event_type| receivers(&handlers, event_type.as_str(), endpoint));
+        handlers.retain(|handler| {
+            endpoint.is_none_or(|endpoint| handler.endpoints.contains(endpoint))
+                && of_type.as_ref().is_none_or(|names| names.contains(&handler.name))
+        });
+        Ok(Listing::whole(handlers))
+    }
+
+    async fn set_handler_retired(&self, name: &HandlerName, retired: bool, caller: &Caller) -> Result<Done> {
+        let (listing, handler) = (Arc::clone(&self.config.listing), name.clone());
+        let changed = tokio::task::spawn_blocking(move || listing.set_retired(handler, retired)).await;
+        changed.map_err(|error| Error::Unavailable(error.to_string()))??;
+        let action = if retired { "retire-handler" } else { "restore-handler" };
+        Ok(self.audited(None, caller, action, name.to_string(), None, 1).await)
+    }
+}
+
+/// The handlers that receive an event type: those that name it, and the `*` handler of an endpoint where none does.
+fn receivers(handlers: &[Handler], event_type: &str, only: Option<&EndpointName>) -> BTreeSet<HandlerName> {
+    let claims = |handler: &Handler, event_type: &str| handler.event_types.iter().any(|own| own == event_type);
+    let is_named_at = |endpoint: &EndpointName| {
+        handlers.iter().any(|other| claims(other, event_type) && other.endpoints.contains(endpoint))
+    };
+    let receives = |handler: &&Handler| {
+        let mut endpoints = handler.endpoints.iter().filter(|endpoint| only.is_none_or(|only| only == *endpoint));
+        claims(handler, event_type) || claims(handler, "*") && endpoints.any(|endpoint| !is_named_at(endpoint))
+    };
+    handlers.iter().filter(receives).map(|handler| handler.name.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_wildcard_handler_receives_unclaimed_types() {
+        let handler = |name: &str, types: &[&str], endpoints: &[&str]| {
+            let handler = json!({
+                "name": name, "file": null, "digest": null, "event_types": types, "endpoints": endpoints, "state": "serving", "error": null,
+                "loaded_at": null, "isolation": null, "grants": [], "limits": {}, "running": [],
+            });
+            serde_json::from_value::<Handler>(handler).expect("a handler")
+        };
+        let handlers = [
+            handler("payment", &["Paid", "Refunded"], &["billing"]),
+            handler("rest", &["*"], &["billing"]),
+            handler("archive", &["*"], &["audit"]),
+            handler("idle", &["*"], &[]),
+        ];
+        let names = |event_type, only: Option<&str>| {
+            let only = only.map(EndpointName::from);
+            receivers(&handlers, event_type, only.as_ref())
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        assert_eq!(names("Paid", None), "archive payment");
+        assert_eq!(names("Paid", Some("billing")), "payment");
+        assert_eq!(names("Shipped", None), "archive rest");
+        assert_eq!(names("Shipped", Some("audit")), "archive");
+    }
+}

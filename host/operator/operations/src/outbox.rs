@@ -1,0 +1,69 @@
+//! Lists unsent outgoing messages, and retries or drops poison ones.
+
+use async_trait::async_trait;
+use sprag_api::{Caller, Error, Outbox, OutboxFilter, OutboxResolution, Page, Result, view};
+use sprag_store::query;
+
+use crate::{
+    Host, convert,
+    listings::{Cursor, cursor},
+};
+
+#[async_trait]
+impl Outbox for Host {
+    /// Filters by scanning, because a healthy outbox is nearly empty.
+    async fn outbox(&self, filter: OutboxFilter, page: Page) -> Result<view::Listing<view::OutboxLine>> {
+        if let Some(name) = &filter.endpoint {
+            self.endpoint(name)?;
+        }
+        let matches = |row: &query::OutboxListRow| {
+            filter.endpoint.as_ref().is_none_or(|endpoint| *endpoint == row.endpoint)
+                && (filter.session.is_none() || filter.session == row.session)
+                && filter.since.is_none_or(|since| row.created_at >= since.0)
+                && filter.until.is_none_or(|until| row.created_at < until.0)
+                && (row.poison || !filter.poison)
+        };
+        let Cursor { place, mut within } = cursor(&page)?;
+        let mut items = Vec::new();
+        for (index, store) in self.stores.iter().enumerate().skip(place) {
+            let mut after = within.take();
+            loop {
+                let part = query::Page { after: after.clone(), limit: Page::MAX };
+                let listing = store.outbox(&part).await?;
+                for row in listing.items {
+                    if items.len() == page.limit as usize {
+                        return Ok(view::Listing {
+                            items,
+                            next: Some(format!("{index}:{}", after.unwrap_or_default())),
+                        });
+                    }
+                    after = Some(row.id.to_string());
+                    if matches(&row) {
+                        let id = self.public_id(index, row.id);
+                        items.push(convert::outbox(row, id));
+                    }
+                }
+                if listing.next.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(view::Listing { items, next: None })
+    }
+
+    async fn resolve_outbox(&self, id: i64, resolution: OutboxResolution, caller: &Caller) -> Result<view::Done> {
+        let drop = resolution == OutboxResolution::Drop;
+        let missing = || Error::NotFound(format!("the outbox has no row {id}"));
+        let (store, row) = self.private_id(id).ok_or_else(missing)?;
+        let from = query::Page { after: Some(row.saturating_sub(1).to_string()), limit: 1 };
+        let found = store.outbox(&from).await?.items.pop();
+        let found = found.filter(|found| found.id == row).ok_or_else(missing)?;
+        if !store.outbox_resolve(row, drop).await? {
+            return Err(missing());
+        }
+        let verb = if drop { "outbox-drop" } else { "outbox-retry" };
+        // A store may be shared with hosts of other endpoints.
+        let endpoint = Some(&found.endpoint).filter(|name| self.endpoint(name).is_ok());
+        Ok(self.audited(endpoint, caller, verb, id.to_string(), None, 1).await)
+    }
+}

@@ -1,0 +1,73 @@
+//! Takes backups, and frees storage by purging resolved events ahead of their retention.
+
+use std::{path::Path, time::Duration};
+
+use async_trait::async_trait;
+use sprag_api::{Caller, Error, PurgeEvents, Result, Storage, TakenBackup, view};
+use sprag_core::outcome::Outcome;
+use sprag_store::{EventPurge, Store};
+
+use super::Host;
+
+/// Events per transaction, so that message processing continues during a purge.
+const BATCH: u32 = 1_000;
+
+#[async_trait]
+impl Storage for Host {
+    async fn purge_events(&self, request: PurgeEvents, caller: &Caller) -> Result<view::Done> {
+        let endpoints = match &request.endpoint {
+            Some(name) => std::slice::from_ref(self.endpoint(name)?),
+            None => &self.config.endpoints[..],
+        };
+        // With a cut-off in the future, the purge of a busy endpoint would not end.
+        let now = self.now().after(Duration::from_millis(1));
+        let before = request.before.map_or(now, |before| before.0.min(now));
+        let mut selections = vec![(Outcome::Completed, request.history), (Outcome::Skipped, request.history)];
+        let mut target = format!("{} before {before}", if request.history { "events" } else { "messages" });
+        if request.dead_lettered {
+            // Replaying a dead letter needs its event, so only the stored copy of the message is deleted.
+            selections.push((Outcome::DeadLettered, false));
+            target.push_str(", and dead-lettered messages");
+        }
+        let mut count = 0;
+        let result: Result<()> = async {
+            for endpoint in endpoints {
+                for &(outcome, history) in &selections {
+                    let purge = EventPurge { endpoint: endpoint.name.clone(), outcome, before, history };
+                    purge_in_batches(&*endpoint.store, &purge, &mut count).await?;
+                }
+            }
+            Ok(())
+        }
+        .await;
+        // A purge that failed half-way has still deleted data, so it is audited too.
+        let done = self.audited(request.endpoint.as_ref(), caller, "purge-events", target, request.reason, count).await;
+        result.map(|()| done)
+    }
+
+    async fn backup(&self, file: &str, caller: &Caller) -> Result<view::BackupDone> {
+        let path = Path::new(file);
+        if !path.is_absolute() {
+            return Err(Error::Invalid(format!("{file:?} is not an absolute path on the host's machine")));
+        }
+        let bytes = self.config.backup.backup(path).await?;
+        let view::Done { audit_error, .. } = self.audited(None, caller, "backup", file.to_owned(), None, 1).await;
+        Ok(view::BackupDone { file: file.to_owned(), bytes, audit_error })
+    }
+
+    async fn take_backup(&self, caller: &Caller) -> Result<TakenBackup> {
+        let file = self.config.backup.take().await?;
+        let target = "download".to_owned();
+        let view::Done { audit_error, .. } = self.audited(None, caller, "backup", target, None, 1).await;
+        Ok(TakenBackup { file, audit_error })
+    }
+}
+
+async fn purge_in_batches(store: &dyn Store, purge: &EventPurge, count: &mut u64) -> Result<()> {
+    loop {
+        match store.purge_events(purge, BATCH).await? {
+            0 => return Ok(()),
+            purged => *count += u64::from(purged),
+        }
+    }
+}
