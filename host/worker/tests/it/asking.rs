@@ -10,7 +10,7 @@ use sprag_api::{
 use sprag_core::{
     action::ActionKind,
     effect::StoreWrite,
-    ids::{EndpointName, EntityName, SequenceNumber},
+    ids::{EndpointName, SequenceNumber},
     message::Message,
     outcome::Outcome,
     run::{End, Outgoing, UnitOfWork},
