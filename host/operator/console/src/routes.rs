@@ -8,8 +8,10 @@ mod entities;
 mod exchange;
 mod handlers;
 mod listings;
+mod paging;
 mod replay;
 mod schedules;
+mod send;
 mod state;
 mod storage;
 mod tokens;
@@ -137,8 +139,8 @@ impl FromRequestParts<Arc<Shared>> for By {
 pub(crate) fn app(shared: Arc<Shared>) -> Router {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
     let api = schedules::add(api);
-    let (routes, document) = replay::add(state::add(handlers::add(entities::add(api))))
-        .stream::<live::LiveAsked, LiveEvent, _, _>(
+    let (routes, document) = replay::add(state::add(handlers::add(entities::add(send::add(api)))))
+        .stream::<sprag_api::Scope, LiveEvent, _, _>(
             "/live",
             "live",
             "Stream LiveEvent objects as server-sent events",
