@@ -10,6 +10,7 @@ mod datacontract;
 mod dotnet;
 mod eventgrid;
 mod ids;
+pub mod ingress;
 mod input;
 mod json;
 mod masstransit;
@@ -68,6 +69,9 @@ pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
     // A timer comes from the endpoint's own handler, so the producers' format and selectors do not apply.
     if message.is_timer() {
         return Decoded { event_types: vec![message.event_type()], ..Decoded::default() };
+    }
+    if let Some(webhook) = ingress::read(message) {
+        return webhook;
     }
     let input = Input::new(message, config.format != Some(Format::Plain));
     let format = config.format.unwrap_or_else(|| detect(&input));
