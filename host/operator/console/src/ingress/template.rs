@@ -1,0 +1,18 @@
+//! Text with `{placeholders}`.
+
+/// Splits `text` into literals and placeholders, and converts each.
+pub(super) fn parse<T>(
+    text: &str,
+    literal: impl Fn(String) -> T,
+    placeholder: impl Fn(&str) -> Result<T, String>,
+) -> Result<Vec<T>, String> {
+    let mut parts = Vec::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once('{') {
+        let (name, after) = after.split_once('}').ok_or_else(|| format!("{text:?} has a `{{` without a `}}`"))?;
+        parts.extend([literal(before.to_owned()), placeholder(name)?]);
+        rest = after;
+    }
+    parts.push(literal(rest.to_owned()));
+    Ok(parts)
+}

@@ -1,0 +1,218 @@
+//! Incoming webhooks on either engine. `tests/ingress` checks the signature schemes against the providers' libraries.
+
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Write as _},
+    net::TcpStream,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use ring::hmac;
+use serde_json::{Value, json};
+use sprag_core::{
+    format::{FormatConfig, decode, ingress},
+    message::{self, Body, Message, property},
+};
+use sprag_testkit::databases::migrated_database;
+use sprag_tests::{
+    flow,
+    host::{Host, PATIENCE, Place, until},
+};
+
+const POSTGRES: &str = "host.engine = 'db'\nstore.db = { kind = 'postgres', url = 'file:database.txt' }";
+const CONFIG: &str = r#"
+host.console = "127.0.0.1:0"
+queue = [
+    { name = "events", requires_session = true, max_message_size = "4KiB" },
+    { name = "full", duplicate_window = "7d", max_size = "1KiB" },
+]
+# The ledger handler has this name for the endpoint at which it counts and logs each body.
+endpoint = [{ name = "tally", source.queue = "events", inbox = {}, type_from = "$.object", id_from = "$.object" }]
+handler.ledger = { grant = ["state"], limits.time = "1h" }
+
+[[ingress]]
+name = "pay"
+entity = "events"
+verify = "stripe"
+secret = ["file:new.txt", "file:old.txt"]
+session_from = ["json:/order", "json:/customer"]
+
+[[ingress]]
+name = "other"
+entity = "events"
+verify = "stripe"
+secret = "file:new.txt"
+session_from = "text:fixed"
+
+[[ingress]]
+name = "full"
+entity = "full"
+verify = "stripe"
+secret = "file:new.txt"
+"#;
+const NEW: &str = "whsec_new0secret";
+const OLD: &str = "whsec_old0secret";
+
+fn sign(secret: &str, age_seconds: i64, body: &str) -> String {
+    let now = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()).unwrap();
+    let time = now - age_seconds;
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), format!("{time}.{body}").as_bytes());
+    format!("t={time},v1={}", tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+}
+
+fn post(address: &str, name: &str, signature: &str, body: &str) -> (u16, Value) {
+    let agent = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(PATIENCE)).proxy(None);
+    let mut response = ureq::Agent::from(agent.build())
+        .post(format!("{address}/ingress/{name}"))
+        .header("host", "hooks.example")
+        .header("stripe-signature", signature)
+        .header("content-type", "application/cloudevents+json")
+        .header("MessageType", "SkipRequest")
+        .send(body)
+        .unwrap();
+    (response.status().as_u16(), response.body_mut().read_json().unwrap())
+}
+
+/// Returns the message id.
+#[track_caller]
+fn deliver(host: &Host, name: &str, secret: &str, body: &str) -> String {
+    let (status, response) = post(host.address(), name, &sign(secret, 0, body), body);
+    assert_eq!((status, &response["status"]), (200, &json!("accepted")), "{response}");
+    response["message_id"].as_str().unwrap().to_owned()
+}
+
+fn event(id: &str) -> String {
+    format!("{{ \"id\": \"{id}\",\t\"type\": \"invoice.paid\", \"object\": \"event\", \"order\": \"o-1\" }}")
+}
+
+/// The bodies that the handler has processed in a session.
+fn processed(host: &Host, session: &str) -> Vec<String> {
+    let log = host.get(&format!("/api/state/value?key=log/{session}"));
+    log["value"].as_str().unwrap().lines().map(str::to_owned).collect()
+}
+
+fn count(host: &Host, result: &str) -> f64 {
+    host.metric(&format!("sprag_ingress_requests_total{{ingress=\"pay\",result=\"{result}\"}}"))
+}
+
+fn check_refusals(host: &Host) {
+    let body = event("refused");
+    for (name, signature, body, status, cause) in [
+        ("pay", String::new(), body.clone(), 403, "no signature of the form v1=HEX"),
+        ("pay", sign("whsec_wrong", 0, &body), body.clone(), 403, "check the secret"),
+        ("pay", sign(NEW, 0, &body), body.replace("o-1", "o-2"), 403, "check the secret"),
+        ("pay", sign(NEW, 0, &body).replace("t=", "t=1"), body.clone(), 403, "check the secret"),
+        ("pay", sign(NEW, 0, &body).replace("t=", "x="), body.clone(), 403, "no timestamp"),
+        ("pay", sign(NEW, 3_600, &body), body.clone(), 403, "in the past"),
+        ("pay", sign(NEW, -3_600, &body), body.clone(), 403, "in the future"),
+        ("other", sign(OLD, 0, &body), body.clone(), 403, "check the secret"),
+        ("absent", sign(NEW, 0, &body), body.clone(), 404, "no ingress"),
+    ] {
+        let (actual, problem) = post(host.address(), name, &signature, &body);
+        assert!(actual == status && problem["detail"].as_str().unwrap().contains(cause), "{cause}: {problem}");
+    }
+    // The announced length is enough: the body is never sent.
+    let mut stream = TcpStream::connect(host.address().trim_start_matches("http://")).unwrap();
+    stream.write_all(b"POST /ingress/pay HTTP/1.1\r\nHost: a\r\nContent-Length: 4097\r\n\r\n").unwrap();
+    let status_line = BufReader::new(stream).lines().next().unwrap().unwrap();
+    assert!(status_line.starts_with("HTTP/1.1 413"), "{status_line}");
+
+    assert_eq!(["bad-signature", "bad-timestamp", "too-large"].map(|result| count(host, result)), [5.0, 2.0, 1.0]);
+    let log = host.log();
+    assert!(log.contains("ingress pay refused a request") && !log.contains("0secret"), "{log}");
+
+    let body = format!("{:600}", event("large"));
+    deliver(host, "full", NEW, &body);
+    // PostgreSQL measures a queue in the background.
+    let mut bodies = (0..).map(|number: u32| body.replace("large", &number.to_string()));
+    until("the full queue refuses", PATIENCE, || {
+        let body = bodies.next()?;
+        (post(host.address(), "full", &sign(NEW, 0, &body), &body).0 == 507).then_some(())
+    });
+}
+
+fn check_unusual_events(host: &Host) {
+    let check = |body: &str, event_type: &str, session: Option<&str>| {
+        let id = deliver(host, "pay", NEW, body);
+        let event = host.outcome(&id, "completed");
+        let session = session.unwrap_or(&id);
+        assert_eq!((&event["event_type"], &event["session"]), (&json!(event_type), &json!(session)), "{event}");
+        assert_eq!(processed(host, session), [body]);
+        id
+    };
+    let numeric = r#"{"id": 123456789012345678901234567890, "type": "t", "order": null, "customer": 9007199254740993}"#;
+    assert_eq!(check(numeric, "t", Some("9007199254740993")), "pay:123456789012345678901234567890");
+    // Read as CloudEvents, the second would be a duplicate of the first.
+    let envelope = r#"{"specversion": "1.0", "source": "s", "id": "e", "type": "SkipRequest", "customer": "c"}"#;
+    assert_eq!(check(envelope, "SkipRequest", Some("c")), "pay:e");
+    host.outcome(&deliver(host, "other", NEW, envelope), "completed");
+    assert_eq!(processed(host, "fixed"), [envelope]);
+
+    assert!(check(r#"{"id": "a\u0000b", "type": "t"}"#, "t", None).starts_with("pay:sha256:"));
+    check("not JSON", "unknown", None);
+    assert_eq!(count(host, "incomplete"), 2.0);
+}
+
+fn check_rotation(place: &Place, host: &Host) {
+    let reload = |old: &str| {
+        fs::write(place.path().join("old.txt"), old).unwrap();
+        host.signal(libc::SIGHUP).unwrap();
+    };
+    let body = event("1");
+    reload("");
+    until("the reload fails", PATIENCE, || host.log().contains("the secret is empty").then_some(()));
+    deliver(host, "pay", OLD, &body);
+    reload(NEW);
+    until("the old secret is refused", PATIENCE, || {
+        (post(host.address(), "pay", &sign(OLD, 0, &body), &body).0 == 403).then_some(())
+    });
+    deliver(host, "pay", NEW, &body);
+}
+
+fn webhooks_take_effect_once(engine: &str, url: &str) {
+    let place = flow::place(&format!("{engine}{CONFIG}"), url);
+    fs::write(place.path().join("new.txt"), NEW).unwrap();
+    fs::write(place.path().join("old.txt"), OLD).unwrap();
+    let host = place.run();
+    place.sprag(&["endpoints", "pause", "tally", "--reason", "test"]).done();
+    check_refusals(&host);
+    assert_eq!(deliver(&host, "pay", OLD, &event("1")), "pay:1");
+    deliver(&host, "pay", NEW, &event("2"));
+    host.kill();
+
+    let host = place.run();
+    place.sprag(&["endpoints", "resume", "tally"]).done();
+    host.outcome("pay:2", "completed");
+    deliver(&host, "pay", NEW, &event("1"));
+    check_rotation(&place, &host);
+    host.outcome(&deliver(&host, "pay", NEW, &event("3")), "completed");
+    assert_eq!(processed(&host, "o-1"), ["1", "2", "3"].map(event));
+    check_unusual_events(&host);
+}
+
+#[test]
+fn on_the_embedded_engine() {
+    webhooks_take_effect_once("", "");
+}
+
+#[test]
+fn on_the_postgresql_engine() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    webhooks_take_effect_once(POSTGRES, database.url());
+}
+
+#[test]
+fn only_a_form_with_one_json_field_has_a_payload() {
+    let payload = |body: &'static str, properties: &[&str]| {
+        let mut message = Message { body: Body::Data(body.into()), ..Message::default() };
+        properties.iter().for_each(|name| message.set_property(name, message::Value::string("1")));
+        decode(&message, &FormatConfig::default()).payload.map(|payload| String::from_utf8(payload.into()).unwrap())
+    };
+    let form = "payload=%7B%22a%22%3A%22b+c%2B%C3%BC%22%7D";
+    assert_eq!(payload(form, &[ingress::PROPERTY]).as_deref(), Some(r#"{"a":"b c+ü"}"#));
+    assert_eq!(payload(form, &[ingress::PROPERTY, property::HOP_COUNT]), None, "a handler published it");
+    for body in ["payload=text", "payload=1&more=2", r#"{"title": "&payload={}&"}"#] {
+        assert_eq!(payload(body, &[ingress::PROPERTY]), None, "{body}");
+    }
+}
