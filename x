@@ -17,6 +17,7 @@ usage() {
       api                     the HTTP API under a fuzzer
       browser                 the web console in Chromium
       oidc                    tokens from an OpenID Connect provider
+      ingress                 incoming webhooks, signed by the providers' libraries
       deploy                  the systemd unit and the Kubernetes manifests
       lint                    formatting, linters, type checks, and the licences and sources of dependencies
 ./x test PART...              Run only those parts; `rust` is `core builds services`

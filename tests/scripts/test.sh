@@ -1,6 +1,6 @@
 # `./x test`, `./x check`, `./x soak` and `./x screenshots`.
 
-extended_parts=(builds services guests azure api browser oidc deploy lint)
+extended_parts=(builds services guests azure api browser oidc ingress deploy lint)
 
 # What each part needs besides the compilers; see `find_missing`.
 nextest=cargo-nextest@0.9.132
@@ -13,6 +13,7 @@ declare -A tools_of=(
   [api]=''
   [browser]='chromium'
   [oidc]=''
+  [ingress]=''
   [deploy]='systemd-analyze'
   [lint]='clippy shellcheck openssl cargo-deny@0.19.0'
 )
@@ -37,6 +38,7 @@ test_azure() { SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" 
 test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-ledger.wasm; }
 test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
 test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
+test_ingress() { SPRAG_TOOLS="$work/ingress" tests/ingress/run "$sprag"; }
 test_deploy() { SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"; }
 
 test_lint() {
