@@ -22,6 +22,7 @@ mod forwarding;
 mod hosts;
 mod http;
 mod inboxes;
+mod ingress;
 mod interop;
 mod limits;
 mod live_check;

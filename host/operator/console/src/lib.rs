@@ -11,6 +11,7 @@ mod body;
 pub mod duration;
 mod gate;
 mod idempotency;
+pub mod ingress;
 mod limit;
 mod live;
 mod metrics;
@@ -82,6 +83,7 @@ pub struct Console {
     config: Config,
     tokens: Arc<Tokens>,
     metrics: Option<Metrics>,
+    ingress: axum::Router,
     shared: Option<SharedState>,
     identities: Option<Arc<oidc::Provider>>,
 }
@@ -131,7 +133,16 @@ impl Console {
                 .map(Arc::new)
                 .map_err(|(path, why)| Error::Tokens(path, why))?,
         };
-        Ok(Self { listener, address, config, tokens, metrics: None, shared: None, identities: None })
+        Ok(Self {
+            listener,
+            address,
+            config,
+            tokens,
+            metrics: None,
+            ingress: axum::Router::new(),
+            shared: None,
+            identities: None,
+        })
     }
 
     pub fn handover(&self) -> Result<Handover, Error> {
@@ -151,6 +162,11 @@ impl Console {
     /// What `/metrics` answers; without it there is no such place.
     pub fn with_metrics(self, metrics: Metrics) -> Self {
         Self { metrics: Some(metrics), ..self }
+    }
+
+    /// Serves incoming webhooks. Their signatures replace the token and the check of the host name.
+    pub fn with_ingress(self, ingress: axum::Router) -> Self {
+        Self { ingress, ..self }
     }
 
     /// Lets people in by the tokens of an identity provider, too.
@@ -178,7 +194,7 @@ impl Console {
             // Nobody listens when no request waits.
             let _ = stopping.send(true);
         };
-        let app = metrics::beside(routes::app(state.clone()), self.metrics, state.clone());
+        let app = metrics::beside(routes::app(state.clone()), self.metrics, state.clone()).merge(self.ingress);
         // Served directly, the router would copy all routes and the OpenAPI document for each connection.
         let server = axum::serve(self.listener, app.with_state::<()>(()).into_make_service());
         tokio::select! {

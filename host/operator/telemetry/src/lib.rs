@@ -95,6 +95,14 @@ pub struct BrokerOperation {
     pub throttled: u64,
 }
 
+/// The number of incoming webhook requests that had one result.
+#[derive(Debug, Clone)]
+pub struct IngressCount {
+    pub ingress: String,
+    pub result: &'static str,
+    pub count: u64,
+}
+
 /// Where the figures come from.
 pub struct Sources {
     /// The worker's; telemetry observes them.
@@ -104,6 +112,7 @@ pub struct Sources {
     pub exports: Arc<otlp::Exports>,
     pub engine: Arc<dyn Fn() -> Option<Engine> + Send + Sync>,
     pub hooks: Arc<dyn Fn() -> Vec<Hook> + Send + Sync>,
+    pub ingress: Arc<dyn Fn() -> Vec<IngressCount> + Send + Sync>,
     /// Throttling responses received from all remote namespaces.
     pub throttled: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Messages that matched no subscription, by topic.

@@ -263,6 +263,10 @@ impl Looking {
         page.counters("sprag_unmatched_messages", "Messages discarded because they matched no subscription", |add| {
             (self.sources.unmatched)().iter().try_for_each(|(topic, count)| add(&[("topic", topic.as_str())], *count))
         })?;
+        page.counters("sprag_ingress_requests", "Incoming webhook requests, by result", |add| {
+            let counts = (self.sources.ingress)();
+            counts.iter().try_for_each(|it| add(&[("ingress", it.ingress.as_str()), ("result", it.result)], it.count))
+        })?;
         let changes = &self.sources.changes;
         page.counters("sprag_handler_changes", "Handler reloads, including rejected files", |add| {
             add(&[("change", "loaded")], changes.loaded.load(Relaxed))?;

@@ -27,6 +27,7 @@ fn telemetry(counters: &Arc<CountersByEndpoint>) -> Telemetry {
             })
         }),
         hooks: Arc::new(Vec::new),
+        ingress: Arc::new(Vec::new),
         throttled: Arc::new(|| 780),
         unmatched: Arc::new(Vec::new),
         clock: || NOW,

@@ -200,6 +200,7 @@ impl<'i> Given<'i> {
                 DeValue::String(text.trim_matches(['"', '\'']).into())
             }
             Kind::List if key.element().kind() == Kind::Table => self.toml("a TOML array of inline tables")?,
+            Kind::List if !is_list && key.accepts_one() => self.value(key.element())?,
             Kind::List if !is_list => {
                 let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
                 DeValue::Array(items.map(|item| self.spanned(DeValue::String(item.into()))).collect())

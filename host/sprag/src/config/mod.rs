@@ -11,6 +11,7 @@ mod environment;
 mod handler;
 mod host;
 mod identity;
+mod ingress;
 mod json;
 mod parse;
 mod rabbitmq;
@@ -78,6 +79,7 @@ pub(crate) struct Config {
     pub stores: BTreeMap<String, Database>,
     pub endpoints: Vec<Endpoint>,
     pub handlers: BTreeMap<HandlerName, HandlerConfig>,
+    pub ingresses: Vec<sprag_console::ingress::Settings>,
     pub webhooks: Vec<Webhook>,
     pub telemetry: Telemetry,
 }
@@ -328,6 +330,7 @@ impl Config {
             ));
         }
         warnings.extend(self.servicebus.iter().filter_map(|(name, namespace)| namespace.warning(name)));
+        warnings.extend(ingress::warnings(self));
         for hook in &self.webhooks {
             if let WebhookTo::Web { address, .. } = &hook.to
                 && address.is_open()

@@ -9,7 +9,7 @@ use toml::de::{DeTable, DeValue};
 use super::{
     Config, Finding,
     document::{BAD_VALUE, Document, Node, SYNTAX},
-    endpoint, entities, environment, handler, host, identity, rabbitmq,
+    endpoint, entities, environment, handler, host, identity, ingress, rabbitmq,
     schema::Key,
     servicebus, store, telemetry, tracking,
     validate::validate,
@@ -43,6 +43,8 @@ pub(super) struct File {
     endpoint: Vec<endpoint::EndpointSection>,
     /// Optional settings for the handler with this file name.
     handler: BTreeMap<String, handler::HandlerSection>,
+    /// Receive signed webhooks at POST /ingress/NAME (docs/ingress.md).
+    ingress: Vec<ingress::IngressSection>,
     /// Send notifications to a URL, queue or topic (docs/webhooks.md).
     webhook: Vec<webhook::WebhookSection>,
     /// OTLP export of traces and metrics. Off unless a collector is set here or in OTEL_* variables
@@ -95,6 +97,7 @@ impl File {
             stores: BTreeMap::new(),
             endpoints: Vec::new(),
             handlers: BTreeMap::new(),
+            ingresses: Vec::new(),
             webhooks: Vec::new(),
             telemetry: self.telemetry.resolve(&root.get("telemetry")),
         };
@@ -117,6 +120,9 @@ impl File {
         }
         for (node, endpoint) in root.get("endpoint").items().iter().zip(&config.endpoints) {
             endpoint.check_destinations(node, &config);
+        }
+        for (node, section) in root.get("ingress").items().iter().zip(self.ingress) {
+            config.ingresses.extend(section.resolve(node, &config));
         }
         store::check_pools(root, &config);
         for (name, section) in self.handler {

@@ -27,7 +27,8 @@ pub(crate) fn sample() -> String {
         };
         let header = if section.kind() == Kind::List { format!("[[{path}]]") } else { format!("[{path}]") };
         // These need secrets or other servers.
-        let is_enabled = !["oidc", "embedded", "servicebus", "rabbitmq", "store", "webhook"].contains(&section.name);
+        let is_enabled =
+            !["oidc", "embedded", "servicebus", "rabbitmq", "store", "ingress", "webhook"].contains(&section.name);
         text += &format!("\n{}{}{header}\n", comment("#", section), if is_enabled { "" } else { "# " });
         let mut keys: Vec<Key> = section.element().keys().collect();
         keys.sort_by_key(|key| !key.is_required);

@@ -90,6 +90,17 @@ pub(super) fn secret(schema: &mut Schema) {
     string_with(schema, &[("x-kind", json!("secret")), ("pattern", json!("^(env|file):"))]);
 }
 
+/// Lets a list of strings also be written as one string.
+pub(super) fn one_or_more(schema: &mut Schema) {
+    let is_option = schema.get("type").is_some_and(Value::is_array);
+    schema
+        .insert("type".into(), if is_option { json!(["string", "array", "null"]) } else { json!(["string", "array"]) });
+    schema.insert("x-kind".into(), json!("one-or-more"));
+    if let Some(pattern) = schema.pointer("/items/pattern").cloned() {
+        schema.insert("pattern".into(), pattern);
+    }
+}
+
 pub(super) fn duration(min: &'static str, max: &'static str) -> impl FnMut(&mut Schema) {
     move |schema| string_with(schema, &[("x-kind", json!("duration")), ("x-range", json!([min, max]))])
 }
@@ -105,7 +116,7 @@ pub(super) fn one_of(choices: &[&str]) -> impl FnMut(&mut Schema) {
 /// Declares the configuration's copy of another crate's enum.
 macro_rules! mirror_enum {
     ($name:ident => $target:ty: $($variant:ident),*) => {
-        #[derive(serde::Deserialize, schemars::JsonSchema)]
+        #[derive(Clone, Copy, serde::Deserialize, schemars::JsonSchema)]
         #[serde(rename_all = "kebab-case")]
         enum $name { $($variant),* }
 
@@ -168,12 +179,17 @@ impl Key {
             Some("boolean") => Kind::Bool,
             Some("integer") => Kind::Integer,
             Some("number") => Kind::Ratio,
-            Some("array") => Kind::List,
+            Some("array" | "one-or-more") => Kind::List,
             Some("object") if has("properties") => Kind::Table,
             Some("object") => Kind::Map,
             _ if has("properties") => Kind::TextOrTable,
             _ => Kind::Any,
         }
+    }
+
+    /// Whether a single element may stand for this list.
+    pub(super) fn accepts_one(self) -> bool {
+        self.schema["x-kind"] == "one-or-more"
     }
 
     /// The keys of a table, in declaration order.

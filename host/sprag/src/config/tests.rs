@@ -319,6 +319,8 @@ fn the_sample_can_be_used() {
         .replace("# [store.main]", "[store.main]")
         // The kind that has nearly all keys of a store.
         .replace("kind = \"postgres\"", "kind = \"sqlserver\"")
+        .replace("# [[ingress]]", "[[ingress]]")
+        .replace("env:STRIPE_WEBHOOK_SECRET", &secret("webhook.txt"))
         .replace("# [[webhook]]", "[[webhook]]")
         .replace("env:SPRAG_WEBHOOK_SECRET", &secret("webhook.txt"))
         .replace("env:SPRAG_OLD_WEBHOOK_SECRET", &secret("webhook.txt"))

@@ -20,6 +20,7 @@ pub(super) fn validate(node: &Node<'_>, key: Key) -> Option<Value> {
     match (key.kind(), node.value?) {
         (Kind::Table | Kind::TextOrTable, DeValue::Table(_)) => Some(validate_table(node, key)),
         (Kind::List, DeValue::Array(_)) => validate_list(node, key),
+        (Kind::List, _) if key.accepts_one() => Some(json!([validate(node, key.element())?])),
         (Kind::Map, DeValue::Table(_)) => {
             let entry = |name| Some((name, validate(&node.entry(name), key.element())?));
             Some(node.names().into_iter().filter_map(entry).collect())
@@ -60,9 +61,9 @@ fn validate_table(node: &Node<'_>, table: Key) -> Value {
     let field = |key: Key| {
         let (name, child) = (key.name, node.get(key.name));
         if key.is_required && child.value.is_none() {
-            if node.document.is_offline && key.kind() == Kind::Secret {
+            if node.document.is_offline && key.element().kind() == Kind::Secret {
                 // An environment override may supply it when the host runs.
-                return Some((name, json!("")));
+                return Some((name, if key.accepts_one() { json!([]) } else { json!("") }));
             }
             node.report(MISSING, format!("{} needs `{name}`, for instance {name} = {}", node.label, key.example()));
         }
@@ -88,7 +89,8 @@ fn validate_list(node: &Node<'_>, list: Key) -> Option<Value> {
     let mut values = Vec::new();
     for item in &items {
         let Some(value) = validate(item, list.element()) else { continue };
-        if value.is_string() && values.contains(&value) {
+        // Two secrets may be equal at the end of a rotation, and the error would quote them.
+        if value.is_string() && list.element().kind() != Kind::Secret && values.contains(&value) {
             item.report(BAD_VALUE, format!("{}: {value} is listed twice", item.subject));
         }
         values.push(value);

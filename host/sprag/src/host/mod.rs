@@ -36,7 +36,7 @@ use std::{
 
 use sprag_api::{Operations, view::HealthCheck};
 use sprag_broker::Engine;
-use sprag_console::{Console, Handover, oidc::Provider};
+use sprag_console::{Console, Handover, ingress::Ingresses, oidc::Provider};
 use sprag_core::{ids::HandlerName, seal::Seal};
 use sprag_hooks::Hooks;
 use sprag_operations::{Cluster, Host as Operating, HostConfig, Rates, Watchdog};
@@ -326,8 +326,16 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let hooks = hooks::start(&plan.config, &parts, &lifecycle)?;
     // The board is told once, and this is it.
     let _ = board.tells.set(lifecycle.clone());
-    let telemetry =
-        telemetry::start(&plan.config, &lifecycle, &counters, &board.changes, engine.embedded(), hooks.view())?;
+    let ingresses = Ingresses::new(&plan.config.ingresses, crate::cli::now);
+    let telemetry = telemetry::start(
+        &plan.config,
+        &lifecycle,
+        &counters,
+        &board.changes,
+        engine.embedded(),
+        hooks.view(),
+        Arc::clone(&ingresses),
+    )?;
     telemetry.observe_transports(parts.transports());
     let mut connectors = rabbitmq::Connectors::new(&plan.config)?;
     engine.set_external(plan.config.exchanges().cloned().collect());
@@ -354,6 +362,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         folder: plan.folder.clone(),
         listeners: network.credentials(),
         handlers: watched.control(),
+        ingresses: Arc::clone(&ingresses),
         webhooks: hooks.reloader(),
         telemetry: telemetry.reloader(),
         status: reload::ReloadStatus::default(),
@@ -410,7 +419,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     persistent.console = Some(console.handover().map_err(|error| Failure::failed(error.to_string()))?);
     let link = console.link();
     let (metrics, pushing) = telemetry.tell(&operations);
-    let console = console.with_metrics(metrics);
+    let console = console.with_metrics(metrics).with_ingress(ingresses.router(Arc::clone(&operations)));
     let reached = network.reached();
     let network = network.serve(engine.embedded(), &stopped);
     connectors.start(engine.ingress(), &stopped);

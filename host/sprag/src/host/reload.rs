@@ -36,6 +36,7 @@ pub(super) struct Reloader {
     pub folder: PathBuf,
     pub listeners: Credentials,
     pub handlers: Control,
+    pub ingresses: Arc<sprag_console::ingress::Ingresses>,
     pub webhooks: sprag_hooks::Reloader,
     pub telemetry: Option<otlp::Reloader>,
     pub status: ReloadStatus,
@@ -85,6 +86,7 @@ impl Reloader {
         errors.extend(self.listeners.reload(&config.embedded).err().map(|error| format!("[embedded.tls]: {error}")));
         let shared = Arc::new(config.clone());
         errors.extend(self.handlers.reconfigure(Arc::new(move |name: &HandlerName| shared.handler(name))));
+        self.ingresses.reload(&config.ingresses);
         for hook in &config.webhooks {
             if let WebhookTo::Web { address, secrets, timeout, authorities } = &hook.to
                 && let Err(error) = self.webhooks.reload(&hook.name, address, secrets, *timeout, authorities)

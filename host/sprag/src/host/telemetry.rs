@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock, atomic::Ordering::Relaxed};
 
 use sprag_api::Operations;
 use sprag_broker::{Engine, OperationCount};
-use sprag_console::Metrics;
+use sprag_console::{Metrics, ingress::Ingresses};
 use sprag_hooks::View;
 use sprag_runtime::watch::HandlerEvent;
 use sprag_telemetry::{
-    CONTENT_TYPE, Changes, Sources, Telemetry,
+    CONTENT_TYPE, Changes, IngressCount, Sources, Telemetry,
     otlp::{Exports, Otlp, Pushing, Reloader, Server, Settings},
 };
 use sprag_transport::Transport;
@@ -34,6 +34,7 @@ pub(super) fn start(
     changes: &Arc<Changes>,
     engine: Option<&Engine>,
     hooks: View,
+    ingresses: Arc<Ingresses>,
 ) -> Result<Telling, Failure> {
     let exports = Arc::new(Exports::default());
     let server = |endpoint: &Endpoint| {
@@ -67,6 +68,10 @@ pub(super) fn start(
         exports,
         engine: Arc::new(move || engine.as_ref().map(figures)),
         hooks: Arc::new(move || hooks.figures().into_iter().map(hook).collect()),
+        ingress: Arc::new(move || {
+            let counts = ingresses.counts();
+            counts.map(|(name, result, count)| IngressCount { ingress: name.to_owned(), result, count }).collect()
+        }),
         throttled: Arc::new(move || observed.get().into_iter().flatten().map(|transport| transport.throttled()).sum()),
         unmatched: Arc::new(move || routers.get().into_iter().flatten().flat_map(|it| it.unmatched()).collect()),
         clock: crate::cli::now,

@@ -22,7 +22,7 @@ use super::{
 };
 
 /// Prometheus' name, OpenTelemetry's, and its unit (UCUM). `tests/tests/otlp.rs` holds `docs/telemetry.md` to it.
-const NAMES: [(&str, &str, &str); 61] = [
+const NAMES: [(&str, &str, &str); 62] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),
@@ -50,6 +50,7 @@ const NAMES: [(&str, &str, &str); 61] = [
     ("sprag_sessions_blocked_total", "sprag.sessions.blocked", "{block}"),
     ("sprag_sessions_blocked", "sprag.sessions.waiting", "{session}"),
     ("sprag_circuit_changes_total", "sprag.circuit.changes", "{change}"),
+    ("sprag_ingress_requests_total", "sprag.ingress.requests", "{request}"),
     ("sprag_webhook_signals_total", "sprag.webhook.signals", "{signal}"),
     ("sprag_webhook_failures_total", "sprag.webhook.failures", "{try}"),
     ("sprag_webhook_waiting", "sprag.webhook.waiting", "{signal}"),
