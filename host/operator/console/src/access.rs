@@ -7,11 +7,15 @@
 //! *Invariant:* no token is ever written, logged or listed. What comes of a link may do what the link's maker may, under the same name, and ends with
 //! the token that the link was made with.
 
+mod scope;
 pub(crate) mod shared;
+mod stored;
 
 use std::{
+    cmp::Ordering,
     fs::Permissions,
     io::{self, Write as _},
+    num::NonZeroU32,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     time::Duration,
@@ -22,9 +26,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use sprag_api::time::Time;
-use sprag_core::{ids::EndpointName, time::Timestamp};
+use sprag_core::{
+    ids::{EndpointName, EntityName},
+    time::Timestamp,
+};
 
-use crate::problem::{FORBIDDEN, Problem};
+use crate::{
+    limit::OF_A_TOKEN,
+    problem::{FORBIDDEN, Problem},
+};
 
 /// How long a one-time link can be used.
 pub(crate) const TICKET_LASTS: Duration = Duration::from_secs(10 * 60);
@@ -33,9 +43,11 @@ pub(crate) const SIGNED_IN: Duration = Duration::from_secs(12 * 60 * 60);
 /// Most tokens that are kept, and most browsers that are signed in by a link.
 const MOST: usize = 1_000;
 const LONGEST_NAME: usize = 64;
+/// Starts the value of an application token.
+pub(crate) const APP_PREFIX: &str = "sprag-app-";
 
-/// A token's permissions. Each role includes the previous ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+/// A token's permissions. An owner has those of an operator, and an operator those of a reader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
     /// Views everything except tokens, handler logs and masked data.
@@ -44,6 +56,8 @@ pub enum Role {
     Operator,
     /// Manages tokens, purges data, takes backups and views masked data.
     Owner,
+    /// Sends to, calls and queries the token's entities and their endpoints, and nothing else.
+    App,
 }
 
 impl Role {
@@ -52,6 +66,33 @@ impl Role {
             Self::Reader => "reader",
             Self::Operator => "operator",
             Self::Owner => "owner",
+            Self::App => "app",
+        }
+    }
+
+    /// Whether this role has all permissions of `other`.
+    pub(crate) fn includes(self, other: Self) -> bool {
+        match self {
+            Self::Owner => true,
+            Self::Operator => other != Self::Owner,
+            Self::Reader | Self::App => other == self,
+        }
+    }
+
+    /// Requests per second of a token that has no rate of its own. `None` is unlimited.
+    pub fn default_rate(self) -> Option<NonZeroU32> {
+        (self != Self::App).then_some(OF_A_TOKEN)
+    }
+}
+
+/// Orders roles by their permissions, so `Reader` and `App` are not comparable.
+impl PartialOrd for Role {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        match (self.includes(*other), other.includes(*self)) {
+            (true, true) => Some(Ordering::Equal),
+            (true, false) => Some(Ordering::Greater),
+            (false, true) => Some(Ordering::Less),
+            (false, false) => None,
         }
     }
 }
@@ -69,6 +110,12 @@ pub struct Access {
     pub link: Option<String>,
     #[serde(skip)]
     pub(crate) ground: Ground,
+    /// The entities of an application.
+    #[serde(skip)]
+    pub(crate) entities: Vec<EntityName>,
+    /// Requests per second. `None` is unlimited.
+    #[serde(skip)]
+    pub(crate) rate: Option<NonZeroU32>,
 }
 
 /// The token that an access comes from in the end, which it does not outlive.
@@ -89,11 +136,12 @@ impl Access {
     }
 
     pub(crate) fn needs(&self, role: Role) -> Result<(), Problem> {
-        if self.role >= role {
+        if self.role.includes(role) {
             return Ok(());
         }
+        let needed = if role == Role::App { "operator or app" } else { role.name() };
         let detail =
-            format!("this needs the role {}; the token {:?} has the role {}", role.name(), self.name, self.role.name());
+            format!("this needs the role {needed}; the token {:?} has the role {}", self.name, self.role.name());
         Err(Problem::new(FORBIDDEN, detail))
     }
 
@@ -131,9 +179,24 @@ pub struct TokenLine {
     pub name: String,
     pub role: Role,
     pub endpoint: Option<EndpointName>,
+    /// The queues and topics of an application token; empty for other roles.
+    #[serde(default)]
+    pub entities: Vec<EntityName>,
+    /// The limit in requests per second on each host; null if there is none.
+    pub rate: Option<NonZeroU32>,
     pub created_at: Time,
     pub created_by: String,
     pub expires_at: Option<Time>,
+}
+
+/// What a new token permits.
+#[derive(Clone)]
+pub(crate) struct Grant {
+    pub role: Role,
+    pub endpoint: Option<EndpointName>,
+    pub entities: Vec<EntityName>,
+    /// `None` is the role's default.
+    pub rate: Option<NonZeroU32>,
 }
 
 /// A new token. Its value is returned only once.
@@ -160,7 +223,7 @@ pub struct Revoked {
 struct Kept {
     /// SHA-256, in hex.
     sha256: String,
-    #[serde(flatten)]
+    #[serde(flatten, with = "stored")]
     line: TokenLine,
 }
 
@@ -177,21 +240,25 @@ impl PartialEq for Hash {
 impl Eq for Hash {}
 
 impl Hash {
+    /// An application token is hashed after a NUL byte, which no HTTP header can contain. A host that does not know
+    /// the role therefore finds no match, however the token is presented.
     fn of(token: &str) -> Self {
-        Self(Sha256::digest(token).into())
+        let domain = if token.starts_with(APP_PREFIX) { "\0" } else { "" };
+        Self(Sha256::new_with_prefix(domain).chain_update(token).finalize().into())
     }
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Entry {
     hash: Hash,
+    #[serde(with = "stored")]
     line: TokenLine,
 }
 
 impl Entry {
     fn access(&self) -> Access {
-        let TokenLine { name, role, endpoint, expires_at, .. } = self.line.clone();
-        Access { name, role, endpoint, expires_at, link: None, ground: Ground::Kept(self.hash) }
+        let TokenLine { name, role, endpoint, entities, rate, expires_at, .. } = self.line.clone();
+        Access { name, role, endpoint, expires_at, link: None, ground: Ground::Kept(self.hash), entities, rate }
     }
 }
 
@@ -266,7 +333,16 @@ impl Tokens {
     /// What the holder of the host's own token may do.
     pub(crate) fn own(&self) -> Access {
         let name = self.operator.clone();
-        Access { name, role: Role::Owner, endpoint: None, expires_at: None, link: None, ground: Ground::Host }
+        Access {
+            name,
+            role: Role::Owner,
+            endpoint: None,
+            expires_at: None,
+            link: None,
+            ground: Ground::Host,
+            entities: Vec::new(),
+            rate: Role::Owner.default_rate(),
+        }
     }
 
     /// Whose token this is; None when it is nobody's, its time is over, or what it came from was revoked.
@@ -287,7 +363,15 @@ impl Tokens {
             .iter()
             .chain(self.shared_browsers.lock().iter())
             .fold(None, |found, browser| if browser.hash == shown { Some(browser.access.clone()) } else { found });
-        kept.or(browser).filter(|access| self.holds(access))
+        kept.or(browser.map(|access| Access { rate: self.rate_of(&access), ..access }))
+            .filter(|access| self.holds(access))
+    }
+
+    /// A browser session has the rate of the token that created it.
+    fn rate_of(&self, session: &Access) -> Option<NonZeroU32> {
+        let entries = self.entries.lock();
+        let token = entries.iter().find(|entry| session.ground == Ground::Kept(entry.hash));
+        token.map_or(session.role.default_rate(), |entry| entry.line.rate)
     }
 
     /// Whether an access that was right once still is.
@@ -308,8 +392,7 @@ impl Tokens {
     pub(crate) fn create(
         &self,
         name: &str,
-        role: Role,
-        endpoint: Option<EndpointName>,
+        Grant { role, endpoint, entities, rate }: Grant,
         lasts: Option<Duration>,
         by: &str,
     ) -> Result<(String, TokenLine), Error> {
@@ -317,12 +400,14 @@ impl Tokens {
         if name.is_empty() || name.len() > LONGEST_NAME || !name.chars().all(allowed) {
             return Err(Error::Name(name.to_owned()));
         }
-        let token = random("sprag-");
+        let token = random(if role == Role::App { APP_PREFIX } else { "sprag-" });
         let now = (self.clock)();
         let line = TokenLine {
             name: name.to_owned(),
             role,
             endpoint,
+            entities,
+            rate: rate.or(role.default_rate()),
             created_at: now.into(),
             created_by: by.to_owned(),
             expires_at: lasts.map(|lasts| now.after(lasts).into()),
@@ -471,6 +556,10 @@ mod tests {
         Timestamp(1_900_000_000_000)
     }
 
+    fn grant(role: Role, endpoint: Option<EndpointName>) -> Grant {
+        Grant { role, endpoint, entities: Vec::new(), rate: None }
+    }
+
     fn tokens(file: Option<PathBuf>, clock: fn() -> Timestamp) -> Tokens {
         Tokens::open("own", "root", file, clock).expect("a file that can be read")
     }
@@ -490,7 +579,7 @@ mod tests {
         let path = folder.path().join("data/tokens.json");
         let first = tokens(Some(path.clone()), noon);
         let (token, line) =
-            first.create("ann", Role::Operator, Some("billing".into()), None, "root").expect("a new token");
+            first.create("ann", grant(Role::Operator, Some("billing".into())), None, "root").expect("a new token");
         let text = std::fs::read_to_string(&path).expect("written");
         assert!(!text.contains(&token) && !text.contains(token.trim_start_matches("sprag-")), "{text}");
         assert_eq!(std::fs::metadata(&path).expect("a file").permissions().mode() & 0o777, 0o600);
@@ -504,13 +593,38 @@ mod tests {
         assert_eq!(tokens(Some(path), noon).list(), []);
     }
 
+    /// Release 0.2.0 knows only these fields and three roles, and looks a token up by its plain SHA-256.
+    #[test]
+    fn the_stored_form_keeps_entities_and_rates_in_released_fields() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("tokens.json");
+        let first = tokens(Some(path.clone()), noon);
+        let app = Grant { entities: vec!["orders".into()], ..grant(Role::App, None) };
+        let (secret, _) = first.create("shop", app, None, "root").unwrap();
+        first.create("ci", Grant { rate: NonZeroU32::new(5), ..grant(Role::Owner, None) }, None, "root").unwrap();
+        let stored: Vec<serde_json::Map<_, _>> = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        for (record, role) in stored.iter().zip(["reader", "owner"]) {
+            let mut fields = Vec::from_iter(record.keys());
+            fields.sort();
+            assert_eq!(fields, ["created_at", "created_by", "endpoint", "expires_at", "name", "role", "sha256"]);
+            assert_eq!(record["role"], role);
+            assert_ne!(record["sha256"], hex(&Sha256::digest(&secret)));
+        }
+        let second = tokens(Some(path), noon);
+        assert_eq!(second.list(), first.list());
+        assert_eq!(second.whose(&secret).map(|access| (access.role, access.rate)), Some((Role::App, None)));
+    }
+
     #[test]
     fn names_are_unique_and_plain() {
         let tokens = tokens(None, noon);
-        tokens.create("ann", Role::Reader, None, None, "root").expect("a new token");
-        assert!(matches!(tokens.create("ann", Role::Owner, None, None, "root"), Err(Error::Exists(_))));
+        tokens.create("ann", grant(Role::Reader, None), None, "root").expect("a new token");
+        assert!(matches!(tokens.create("ann", grant(Role::Owner, None), None, "root"), Err(Error::Exists(_))));
         for name in ["", "a b", "a\n", "é", &"a".repeat(65)] {
-            assert!(matches!(tokens.create(name, Role::Reader, None, None, "root"), Err(Error::Name(_))), "{name:?}");
+            assert!(
+                matches!(tokens.create(name, grant(Role::Reader, None), None, "root"), Err(Error::Name(_))),
+                "{name:?}"
+            );
         }
     }
 
@@ -519,7 +633,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("tokens.json");
         let (token, _) = tokens(Some(path.clone()), noon)
-            .create("ann", Role::Reader, None, Some(Duration::from_secs(60)), "root")
+            .create("ann", grant(Role::Reader, None), Some(Duration::from_secs(60)), "root")
             .expect("a new token");
         assert!(tokens(Some(path.clone()), noon).whose(&token).is_some());
         assert_eq!(tokens(Some(path), much_later).whose(&token), None);
@@ -544,7 +658,8 @@ mod tests {
     #[test]
     fn what_comes_of_a_link_is_its_makers_and_ends_with_their_token() {
         let tokens = tokens(None, noon);
-        let (ann, _) = tokens.create("ann", Role::Owner, Some("billing".into()), None, "root").expect("a new token");
+        let (ann, _) =
+            tokens.create("ann", grant(Role::Owner, Some("billing".into())), None, "root").expect("a new token");
         let ann = tokens.whose(&ann).expect("known");
         let browser = |maker: &Access| tokens.exchange(&tokens.ticket(maker).0).expect("a link that was not used");
         let (first, access) = browser(&ann);
@@ -554,7 +669,7 @@ mod tests {
         assert!(tokens.whose(&first).is_some() && tokens.whose(&second).is_some());
         assert!(tokens.revoke("ann").expect("in memory").is_some());
         // Another of the same name is another's.
-        tokens.create("ann", Role::Owner, None, None, "root").expect("a new token");
+        tokens.create("ann", grant(Role::Owner, None), None, "root").expect("a new token");
         assert_eq!((tokens.whose(&first), tokens.whose(&second)), (None, None));
         assert_eq!(tokens.exchange(&unused), None, "nor does a link that was not used yet let anybody in");
     }

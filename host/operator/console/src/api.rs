@@ -15,7 +15,7 @@ use serde_json::{Map, Value as Json, json};
 
 use crate::{
     access::{Access, Role},
-    problem::Problem,
+    problem::{self, Problem},
     routes::{Asked, Shared},
 };
 
@@ -29,11 +29,20 @@ pub(crate) struct Place {
     /// The operation's id in the document.
     pub id: &'static str,
     pub says: &'static str,
+    /// [`Role::App`] opens the route to applications and operators, and adds it to the application listener. Its
+    /// handler must then call [`Shared::authorize_entity`] or [`Shared::authorize_endpoint`].
     pub role: Role,
 }
 
+#[derive(Default)]
+pub(crate) struct Routes {
+    pub all: Router<Arc<Shared>>,
+    /// The routes that are open to applications, by path.
+    pub applications: Vec<(&'static str, MethodRouter<Arc<Shared>>)>,
+}
+
 pub(crate) struct Api {
-    router: Router<Arc<Shared>>,
+    routes: Routes,
     paths: Map<String, Json>,
     schemas: SchemaGenerator,
 }
@@ -44,7 +53,7 @@ impl Api {
             settings.definitions_path = "/components/schemas".into();
             settings.meta_schema = None;
         });
-        Self { router: Router::new(), paths: Map::new(), schemas: settings.into_generator() }
+        Self { routes: Routes::default(), paths: Map::new(), schemas: settings.into_generator() }
     }
 
     /// A place that is read: `Q` is its query, `A` its answer.
@@ -164,12 +173,16 @@ impl Api {
         let method = method.route_layer(middleware::from_fn(
             move |Extension(access): Extension<Access>, request: Request, next: Next| async move {
                 match access.needs(role) {
+                    Ok(()) if access.role == Role::App => problem::redact(next.run(request).await),
                     Ok(()) => next.run(request).await,
                     Err(problem) => problem.into_response(),
                 }
             },
         ));
-        self.router = self.router.route(place.path, method);
+        if role == Role::App {
+            self.routes.applications.push((place.path, method.clone()));
+        }
+        self.routes.all = self.routes.all.route(place.path, method);
         self
     }
 
@@ -199,10 +212,11 @@ impl Api {
             "description": "An error (RFC 9457). Run `sprag explain CODE` for details.",
             "content": { "application/problem+json": { "schema": problem } },
         });
+        let roles = if place.role == Role::App { "app or operator" } else { place.role.name() };
         let mut operation = json!({
             "operationId": place.id,
             "summary": place.says,
-            "description": format!("Requires the {} role.", place.role.name()),
+            "description": format!("Requires the {roles} role."),
             "parameters": parameters,
             "responses": answers,
         });
@@ -228,7 +242,7 @@ impl Api {
     }
 
     /// The routes, and the document about them.
-    pub(crate) fn finish(mut self) -> (Router<Arc<Shared>>, Json) {
+    pub(crate) fn finish(mut self) -> (Routes, Json) {
         let schemas = self.schemas.take_definitions(true);
         let document = json!({
             "openapi": "3.1.0",
@@ -245,7 +259,7 @@ impl Api {
                 "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
             },
         });
-        (self.router, document)
+        (self.routes, document)
     }
 }
 

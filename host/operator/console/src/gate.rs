@@ -12,8 +12,7 @@ use axum::{
 use sha2::{Digest, Sha256};
 
 use crate::{
-    access::{Access, hex},
-    limit::OF_A_TOKEN,
+    access::{APP_PREFIX, Access, Role, hex},
     oidc::{self, Refused},
     problem::{FORBIDDEN, Problem, TOO_MANY, UNAUTHORIZED, WRONG_HOST},
     routes::Shared,
@@ -63,12 +62,12 @@ async fn authenticate(shared: &Shared, request: &mut Request) -> Option<Response
     let problem = match whose(shared, shown).await {
         Ok(access) => {
             // Who holds the host's own token can stop the host, so a limit would protect nobody from them.
-            if !access.is_local()
-                && let Err(wait) = shared.limits.token(&access.name)
+            if let Some(rate) = access.rate.filter(|_| !access.is_local())
+                && let Err(wait) = shared.limits.token(&access.name, rate)
             {
                 return Some(too_many(
                     wait,
-                    &format!("the token {:?} makes more than {OF_A_TOKEN} requests a second", access.name),
+                    &format!("the token {:?} makes more than {rate} requests a second", access.name),
                 ));
             }
             request.extensions_mut().insert(access);
@@ -99,6 +98,12 @@ async fn whose(shared: &Shared, shown: Option<&str>) -> Result<Access, Problem> 
         let detail = "send the header `Authorization: Bearer TOKEN`; the host's own token is in .sprag/host.json, and `sprag token create` creates more";
         return Err(Problem::new(UNAUTHORIZED, detail));
     };
+    // Applications are too frequent for a query each. Polling removes a revoked token from this host's copy.
+    if token.starts_with(APP_PREFIX)
+        && let Some(access) = shared.tokens.whose(token)
+    {
+        return Ok(access);
+    }
     // Another host may have created or revoked this token. The host's own token and JWTs lack the prefix.
     let refreshed = if token.starts_with("sprag-") { shared.token_store.refresh().await } else { Ok(()) };
     if let Some(access) = shared.tokens.whose(token) {
@@ -127,6 +132,9 @@ pub(crate) async fn known_beyond_loopback(
         && let Some(refusal) = authenticate(&shared, &mut request).await
     {
         return refusal;
+    }
+    if let Some(Err(problem)) = request.extensions().get::<Access>().map(|access| access.needs(Role::Reader)) {
+        return problem.into_response();
     }
     next.run(request).await
 }
@@ -174,7 +182,10 @@ async fn tagged(response: Response, known: Option<HeaderValue>) -> Response {
 /// Answers carry messages of others: a browser shall not guess, frame, cache or run anything in them.
 /// Includes [`right_host`].
 pub(crate) async fn protect(shared: State<Arc<Shared>>, request: Request, next: Next) -> Response {
-    let mut response = right_host(shared, request, next).await;
+    add_security_headers(right_host(shared, request, next).await)
+}
+
+pub(crate) fn add_security_headers(mut response: Response) -> Response {
     for (name, value) in [
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::X_FRAME_OPTIONS, "DENY"),

@@ -12,6 +12,7 @@ pub mod duration;
 mod gate;
 mod idempotency;
 mod limit;
+mod listener;
 mod live;
 mod metrics;
 pub mod oidc;
@@ -84,6 +85,15 @@ pub struct Console {
     metrics: Option<Metrics>,
     shared: Option<SharedState>,
     identities: Option<Arc<oidc::Provider>>,
+    applications: Option<ApplicationSocket<TcpListener>>,
+}
+
+/// The socket of `[host] applications`.
+struct ApplicationSocket<S> {
+    socket: S,
+    /// Differs from `address` if its port is 0.
+    configured: SocketAddr,
+    address: SocketAddr,
 }
 
 /// Keeps a console's socket open during a restart, so that requests queue instead of being refused.
@@ -91,13 +101,40 @@ pub struct Handover {
     socket: std::net::TcpListener,
     config: Config,
     tokens: Arc<Tokens>,
+    applications: Option<ApplicationSocket<std::net::TcpListener>>,
 }
 
 impl Handover {
-    /// Whether this socket cannot be reused for `listen`, and holds its port.
-    pub fn obstructs(&self, listen: SocketAddr) -> bool {
-        listen != self.config.listen && self.socket.local_addr().is_ok_and(|own| own.port() == listen.port())
+    /// Whether a socket holds the port of one of these addresses, and cannot be reused for it.
+    pub fn obstructs(&self, console: SocketAddr, applications: Option<SocketAddr>) -> bool {
+        let obstructs = |socket: &std::net::TcpListener, is_reused: bool| {
+            let is_needed = |own: SocketAddr| applications.iter().chain([&console]).any(|it| it.port() == own.port());
+            !is_reused && socket.local_addr().is_ok_and(is_needed)
+        };
+        obstructs(&self.socket, console == self.config.listen)
+            || self.applications.as_ref().is_some_and(|it| obstructs(&it.socket, applications == Some(it.configured)))
     }
+}
+
+/// Binds `listen`, or reuses the socket that is bound to it. Also returns the actual address.
+async fn open_socket(
+    listen: SocketAddr,
+    bound: Option<&std::net::TcpListener>,
+) -> Result<(TcpListener, SocketAddr), Error> {
+    let listener = match bound {
+        Some(socket) => socket.try_clone().and_then(TcpListener::from_std),
+        None => TcpListener::bind(listen).await,
+    };
+    let listener = listener.map_err(|error| match error.kind() {
+        std::io::ErrorKind::AddrInUse => Error::PortTaken(listen),
+        _ => Error::Listen(listen, error),
+    })?;
+    let address = listener.local_addr().map_err(|error| Error::Listen(listen, error))?;
+    Ok((listener, address))
+}
+
+fn duplicate_socket(listener: &TcpListener, address: SocketAddr) -> Result<std::net::TcpListener, Error> {
+    listener.as_fd().try_clone_to_owned().map(Into::into).map_err(|error| Error::Listen(address, error))
 }
 
 /// What a browser opens to be signed in. The ticket is a fragment: it is never sent with a request, and stands in no log.
@@ -116,27 +153,47 @@ impl Console {
         if !config.listen.ip().is_loopback() && config.names.is_empty() {
             return Err(Error::NotLoopback(config.listen));
         }
-        let listener = match previous.filter(|previous| previous.config.listen == config.listen) {
-            Some(previous) => previous.socket.try_clone().and_then(TcpListener::from_std),
-            None => TcpListener::bind(config.listen).await,
-        };
-        let listener = listener.map_err(|error| match error.kind() {
-            std::io::ErrorKind::AddrInUse => Error::PortTaken(config.listen),
-            _ => Error::Listen(config.listen, error),
-        })?;
-        let address = listener.local_addr().map_err(|error| Error::Listen(config.listen, error))?;
+        let bound = previous.filter(|previous| previous.config.listen == config.listen);
+        let (listener, address) = open_socket(config.listen, bound.map(|previous| &previous.socket)).await?;
         let tokens = match previous.filter(|it| it.config.tokens == config.tokens && it.config.token == config.token) {
             Some(previous) => Arc::clone(&previous.tokens),
             None => Tokens::open(&config.token, &config.operator, config.tokens.clone(), config.clock)
                 .map(Arc::new)
                 .map_err(|(path, why)| Error::Tokens(path, why))?,
         };
-        Ok(Self { listener, address, config, tokens, metrics: None, shared: None, identities: None })
+        Ok(Self {
+            listener,
+            address,
+            config,
+            tokens,
+            metrics: None,
+            shared: None,
+            identities: None,
+            applications: None,
+        })
+    }
+
+    /// Binds a second listener, which serves only the routes that are open to applications.
+    pub async fn with_applications(self, listen: SocketAddr, previous: Option<&Handover>) -> Result<Self, Error> {
+        let bound = previous.and_then(|it| it.applications.as_ref()).filter(|it| it.configured == listen);
+        let (socket, address) = open_socket(listen, bound.map(|it| &it.socket)).await?;
+        Ok(Self { applications: Some(ApplicationSocket { socket, configured: listen, address }), ..self })
     }
 
     pub fn handover(&self) -> Result<Handover, Error> {
-        let socket = self.listener.as_fd().try_clone_to_owned().map_err(|error| Error::Listen(self.address, error))?;
-        Ok(Handover { socket: socket.into(), config: self.config.clone(), tokens: Arc::clone(&self.tokens) })
+        let applications = self.applications.as_ref().map(|&ApplicationSocket { ref socket, configured, address }| {
+            duplicate_socket(socket, address).map(|socket| ApplicationSocket { socket, configured, address })
+        });
+        Ok(Handover {
+            socket: duplicate_socket(&self.listener, self.address)?,
+            config: self.config.clone(),
+            tokens: Arc::clone(&self.tokens),
+            applications: applications.transpose()?,
+        })
+    }
+
+    pub fn applications_address(&self) -> Option<SocketAddr> {
+        self.applications.as_ref().map(|it| it.address)
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -178,11 +235,19 @@ impl Console {
             // Nobody listens when no request waits.
             let _ = stopping.send(true);
         };
-        let app = metrics::beside(routes::app(state.clone()), self.metrics, state.clone());
+        let (console, applications) = routes::app(state.clone());
+        let console = metrics::beside(console, self.metrics, state.clone());
+        // A router that is merged here is served by both listeners, without the host name check and without tokens.
+        let [console, applications] = [console, applications].map(|router| router.with_state::<()>(()));
         // Served directly, the router would copy all routes and the OpenAPI document for each connection.
-        let server = axum::serve(self.listener, app.with_state::<()>(()).into_make_service());
+        let server = axum::serve(self.listener, console.into_make_service()).with_graceful_shutdown(stop);
+        let applications = async {
+            if let Some(it) = self.applications {
+                listener::serve(it.socket, applications, state.stopped()).await;
+            }
+        };
         tokio::select! {
-            result = server.with_graceful_shutdown(stop) => result.map_err(Error::Serve),
+            (result, ()) = async { tokio::join!(server, applications) } => result.map_err(Error::Serve),
             never = state.token_store.poll() => match never {},
         }
     }

@@ -1,45 +1,52 @@
 //! How many requests a caller may make: a client gone wild, or one that guesses tokens, must not take the host from others.
 
-use std::{num::NonZeroU32, time::Duration};
+use std::{collections::HashMap, num::NonZeroU32, time::Duration};
 
-use governor::state::{InMemoryState, NotKeyed};
-use governor::{Quota, RateLimiter, clock::Clock as _, clock::DefaultClock, state::keyed::HashMapStateStore};
+use governor::{DefaultDirectRateLimiter, Quota, RateLimiter, clock::Clock as _};
+use parking_lot::Mutex;
 
-/// Requests a second of one token; twice as many at once.
-pub(crate) const OF_A_TOKEN: u32 = 200;
-/// Requests a second without a valid token, of all callers together; twice as many at once. Those with one are not held up by it.
-pub(crate) const UNKNOWN: u32 = 20;
+/// Requests a second of a reader, operator or owner token that has no rate of its own.
+pub(crate) const OF_A_TOKEN: NonZeroU32 = NonZeroU32::new(200).unwrap();
+/// Requests a second without a valid token, of all callers together. Those with one are not held up by it.
+const UNKNOWN: NonZeroU32 = NonZeroU32::new(20).unwrap();
+/// The highest rate that a token can have.
+pub(crate) const MAX_RATE: u32 = 1_000_000;
 
+/// Each limit allows a burst of twice its rate.
 pub(crate) struct Limits {
-    tokens: RateLimiter<String, HashMapStateStore<String>, DefaultClock>,
-    unknown: RateLimiter<NotKeyed, InMemoryState, DefaultClock>,
-    clock: DefaultClock,
+    /// The key includes the rate because a token's name can be reused with another one.
+    tokens: Mutex<HashMap<(String, NonZeroU32), DefaultDirectRateLimiter>>,
+    unknown: DefaultDirectRateLimiter,
+    /// Separate from `unknown`, so that bad tokens on a public listener cannot block the console's sign-in links.
+    sign_ins: DefaultDirectRateLimiter,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        let clock = DefaultClock::default();
-        Self {
-            tokens: RateLimiter::new(quota(OF_A_TOKEN), HashMapStateStore::default(), clock.clone()),
-            unknown: RateLimiter::direct_with_clock(quota(UNKNOWN), clock.clone()),
-            clock,
-        }
+        Self { tokens: Mutex::default(), unknown: limiter(UNKNOWN), sign_ins: limiter(UNKNOWN) }
     }
 }
 
-fn quota(each_second: u32) -> Quota {
-    let count = |n| NonZeroU32::new(n).expect("more than none");
-    Quota::per_second(count(each_second)).allow_burst(count(each_second * 2))
+fn limiter(rate: NonZeroU32) -> DefaultDirectRateLimiter {
+    RateLimiter::direct(Quota::per_second(rate).allow_burst(rate.saturating_add(rate.get())))
+}
+
+fn check(limiter: &DefaultDirectRateLimiter) -> Result<(), Duration> {
+    limiter.check().map_err(|until| until.wait_time_from(limiter.clock().now()))
 }
 
 impl Limits {
     /// An error says when it may be tried again.
-    pub(crate) fn token(&self, name: &String) -> Result<(), Duration> {
-        self.tokens.check_key(name).map_err(|until| until.wait_time_from(self.clock.now()))
+    pub(crate) fn token(&self, name: &str, rate: NonZeroU32) -> Result<(), Duration> {
+        check(self.tokens.lock().entry((name.to_owned(), rate)).or_insert_with(|| limiter(rate)))
     }
 
     pub(crate) fn unknown(&self) -> Result<(), Duration> {
-        self.unknown.check().map_err(|until| until.wait_time_from(self.clock.now()))
+        check(&self.unknown)
+    }
+
+    pub(crate) fn sign_in(&self) -> Result<(), Duration> {
+        check(&self.sign_ins)
     }
 }
 
@@ -55,14 +62,14 @@ mod tests {
         // More than are refilled while this runs.
         for _ in 0..1_000_000 {
             // The wait is zero if this thread was preempted until the next refill.
-            if let Some(wait) = limits.token(&ann).err().filter(|wait| !wait.is_zero()) {
+            if let Some(wait) = limits.token(&ann, OF_A_TOKEN).err().filter(|wait| !wait.is_zero()) {
                 refused = Some(wait);
                 break;
             }
         }
         let wait = refused.expect("a limit");
         assert!(wait <= Duration::from_secs(1), "{wait:?}");
-        assert!(limits.token(&bob).is_ok());
+        assert!(limits.token(&bob, OF_A_TOKEN).is_ok());
         assert!(limits.unknown().is_ok());
     }
 }

@@ -2,7 +2,7 @@
 
 use axum::{
     Json,
-    http::{StatusCode, header},
+    http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,7 @@ pub(crate) const UNAUTHORIZED: (StatusCode, &str) = (StatusCode::UNAUTHORIZED, "
 pub(crate) const WRONG_HOST: (StatusCode, &str) = (StatusCode::MISDIRECTED_REQUEST, "SPR0211");
 pub(crate) const TOO_LARGE: (StatusCode, &str) = (StatusCode::PAYLOAD_TOO_LARGE, "SPR0212");
 pub(crate) const BAD_REQUEST: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "SPR0213");
+pub(crate) const TIMED_OUT: (StatusCode, &str) = (StatusCode::REQUEST_TIMEOUT, "SPR0213");
 pub(crate) const NO_SUCH_PLACE: (StatusCode, &str) = (StatusCode::NOT_FOUND, "SPR0214");
 pub(crate) const WRONG_METHOD: (StatusCode, &str) = (StatusCode::METHOD_NOT_ALLOWED, "SPR0215");
 pub(crate) const KEY_REUSED: (StatusCode, &str) = (StatusCode::UNPROCESSABLE_ENTITY, "SPR0216");
@@ -75,8 +76,33 @@ impl IntoResponse for Problem {
             (status, [(header::CONTENT_TYPE, "application/problem+json")], Json(&self).into_response().into_body())
                 .into_response();
         if status == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static("Bearer"));
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
+        // The host cannot predict when a queue has room or a store recovers. A caller that can replaces this value.
+        if matches!(
+            status,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE | StatusCode::INSUFFICIENT_STORAGE
+        ) {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        response.extensions_mut().insert(self);
         response
     }
+}
+
+/// Removes the names of other entities and endpoints from a problem, for an application.
+pub(crate) fn redact(mut response: Response) -> Response {
+    let Some(mut problem) = response.extensions_mut().remove::<Problem>() else { return response };
+    match response.status() {
+        // The hint after the semicolon lists the names that exist.
+        StatusCode::NOT_FOUND => problem.detail.truncate(problem.detail.find("; ").unwrap_or(usize::MAX)),
+        // The full entity can be one that the destination forwards to.
+        StatusCode::INSUFFICIENT_STORAGE => {
+            problem.detail =
+                "the destination or the host's storage is full, and nothing was stored; retry later".into();
+        }
+        _ => return response,
+    }
+    response.headers_mut().remove(header::CONTENT_LENGTH);
+    response.map(|_| Json(problem).into_response().into_body())
 }

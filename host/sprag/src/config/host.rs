@@ -35,6 +35,10 @@ pub(crate) struct Host {
     /// Host names accepted by the console in addition to loopback, such as that of a TLS proxy. Default: none.
     #[schemars(example = ["sprag.example.com"])]
     pub console_names: Vec<String>,
+    /// Address of a second HTTP listener that serves only sends, calls, queries, incoming webhooks and health checks,
+    /// so that the console can stay private. Port 0 picks a free port. Default: off.
+    #[schemars(example = &"0.0.0.0:8081", extend("x-kind" = "address"))]
+    pub applications: Option<SocketAddr>,
     /// How long shutdown waits for running handlers.
     #[schemars(transform = duration("0s", "1h"), extend("default" = "30s"))]
     pub shutdown_grace: Duration,
@@ -84,6 +88,10 @@ impl HostSection {
                  accepted host names in `console_names`"
             );
             node.reject("console", text);
+        }
+        if host.applications == Some(host.console) && host.console.port() != 0 {
+            let text = format!("`applications` in [host]: {} is the console's address; use another port", host.console);
+            node.reject("applications", text);
         }
         for (item, path) in node.get("mask").items().iter().zip(&self.mask) {
             item.check(BAD_VALUE, Masks::new([path.as_str()]));

@@ -1,10 +1,15 @@
 //! `[oidc]`: an identity provider whose tokens the HTTP API accepts.
 
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{net::IpAddr, num::NonZeroU32, path::PathBuf, time::Duration};
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use sprag_console::{Role, oidc::Settings};
+use serde_json::json;
+use sprag_console::{
+    Role,
+    oidc::{Application, Settings},
+};
+use sprag_core::ids::EntityName;
 
 use super::{
     document::{MISSING, Node},
@@ -34,8 +39,12 @@ pub(super) struct OidcSection {
     /// Values that grant the owner role. Tokens without any role are rejected.
     #[schemars(example = ["sprag-admin"])]
     owner: Vec<String>,
-    /// Claim that restricts a token to one endpoint, or `*` for all. If set, tokens must have it. Default: no
-    /// restriction.
+    /// Grants the app role to tokens that have none of the other roles. A token that matches several entries gets all
+    /// their entities and the lowest rate. Default: none.
+    #[schemars(example = json!([{ "values": ["storefront"], "entities": ["orders"] }]))]
+    app: Vec<AppSection>,
+    /// Claim that restricts a token to one endpoint, or `*` for all. If set, all tokens except those with the app role
+    /// must have it. Default: no restriction.
     #[schemars(example = &"sprag_endpoint")]
     endpoint_claim: Option<String>,
     /// Tolerated clock difference between the provider and this host.
@@ -46,6 +55,19 @@ pub(super) struct OidcSection {
     ca_files: Vec<PathBuf>,
 }
 
+#[derive(Deserialize, JsonSchema)]
+struct AppSection {
+    /// Values of `role_claim` that grant access to `entities`.
+    #[schemars(length(min = 1), example = ["storefront"])]
+    values: Vec<String>,
+    /// Queues and topics that the token can send to and call, and whose endpoints it can query.
+    #[schemars(length(min = 1), example = ["orders"])]
+    entities: Vec<EntityName>,
+    /// Requests per second for each value of `name_claim`. Default: unlimited.
+    #[schemars(range(min = 1, max = 1_000_000), example = 500)]
+    rate: Option<u32>,
+}
+
 impl OidcSection {
     pub(super) fn resolve(self, node: &Node<'_>) -> Settings {
         let Self { issuer, audience, name_claim, role_claim, endpoint_claim, clock_skew, .. } = self;
@@ -54,12 +76,25 @@ impl OidcSection {
             node.reject("issuer", text);
         }
         let roles = vec![(Role::Reader, self.reader), (Role::Operator, self.operator), (Role::Owner, self.owner)];
-        if roles.iter().all(|(_, values)| values.is_empty()) {
-            let text = "[oidc] grants no roles; list values of `role_claim` in `reader`, `operator` or `owner`";
+        let applications = Vec::from_iter(self.app.into_iter().map(|AppSection { values, entities, rate }| {
+            Application { values, entities, rate: rate.and_then(NonZeroU32::new) }
+        }));
+        if applications.is_empty() && roles.iter().all(|(_, values)| values.is_empty()) {
+            let text = "[oidc] grants no roles; list values of `role_claim` in `reader`, `operator`, `owner` or `app`";
             node.report(MISSING, text);
         }
         let authorities = node.document.paths(&self.ca_files);
-        Settings { issuer, audience, name_claim, role_claim, roles, endpoint_claim, clock_skew, authorities }
+        Settings {
+            issuer,
+            audience,
+            name_claim,
+            role_claim,
+            roles,
+            applications,
+            endpoint_claim,
+            clock_skew,
+            authorities,
+        }
     }
 }
 
@@ -104,6 +139,9 @@ mod tests {
             ("[\"sprag\"]", "[]", "is empty"),
             ("audience = [\"sprag\"]\n", "", "needs `audience`"),
             ("owner = [\"a\"]", "", "grants no roles"),
+            ("owner = [\"a\"]", "app = [{ values = [\"a\"], entities = [\"q\"] }]", ""),
+            ("owner = [\"a\"]", "app = [{ values = [\"a\"], entities = [] }]", "is empty"),
+            ("owner = [\"a\"]", "app = [{ values = [\"a\"] }]", "needs `entities`"),
             ("owner = ", "clock_skew = \"1h\"\nowner = ", "is not between 0s and 5m"),
         ] {
             let text = format!("[oidc]\n{}", right.replace(from, to));

@@ -40,6 +40,12 @@ pub(crate) struct CreateArgs {
     /// Restrict the token to one endpoint [default: all]
     #[arg(long, value_name = "NAME")]
     pub endpoint: Option<String>,
+    /// Queue or topic that an app token can use; repeat it for several
+    #[arg(long = "entity", value_name = "NAME", required_if_eq("role", "app"), conflicts_with = "endpoint")]
+    pub entities: Vec<String>,
+    /// Limit in requests per second [default: none for app, otherwise 200]
+    #[arg(long, value_name = "N")]
+    pub rate: Option<u32>,
     /// Lifetime, such as 12h or 90d [default: until revoked]
     #[arg(long, value_name = "TIME", value_parser = crate::config::parse_duration)]
     pub expires: Option<Duration>,
@@ -58,6 +64,8 @@ pub(crate) enum RoleArg {
     Operator,
     /// Also manage tokens, take backups and purge records
     Owner,
+    /// Only send to, call and query the entities given with --entity
+    App,
 }
 
 impl RoleArg {
@@ -66,6 +74,7 @@ impl RoleArg {
             Self::Reader => "reader",
             Self::Operator => "operator",
             Self::Owner => "owner",
+            Self::App => "app",
         }
     }
 }
@@ -77,15 +86,21 @@ pub(crate) fn token(verb: TokenVerb) -> Outcome {
             "tokens",
             &Vec::new(),
             "no named tokens; the host's own token is in .sprag/host.json",
-            &["NAME", "ROLE", "ENDPOINT", "CREATED", "BY", "EXPIRES"],
+            &["NAME", "ROLE", "ENDPOINT", "ENTITIES", "RATE", "CREATED", "BY", "EXPIRES"],
             |row: &TokenLine| {
+                let none = || Cell("-".to_owned(), output::FAINT);
+                let entities = Vec::from_iter(row.entities.iter().map(|entity| entity.as_str())).join(", ");
+                // A host of release 0.2.0 reports no rate.
+                let rate = row.rate.or(row.role.default_rate());
                 vec![
                     output::id_cell(&row.name),
                     cell(row.role.name()),
-                    row.endpoint.as_ref().map_or_else(|| cell("all"), cell),
+                    row.endpoint.as_ref().map_or_else(|| if entities.is_empty() { cell("all") } else { none() }, cell),
+                    if entities.is_empty() { none() } else { cell(&entities) },
+                    rate.map_or_else(|| cell("unlimited"), |rate| cell(format!("{rate}/s"))),
                     time(row.created_at),
                     cell(&row.created_by),
-                    row.expires_at.map_or_else(|| Cell("-".to_owned(), output::FAINT), time),
+                    row.expires_at.map_or_else(none, time),
                 ]
             },
         ),
@@ -103,19 +118,27 @@ pub(crate) fn token(verb: TokenVerb) -> Outcome {
 }
 
 fn create(args: &CreateArgs) -> Outcome {
-    let input = json!({
+    let mut input = json!({
         "name": args.name,
         "role": args.role.name(),
         "endpoint": args.endpoint,
         "expires_in_s": args.expires.map(|time| time.as_secs()),
     });
+    // A host of release 0.2.0 rejects these fields even when they are null.
+    if !args.entities.is_empty() {
+        input["entities"] = json!(args.entities);
+    }
+    if let Some(rate) = args.rate {
+        input["rate"] = json!(rate);
+    }
     let made: NewToken = Client::connect(&args.host)?.post("tokens", &[], &input)?;
     output::unaudited(made.audit_error.as_deref());
     if args.json {
         output::json(&made)?;
     } else {
+        let usage = if made.line.entities.is_empty() { "pass it in SPRAG_TOKEN" } else { "send it as a bearer token" };
         anstream::eprintln!(
-            "created {} token {}. It is shown only once; pass it in SPRAG_TOKEN:",
+            "created {} token {}. It is shown only once; {usage}:",
             made.line.role.name(),
             made.line.name
         );

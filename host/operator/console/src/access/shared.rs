@@ -31,6 +31,12 @@ pub(super) struct StoredAccess {
     expires_at: Option<sprag_api::time::Time>,
     link: Option<String>,
     ground: Ground,
+    /// Applications cannot sign in.
+    #[serde(skip)]
+    entities: Vec<sprag_core::ids::EntityName>,
+    /// Looked up from `ground` on each request.
+    #[serde(skip)]
+    rate: Option<std::num::NonZeroU32>,
 }
 
 /// Applies changes to the shared credentials, or to the host's own if it shares none.
@@ -68,7 +74,7 @@ impl TokenStore {
         .await
     }
 
-    /// Keeps the copy current without requests, so that a revocation also ends open event streams.
+    /// Keeps the copy current without requests, so that a revocation reaches applications and open event streams.
     pub(crate) async fn poll(&self) -> Infallible {
         while self.state.is_some() {
             if let Err(error) = self.refresh().await {

@@ -8,10 +8,13 @@
 mod jwt;
 mod keys;
 
-use std::{path::PathBuf, time::Duration};
+use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
 use serde_json::{Map, Value};
-use sprag_core::{ids::EndpointName, time::Timestamp};
+use sprag_core::{
+    ids::{EndpointName, EntityName},
+    time::Timestamp,
+};
 
 use crate::access::{Access, Ground, Role};
 use jwt::Token;
@@ -30,12 +33,23 @@ pub struct Settings {
     pub role_claim: String,
     /// Which values of it make which role. The highest counts.
     pub roles: Vec<(Role, Vec<String>)>,
+    /// Applied to tokens that have none of `roles`.
+    pub applications: Vec<Application>,
     /// The claim that has the only endpoint its holder may see, or `*`.
     pub endpoint_claim: Option<String>,
     /// How far the issuer's clock may be from this machine's.
     pub clock_skew: Duration,
     /// Files (PEM) with authorities to trust beside the machine's own.
     pub authorities: Vec<PathBuf>,
+}
+
+/// Grants the app role to tokens whose role claim has one of `values`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Application {
+    pub values: Vec<String>,
+    pub entities: Vec<EntityName>,
+    /// Requests per second. `None` is unlimited.
+    pub rate: Option<NonZeroU32>,
 }
 
 /// Why the issuer cannot be asked, or why a key of its is not known.
@@ -151,16 +165,19 @@ impl Provider {
         // No token of the host's own can be called so.
         let name = format!("oidc:{name}");
         let held = texts(claim(claims, &self.settings.role_claim));
-        let roles =
-            self.settings.roles.iter().filter(|(_, values)| values.iter().any(|value| held.contains(&&**value)));
-        let Some(role) = roles.map(|(role, _)| *role).max() else {
+        let holds = |values: &[String]| values.iter().any(|value| held.contains(&&**value));
+        let roles = self.settings.roles.iter().filter(|(_, values)| holds(values)).map(|(role, _)| *role);
+        let highest = roles.reduce(|highest, role| if role.includes(highest) { role } else { highest });
+        let applications =
+            Vec::from_iter(self.settings.applications.iter().filter(|it| highest.is_none() && holds(&it.values)));
+        let Some(role) = highest.or((!applications.is_empty()).then_some(Role::App)) else {
             let text = format!(
                 "{name} has no role here: no value of the token's claim `{}` is listed in [oidc]",
                 self.settings.role_claim
             );
             return Err(Refused::Role(text));
         };
-        let endpoint = match &self.settings.endpoint_claim {
+        let endpoint = match self.settings.endpoint_claim.as_ref().filter(|_| role != Role::App) {
             None => None,
             Some(of) => match claim(claims, of).and_then(one_text) {
                 Some("*") => None,
@@ -178,6 +195,8 @@ impl Provider {
             expires_at: self.end(claims).map(Into::into),
             link: None,
             ground: Ground::Provider,
+            entities: applications.iter().flat_map(|it| it.entities.iter().cloned()).collect(),
+            rate: applications.iter().filter_map(|it| it.rate).min().or(role.default_rate()),
         })
     }
 }

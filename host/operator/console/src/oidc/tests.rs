@@ -118,6 +118,7 @@ impl FakeIssuer {
                 (Role::Operator, vec!["ops".to_owned(), "night-shift".to_owned()]),
                 (Role::Owner, vec!["admin".to_owned()]),
             ],
+            applications: Vec::new(),
             endpoint_claim: None,
             clock_skew: Duration::from_secs(60),
             authorities: Vec::new(),
@@ -171,6 +172,30 @@ async fn the_highest_of_the_roles_counts() {
         }
     }
     assert_eq!(issuer.asked(), 2, "discovery and keys, once for all of them");
+}
+
+#[tokio::test]
+async fn the_app_role_applies_to_tokens_without_another_role() {
+    let (issuer, key) = (FakeIssuer::start(), Key::new("one"));
+    issuer.has(&[&key]);
+    let applications = [("shop", "orders", 0), ("till", "payments", 50)].map(|(value, entity, rate)| Application {
+        values: vec![value.to_owned()],
+        entities: vec![entity.into()],
+        rate: NonZeroU32::new(rate),
+    });
+    let endpoint_claim = Some("endpoint".to_owned());
+    let provider = Provider::new(Settings { applications: applications.into(), endpoint_claim, ..issuer.settings() });
+    let provider = provider.expect("valid settings");
+    for (roles, endpoint, role, entities, rate) in [
+        ("shop", Value::Null, Role::App, vec!["orders"], 0),
+        ("shop till", Value::Null, Role::App, vec!["orders", "payments"], 50),
+        ("till staff", json!("*"), Role::Reader, vec![], 200),
+    ] {
+        let claims = with(&with(&issuer.claims(), "realm_access", json!({ "roles": roles })), "endpoint", endpoint);
+        let access = provider.whose(&key.sign(&claims), NOW).await.expect(roles);
+        let granted = Vec::from_iter(access.entities.iter().map(EntityName::as_str));
+        assert_eq!((access.role, granted, access.rate), (role, entities, NonZeroU32::new(rate)), "{roles}");
+    }
 }
 
 #[tokio::test]

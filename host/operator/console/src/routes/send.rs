@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub(super) fn add(api: Api) -> Api {
-    let place = |path, id, says| Place { path, id, says, role: Role::Operator };
+    let place = |path, id, says| Place { path, id, says, role: Role::App };
     api.post::<Nothing, SendInput<'_>, AllSent, _, _>(place("/send", "send", "Send messages atomically"), send)
         .post::<Why, Vec<MessageInput>, AllSent, _, _>(
             place("/send/{entity}", "sendFile", "Send a JSON array, a CloudEvents batch or JSON Lines atomically"),
@@ -54,13 +54,14 @@ enum MessageInput {
 
 async fn send(State(shared): Ops, by: By, headers: HeaderMap, TextBody(text): TextBody) -> Answer<AllSent> {
     let SendInput { entity, reason, messages } = parse(&text)?;
+    shared.authorize_entity(&by.access, &entity)?;
     let now = shared.operations.clock_skew(&entity).await.apply(shared.now());
     let messages = read_batch(messages.into_iter().enumerate().map(|(index, raw)| {
         let message = NewMessage::from_json(raw).and_then(|message| message.sent_at(now).into_message());
         message.map_err(|error| format!("message {}: {error}", index + 1))
     }))?;
     drop(text);
-    shared.entity_of(&by.access, &entity).await?;
+    by.access.authorize_side_effects(&messages, reason.as_deref())?;
     Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(reason)).await?))
 }
 
@@ -72,9 +73,10 @@ async fn send_file(
     headers: HeaderMap,
     TextBody(text): TextBody,
 ) -> Answer<AllSent> {
-    shared.entity_of(&by.access, &entity).await?;
+    shared.authorize_entity(&by.access, &entity)?;
     let messages = read_file(&text, shared.operations.clock_skew(&entity).await.apply(shared.now()))?;
     drop(text);
+    by.access.authorize_side_effects(&messages, why.reason.as_deref())?;
     Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(why.reason)).await?))
 }
 

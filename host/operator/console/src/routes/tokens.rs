@@ -1,6 +1,6 @@
 //! What only owners do: tokens and one-time links, made, listed and revoked; backups.
 
-use std::{sync::Arc, time::Duration};
+use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
 use axum::{
     Extension, Json,
@@ -10,14 +10,15 @@ use axum::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_api::view::{BackupDone, Listing};
-use sprag_core::ids::EndpointName;
+use sprag_core::ids::{EndpointName, EntityName};
 
 use super::{Answer, By, Input, Named, Ops, Shared};
 use crate::{
-    access::{self, Access, NewToken, Revoked, Role, TokenLine, Tokens},
+    access::{self, Access, Grant, NewToken, Revoked, Role, TokenLine, Tokens},
     api::{Api, Nothing, Place},
     gate::too_many,
     idempotency::Unkept,
+    limit::MAX_RATE,
     problem::{BAD_REQUEST, NO_SUCH_PLACE, Problem, TAKEN, UNAUTHORIZED},
 };
 
@@ -73,6 +74,42 @@ struct TokenInput {
     endpoint: Option<EndpointName>,
     /// Lifetime in seconds. Default: until revoked.
     expires_in_s: Option<u64>,
+    /// The queues and topics that the token can use. Required for the `app` role, and invalid for the others.
+    entities: Option<Vec<EntityName>>,
+    /// Requests per second. Default: unlimited for the `app` role, otherwise 200.
+    #[schemars(range(min = 1, max = MAX_RATE))]
+    rate: Option<u32>,
+}
+
+/// Validates the requested permissions.
+async fn grant(shared: &Shared, input: &TokenInput) -> Result<Grant, Problem> {
+    let invalid = |detail: &str| Problem::new(BAD_REQUEST, detail);
+    let mut entities = input.entities.clone().unwrap_or_default();
+    entities.sort();
+    entities.dedup();
+    match (input.role == Role::App, entities.is_empty()) {
+        (true, _) if input.endpoint.is_some() => {
+            return Err(invalid("the role app is restricted by entity, not by endpoint; name its queue or topic"));
+        }
+        (true, true) => return Err(invalid("the role app needs at least one queue or topic in `entities`")),
+        (false, false) => return Err(invalid("only the role app can be restricted to entities")),
+        _ => {}
+    }
+    if let Some(rate) = input.rate.filter(|rate| !(1..=MAX_RATE).contains(rate)) {
+        return Err(invalid(&format!("`rate` must be 1 to {MAX_RATE} requests per second, not {rate}")));
+    }
+    for entity in &entities {
+        shared.operations.check_entity(entity).await.map_err(|error| match error {
+            sprag_api::Error::NotFound(detail) => invalid(&detail),
+            error => error.into(),
+        })?;
+    }
+    Ok(Grant {
+        role: input.role,
+        endpoint: input.endpoint.clone(),
+        entities,
+        rate: input.rate.and_then(NonZeroU32::new),
+    })
 }
 
 async fn create(
@@ -88,13 +125,13 @@ async fn create(
         seconds => seconds.map(Duration::from_secs),
     };
     if let Some(endpoint) = &input.endpoint
-        && !shared.operations.endpoints().await?.items.iter().any(|line| line.endpoint == *endpoint)
+        && shared.operations.endpoint_source(endpoint).is_none()
     {
         return Err(Problem::new(BAD_REQUEST, format!("there is no endpoint {endpoint:?}")));
     }
     by.access.unlimited("tokens")?;
-    let create =
-        |tokens: &Tokens| tokens.create(&input.name, input.role, input.endpoint.clone(), lasts, &by.caller.name);
+    let grant = grant(&shared, &input).await?;
+    let create = |tokens: &Tokens| tokens.create(&input.name, grant.clone(), lasts, &by.caller.name);
     let (token, line) = shared.token_store.update(create).await?.map_err(|error| match error {
         access::Error::Exists(_) => Problem::new(TAKEN, error.to_string()),
         access::Error::Name(_) | access::Error::Full => Problem::new(BAD_REQUEST, error.to_string()),
@@ -110,6 +147,10 @@ async fn revoke(State(shared): Ops, by: By, Named(name): Named<String>) -> Answe
     let Some(made) = revoked.map_err(|error| unwritten(&error))? else {
         return Err(Problem::new(NO_SUCH_PLACE, format!("there is no token {name:?}")));
     };
+    // Application tokens are authenticated from this host's copy.
+    if let Err(error) = shared.token_store.refresh().await {
+        tracing::warn!(%error, name, "this host may accept the revoked token until it can read the database again");
+    }
     Ok(Json(Revoked { count: 1, made, audit_error: noted(&shared, &by, "token-revoke", &name).await }))
 }
 
@@ -162,9 +203,9 @@ struct SignedIn {
     audit_error: Option<String>,
 }
 
-/// Exchanges what a one-time link carried for a token. Without one, so it counts as a caller that is not known.
+/// Exchanges what a one-time link carried for a token. The caller has no token yet, so all attempts share one limit.
 pub(super) async fn exchange(State(shared): State<Arc<Shared>>, Input(input): Input<Ticket, 4_096>) -> Response {
-    if let Err(wait) = shared.limits.unknown() {
+    if let Err(wait) = shared.limits.sign_in() {
         return too_many(wait, "too many failed authentication attempts");
     }
     let session = match shared.token_store.exchange(&input.ticket).await {

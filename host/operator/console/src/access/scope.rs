@@ -1,0 +1,78 @@
+//! Decides which entities and endpoints a caller can send to, call and query.
+//!
+//! A refusal is the same whether or not its target exists, so an application cannot probe for names.
+
+use sprag_core::{
+    ids::{EndpointName, EntityName},
+    message::Message,
+};
+
+use super::{Access, Role};
+use crate::{
+    problem::{FORBIDDEN, Problem},
+    routes::Shared,
+};
+
+impl Shared {
+    /// Checks that the caller can send to or call `entity`.
+    pub(crate) fn authorize_entity(&self, access: &Access, entity: &EntityName) -> Result<(), Problem> {
+        if access.role == Role::App && !access.has_entity(entity.as_str()) {
+            return Err(access.out_of_scope(&format!("access entity {entity}")));
+        }
+        let Some(endpoint) = &access.endpoint else { return Ok(()) };
+        match self.operations.endpoint_source(endpoint) {
+            Some(source) if source == entity => Ok(()),
+            Some(source) if topic_of(source) == Some(entity.as_str()) => Err(access.limited(
+                endpoint,
+                &format!(
+                    "topic {entity}, which can also deliver to other endpoints; use an application token: \
+                     `sprag token create NAME --role app --entity {entity}`"
+                ),
+            )),
+            _ => Err(access.limited(endpoint, &format!("entity {entity}"))),
+        }
+    }
+
+    /// Checks that the caller can query `endpoint` or read its replies.
+    pub(crate) fn authorize_endpoint(&self, access: &Access, endpoint: &EndpointName) -> Result<(), Problem> {
+        if access.role != Role::App {
+            return access.only(Some(endpoint.clone())).map(drop);
+        }
+        let is_allowed = self.operations.endpoint_source(endpoint).is_some_and(|source| {
+            access.has_entity(source.as_str()) || topic_of(source).is_some_and(|topic| access.has_entity(topic))
+        });
+        if is_allowed { Ok(()) } else { Err(access.out_of_scope(&format!("access endpoint {endpoint}"))) }
+    }
+}
+
+impl Access {
+    /// Checks what a send can reach besides its destination: a reply's destination, and the audit log.
+    pub(crate) fn authorize_side_effects(&self, messages: &[Message], reason: Option<&str>) -> Result<(), Problem> {
+        if self.role != Role::App {
+            return Ok(());
+        }
+        if reason.is_some() {
+            return Err(Problem::new(FORBIDDEN, "an application token cannot write to the audit log; omit `reason`"));
+        }
+        let mut addresses = messages.iter().filter_map(|message| message.reply_to.as_deref());
+        match addresses.find(|address| !address.is_empty() && !self.has_entity(address)) {
+            Some(address) => Err(self.out_of_scope(&format!("set `reply_to` to {address:?}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Brokers ignore the case of entity names.
+    fn has_entity(&self, name: &str) -> bool {
+        self.entities.iter().any(|entity| entity.as_str().eq_ignore_ascii_case(name))
+    }
+
+    fn out_of_scope(&self, action: &str) -> Problem {
+        let entities = Vec::from_iter(self.entities.iter().map(EntityName::as_str)).join(", ");
+        Problem::new(FORBIDDEN, format!("the token {:?} is restricted to {entities} and cannot {action}", self.name))
+    }
+}
+
+/// A subscription is named `topic/subscription`.
+fn topic_of(source: &EntityName) -> Option<&str> {
+    source.as_str().rsplit_once('/').map(|(topic, _)| topic)
+}

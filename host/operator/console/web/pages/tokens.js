@@ -1,0 +1,30 @@
+// The named tokens, with their restrictions and rate limits.
+
+import { get, may, me } from "../api.js";
+import { empty, h, heading, number, redraw, text, time } from "../dom.js";
+import { table } from "../table.js";
+
+const COLUMNS = [
+  ["Name", (token) => h("b", {}, token.name)],
+  ["Role", (token) => text(token.role)],
+  ["Endpoint", (token) => text(token.role === "app" ? null : (token.endpoint ?? "all"))],
+  ["Entities", (token) => text(token.entities.join(", ") || null)],
+  ["Requests per second", (token) => (token.rate === null ? "unlimited" : number(token.rate)), "count"],
+  ["Created", (token) => time(token.created_at)],
+  ["By", (token) => text(token.created_by)],
+  ["Expires", (token) => (token.expires_at === null ? "never" : time(token.expires_at))],
+];
+
+export function tokens(main, _route, life) {
+  const page = h("div", { class: "page" });
+  life.refresh = async () => {
+    if (!may("owner") || me.endpoint) {
+      redraw(page, empty("Tokens are hidden", "Listing tokens requires an owner token for all endpoints."));
+      return;
+    }
+    const { items } = await get("tokens");
+    const hint = "Create one with: sprag token create NAME --role ROLE";
+    redraw(page, items.length === 0 ? empty("No named tokens", hint) : table("Tokens", COLUMNS, items));
+  };
+  main.append(heading("Tokens", "Create and revoke tokens with sprag token."), page);
+}
