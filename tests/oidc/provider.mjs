@@ -53,7 +53,7 @@ async function startProvider() {
         enabled: true,
         getResourceServerInfo: (_, resource) => {
           const { audience, sign } = RESOURCES[resource];
-          return { audience, scope: "look act", accessTokenFormat: "jwt", accessTokenTTL: 3_600, jwt: { sign } };
+          return { audience, scope: "look act order", accessTokenFormat: "jwt", accessTokenTTL: 3_600, jwt: { sign } };
         },
       },
     },
@@ -74,8 +74,11 @@ audience = ["sprag"]
 role_claim = "scope"
 reader = ["look"]
 operator = ["act"]
+app = [{ values = ["order"], entities = ["work"] }]
 [[queue]]
 name = "work"
+[[queue]]
+name = "other"
 `);
   host = spawn(process.env.SPRAG_COMMAND, ["run"], { cwd: folder, stdio: ["ignore", "inherit", "inherit"] });
   const began = Date.now();
@@ -141,6 +144,12 @@ test("a reader reads, and does not send", async () => {
   const refused = await ask(reader, "send", { method: "POST", body });
   assert.deepEqual([refused.status, refused.json.code], [403, "SPR0219"]);
   assert.equal((await ask(await token("bob", "urn:sprag", "act"), "send", { method: "POST", body })).status, 200);
+});
+
+test("a service with the app role can only send to its entities", async () => {
+  const app = await token("bob", "urn:sprag", "order");
+  const send = async (entity) => (await ask(app, `send/${entity}`, { method: "POST", body: '{"type": "T"}' })).status;
+  assert.deepEqual([await send("work"), await send("other"), (await ask(app, "events")).status], [200, 403, 403]);
 });
 
 test("a token for another service, or that was changed, is nobody's", async () => {

@@ -28,6 +28,9 @@ pub(crate) struct HostFile {
     pub amqp: Option<SocketAddr>,
     #[serde(default)]
     pub administration: Option<SocketAddr>,
+    /// The URL of the application listener, in the form of `address`.
+    #[serde(default)]
+    pub applications: Option<String>,
 }
 
 /// A written file; it goes away with this value unless another host has written its own meanwhile.
@@ -130,6 +133,7 @@ mod tests {
             pid: 1,
             amqp: None,
             administration: None,
+            applications: None,
         }
     }
 

@@ -3,6 +3,7 @@
 //! Start at [`Operations`]. Its results are also the JSON of the API and of `--json`, so their fields stay compatible.
 //! An action on an event is only accepted here; the worker applies it under the session's lock.
 
+pub mod destinations;
 pub mod entities;
 pub mod exchange;
 pub mod mask;
@@ -278,7 +279,7 @@ pub trait Live: Send {
 
 /// Everything an operator can see and do.
 #[async_trait]
-pub trait Operations: Send + Sync + 'static {
+pub trait Operations: destinations::Destinations + Send + Sync + 'static {
     /// Newest change first.
     async fn events(&self, filter: EventFilter, page: Page) -> Result<Listing<Event>>;
     /// One event with its history, by event id or message id.

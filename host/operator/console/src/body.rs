@@ -9,7 +9,10 @@ use axum::{
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 
-use crate::problem::{BAD_REQUEST, Problem, TOO_LARGE};
+use crate::{
+    listener::READ_TIMEOUT,
+    problem::{BAD_REQUEST, Problem, TIMED_OUT, TOO_LARGE},
+};
 
 /// How long the rest of a refused body is discarded. Many clients read the response only after they have sent all of it.
 const LINGER: Duration = Duration::from_secs(10);
@@ -23,7 +26,9 @@ pub(crate) async fn read(headers: &HeaderMap, body: Body, limit: usize) -> Resul
     if announced <= limit {
         let mut buffer = Vec::new();
         loop {
-            let Some(chunk) = chunks.next().await else { return Ok(buffer.into()) };
+            let stalled = |_| Problem::new(TIMED_OUT, format!("the request body stalled for {READ_TIMEOUT:?}"));
+            let next = tokio::time::timeout(READ_TIMEOUT, chunks.next()).await.map_err(stalled)?;
+            let Some(chunk) = next else { return Ok(buffer.into()) };
             let chunk =
                 chunk.map_err(|error| Problem::new(BAD_REQUEST, format!("cannot read the request: {error}")))?;
             let length = buffer.len() + chunk.len();

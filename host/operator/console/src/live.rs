@@ -92,7 +92,7 @@ mod tests {
     use sprag_core::time::Timestamp;
 
     use super::*;
-    use crate::access::Role;
+    use crate::access::{Grant, Role};
 
     struct Nothing;
 
@@ -112,7 +112,8 @@ mod tests {
         let tokens = Arc::new(tokens);
         let (_stop, stopped) = watch::channel(false);
         let listen = |name: &str, lasts: Option<Duration>| {
-            let (token, _) = tokens.create(name, Role::Reader, None, lasts, "root").expect("a new token");
+            let grant = Grant { role: Role::Reader, endpoint: None, entities: Vec::new(), rate: None };
+            let (token, _) = tokens.create(name, grant, lasts, "root").expect("a new token");
             let access = tokens.whose(&token).expect("known");
             Stream {
                 live: Box::new(Nothing),

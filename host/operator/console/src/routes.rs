@@ -3,6 +3,7 @@
 //! `listings` read, `actions` act, `tokens` are about who may. Each adds its places to one [`Api`], which makes the routes and the OpenAPI document.
 
 mod actions;
+mod applications;
 mod backup;
 mod entities;
 mod exchange;
@@ -134,7 +135,8 @@ impl FromRequestParts<Arc<Shared>> for By {
     }
 }
 
-pub(crate) fn app(shared: Arc<Shared>) -> Router {
+/// The routers of the console's listener and of the application listener.
+pub(crate) fn app(shared: Arc<Shared>) -> (Router, Router) {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
     let (routes, document) = replay::add(state::add(handlers::add(entities::add(send::add(api)))))
         .stream::<live::LiveAsked, LiveEvent, _, _>(
@@ -145,10 +147,11 @@ pub(crate) fn app(shared: Arc<Shared>) -> Router {
         )
         .finish();
     let api = routes
+        .all
         .fallback(no_such_place)
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(shared.clone(), gate::api));
-    Router::new()
+    let console = Router::new()
         .nest("/api", api)
         .route("/api/session", post(tokens::exchange))
         .route("/api/openapi.json", get(move || async move { Json(document) }))
@@ -158,7 +161,8 @@ pub(crate) fn app(shared: Arc<Shared>) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(shared.clone(), gate::protect))
         .merge(web::pages(&shared))
-        .with_state(shared)
+        .with_state(shared.clone());
+    (console, applications::router(routes.applications, shared))
 }
 
 async fn no_such_place(request: Request) -> Problem {

@@ -65,6 +65,7 @@ const FILES: &[File] = files! {
     "pages/queues.js" SCRIPT,
     "pages/sessions.js" SCRIPT,
     "pages/state.js" SCRIPT,
+    "pages/tokens.js" SCRIPT,
     "style.css" "text/css; charset=utf-8",
     "icon.svg" "image/svg+xml",
 };

@@ -11,6 +11,7 @@ import { overview } from "./pages/overview.js";
 import { audit, deadLetters, inbox, outbox, parked, scheduled, waiting } from "./pages/queues.js";
 import { groups, sessions } from "./pages/sessions.js";
 import { state } from "./pages/state.js";
+import { tokens } from "./pages/tokens.js";
 
 const PAGES = [
   { path: "overview", title: "Overview", key: "o", render: overview, group: "Now" },
@@ -27,6 +28,7 @@ const PAGES = [
   { path: "state", title: "State", key: "v", render: state },
   { path: "handlers", title: "Handlers", key: "h", render: handlers, group: "Host" },
   { path: "endpoints", title: "Endpoints", key: "n", render: endpoints },
+  { path: "tokens", title: "Tokens", key: "y", render: tokens },
   { path: "audit", title: "Audit", key: "a", render: audit },
 ];
 const THEME = "sprag-theme";

@@ -5,6 +5,7 @@
 mod actions;
 mod cluster;
 mod convert;
+mod destinations;
 mod detail;
 pub mod entities;
 mod exchange;

@@ -275,7 +275,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let engine = open_engine(&plan.config, persistent).await?;
     persistent.engine = plan.show.map(|_| engine.clone());
     let token = persistent.token.clone();
-    persistent.console.take_if(|previous| previous.obstructs(plan.config.host.console));
+    persistent.console.take_if(|previous| previous.obstructs(plan.config.host.console, plan.config.host.applications));
     let mut console = bind(&plan.config, token.clone(), persistent.console.as_ref()).await?;
     if let Some(provider) = identities(&plan.config)? {
         console = console.with_identities(provider);
@@ -411,7 +411,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let link = console.link();
     let (metrics, pushing) = telemetry.tell(&operations);
     let console = console.with_metrics(metrics);
-    let reached = network.reached();
+    let reached = network::Reached { applications: console.applications_address(), ..network.reached() };
     let network = network.serve(engine.embedded(), &stopped);
     connectors.start(engine.ingress(), &stopped);
     let served = tokio::spawn(console.serve(operations, async move { stopped.wait().await }));
@@ -423,6 +423,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         pid: std::process::id(),
         amqp: reached.amqp,
         administration: reached.administration,
+        applications: reached.applications.map(|address| format!("http://{address}")),
     };
     let written = file.write(&plan.folder, &plan.config.host.data).map_err(|error| {
         Failure::failed(format!("cannot write .sprag/host.json in {}: {error}", plan.folder.display())).code("SPR0403")
@@ -486,12 +487,16 @@ async fn bind(config: &Config, token: String, previous: Option<&Handover>) -> Re
         tokens: config.host.engine.is_none().then(|| config.host.data.join("tokens.json")),
         clock: crate::cli::now,
     };
-    Console::rebind(console, previous).await.map_err(|error| {
+    let failure = |error: sprag_console::Error| {
         let code = if matches!(error, sprag_console::Error::PortTaken(_)) { "SPR0402" } else { "SPR0104" };
-        Failure::failed(error.to_string())
-            .code(code)
-            .help("choose another address with [host] console or --console 127.0.0.1:0; a non-loopback address also needs [host] console_names")
-    })
+        Failure::failed(error.to_string()).code(code)
+    };
+    let console = Console::rebind(console, previous).await.map_err(|error| {
+        failure(error).help("choose another address with [host] console or --console 127.0.0.1:0; a non-loopback address also needs [host] console_names")
+    })?;
+    let Some(listen) = config.host.applications else { return Ok(console) };
+    let console = console.with_applications(listen, previous).await;
+    console.map_err(|error| failure(error).help("choose another address with [host] applications"))
 }
 
 /// The provider is not asked before the first of its tokens comes: whether it answers is no reason to handle no messages.

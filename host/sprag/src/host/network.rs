@@ -34,6 +34,7 @@ pub(super) struct Reached {
     pub amqp: Option<SocketAddr>,
     pub tls: Option<SocketAddr>,
     pub administration: Option<SocketAddr>,
+    pub applications: Option<SocketAddr>,
     /// The key that `dev` takes, which everybody knows.
     pub emulator: bool,
 }
@@ -145,6 +146,7 @@ impl Network {
             amqp: handle.as_ref().and_then(amqp::Handle::address),
             tls: handle.as_ref().and_then(amqp::Handle::tls_address),
             administration: self.administration.as_ref().map(Server::address),
+            applications: None,
             emulator: self.is_open_to_the_emulators_key,
         }
     }

@@ -194,12 +194,15 @@ pub(super) fn handler(event: &HandlerEvent) {
 pub(super) fn ready(plan: &Plan, address: SocketAddr, link: &str, reached: &Reached, mode: &Mode, took: Duration) {
     if plan.show.is_none() {
         let shown = |address: Option<SocketAddr>| address.map(|address| address.to_string());
-        tracing::info!(%address, amqp = shown(reached.amqp), amqps = shown(reached.tls), administration = shown(reached.administration), data = %plan.config.host.data.display(), instances = %mode, took_ms = took.as_millis() as u64, "host ready");
+        tracing::info!(%address, applications = shown(reached.applications), amqp = shown(reached.amqp), amqps = shown(reached.tls), administration = shown(reached.administration), data = %plan.config.host.data.display(), instances = %mode, took_ms = took.as_millis() as u64, "host ready");
         return;
     }
     anstream::eprintln!("{GOOD}ready{GOOD:#} in {}", short(took));
     anstream::eprintln!("  console    {link} (one-time sign-in link)");
     anstream::eprintln!("  API        http://{address} (token in {}/.sprag/host.json)", plan.folder.display());
+    if let Some(applications) = reached.applications {
+        anstream::eprintln!("  apps       http://{applications} (sends, calls, queries and incoming webhooks)");
+    }
     if let Some(name) = &plan.config.host.engine {
         anstream::eprintln!("  engine     PostgreSQL ([store.{name}])");
     }

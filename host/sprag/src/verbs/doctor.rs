@@ -203,12 +203,14 @@ fn ports(config: &Config, folder: &Path) -> Vec<Finding> {
     let served: Vec<SocketAddr> = of_host
         .iter()
         .flat_map(|file| {
-            [file.address.strip_prefix("http://").and_then(|it| it.parse().ok()), file.amqp, file.administration]
+            let socket = |url: &str| url.strip_prefix("http://")?.parse().ok();
+            [socket(&file.address), file.applications.as_deref().and_then(socket), file.amqp, file.administration]
         })
         .flatten()
         .collect();
     [
         ("port", Some(config.host.console), "`sprag dev --console 127.0.0.1:0` uses a free port"),
+        ("port of applications", config.host.applications, "change [host] applications"),
         ("port of AMQP", config.embedded.listen.address, "`sprag dev --amqp 127.0.0.1:0` uses a free port"),
         (
             "port of administration",
@@ -217,7 +219,7 @@ fn ports(config: &Config, folder: &Path) -> Vec<Finding> {
         ),
     ]
     .into_iter()
-    .filter(|(name, ..)| *name == "port" || config.host.engine.is_none())
+    .filter(|(name, ..)| matches!(*name, "port" | "port of applications") || config.host.engine.is_none())
     .filter_map(|(name, address, advice)| Some((name, address?, advice)))
     .map(|(name, address, advice)| match TcpListener::bind(address) {
         Ok(_) => finding(name, true, format!("{address} is free")),
