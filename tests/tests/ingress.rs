@@ -22,6 +22,7 @@ use sprag_tests::{
 const POSTGRES: &str = "host.engine = 'db'\nstore.db = { kind = 'postgres', url = 'file:database.txt' }";
 const CONFIG: &str = r#"
 host.console = "127.0.0.1:0"
+host.applications = "127.0.0.1:0"
 queue = [
     { name = "events", requires_session = true, max_message_size = "4KiB" },
     { name = "full", duplicate_window = "7d", max_size = "1KiB" },
@@ -177,7 +178,11 @@ fn webhooks_take_effect_once(engine: &str, url: &str) {
     place.sprag(&["endpoints", "pause", "tally", "--reason", "test"]).done();
     check_refusals(&host);
     assert_eq!(deliver(&host, "pay", OLD, &event("1")), "pay:1");
-    deliver(&host, "pay", NEW, &event("2"));
+    let host_file: Value = serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).unwrap()).unwrap();
+    for (secret, status) in [("whsec_wrong", 403), (NEW, 200)] {
+        let (address, body) = (host_file["applications"].as_str().unwrap(), event("2"));
+        assert_eq!(post(address, "pay", &sign(secret, 0, &body), &body).0, status);
+    }
     host.kill();
 
     let host = place.run();

@@ -15,7 +15,7 @@ use axum::{
     Json, Router,
     body::Body,
     extract::{Path, Request, State, rejection::PathRejection},
-    http::{HeaderMap, HeaderValue, StatusCode, header},
+    http::{HeaderMap, StatusCode},
     response::{IntoResponse, Response},
     routing::post,
 };
@@ -37,13 +37,12 @@ pub use self::{
     signature::{Algorithm, Encoding, Key, Scheme, SignedContent, TimestampSource},
 };
 use crate::{
-    body,
-    problem::{NO_SUCH_PLACE, Problem, TOO_LARGE},
+    body, gate,
+    problem::{NO_SUCH_PLACE, Problem, TIMED_OUT, TOO_LARGE},
     routes::wrong_method,
 };
 
 const UNVERIFIED: (StatusCode, &str) = (StatusCode::FORBIDDEN, "SPR0245");
-const TIMED_OUT: (StatusCode, &str) = (StatusCode::REQUEST_TIMEOUT, "SPR0213");
 /// Bounds how long an unauthenticated client can hold a buffer.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -103,17 +102,13 @@ async fn receive(
     name: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Response {
-    let mut response = match name.ok().and_then(|Path(name)| ingresses.by_name.get(&name)) {
+    let response = match name.ok().and_then(|Path(name)| ingresses.by_name.get(&name)) {
         Some(ingress) => ingress.receive(request, &*operations, ingresses.clock).await.into_response(),
         None => {
             Problem::new(NO_SUCH_PLACE, format!("no ingress is configured at {}", request.uri().path())).into_response()
         }
     };
-    if response.status().is_server_error() {
-        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("5"));
-    }
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    response
+    gate::add_security_headers(response)
 }
 
 struct Ingress {
