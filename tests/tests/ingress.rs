@@ -55,7 +55,8 @@ const NEW: &str = "whsec_new0secret";
 const OLD: &str = "whsec_old0secret";
 
 fn sign(secret: &str, age_seconds: i64, body: &str) -> String {
-    let now = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()).unwrap();
+    let now = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970").as_secs())
+        .expect("the time fits");
     let time = now - age_seconds;
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), format!("{time}.{body}").as_bytes());
     format!("t={time},v1={}", tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>())
@@ -70,8 +71,8 @@ fn post(address: &str, name: &str, signature: &str, body: &str) -> (u16, Value) 
         .header("content-type", "application/cloudevents+json")
         .header("MessageType", "SkipRequest")
         .send(body)
-        .unwrap();
-    (response.status().as_u16(), response.body_mut().read_json().unwrap())
+        .expect("the host responds");
+    (response.status().as_u16(), response.body_mut().read_json().expect("a JSON response"))
 }
 
 /// Returns the message id.
@@ -79,7 +80,7 @@ fn post(address: &str, name: &str, signature: &str, body: &str) -> (u16, Value) 
 fn deliver(host: &Host, name: &str, secret: &str, body: &str) -> String {
     let (status, response) = post(host.address(), name, &sign(secret, 0, body), body);
     assert_eq!((status, &response["status"]), (200, &json!("accepted")), "{response}");
-    response["message_id"].as_str().unwrap().to_owned()
+    response["message_id"].as_str().expect("a message id").to_owned()
 }
 
 fn event(id: &str) -> String {
@@ -89,7 +90,7 @@ fn event(id: &str) -> String {
 /// The bodies that the handler has processed in a session.
 fn processed(host: &Host, session: &str) -> Vec<String> {
     let log = host.get(&format!("/api/state/value?key=log/{session}"));
-    log["value"].as_str().unwrap().lines().map(str::to_owned).collect()
+    log["value"].as_str().expect("a text value").lines().map(str::to_owned).collect()
 }
 
 fn count(host: &Host, result: &str) -> f64 {
@@ -110,12 +111,17 @@ fn check_refusals(host: &Host) {
         ("absent", sign(NEW, 0, &body), body.clone(), 404, "no ingress"),
     ] {
         let (actual, problem) = post(host.address(), name, &signature, &body);
-        assert!(actual == status && problem["detail"].as_str().unwrap().contains(cause), "{cause}: {problem}");
+        assert!(
+            actual == status && problem["detail"].as_str().expect("a problem").contains(cause),
+            "{cause}: {problem}"
+        );
     }
     // The announced length is enough: the body is never sent.
-    let mut stream = TcpStream::connect(host.address().trim_start_matches("http://")).unwrap();
-    stream.write_all(b"POST /ingress/pay HTTP/1.1\r\nHost: a\r\nContent-Length: 4097\r\n\r\n").unwrap();
-    let status_line = BufReader::new(stream).lines().next().unwrap().unwrap();
+    let mut stream = TcpStream::connect(host.address().trim_start_matches("http://")).expect("the host listens");
+    stream
+        .write_all(b"POST /ingress/pay HTTP/1.1\r\nHost: a\r\nContent-Length: 4097\r\n\r\n")
+        .expect("the request is sent");
+    let status_line = BufReader::new(stream).lines().next().expect("a response").expect("a status line");
     assert!(status_line.starts_with("HTTP/1.1 413"), "{status_line}");
 
     assert_eq!(["bad-signature", "bad-timestamp", "too-large"].map(|result| count(host, result)), [5.0, 2.0, 1.0]);
@@ -156,8 +162,8 @@ fn check_unusual_events(host: &Host) {
 
 fn check_rotation(place: &Place, host: &Host) {
     let reload = |old: &str| {
-        fs::write(place.path().join("old.txt"), old).unwrap();
-        host.signal(libc::SIGHUP).unwrap();
+        fs::write(place.path().join("old.txt"), old).expect("the secret is written");
+        host.signal(libc::SIGHUP).expect("the host runs");
     };
     let body = event("1");
     reload("");
@@ -172,15 +178,17 @@ fn check_rotation(place: &Place, host: &Host) {
 
 fn webhooks_take_effect_once(engine: &str, url: &str) {
     let place = flow::place(&format!("{engine}{CONFIG}"), url);
-    fs::write(place.path().join("new.txt"), NEW).unwrap();
-    fs::write(place.path().join("old.txt"), OLD).unwrap();
+    fs::write(place.path().join("new.txt"), NEW).expect("the secret is written");
+    fs::write(place.path().join("old.txt"), OLD).expect("the secret is written");
     let host = place.run();
     place.sprag(&["endpoints", "pause", "tally", "--reason", "test"]).done();
     check_refusals(&host);
     assert_eq!(deliver(&host, "pay", OLD, &event("1")), "pay:1");
-    let host_file: Value = serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).unwrap()).unwrap();
+    let host_file: Value =
+        serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).expect("host.json exists"))
+            .expect("host.json is JSON");
     for (secret, status) in [("whsec_wrong", 403), (NEW, 200)] {
-        let (address, body) = (host_file["applications"].as_str().unwrap(), event("2"));
+        let (address, body) = (host_file["applications"].as_str().expect("an application listener"), event("2"));
         assert_eq!(post(address, "pay", &sign(secret, 0, &body), &body).0, status);
     }
     host.kill();
