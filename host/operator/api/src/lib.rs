@@ -10,6 +10,7 @@
 mod actions;
 pub mod args;
 mod audit;
+pub mod destinations;
 pub mod duration;
 mod endpoints;
 pub mod entities;
@@ -185,6 +186,7 @@ operations! {
     Actions,
     AuditLog,
     DeadLetters,
+    destinations::Destinations,
     Endpoints,
     Entities,
     Events,

@@ -12,6 +12,7 @@ import { audit, deadLetters, inbox, outbox, parked, scheduled, waiting } from ".
 import { schedules } from "./pages/schedules.js";
 import { groups, sessions } from "./pages/sessions.js";
 import { state } from "./pages/state.js";
+import { tokens } from "./pages/tokens.js";
 
 const PAGES = [
   { path: "overview", title: "Overview", key: "o", render: overview, group: "Now" },
@@ -29,6 +30,7 @@ const PAGES = [
   { path: "handlers", title: "Handlers", key: "h", render: handlers, group: "Host" },
   { path: "endpoints", title: "Endpoints", key: "n", render: endpoints },
   { path: "schedules", title: "Schedules", key: "c", render: schedules },
+  { path: "tokens", title: "Tokens", key: "y", render: tokens },
   { path: "audit", title: "Audit", key: "a", render: audit },
 ];
 const THEME = "sprag-theme";

@@ -8,6 +8,7 @@ mod actions;
 mod audit;
 mod cluster;
 mod convert;
+mod destinations;
 mod detail;
 pub mod entities;
 mod events;

@@ -320,6 +320,8 @@ fn the_sample_can_be_used() {
         // The kind that has nearly all keys of a store.
         .replace("kind = \"postgres\"", "kind = \"sqlserver\"")
         .replace("# [[schedule]]", "[[schedule]]")
+        .replace("# [[ingress]]", "[[ingress]]")
+        .replace("env:STRIPE_WEBHOOK_SECRET", &secret("webhook.txt"))
         .replace("# [[webhook]]", "[[webhook]]")
         .replace("env:SPRAG_WEBHOOK_SECRET", &secret("webhook.txt"))
         .replace("env:SPRAG_OLD_WEBHOOK_SECRET", &secret("webhook.txt"))

@@ -37,7 +37,7 @@ use std::{
 
 use sprag_api::{Operations, view::HealthCheck};
 use sprag_broker::Engine;
-use sprag_console::{Console, Handover, oidc::Provider};
+use sprag_console::{Console, Handover, ingress::Ingresses, oidc::Provider};
 use sprag_core::{ids::HandlerName, seal::Seal};
 use sprag_hooks::Hooks;
 use sprag_operations::{Cluster, Host as Operating, HostConfig, Rates, Watchdog};
@@ -276,7 +276,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let engine = open_engine(&plan.config, persistent).await?;
     persistent.engine = plan.show.map(|_| engine.clone());
     let token = persistent.token.clone();
-    persistent.console.take_if(|previous| previous.obstructs(plan.config.host.console));
+    persistent.console.take_if(|previous| previous.obstructs(plan.config.host.console, plan.config.host.applications));
     let mut console = bind(&plan.config, token.clone(), persistent.console.as_ref()).await?;
     if let Some(provider) = identities(&plan.config)? {
         console = console.with_identities(provider);
@@ -327,8 +327,16 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let hooks = hooks::start(&plan.config, &parts, &lifecycle)?;
     // The board is told once, and this is it.
     let _ = board.tells.set(lifecycle.clone());
-    let telemetry =
-        telemetry::start(&plan.config, &lifecycle, &counters, &board.changes, engine.embedded(), hooks.view())?;
+    let ingresses = Ingresses::new(&plan.config.ingresses, crate::cli::now);
+    let telemetry = telemetry::start(
+        &plan.config,
+        &lifecycle,
+        &counters,
+        &board.changes,
+        engine.embedded(),
+        hooks.view(),
+        Arc::clone(&ingresses),
+    )?;
     telemetry.observe_transports(parts.transports());
     let mut connectors = rabbitmq::Connectors::new(&plan.config)?;
     engine.set_external(plan.config.exchanges().cloned().collect());
@@ -355,6 +363,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         folder: plan.folder.clone(),
         listeners: network.credentials(),
         handlers: watched.control(),
+        ingresses: Arc::clone(&ingresses),
         webhooks: hooks.reloader(),
         telemetry: telemetry.reloader(),
         status: reload::ReloadStatus::default(),
@@ -415,8 +424,8 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     persistent.console = Some(console.handover().map_err(|error| Failure::failed(error.to_string()))?);
     let link = console.link();
     let (metrics, pushing) = telemetry.tell(&operations);
-    let console = console.with_metrics(metrics);
-    let reached = network.reached();
+    let console = console.with_metrics(metrics).with_ingress(ingresses.router(Arc::clone(&operations)));
+    let reached = network::Reached { applications: console.applications_address(), ..network.reached() };
     let network = network.serve(engine.embedded(), &stopped);
     connectors.start(engine.ingress(), &stopped);
     scheduler.start(&stopped);
@@ -429,6 +438,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         pid: std::process::id(),
         amqp: reached.amqp,
         administration: reached.administration,
+        applications: reached.applications.map(|address| format!("http://{address}")),
     };
     let written = file.write(&plan.folder, &plan.config.host.data).map_err(|error| {
         Failure::failed(format!("cannot write .sprag/host.json in {}: {error}", plan.folder.display())).code("SPR0403")
@@ -492,12 +502,16 @@ async fn bind(config: &Config, token: String, previous: Option<&Handover>) -> Re
         tokens: config.host.engine.is_none().then(|| config.host.data.join("tokens.json")),
         clock: crate::cli::now,
     };
-    Console::rebind(console, previous).await.map_err(|error| {
+    let failure = |error: sprag_console::Error| {
         let code = if matches!(error, sprag_console::Error::PortTaken(_)) { "SPR0402" } else { "SPR0104" };
-        Failure::failed(error.to_string())
-            .code(code)
-            .help("choose another address with [host] console or --console 127.0.0.1:0; a non-loopback address also needs [host] console_names")
-    })
+        Failure::failed(error.to_string()).code(code)
+    };
+    let console = Console::rebind(console, previous).await.map_err(|error| {
+        failure(error).help("choose another address with [host] console or --console 127.0.0.1:0; a non-loopback address also needs [host] console_names")
+    })?;
+    let Some(listen) = config.host.applications else { return Ok(console) };
+    let console = console.with_applications(listen, previous).await;
+    console.map_err(|error| failure(error).help("choose another address with [host] applications"))
 }
 
 /// The provider is not asked before the first of its tokens comes: whether it answers is no reason to handle no messages.
