@@ -1,0 +1,36 @@
+//! Runs and counts queries.
+
+use async_trait::async_trait;
+use sprag_api::{Error, Result, call::Answer, query::Queries};
+use sprag_core::{
+    ids::EndpointName,
+    message::{Message, Trace},
+};
+use sprag_worker::{
+    query::{self, Query, QueryError},
+    signal::Counters,
+};
+
+use crate::Host;
+
+#[async_trait]
+impl Queries for Host {
+    async fn query(&self, name: &EndpointName, message: Message, trace: Option<Trace>) -> Result<Answer> {
+        let endpoint = self.endpoint(name)?;
+        let id = getrandom::u64().map_err(|error| Error::Unavailable(format!("cannot create an id: {error}")))?;
+        let event_id = format!("query-{id:016x}").into();
+        let request = Query { message, event_id, received_at: self.now_at(endpoint), trace };
+        let result = query::run(endpoint, &*self.config.handlers, request).await;
+        let counters = self.config.rates.counters(name);
+        match &result {
+            Ok(Answer::Completed(_)) => Counters::add(&counters.queries_completed),
+            Ok(Answer::Failed { .. }) | Err(QueryError::Unavailable(_)) => Counters::add(&counters.queries_failed),
+            Err(QueryError::Overloaded(_)) => Counters::add(&counters.queries_rejected),
+            Err(QueryError::Invalid(_)) => {}
+        }
+        result.map_err(|error| match error {
+            QueryError::Invalid(text) => Error::Invalid(text),
+            QueryError::Overloaded(text) | QueryError::Unavailable(text) => Error::Unavailable(text),
+        })
+    }
+}

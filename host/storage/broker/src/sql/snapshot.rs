@@ -1,0 +1,105 @@
+//! A query's snapshot: one read transaction on a read-only connection. It never involves the writer, and bypasses the
+//! state cache, whose entries may be newer than the transaction.
+
+use std::{sync::Arc, time::Instant};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use rusqlite::Connection;
+use sprag_core::{
+    ids::EndpointName,
+    sql::{Rows, Statement, StatementError},
+    time::Timestamp,
+};
+use sprag_store::{Error, Versioned, snapshot::Snapshot};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{Guard, statement};
+use crate::{error::ReadFailure, shared::Shared, state, tracking};
+
+/// Each snapshot can occupy a connection and a blocking thread, also after its query has been cancelled.
+pub(super) const MAX_SNAPSHOTS: usize = 64;
+
+pub(crate) struct ReadSnapshot(Arc<Mutex<ReadTransaction>>);
+
+struct ReadTransaction {
+    shared: Arc<Shared>,
+    /// `None` only while it is dropped.
+    connection: Option<Connection>,
+    /// `None`: nothing has been written for the endpoint.
+    endpoint: Option<i64>,
+    now: Timestamp,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl ReadSnapshot {
+    pub(crate) async fn open(
+        shared: &Arc<Shared>,
+        endpoint: &EndpointName,
+        deadline: Instant,
+    ) -> Result<Option<Box<dyn Snapshot>>, Error> {
+        let permit = Arc::clone(&shared.transactions.snapshots).acquire_owned();
+        let Ok(Ok(permit)) = tokio::time::timeout_at(deadline.into(), permit).await else { return Ok(None) };
+        Ok(Some(Box::new(Self(Arc::new(Mutex::new(ReadTransaction::begin(shared, endpoint, permit)?))))))
+    }
+}
+
+impl ReadTransaction {
+    fn begin(shared: &Arc<Shared>, name: &EndpointName, permit: OwnedSemaphorePermit) -> Result<Self, ReadFailure> {
+        let connection = shared.take_reader()?;
+        connection.prepare_cached("BEGIN")?.execute([])?;
+        // This first read fixes the snapshot.
+        let endpoint = tracking::endpoint_id(&connection, name)?;
+        let (shared, now) = (Arc::clone(shared), shared.now());
+        Ok(Self { shared, connection: Some(connection), endpoint, now, _permit: permit })
+    }
+
+    fn read_state<T: Default>(
+        &self,
+        read: impl FnOnce(&Connection, i64, Timestamp) -> rusqlite::Result<T>,
+    ) -> Result<T, Error> {
+        let (Some(connection), Some(endpoint)) = (&self.connection, self.endpoint) else { return Ok(T::default()) };
+        Ok(read(connection, endpoint, self.now).map_err(ReadFailure::from)?)
+    }
+
+    fn execute(&mut self, statement: &Statement) -> Result<Option<Rows>, StatementError> {
+        let connection = self.connection.as_mut().expect("the transaction has not been dropped");
+        // The guard stays on the pooled connection, where it is inactive outside `during`.
+        let guard = Guard::default();
+        guard.watch(connection).map_err(|error| StatementError::Unavailable(error.to_string()))?;
+        guard.during(Instant::now() + statement.time, || statement::read(connection, statement)).transpose()
+    }
+}
+
+impl Drop for ReadTransaction {
+    fn drop(&mut self) {
+        let Some(connection) = self.connection.take() else { return };
+        // If this fails, closing the connection ends the transaction.
+        if connection.prepare_cached("COMMIT").and_then(|mut end| end.execute([])).is_ok() {
+            self.shared.return_reader(connection);
+        }
+    }
+}
+
+#[async_trait]
+impl Snapshot for ReadSnapshot {
+    async fn state_get(&self, key: &str) -> Result<Option<Versioned>, Error> {
+        self.0.lock().read_state(|connection, endpoint, now| state::get(connection, endpoint, key, now))
+    }
+
+    async fn state_scan(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: u32,
+    ) -> Result<Vec<(String, Versioned)>, Error> {
+        let transaction = self.0.lock();
+        transaction.read_state(|connection, endpoint, now| state::scan(connection, endpoint, prefix, after, limit, now))
+    }
+
+    async fn statement(&self, statement: Statement) -> Result<Option<Rows>, StatementError> {
+        let transaction = Arc::clone(&self.0);
+        let task = tokio::task::spawn_blocking(move || transaction.lock().execute(&statement));
+        task.await.map_err(|error| StatementError::Unavailable(format!("the statement was aborted: {error}")))?
+    }
+}
