@@ -30,6 +30,8 @@ pub(crate) enum Stop {
     Memory(String),
     #[error("{0}")]
     Capability(String),
+    #[error("{0}")]
+    ReadOnly(String),
 }
 
 /// How the call came back.
@@ -124,6 +126,7 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
             Stop::Timeout => timeout(denied, limit),
             Stop::Output(text) => End::failed(kind::OUTPUT_LIMIT, text.clone()),
             Stop::Memory(text) => End::failed(kind::MEMORY_LIMIT, text.clone()),
+            Stop::ReadOnly(text) => End::failed(crate::query::READ_ONLY, text.clone()),
             Stop::Capability(text) => End::failed(kind::HOST_CAPABILITY, text.clone()),
         };
     }

@@ -87,6 +87,8 @@ pub(crate) struct Inner {
     snapshot_engines: Mutex<BTreeMap<usize, Engine>>,
     /// A turn for each run.
     pub(crate) turns: Arc<Semaphore>,
+    /// Limits queries to a quarter of the turns.
+    pub(crate) query_turns: Semaphore,
     /// A place for each instance that is kept.
     pub(crate) kept: Arc<Semaphore>,
     /// Threads of runs that were abandoned while blocked in file I/O.
@@ -108,6 +110,7 @@ impl Runtime {
         let (stop, stopped) = mpsc::channel();
         let inner = Arc::new(Inner {
             turns: Arc::new(Semaphore::new(config.max_instances.max(1) as usize)),
+            query_turns: Semaphore::new((config.max_instances / 4).max(1) as usize),
             kept: Arc::new(Semaphore::new(config.max_kept as usize)),
             engines: Mutex::new(BTreeMap::from([(stack, engine)])),
             snapshot_engines: Mutex::default(),

@@ -2,6 +2,7 @@
 
 mod compile;
 mod file_access;
+pub mod query;
 mod reconfigure;
 mod restore;
 
@@ -87,6 +88,8 @@ pub struct Handler {
     /// Instances that are back in their initial state.
     restored: Kept,
     running: AtomicUsize,
+    /// Created by the first query.
+    query_handler: parking_lot::Mutex<Option<Arc<Self>>>,
 }
 
 /// A run that has not ended, whether it ends by itself or is dropped.
@@ -181,6 +184,7 @@ impl Runtime {
             kept: Kept::new(self.inner.kept.clone()),
             restored: Kept::for_restored(),
             running: AtomicUsize::new(0),
+            query_handler: Default::default(),
             shared,
         })
     }
@@ -315,6 +319,17 @@ impl Handler {
         }
         let input = Arc::new(input);
         let _running = Running::begin(&self.running);
+        if !input.is_query {
+            return self.run_in_turn(input).await;
+        }
+        let _query_turn = self.runtime.inner.query_turns.acquire().await;
+        match self.for_queries() {
+            Ok(handler) => handler.run_in_turn(input).await,
+            Err(error) => RunOutput::empty(End::transient(error.to_string()), Duration::ZERO, false),
+        }
+    }
+
+    async fn run_in_turn(&self, input: Arc<RunInput>) -> RunOutput {
         let _turn = self.runtime.inner.turns.acquire().await;
         if self.shared.config.folders.is_empty() {
             self.execute(input).await
@@ -531,6 +546,7 @@ pub(crate) fn nothing() -> RunInput {
         trace: None,
         source_entity: "".into(),
         speculative: false,
+        is_query: false,
         record_success: false,
         clock_skew: Default::default(),
         environment: None,

@@ -94,10 +94,14 @@ impl config::Host for RunState {
 
 impl outgoing::Host for RunState {
     fn publish(&mut self, message: OutgoingMessage) -> wasmtime::Result<Result<String, PublishError>> {
+        if message.entity != call::CALLER {
+            self.forbid_in_query("publish a message")?;
+        }
         Ok(self.hold_back(message, Route::Publish { at: None }))
     }
 
     fn schedule(&mut self, message: OutgoingMessage, at: u64) -> wasmtime::Result<Result<String, PublishError>> {
+        self.forbid_in_query("schedule a message")?;
         Ok(self.hold_back(message, Route::Publish { at: Some(Timestamp(i64::try_from(at).unwrap_or(i64::MAX))) }))
     }
 
@@ -107,6 +111,7 @@ impl outgoing::Host for RunState {
     }
 
     fn set_timer(&mut self, name: String, delay: u64, content: Content) -> wasmtime::Result<Result<(), PublishError>> {
+        self.forbid_in_query("set a timer")?;
         let delay = Duration::from_millis(delay);
         if delay > MAX_DURATION {
             return Ok(Err(PublishError::Invalid("a timer's delay must not exceed 3650 days".into())));
@@ -121,6 +126,7 @@ impl outgoing::Host for RunState {
     }
 
     fn cancel_timer(&mut self, name: String) -> wasmtime::Result<Result<(), PublishError>> {
+        self.forbid_in_query("cancel a timer")?;
         Ok(check_text("a timer name", &name, MAX_SHORT).and_then(|()| self.replace_timer(&name, None)))
     }
 }

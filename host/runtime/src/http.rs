@@ -74,6 +74,9 @@ pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<(
     let mut instance = linker.allow_shadowing(true).instance("wasi:http/outgoing-handler@0.2.12")?;
     instance.func_wrap("handle", |mut store, (request, options): Arguments| {
         store.data_mut().begin_external_call()?;
+        if !matches!(store.data_mut().http().table.get(&request)?.method, types::Method::Get | types::Method::Head) {
+            store.data().forbid_in_query("send an HTTP request other than GET or HEAD")?;
+        }
         match store.data_mut().http().handle(request, options) {
             Ok(response) => Ok((Ok(response),)),
             Err(error) => Ok((Err(error.downcast()?),)),

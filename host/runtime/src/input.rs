@@ -49,6 +49,8 @@ pub struct RunInput {
     pub source_entity: EntityName,
     /// Earlier messages of the session are uncommitted, so the run is aborted before its first external call.
     pub speculative: bool,
+    /// The run is a query: it shares no instance with messages, and fails at its first write. SQL is the caller's to restrict.
+    pub is_query: bool,
     /// Also record a run that succeeds.
     pub record_success: bool,
     /// Moves the handler's wall clock to the clock that decides when its scheduled messages are due.

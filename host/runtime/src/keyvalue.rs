@@ -62,6 +62,7 @@ impl Host for RunState {
         expected: Option<Vec<u8>>,
         value: Option<Vec<u8>>,
     ) -> Answer<bool> {
+        self.forbid_in_query("change state")?;
         if let Err(error) = check_key(&key) {
             return Ok(Err(error));
         }
@@ -179,6 +180,7 @@ impl RunState {
     }
 
     fn write(&mut self, key: String, value: Option<Vec<u8>>, ttl: Option<Duration>) -> Answer<()> {
+        self.forbid_in_query("change state")?;
         if let Err(error) = check_key(&key) {
             return Ok(Err(error));
         }

@@ -41,7 +41,7 @@ pub use self::{
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig},
     engine::{Error, Mode, Runtime},
     environment::Environment,
-    handler::{Compile, Handler, Info},
+    handler::{Compile, Handler, Info, query},
     http::HttpGrant,
     input::{Anywhere, Destinations, NoState, RunInput, RunOutput, RunSql, StateReader, Trace, Unavailable},
     registry::{Registry, Resolution},

@@ -13,7 +13,7 @@ use sprag_store::{Store, inbox::Inbox};
 use sprag_transport::Transport;
 use tokio::sync::watch;
 
-use crate::{intake::Intake, unreadable::Unreadable};
+use crate::{intake::Intake, query::QueryConfig, unreadable::Unreadable};
 
 /// A store or an inbox under the name that configuration has for the place. Two of one name are one: endpoints that have it in common share its rows.
 pub struct Named<T: ?Sized> {
@@ -85,6 +85,7 @@ pub struct EndpointConfig {
     pub formats: FormatConfig,
     /// Default 3 (P23).
     pub host_ended_limit: u32,
+    pub queries: Arc<QueryConfig>,
     /// Messages of completed events are kept, too (P38).
     pub keep_bodies: bool,
     /// Who is told of outcomes: an entity of its transport.

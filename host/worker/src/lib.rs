@@ -21,6 +21,7 @@ mod nimbus;
 mod observer;
 mod outgoing;
 pub mod progress;
+pub mod query;
 mod relay;
 mod renew;
 mod repair;

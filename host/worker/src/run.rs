@@ -149,6 +149,7 @@ impl Run {
                 speculative,
                 clock_skew: config.transport.clock_skew(),
                 environment: None,
+                is_query: false,
                 record_success: machine::keeps_completed(&endpoint.rules, arrival),
             },
         );

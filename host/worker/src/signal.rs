@@ -224,6 +224,10 @@ pub struct Counters {
     pub circuit_half_opened: AtomicU64,
     /// By probes that ended well, or by an operator.
     pub circuit_closed: AtomicU64,
+    pub queries_completed: AtomicU64,
+    pub queries_failed: AtomicU64,
+    /// Queries that found no free slot.
+    pub queries_rejected: AtomicU64,
     pub progress: crate::progress::Progress,
     /// The age of the endpoint's longest stall, or 0.
     pub stalled_seconds: AtomicU64,

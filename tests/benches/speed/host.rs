@@ -135,6 +135,7 @@ impl Host {
                     retry: None,
                     formats: Default::default(),
                     host_ended_limit: 3,
+                    queries: Default::default(),
                     keep_bodies: false,
                     destinations: Arc::new(Anywhere),
                     max_body: 1 << 20,

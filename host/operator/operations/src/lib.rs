@@ -14,6 +14,7 @@ mod letters;
 mod listings;
 mod live;
 mod purge;
+mod queries;
 mod race;
 mod rates;
 mod record;

@@ -45,7 +45,7 @@ pub(crate) struct Looking {
 /// A counter of the worker: its name, what it means, and where it is.
 type Counted = (&'static str, &'static str, fn(&Counters) -> &AtomicU64);
 
-const COUNTED: [Counted; 15] = [
+const COUNTED: [Counted; 18] = [
     ("messaging_client_consumed_messages", "Deliveries received from the transport", |it| &it.received),
     ("messaging_client_sent_messages", "Messages published to their destinations", |it| &it.sent),
     ("sprag_runs", "Handler runs, including uncommitted ones", |it| &it.runs),
@@ -54,6 +54,11 @@ const COUNTED: [Counted; 15] = [
     ("sprag_locks_lost", "Locks of sessions and messages that were lost while they were held", |it| &it.lock_lost),
     ("sprag_locks_renewed", "Locks of sessions and messages that were renewed", |it| &it.lock_renewed),
     ("sprag_leases_lost", "Commits rejected because the lease had a new holder", |it| &it.lease_lost),
+    ("sprag_queries_completed", "Queries that completed", |it| &it.queries_completed),
+    ("sprag_queries_failed", "Queries that failed or found their handler or store unavailable", |it| {
+        &it.queries_failed
+    }),
+    ("sprag_queries_rejected", "Queries that found no free slot", |it| &it.queries_rejected),
     ("sprag_store_errors", "Failed store or transport reads and commits", |it| &it.store_errors),
     ("sprag_inbox_bypasses", "Deliveries whose id the inbox could not use", |it| &it.bypasses),
     ("sprag_inbox_purged_rows", "Expired rows of the inbox that were deleted", |it| &it.purged),

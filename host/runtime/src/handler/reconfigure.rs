@@ -20,13 +20,17 @@ impl Handler {
 
     /// Returns the same code with read-only folders. It shares no instance with `self`.
     pub fn sandboxed(&self) -> Result<Arc<Self>, LoadError> {
+        self.with_config(self.sandboxed_config())
+    }
+
+    pub(super) fn sandboxed_config(&self) -> HandlerConfig {
         let mut config = self.config().clone();
         config.folders.iter_mut().for_each(|folder| folder.write = false);
         config.limits.recording = 0;
-        self.with_config(config)
+        config
     }
 
-    fn with_config(&self, config: HandlerConfig) -> Result<Arc<Self>, LoadError> {
+    pub(super) fn with_config(&self, config: HandlerConfig) -> Result<Arc<Self>, LoadError> {
         let redactor = Redactor::for_handler(&config);
         let http = self.shared.http.as_ref().map(|_| Outbound::of(&config)).transpose()?;
         Ok(Arc::new_cyclic(|this| Self {
@@ -40,6 +44,7 @@ impl Handler {
             image: self.image.clone(),
             restored: Kept::for_restored(),
             running: AtomicUsize::new(0),
+            query_handler: Default::default(),
             ..*self
         }))
     }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 use sprag_core::{
     format::{Format, FormatConfig, PublishFormat},
-    ids::{EndpointName, EntityName, HandlerName},
+    ids::{EndpointName, EntityName, EventType, HandlerName},
     retry::RetryPolicy,
 };
 
@@ -53,6 +53,13 @@ pub(crate) struct Endpoint {
     /// Queues, topics and exchanges that handlers may publish to. Default: all.
     #[schemars(transform = name, example = ["invoices"])]
     pub publish: Option<Vec<EntityName>>,
+    /// Message types that clients may run as read-only queries (docs/api.md). Default: none.
+    #[serde(default)]
+    #[schemars(with = "Option<Vec<String>>", transform = name, example = ["InvoiceStatus"])]
+    pub queries: Vec<EventType>,
+    /// Maximum concurrent queries on each host. Others wait up to 2 s and are then rejected.
+    #[schemars(range(min = 1, max = 64), extend("default" = 16))]
+    pub query_concurrency: u32,
     /// Queue or topic on the same broker that receives each outcome in the NimBus Resolver format. Default: `Resolver`
     /// with the NimBus topology, otherwise none.
     #[schemars(transform = name, example = &"Resolver")]
@@ -170,6 +177,7 @@ impl EndpointSection {
         if config.endpoints.iter().any(|other| other.name == endpoint.name) {
             node.get("name").report(DUPLICATE, format!("there are two endpoints named {:?}", endpoint.name));
         }
+        endpoint.check_queries(node, config);
         if let Some((entity, source)) = self.source.resolve(&node.get("source"), root, &endpoint.name, config) {
             endpoint.source = entity;
             match source {
@@ -221,6 +229,21 @@ impl Endpoint {
 
     fn transport(&self) -> Option<&str> {
         self.remote.as_ref().map(|remote| remote.transport.as_str())
+    }
+
+    fn check_queries(&self, node: &Node<'_>, config: &Config) {
+        for (index, (item, name)) in node.get("queries").items().iter().zip(&self.queries).enumerate() {
+            if name.as_str() == "*" {
+                item.report(BAD_VALUE, "`queries` has no wildcard; list each type".to_owned());
+            } else if self.queries[..index].contains(name) {
+                item.report(DUPLICATE, format!("`queries` lists {:?} twice", name.as_str()));
+            }
+        }
+        let store = config.stores.get(self.store.name());
+        if !self.queries.is_empty() && store.is_some_and(|store| store.kind == StoreKind::SqlServer) {
+            let cause = "SQL Server has no read-only transactions";
+            node.reject("queries", format!("`queries` needs an embedded, PostgreSQL or in-memory store; {cause}"));
+        }
     }
 
     fn check_entities(&self, node: &Node<'_>, root: &Node<'_>, config: &Config) {

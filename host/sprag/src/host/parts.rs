@@ -165,6 +165,10 @@ impl Parts {
             retry: endpoint.retry.clone(),
             formats: endpoint.formats.clone(),
             host_ended_limit: endpoint.host_ended_limit,
+            queries: Arc::new(sprag_worker::query::QueryConfig::new(
+                endpoint.queries.clone(),
+                endpoint.query_concurrency as usize,
+            )),
             keep_bodies: endpoint.keep_bodies,
             resolver: resolver(endpoint),
             nimbus: NimbusConfig {

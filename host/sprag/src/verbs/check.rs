@@ -6,7 +6,7 @@ use serde::Serialize;
 use sprag_api::view::Listing;
 use sprag_core::ids::HandlerName;
 use sprag_runtime::{
-    Registry,
+    Registry, Resolution,
     watch::{self, HandlerEvent, Roster, WatchConfig},
 };
 
@@ -140,6 +140,14 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
                 "endpoint {:?} cannot process messages: {why} (handlers are in {folder})",
                 endpoint.name.as_str()
             )));
+        }
+        for name in &endpoint.queries {
+            if matches!(registry.resolve_first(&endpoint.name, std::slice::from_ref(name)), Resolution::Unclaimed) {
+                let (endpoint, name) = (endpoint.name.as_str(), name.as_str());
+                found.push(error(format!(
+                    "endpoint {endpoint:?} lists {name:?} in `queries`, but no handler claims it"
+                )));
+            }
         }
     }
     Ok(found)

@@ -288,12 +288,12 @@ impl Shared {
         Snapshot { shared: self, connection: None }
     }
 
-    fn take_reader(&self) -> Result<Connection, ReadFailure> {
+    pub(crate) fn take_reader(&self) -> Result<Connection, ReadFailure> {
         let pooled = self.readers.lock().pop();
         pooled.map_or_else(|| self.open_reader(), Ok)
     }
 
-    fn return_reader(&self, connection: Connection) {
+    pub(crate) fn return_reader(&self, connection: Connection) {
         let mut readers = self.readers.lock();
         if readers.len() < self.options.readers.max(1) {
             readers.push(connection);

@@ -1,6 +1,6 @@
 //! [`sprag_store::Store`] on the engine.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use sprag_store::{
     lease::Leases,
     query::{self, Listing, Page},
     race::ActionSnapshot,
+    snapshot::Snapshot,
 };
 
 use crate::{
@@ -170,6 +171,10 @@ impl Records for Engine {
             .shared
             .write(64 * ids.len(), move |tx| ids.iter().try_for_each(|id| tracking::decision_done(tx, &endpoint, id)));
         Ok(done.await?)
+    }
+
+    async fn snapshot(&self, endpoint: &EndpointName, deadline: Instant) -> Result<Option<Box<dyn Snapshot>>, Error> {
+        crate::sql::ReadSnapshot::open(&self.shared, endpoint, deadline).await
     }
 
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {

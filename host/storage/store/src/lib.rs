@@ -16,6 +16,7 @@ pub mod migrations;
 pub mod query;
 pub mod race;
 pub mod rules;
+pub mod snapshot;
 pub mod sql;
 
 use std::time::Duration;
@@ -240,6 +241,15 @@ pub trait Records: Send + Sync + 'static {
         after: Option<&str>,
         limit: u32,
     ) -> Result<Vec<(String, Versioned)>, Error>;
+
+    /// Opens a read-only view for a query. `None`: too many others stayed open until `deadline`.
+    async fn snapshot(
+        &self,
+        _endpoint: &EndpointName,
+        _deadline: std::time::Instant,
+    ) -> Result<Option<Box<dyn snapshot::Snapshot>>, Error> {
+        Err(snapshot::unsupported())
+    }
 
     /// Leases, where the store has them: without, an endpoint cannot have the mode `lease`.
     fn leases(&self) -> Option<&dyn lease::Leases> {

@@ -5,9 +5,10 @@
 
 mod leases;
 mod listing;
+mod snapshot;
 mod tables;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -26,6 +27,7 @@ use crate::{
     lease::{Leased, Leases},
     query,
     race::ActionSnapshot,
+    snapshot::Snapshot,
 };
 use tables::Tables;
 
@@ -95,6 +97,10 @@ impl Records for MemoryStore {
 
     async fn decisions_done(&self, endpoint: &EndpointName, message_ids: &[MessageId]) -> Result<(), Error> {
         self.call(|tables, _| message_ids.iter().for_each(|id| tables.decision_done(endpoint, id)))
+    }
+
+    async fn snapshot(&self, endpoint: &EndpointName, _: Instant) -> Result<Option<Box<dyn Snapshot>>, Error> {
+        self.call(|tables, now| Some(Box::new(snapshot::StateCopy::new(tables, endpoint, now)) as _))
     }
 
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {

@@ -257,6 +257,7 @@ impl World {
             retry: setup.retry.clone(),
             formats: Default::default(),
             host_ended_limit: 3,
+            queries: Default::default(),
             keep_bodies: false,
             resolver: setup.resolver.map(Into::into),
             nimbus: Default::default(),

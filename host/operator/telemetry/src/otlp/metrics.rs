@@ -22,7 +22,7 @@ use super::{
 };
 
 /// Prometheus' name, OpenTelemetry's, and its unit (UCUM). `tests/tests/otlp.rs` holds `docs/telemetry.md` to it.
-const NAMES: [(&str, &str, &str); 61] = [
+const NAMES: [(&str, &str, &str); 64] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),
@@ -33,6 +33,9 @@ const NAMES: [(&str, &str, &str); 61] = [
     ("sprag_runs_total", "sprag.runs", "{run}"),
     ("sprag_runs_undecided_total", "sprag.runs.undecided", "{run}"),
     ("sprag_state_conflicts_total", "sprag.state.conflicts", "{run}"),
+    ("sprag_queries_completed_total", "sprag.queries.completed", "{query}"),
+    ("sprag_queries_failed_total", "sprag.queries.failed", "{query}"),
+    ("sprag_queries_rejected_total", "sprag.queries.rejected", "{query}"),
     ("sprag_duplicates_total", "sprag.duplicates", "{delivery}"),
     ("sprag_inbox_bypasses_total", "sprag.inbox.bypasses", "{delivery}"),
     ("sprag_inbox_rows", "sprag.inbox.rows", "{row}"),

@@ -8,6 +8,7 @@
 //! down. If SQLite itself fails in the group, the statements are lost with it and the run is repeated (P4).
 
 mod guard;
+mod snapshot;
 mod statement;
 
 use std::{
@@ -32,6 +33,7 @@ use sprag_store::Sql;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 pub(crate) use guard::{Guard, why_not};
+pub(crate) use snapshot::ReadSnapshot;
 
 use crate::{
     Engine,
@@ -49,11 +51,13 @@ pub(crate) struct Transactions {
     next: AtomicU64,
     open: Mutex<HashMap<TransactionId, Slot>>,
     room: Arc<Semaphore>,
+    snapshots: Arc<Semaphore>,
 }
 
 impl Default for Transactions {
     fn default() -> Self {
-        Self { next: AtomicU64::new(1), open: Mutex::default(), room: Arc::new(Semaphore::new(1)) }
+        let snapshots = Arc::new(Semaphore::new(snapshot::MAX_SNAPSHOTS));
+        Self { next: AtomicU64::new(1), open: Mutex::default(), room: Arc::new(Semaphore::new(1)), snapshots }
     }
 }
 

@@ -35,6 +35,7 @@ pub use engine::PostgresEngine;
 pub use options::{OpenError, Options, Url};
 pub use pooler::check_pooler;
 pub use schema::{VERSION as SCHEMA_VERSION, schema_sql};
+pub(crate) use sql::Snapshots;
 
 /// Opens and administers stores on this kind of server.
 pub enum PostgresStore {}
@@ -76,11 +77,12 @@ impl PostgresStore {
         if will_write {
             connections.watch_for_abandoned_transactions();
         }
+        let snapshots = Snapshots::new(connections.clone(), &options);
         let (timeout, idle_limit) = (options.statement_timeout, options.idle_limit);
         let role = options
             .sql_role
             .map(|role| Arc::new(sql::Role { connections: connections.clone(), role, timeout, idle_limit }) as _);
-        Ok(SqlStore::new(Pool::Postgres(connections), options.pool_size, role))
+        Ok(SqlStore::new(Pool::Postgres(connections), options.pool_size, role).with_snapshots(snapshots))
     }
 
     /// What is missing of the tables, for an administrator. Nothing is made.

@@ -11,7 +11,11 @@ mod listings;
 mod outbox;
 pub(crate) mod transactions;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -30,6 +34,7 @@ use sprag_store::{
     query::{self, Listing, Page},
     race::ActionSnapshot,
     rules::{self, Standing},
+    snapshot::{self, Snapshot},
 };
 
 use crate::{
@@ -39,6 +44,7 @@ use crate::{
         row::{Parameter, bytes, scalar, state_key, state_value},
         write::{Line, Prepared, digest_key, event_key, message_key, millis, session_key},
     },
+    postgres::Snapshots,
     together::Together,
 };
 use calls::{Call, CloseClaim, ForgetDecisions, GetState, TakeFence};
@@ -56,6 +62,8 @@ pub struct SqlStore {
     state_reads: Together<GetState>,
     decision_deletes: Together<ForgetDecisions>,
     transactions: Option<Arc<Transactions>>,
+    /// SQL Server has no read-only transactions.
+    snapshots: Option<Arc<Snapshots>>,
 }
 
 impl fmt::Debug for SqlStore {
@@ -79,7 +87,12 @@ impl SqlStore {
             state_reads: Together::new(in_flight),
             decision_deletes: Together::new(in_flight),
             transactions: role.map(|role| Arc::new(Transactions::new(role, pool_size))),
+            snapshots: None,
         }
+    }
+
+    pub(crate) fn with_snapshots(self, snapshots: Snapshots) -> Self {
+        Self { snapshots: Some(Arc::new(snapshots)), ..self }
     }
 
     /// Commits a group of writes, or one write with its handler's open transaction.
@@ -175,6 +188,10 @@ impl Records for SqlStore {
     async fn decisions_done(&self, endpoint: &EndpointName, message_ids: &[MessageId]) -> Result<(), Error> {
         let keys = message_ids.iter().map(|id| message_key(endpoint, id)).collect();
         ForgetDecisions(keys).submit(&self.decision_deletes, &self.pool).await
+    }
+
+    async fn snapshot(&self, endpoint: &EndpointName, deadline: Instant) -> Result<Option<Box<dyn Snapshot>>, Error> {
+        self.snapshots.as_ref().ok_or_else(snapshot::unsupported)?.open(endpoint, deadline).await
     }
 
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {

@@ -42,7 +42,7 @@ pub(super) struct Endpoint {
     pub(super) leases: BTreeMap<MessageId, Lease>,
     finals: BTreeMap<MessageId, Timestamp>,
     decisions: BTreeMap<MessageId, (Decision, Timestamp)>,
-    state: BTreeMap<String, Versioned>,
+    pub(super) state: BTreeMap<String, Versioned>,
     /// Token, time and open claims.
     fences: BTreeMap<SessionId, (i64, Timestamp, u32)>,
     pub(super) events: BTreeMap<EventId, Event>,

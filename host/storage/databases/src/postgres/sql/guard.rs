@@ -47,6 +47,11 @@ pub(crate) fn check(text: &str) -> Result<(), String> {
     }
 }
 
+/// Whether the statement calls `pg_notify`.
+pub(super) fn notifies(text: &str) -> bool {
+    names(text).is_ok_and(|names| names.iter().any(|name| name.text == "pg_notify"))
+}
+
 struct Name {
     text: String,
     is_quoted: bool,

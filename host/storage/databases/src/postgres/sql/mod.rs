@@ -5,6 +5,7 @@
 
 mod guard;
 mod role;
+mod snapshot;
 mod values;
 
 use std::{error::Error as _, sync::Arc, time::Duration};
@@ -30,6 +31,7 @@ use values::Parameter;
 
 pub(crate) use role::check as check_role;
 pub(crate) use role::quoted;
+pub(crate) use snapshot::Snapshots;
 
 pub(super) struct Role {
     pub(super) connections: Connections,
@@ -54,8 +56,7 @@ impl HandlerRole for Role {
     async fn begin(self: Arc<Self>, run_time: Duration) -> Result<Box<dyn OpenTransaction>, StatementError> {
         let lease = self.connections.lend().await.map_err(|error| StatementError::Unavailable(error.to_string()))?;
         let idle = end_of_idle(self.idle_limit, self.timeout, run_time);
-        let (path, role) = (super::search_path::append("current_user", true), role::quoted(&self.role));
-        let begin = format!("BEGIN; {DEFAULT_PLANNER}; SET LOCAL {idle}; {path}; SET LOCAL ROLE {role}");
+        let begin = format!("BEGIN; SET LOCAL {idle}; {}", switch_role(&self.role));
         lease.connection().batch(&begin).await.map_err(unavailable)?;
         Ok(Box::new(Open(lease, self)))
     }
@@ -64,14 +65,10 @@ impl HandlerRole for Role {
 #[async_trait]
 impl OpenTransaction for Open {
     async fn statement(&mut self, statement: &Statement) -> Result<Rows, StatementError> {
-        let (connection, role) = (self.0.connection(), &self.1.role);
-        let time = statement.time.as_millis().max(2);
-        let margin = time.div_ceil(10);
-        // The lock timeout comes first, so that waiting for a lock is retried as a conflict and does not fail the run.
-        match behind_savepoint(connection, statement, role, time, time - margin).await {
-            // It bounds each wait, but not their sum. A short attempt that does not wait shows whether locks took the time.
-            Err(StatementError::Failed { code, .. }) if code == SqlState::QUERY_CANCELED.code() => {
-                behind_savepoint(connection, statement, role, margin + 1, 1).await
+        match execute(self.0.connection(), statement, &self.1.role).await {
+            // The transaction is not read-only, so the server is: it has probably become a standby.
+            Err(StatementError::Failed { code, text, .. }) if code == SqlState::READ_ONLY_SQL_TRANSACTION.code() => {
+                Err(StatementError::Unavailable(format!("{} (SQLSTATE {code})", clip(&text))))
             }
             result => result,
         }
@@ -100,6 +97,25 @@ impl OpenTransaction for Open {
 
     fn commit_error(&self) -> fn(Fault) -> Error {
         commit_error
+    }
+}
+
+/// The statements that make a transaction act as the handlers' role.
+fn switch_role(role: &str) -> String {
+    let path = super::search_path::append("current_user", true);
+    format!("{DEFAULT_PLANNER}; {path}; SET LOCAL ROLE {}", role::quoted(role))
+}
+
+async fn execute(connection: Connection<'_>, statement: &Statement, role: &str) -> Result<Rows, StatementError> {
+    let time = statement.time.as_millis().max(2);
+    let margin = time.div_ceil(10);
+    // The lock timeout comes first, so that waiting for a lock is retried as a conflict and does not fail the run.
+    match behind_savepoint(connection, statement, role, time, time - margin).await {
+        // It bounds each wait, but not their sum. A short attempt that does not wait shows whether locks took the time.
+        Err(StatementError::Failed { code, .. }) if code == SqlState::QUERY_CANCELED.code() => {
+            behind_savepoint(connection, statement, role, margin + 1, 1).await
+        }
+        result => result,
     }
 }
 
@@ -194,9 +210,9 @@ fn failed(error: tokio_postgres::Error) -> StatementError {
     if is_conflict(told.code()) {
         return StatementError::Conflict;
     }
-    // The server is probably stopping, full, broken or read-only. The worker finds out if the message is the cause.
+    // The server is probably stopping, full or broken. The worker finds out if the message is the cause.
     // Extensions report bad input as XX000, and 53400 is a limit on one statement, so handlers can catch those.
-    let is_general = ["08", "25006", "53", "57P", "58", "F0", "XX"].iter().any(|start| state.starts_with(start));
+    let is_general = ["08", "53", "57P", "58", "F0", "XX"].iter().any(|start| state.starts_with(start));
     if is_general && !["XX000", "53400"].contains(&state) || told.parsed_severity() != Some(Severity::Error) {
         return StatementError::Unavailable(describe(told));
     }
