@@ -7,6 +7,7 @@
 
 pub mod action;
 pub mod backoff;
+pub mod call;
 pub mod circuit;
 pub mod effect;
 pub mod excerpt;

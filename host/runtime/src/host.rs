@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sprag_core::{
+    call,
     identity::{MAX_MESSAGE_ID, outgoing_id, utf16_len},
     ids::{EntityName, MessageId, SessionId},
     limits::Violation,
@@ -157,7 +158,8 @@ impl RunState {
         self.work.ordinal = ordinal.saturating_add(1);
         let bytes = self.within_limits(&message)?;
         let entity = EntityName::from(message.entity);
-        let hops = self.may_send(&entity, route)?;
+        let is_for_caller = entity.as_str() == call::CALLER;
+        let hops = if is_for_caller { self.may_reply_to_caller(route)? } else { self.may_send(&entity, route)? };
         let mut properties = Properties::new();
         for types::PropertyResult { name, value } in message.properties {
             let value = from_guest(value).map_err(PublishError::Invalid)?;
@@ -253,6 +255,22 @@ impl RunState {
         };
         self.faults.output.get_or_insert_with(|| over.clone());
         Err(PublishError::TooMuch(over))
+    }
+
+    /// Like [`Self::may_send`]. The caller needs no permission, and its reply reaches no further handler.
+    fn may_reply_to_caller(&mut self, route: Route<'_>) -> Result<i64, PublishError> {
+        let text = if !call::expects_reply(&self.input.message) {
+            "cannot publish to $caller: the handled message is not a call or a query"
+        } else if matches!(route, Route::Publish { at: Some(_) }) {
+            "cannot schedule a reply to $caller: the caller receives it when this run commits"
+        } else if self.work.outgoing.iter().any(|earlier| earlier.entity.as_str() == call::CALLER) {
+            "cannot reply to $caller twice: a call or a query has one reply"
+        } else {
+            return Ok(0);
+        };
+        // The run fails even if the handler ignores the error.
+        self.faults.refused.get_or_insert_with(|| text.to_owned());
+        Err(PublishError::NotAllowed(text.to_owned()))
     }
 
     /// How many handlers the message will have come through, if it may go there at all.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use sprag_core::{
+    call,
     ids::{EntityName, SessionId},
     message::{IdKind, Message, property},
 };
@@ -11,6 +12,9 @@ use crate::input::RunInput;
 
 /// The queue or topic that the request's reply-to names.
 pub(crate) fn destination(input: &RunInput) -> Result<EntityName, String> {
+    if call::expects_reply(&input.message) {
+        return Ok(call::CALLER.into());
+    }
     let path = entity_path(input.message.reply_to.as_deref().unwrap_or_default());
     if path.is_empty() {
         return Err("cannot reply: the message has no reply-to address".into());

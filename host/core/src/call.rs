@@ -1,0 +1,71 @@
+//! Calls: messages whose sender waits for the handler's reply.
+//!
+//! The handler replies to the address [`CALLER`]. The reply leaves the run as an outgoing message, but is never sent:
+//! the worker stores it in the endpoint's state, in the same commit as the run's other effects.
+
+use bytes::Bytes;
+
+use crate::{
+    message::{Body, Message},
+    outcome::{Failure, Outcome},
+    run::{End, UnitOfWork},
+};
+
+/// The reply-to address of a call or a query.
+pub const CALLER: &str = "$caller";
+
+/// Failure kinds of messages that ended without a failure of their own.
+pub mod kind {
+    /// The handler discarded the message.
+    pub const DISCARDED: &str = "discarded";
+    /// An operator skipped the message.
+    pub const SKIPPED: &str = "skipped";
+}
+
+/// Whether the handler of this message may reply to [`CALLER`].
+pub fn expects_reply(message: &Message) -> bool {
+    message.reply_to.as_deref() == Some(CALLER)
+}
+
+/// The content that a handler passed to `reply`, without an envelope.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reply {
+    pub event_type: Option<String>,
+    pub content_type: Option<String>,
+    pub body: Bytes,
+}
+
+impl Reply {
+    /// Removes the reply to [`CALLER`] from a run's outgoing messages.
+    pub fn take(unit: &mut UnitOfWork) -> Option<Self> {
+        let index = unit.outgoing.iter().position(|outgoing| outgoing.entity.as_str() == CALLER)?;
+        let Message { subject, content_type, body, .. } = unit.outgoing.remove(index).message;
+        Some(Self {
+            event_type: subject.as_deref().map(str::to_owned),
+            content_type: content_type.as_deref().map(str::to_owned),
+            // Handlers can only send bytes.
+            body: if let Body::Data(bytes) = body { bytes } else { Bytes::new() },
+        })
+    }
+}
+
+/// How a call or a query ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Answer {
+    Completed(Option<Reply>),
+    Failed { failure: Failure, outcome: Outcome },
+}
+
+impl Answer {
+    /// The answer of a single run that is never retried. `None` for a handoff or a transient result.
+    pub fn of_run(end: End, reply: Option<Reply>) -> Option<Self> {
+        let (failure, outcome) = match end {
+            End::Done => return Some(Self::Completed(reply)),
+            End::Discard { reason } => (Failure::new(kind::DISCARDED, reason), Outcome::Skipped),
+            End::Failed { failure, .. } => (failure, Outcome::Failed),
+            End::DeadLetter { reason, text } => (Failure::new(reason, text), Outcome::DeadLettered),
+            End::Handoff { .. } | End::Transient { .. } => return None,
+        };
+        Some(Self::Failed { failure, outcome })
+    }
+}

@@ -1,0 +1,129 @@
+//! Calls: durable messages whose sender waits for the handler's reply.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+pub use sprag_core::call::{Answer, CALLER, Reply};
+use sprag_core::{
+    ids::{EndpointName, EntityName, MessageId},
+    message::{Message, Trace},
+};
+
+use crate::Result;
+
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+pub const MAX_TIMEOUT: Duration = Duration::from_secs(300);
+/// Response header with the call's id, percent-encoded.
+pub const MESSAGE_ID_HEADER: &str = "sprag-message-id";
+/// Response header with the reply's type, percent-encoded.
+pub const REPLY_TYPE_HEADER: &str = "sprag-reply-type";
+
+/// The parameters of a call. The request's body is the message's body.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, clap::Args)]
+#[serde(deny_unknown_fields)]
+pub struct CallRequest {
+    /// Message type
+    #[serde(rename = "type")]
+    #[arg(long = "type", value_name = "TYPE")]
+    pub event_type: String,
+    /// Session id
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "ID")]
+    pub session: Option<String>,
+    /// Message id. Repeating it returns the stored answer without another run. Default: a new id
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long)]
+    pub id: Option<String>,
+    /// How long to wait for the answer, at most 5m. Default: 30s
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "DURATION")]
+    pub timeout: Option<String>,
+    /// The endpoint whose answer counts, if several receive the message
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "NAME")]
+    pub endpoint: Option<EndpointName>,
+    /// Correlation id
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "ID")]
+    pub correlation_id: Option<String>,
+    /// Message headers, as a JSON object
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
+    pub headers: Option<String>,
+}
+
+/// Selects an earlier call to wait for.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AnswerRequest {
+    /// The call's message id
+    pub id: MessageId,
+    /// The endpoint whose answer counts, if several receive the message
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<EndpointName>,
+    /// How long to wait for the answer, at most 5m. Default: 30s
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<String>,
+}
+
+/// Why a call has no answer yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum CallStatus {
+    /// The message is queued or running.
+    Pending,
+    /// An earlier message blocks the session.
+    Parked,
+    /// A run failed, and another is scheduled.
+    Retrying,
+    /// The handler handed the work off.
+    HandedOff,
+}
+
+/// A call that is stored but has no answer yet.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CallAccepted {
+    pub status: CallStatus,
+    pub message_id: MessageId,
+    /// The path and query of a GET request that waits for the answer.
+    pub location: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CallState {
+    Waiting(CallStatus),
+    Answered(Answer),
+}
+
+/// One caller's view of a call. Dropping it has no effect on the message.
+#[async_trait]
+pub trait OpenCall: Send + Sync {
+    fn message_id(&self) -> &MessageId;
+    fn endpoint(&self) -> &EndpointName;
+    /// Reads the committed state. An id that belongs to another message is a conflict.
+    async fn state(&self) -> Result<CallState>;
+    /// Returns when the state may have changed since the call was opened, or since this last returned.
+    async fn changed(&mut self);
+}
+
+#[async_trait]
+pub trait Calls: Send + Sync + 'static {
+    /// Sends the message as a call, unless a call with its id is already recorded.
+    async fn call(
+        &self,
+        entity: &EntityName,
+        endpoint: Option<&EndpointName>,
+        message: Message,
+        trace: Option<&Trace>,
+    ) -> Result<Box<dyn OpenCall>>;
+
+    /// Opens an earlier call without sending anything.
+    async fn open_call(
+        &self,
+        entity: &EntityName,
+        endpoint: Option<&EndpointName>,
+        id: MessageId,
+    ) -> Result<Box<dyn OpenCall>>;
+}
