@@ -3,6 +3,7 @@
 //! Start at [`Operations`]. Its results are also the JSON of the API and of `--json`, so their fields stay compatible.
 //! An action on an event is only accepted here; the worker applies it under the session's lock.
 
+pub mod call;
 pub mod entities;
 pub mod exchange;
 pub mod mask;

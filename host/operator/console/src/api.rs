@@ -4,6 +4,7 @@ use axum::{
     Extension, Router,
     extract::{Request, State},
     handler::Handler,
+    http::Method,
     middleware::{self, Next},
     response::IntoResponse,
     routing::{self, MethodRouter},
@@ -115,6 +116,31 @@ impl Api {
         let content = json!({ media_type: { "schema": { "type": "string", "format": "binary" } } });
         api.paths[&path]["post"]["requestBody"] = json!({ "required": true, "content": content });
         api
+    }
+
+    /// A route that responds with a handler's answer. The body of a POST request is the body of the message.
+    /// `accepted` is the body of a 202 response, if the route has one.
+    pub(crate) fn answer<Q: JsonSchema, H, T>(
+        mut self,
+        method: Method,
+        place: Place,
+        accepted: Option<fn(&mut SchemaGenerator) -> schemars::Schema>,
+        handler: H,
+    ) -> Self
+    where
+        H: Handler<T, Arc<Shared>>,
+        T: 'static,
+    {
+        let responses = crate::answer::describe_responses(&mut self.schemas, accepted);
+        if method == Method::GET {
+            self.describe::<Q, Nothing>("get", &place, responses);
+            return self.add(place, routing::get(handler));
+        }
+        self.describe::<Q, Nothing>("post", &place, responses);
+        let content = json!({ "*/*": { "schema": {} }, "application/json": { "schema": {} } });
+        self.paths[&format!("/api{}", place.path)]["post"]["requestBody"] =
+            json!({ "description": "The message's body", "required": false, "content": content });
+        self.add(place, routing::post(handler))
     }
 
     pub(crate) fn delete<A: JsonSchema, H, T>(mut self, place: Place, handler: H) -> Self

@@ -6,6 +6,7 @@
 //! *Invariant:* this crate acts through `Operations` only; it knows no store, no transport and no loop.
 
 mod access;
+pub mod answer;
 mod api;
 mod body;
 pub mod duration;
