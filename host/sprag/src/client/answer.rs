@@ -1,0 +1,85 @@
+//! Requests whose response is a handler's answer: calls and queries.
+
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use serde::Serialize;
+use serde_json::Value;
+use sprag_api::call::{Answer, CallAccepted, CallState, REPLY_TYPE_HEADER, Reply};
+use sprag_console::answer::FailureProblem;
+use sprag_core::outcome::Failure as HandlerFailure;
+use ureq::http::{Response, StatusCode};
+
+use super::{Client, LARGEST, TIMEOUT};
+use crate::failure::{Exit, Failure};
+
+/// A larger body waits for `100 Continue`. Otherwise a host that rejects it closes the connection, and its error is lost.
+const SMALL_BODY: usize = 64 << 10;
+
+/// The body of a call or a query.
+pub(crate) struct Payload {
+    pub bytes: Vec<u8>,
+    pub content_type: Option<String>,
+}
+
+impl Client {
+    /// Posts the payload, or sends a GET request if there is none. `wait` is how long the host may hold the request.
+    pub(crate) fn request_answer(
+        &self,
+        path: &str,
+        parameters: &impl Serialize,
+        payload: Option<&Payload>,
+        wait: Option<Duration>,
+    ) -> Result<CallState, Failure> {
+        let parameters = serde_json::to_value(parameters).map_err(|error| Failure::failed(error.to_string()))?;
+        let pairs = parameters.as_object().into_iter().flatten().map(|(name, value)| match value {
+            Value::String(text) => (name.as_str(), text.clone()),
+            other => (name.as_str(), other.to_string()),
+        });
+        let url = self.url(path, &pairs.collect::<Vec<_>>());
+        let (token, timeout) = (format!("Bearer {}", self.token), wait.map(|wait| wait.saturating_add(TIMEOUT)));
+        let response = match payload {
+            None => self.agent.get(url).header("authorization", token).config().timeout_global(timeout).build().call(),
+            Some(Payload { bytes, content_type }) => {
+                let mut request = self.agent.post(url).header("authorization", token);
+                if let Some(content_type) = content_type {
+                    request = request.header("content-type", content_type);
+                }
+                if bytes.len() > SMALL_BODY {
+                    request = request.header("expect", "100-continue");
+                }
+                request.config().timeout_global(timeout).build().send(&bytes[..])
+            }
+        };
+        self.read_answer(response.map_err(|error| self.unreachable(&error))?)
+    }
+
+    fn read_answer(&self, mut response: Response<ureq::Body>) -> Result<CallState, Failure> {
+        let body = response.body_mut().with_config().limit(LARGEST).read_to_vec();
+        let body = body.map_err(|error| self.unreachable(&error))?;
+        let header = |name| response.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let answer = match response.status() {
+            StatusCode::OK => Answer::Completed(Some(Reply {
+                event_type: header(REPLY_TYPE_HEADER).map(|text| percent_decode_str(&text).decode_utf8_lossy().into()),
+                content_type: header("content-type").map(Into::into),
+                body: body.into(),
+            })),
+            StatusCode::NO_CONTENT => Answer::Completed(None),
+            StatusCode::ACCEPTED => {
+                let accepted = serde_json::from_slice::<CallAccepted>(&body);
+                return Ok(CallState::Waiting(accepted.map_err(|error| self.not_understood(&error))?.status));
+            }
+            status => match serde_json::from_slice(&body) {
+                Ok(FailureProblem { kind, text, outcome, .. }) => {
+                    Answer::Failed { failure: HandlerFailure { kind, text }, outcome }
+                }
+                Err(_) => {
+                    let failure = self.refused(status, &String::from_utf8_lossy(&body));
+                    let exit = if header("retry-after").is_some() { Exit::TryAgain } else { failure.exit };
+                    return Err(Failure { exit, ..failure });
+                }
+            },
+        };
+        Ok(CallState::Answered(answer))
+    }
+}

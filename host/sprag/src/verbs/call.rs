@@ -1,0 +1,257 @@
+//! `sprag call` and `sprag query`: send one message and print the handler's reply.
+
+use std::io::{self, IsTerminal as _, Write as _};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use clap::{Args, builder::ArgPredicate};
+use serde::Serialize;
+use serde_json::json;
+use sprag_api::{
+    call::{Answer, AnswerRequest, CallRequest, CallState, CallStatus, DEFAULT_TIMEOUT, Reply},
+    query::QueryRequest,
+};
+use sprag_core::outcome;
+
+use super::send::{headers, read_body};
+use crate::{
+    cli,
+    client::{self, Client, HostArgs, answer::Payload},
+    config,
+    failure::{Exit, Failure, Outcome},
+    hostfile,
+    output::{self, WAITING},
+};
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "\
+Examples:
+  sprag call orders --type PlaceOrder --session o-17 --body '{\"sku\": \"tea\"}'
+  sprag call orders --id order-17 --resume --timeout 5m
+
+Exit codes: 0 completed, 1 failed, 2 invalid request, 75 no answer yet or host unavailable.",
+    mut_arg("event_type", |arg| {
+        let arg = arg.required(false).required_unless_present("resume").hide_default_value(true);
+        arg.default_value_if("resume", ArgPredicate::IsPresent, "")
+    })
+)]
+pub(crate) struct CallArgs {
+    /// Queue or topic
+    entity: String,
+    #[command(flatten)]
+    request: CallRequest,
+    #[command(flatten)]
+    message: MessageArgs,
+    /// Wait for the answer to the earlier call with --id, without sending anything
+    #[arg(long, requires = "id")]
+    #[arg(conflicts_with_all = ["event_type", "session", "correlation_id", "body", "content_type", "header"])]
+    resume: bool,
+    /// Print the status, message id, reply and failure as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  sprag query orders --type OrderStatus --session o-17
+
+Exit codes: 0 completed, 1 failed, 2 invalid request, 75 host unavailable or overloaded.")]
+pub(crate) struct QueryArgs {
+    /// Endpoint that lists the type in `queries`
+    endpoint: String,
+    #[command(flatten)]
+    request: QueryRequest,
+    #[command(flatten)]
+    message: MessageArgs,
+    /// Print the status, reply and failure as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+#[derive(Debug, Args)]
+struct MessageArgs {
+    /// Body: literal text, @FILE, or - for standard input
+    #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true)]
+    body: Option<String>,
+    /// Send the bytes of --body unchanged, whatever their encoding
+    #[arg(long)]
+    binary: bool,
+    /// Content type of the body
+    #[arg(long, value_name = "TYPE")]
+    content_type: Option<String>,
+    /// Application property; can be repeated
+    #[arg(long, value_name = "K=V")]
+    header: Vec<String>,
+}
+
+impl MessageArgs {
+    fn payload(&self) -> Result<Payload, Failure> {
+        let bytes = self.body.as_deref().map(|body| read_body(body, self.binary)).transpose()?.unwrap_or_default();
+        if self.content_type.as_ref().is_some_and(|text| !text.is_ascii() || text.contains(char::is_control)) {
+            return Err(Failure::usage("--content-type must be printable ASCII"));
+        }
+        Ok(Payload { content_type: self.content_type.clone(), bytes })
+    }
+
+    /// The value of the `headers` parameter.
+    fn headers(&self) -> Result<Option<String>, Failure> {
+        let headers = headers(&self.header)?;
+        Ok((!headers.is_empty()).then(|| json!(headers).to_string()))
+    }
+}
+
+/// Accepts an id in the form in which Sprag prints it.
+fn read_id(argument: &str) -> String {
+    let Ok(id) = cli::id::parse(argument);
+    id
+}
+
+pub(crate) fn call(args: CallArgs) -> Outcome {
+    // The id is created here, so that it is known even if the response is lost.
+    let id = args.request.id.as_deref().map_or_else(|| hostfile::random_hex(16), read_id);
+    let wait = args.request.timeout.as_deref().map_or(Ok(DEFAULT_TIMEOUT), config::parse_duration);
+    let wait = Some(wait.map_err(|error| Failure::usage(format!("invalid --timeout: {error}")))?);
+    let request = CallRequest {
+        id: Some(id.clone()),
+        event_type: read_id(&args.request.event_type),
+        session: args.request.session.as_deref().map(read_id),
+        headers: args.message.headers()?,
+        ..args.request
+    };
+    let payload = args.message.payload()?;
+    let (client, path) = (Client::connect(&args.host)?, format!("call/{}", client::encode(&args.entity)));
+    let state = if args.resume {
+        let (endpoint, timeout) = (request.endpoint.clone(), request.timeout.clone());
+        client.request_answer(&path, &AnswerRequest { id: id.as_str().into(), endpoint, timeout }, None, wait)?
+    } else {
+        client.request_answer(&path, &request, Some(&payload), wait).map_err(|failure| add_help(failure, &id))?
+    };
+    let exit = report(&state, Some(&id), args.json)?;
+    if let CallState::Waiting(status) = state {
+        let endpoint = request.endpoint.map(|name| format!(" --endpoint {}", output::id(name.as_str())));
+        let (entity, id, endpoint) = (output::id(&args.entity), output::id(&id), endpoint.unwrap_or_default());
+        anstream::eprintln!("{WAITING}no answer yet:{WAITING:#} {}", describe(status));
+        anstream::eprintln!("  to keep waiting: sprag call {entity} --id {id}{endpoint} --resume");
+    }
+    Ok(exit)
+}
+
+pub(crate) fn query(args: &QueryArgs) -> Outcome {
+    let request = QueryRequest {
+        event_type: read_id(&args.request.event_type),
+        session: args.request.session.as_deref().map(read_id),
+        headers: args.message.headers()?,
+    };
+    let (payload, path) = (args.message.payload()?, format!("query/{}", client::encode(&args.endpoint)));
+    report(&Client::connect(&args.host)?.request_answer(&path, &request, Some(&payload), None)?, None, args.json)
+}
+
+fn add_help(failure: Failure, id: &str) -> Failure {
+    if failure.exit == Exit::TryAgain {
+        let earlier = failure.help.as_ref().map(|help| format!("{help}\n  ")).unwrap_or_default();
+        failure.help(format!("{earlier}repeat the command with --id {}, so that it runs only once", output::id(id)))
+    } else if failure.text.contains("has no session id") {
+        failure.help("add --session ID")
+    } else {
+        failure
+    }
+}
+
+fn describe(status: CallStatus) -> &'static str {
+    match status {
+        CallStatus::Pending => "the message is queued or running",
+        CallStatus::Parked => "the message is parked in a blocked session; see `sprag sessions --blocked`",
+        CallStatus::Retrying => "a run failed, and a retry is scheduled",
+        CallStatus::HandedOff => "the handler handed the work off",
+    }
+}
+
+/// The output of `--json`.
+#[derive(Serialize)]
+struct Envelope<'a> {
+    /// `completed`, `failed`, or a [`CallStatus`].
+    status: serde_json::Value,
+    message_id: Option<&'a str>,
+    reply: Option<ReplyView<'a>>,
+    failure: Option<FailureView<'a>>,
+}
+
+#[derive(Serialize)]
+struct ReplyView<'a> {
+    r#type: Option<&'a str>,
+    content_type: Option<&'a str>,
+    body: Option<&'a str>,
+    /// Set in place of `body` if that is not UTF-8.
+    body_base64: Option<String>,
+}
+
+#[derive(Serialize)]
+struct FailureView<'a> {
+    kind: &'a str,
+    text: &'a str,
+    outcome: outcome::Outcome,
+}
+
+impl<'a> Envelope<'a> {
+    fn new(state: &'a CallState, message_id: Option<&'a str>) -> Self {
+        let (status, reply, failure) = match state {
+            CallState::Waiting(status) => (json!(status), None, None),
+            CallState::Answered(Answer::Completed(reply)) => (json!("completed"), reply.as_ref(), None),
+            CallState::Answered(Answer::Failed { failure, outcome }) => {
+                let view = FailureView { kind: &failure.kind, text: &failure.text, outcome: *outcome };
+                (json!("failed"), None, Some(view))
+            }
+        };
+        let reply = reply.map(|reply| {
+            let body = str::from_utf8(&reply.body).ok();
+            ReplyView {
+                r#type: reply.event_type.as_deref(),
+                content_type: reply.content_type.as_deref(),
+                body,
+                body_base64: body.is_none().then(|| STANDARD.encode(&reply.body)),
+            }
+        });
+        Self { status, message_id, reply, failure }
+    }
+}
+
+/// Prints the reply or the envelope. A handler's failure is returned as the command's.
+fn report(state: &CallState, message_id: Option<&str>, as_json: bool) -> Outcome {
+    if as_json {
+        output::json(&Envelope::new(state, message_id))?;
+    }
+    match state {
+        CallState::Waiting(_) => return Ok(Exit::TryAgain),
+        CallState::Answered(Answer::Failed { failure, .. }) => {
+            let failure = Failure::failed(format!("{}: {}", failure.kind, failure.text)).code("SPR0230");
+            let help = message_id.map(|id| format!("see `sprag events {}`", output::id(id)));
+            return Err(Failure { help, ..failure });
+        }
+        CallState::Answered(Answer::Completed(_)) if as_json => {}
+        CallState::Answered(Answer::Completed(None)) => anstream::eprintln!("completed without a reply"),
+        CallState::Answered(Answer::Completed(Some(reply))) => print_reply(reply)?,
+    }
+    Ok(Exit::Done)
+}
+
+fn print_reply(Reply { body, .. }: &Reply) -> Result<(), Failure> {
+    let mut stdout = io::stdout().lock();
+    if stdout.is_terminal() {
+        let Ok(text) = str::from_utf8(body) else {
+            anstream::eprintln!("the reply has {} bytes and is not text; redirect it to a file", body.len());
+            return Ok(());
+        };
+        return output::line(output::safe(text).trim_end_matches('\n'));
+    }
+    match stdout.write_all(body).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Failure::failed(format!("cannot write the reply: {error}")))
+        }
+        _ => Ok(()),
+    }
+}
