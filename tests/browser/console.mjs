@@ -3,6 +3,7 @@
 import { after, before } from "node:test";
 
 import { actions } from "./actions.mjs";
+import { call } from "./call.mjs";
 import { HANG_GUARD, Host, browse } from "./host.mjs";
 import { pages } from "./pages.mjs";
 import { repair } from "./repair.mjs";
@@ -41,6 +42,7 @@ handlers = ["ledger"]
 name = "jobs"
 source = { queue = "jobs" }
 handlers = ["conformance"]
+queries = ["Conformance"]
 inbox = { mode = "record" }
 
 [[endpoint]]
@@ -75,3 +77,4 @@ repair(world);
 safety(world);
 stalls(world);
 state(world);
+call(world);

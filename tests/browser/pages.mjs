@@ -8,7 +8,7 @@ import { PATIENCE, QUICK_REFRESH, go, loaded, tab, test, until } from "./host.mj
 
 const PAGES = [
   ["overview", "Overview"], ["live", "Live"], ["events", "Events"], ["groups", "Failed groups"], ["sessions", "Sessions"], ["waiting", "Waiting"], ["parked", "Parked"],
-  ["scheduled", "Scheduled"], ["dead-letters", "Dead letters"], ["inbox", "Inbox"], ["outbox", "Outbox"], ["state", "State"], ["handlers", "Handlers"], ["endpoints", "Endpoints"], ["audit", "Audit"],
+  ["scheduled", "Scheduled"], ["dead-letters", "Dead letters"], ["call", "Call or query"], ["inbox", "Inbox"], ["outbox", "Outbox"], ["state", "State"], ["handlers", "Handlers"], ["endpoints", "Endpoints"], ["audit", "Audit"],
 ];
 const COUNT = Number(process.env.SPRAG_TEST_EVENTS ?? (process.env.SPRAG_SOAK ? 50_000 : 400));
 // The list goes on after the last page that is visited.

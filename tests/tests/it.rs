@@ -34,6 +34,7 @@ mod pause;
 mod payment_inbox;
 mod poolers;
 mod postgres_tls;
+mod query;
 mod rabbitmq;
 mod reload;
 mod repair;

@@ -66,6 +66,10 @@ pub(crate) enum Verb {
     Migrate(crate::verbs::migrate::MigrateArgs),
     /// Send messages to a queue or topic
     Send(SendArgs),
+    /// Send a message and print the handler's reply
+    Call(crate::verbs::call::CallArgs),
+    /// Run a read-only query and print the handler's reply
+    Query(crate::verbs::call::QueryArgs),
     /// List events, show one with its history, or group failures
     Events(EventsArgs),
     /// List sessions and the events that block them

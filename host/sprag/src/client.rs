@@ -1,5 +1,7 @@
 //! Speaks to a running host over its API.
 
+pub(crate) mod answer;
+
 use std::{
     io::{self, BufRead as _, BufReader},
     path::PathBuf,

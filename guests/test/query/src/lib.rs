@@ -42,9 +42,6 @@ impl Handler for Script {
                 "schedule" => _ = Outgoing::new(rest, "Result").schedule(UNIX_EPOCH),
                 "timer" => _ = sprag_handler::set_timer(rest, Duration::from_secs(60), Content::new("Write")),
                 "cancel" => _ = sprag_handler::cancel_timer(rest),
-                "spin" => loop {
-                    std::hint::spin_loop();
-                },
                 "handoff" => return Ok(Success::handoff(rest)),
                 "transient" => return Err(Failure::transient(rest)),
                 "fail" => return Err(Failure::failed(first, second)),

@@ -7,6 +7,7 @@ pub mod call;
 pub mod entities;
 pub mod exchange;
 pub mod mask;
+pub mod query;
 pub mod record;
 pub mod replay;
 pub mod shared;
@@ -279,7 +280,7 @@ pub trait Live: Send {
 
 /// Everything an operator can see and do.
 #[async_trait]
-pub trait Operations: Send + Sync + 'static {
+pub trait Operations: query::Queries + Send + Sync + 'static {
     /// Newest change first.
     async fn events(&self, filter: EventFilter, page: Page) -> Result<Listing<Event>>;
     /// One event with its history, by event id or message id.

@@ -97,6 +97,10 @@ impl Drop for Unanswered<'_> {
 }
 
 pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
+    // A repeated query must see the current data.
+    if request.uri().path().starts_with("/query/") {
+        return next.run(request).await;
+    }
     let key = match key(request.headers()) {
         Ok(Some(key)) if request.method() != Method::GET => key,
         Ok(_) => return next.run(request).await,

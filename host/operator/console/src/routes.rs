@@ -8,6 +8,7 @@ mod entities;
 mod exchange;
 mod handlers;
 mod listings;
+mod query;
 mod replay;
 mod state;
 mod storage;
@@ -135,6 +136,7 @@ impl FromRequestParts<Arc<Shared>> for By {
 
 pub(crate) fn app(shared: Arc<Shared>) -> Router {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
+    let api = query::add(api);
     let (routes, document) = replay::add(state::add(handlers::add(entities::add(api))))
         .stream::<live::LiveAsked, LiveEvent, _, _>(
             "/live",

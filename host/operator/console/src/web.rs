@@ -57,6 +57,7 @@ const FILES: &[File] = files! {
     "storage.js" SCRIPT,
     "table.js" SCRIPT,
     "timeline.js" SCRIPT,
+    "pages/call.js" SCRIPT,
     "pages/event.js" SCRIPT,
     "pages/events.js" SCRIPT,
     "pages/host.js" SCRIPT,

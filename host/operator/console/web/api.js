@@ -26,6 +26,7 @@ export class ApiError extends Error {
     this.status = status;
     this.title = problem.title;
     this.code = problem.code;
+    this.problem = problem;
     this.choices = problem.choices ?? [];
   }
 }
@@ -48,7 +49,7 @@ function forbidden(problem) {
   return { ...problem, title: "Your role does not allow this", detail: `${problem.detail ?? ""}${needed}${own} An owner can create another token: sprag token create.` };
 }
 
-async function ask(path, options = {}) {
+export async function ask(path, options = {}) {
   const held = options.token === undefined ? token.get() : options.token;
   const headers = { accept: "application/json", ...options.headers };
   if (held) headers.authorization = `Bearer ${held}`;
@@ -71,14 +72,14 @@ async function ask(path, options = {}) {
   throw new ApiError(response.status, problem);
 }
 
-function search(query) {
+export function search(query) {
   const given = Object.entries(query ?? {}).filter(([, value]) => value !== null && value !== undefined && value !== "" && value !== false);
   return given.length ? `?${new URLSearchParams(given)}` : "";
 }
 
 export const get = async (path, query, options) => parseJson(await (await ask(path + search(query), options)).text());
 
-function randomKey() {
+export function randomKey() {
   return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 

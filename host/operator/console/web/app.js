@@ -3,6 +3,7 @@
 import { me, onSignedOut, redeem, token, whoAmI } from "./api.js";
 import { address, button, clock, h, icon, problem, tick } from "./dom.js";
 import { keys } from "./keys.js";
+import { call } from "./pages/call.js";
 import { event } from "./pages/event.js";
 import { events } from "./pages/events.js";
 import { endpoints, handlers } from "./pages/host.js";
@@ -22,6 +23,7 @@ const PAGES = [
   { path: "parked", title: "Parked", key: "p", render: parked },
   { path: "scheduled", title: "Scheduled", key: "t", render: scheduled },
   { path: "dead-letters", title: "Dead letters", key: "d", render: deadLetters },
+  { path: "call", title: "Call or query", key: "c", render: call },
   { path: "inbox", title: "Inbox", key: "i", render: inbox, group: "Stores" },
   { path: "outbox", title: "Outbox", key: "x", render: outbox },
   { path: "state", title: "State", key: "v", render: state },

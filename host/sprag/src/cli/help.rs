@@ -8,7 +8,7 @@ use super::Verb;
 /// Each heading with its commands.
 const GROUPS: [(&str, &str); 7] = [
     ("Develop", "demo new build dev invoke test"),
-    ("Send", "send export import"),
+    ("Send", "send call query export import"),
     ("Inspect", "console events tail sessions parked peek scheduled state inbox audit"),
     ("Resolve failures", "replay resubmit skip skip-session repair-session handoff dead-letters outbox"),
     ("Deploy", "run check topology schema migrate"),

@@ -2,6 +2,7 @@
 
 mod act;
 pub(crate) mod backup;
+pub(crate) mod call;
 mod check;
 pub(crate) mod demo;
 mod doctor;
@@ -47,6 +48,8 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::Topology(verb) => topology::topology(&verb),
         Verb::Schema(args) => schema::schema(&args),
         Verb::Send(args) => send::send(args),
+        Verb::Call(args) => call::call(args),
+        Verb::Query(args) => call::query(&args),
         Verb::Events(args) => list::events(args),
         Verb::Sessions(args) => list::sessions(&args),
         Verb::Parked(args) => match args.verb {

@@ -128,7 +128,7 @@ impl ReadTransaction {
             Read::Get { key, reply } => {
                 let found = async {
                     let rows = state::get(self.as_store().await?, &[(0, &endpoint, key.as_str())]).await?;
-                    rows.first().map(state_value).transpose()
+                    rows.first().map(|row| state_value(row)).transpose()
                 };
                 respond(reply, found.await)
             }
