@@ -3,7 +3,15 @@
 //! The handler replies to the address [`CALLER`]. The reply leaves the run as an outgoing message, but is never sent:
 //! the worker stores it in the endpoint's state, in the same commit as the run's other effects.
 
+mod record;
+mod ticket;
+
 use bytes::Bytes;
+pub use record::{
+    CallState, CallStatus, KEY_PREFIX, LAST_KEY, Progress, Record, cut_scan, is_key, key, notification_key,
+};
+use serde::{Deserialize, Serialize};
+pub use ticket::{Ticket, fingerprint};
 
 use crate::{
     message::{Body, Message},
@@ -28,10 +36,11 @@ pub fn expects_reply(message: &Message) -> bool {
 }
 
 /// The content that a handler passed to `reply`, without an envelope.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
     pub event_type: Option<String>,
     pub content_type: Option<String>,
+    #[serde(skip)]
     pub body: Bytes,
 }
 

@@ -35,6 +35,8 @@ pub mod property {
     pub const SIGNAL: &str = "SpragSignal";
     /// Marks the message of a [timer](crate::timer), as `ID:NAME`.
     pub const TIMER: &str = "SpragTimer";
+    /// Marks a [call](crate::call::Ticket).
+    pub const CALL: &str = "SpragCall";
     /// On copies of a request that is deduplicated by another id: its original message id, which the reply refers to.
     pub const REQUEST_ID: &str = "SpragRequestId";
     /// HMAC over what makes a message a stand-in; without it those properties do not count (P31).
@@ -47,7 +49,7 @@ pub mod property {
     pub const DEAD_LETTER_DESCRIPTION: &str = "DeadLetterErrorDescription";
 
     /// Refused from guests and from `send`: only the host may write them (P31).
-    pub const RESERVED: [&str; 14] = [
+    pub const RESERVED: [&str; 15] = [
         INBOX_MESSAGE_ID,
         BLOCKED_BY_MESSAGE_ID,
         ORIGINAL_SESSION_ID,
@@ -58,6 +60,7 @@ pub mod property {
         HOP_COUNT,
         SIGNAL,
         TIMER,
+        CALL,
         REQUEST_ID,
         SIGNATURE,
         DEAD_LETTER_REASON,
@@ -65,7 +68,7 @@ pub mod property {
     ];
 
     /// Of those, the ones that belong to the event and not to one copy of it: they stay with its retries and resubmissions.
-    pub const OF_THE_EVENT: [&str; 4] = [HOP_COUNT, SIGNAL, TIMER, REQUEST_ID];
+    pub const OF_THE_EVENT: [&str; 5] = [HOP_COUNT, SIGNAL, TIMER, CALL, REQUEST_ID];
 }
 
 /// A value of an application property or of an AMQP value body, with its AMQP type.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprag_core::{
+    call,
     run::{StateRead, Version},
     timer,
 };
@@ -100,9 +101,13 @@ impl Host for RunState {
                 Ok(stored) => stored,
                 Err(error) => return Ok(Err(error)),
             };
-            let last = stored.len() < step as usize;
+            let last = stored.len() < step as usize && stored.last().is_none_or(|(key, _)| !call::is_key(key));
             let fetched: usize = stored.iter().map(|(key, value)| key.len() + value.len()).sum();
             for (key, value) in stored {
+                if call::is_key(&key) {
+                    after = Some(key);
+                    continue;
+                }
                 if timer::is_key(&key) {
                     // Continue after all timers, however many there are.
                     after = Some(key.max(format!("{}{}", timer::KEY_PREFIX, char::MAX)));
@@ -167,13 +172,20 @@ impl RunState {
         self.faults.asks(Duration::ZERO, self.shared.config.limits.time);
         let scanned = self.input.state.scan(&self.input.endpoint, prefix, after, limit).await;
         self.faults.answered();
-        let stored = match scanned {
+        let mut stored = match scanned {
             Ok(stored) => stored,
             Err(error) => return Ok(Err(self.unavailable(error.0))),
         };
+        let limit = call::cut_scan(&mut stored, limit);
         self.hold(stored.iter().map(|(key, value, _)| key.len() * 2 + value.len()).sum())?;
-        self.recorder.scan(prefix, after, limit, &stored);
         let found = stored.iter().map(|(key, _, version)| (key.clone(), *version)).collect();
+        // The next step, and a replay of this one, continue after all call records.
+        if let Some((key, ..)) =
+            stored.last_mut().filter(|(key, ..)| call::is_key(key) && key.as_str() < call::LAST_KEY)
+        {
+            call::LAST_KEY.clone_into(key);
+        }
+        self.recorder.scan(prefix, after, limit, &stored);
         self.note(StateRead::Scan { prefix: prefix.to_owned(), after: after.map(str::to_owned), limit, found })?;
         Ok(Ok(stored.into_iter().map(|(key, value, _)| (key, value)).collect()))
     }
@@ -257,6 +269,7 @@ fn check_key(key: &str) -> Result<(), StateError> {
         0 => Err(StateError::Invalid("the key is empty".into())),
         len if len > MAX_KEY => Err(StateError::Invalid(format!("a key has at most {MAX_KEY} bytes, this one {len}"))),
         _ if timer::is_key(key) => Err(StateError::Invalid(format!("keys under {} are reserved", timer::KEY_PREFIX))),
+        _ if call::is_key(key) => Err(StateError::Invalid(format!("keys under {} are reserved", call::KEY_PREFIX))),
         _ => Ok(()),
     }
 }

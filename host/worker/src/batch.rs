@@ -12,6 +12,7 @@ use sprag_engine::{CommitError, Decided, Written};
 use tokio::time::Instant;
 
 use crate::{
+    calls,
     context::{ClaimContext, Step},
     facts::Facts,
     observer::{self, DeliveryObserver},
@@ -30,6 +31,8 @@ pub(crate) struct Staged<'a> {
     pub(crate) facts: Facts,
     pub(crate) observer: DeliveryObserver<'a>,
     pub(crate) verdict: Verdict,
+    /// The key of its record, if the message is a call.
+    pub(crate) call: Option<String>,
 }
 
 pub(crate) struct Batch<'a> {
@@ -65,7 +68,8 @@ impl<'a> Batch<'a> {
     pub(crate) fn push(&mut self, mut decided: Decided, staged: Staged<'a>) {
         if let Some(Effect::Store(write)) = decided.commit.effects.first_mut() {
             self.bytes += size(&write.unit);
-            write.unit.reads.clear();
+            // The overlay has the handler's own reads already.
+            self.state.validate(write.unit.reads.drain(..).filter(calls::is_record_read));
             self.state.write(std::mem::take(&mut write.unit.writes));
         }
         self.decisions.push(decided);
@@ -83,6 +87,7 @@ impl<'a> Batch<'a> {
         let (count, began) = (decisions.len(), Instant::now());
         let result = claim.commit(decisions).await;
         let took = began.elapsed();
+        staged.iter().filter_map(|member| member.call.as_ref()).for_each(|key| calls::notify(&endpoint.config, key));
         self.failure = match &result {
             Ok(_) => None,
             Err(CommitError::StateConflict | CommitError::Refused(_) | CommitError::TooLarge(_)) => {
@@ -96,7 +101,7 @@ impl<'a> Batch<'a> {
             }
         };
         let mut published = 0;
-        for Staged { facts, mut observer, verdict } in staged {
+        for Staged { facts, mut observer, verdict, .. } in staged {
             published += observer.committed(facts.arrival(), &result, took);
             observer.end();
             if let Ok(committed) = result {

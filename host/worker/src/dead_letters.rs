@@ -9,6 +9,7 @@ use sprag_core::{
     message::{Delivery, LockToken, MessageType, Origin, property},
     outcome::{Failure, Outcome},
     seal::Seal,
+    session_state::SessionState,
     time::Timestamp,
 };
 use sprag_transport::{Error, Peeked, Place, SCAN_LIMIT};
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::{
+    calls::Call,
     config::EndpointConfig,
     endpoint::Endpoint,
     identify::{self, Identified},
@@ -217,7 +219,15 @@ pub async fn note(
     if known.is_final || known.outcome.as_ref().is_some_and(|stored| stored.outcome.is_final()) {
         return Ok(());
     }
-    let attempts = known.outcome.map_or(0, |stored| stored.attempts);
+    let mut call = Call::of(config, &arrival, &known, &SessionState::default());
+    if let Some(call) = &mut call {
+        call.load().await?;
+        // The first message with the call's id decides its outcome.
+        if call.is_recorded() && call.is_repeat() {
+            return Ok(());
+        }
+    }
+    let attempts = known.outcome.as_ref().map_or(0, |stored| stored.attempts);
     let failure = Failure::new(reason.clone(), dead.dead_letter_description.unwrap_or_default());
     let signal = Signal {
         endpoint: config.name.clone(),
@@ -265,7 +275,9 @@ pub async fn note(
         ..Default::default()
     };
     crate::resolver::attach(config, &arrival, &mut write);
+    call.iter().for_each(|call| call.update(&mut write, None));
     config.store.write(&config.name, write).await?;
+    call.iter().for_each(Call::notify);
     config.outbox.send_replace(());
     signals.send(|| signal);
     Ok(())

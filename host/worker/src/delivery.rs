@@ -10,12 +10,13 @@ use sprag_core::{
     outcome::kind,
     run::End,
 };
-use sprag_engine::{CommitError, Committed, Decided};
+use sprag_engine::{CommitError, Committed, Decided, commit_error};
 use tokio::time::Instant;
 use tracing::{error, warn};
 
 use crate::{
     batch::{Batch, Staged},
+    calls::{self, Call},
     context::{ClaimContext, Live, Step},
     endpoint::Endpoint,
     facts::Facts,
@@ -65,15 +66,34 @@ pub(crate) async fn process<'a>(
         facts.lease.let_go().await;
         return (step, observer.end());
     }
+    let mut call = Call::of(config, arrival, answer, &before.state).map(Box::new);
 
     let step = 'message: loop {
         let attempt_began = Instant::now();
         let error = 'attempt: {
-            // Decide, and run the handler if the machine asks for it.
-            let concluded = match (machine::decide(rules, arrival, &known), &resolved) {
+            // The messages of a batch are new to the store. Their commit verifies that they have no record either.
+            if let Some(call) = call.as_mut().filter(|_| batch.is_none())
+                && let Err(error) = Box::pin(call.load()).await
+            {
+                break 'attempt commit_error(error);
+            }
+            let next = match call.as_ref().is_some_and(|call| call.is_repeat()) {
+                true => Next::Commit(machine::drop_repeated_call(rules, arrival, &known)),
+                false => machine::decide(rules, arrival, &known),
+            };
+
+            // Run the handler if the machine asks for it.
+            let mut concluded = match (next, &resolved) {
                 (Next::Commit(commit), _) => Concluded::Commit(commit),
                 (Next::Drain, _) => break 'message Step::Drain,
                 (Next::Run { attempt }, Resolved::Handler(handler)) => {
+                    if let Some(call) = call.as_ref().filter(|_| !rules.sessions && batch.is_none()) {
+                        match Box::pin(call.reserve()).await {
+                            Ok(true) => continue 'message,
+                            Ok(false) => {}
+                            Err(error) => break 'attempt commit_error(error),
+                        }
+                    }
                     if admission.is_none() {
                         match run::admit(context, &facts, &observer).await {
                             Ok(admitted) => admission = Some(admitted),
@@ -92,6 +112,15 @@ pub(crate) async fn process<'a>(
                 }
                 (Next::PutBack | Next::Run { .. }, _) => break 'message Step::release(config.back_off),
             };
+            let reply = run.as_ref().and_then(|run| run.reply.as_ref());
+            match (&call, &mut concluded) {
+                (Some(call), Concluded::Commit(commit)) => call.update_commit(commit, reply),
+                (Some(call), Concluded::PutBack { note, .. }) => call.update(note, None),
+                (None, _) if reply.is_some() => {
+                    warn!(endpoint = %config.name, event = %arrival.event_id, "the reply to $caller is dropped, because the message was not sent as a call");
+                }
+                (None, _) => {}
+            }
             let output = run.as_ref().map(|run| &run.output);
             let verdict = output.map(|output| config.intake.verdict(&output.end));
 
@@ -99,7 +128,8 @@ pub(crate) async fn process<'a>(
             let decision = if let Concluded::Commit(commit) = &concluded { Some(commit) } else { None };
             let can_stage = output.is_some_and(|output| !output.external) && decision.is_some_and(Batch::accepts);
             if !can_stage && let Some(batch) = batch.take().filter(|batch| !batch.is_empty()) {
-                let has_reads = decision.and_then(Commit::write).is_some_and(|write| !write.unit.reads.is_empty());
+                let write = decision.and_then(Commit::write);
+                let has_reads = write.is_some_and(|write| !write.unit.reads.iter().all(calls::is_record_read));
                 if has_reads || !batch.commit().await {
                     break 'message Step::Repeat;
                 }
@@ -111,6 +141,7 @@ pub(crate) async fn process<'a>(
                 Concluded::PutBack { delay, note, postpone } => {
                     let text = note.history.as_ref().and_then(|line| Some(line.error.as_ref()?.text.clone()));
                     Box::pin(observer.note(*note)).await;
+                    call.iter().for_each(|call| call.notify());
                     observer.put_back(arrival, text.unwrap_or_default(), delay);
                     verdict.into_iter().for_each(|verdict| config.intake.record(pass, verdict));
                     let put_back = Step::PutBack { counted: arrival.origin == Origin::Main, delay };
@@ -136,7 +167,8 @@ pub(crate) async fn process<'a>(
                 run::discharge(endpoint, admission, &facts, &Step::Staged);
                 let (delivery, message_id) = (delivery.clone(), arrival.message_id.clone());
                 let decided = Decided { delivery, message_id, commit: answered.unwrap_or(commit) };
-                batch.push(decided, Staged { facts, observer, verdict });
+                let call = call.map(|call| call.into_key());
+                batch.push(decided, Staged { facts, observer, verdict, call });
                 return (Step::Staged, None);
             }
             if output.is_some_and(|output| output.end == End::Done) {
@@ -144,6 +176,7 @@ pub(crate) async fn process<'a>(
             }
             let (ends_lease, began) = (commit.write().is_some_and(|write| write.lease.is_some()), Instant::now());
             let result = submit(context, delivery, arrival, commit, answered).await;
+            call.iter().for_each(|call| call.notify());
             let published = observer.committed(arrival, &result, began.elapsed());
             let committed = match result {
                 Ok(committed) => committed,

@@ -5,6 +5,7 @@
 
 mod batch;
 mod budget;
+pub mod calls;
 pub mod config;
 mod context;
 pub mod dead_letters;

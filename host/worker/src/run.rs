@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use sprag_core::{
     backoff::random,
+    call::Reply,
     effect::StoreWrite,
     identity,
     machine::{self, Ended},
@@ -94,6 +95,8 @@ pub(crate) fn discharge(endpoint: &Endpoint, admission: Option<Admission<'_>>, f
 /// A finished run. Dropping it rolls back SQL that no commit has ended.
 pub(crate) struct Run {
     pub(crate) output: RunOutput,
+    /// The reply to `$caller`, which is not among the outgoing messages.
+    pub(crate) reply: Option<Reply>,
     started_at: Timestamp,
     transaction: Option<Arc<Transaction>>,
 }
@@ -117,7 +120,7 @@ impl Run {
         let (config, arrival, started_at) = (&endpoint.config, facts.arrival(), endpoint.now());
         if let Some(failure) = store_faults::verdict(endpoint, facts.provenance.key).await {
             let output = timers::not_run(End::Failed { failure, retry_after: None });
-            return Some(Self { output, started_at, transaction: None });
+            return Some(Self { output, reply: None, started_at, transaction: None });
         }
         endpoint.rollout.wait_until_announced().await;
         let speculative = batch.is_some_and(|batch| !batch.is_empty());
@@ -152,7 +155,7 @@ impl Run {
                 record_success: machine::keeps_completed(&endpoint.rules, arrival),
             },
         );
-        let output = match speculative {
+        let mut output = match speculative {
             true => tokio::time::timeout(batch::MAX_WAIT, running).await.ok().filter(|output| !output.external)?,
             false => running.await,
         };
@@ -161,7 +164,8 @@ impl Run {
             let log_dropped = output.log_dropped;
             warn!(handler = %handler.name(), event = %arrival.event_id, log_dropped, "log lines over the handler's limit were dropped");
         }
-        let mut run = Self { output, started_at, transaction };
+        let reply = Reply::take(&mut output.unit);
+        let mut run = Self { output, reply, started_at, transaction };
         if !matches!(run.output.end, End::Done | End::Handoff { .. }) {
             // At once, because on the embedded engine the transaction holds the writer.
             run.transaction.iter().for_each(|transaction| transaction.end());
@@ -176,7 +180,7 @@ impl Run {
     pub(crate) fn overruled(mut self, end: End) -> Self {
         self.transaction.take().iter().for_each(|transaction| transaction.end());
         self.output.unit = UnitOfWork { recording: self.output.unit.recording.take(), ..UnitOfWork::default() };
-        self.output.end = end;
+        (self.output.end, self.reply) = (end, None);
         self
     }
 

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{
+    call,
     ids::EndpointName,
     run::{StateRead, StateWrite, Version},
 };
@@ -54,6 +55,11 @@ impl Overlay {
         self.writes.lock().extend(writes.into_iter().map(|write| (write.key.clone(), write)));
     }
 
+    /// Adds reads that went to the store directly.
+    pub(crate) fn validate(&self, reads: impl Iterator<Item = StateRead>) {
+        self.reads.lock().extend(reads);
+    }
+
     pub(crate) fn take(&self) -> (Vec<StateRead>, Vec<StateWrite>) {
         (std::mem::take(&mut self.reads.lock()), std::mem::take(&mut *self.writes.lock()).into_values().collect())
     }
@@ -81,12 +87,14 @@ impl StateReader for Overlay {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let own: Vec<StateWrite> = {
             let writes = self.writes.lock();
-            writes.range::<str, _>(range).filter(|(key, _)| key.starts_with(prefix)).map(|(_, it)| it.clone()).collect()
+            let is_visible = |key: &str| key.starts_with(prefix) && !call::is_key(key);
+            writes.range::<str, _>(range).filter(|(key, _)| is_visible(key)).map(|(_, it)| it.clone()).collect()
         };
         // Each deletion can hide one stored entry.
         let deleted = own.iter().filter(|write| write.value.is_none()).count();
         let wanted = limit.saturating_add(u32::try_from(deleted).unwrap_or(u32::MAX));
-        let stored = self.store.scan(endpoint, prefix, after, wanted).await?;
+        let mut stored = self.store.scan(endpoint, prefix, after, wanted).await?;
+        let wanted = call::cut_scan(&mut stored, wanted);
         self.reads.lock().push(StateRead::Scan {
             prefix: prefix.to_owned(),
             after: after.map(str::to_owned),

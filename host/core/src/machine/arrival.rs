@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::ownership;
 use crate::{
     action::ActionKind,
+    call::Ticket,
     effect::OutcomeWrite,
     format::{self, Decoded, FormatConfig},
     identity::{self, Unusable},
@@ -99,8 +100,10 @@ impl Arrival {
         let has_payload = !matches!(kind, MessageType::Skip | MessageType::HandoffCompleted);
         let decoded = if has_payload { format::decode(&as_sent, formats) } else { Decoded::default() };
         // A signed message has the ids that a host gave it.
-        let decoded_id = decoded.event_id.clone().filter(|_| !sealed);
-        let deduplication_id = decoded.deduplication_id.clone();
+        // A call is known by its caller's id, whatever its body contains.
+        let is_call = Ticket::of(message).is_some();
+        let decoded_id = decoded.event_id.clone().filter(|_| !sealed && !is_call);
+        let deduplication_id = decoded.deduplication_id.clone().filter(|_| !is_call);
         let deduplication_id =
             deduplication_id.filter(|id| !sealed || kind == MessageType::Event && signed_source.as_ref() == Some(id));
         let has_decoded_ids = !sealed && (decoded_id.is_some() || deduplication_id.is_some());

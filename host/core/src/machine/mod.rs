@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use crate::{
     action::{Action, ActionState},
-    effect::{Commit, Decision, Effect, StoreWrite},
+    effect::{Commit, Decision, Effect, HistoryKind, HistoryLine, StoreWrite},
     ids::{Digest, EndpointName, EventType, HandlerName, LeaseOwner, MessageId, SessionId},
     message::{MessageType, Origin},
     outcome::Outcome,
@@ -188,6 +188,17 @@ pub fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
 pub fn acknowledge(rules: &Rules, arrival: &Arrival, known: &Known<'_>, reply: Option<Outgoing>) -> Commit {
     let unit = UnitOfWork { outgoing: reply.into_iter().collect(), ..UnitOfWork::default() };
     build::complete_with(rules, arrival, known, StoreWrite { unit, ..StoreWrite::default() })
+}
+
+/// Completes the repeat of a call without a run. The event's outcome stays that of the first message.
+pub fn drop_repeated_call(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
+    // A line for an event that has no row would create a pending one.
+    let line = known.answer.outcome.as_ref().map(|stored| HistoryLine {
+        reason: Some(DUPLICATE.into()),
+        ..build::history(arrival, known, HistoryKind::Duplicate, None, stored.attempts)
+    });
+    let commit = build::complete_with(rules, arrival, known, StoreWrite { history: line, ..StoreWrite::default() });
+    finish(commit, arrival, known)
 }
 
 fn by_kind(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-pub use sprag_core::call::{Answer, CALLER, Reply};
+pub use sprag_core::call::{Answer, CALLER, CallState, CallStatus, Reply};
 use sprag_core::{
     ids::{EndpointName, EntityName, MessageId},
     message::{Message, Trace},
@@ -68,20 +68,6 @@ pub struct AnswerRequest {
     pub timeout: Option<String>,
 }
 
-/// Why a call has no answer yet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum CallStatus {
-    /// The message is queued or running.
-    Pending,
-    /// An earlier message blocks the session.
-    Parked,
-    /// A run failed, and another is scheduled.
-    Retrying,
-    /// The handler handed the work off.
-    HandedOff,
-}
-
 /// A call that is stored but has no answer yet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CallAccepted {
@@ -91,19 +77,13 @@ pub struct CallAccepted {
     pub location: String,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CallState {
-    Waiting(CallStatus),
-    Answered(Answer),
-}
-
 /// One caller's view of a call. Dropping it has no effect on the message.
 #[async_trait]
 pub trait OpenCall: Send + Sync {
     fn message_id(&self) -> &MessageId;
     fn endpoint(&self) -> &EndpointName;
     /// Reads the committed state. An id that belongs to another message is a conflict.
-    async fn state(&self) -> Result<CallState>;
+    async fn state(&mut self) -> Result<CallState>;
     /// Returns when the state may have changed since the call was opened, or since this last returned.
     async fn changed(&mut self);
 }

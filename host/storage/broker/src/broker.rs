@@ -315,6 +315,10 @@ impl Transport for Engine {
         Ok(self.send_with_receipts(entity, messages).await?.iter().map(|receipt| receipt.sequence).collect())
     }
 
+    fn call_support(&self) -> Option<&dyn sprag_transport::CallSupport> {
+        Some(self)
+    }
+
     fn unmatched(&self) -> Vec<(EntityName, u64)> {
         self.shared.unmatched.totals(&self.shared.topology())
     }

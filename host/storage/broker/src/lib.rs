@@ -13,6 +13,7 @@ mod admin;
 mod backup;
 mod broker;
 mod cache;
+mod calls;
 mod capacity;
 mod claim;
 pub mod client;

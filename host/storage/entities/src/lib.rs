@@ -4,6 +4,7 @@
 //!
 //! *Invariant:* no I/O. An engine stores the copies that the router passes to its [`Sink`].
 
+mod destinations;
 mod entity;
 mod filter;
 mod prepared;

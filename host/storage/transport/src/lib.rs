@@ -5,12 +5,14 @@
 //!
 //! *Invariant:* this crate knows no runtime and no loop, and decides nothing: it only carries out.
 
+mod calls;
 mod head;
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+pub use calls::{CallSupport, Callers, Destination, Subscription};
 pub use head::{Head, HeadState, Upkeep};
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
@@ -344,6 +346,11 @@ pub trait Transport: Send + Sync + 'static {
 
     /// The bounded queries of a remote broker. `None` if peeking is free.
     fn metered(&self) -> Option<&dyn Metered> {
+        None
+    }
+
+    /// `None` for a remote broker, which cannot wake a caller on another host.
+    fn call_support(&self) -> Option<&dyn CallSupport> {
         None
     }
 

@@ -5,6 +5,7 @@
 //! proves with the claim's token in each transaction that the lane is still its own (`change`).
 
 mod browse;
+mod callers;
 mod calls;
 mod catalog;
 pub(crate) mod change;

@@ -96,8 +96,8 @@ BEGIN
       WHEN key = '' OR key ~ control THEN 'a property name is empty or has control characters'
       WHEN key IN (
         'InboxMessageId', 'BlockedByMessageId', 'OriginalSessionId', 'DeferralSequence', 'RetryCount', 'SpragActionId',
-        'SpragPlace', 'SpragHops', 'SpragSignal', 'SpragTimer', 'SpragRequestId', 'SpragSignature', 'DeadLetterReason',
-        'DeadLetterErrorDescription'
+        'SpragPlace', 'SpragHops', 'SpragSignal', 'SpragTimer', 'SpragCall', 'SpragRequestId', 'SpragSignature',
+        'DeadLetterReason', 'DeadLetterErrorDescription'
       ) OR key = 'MessageType' AND value #>> '{}' IN (
         'RetryRequest', 'ResubmissionRequest', 'SkipRequest', 'HandoffCompletedRequest', 'HandoffFailedRequest',
         'HandoffExpired', 'SkipSessionRequest', 'MendSessionRequest', 'ProcessDeferredRequest'

@@ -162,6 +162,10 @@ impl Transport for PostgresEngine {
         self.send_messages(entity, messages).await
     }
 
+    fn call_support(&self) -> Option<&dyn sprag_transport::CallSupport> {
+        Some(self)
+    }
+
     fn unmatched(&self) -> Vec<(EntityName, u64)> {
         let catalog = self.catalog();
         catalog.unmatched.totals(&catalog.topology)

@@ -1,4 +1,5 @@
 //! Hints that an entity has work, within this host and through `NOTIFY sprag, 'ID'`. Waiters also poll.
+//! `NOTIFY sprag, 'call KEY'` wakes the callers of one call, and `'call *'` all of them.
 //!
 //! A transaction with `NOTIFY` holds a server-wide lock while it flushes, which would serialise all commits. Hints are
 //! therefore sent afterwards, several at a time, on the connection that listens.
@@ -11,6 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use sprag_core::backoff::Backoff;
+use sprag_transport::Callers;
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
@@ -33,6 +35,9 @@ pub(super) struct Wake {
 struct Hints {
     waiters: Mutex<HashMap<i32, watch::Sender<()>>>,
     unsent: Mutex<BTreeSet<i32>>,
+    callers: Callers,
+    /// `None` without a connection. Nothing is collected then, because reconnecting wakes all callers.
+    unsent_calls: Mutex<Option<BTreeSet<u64>>>,
     has_unsent: Notify,
 }
 
@@ -50,6 +55,18 @@ impl Wake {
     /// Wakes the waiters on all hosts.
     pub(super) fn notify(&self, ids: impl IntoIterator<Item = i32>) {
         ids.into_iter().for_each(|id| self.hints.notify(id));
+    }
+
+    pub(super) fn callers(&self) -> &Callers {
+        &self.hints.callers
+    }
+
+    pub(super) fn notify_callers(&self, key: u64) {
+        self.hints.callers.wake(key);
+        if let Some(unsent) = &mut *self.hints.unsent_calls.lock() {
+            unsent.insert(key);
+            self.hints.has_unsent.notify_one();
+        }
     }
 
     pub(super) fn notify_after(&self, id: i32, delay: Duration) {
@@ -83,12 +100,21 @@ impl Hints {
         }
     }
 
+    fn receive(&self, payload: &str) {
+        match payload.strip_prefix("call ") {
+            Some("*") => self.callers.wake_all(),
+            Some(key) => key.parse().into_iter().for_each(|key| self.callers.wake(key)),
+            None => payload.parse().into_iter().for_each(|id| self.wake(id)),
+        }
+    }
+
     async fn run(self: Arc<Self>, connections: Connections) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
         loop {
             if let Err(error) = self.listen(&connections, &mut backoff).await {
                 tracing::debug!(%error, "cannot listen for notifications; polling until reconnected");
             }
+            *self.unsent_calls.lock() = None;
             sleep(backoff.next_delay()).await;
         }
     }
@@ -100,10 +126,8 @@ impl Hints {
         let own = std::sync::OnceLock::new();
         let receive = async {
             while let Some(hint) = notifications.recv().await {
-                if own.get() != Some(&hint.process_id())
-                    && let Ok(id) = hint.payload().parse()
-                {
-                    self.wake(id);
+                if own.get() != Some(&hint.process_id()) {
+                    self.receive(hint.payload());
                 }
             }
             Ok(())
@@ -112,11 +136,18 @@ impl Hints {
             let pid: i32 = connection.row("SELECT pg_backend_pid()", &[]).await?.ok_or(Fault::NoAnswer)?.try_get(0)?;
             own.get_or_init(|| pid);
             backoff.reset();
+            // Without a connection, notifications were lost in both directions.
+            *self.unsent_calls.lock() = Some(BTreeSet::new());
+            self.callers.wake_all();
+            connection.batch("NOTIFY sprag, 'call *'").await?;
             loop {
                 // After a timeout the request is empty, and serves as a heartbeat.
                 _ = timeout(HEARTBEAT, self.has_unsent.notified()).await;
                 let ids = std::mem::take(&mut *self.unsent.lock());
-                connection.batch(&String::from_iter(ids.iter().map(|id| format!("NOTIFY sprag, '{id}';")))).await?;
+                let calls = self.unsent_calls.lock().replace(BTreeSet::new()).unwrap_or_default();
+                let payloads = ids.iter().map(i32::to_string).chain(calls.iter().map(|key| format!("call {key}")));
+                let statements: String = payloads.map(|payload| format!("NOTIFY sprag, '{payload}';")).collect();
+                connection.batch(&statements).await?;
                 sleep(SPACING).await;
             }
         };

@@ -1,0 +1,170 @@
+//! What an endpoint stores about a call, under a reserved key of its state.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Answer, Reply, Ticket, kind};
+use crate::{
+    effect::{HistoryKind, HistoryLine, OutcomeWrite},
+    identity,
+    ids::{EndpointName, EventId},
+    outcome::{self, Failure, Outcome},
+    run::{StateWrite, Version},
+};
+
+/// Neither handlers nor operators can read or write state keys that start with this.
+pub const KEY_PREFIX: &str = "$sprag/call/";
+/// Sorts after the key of every record.
+pub const LAST_KEY: &str = "$sprag/call/\u{10FFFF}";
+
+/// The state key of a call. The id is hashed so that the first key rarely changes: see [`cut_scan`].
+pub fn key(id: &str) -> String {
+    format!("{KEY_PREFIX}{}", &identity::derived(&["call", id]).as_str()[..32])
+}
+
+pub fn is_key(key: &str) -> bool {
+    key.starts_with(KEY_PREFIX)
+}
+
+/// Identifies a call in notifications. A collision only causes an extra read.
+pub fn notification_key(endpoint: &EndpointName, key: &str) -> u64 {
+    let hash = identity::derived(&[endpoint.as_str(), key]);
+    u64::from_str_radix(&hash.as_str()[..16], 16).expect("the hash is hexadecimal")
+}
+
+/// Ends a page of a handler's scan at its first call record, and removes that record's value. Returns the limit with
+/// which a scan finds exactly this page, so that writing other records does not invalidate the read.
+pub fn cut_scan(page: &mut Vec<(String, Bytes, Version)>, limit: u32) -> u32 {
+    let Some(index) = page.iter().position(|(key, ..)| is_key(key)) else { return limit };
+    page.truncate(index + 1);
+    page[index].1 = Bytes::new();
+    u32::try_from(page.len()).unwrap_or(limit)
+}
+
+/// Why a call has no answer yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum CallStatus {
+    /// The message is queued or running.
+    Pending,
+    /// An earlier message blocks the session.
+    Parked,
+    /// A run failed, and another is scheduled.
+    Retrying,
+    /// The handler handed the work off.
+    HandedOff,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CallState {
+    Waiting(CallStatus),
+    Answered(Answer),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Progress {
+    Waiting(CallStatus),
+    Completed,
+    Failed { failure: Failure, outcome: Outcome },
+}
+
+impl Progress {
+    /// What an event's outcome, with the history line that accompanies it, means for its caller.
+    pub fn of(event: &OutcomeWrite, line: Option<&HistoryLine>) -> Self {
+        let unexplained = match event.outcome {
+            Outcome::Completed => return Self::Completed,
+            Outcome::Deferred => return Self::Waiting(CallStatus::Parked),
+            Outcome::Handoff => return Self::Waiting(CallStatus::HandedOff),
+            // Written after a transient result.
+            Outcome::Pending => return Self::Waiting(CallStatus::Retrying),
+            Outcome::Failed if line.is_some_and(|line| line.retry_at.is_some()) => {
+                return Self::Waiting(CallStatus::Retrying);
+            }
+            Outcome::Skipped if line.is_some_and(|line| line.kind == HistoryKind::Run) => kind::DISCARDED,
+            Outcome::Skipped => kind::SKIPPED,
+            Outcome::Unsupported => outcome::kind::NO_HANDLER,
+            Outcome::Failed | Outcome::DeadLettered => event.outcome.name(),
+        };
+        let from_reason = || Failure::new(unexplained, event.reason.clone().unwrap_or_default());
+        Self::Failed { failure: event.error.clone().unwrap_or_else(from_reason), outcome: event.outcome }
+    }
+}
+
+/// Stored as one line of JSON, followed by the reply's body.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    pub fingerprint: String,
+    /// Of the request whose message counts. Other messages with the call's id are repeats.
+    pub nonce: String,
+    pub event_id: EventId,
+    pub progress: Progress,
+    /// From the last run. After a handoff, the caller gets it once the handoff is completed.
+    pub reply: Option<Reply>,
+}
+
+impl Record {
+    pub fn new(ticket: Ticket<'_>, event_id: EventId) -> Self {
+        Self {
+            fingerprint: ticket.fingerprint.to_owned(),
+            nonce: ticket.nonce.to_owned(),
+            event_id,
+            progress: Progress::Waiting(CallStatus::Pending),
+            reply: None,
+        }
+    }
+
+    pub fn decode(value: &Bytes) -> Result<Self, serde_json::Error> {
+        let header = value.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let mut record: Self = serde_json::from_slice(header)?;
+        if let Some(reply) = &mut record.reply {
+            reply.body = value.slice(value.len().min(header.len() + 1)..);
+        }
+        Ok(record)
+    }
+
+    /// A record whose event waits for a retry, a job or an operator does not expire, just as the event is not purged.
+    pub fn to_write(&self, key: String, retention: Duration) -> StateWrite {
+        let mut value = serde_json::to_vec(self).expect("a record has only strings and enums");
+        value.push(b'\n');
+        value.extend_from_slice(self.reply.as_ref().map_or(&[][..], |reply| &reply.body[..]));
+        let expires = !self.is_unresolved() || self.progress == Progress::Waiting(CallStatus::Pending);
+        StateWrite { key, value: Some(value.into()), ttl: expires.then_some(retention) }
+    }
+
+    pub fn is_unresolved(&self) -> bool {
+        match &self.progress {
+            Progress::Waiting(_) => true,
+            Progress::Completed => false,
+            Progress::Failed { outcome, .. } => !outcome.is_final(),
+        }
+    }
+
+    pub fn into_state(self) -> CallState {
+        match self.progress {
+            Progress::Waiting(status) => CallState::Waiting(status),
+            Progress::Completed => CallState::Answered(Answer::Completed(self.reply)),
+            Progress::Failed { failure, outcome } => CallState::Answered(Answer::Failed { failure, outcome }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_keeps_a_binary_reply() {
+        let stored = Bytes::from_static(
+            b"{\"fingerprint\":\"f\",\"nonce\":\"n\",\"event_id\":\"a\\nb\",\"progress\":\"completed\",\
+              \"reply\":{\"event_type\":\"T\",\"content_type\":null}}\n\xff\n\0",
+        );
+        let record = Record::decode(&stored).unwrap();
+        assert_eq!(record.reply.as_ref().unwrap().body, b"\xff\n\0"[..]);
+        let write = record.to_write(key("id"), Duration::from_secs(1));
+        assert_eq!((write.value, write.ttl), (Some(stored), Some(Duration::from_secs(1))));
+    }
+}

@@ -1,0 +1,168 @@
+//! `POST /api/call/{entity}` sends a call, and `GET` waits for an earlier one.
+
+use std::time::Duration;
+
+use axum::{
+    Json,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use schemars::{Schema, SchemaGenerator};
+use sprag_api::{
+    Error,
+    call::{
+        AnswerRequest, CallAccepted, CallRequest, CallState, CallStatus, DEFAULT_TIMEOUT, MAX_TIMEOUT,
+        MESSAGE_ID_HEADER, OpenCall,
+    },
+};
+use sprag_core::{identity, ids::EntityName};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep_until, timeout},
+};
+
+use super::{Asked, By, Named, Ops, Shared};
+use crate::{
+    MAX_REQUEST,
+    access::Role,
+    answer::{self, encoded_header, percent_encode},
+    api::{Api, Place},
+    body, duration,
+    problem::{BAD_REQUEST, Problem},
+};
+
+const TOO_MANY_WAITING: (StatusCode, &str) = (StatusCode::TOO_MANY_REQUESTS, "SPR0231");
+/// The most requests of each method that wait at a time, over all listeners of a host.
+const MAX_WAITING: usize = 1_000;
+/// The methods are limited separately, so that callers who wait on blocked sessions do not keep new calls out.
+static POST_SLOTS: Semaphore = Semaphore::const_new(MAX_WAITING);
+static GET_SLOTS: Semaphore = Semaphore::const_new(MAX_WAITING);
+/// How long the read after the timeout may take before the response is 202.
+const LAST_READ: Duration = Duration::from_secs(1);
+
+pub(super) fn add(api: Api) -> Api {
+    let route = |id, says| Place { path: "/call/{entity}", id, says, role: Role::Operator };
+    let accepted: Option<fn(&mut SchemaGenerator) -> Schema> = Some(SchemaGenerator::subschema_for::<CallAccepted>);
+    api.answer::<CallRequest, _, _>(
+        Method::POST,
+        route("call", "Send a message and wait for the reply"),
+        accepted,
+        call,
+    )
+    .answer::<AnswerRequest, _, _>(
+        Method::GET,
+        route("awaitCall", "Wait for an earlier call"),
+        accepted,
+        await_call,
+    )
+}
+
+async fn call(
+    State(shared): Ops,
+    Named(entity): Named<EntityName>,
+    Asked(mut request): Asked<CallRequest>,
+    by: By,
+    headers: HeaderMap,
+    content: Body,
+) -> Result<Response, Problem> {
+    let content = body::read(&headers, content, MAX_REQUEST).await?;
+    let deadline = deadline(request.timeout.as_deref())?;
+    shared.entity_of(&by.access, &entity).await?;
+    let endpoint = by.access.only(request.endpoint.take())?;
+    request.id = request.id.or(by.caller.idempotency_key);
+    let message = answer::read_message(request, &headers, content)?;
+    let Ok(_slot) = POST_SLOTS.try_acquire() else { return Ok(too_many_waiting()) };
+    let trace = answer::read_trace(&headers);
+    let call = shared.operations.call(&entity, endpoint.as_ref(), message, trace.as_ref()).await?;
+    Ok(respond(&shared, &entity, call, deadline, |status| status == CallStatus::Pending).await)
+}
+
+async fn await_call(
+    State(shared): Ops,
+    Named(entity): Named<EntityName>,
+    Asked(request): Asked<AnswerRequest>,
+    by: By,
+) -> Result<Response, Problem> {
+    let deadline = deadline(request.timeout.as_deref())?;
+    if identity::usable(Some(&request.id)).is_err() {
+        let text = format!("`id` must not be blank or exceed {} UTF-16 units", identity::MAX_MESSAGE_ID);
+        return Err(Problem::new(BAD_REQUEST, text));
+    }
+    shared.entity_of(&by.access, &entity).await?;
+    let endpoint = by.access.only(request.endpoint)?;
+    let Ok(_slot) = GET_SLOTS.try_acquire() else { return Ok(too_many_waiting()) };
+    let call = shared.operations.open_call(&entity, endpoint.as_ref(), request.id).await?;
+    Ok(respond(&shared, &entity, call, deadline, |_| true).await)
+}
+
+fn deadline(timeout: Option<&str>) -> Result<Instant, Problem> {
+    let invalid = |text| Problem::new(BAD_REQUEST, format!("`timeout`: {text}"));
+    let timeout = timeout.map_or(Ok(DEFAULT_TIMEOUT), duration::parse).map_err(invalid)?;
+    if timeout > MAX_TIMEOUT {
+        let maximum = MAX_TIMEOUT.as_secs();
+        return Err(invalid(format!(
+            "the maximum is {maximum}s; to wait longer, follow the Location of the 202 response"
+        )));
+    }
+    Ok(Instant::now() + timeout)
+}
+
+fn too_many_waiting() -> Response {
+    let detail = format!("{MAX_WAITING} calls are already waiting on this host; try again in 1 s");
+    ([(header::RETRY_AFTER, HeaderValue::from(1))], Problem::new(TOO_MANY_WAITING, detail)).into_response()
+}
+
+/// Waits for the answer while `keeps_waiting` accepts the call's status, but not past the deadline or a shutdown.
+async fn respond(
+    shared: &Shared,
+    entity: &EntityName,
+    mut call: Box<dyn OpenCall>,
+    deadline: Instant,
+    keeps_waiting: fn(CallStatus) -> bool,
+) -> Response {
+    let (mut status, mut stopped) = (CallStatus::Pending, shared.stopped());
+    let waiting = async {
+        loop {
+            let response = poll(&mut *call, &mut status).await;
+            if response.is_some() || !keeps_waiting(status) {
+                return response;
+            }
+            call.changed().await;
+        }
+    };
+    let finished = tokio::select! {
+        biased;
+        response = waiting => Some(response),
+        () = sleep_until(deadline) => None,
+        _ = stopped.wait_for(|stopped| *stopped) => None,
+    };
+    let response = match finished {
+        Some(response) => response,
+        None => timeout(LAST_READ, poll(&mut *call, &mut status)).await.ok().flatten(),
+    };
+    let mut response = response.unwrap_or_else(|| accepted(entity, &*call, status));
+    response.headers_mut().insert(MESSAGE_ID_HEADER, encoded_header(call.message_id().as_str()));
+    response
+}
+
+/// Returns the final response, or else updates `status`.
+async fn poll(call: &mut dyn OpenCall, status: &mut CallStatus) -> Option<Response> {
+    match call.state().await {
+        Ok(CallState::Answered(answer)) => return Some(answer::respond(answer)),
+        Ok(CallState::Waiting(latest)) => *status = latest,
+        // The message is stored, so its answer can still come once the store recovers.
+        Err(Error::Unavailable(error)) => tracing::debug!(error, "cannot read the state of a call; still waiting"),
+        Err(error) => return Some(Problem::from(error).into_response()),
+    }
+    None
+}
+
+fn accepted(entity: &EntityName, call: &dyn OpenCall, status: CallStatus) -> Response {
+    let [entity, id, endpoint] =
+        [entity.as_str(), call.message_id().as_str(), call.endpoint().as_str()].map(percent_encode);
+    let location = format!("/api/call/{entity}?id={id}&endpoint={endpoint}");
+    let body = CallAccepted { status, message_id: call.message_id().clone(), location: location.clone() };
+    (StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(body)).into_response()
+}

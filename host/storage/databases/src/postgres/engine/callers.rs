@@ -1,0 +1,24 @@
+//! [`CallSupport`] on the PostgreSQL engine, where one host can run a call for which another has the caller.
+
+use async_trait::async_trait;
+use sprag_core::{ids::EntityName, message::Message};
+use sprag_transport::{CallSupport, Callers, Destination, Error};
+
+use super::PostgresEngine;
+
+#[async_trait]
+impl CallSupport for PostgresEngine {
+    async fn destinations(&self, entity: &EntityName, message: Option<&Message>) -> Result<Vec<Destination>, Error> {
+        // Reloads the catalog if another host has declared the entity since.
+        self.entity(entity).await?;
+        self.catalog().topology.destinations(entity, message)
+    }
+
+    fn callers(&self) -> &Callers {
+        self.0.wake.callers()
+    }
+
+    fn notify_callers(&self, key: u64) {
+        self.0.wake.notify_callers(key);
+    }
+}

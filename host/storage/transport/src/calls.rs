@@ -1,0 +1,80 @@
+//! What calls need from a broker: where a message will go, and a way to wake its caller.
+
+use std::{collections::HashMap, sync::Arc};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use sprag_core::{ids::EntityName, message::Message};
+use tokio::sync::watch;
+
+use crate::Error;
+
+/// A queue or subscription in which a message would be stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Destination {
+    pub entity: EntityName,
+    /// Why the message would become a dead letter there.
+    pub rejection: Option<String>,
+}
+
+#[async_trait]
+pub trait CallSupport: Send + Sync {
+    /// Where filters and forwarding take a message that is sent to `entity`. Without one: where they can take any.
+    async fn destinations(&self, entity: &EntityName, message: Option<&Message>) -> Result<Vec<Destination>, Error>;
+
+    /// The callers that wait on this host.
+    fn callers(&self) -> &Callers;
+
+    /// Wakes the callers of this key on all hosts, after a commit. A notification to another host can be lost.
+    fn notify_callers(&self, key: u64) {
+        self.callers().wake(key);
+    }
+}
+
+/// Waiting callers, by [`sprag_core::call::notification_key`].
+#[derive(Clone, Default)]
+pub struct Callers(Arc<Mutex<HashMap<u64, watch::Sender<()>>>>);
+
+impl Callers {
+    /// Subscribe before reading the call's state, so that no later change is missed.
+    pub fn subscribe(&self, key: u64) -> Subscription {
+        let changes = self.0.lock().entry(key).or_default().subscribe();
+        Subscription { callers: self.clone(), key, changes: Some(changes) }
+    }
+
+    pub fn wake(&self, key: u64) {
+        if let Some(callers) = self.0.lock().get(&key) {
+            callers.send_replace(());
+        }
+    }
+
+    pub fn wake_all(&self) {
+        self.0.lock().values().for_each(|callers| callers.send_replace(()));
+    }
+}
+
+pub struct Subscription {
+    callers: Callers,
+    key: u64,
+    /// `None` only while it is dropped.
+    changes: Option<watch::Receiver<()>>,
+}
+
+impl Subscription {
+    /// Returns once there has been a notification since the previous return. Cancelling the call loses nothing.
+    pub async fn changed(&mut self) {
+        if let Some(changes) = &mut self.changes {
+            changes.changed().await.expect("the sender outlives its last subscription");
+        }
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut callers = self.callers.0.lock();
+        self.changes = None;
+        if callers.get(&self.key).is_some_and(watch::Sender::is_closed) {
+            callers.remove(&self.key);
+        }
+    }
+}
