@@ -279,7 +279,7 @@ pub trait Live: Send {
 
 /// Everything an operator can see and do.
 #[async_trait]
-pub trait Operations: Send + Sync + 'static {
+pub trait Operations: call::Calls + Send + Sync + 'static {
     /// Newest change first.
     async fn events(&self, filter: EventFilter, page: Page) -> Result<Listing<Event>>;
     /// One event with its history, by event id or message id.

@@ -98,6 +98,8 @@ impl Drop for Unanswered<'_> {
 
 pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     let key = match key(request.headers()) {
+        // A call's key is its message id, and the endpoint stores its answer.
+        Ok(_) if request.uri().path().starts_with("/call/") => return next.run(request).await,
         Ok(Some(key)) if request.method() != Method::GET => key,
         Ok(_) => return next.run(request).await,
         Err(problem) => return problem.into_response(),

@@ -4,6 +4,7 @@
 
 mod actions;
 mod backup;
+mod call;
 mod entities;
 mod exchange;
 mod handlers;
@@ -136,7 +137,7 @@ impl FromRequestParts<Arc<Shared>> for By {
 
 pub(crate) fn app(shared: Arc<Shared>) -> Router {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
-    let (routes, document) = replay::add(state::add(handlers::add(entities::add(send::add(api)))))
+    let (routes, document) = replay::add(state::add(handlers::add(entities::add(send::add(call::add(api))))))
         .stream::<live::LiveAsked, LiveEvent, _, _>(
             "/live",
             "live",

@@ -36,12 +36,20 @@ use sprag_worker::{
 pub(super) async fn send(
     host: &Host,
     entity: &EntityName,
+    messages: Vec<Message>,
+    within: Option<&Trace>,
+) -> Result<Vec<view::Sent>> {
+    messages.iter().try_for_each(refuse_reserved)?;
+    send_unchecked(host, entity, messages, within).await
+}
+
+/// Sends messages that may have reserved properties.
+pub(super) async fn send_unchecked(
+    host: &Host,
+    entity: &EntityName,
     mut messages: Vec<Message>,
     within: Option<&Trace>,
 ) -> Result<Vec<view::Sent>> {
-    for message in &messages {
-        refuse_reserved(message)?;
-    }
     let ids: Vec<Option<MessageId>> = messages.iter().map(|message| message.message_id.clone()).collect();
     let transport = host.transport_of(entity).await?;
     let traced = trace_sent(host, transport, entity, &mut messages, within);

@@ -3,6 +3,7 @@
 //! An action on an event is stored together with a control message, which the worker applies under the session's lock.
 
 mod actions;
+mod calls;
 mod cluster;
 mod convert;
 mod detail;

@@ -13,6 +13,7 @@ use sprag_api::{
     view::{Done, Listing, MessageView},
 };
 use sprag_core::{
+    call,
     effect::StoreWrite,
     message::{Body, Message},
     run::{StateRead, StateWrite, UnitOfWork, Version},
@@ -44,7 +45,9 @@ pub(crate) async fn list(host: &Host, filter: &StateFilter, page: &Page) -> Resu
             let rows = endpoint.records.state_scan(&endpoint.name, &filter.prefix, after.as_deref(), SCAN_STEP).await?;
             let is_last = rows.len() < SCAN_STEP as usize;
             for (key, stored) in rows {
-                if hides_timers && timer::is_key(&key) {
+                if call::is_key(&key) {
+                    after = Some(key.max(call::LAST_KEY.to_owned()));
+                } else if hides_timers && timer::is_key(&key) {
                     // Jumps over the remaining timers, of which there can be millions.
                     after = Some(key.max(format!("{}{}", timer::KEY_PREFIX, char::MAX)));
                 } else if items.len() == page.limit as usize {
@@ -133,6 +136,10 @@ fn validate(update: &StateUpdate, masks: &Masks) -> std::result::Result<(), Stri
 }
 
 async fn find<'h>(host: &'h Host, target: &StateKey) -> Result<Option<(&'h EndpointConfig, Versioned)>> {
+    // Masks cannot be applied to these values.
+    if call::is_key(&target.key) {
+        return Err(Error::Invalid(format!("keys that start with {} hold the answers of calls", call::KEY_PREFIX)));
+    }
     let mut found = Vec::new();
     for endpoint in host.selected(target.endpoint.as_ref())? {
         found.extend(endpoint.records.state_get(&endpoint.name, &target.key).await?.map(|stored| (endpoint, stored)));

@@ -103,10 +103,20 @@ enum Fallback {
     WaitForSave,
 }
 
+/// Each waiting call holds a socket. With the common soft limit of 1,024 files they would leave none for the store.
+fn raise_file_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let limit = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+        tracing::warn!(%error, "cannot raise the limit on open files; many waiting calls can exhaust it");
+    }
+}
+
 /// Runs a host until it receives a signal to stop.
 pub(crate) fn serve(mut settings: HostSettings, folder: &Path, dev: Option<(DevLoop, Show)>) -> Outcome {
     let new_runtime =
         || tokio::runtime::Runtime::new().map_err(|error| Failure::failed(format!("cannot start threads: {error}")));
+    raise_file_limit();
     let (mut dev, show) = dev.unzip();
     let mut runtime = new_runtime()?;
     let mut signals = runtime.block_on(async { Told::listen() })?;
