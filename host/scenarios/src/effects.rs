@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use serde_json::{Value, json};
 use sprag_broker::Engine;
 use sprag_core::{
+    call,
     format::{self, FormatConfig},
     ids::{EndpointName, EventType},
     message::{self, Body, Message, property},
@@ -15,7 +16,7 @@ use sprag_core::{
 use sprag_runtime::recording::HttpRequest;
 use sprag_store::{Records as _, Sql as _, query::EventRow};
 
-use crate::{Problem, clock, simulator::Simulator};
+use crate::{Problem, calls, clock, simulator::Simulator};
 
 /// Everything that an execution leaves behind.
 pub(crate) struct Effects {
@@ -31,6 +32,7 @@ impl Effects {
             for (key, value) in state(&simulator.broker, name).await? {
                 lines.push(match key.strip_prefix(timer::KEY_PREFIX) {
                     Some(timer) => format!("timer of {name}: {timer}"),
+                    None if call::is_key(&key) => format!("answer of {name}: {value}"),
                     None => format!("state of {name}: {key} = {value}"),
                 });
             }
@@ -75,7 +77,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Value {
 
 pub(crate) async fn state(broker: &Engine, endpoint: &EndpointName) -> Result<BTreeMap<String, Value>, Problem> {
     let entries = broker.state_scan(endpoint, "", None, u32::MAX).await.map_err(Problem::error)?;
-    Ok(entries.into_iter().map(|(key, entry)| (key, decode(&entry.value))).collect())
+    let read = |key: &str, value: bytes::Bytes| match call::is_key(key) {
+        true => call::Record::decode(&value).map(calls::describe).map_err(Problem::error),
+        false => Ok(decode(&value)),
+    };
+    entries.into_iter().map(|(key, entry)| read(&key, entry.value).map(|value| (key, value))).collect()
 }
 
 pub(crate) fn statement(text: &str) -> Statement {

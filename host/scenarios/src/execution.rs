@@ -109,7 +109,7 @@ async fn run_step(
         && *step == number
     {
         for message in messages {
-            send(simulator, "duplicate", message.clone()).await?;
+            send(simulator, "duplicate", crate::calls::duplicate(message.clone())).await?;
             simulator.advance(Duration::ZERO).await?;
         }
     }

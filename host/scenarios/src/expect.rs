@@ -7,7 +7,7 @@ use sprag_core::timer;
 use toml::Spanned;
 
 use crate::{
-    Problem, effects,
+    Problem, calls, effects,
     file::{Delay, Expect, Json, Patterns, Query, Scenario},
     journal::Journal,
     simulator::Simulator,
@@ -36,9 +36,13 @@ pub(crate) async fn check(
     expect: &Expect,
     mark: &Mark,
 ) -> Result<(), Problem> {
+    let call_event = match &expect.reply {
+        Some(pattern) => calls::check(simulator, scenario, pattern).await?,
+        None => None,
+    };
     {
         let journal = simulator.probe.journal.lock();
-        check_events(scenario, &expect.events, &journal, mark)?;
+        check_events(scenario, &expect.events, call_event.as_ref(), &journal, mark)?;
         let requests: Vec<Value> = journal.http.requests[mark.requests..].iter().map(effects::request).collect();
         check_list(scenario, "wrong HTTP requests", expect.http.as_ref(), &requests)?;
         check_list(
@@ -63,6 +67,7 @@ pub(crate) async fn check(
 fn check_events(
     scenario: &Scenario,
     patterns: &[Spanned<Json>],
+    call_event: Option<&Value>,
     journal: &Journal,
     mark: &Mark,
 ) -> Result<(), Problem> {
@@ -87,6 +92,7 @@ fn check_events(
     let is_acknowledged = |event: &Value| {
         let mut patterns = patterns.iter().map(|pattern| &pattern.get_ref().0);
         patterns.any(|pattern| pattern.get("outcome").or(pattern.get("error")).is_some() && matches(pattern, event))
+            || call_event.is_some_and(|pattern| matches(pattern, event))
     };
     let is_bad = |event: &Value| {
         matches!(event["outcome"].as_str(), Some("pending" | "failed" | "dead-lettered" | "unsupported"))
@@ -110,7 +116,7 @@ fn check_list(scenario: &Scenario, title: &str, patterns: Option<&Patterns>, act
 }
 
 /// Gives header names, delays and bodies one spelling.
-fn normalize(item: &Value, is_pattern: bool) -> Value {
+pub(crate) fn normalize(item: &Value, is_pattern: bool) -> Value {
     let mut item = item.clone();
     if let Some(headers) = item["headers"].as_object() {
         item["headers"] = headers.iter().map(|(name, value)| (name.to_lowercase(), value.clone())).collect();
@@ -150,7 +156,7 @@ async fn check_state(simulator: &Simulator<'_>, scenario: &Scenario, expect: &Ex
     }
 }
 
-fn mismatch(title: &str, expected: &[Value], actual: &[Value]) -> Problem {
+pub(crate) fn mismatch(title: &str, expected: &[Value], actual: &[Value]) -> Problem {
     let list = |values: &[Value]| match values {
         [] => "nothing".to_owned(),
         _ => values.iter().map(Value::to_string).collect::<Vec<_>>().join("\n          "),
@@ -163,7 +169,7 @@ fn all_match(expected: &[Value], actual: &[Value]) -> bool {
 }
 
 /// An object matches if the expected fields do. TOML has no null, so the string "null" matches it.
-fn matches(expected: &Value, actual: &Value) -> bool {
+pub(crate) fn matches(expected: &Value, actual: &Value) -> bool {
     match (expected, actual) {
         (Value::Object(expected), Value::Object(actual)) => {
             expected.iter().all(|(key, value)| matches(value, actual.get(key).unwrap_or(&Value::Null)))

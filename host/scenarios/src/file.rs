@@ -8,6 +8,7 @@ use serde::{
 };
 use serde_json::Value;
 use sprag_core::{
+    call::Ticket,
     input::text,
     message::{self, Body, Message, property},
     outcome::Outcome,
@@ -69,6 +70,9 @@ pub(crate) struct Given {
 pub(crate) struct Step {
     #[serde(default, deserialize_with = "one_message")]
     pub send: Option<Input>,
+    /// Moved to `send` when the file is loaded.
+    #[serde(default, deserialize_with = "one_message")]
+    pub call: Option<Input>,
     pub advance: Option<Delay>,
     #[serde(default)]
     pub expect: Expect,
@@ -91,6 +95,8 @@ pub(crate) struct Input {
     reply_to: Option<String>,
     reply_to_session: Option<String>,
     ttl: Option<Delay>,
+    #[serde(skip)]
+    pub is_call: bool,
 }
 
 #[derive(Deserialize, Default)]
@@ -100,6 +106,7 @@ pub(crate) struct Expect {
     pub state: ByName<BTreeMap<Spanned<String>, Json>>,
     pub absent: ByName<Vec<Spanned<String>>>,
     pub published: Option<Patterns>,
+    pub reply: Option<Spanned<Json>>,
     pub http: Option<Patterns>,
     pub timers: Option<Spanned<Vec<String>>>,
     pub sql: Vec<Query>,
@@ -197,7 +204,8 @@ impl Scenario {
                 error.message().replace("map, expected a sequence", "table, expected an array or [[table]]"),
             )
         })?;
-        let scenario = Self { text, ..parsed };
+        let mut scenario = Self { text, ..parsed };
+        crate::calls::prepare(&mut scenario)?;
         scenario.validate()?;
         Ok(scenario)
     }
@@ -249,7 +257,7 @@ impl Scenario {
         Ok(())
     }
 
-    fn validate_pattern(&self, pattern: &Spanned<Json>, fields: &[&str]) -> Result<(), Problem> {
+    pub(crate) fn validate_pattern(&self, pattern: &Spanned<Json>, fields: &[&str]) -> Result<(), Problem> {
         let table = pattern.get_ref().0.as_object().ok_or_else(|| self.error(pattern, "expected a table"))?;
         for (field, value) in table {
             let (located, value) = (|text| Spanned::new(pattern.span(), text), Json(value.clone()));
@@ -265,6 +273,10 @@ impl Scenario {
 }
 
 impl Input {
+    pub(crate) fn has_reply_address(&self) -> bool {
+        self.reply_to.is_some() || self.reply_to_session.is_some()
+    }
+
     pub(crate) fn message(&self, step: usize) -> Message {
         let header = |value: &Json| match (&value.0, value.0.as_i64(), value.0.as_f64()) {
             (Value::Bool(flag), ..) => message::Value::Bool(*flag),
@@ -292,6 +304,9 @@ impl Input {
         };
         if let Some(event_type) = &self.event_type {
             message.set_property(property::EVENT_TYPE_ID, message::Value::string(event_type.as_str()));
+        }
+        if let Some(id) = message.message_id.clone().filter(|_| self.is_call) {
+            Ticket::attach(&mut message, &id, &format!("step-{step}"));
         }
         message
     }

@@ -3,6 +3,7 @@
 //! A scenario runs once against its expectations, and then once per fault schedule. Every execution has a new embedded
 //! engine and the real worker, which gets one claim at a time so that the order of runs is reproducible.
 
+mod calls;
 mod claims;
 mod clock;
 mod effects;
