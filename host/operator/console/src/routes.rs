@@ -4,12 +4,14 @@
 
 mod actions;
 mod backup;
+mod call;
 mod entities;
 mod exchange;
 mod handlers;
 mod listings;
 mod query;
 mod replay;
+mod send;
 mod state;
 mod storage;
 mod tokens;
@@ -137,7 +139,7 @@ impl FromRequestParts<Arc<Shared>> for By {
 pub(crate) fn app(shared: Arc<Shared>) -> Router {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
     let api = query::add(api);
-    let (routes, document) = replay::add(state::add(handlers::add(entities::add(api))))
+    let (routes, document) = replay::add(state::add(handlers::add(entities::add(send::add(call::add(api))))))
         .stream::<live::LiveAsked, LiveEvent, _, _>(
             "/live",
             "live",
