@@ -35,6 +35,7 @@ mod pause;
 mod payment_inbox;
 mod poolers;
 mod postgres_tls;
+mod query;
 mod rabbitmq;
 mod reload;
 mod repair;

@@ -97,7 +97,13 @@ impl Drop for Unanswered<'_> {
 }
 
 pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
+    // A repeated query must see the current data.
+    if request.uri().path().starts_with("/query/") {
+        return next.run(request).await;
+    }
     let key = match key(request.headers()) {
+        // A call's key is its message id, and the endpoint stores its answer.
+        Ok(_) if request.uri().path().starts_with("/call/") => return next.run(request).await,
         Ok(Some(key)) if request.method() != Method::GET => key,
         Ok(_) => return next.run(request).await,
         Err(problem) => return problem.into_response(),

@@ -5,10 +5,12 @@
 mod actions;
 mod applications;
 mod backup;
+mod call;
 mod entities;
 mod exchange;
 mod handlers;
 mod listings;
+mod query;
 mod replay;
 mod send;
 mod state;
@@ -138,7 +140,8 @@ impl FromRequestParts<Arc<Shared>> for By {
 /// The routers of the console's listener and of the application listener.
 pub(crate) fn app(shared: Arc<Shared>) -> (Router, Router) {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
-    let (routes, document) = replay::add(state::add(handlers::add(entities::add(send::add(api)))))
+    let api = query::add(api);
+    let (routes, document) = replay::add(state::add(handlers::add(entities::add(send::add(call::add(api))))))
         .stream::<live::LiveAsked, LiveEvent, _, _>(
             "/live",
             "live",

@@ -3,6 +3,7 @@
 //! An action on an event is stored together with a control message, which the worker applies under the session's lock.
 
 mod actions;
+mod calls;
 mod cluster;
 mod convert;
 mod destinations;
@@ -15,6 +16,7 @@ mod letters;
 mod listings;
 mod live;
 mod purge;
+mod queries;
 mod race;
 mod rates;
 mod record;
