@@ -9,9 +9,11 @@ import { Content, fromVariant, hostError } from "./values.js";
 // Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
 const FORWARDABLE = /^(RetryCount|DeadLetterReason|DeadLetterErrorDescription)$/;
 const RESERVED =
-  /^((Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature|Timer|RequestId))$/;
+  /^((Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature|Timer|Call|RequestId))$/;
 const CONTROL_TYPE =
   /^((Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired)$/;
+// The reply-to address of a call or a query.
+const CALLER = "$caller";
 const MAX_LENGTHS = /** @type {const} */ ([
   ["messageId", 512],
   ["sessionId", 128],
@@ -22,7 +24,9 @@ const MAX_LENGTHS = /** @type {const} */ ([
 /** @type {(message: Outgoing, at?: bigint) => string} */
 export function publish(message, at) {
   const run = Run.current();
-  if (run.options.destinations?.includes(message.entity) === false) {
+  if (message.entity === CALLER) {
+    checkCaller(run, at);
+  } else if (run.options.destinations?.includes(message.entity) === false) {
     checkLimits(run, message);
     const text = `${message.entity} is not one of the test host's destinations`;
     run.deniedDestination ??= text;
@@ -41,7 +45,9 @@ export function reply(content) {
   const { replyTo = "", replyToSessionId, correlationId, messageId } = run.message;
   const path = replyTo.trim().replace(/^[^?]*?:\/\/[^/?]*|\?.*/g, "");
   const entity = path.replace(/^\/+|\/+$/g, "");
-  if (entity === "" || run.options.destinations?.includes(entity) === false) {
+  if (entity === CALLER) {
+    checkCaller(run);
+  } else if (entity === "" || run.options.destinations?.includes(entity) === false) {
     throw hostError("invalid", "cannot reply: the reply-to address is missing or not allowed");
   }
   const published = build(run, { ...content, entity });
@@ -49,6 +55,14 @@ export function reply(content) {
   published.correlationId ||= correlationId || messageId;
   run.published.push(published);
   return published.messageId;
+}
+
+/** @type {(run: Run, at?: bigint) => void} */
+function checkCaller(run, at) {
+  if (run.message.replyTo === CALLER && at === undefined && run.published.every((it) => it.entity !== CALLER)) return;
+  const text = "only a call or a query can reply to $caller, once and without a schedule";
+  run.deniedDestination ??= text;
+  throw hostError("not-allowed", text);
 }
 
 /** @type {(name: string, delay: bigint, content: Outgoing) => void} */

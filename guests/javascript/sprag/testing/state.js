@@ -7,6 +7,7 @@ import { byKeyBytes, hostError } from "./values.js";
 function checkKey(key) {
   if (key === "" || Buffer.byteLength(key) > 1024) throw hostError("invalid", "a key must have 1 to 1024 bytes");
   if (key.startsWith("$sprag/timer/")) throw hostError("invalid", "keys under $sprag/timer/ are reserved");
+  if (key.startsWith("$sprag/call/")) throw hostError("invalid", "keys under $sprag/call/ are reserved");
 }
 
 /** @type {(key: string) => Uint8Array | undefined} */

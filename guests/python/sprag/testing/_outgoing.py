@@ -13,11 +13,13 @@ from ._values import Published, Timer
 _FORWARDABLE = {"RetryCount", "DeadLetterReason", "DeadLetterErrorDescription"}
 _RESERVED = (
     "(Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence"
-    "|Sprag(ActionId|Place|Hops|Signal|Signature|Timer|RequestId)"
+    "|Sprag(ActionId|Place|Hops|Signal|Signature|Timer|Call|RequestId)"
 )
 _CONTROL_TYPE = (
     "(Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired"
 )
+# The reply-to address of a call or a query.
+_CALLER = "$caller"
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _UUID = "(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _MAX_LENGTHS = {"message_id": 512, "session_id": 128, "correlation_id": 128, "content_type": 128}
@@ -25,7 +27,9 @@ _MAX_LENGTHS = {"message_id": 512, "session_id": 128, "correlation_id": 128, "co
 
 def publish(message: outgoing.OutgoingMessage, at: int | None = None) -> str:
     run = current()
-    if _is_denied(run, message.entity):
+    if message.entity == _CALLER:
+        _check_caller(run, at)
+    elif _is_denied(run, message.entity):
         _check_limits(run, message)
         run.denied_destination = f"{message.entity} is not one of the test host's destinations"
         raise Err(outgoing.PublishError_NotAllowed(run.denied_destination))
@@ -39,7 +43,9 @@ schedule = publish
 def reply(content: outgoing.Content) -> str:
     run = current()
     entity = re.sub(r"^[^?]*?://[^/?]*|\?.*", "", (run.message.reply_to or "").strip()).strip("/")
-    if not entity or _is_denied(run, entity):
+    if entity == _CALLER:
+        _check_caller(run, None)
+    elif not entity or _is_denied(run, entity):
         raise _invalid("cannot reply: the reply-to address is missing or not allowed")
     published = _build(run, _addressed_to(entity, content), None)
     published.session_id = run.metadata["system_properties"].get("reply-to-session-id") or published.session_id
@@ -65,6 +71,12 @@ def cancel_timer(name: str) -> None:
 
 def _addressed_to(entity: str, content: outgoing.Content) -> outgoing.OutgoingMessage:
     return outgoing.OutgoingMessage(entity=entity, message_id=None, session_id=None, **vars(content))
+
+
+def _check_caller(run: Run, at: int | None) -> None:
+    if run.message.reply_to != _CALLER or at is not None or any(it.entity == _CALLER for it in run.published):
+        run.denied_destination = "only a call or a query can reply to $caller, once and without a schedule"
+        raise Err(outgoing.PublishError_NotAllowed(run.denied_destination))
 
 
 def _is_denied(run: Run, entity: str) -> bool:

@@ -11,6 +11,8 @@ def _check_key(key: str) -> None:
         raise Err(StateError_Invalid("a key must have 1 to 1024 bytes"))
     if key.startswith("$sprag/timer/"):
         raise Err(StateError_Invalid("keys under $sprag/timer/ are reserved"))
+    if key.startswith("$sprag/call/"):
+        raise Err(StateError_Invalid("keys under $sprag/call/ are reserved"))
 
 
 def get(key: str) -> bytes | None:

@@ -20,8 +20,11 @@ const RESERVED: &[&str] = &[
     "SpragSignal",
     "SpragSignature",
     "SpragTimer",
+    "SpragCall",
     "SpragRequestId",
 ];
+/// The reply-to address of a call or a query.
+const CALLER: &str = "$caller";
 const CONTROL_TYPES: &[&str] = &[
     "RetryRequest",
     "ResubmissionRequest",
@@ -70,11 +73,12 @@ pub fn reply(content: &Content) -> Result<String, PublishError> {
         let address = run.message.reply_to.as_deref().unwrap_or_default().trim().split('?').next().unwrap_or_default();
         let path = address.split_once("://").map_or(address, |(_, rest)| rest.split_once('/').unwrap_or_default().1);
         let entity = path.trim_matches('/').to_owned();
-        if entity.is_empty() || is_denied(run, &entity) {
+        if entity.is_empty() || entity != CALLER && is_denied(run, &entity) {
             return Err(PublishError::Invalid(
                 "cannot reply: the reply-to address is missing or not allowed".to_owned(),
             ));
         }
+        check_caller(run, &entity, None)?;
         let mut reply = build(run, addressed_to(entity, content), None)?;
         let Run { host, message, output, .. } = run;
         let id = reply.message_id.clone();
@@ -117,8 +121,18 @@ fn is_denied(run: &Run, entity: &str) -> bool {
     run.host.destinations.as_ref().is_some_and(|names| names.iter().all(|name| name != entity))
 }
 
+fn check_caller(run: &mut Run, entity: &str, at: Option<SystemTime>) -> Result<(), PublishError> {
+    let has_replied = run.output.published.iter().any(|earlier| earlier.entity == CALLER);
+    if entity != CALLER || run.message.reply_to.as_deref() == Some(CALLER) && at.is_none() && !has_replied {
+        return Ok(());
+    }
+    let text = "only a call or a query can reply to $caller, once and without a schedule".to_owned();
+    Err(PublishError::NotAllowed(run.denied_destination.insert(text).clone()))
+}
+
 fn add(run: &mut Run, message: OutgoingMessage, at: Option<SystemTime>) -> Result<String, PublishError> {
-    if is_denied(run, &message.entity) {
+    check_caller(run, &message.entity, at)?;
+    if message.entity != CALLER && is_denied(run, &message.entity) {
         check_limits(run, &message)?;
         let text = format!("{} is not one of the test host's destinations", message.entity);
         return Err(PublishError::NotAllowed(run.denied_destination.insert(text).clone()));

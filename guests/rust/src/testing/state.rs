@@ -11,6 +11,7 @@ fn require(condition: bool, text: &str) -> Result<(), StateError> {
 
 fn check_key(key: &str) -> Result<(), StateError> {
     require(!key.starts_with("$sprag/timer/"), "keys under $sprag/timer/ are reserved")?;
+    require(!key.starts_with("$sprag/call/"), "keys under $sprag/call/ are reserved")?;
     require((1..=1024).contains(&key.len()), "a key must have 1 to 1024 bytes")
 }
 

@@ -150,6 +150,7 @@ fn messaging_steps() -> Vec<Vec<Json>> {
         [" ", "a\n", &"n".repeat(128), &"n".repeat(129)].map(|name| set_timer(name, 1)).into(),
         [0, MAX_MILLIS, MAX_MILLIS + 1].map(|ttl| set_with_ttl("a", Some(ttl))).into(),
         vec![set("$sprag/timer/a", 1), json!({ "op": "state-scan", "prefix": "$sprag/timer/", "limit": 1 })],
+        vec![set("$sprag/call/a", 1), publish("entity", "$caller")],
     ]
 }
 
