@@ -51,7 +51,7 @@ pub(crate) fn read_message(request: CallRequest, headers: &HeaderMap, body: Byte
         correlation_id: request.correlation_id,
         content_type: content_type.map_err(|_| invalid("the Content-Type header is not ASCII".to_owned()))?,
         headers: properties
-            .map_err(|error| invalid(format!("`headers` is not a JSON object: {error}")))?
+            .map_err(|error| invalid(format!("invalid `headers`: {}", json::cause(&error))))?
             .unwrap_or_default(),
         reply_to: Some(CALLER.to_owned()),
         ..NewMessage::default()

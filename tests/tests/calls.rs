@@ -1,0 +1,412 @@
+//! `POST` and `GET /api/call` on the embedded and the PostgreSQL engine.
+
+use std::{fs, io::Write as _, net::TcpStream, thread};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::{Value, json};
+use sprag_testkit::databases::migrated_database;
+use sprag_tests::{
+    flow,
+    gate::Gate,
+    host::{Host, PATIENCE, Place, until},
+};
+
+/// `orders` has no inbox, and `jobs` no sessions.
+const CONFIG: &str = r#"
+embedded = { listen = "off", administration = "off" }
+queue = [
+  { name = "orders", requires_session = true },
+  { name = "retried", requires_session = true, duplicate_window = "10m" },
+  { name = "jobs" },
+  { name = "front", forward_to = "orders" },
+  { name = "expiring", ttl = "1s", dead_letter_on_expiry = true },
+  { name = "unread" },
+]
+topic = [{ name = "news", subscriptions = [{ name = "a" }, { name = "b", filter = "region = 'b'" }] }]
+endpoint = [
+  { name = "orders", source = { queue = "orders" }, publish = ["unread"], publish_format = "cloudevents" },
+  { name = "retried", source = { queue = "retried" }, inbox = {}, retry = { base = "1h", max = "1h", attempts = 2 } },
+  { name = "jobs", source = { queue = "jobs" } },
+  { name = "expiring", source = { queue = "expiring" } },
+  { name = "a", source = { topic = "news", subscription = "a" } },
+  { name = "b", source = { topic = "news", subscription = "b" } },
+]
+
+[handler.old]
+limits.time = "1h"
+grant = ["state"]
+config = {}
+
+[handler.new]
+limits.time = "1h"
+GRANT
+config = {}
+
+[host]
+console = "127.0.0.1:0"
+"#;
+const HANDLERS: &[(&str, &str)] = &[("conformance-rust", "new"), ("test-probe", "old")];
+const STORE: &str = "[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'\n";
+
+fn project(gate: &Gate, database: Option<&str>) -> Place {
+    let config = CONFIG.replace("GRANT", &gate.grant());
+    let config = match database {
+        Some(_) => config.replace("embedded = {", "# {") + "engine = 'db'\n" + STORE,
+        None => config,
+    };
+    let place = Place::new(&config, HANDLERS);
+    database.into_iter().for_each(|url| flow::set_url(&place, url));
+    place
+}
+
+#[derive(Debug)]
+struct Response {
+    status: u16,
+    headers: ureq::http::HeaderMap,
+    /// JSON, or else the text.
+    body: Value,
+}
+
+impl Response {
+    fn header(&self, name: &str) -> &str {
+        self.headers.get(name).map_or("", |value| value.to_str().unwrap())
+    }
+
+    #[track_caller]
+    fn assert_reply(&self, body: &str) {
+        assert_eq!((self.status, &self.body), (200, &json!(body)));
+    }
+
+    #[track_caller]
+    fn assert_failure(&self, kind: &str, outcome: &str) {
+        assert!(self.status == 422 && self.body["kind"] == kind && self.body["outcome"] == outcome, "{self:?}");
+    }
+
+    #[track_caller]
+    fn assert_problem(&self, status: u16, text: &str) {
+        let detail = self.body["detail"].as_str().unwrap_or_default();
+        assert!(self.status == status && detail.contains(text), "{self:?}");
+    }
+
+    /// Returns the location.
+    #[track_caller]
+    fn assert_waiting(&self, status: &str) -> String {
+        assert!(self.status == 202 && self.body["status"] == status, "{self:?}");
+        assert_eq!(self.body["location"], self.header("location"));
+        self.header("location").to_owned()
+    }
+}
+
+struct Client {
+    agent: ureq::Agent,
+    address: String,
+    authorization: String,
+}
+
+impl Client {
+    fn new(place: &Place, host: &Host) -> Self {
+        let file: Value = serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).unwrap()).unwrap();
+        let agent = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(PATIENCE));
+        Self {
+            agent: agent.proxy(None).build().into(),
+            address: host.address().to_owned(),
+            authorization: format!("Bearer {}", file["token"].as_str().unwrap()),
+        }
+    }
+
+    fn post(&self, target: &str, headers: &[(&str, &str)], body: &str) -> Response {
+        let mut request = self.agent.post(format!("{}/api/call/{target}", self.address));
+        for (name, value) in [("authorization", self.authorization.as_str())].iter().chain(headers) {
+            request = request.header(*name, *value);
+        }
+        read(request.send(body).unwrap())
+    }
+
+    /// Calls the conformance handler. `target` ends with a query.
+    fn call(&self, target: &str, command: &Value) -> Response {
+        let timeout = if target.contains("timeout") { "" } else { "&timeout=5m" };
+        self.post(&format!("{target}&type=Conformance{timeout}"), &[], &command.to_string())
+    }
+
+    fn get(&self, location: &str, timeout: &str) -> Response {
+        let request = self.agent.get(format!("{}{location}&timeout={timeout}", self.address));
+        read(request.header("authorization", &self.authorization).call().unwrap())
+    }
+}
+
+fn read(mut response: ureq::http::Response<ureq::Body>) -> Response {
+    let text = response.body_mut().read_to_string().unwrap();
+    let body = serde_json::from_str(&text).unwrap_or(Value::String(text));
+    Response { status: response.status().as_u16(), headers: response.headers().clone(), body }
+}
+
+fn reply_step(body: &str) -> Value {
+    json!({ "op": "reply", "event_type": "Größe", "body": body })
+}
+
+fn reply(body: &str) -> Value {
+    json!({ "steps": [reply_step(body)] })
+}
+
+fn held_reply(gate: &Gate, body: &str) -> Value {
+    json!({ "steps": [{ "op": "http", "method": "GET", "url": gate.held_url(), "headers": {} }, reply_step(body)] })
+}
+
+fn end(result: &str) -> Value {
+    json!({ "steps": [reply_step("early")], "end": { "as": result, "kind": "k", "reason": "r", "text": "t" } })
+}
+
+#[track_caller]
+fn act(host: &Host, path: &str, body: &Value) {
+    host.api().post(&format!("/api/{path}"), path, body).unwrap().ok();
+}
+
+fn runs(host: &Host, event: &str) -> usize {
+    let event = host.get(&format!("/api/events/{event}"));
+    event["history"].as_array().unwrap().iter().filter(|line| line["kind"] == "run").count()
+}
+
+fn check_replies(host: &Host, client: &Client) {
+    let first = client.call("orders?session=s&id=%C3%A9+1", &reply("one"));
+    first.assert_reply("one");
+    assert_eq!(["sprag-message-id", "sprag-reply-type"].map(|it| first.header(it)), ["%C3%A9%201", "Gr%C3%B6%C3%9Fe"]);
+    assert!(first.header("content-security-policy").starts_with("sandbox"));
+    client.call("orders?session=s&id=%C3%A9+1", &reply("two")).assert_reply("one");
+    client.call("orders?session=t&id=%C3%A9+1", &reply("two")).assert_problem(409, "another type or session");
+    client.call("front?session=s", &reply("forwarded")).assert_reply("forwarded");
+    assert_eq!(client.call("orders?session=s", &json!({})).status, 204);
+
+    // A component of WIT 0.1.0 replies by publishing.
+    let old = |body| client.post("orders?type=probe&session=old&timeout=5m", &[("idempotency-key", "key")], body);
+    old("publish-done $caller unread").assert_reply("hello");
+    assert_eq!(old("failed").header("sprag-message-id"), "key");
+    assert_eq!(runs(host, "key"), 1);
+    assert_eq!(host.items("/api/peek?entity=unread")[0]["message"]["reply_to"], Value::Null);
+
+    // Neither a handler nor an operator sees the stored answers.
+    let scan = client.post("orders?type=probe&session=old&timeout=5m", &[], "state +!=1 +z=2 *");
+    assert_eq!(scan.body["text"], "[!=1,z=2]");
+    assert_eq!(host.items("/api/state?prefix=$sprag"), [] as [Value; 0]);
+
+    let send = |id: &str, reply_to: Option<&str>| {
+        let body = reply("lost");
+        host.send(
+            "retried",
+            &[json!({ "id": id, "session": "s", "type": "Conformance", "reply_to": reply_to, "body": body })],
+        );
+        host.outcome(id, "completed");
+        client.call(&format!("retried?session=s&id={id}"), &body).assert_problem(409, "not a call");
+    };
+    send("sent", None);
+    send("sent-to-caller", Some("$caller"));
+}
+
+fn check_routing(client: &Client) {
+    let region = "headers=%7B%22region%22:%22b%22%7D";
+    client.call("news?id=n1", &reply("only a")).assert_reply("only a");
+    client.call(&format!("news?id=n2&endpoint=b&{region}"), &reply("b")).assert_reply("b");
+    for (target, status, text) in [
+        (&*format!("news?{region}"), 400, "one of: a, b"),
+        ("news?endpoint=b", 400, "filters do not route"),
+        ("news?endpoint=jobs", 400, "receives nothing from news"),
+        ("unread?id=u", 400, "no endpoint"),
+        ("missing?id=u", 404, "missing"),
+        ("orders?id=u", 400, "session"),
+        ("front?id=u", 400, "dead-lettered"),
+        ("jobs?timeout=301s", 400, "maximum"),
+        ("jobs?headers=%7B%22SpragCall%22:1%7D", 400, "reserved"),
+    ] {
+        client.call(target, &reply("never")).assert_problem(status, text);
+    }
+}
+
+fn check_failures(host: &Host, client: &Client) {
+    client.call("orders?session=ends", &end("discard")).assert_failure("discarded", "skipped");
+    client.call("orders?session=ends", &end("dead-letter")).assert_failure("r", "dead-lettered");
+    client.call("jobs?id=j", &end("failed")).assert_failure("k", "dead-lettered");
+    client.post("jobs?type=Unknown&timeout=5m", &[], "").assert_failure("no-handler", "unsupported");
+    let twice = client.call("jobs?id=twice", &json!({ "steps": [reply_step("1"), reply_step("2")] }));
+    twice.assert_problem(422, "twice");
+    client
+        .post("jobs?type=probe&timeout=5m", &[], "publish-and-fail $caller")
+        .assert_failure("after-publish", "dead-lettered");
+
+    client.call("orders?session=f&id=f1", &end("failed")).assert_failure("k", "failed");
+    client.call("orders?session=f&id=f1", &reply("no")).assert_failure("k", "failed");
+    let parked =
+        ["f2", "f3"].map(|id| client.call(&format!("orders?session=f&id={id}"), &reply(id)).assert_waiting("parked"));
+    client.get(&parked[0], "0s").assert_waiting("parked");
+    act(host, "events/f3/skip", &json!({ "reason": "unwanted" }));
+    client.get(&parked[1], "5m").assert_failure("skipped", "skipped");
+    act(host, "events/f1/resubmit", &json!({ "body": reply("repaired") }));
+    client.get(&parked[0], "5m").assert_reply("f2");
+    client.call("orders?session=f&id=f1", &end("failed")).assert_reply("repaired");
+
+    let handed_off = client.call("orders?session=h&id=h", &end("handoff")).assert_waiting("handed-off");
+    act(host, "events/h/handoff/complete", &json!({}));
+    client.get(&handed_off, "5m").assert_reply("early");
+
+    let retrying = client.call("retried?session=r1&id=r1", &end("failed")).assert_waiting("retrying");
+    act(host, "sessions/r1/skip", &json!({ "reason": "unwanted", "endpoint": "retried" }));
+    client.get(&retrying, "5m").assert_failure("skipped", "skipped");
+    let retrying = client.call("retried?session=r2&id=r2", &end("failed")).assert_waiting("retrying");
+    let retry = &host.items("/api/scheduled?session=r2")[0];
+    act(host, "scheduled/cancel", &json!({ "entity": "retried", "sequence_number": retry["sequence_number"] }));
+    client.get(&retrying, "5m").assert_failure("k", "failed");
+    let transient = json!({ "end": { "as": "transient", "text": "t", "retry_after": 3_600_000 } });
+    client.call("orders?session=later", &transient).assert_waiting("retrying");
+}
+
+/// Calls that queue up behind a held run commit in batches, and their repeats do not run.
+fn check_backlog(host: &Host, clients: [&Client; 2], gate: &Gate) {
+    let held = ["orders?session=b&id=held", "jobs?id=held-job"];
+    let locations = held.map(|target| {
+        clients[0].call(&format!("{target}&timeout=0s"), &held_reply(gate, "first")).assert_waiting("pending")
+    });
+    gate.wait_for_requests(2);
+    for target in held {
+        clients[1].call(&format!("{target}&timeout=0s"), &reply("second")).assert_waiting("pending");
+    }
+    let count =
+        |n: usize| json!({ "steps": [{ "op": "state-scan", "prefix": "", "limit": 9 }, reply_step(&format!("#{n}"))] });
+    let queue = |n: usize| clients[n % 2].call(&format!("orders?session=b&id=b{}&timeout=0s", n % 20), &count(n));
+    let queued: Vec<String> = (0..40).map(|n| queue(n).assert_waiting("pending")).collect();
+    clients[0].call("jobs?id=marker", &reply("marker")).assert_reply("marker");
+    thread::scope(|scope| {
+        let waiting = clients.map(|client| scope.spawn(|| client.get(&queued[19], "5m")));
+        gate.open();
+        waiting.into_iter().for_each(|thread| thread.join().unwrap().assert_reply("#19"));
+    });
+    clients[1].call("orders?session=b", &reply("last")).assert_reply("last");
+    (0..20).for_each(|n| clients[1].get(&queued[n], "5m").assert_reply(&format!("#{n}")));
+    locations.iter().for_each(|location| clients[1].get(location, "5m").assert_reply("first"));
+    assert_eq!(["held", "held-job", "b0", "b19"].map(|id| runs(host, id)), [1; 4]);
+}
+
+/// Starts a call at a paused endpoint, whose message expires there.
+fn start_expiring(host: &Host, client: &Client) -> String {
+    act(host, "endpoints/expiring/pause", &json!({ "reason": "test" }));
+    client.call("expiring?id=e&timeout=0s", &reply("late")).assert_waiting("pending")
+}
+
+#[test]
+fn calls_on_the_embedded_engine() {
+    let gate = Gate::closed();
+    let place = project(&gate, None);
+    let host = place.run();
+    let client = Client::new(&place, &host);
+    let expiring = start_expiring(&host, &client);
+    check_replies(&host, &client);
+    check_routing(&client);
+    check_failures(&host, &client);
+    check_backlog(&host, [&client; 2], &gate);
+    client.get(&expiring, "5m").assert_failure("TTLExpiredException", "dead-lettered");
+    let replay = place.sprag(&["replay", "twice"]);
+    assert!(replay.stdout.contains("twice"), "{replay:?}");
+
+    host.kill();
+    let host = place.run();
+    let client = Client::new(&place, &host);
+    client.call("orders?session=f&id=f2", &reply("again")).assert_reply("f2");
+
+    act(&host, "endpoints/jobs/pause", &json!({ "reason": "test" }));
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| client.call("jobs?id=interrupted", &reply("late")));
+        until("the call is stored", PATIENCE, || (!host.items("/api/peek?entity=jobs").is_empty()).then_some(()));
+        assert_eq!(host.stop(), Some(0));
+        waiting.join().unwrap().assert_waiting("pending");
+    });
+}
+
+#[test]
+fn calls_through_two_hosts_on_postgresql() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let gate = Gate::closed();
+    let places = [(); 2].map(|()| project(&gate, Some(database.url())));
+    let hosts = places.each_ref().map(Place::run);
+    let [a, b] = [0, 1].map(|n| Client::new(&places[n], &hosts[n]));
+    check_replies(&hosts[0], &b);
+    check_routing(&a);
+    check_failures(&hosts[1], &a);
+    // The remaining calls are answered although the hosts lose their notification connections.
+    let disconnect = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+                      WHERE datname = current_database() AND query LIKE 'NOTIFY%'";
+    flow::execute(&runtime, &runtime.block_on(database.client()), disconnect);
+    check_backlog(&hosts[0], [&a, &b], &gate);
+}
+
+#[test]
+fn calls_with_a_store_apart_from_the_broker() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let gate = Gate::closed();
+    let config = CONFIG.replace("GRANT", &gate.grant()).replace("source =", "store = 'db', source =") + STORE;
+    let place = Place::new(&config, HANDLERS);
+    flow::set_url(&place, database.url());
+    let host = place.run();
+    let client = Client::new(&place, &host);
+    check_failures(&host, &client);
+    check_backlog(&host, [&client; 2], &gate);
+}
+
+#[test]
+fn waiting_calls_are_limited_and_a_disconnect_frees_the_place() {
+    let place = Place::new(
+        "queue = [{ name = 'q' }]\nendpoint = [{ name = 'q', source = { queue = 'q' } }]\n\
+                            embedded = { listen = 'off', administration = 'off' }\nhost.console = '127.0.0.1:0'\n\
+                            handler.noop.limits.time = '1h'",
+        &[("test-noop", "noop")],
+    );
+    let host = place.run();
+    let client = Client::new(&place, &host);
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    let (address, location) = (host.address().trim_start_matches("http://"), "/api/call/q?id=unsent");
+    let request = format!(
+        "GET {location}&timeout=5m HTTP/1.1\r\nhost: {address}\r\nauthorization: {}\r\n\r\n",
+        client.authorization
+    );
+    let connect = || {
+        let mut connection = TcpStream::connect(address).unwrap();
+        connection.write_all(request.as_bytes()).unwrap();
+        connection
+    };
+    let mut connections: Vec<TcpStream> = (0..999).map(|_| connect()).collect();
+    // A probe can take the last place from a connection, so each one is followed by another connection.
+    let refused = until("the limit is reached", PATIENCE, || {
+        connections.push(connect());
+        Some(client.get(location, "0s")).filter(|response| response.status != 202)
+    });
+    assert_eq!((refused.status, refused.header("retry-after")), (429, "1"));
+    assert_eq!(client.post("q?type=Work&timeout=5m", &[], "").status, 204);
+    drop(connections);
+    until("a place is free", PATIENCE, || (client.get(location, "0s").status == 202).then_some(()));
+}
+
+#[test]
+fn scenarios_check_replies() {
+    let gate = Gate::closed();
+    let place = project(&gate, None);
+    let call = |id: &str, command: &Value| {
+        format!(
+            "[[step]]\ncall = {{ to = 'retried', type = 'Conformance', session = 's', id = '{id}', body = '{command}' }}\n"
+        )
+    };
+    let scenario = [
+        call("1", &reply("{\"n\": 1, \"m\": 2}"))
+            + "expect.reply = { type = 'Größe', body = { n = 1 } }\nexpect.published = []",
+        call("1", &reply("other")) + "expect.reply.body = { n = 1 }",
+        call("2", &end("failed")) + "expect.reply.status = 'retrying'",
+        call("3", &reply("later")) + "expect.reply.status = 'parked'",
+        "[[step]]\nadvance = '3h'\nexpect.reply = { id = '2', error = 'k', text = 't' }".to_owned(),
+    ];
+    fs::create_dir(place.path().join("scenarios")).unwrap();
+    fs::write(place.path().join("scenarios/right.toml"), scenario.join("\n")).unwrap();
+    fs::write(place.path().join("scenarios/wrong.toml"), call("1", &reply("a")) + "expect.reply.body = 'b'").unwrap();
+    let ended = place.sprag(&["test"]);
+    assert!(
+        ended.stdout.contains("wrong.toml:3: wrong reply") && ended.stdout.contains("1 passed, 1 failed"),
+        "{ended:?}"
+    );
+}
