@@ -42,6 +42,10 @@ for path, methods in document["paths"].items():
         for parameter in operation["parameters"]:
             if parameter["name"] == "wait":
                 parameter["schema"] = {"enum": ["0", "50ms"]}
+            if path == "/api/call/{entity}" and parameter["name"] == "timeout":
+                parameter.update(required=True, schema={"enum": ["0s", "200ms"]})
+            if path == "/api/call/{entity}" and parameter["name"] == "entity":
+                parameter["schema"] = {"enum": ["work", "tally"]}
 # Examples are sent first. These are valid, so each repair action is accepted at least once, whatever is generated later.
 replayed, dropped = values["body.sequence_numbers[*]"][:2]
 for path, event, body in [

@@ -46,7 +46,11 @@ impl Gate {
     }
 
     pub fn wait_for_request(&self) {
-        until("a request waits at the gate", PATIENCE, || (self.is_open.receiver_count() > 0).then_some(()));
+        self.wait_for_requests(1);
+    }
+
+    pub fn wait_for_requests(&self, count: usize) {
+        until("requests wait at the gate", PATIENCE, || (self.is_open.receiver_count() >= count).then_some(()));
     }
 
     pub fn open(&self) {

@@ -4,6 +4,7 @@ mod azure;
 mod backup;
 mod bad_input;
 mod bank;
+mod calls;
 mod clock_skew;
 mod cluster;
 mod compatibility;
