@@ -34,15 +34,21 @@ max_size = "1KiB"
 [[queue]]
 name = "payroll"
 
+[[queue]]
+name = "front"
+forward_to = "payroll"
+
 [[endpoint]]
 name = "billing"
 source = { topic = "orders", subscription = "billing" }
 handlers = ["noop"]
+queries = ["Status"]
 
 [[endpoint]]
 name = "salaries"
 source = { queue = "payroll" }
 handlers = ["noop"]
+queries = ["Status"]
 
 [handler.noop]
 limits.time = "1h"
@@ -166,6 +172,31 @@ fn check_scope(place: &Place, host: &Host, app: &Client) {
     assert!(operator.expect("POST /api/send/orders", MESSAGE, 403).body.contains("--role app --entity orders"));
 }
 
+fn check_calls_and_queries(place: &Place, host: &Host, app: &Client) {
+    app.expect("POST /api/call/orders?type=noop&id=own&timeout=50s", "", 204);
+    app.expect("GET /api/call/orders?id=own&endpoint=billing", "", 204);
+    app.expect("POST /api/query/billing?type=Status", "", 204);
+    for route in [
+        "POST /api/query/NAME?type=Status",
+        "POST /api/call/NAME?type=noop",
+        "POST /api/call/orders?type=noop&endpoint=NAME",
+        "GET /api/call/NAME?id=foreign",
+        "GET /api/call/orders?id=foreign&endpoint=NAME",
+    ] {
+        let [entity, endpoint, unknown] = ["payroll", "salaries", "unknown"]
+            .map(|name| app.expect(&route.replace("NAME", name), "", 403).body.replace(name, "NAME"));
+        assert_eq!([&entity, &endpoint], [&unknown; 2]);
+    }
+
+    // Forwarding does not give access to the answers of another entity's endpoint.
+    host.api().post("/api/call/payroll?type=noop&timeout=50s", "foreign", &json!({})).unwrap().ok();
+    let front = Client::new(place, "applications", &create_token(place, "front --role app --entity front"));
+    for route in ["GET /api/call/front?id=foreign", "POST /api/call/front?type=noop&id=foreign"] {
+        let refusal = front.expect(route, "", 400).body;
+        assert!(!refusal.contains("payroll") && !refusal.contains("salaries"), "{refusal}");
+    }
+}
+
 fn check_limits(place: &Place, app: &Client) {
     let message = json!({ "type": "noop", "body": "x".repeat(400) });
     assert_eq!(app.repeat_until("POST /api/send/small", &message.to_string(), 507).retry_after, Some(1));
@@ -186,6 +217,7 @@ fn check_host(place: &Place, host: &Host) -> String {
     let app = Client::new(place, "applications", &token);
     check_routes(place, host, &token);
     check_scope(place, host, &app);
+    check_calls_and_queries(place, host, &app);
     check_limits(place, &app);
     let listed = host.items("/api/tokens").into_iter().map(|it| json!([it["name"], it["entities"], it["rate"]]));
     let expected = json!([
@@ -193,6 +225,7 @@ fn check_host(place: &Place, host: &Host) -> String {
         ["admin", [], 1_000_000],
         ["viewer", [], 200],
         ["on-call", [], 200],
+        ["front", ["front"], null],
         ["slow", ["orders"], 1],
     ]);
     assert_eq!(Value::from_iter(listed), expected);

@@ -33,6 +33,20 @@ impl Shared {
         }
     }
 
+    /// Checks a call's entity and endpoint. Returns the endpoint that the request or the token selects.
+    pub(crate) fn authorize_call(
+        &self,
+        access: &Access,
+        entity: &EntityName,
+        endpoint: Option<EndpointName>,
+    ) -> Result<Option<EndpointName>, Problem> {
+        self.authorize_entity(access, entity)?;
+        if let Some(endpoint) = &endpoint {
+            self.authorize_endpoint(access, endpoint)?;
+        }
+        access.only(endpoint)
+    }
+
     /// Checks that the caller can query `endpoint` or read its replies.
     pub(crate) fn authorize_endpoint(&self, access: &Access, endpoint: &EndpointName) -> Result<(), Problem> {
         if access.role != Role::App {
