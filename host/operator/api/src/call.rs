@@ -88,6 +88,9 @@ pub trait OpenCall: Send + Sync {
     async fn changed(&mut self);
 }
 
+/// Whether the caller may read the answers of an endpoint. Forwarding can take a call to one that it may not.
+pub type EndpointFilter<'a> = dyn Fn(&EndpointName) -> bool + Sync + 'a;
+
 #[async_trait]
 pub trait Calls: Send + Sync + 'static {
     /// Sends the message as a call, unless a call with its id is already recorded.
@@ -95,6 +98,7 @@ pub trait Calls: Send + Sync + 'static {
         &self,
         entity: &EntityName,
         endpoint: Option<&EndpointName>,
+        is_allowed: &EndpointFilter<'_>,
         message: Message,
         trace: Option<&Trace>,
     ) -> Result<Box<dyn OpenCall>>;
@@ -104,6 +108,7 @@ pub trait Calls: Send + Sync + 'static {
         &self,
         entity: &EntityName,
         endpoint: Option<&EndpointName>,
+        is_allowed: &EndpointFilter<'_>,
         id: MessageId,
     ) -> Result<Box<dyn OpenCall>>;
 }

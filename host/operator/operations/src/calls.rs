@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use sprag_api::{
     Error, Result,
-    call::{Answer, CallState, CallStatus, Calls, OpenCall},
+    call::{Answer, CallState, CallStatus, Calls, EndpointFilter, OpenCall},
 };
 use sprag_core::{
     backoff::Backoff,
@@ -31,6 +31,7 @@ impl Calls for Host {
         &self,
         entity: &EntityName,
         endpoint: Option<&EndpointName>,
+        is_allowed: &EndpointFilter<'_>,
         mut message: Message,
         trace: Option<&Trace>,
     ) -> Result<Box<dyn OpenCall>> {
@@ -38,7 +39,7 @@ impl Calls for Host {
         let (nonce, given_id) = (actions::fresh_id()?, message.message_id.clone());
         let id = given_id.clone().unwrap_or_else(|| nonce.clone());
         Ticket::attach(&mut message, &id, nonce.as_str());
-        let mut call = self.subscribe(entity, endpoint, id, Some(&message)).await?;
+        let mut call = self.subscribe(entity, endpoint, is_allowed, id, Some(&message)).await?;
         let recorded = if given_id.is_some() { call.read().await? } else { None };
         if recorded.is_none() {
             actions::send_unchecked(self, entity, vec![message], trace).await?;
@@ -51,9 +52,10 @@ impl Calls for Host {
         &self,
         entity: &EntityName,
         endpoint: Option<&EndpointName>,
+        is_allowed: &EndpointFilter<'_>,
         id: MessageId,
     ) -> Result<Box<dyn OpenCall>> {
-        let mut call = self.subscribe(entity, endpoint, id, None).await?;
+        let mut call = self.subscribe(entity, endpoint, is_allowed, id, None).await?;
         call.initial = Some(call.state().await?);
         Ok(Box::new(call))
     }
@@ -64,6 +66,7 @@ impl Host {
         &self,
         entity: &EntityName,
         endpoint: Option<&EndpointName>,
+        is_allowed: &EndpointFilter<'_>,
         id: MessageId,
         message: Option<&Message>,
     ) -> Result<Subscriber> {
@@ -74,7 +77,7 @@ impl Host {
                  with a reply-to queue instead"
             ))
         })?;
-        let endpoint = self.select_endpoint(support, entity, named, message).await?;
+        let endpoint = self.select_endpoint(support, entity, named, is_allowed, message).await?;
         let key = call::key(id.as_str());
         Ok(Subscriber {
             subscription: support.callers().subscribe(call::notification_key(&endpoint.name, &key)),
@@ -93,6 +96,7 @@ impl Host {
         support: &dyn CallSupport,
         entity: &EntityName,
         named: Option<&'h EndpointConfig>,
+        is_allowed: &EndpointFilter<'_>,
         message: Option<&Message>,
     ) -> Result<&'h EndpointConfig> {
         let candidates = named.map_or(&self.config.endpoints[..], std::slice::from_ref);
@@ -100,6 +104,7 @@ impl Host {
             let queued = || destinations.iter().filter(|destination| destination.rejection.is_none());
             let reads = |endpoint: &&EndpointConfig| {
                 endpoint.transport.call_support().is_some()
+                    && is_allowed(&endpoint.name)
                     && queued().any(|it| it.entity.as_str().eq_ignore_ascii_case(endpoint.source.as_str()))
             };
             candidates.iter().filter(reads).collect()
@@ -125,7 +130,9 @@ impl Host {
                 format!("endpoint {} reads {}, which receives nothing from {entity}", endpoint.name, endpoint.source)
             }
             (None, _) if reachable.is_empty() => {
-                format!("no endpoint of this host receives from {entity}, so a call would get no answer")
+                format!(
+                    "no endpoint of this host receives from {entity}, or the token may use none, so a call would get no answer"
+                )
             }
             (_, Some((entity, cause))) => format!("the message would be dead-lettered in {entity}: {cause}"),
             (_, None) => format!("the subscription filters do not route this message to {}", names(&reachable)),

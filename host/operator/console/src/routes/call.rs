@@ -43,7 +43,7 @@ static GET_SLOTS: Semaphore = Semaphore::const_new(MAX_WAITING);
 const LAST_READ: Duration = Duration::from_secs(1);
 
 pub(super) fn add(api: Api) -> Api {
-    let route = |id, says| Place { path: "/call/{entity}", id, says, role: Role::Operator };
+    let route = |id, says| Place { path: "/call/{entity}", id, says, role: Role::App };
     let accepted: Option<fn(&mut SchemaGenerator) -> Schema> = Some(SchemaGenerator::subschema_for::<CallAccepted>);
     api.answer::<CallRequest, _, _>(
         Method::POST,
@@ -69,13 +69,13 @@ async fn call(
 ) -> Result<Response, Problem> {
     let content = body::read(&headers, content, MAX_REQUEST).await?;
     let deadline = deadline(request.timeout.as_deref())?;
-    shared.entity_of(&by.access, &entity).await?;
-    let endpoint = by.access.only(request.endpoint.take())?;
+    let endpoint = shared.authorize_call(&by.access, &entity, request.endpoint.take())?;
     request.id = request.id.or(by.caller.idempotency_key);
     let message = answer::read_message(request, &headers, content)?;
     let Ok(_slot) = POST_SLOTS.try_acquire() else { return Ok(too_many_waiting()) };
     let trace = answer::read_trace(&headers);
-    let call = shared.operations.call(&entity, endpoint.as_ref(), message, trace.as_ref()).await?;
+    let is_allowed = |endpoint: &_| shared.authorize_endpoint(&by.access, endpoint).is_ok();
+    let call = shared.operations.call(&entity, endpoint.as_ref(), &is_allowed, message, trace.as_ref()).await?;
     Ok(respond(&shared, &entity, call, deadline, |status| status == CallStatus::Pending).await)
 }
 
@@ -90,10 +90,10 @@ async fn await_call(
         let text = format!("`id` must not be blank or exceed {} UTF-16 units", identity::MAX_MESSAGE_ID);
         return Err(Problem::new(BAD_REQUEST, text));
     }
-    shared.entity_of(&by.access, &entity).await?;
-    let endpoint = by.access.only(request.endpoint)?;
+    let endpoint = shared.authorize_call(&by.access, &entity, request.endpoint)?;
     let Ok(_slot) = GET_SLOTS.try_acquire() else { return Ok(too_many_waiting()) };
-    let call = shared.operations.open_call(&entity, endpoint.as_ref(), request.id).await?;
+    let is_allowed = |endpoint: &_| shared.authorize_endpoint(&by.access, endpoint).is_ok();
+    let call = shared.operations.open_call(&entity, endpoint.as_ref(), &is_allowed, request.id).await?;
     Ok(respond(&shared, &entity, call, deadline, |_| true).await)
 }
 

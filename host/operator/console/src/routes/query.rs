@@ -21,7 +21,7 @@ use crate::{
 
 pub(super) fn add(api: Api) -> Api {
     let says = "Run a read-only query and return the handler's reply";
-    let route = Place { path: "/query/{endpoint}", id: "query", says, role: Role::Operator };
+    let route = Place { path: "/query/{endpoint}", id: "query", says, role: Role::App };
     api.answer::<QueryRequest, _, _>(Method::POST, route, None, query)
 }
 
@@ -32,7 +32,7 @@ async fn query(
     Asked(QueryRequest { event_type, session, headers }): Asked<QueryRequest>,
     request: Request,
 ) -> Result<Response, Problem> {
-    access.only(Some(endpoint.clone()))?;
+    shared.authorize_endpoint(&access, &endpoint)?;
     let (parts, content) = request.into_parts();
     let content = body::read(&parts.headers, content, MAX_REQUEST).await?;
     let parameters = CallRequest { event_type, session, headers, ..CallRequest::default() };
