@@ -3,6 +3,7 @@
 import { after, before } from "node:test";
 
 import { actions } from "./actions.mjs";
+import { call } from "./call.mjs";
 import { HANG_GUARD, Host, browse } from "./host.mjs";
 import { pages } from "./pages.mjs";
 import { repair } from "./repair.mjs";
@@ -42,6 +43,7 @@ handlers = ["ledger"]
 name = "jobs"
 source = { queue = "jobs" }
 handlers = ["conformance"]
+queries = ["Conformance"]
 inbox = { mode = "record" }
 
 [[endpoint]]
@@ -77,3 +79,4 @@ safety(world);
 schedules(world);
 stalls(world);
 state(world);
+call(world);

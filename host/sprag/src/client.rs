@@ -1,5 +1,7 @@
 //! Speaks to a running host over its API.
 
+pub(crate) mod answer;
+
 use std::{
     collections::BTreeMap,
     io::{self, BufRead as _, BufReader},

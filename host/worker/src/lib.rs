@@ -5,6 +5,7 @@
 
 mod batch;
 mod budget;
+pub mod calls;
 pub mod config;
 mod context;
 pub mod dead_letters;
@@ -21,6 +22,7 @@ mod nimbus;
 mod observer;
 mod outgoing;
 pub mod progress;
+pub mod query;
 mod relay;
 mod renew;
 mod repair;

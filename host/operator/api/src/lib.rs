@@ -10,6 +10,7 @@
 mod actions;
 pub mod args;
 mod audit;
+pub mod call;
 pub mod destinations;
 pub mod duration;
 mod endpoints;
@@ -21,6 +22,7 @@ mod inbox;
 pub mod mask;
 mod monitoring;
 mod outbox;
+pub mod query;
 mod queues;
 pub mod record;
 pub mod replay;
@@ -185,6 +187,7 @@ macro_rules! operations {
 operations! {
     Actions,
     AuditLog,
+    call::Calls,
     DeadLetters,
     destinations::Destinations,
     Endpoints,
@@ -196,6 +199,7 @@ operations! {
     Inboxes,
     Monitoring,
     Outbox,
+    query::Queries,
     Queues,
     Records,
     Replays,

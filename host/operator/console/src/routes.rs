@@ -5,11 +5,13 @@
 mod actions;
 mod applications;
 mod backup;
+mod call;
 mod entities;
 mod exchange;
 mod handlers;
 mod listings;
 mod paging;
+mod query;
 mod replay;
 mod schedules;
 mod send;
@@ -140,8 +142,8 @@ impl FromRequestParts<Arc<Shared>> for By {
 /// The routers of the console's listener and of the application listener.
 pub(crate) fn app(shared: Arc<Shared>) -> (Router, Router) {
     let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
-    let api = schedules::add(api);
-    let (routes, document) = replay::add(state::add(handlers::add(entities::add(send::add(api)))))
+    let api = query::add(call::add(send::add(schedules::add(api))));
+    let (routes, document) = replay::add(state::add(handlers::add(entities::add(api))))
         .stream::<sprag_api::Scope, LiveEvent, _, _>(
             "/live",
             "live",

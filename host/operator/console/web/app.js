@@ -3,6 +3,7 @@
 import { me, onSignedOut, redeem, token, whoAmI } from "./api.js";
 import { address, button, clock, h, icon, problem, tick } from "./dom.js";
 import { keys } from "./keys.js";
+import { call } from "./pages/call.js";
 import { event } from "./pages/event.js";
 import { events } from "./pages/events.js";
 import { endpoints, handlers } from "./pages/host.js";
@@ -24,12 +25,13 @@ const PAGES = [
   { path: "parked", title: "Parked", key: "p", render: parked },
   { path: "scheduled", title: "Scheduled", key: "t", render: scheduled },
   { path: "dead-letters", title: "Dead letters", key: "d", render: deadLetters },
+  { path: "call", title: "Call or query", key: "c", render: call },
   { path: "inbox", title: "Inbox", key: "i", render: inbox, group: "Stores" },
   { path: "outbox", title: "Outbox", key: "x", render: outbox },
   { path: "state", title: "State", key: "v", render: state },
   { path: "handlers", title: "Handlers", key: "h", render: handlers, group: "Host" },
   { path: "endpoints", title: "Endpoints", key: "n", render: endpoints },
-  { path: "schedules", title: "Schedules", key: "c", render: schedules },
+  { path: "schedules", title: "Schedules", key: "u", render: schedules },
   { path: "tokens", title: "Tokens", key: "y", render: tokens },
   { path: "audit", title: "Audit", key: "a", render: audit },
 ];

@@ -6,6 +6,7 @@
 
 mod actions;
 mod audit;
+mod calls;
 mod cluster;
 mod convert;
 mod destinations;
@@ -22,6 +23,7 @@ mod listings;
 mod live;
 mod monitoring;
 mod outbox;
+mod queries;
 mod race;
 mod rates;
 mod record;

@@ -51,6 +51,7 @@ pub(crate) struct Shared {
     used_bytes: AtomicU64,
     pub(crate) refusals: Refusals,
     pub(crate) unmatched: sprag_entities::UnmatchedLog,
+    pub(crate) callers: sprag_transport::Callers,
     page_size: u64,
     timer: Timer,
     pub(crate) stats: Counters,
@@ -94,6 +95,7 @@ impl Shared {
             used_bytes: AtomicU64::new(0),
             refusals: Refusals::default(),
             unmatched: sprag_entities::UnmatchedLog::default(),
+            callers: sprag_transport::Callers::default(),
             page_size,
             timer: Timer::default(),
             stats: Counters::default(),
@@ -288,12 +290,12 @@ impl Shared {
         Snapshot { shared: self, connection: None }
     }
 
-    fn take_reader(&self) -> Result<Connection, ReadFailure> {
+    pub(crate) fn take_reader(&self) -> Result<Connection, ReadFailure> {
         let pooled = self.readers.lock().pop();
         pooled.map_or_else(|| self.open_reader(), Ok)
     }
 
-    fn return_reader(&self, connection: Connection) {
+    pub(crate) fn return_reader(&self, connection: Connection) {
         let mut readers = self.readers.lock();
         if readers.len() < self.options.readers.max(1) {
             readers.push(connection);
