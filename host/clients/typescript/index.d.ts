@@ -1,0 +1,136 @@
+export interface SpragOptions {
+  /** The host's address. It may have a path prefix. */
+  url: string | URL;
+  token: string;
+  /** Default deadline of an operation with all its retries, in milliseconds. Default: 30,000. */
+  timeout?: number;
+  /** Replaces the global `fetch`. */
+  fetch?: typeof fetch;
+}
+
+export interface RequestOptions {
+  /** Deadline of this operation with all its retries, in milliseconds. */
+  timeout?: number;
+  /** Ends the operation early. The host still processes a message that it has stored. */
+  signal?: AbortSignal;
+  /** W3C trace context of the caller. */
+  traceparent?: string;
+}
+
+export interface Query {
+  type: string;
+  session?: string;
+  /** A string is sent as text, an `ArrayBuffer` or a view of one as bytes, and any other value as JSON. */
+  body?: unknown;
+  /** Default: `text/plain`, `application/octet-stream` or `application/json`, according to the body. */
+  contentType?: string;
+  headers?: Record<string, string | number | boolean>;
+}
+
+export interface Call extends Query {
+  /** Default: a random UUID. */
+  id?: string;
+  correlationId?: string;
+  /** For a topic: the endpoint whose answer counts. */
+  endpoint?: string;
+}
+
+export interface Message extends Omit<Call, "endpoint"> {
+  /** Delivery time. */
+  at?: Date;
+  /** Instead of `at`: milliseconds until delivery. */
+  delay?: number;
+  /** Time to live in milliseconds. */
+  ttl?: number;
+}
+
+/** Identifies a call that the host has stored. A `CallPending` error fits, and so does a copy of these fields. */
+export interface CallReference {
+  entity: string;
+  messageId: string;
+  session?: string;
+  endpoint?: string;
+}
+
+export interface RawReply {
+  /** The reply's event type. */
+  type: string | undefined;
+  contentType: string | undefined;
+  body: Uint8Array;
+  /** The body, decoded as UTF-8. */
+  text(): string;
+}
+
+export class Sprag {
+  constructor(options: SpragOptions);
+
+  /** Stores a message and returns its id. */
+  send(entity: string, message: Message & RequestOptions): Promise<string>;
+
+  /** Stores all of up to 1,000 messages or none, and returns their ids. */
+  sendBatch(entity: string, messages: Iterable<Message>, options?: RequestOptions): Promise<string[]>;
+
+  /** Stores a message, waits for its commit, and returns the handler's JSON reply, or undefined without a reply. */
+  call<Reply = unknown>(entity: string, call: Call & RequestOptions): Promise<Reply | undefined>;
+  callRaw(entity: string, call: Call & RequestOptions): Promise<RawReply | undefined>;
+
+  /** Waits for the answer to an earlier call, also while it is parked or awaits a retry. */
+  wait<Reply = unknown>(call: CallReference, options?: RequestOptions): Promise<Reply | undefined>;
+  waitRaw(call: CallReference, options?: RequestOptions): Promise<RawReply | undefined>;
+
+  /** Runs a read-only handler on committed state and returns its JSON reply, or undefined without a reply. */
+  query<Reply = unknown>(endpoint: string, query: Query & RequestOptions): Promise<Reply | undefined>;
+  queryRaw(endpoint: string, query: Query & RequestOptions): Promise<RawReply | undefined>;
+}
+
+export interface ErrorDetails {
+  httpStatus?: number;
+  code?: string;
+  messageIds?: string[];
+  cause?: unknown;
+}
+
+/** The base of all errors, except the `TypeError` for an invalid argument. */
+export class SpragError extends Error {
+  constructor(message: string, details?: ErrorDetails);
+  /** Undefined if the last attempt got no response. */
+  readonly httpStatus: number | undefined;
+  /** The code for `sprag explain`. */
+  readonly code: string | undefined;
+  /** The ids of the operation's messages, in order. Empty for a query. */
+  readonly messageIds: string[];
+  /** The first of `messageIds`. */
+  readonly messageId: string | undefined;
+}
+
+/** The host may have stored the messages. To continue, repeat the operation with the ids in this error. */
+export class OutcomeUnknown extends SpragError {
+  readonly messageId: string;
+}
+
+export interface Failure {
+  kind: string;
+  text: string;
+  outcome: string;
+}
+
+/** The handler of a call or a query did not succeed. */
+export class CallFailed extends SpragError implements Failure {
+  constructor(failure: Failure, details?: ErrorDetails);
+  readonly kind: string;
+  readonly text: string;
+  /** The event's outcome, such as `failed` or `dead-lettered`. */
+  readonly outcome: string;
+}
+
+export type PendingStatus = "parked" | "retrying" | "handed-off" | "pending";
+
+/** The call is stored and has no answer yet. Pass this error to `wait`. */
+export class CallPending extends SpragError implements CallReference {
+  constructor(status: PendingStatus, call: CallReference);
+  readonly status: PendingStatus;
+  readonly entity: string;
+  readonly messageId: string;
+  readonly session: string | undefined;
+  readonly endpoint: string | undefined;
+}

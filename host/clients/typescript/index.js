@@ -1,0 +1,178 @@
+// The Sprag client. index.d.ts documents its API.
+
+import { CallPending, SpragError } from "./errors.js";
+import { Operation, parseObject } from "./operation.js";
+
+export { CallFailed, CallPending, OutcomeUnknown, SpragError } from "./errors.js";
+
+/** @import * as api from "./index.js" */
+/** @import { HttpResponse } from "./operation.js" */
+
+/** @implements {api.Sprag} */
+export class Sprag {
+  #connection;
+
+  /** @param {api.SpragOptions} options */
+  constructor({ url, token, timeout = 30_000, fetch = (...request) => globalThis.fetch(...request) }) {
+    const base = URL.canParse(url) ? new URL(url) : undefined;
+    if (!base || !/^https?:$/.test(base.protocol) || base.username || base.password || base.search || base.hash) {
+      throw new TypeError("url must be an http or https address without credentials, query or fragment");
+    }
+    // Checked here because fetch's own error would quote the token.
+    if (typeof token !== "string" || !/^[!-~]+$/.test(token.trim())) {
+      throw new TypeError("token must be a non-empty string of printable ASCII characters");
+    }
+    this.#connection = { url: base.origin + base.pathname.replace(/\/+$/, ""), token: token.trim(), timeout, fetch };
+  }
+
+  /** @type {api.Sprag["send"]} */
+  async send(entity, message) {
+    return (await this.sendBatch(entity, [message], message))[0];
+  }
+
+  /** @type {api.Sprag["sendBatch"]} */
+  async sendBatch(entity, messages, options = {}) {
+    const records = Array.from(messages, toRecord);
+    if (records.length === 0) return [];
+    const ids = records.map(({ id }) => id);
+    const operation = new Operation(this.#connection, options, ids);
+    const response = await operation.request("POST", "send", entity, {
+      headers: { "content-type": "application/json", "idempotency-key": crypto.randomUUID() },
+      body: JSON.stringify(records),
+    });
+    if (parseObject(response).items?.length !== ids.length) throw operation.unexpected(response);
+    return ids;
+  }
+
+  /** @type {api.Sprag["call"]} */
+  async call(entity, call) {
+    const id = call.id ?? crypto.randomUUID();
+    return parseReply(await this.callRaw(entity, { ...call, id }), [id]);
+  }
+
+  /** @type {api.Sprag["callRaw"]} */
+  async callRaw(entity, call) {
+    const { session, endpoint } = call;
+    const id = call.id ?? crypto.randomUUID();
+    const operation = new Operation(this.#connection, call, [id]);
+    const request = toRequest(call, { id, endpoint, correlation_id: call.correlationId });
+    const response = await operation.request("POST", "call", entity, request);
+    return awaitAnswer(operation, { entity, messageId: id, session, endpoint }, response, false);
+  }
+
+  /** @type {api.Sprag["wait"]} */
+  async wait(call, options) {
+    return parseReply(await this.waitRaw(call, options), [call.messageId]);
+  }
+
+  /** @type {api.Sprag["waitRaw"]} */
+  async waitRaw(call, options = {}) {
+    const operation = new Operation(this.#connection, options, [call.messageId]);
+    return awaitAnswer(operation, call, await getAnswer(operation, call), true);
+  }
+
+  /** @type {api.Sprag["query"]} */
+  async query(endpoint, query) {
+    return parseReply(await this.queryRaw(endpoint, query), []);
+  }
+
+  /** @type {api.Sprag["queryRaw"]} */
+  async queryRaw(endpoint, query) {
+    const operation = new Operation(this.#connection, query, []);
+    return toReply(await operation.request("POST", "query", endpoint, toRequest(query)));
+  }
+}
+
+/**
+ * Builds the address itself: the host's `Location` lacks a proxy's path prefix.
+ * @param {Operation} operation @param {api.CallReference} call
+ */
+function getAnswer(operation, { entity, messageId, session, endpoint }) {
+  return operation.request("GET", "call", entity, { query: { id: messageId, session, endpoint } });
+}
+
+/**
+ * @param {Operation} operation @param {api.CallReference} call @param {HttpResponse} response
+ * @param {boolean} whileDelayed Whether to keep waiting for a call that is parked, retrying or handed off.
+ */
+async function awaitAnswer(operation, call, response, whileDelayed) {
+  while (response.status === 202) {
+    const { status } = parseObject(response);
+    if (typeof status !== "string") throw operation.unexpected(response);
+    if ((status !== "pending" && !whileDelayed) || performance.now() >= operation.waitUntil) {
+      throw new CallPending(/** @type {api.PendingStatus} */ (status), call);
+    }
+    response = await getAnswer(operation, call);
+  }
+  return toReply(response);
+}
+
+/** Copies bytes, so that every attempt sends the same ones. @param {api.Query} message */
+function encodeBody({ body, contentType }) {
+  if (body === undefined) return { contentType };
+  if (typeof body === "string") return { content: body, contentType: contentType ?? "text/plain; charset=utf-8" };
+  if (body instanceof ArrayBuffer) body = new Uint8Array(body);
+  if (ArrayBuffer.isView(body)) {
+    const content = new Uint8Array(body.buffer, body.byteOffset, body.byteLength).slice();
+    return { content, contentType: contentType ?? "application/octet-stream" };
+  }
+  return { content: JSON.stringify(body), contentType: contentType ?? "application/json" };
+}
+
+/** @param {api.Message} message */
+function toRecord(message) {
+  const { content, contentType } = encodeBody(message);
+  return {
+    id: message.id ?? crypto.randomUUID(),
+    type: message.type,
+    session: message.session,
+    ...(content instanceof Uint8Array ? { body_base64: toBase64(content) } : { body: content }),
+    content_type: contentType,
+    headers: message.headers,
+    correlation_id: message.correlationId,
+    at: message.at?.toISOString(),
+    delay_ms: message.delay,
+    ttl_ms: message.ttl,
+  };
+}
+
+/** @param {api.Query} message @param {Record<string, string | undefined>} [parameters] */
+function toRequest(message, parameters) {
+  const { content, contentType } = encodeBody(message);
+  const { type, session, headers } = message;
+  return {
+    query: { type, session, headers: headers && JSON.stringify(headers), ...parameters },
+    headers: { "content-type": contentType },
+    body: content,
+  };
+}
+
+/** @param {Uint8Array} bytes */
+function toBase64(bytes) {
+  let binary = "";
+  for (let at = 0; at < bytes.length; at += 8192) binary += String.fromCharCode(...bytes.subarray(at, at + 8192));
+  return btoa(binary);
+}
+
+/** @param {HttpResponse} response @returns {api.RawReply | undefined} */
+function toReply({ status, headers, body }) {
+  if (status === 204) return undefined;
+  const type = headers.get("sprag-reply-type");
+  return {
+    type: type === null ? undefined : decodeURIComponent(type),
+    contentType: headers.get("content-type") ?? undefined,
+    body,
+    text: () => new TextDecoder().decode(body),
+  };
+}
+
+/** @param {api.RawReply | undefined} reply @param {string[]} messageIds */
+function parseReply(reply, messageIds) {
+  if (!reply?.body.length) return undefined;
+  try {
+    return JSON.parse(reply.text());
+  } catch (cause) {
+    const message = `the reply is not JSON (${reply.contentType}); read it with callRaw, waitRaw or queryRaw`;
+    throw new SpragError(message, { httpStatus: 200, messageIds, cause });
+  }
+}
