@@ -33,14 +33,13 @@ export class CallPending extends SpragError {
   name = "CallPending";
 
   /** @param {PendingStatus} status @param {CallReference} call */
-  constructor(status, { entity, messageId, session, endpoint }) {
+  constructor(status, { entity, messageId, endpoint }) {
     super(`call ${messageId} is stored and has no answer yet (${status})`, {
       httpStatus: 202,
       messageIds: [messageId],
     });
     this.status = status;
     this.entity = entity;
-    this.session = session;
     this.endpoint = endpoint;
   }
 }

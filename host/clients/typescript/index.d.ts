@@ -48,7 +48,6 @@ export interface Message extends Omit<Call, "endpoint"> {
 export interface CallReference {
   entity: string;
   messageId: string;
-  session?: string;
   endpoint?: string;
 }
 
@@ -131,6 +130,5 @@ export class CallPending extends SpragError implements CallReference {
   readonly status: PendingStatus;
   readonly entity: string;
   readonly messageId: string;
-  readonly session: string | undefined;
   readonly endpoint: string | undefined;
 }

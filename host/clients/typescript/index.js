@@ -52,12 +52,12 @@ export class Sprag {
 
   /** @type {api.Sprag["callRaw"]} */
   async callRaw(entity, call) {
-    const { session, endpoint } = call;
+    const { endpoint } = call;
     const id = call.id ?? crypto.randomUUID();
     const operation = new Operation(this.#connection, call, [id]);
     const request = toRequest(call, { id, endpoint, correlation_id: call.correlationId });
     const response = await operation.request("POST", "call", entity, request);
-    return awaitAnswer(operation, { entity, messageId: id, session, endpoint }, response, false);
+    return awaitAnswer(operation, { entity, messageId: id, endpoint }, response, false);
   }
 
   /** @type {api.Sprag["wait"]} */
@@ -87,8 +87,8 @@ export class Sprag {
  * Builds the address itself: the host's `Location` lacks a proxy's path prefix.
  * @param {Operation} operation @param {api.CallReference} call
  */
-function getAnswer(operation, { entity, messageId, session, endpoint }) {
-  return operation.request("GET", "call", entity, { query: { id: messageId, session, endpoint } });
+function getAnswer(operation, { entity, messageId, endpoint }) {
+  return operation.request("GET", "call", entity, { query: { id: messageId, endpoint } });
 }
 
 /**
@@ -97,11 +97,15 @@ function getAnswer(operation, { entity, messageId, session, endpoint }) {
  */
 async function awaitAnswer(operation, call, response, whileDelayed) {
   while (response.status === 202) {
-    const { status } = parseObject(response);
-    if (typeof status !== "string") throw operation.unexpected(response);
+    const { status, location } = parseObject(response);
+    if (typeof status !== "string" || typeof location !== "string") throw operation.unexpected(response);
+    // On a topic, the host may have chosen the endpoint by the subscriptions' filters.
+    const endpoint = new URLSearchParams(location.split("?")[1]).get("endpoint") ?? call.endpoint;
+    call = { entity: call.entity, messageId: call.messageId, endpoint };
     if ((status !== "pending" && !whileDelayed) || performance.now() >= operation.waitUntil) {
       throw new CallPending(/** @type {api.PendingStatus} */ (status), call);
     }
+    await operation.pause();
     response = await getAnswer(operation, call);
   }
   return toReply(response);

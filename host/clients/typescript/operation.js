@@ -87,6 +87,11 @@ export class Operation {
     }
   }
 
+  /** Separates two waits, because a host that is stopping ends each one immediately. */
+  pause() {
+    return sleep(Math.max(0, Math.min(100, this.waitUntil - performance.now())), this.#options.signal);
+  }
+
   /** The error for a 2xx response that does not have the API's form. @param {HttpResponse} response */
   unexpected({ status }) {
     this.#maybeStored = true;
