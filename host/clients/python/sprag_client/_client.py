@@ -1,0 +1,140 @@
+"""The synchronous and the asynchronous client."""
+
+import asyncio
+import time
+from collections.abc import Iterable
+from typing import Self, TypedDict, TypeVar, Unpack
+
+import httpx
+
+from ._protocol import Connection, Operation, Steps
+from ._types import CallReference, Message, Reply
+
+T = TypeVar("T")
+
+# A waiting call occupies a connection, so a pool limit would delay other operations behind it.
+LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=100)
+
+
+class Options(TypedDict, total=False):
+    timeout: float | None
+    """Deadline of this operation with all its retries, in seconds."""
+    traceparent: str | None
+    """W3C trace context of the caller."""
+
+
+class Sprag:
+    """A client that threads can share.
+
+    `url` may have a path prefix. `timeout` is the default deadline in seconds. The caller closes its own `http`.
+    """
+
+    def __init__(self, url: str, token: str, *, timeout: float = 30, http: httpx.Client | None = None) -> None:
+        self._connection = Connection(url, token, timeout)
+        self._http = http or httpx.Client(limits=LIMITS)
+        self._owns_http = http is None
+
+    def send(self, entity: str, message: Message, **options: Unpack[Options]) -> str:
+        """Stores a message and returns its id."""
+        return self.send_batch(entity, [message], **options)[0]
+
+    def send_batch(self, entity: str, messages: Iterable[Message], **options: Unpack[Options]) -> list[str]:
+        """Stores all of up to 1,000 messages or none, and returns their ids."""
+        return self._run(Operation(self._connection, **options).send(entity, messages))
+
+    def call(self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[Options]) -> Reply:
+        """Stores a message and waits for its commit. For a topic, `endpoint` selects whose answer counts."""
+        return self._run(Operation(self._connection, **options).call(entity, message, endpoint))
+
+    def wait(self, call: CallReference, **options: Unpack[Options]) -> Reply:
+        """Waits for the answer to an earlier call, also while it is parked or awaits a retry."""
+        return self._run(Operation(self._connection, **options).wait(call))
+
+    def query(self, endpoint: str, message: Message, **options: Unpack[Options]) -> Reply:
+        """Runs a read-only handler on committed state."""
+        return self._run(Operation(self._connection, **options).query(endpoint, message))
+
+    def close(self) -> None:
+        if self._owns_http:
+            self._http.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _run(self, steps: Steps[T]) -> T:
+        result: httpx.Response | Exception
+        try:
+            attempt = next(steps)
+            while True:
+                time.sleep(attempt.delay)
+                try:
+                    result = self._http.request(**attempt.request)
+                except httpx.RequestError as error:
+                    result = error
+                attempt = steps.send(result)
+        except StopIteration as finished:
+            value: T = finished.value
+            return value
+
+
+class AsyncSprag:
+    """A client for asyncio.
+
+    `url` may have a path prefix. `timeout` is the default deadline in seconds. The caller closes its own `http`.
+    """
+
+    def __init__(self, url: str, token: str, *, timeout: float = 30, http: httpx.AsyncClient | None = None) -> None:
+        self._connection = Connection(url, token, timeout)
+        self._http = http or httpx.AsyncClient(limits=LIMITS)
+        self._owns_http = http is None
+
+    async def send(self, entity: str, message: Message, **options: Unpack[Options]) -> str:
+        """Stores a message and returns its id."""
+        return (await self.send_batch(entity, [message], **options))[0]
+
+    async def send_batch(self, entity: str, messages: Iterable[Message], **options: Unpack[Options]) -> list[str]:
+        """Stores all of up to 1,000 messages or none, and returns their ids."""
+        return await self._run(Operation(self._connection, **options).send(entity, messages))
+
+    async def call(
+        self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[Options]
+    ) -> Reply:
+        """Stores a message and waits for its commit. For a topic, `endpoint` selects whose answer counts."""
+        return await self._run(Operation(self._connection, **options).call(entity, message, endpoint))
+
+    async def wait(self, call: CallReference, **options: Unpack[Options]) -> Reply:
+        """Waits for the answer to an earlier call, also while it is parked or awaits a retry."""
+        return await self._run(Operation(self._connection, **options).wait(call))
+
+    async def query(self, endpoint: str, message: Message, **options: Unpack[Options]) -> Reply:
+        """Runs a read-only handler on committed state."""
+        return await self._run(Operation(self._connection, **options).query(endpoint, message))
+
+    async def aclose(self) -> None:
+        if self._owns_http:
+            await self._http.aclose()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def _run(self, steps: Steps[T]) -> T:
+        result: httpx.Response | Exception
+        try:
+            attempt = next(steps)
+            while True:
+                await asyncio.sleep(attempt.delay)
+                try:
+                    async with asyncio.timeout(attempt.timeout):
+                        result = await self._http.request(**attempt.request)
+                except (httpx.RequestError, TimeoutError) as error:
+                    result = error
+                attempt = steps.send(result)
+        except StopIteration as finished:
+            value: T = finished.value
+            return value

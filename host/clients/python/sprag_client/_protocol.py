@@ -1,0 +1,241 @@
+"""Requests, responses and retries without I/O, shared by the synchronous and the asynchronous client."""
+
+import base64
+import json
+import math
+import random
+import re
+import time
+import uuid
+from collections.abc import Generator, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from email.utils import parsedate_to_datetime
+from typing import Any, TypeVar
+from urllib.parse import quote, unquote, urlencode
+
+import httpx
+
+from ._types import CallFailed, CallPending, CallReference, Message, OutcomeUnknown, Reply, SpragError
+
+# 507 is a full queue.
+RETRIED_STATUSES = {429, 502, 503, 504, 507}
+# An earlier attempt with the same Idempotency-Key is still running.
+KEY_IN_USE = "SPR0217"
+# Longer waits take several requests, so that proxies do not close an idle connection.
+MAX_WAIT = 30.0
+# Replaces a connection whose peer has vanished.
+MAX_ATTEMPT = 60.0
+
+Fields = Mapping[str, str | None]
+
+
+@dataclass
+class Attempt:
+    """A request to make after `delay` seconds, and to abandon after another `timeout` seconds."""
+
+    delay: float
+    timeout: float
+    request: dict[str, Any] = field(repr=False)
+
+
+T = TypeVar("T")
+Steps = Generator[Attempt, httpx.Response | Exception, T]
+
+
+class Connection:
+    def __init__(self, url: str, token: str, timeout: float) -> None:
+        base = httpx.URL(url)
+        if base.scheme not in ("http", "https") or not base.host or base.userinfo or base.query or base.fragment:
+            raise ValueError("url must be an http or https address without credentials, query or fragment")
+        # Checked here because the HTTP library's own error would quote the token.
+        if not re.fullmatch("[!-~]+", token.strip()):
+            raise ValueError("token must be a non-empty string of printable ASCII characters")
+        self.url = str(base).rstrip("/")
+        self.authorization = f"Bearer {token.strip()}"
+        self.timeout = timeout
+
+
+class Operation:
+    """Yields the attempts of one operation, and receives each one's response or connection error."""
+
+    def __init__(self, connection: Connection, timeout: float | None = None, traceparent: str | None = None) -> None:
+        timeout = connection.timeout if timeout is None else timeout
+        if not timeout > 0:
+            raise ValueError("timeout must be a positive number of seconds")
+        self.connection = connection
+        self.traceparent = traceparent
+        self.deadline = time.monotonic() + timeout
+        # Leaves time for the host's "pending" response to arrive before the deadline.
+        self.wait_until = self.deadline - min(1, timeout / 5)
+        self.message_ids: list[str] = []
+        self.maybe_stored = False
+
+    def send(self, entity: str, messages: Iterable[Message]) -> Steps[list[str]]:
+        records = [to_record(message) for message in messages]
+        self.message_ids = [record["id"] for record in records]
+        if records:
+            headers = {"content-type": "application/json", "idempotency-key": str(uuid.uuid4())}
+            response = yield from self.request("POST", "send", entity, {}, headers, to_json(records).encode())
+            if "items" not in parse_object(response):
+                raise self.unexpected(response)
+        return self.message_ids
+
+    def call(self, entity: str, message: Message, endpoint: str | None) -> Steps[Reply]:
+        call = CallReference(entity, id_of(message), endpoint)
+        self.message_ids = [call.message_id]
+        query = {"id": call.message_id, "endpoint": endpoint, "correlation_id": message.correlation_id}
+        response = yield from self.post("call", entity, message, query)
+        return (yield from self.await_answer(call, response, while_delayed=False))
+
+    def wait(self, call: CallReference) -> Steps[Reply]:
+        self.message_ids = [call.message_id]
+        response = yield from self.get_answer(call)
+        return (yield from self.await_answer(call, response, while_delayed=True))
+
+    def query(self, endpoint: str, message: Message) -> Steps[Reply]:
+        return to_reply((yield from self.post("query", endpoint, message, {})))
+
+    def await_answer(self, call: CallReference, response: httpx.Response, while_delayed: bool) -> Steps[Reply]:
+        while response.status_code == 202:
+            accepted = parse_object(response)
+            status, location = accepted.get("status"), accepted.get("location")
+            if status is None or location is None:
+                raise self.unexpected(response)
+            # On a topic, the host may have chosen the endpoint by the subscriptions' filters.
+            call = replace(call, endpoint=httpx.URL(location).params.get("endpoint", call.endpoint))
+            if (status != "pending" and not while_delayed) or time.monotonic() >= self.wait_until:
+                raise CallPending(status, call)
+            # A host that is stopping ends each wait immediately.
+            response = yield from self.get_answer(call, max(0, min(0.1, self.wait_until - time.monotonic())))
+        return to_reply(response)
+
+    def get_answer(self, call: CallReference, delay: float = 0) -> Steps[httpx.Response]:
+        # Builds the address itself: the host's `Location` lacks a proxy's path prefix.
+        query = {"id": call.message_id, "endpoint": call.endpoint}
+        return self.request("GET", "call", call.entity, query, {}, None, delay)
+
+    def post(self, route: str, name: str, message: Message, query: Fields) -> Steps[httpx.Response]:
+        if message.at is not None or message.ttl is not None:
+            raise ValueError(f"a {route} cannot have `at` or `ttl`; use send")
+        body, content_type = encode_body(message)
+        headers = to_json(dict(message.headers)) if message.headers else None
+        query = {"type": message.type, "session": message.session, "headers": headers, **query}
+        content = body.encode() if isinstance(body, str) else body
+        return self.request("POST", route, name, query, {"content-type": content_type}, content)
+
+    def request(
+        self, method: str, route: str, name: str, query: Fields, headers: Fields, body: bytes | None, delay: float = 0
+    ) -> Steps[httpx.Response]:
+        """Returns a successful response."""
+        if name in ("", ".", ".."):
+            raise ValueError(f"invalid entity or endpoint {name!r}")
+        base, backoff = self.connection.url, 0.1
+        headers = present({**headers, "traceparent": self.traceparent})
+        for header, value in headers.items():
+            if not re.fullmatch("[!-~]([ -~]*[!-~])?", value):
+                raise ValueError(f"invalid {header} {value!r}")
+        headers["authorization"] = self.connection.authorization
+        while True:
+            start = time.monotonic() + delay
+            if route == "call":
+                query = {**query, "timeout": f"{max(1, math.ceil(min(MAX_WAIT, self.wait_until - start) * 1000))}ms"}
+            search = urlencode(present(query), quote_via=quote)
+            url = f"{base}/api/{route}/{quote(name, safe='')}{search and '?'}{search}"
+            timeout = max(0.001, min(MAX_ATTEMPT, self.deadline - start))
+            request = {"method": method, "url": url, "headers": headers, "content": body, "timeout": timeout}
+            response = yield Attempt(delay, timeout, request | {"follow_redirects": False})
+
+            delay, backoff = backoff * random.uniform(0.5, 1), min(5.0, backoff * 2)
+            if isinstance(response, Exception):
+                self.maybe_stored = True
+                error = self.error(f"no response from {base}: {str(response) or 'timed out or disconnected'}")
+                error.__cause__ = response
+            else:
+                status = response.status_code
+                self.maybe_stored |= "sprag-message-id" in response.headers or (status >= 500 and status != 507)
+                if response.is_success:
+                    return response
+                problem = parse_object(response)
+                code, detail = problem.get("code"), problem.get("detail")
+                if status == 422 and "kind" in problem:
+                    raise CallFailed(problem["kind"], problem["text"], problem["outcome"], self.message_ids, code)
+                error = self.error(f"{base} responded with {status}{f': {detail}' if detail else ''}", status, code)
+                if status not in RETRIED_STATUSES and code != KEY_IN_USE:
+                    raise error
+                delay += retry_after(response)
+            if time.monotonic() + delay >= self.deadline:
+                raise error
+
+    def unexpected(self, response: httpx.Response) -> SpragError:
+        self.maybe_stored = True
+        return self.error(f"{self.connection.url} did not respond like a Sprag host", response.status_code)
+
+    def error(self, message: str, http_status: int | None = None, code: str | None = None) -> SpragError:
+        error_type = OutcomeUnknown if self.maybe_stored and self.message_ids else SpragError
+        return error_type(message, self.message_ids, http_status, code)
+
+
+def id_of(message: Message) -> str:
+    return str(uuid.uuid4() if message.id is None else message.id)
+
+
+def present(fields: Mapping[str, T | None]) -> dict[str, T]:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def to_json(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+
+
+def encode_body(message: Message) -> tuple[str | bytes | None, str | None]:
+    body, content_type = message.body, message.content_type
+    if body is None:
+        return None, content_type
+    if isinstance(body, str):
+        return body, content_type or "text/plain; charset=utf-8"
+    if isinstance(body, bytes | bytearray | memoryview):
+        return bytes(body), content_type or "application/octet-stream"
+    return to_json(body), content_type or "application/json"
+
+
+def to_record(message: Message) -> dict[str, Any]:
+    body, content_type = encode_body(message)
+    record: dict[str, Any] = {
+        "id": id_of(message),
+        "type": message.type,
+        "session": message.session,
+        "content_type": content_type,
+        "headers": dict(message.headers) if message.headers else None,
+        "correlation_id": message.correlation_id,
+    }
+    record |= {"body_base64": base64.b64encode(body).decode()} if isinstance(body, bytes) else {"body": body}
+    if isinstance(message.at, timedelta):
+        record["delay_ms"] = math.ceil(message.at / timedelta(milliseconds=1))
+    elif message.at is not None:
+        record["at"] = message.at.isoformat()
+    if message.ttl is not None:
+        record["ttl_ms"] = math.ceil(message.ttl / timedelta(milliseconds=1))
+    return present(record)
+
+
+def to_reply(response: httpx.Response) -> Reply:
+    reply_type = response.headers.get("sprag-reply-type")
+    return Reply(reply_type and unquote(reply_type), response.headers.get("content-type"), response.content)
+
+
+def parse_object(response: httpx.Response) -> dict[str, Any]:
+    """The body's members, or none if it is not a JSON object, as in a proxy's error page."""
+    try:
+        value = response.json()
+    except ValueError:
+        return {}
+    return value if isinstance(value, dict) else {}
+
+
+def retry_after(response: httpx.Response) -> float:
+    value = response.headers.get("retry-after", "")
+    try:
+        return int(value) if value.isdigit() else max(0, parsedate_to_datetime(value).timestamp() - time.time())
+    except ValueError:
+        return 0

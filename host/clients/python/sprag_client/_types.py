@@ -1,0 +1,104 @@
+"""Messages, replies and errors."""
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
+from datetime import datetime, timedelta
+from typing import Any, Literal
+
+PendingStatus = Literal["parked", "retrying", "handed-off", "pending"]
+
+
+@dataclass(frozen=True)
+class Message:
+    """A message or a query. A `str` body is sent as text, `bytes` unchanged, and any other value as JSON."""
+
+    type: str
+    body: object = None
+    _: KW_ONLY
+    session: str | None = None
+    id: str | None = None
+    """Default: a new UUID for each operation."""
+    headers: Mapping[str, str | int | float | bool] | None = None
+    content_type: str | None = None
+    correlation_id: str | None = None
+    at: datetime | timedelta | None = None
+    """For sends: the delivery time, with a time zone, or the delay until delivery."""
+    ttl: timedelta | None = None
+    """For sends: the time to live."""
+
+
+@dataclass(frozen=True)
+class Reply:
+    """The handler's reply. If it did not reply, `type` is None and `body` is empty."""
+
+    type: str | None
+    content_type: str | None
+    body: bytes
+
+    @property
+    def text(self) -> str:
+        return self.body.decode()
+
+    def json(self, **options: Any) -> Any:
+        """Parses the body with `json.loads`. Returns None for an empty body."""
+        return json.loads(self.body, **options) if self.body else None
+
+
+@dataclass(frozen=True)
+class CallReference:
+    """Identifies a call that the host has stored."""
+
+    entity: str
+    message_id: str
+    endpoint: str | None = None
+
+
+class SpragError(Exception):
+    """The base of all errors, except the `TypeError` or `ValueError` for an invalid argument."""
+
+    def __init__(
+        self, message: str, message_ids: Sequence[str] = (), http_status: int | None = None, code: str | None = None
+    ) -> None:
+        super().__init__(message)
+        self.message_ids = list(message_ids)
+        """The ids of the operation's messages, in order. Empty for a query."""
+        self.message_id = message_ids[0] if message_ids else None
+        self.http_status = http_status
+        """None if the last attempt got no response."""
+        self.code = code
+        """The code for `sprag explain`."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # Task queues pickle errors. The default would call a subclass's constructor with the wrong arguments.
+        return Exception.__new__, (type(self), *self.args), self.__dict__
+
+
+class OutcomeUnknown(SpragError):
+    """The host may have stored the messages. To continue, repeat the operation with the ids in this error."""
+
+    message_id: str
+
+
+class CallFailed(SpragError):
+    """The handler of a call or a query did not succeed."""
+
+    def __init__(
+        self, kind: str, text: str, outcome: str, message_ids: Sequence[str] = (), code: str | None = None
+    ) -> None:
+        super().__init__(f"{kind}: {text}", message_ids, 422, code)
+        self.kind = kind
+        self.text = text
+        self.outcome = outcome
+        """The event's outcome, such as `failed` or `dead-lettered`."""
+
+
+class CallPending(SpragError):
+    """The call is stored and has no answer yet. Pass `call` to `wait`."""
+
+    message_id: str
+
+    def __init__(self, status: PendingStatus, call: CallReference) -> None:
+        super().__init__(f"call {call.message_id} is stored and has no answer yet ({status})", [call.message_id], 202)
+        self.status = status
+        self.call = call
