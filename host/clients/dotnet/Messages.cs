@@ -1,0 +1,56 @@
+using System.Text;
+
+namespace Sprag.Client;
+
+/// <summary>A message or a query.</summary>
+/// <param name="Type">The event type.</param>
+/// <param name="Body">A string is sent as text, a byte array or memory unchanged, and any other value as JSON.</param>
+public sealed record Message(string Type, object? Body = null)
+{
+    public string? Session { get; init; }
+
+    /// <summary>Default: a new GUID for each operation.</summary>
+    public string? Id { get; init; }
+
+    /// <summary>Strings, numbers and booleans.</summary>
+    public IReadOnlyDictionary<string, object>? Headers { get; init; }
+
+    /// <summary>Default: text/plain, application/octet-stream or application/json, according to the body.</summary>
+    public string? ContentType { get; init; }
+
+    public string? CorrelationId { get; init; }
+
+    /// <summary>For sends: the delivery time.</summary>
+    public DateTimeOffset? At { get; init; }
+
+    /// <summary>For sends, instead of <see cref="At"/>: the time until delivery.</summary>
+    public TimeSpan? Delay { get; init; }
+
+    /// <summary>For sends.</summary>
+    public TimeSpan? TimeToLive { get; init; }
+}
+
+public record RequestOptions
+{
+    /// <summary>Deadline of this operation with all its retries.</summary>
+    public TimeSpan? Timeout { get; init; }
+
+    /// <summary>W3C trace context. Without it, <see cref="HttpClient"/> propagates the current activity.</summary>
+    public string? TraceParent { get; init; }
+}
+
+public sealed record CallOptions : RequestOptions
+{
+    /// <summary>For a topic: the endpoint whose answer counts.</summary>
+    public string? Endpoint { get; init; }
+}
+
+/// <summary>Identifies a call that the host has stored.</summary>
+public sealed record CallReference(string Entity, string MessageId, string? Endpoint = null);
+
+/// <summary>A handler's reply, with its event type.</summary>
+public sealed record Reply(string? Type, string? ContentType, ReadOnlyMemory<byte> Body)
+{
+    /// <summary>The body, decoded as UTF-8.</summary>
+    public string Text => Encoding.UTF8.GetString(Body.Span);
+}

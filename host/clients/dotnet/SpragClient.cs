@@ -1,0 +1,232 @@
+using System.Text;
+using System.Text.Encodings.Web;
+using System.Text.Json;
+using System.Web;
+
+namespace Sprag.Client;
+
+/// <summary>Sends to, calls and queries Sprag handlers. Threads can share one instance.</summary>
+public sealed class SpragClient
+{
+    private static readonly HttpClient SharedHttp = new(new SocketsHttpHandler
+    {
+        AllowAutoRedirect = false,
+        UseCookies = false,
+        // Picks up DNS changes.
+        PooledConnectionLifetime = TimeSpan.FromMinutes(2),
+    });
+
+    // Escaping quotes as \u0022 would multiply the size of a JSON body inside a send's own JSON.
+    private static readonly JsonSerializerOptions Wire = new()
+    {
+        Encoder = JavaScriptEncoder.UnsafeRelaxedJsonEscaping,
+    };
+
+    private readonly HttpClient http;
+    private readonly string url;
+    private readonly string token;
+
+    /// <param name="url">The host's address. It may have a path prefix.</param>
+    /// <param name="token">An application token.</param>
+    /// <param name="http">Replaces the default client. It is neither changed nor disposed.</param>
+    public SpragClient(Uri url, string token, HttpClient? http = null)
+    {
+        if (url is not { IsAbsoluteUri: true, Scheme: "http" or "https", UserInfo: "", Query: "", Fragment: "" })
+        {
+            throw new ArgumentException(
+                "url must be an http or https address without credentials, query or fragment", nameof(url));
+        }
+        // Checked here because the HTTP library's own error would quote the token.
+        if (string.IsNullOrWhiteSpace(token) || token.Trim().Any(c => c is < '!' or > '~'))
+        {
+            throw new ArgumentException(
+                "token must be a non-empty string of printable ASCII characters", nameof(token));
+        }
+        this.url = url.AbsoluteUri.TrimEnd('/');
+        this.token = token.Trim();
+        this.http = http ?? SharedHttp;
+    }
+
+    /// <summary>Default deadline of an operation with all its retries.</summary>
+    public TimeSpan Timeout { get; init; } = TimeSpan.FromSeconds(30);
+
+    /// <summary>For bodies and replies. Default: the web defaults, which use camelCase names.</summary>
+    public JsonSerializerOptions JsonOptions { get; init; } = new(JsonSerializerDefaults.Web);
+
+    /// <summary>Stores a message and returns its id.</summary>
+    public async Task<string> SendAsync(
+        string entity, Message message, RequestOptions? options = null,
+        CancellationToken cancellationToken = default) =>
+        (await SendBatchAsync(entity, [message], options, cancellationToken).ConfigureAwait(false))[0];
+
+    /// <summary>Stores all of up to 1,000 messages or none, and returns their ids.</summary>
+    public async Task<IReadOnlyList<string>> SendBatchAsync(
+        string entity, IEnumerable<Message> messages, RequestOptions? options = null,
+        CancellationToken cancellationToken = default)
+    {
+        var batch = messages.Select(message => message with { Id = message.Id ?? NewId() }).ToArray();
+        var ids = Array.ConvertAll(batch, message => message.Id!);
+        if (batch.Length == 0) return ids;
+        var operation = Start(options, ids, cancellationToken);
+        var response = await operation.RunAsync(new(HttpMethod.Post, "send", entity)
+        {
+            Body = JsonSerializer.SerializeToUtf8Bytes(batch.Select(ToRecord), Wire),
+            ContentType = "application/json",
+            IdempotencyKey = NewId(),
+        }).ConfigureAwait(false);
+        return response.Member("items") is null ? throw operation.Unexpected(response.Status) : ids;
+    }
+
+    /// <summary>Stores a message, waits for its commit, and returns the handler's reply, or null without one.</summary>
+    public async Task<Reply?> CallAsync(
+        string entity, Message message, CallOptions? options = null, CancellationToken cancellationToken = default)
+    {
+        var call = new CallReference(entity, message.Id ?? NewId(), options?.Endpoint);
+        var operation = Start(options, [call.MessageId], cancellationToken);
+        var request = ToRequest("call", entity, message,
+            ("id", call.MessageId), ("endpoint", call.Endpoint), ("correlation_id", message.CorrelationId));
+        return await AwaitAnswerAsync(operation, call, request, whileDelayed: false).ConfigureAwait(false);
+    }
+
+    /// <summary>Stores a message, waits for its commit, and returns the JSON reply, or default without one.</summary>
+    public async Task<TReply?> CallAsync<TReply>(
+        string entity, Message message, CallOptions? options = null, CancellationToken cancellationToken = default)
+    {
+        var id = message.Id ?? NewId();
+        var reply = await CallAsync(entity, message with { Id = id }, options, cancellationToken).ConfigureAwait(false);
+        return Parse<TReply>(reply, [id]);
+    }
+
+    /// <summary>Waits for the answer to an earlier call, also while it is parked or awaits a retry.</summary>
+    public async Task<Reply?> WaitAsync(
+        CallReference call, RequestOptions? options = null, CancellationToken cancellationToken = default)
+    {
+        var operation = Start(options, [call.MessageId], cancellationToken);
+        return await AwaitAnswerAsync(operation, call, AnswerRequest(call), whileDelayed: true).ConfigureAwait(false);
+    }
+
+    /// <inheritdoc cref="WaitAsync"/>
+    public async Task<TReply?> WaitAsync<TReply>(
+        CallReference call, RequestOptions? options = null, CancellationToken cancellationToken = default) =>
+        Parse<TReply>(await WaitAsync(call, options, cancellationToken).ConfigureAwait(false), [call.MessageId]);
+
+    /// <summary>Runs a read-only handler on committed state and returns its reply, if any.</summary>
+    public async Task<Reply?> QueryAsync(
+        string endpoint, Message message, RequestOptions? options = null, CancellationToken cancellationToken = default)
+    {
+        var operation = Start(options, [], cancellationToken);
+        return ToReply(await operation.RunAsync(ToRequest("query", endpoint, message)).ConfigureAwait(false));
+    }
+
+    /// <inheritdoc cref="QueryAsync"/>
+    public async Task<TReply?> QueryAsync<TReply>(
+        string endpoint, Message message, RequestOptions? options = null,
+        CancellationToken cancellationToken = default) =>
+        Parse<TReply>(await QueryAsync(endpoint, message, options, cancellationToken).ConfigureAwait(false), []);
+
+    private static string NewId() => Guid.NewGuid().ToString();
+
+    private Operation Start(RequestOptions? options, string[] ids, CancellationToken cancellationToken)
+    {
+        var timeout = options?.Timeout ?? Timeout;
+        if (timeout == System.Threading.Timeout.InfiniteTimeSpan) timeout = TimeSpan.MaxValue;
+        ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(timeout, TimeSpan.Zero);
+        return new Operation(http, url, token, timeout, options?.TraceParent, ids, cancellationToken);
+    }
+
+    // Builds the address itself: the host's Location lacks a proxy's path prefix.
+    private static Request AnswerRequest(CallReference call) =>
+        new(HttpMethod.Get, "call", call.Entity, ("id", call.MessageId), ("endpoint", call.Endpoint));
+
+    private static async Task<Reply?> AwaitAnswerAsync(
+        Operation operation, CallReference call, Request first, bool whileDelayed)
+    {
+        var response = await operation.RunAsync(first).ConfigureAwait(false);
+        while (response.Status == 202)
+        {
+            var status = response.Member("status") ?? throw operation.Unexpected(response.Status);
+            var location = response.Member("location") ?? throw operation.Unexpected(response.Status);
+            // On a topic, the host may have chosen the endpoint by the subscriptions' filters.
+            var endpoint = HttpUtility.ParseQueryString(location.Split('?')[^1])["endpoint"];
+            call = call with { Endpoint = endpoint ?? call.Endpoint };
+            if ((status != "pending" && !whileDelayed) || operation.WaitMs <= 0)
+            {
+                throw new CallPendingException(status, call) { MessageIds = [call.MessageId], HttpStatus = 202 };
+            }
+            // A host that is stopping ends each wait immediately.
+            var pauseMs = Math.Clamp(operation.WaitMs, 0, 100);
+            response = await operation.RunAsync(AnswerRequest(call), pauseMs).ConfigureAwait(false);
+        }
+        return ToReply(response);
+    }
+
+    private static Reply? ToReply(Response response) => response.Status == 204 ? null : response.Content;
+
+    private TReply? Parse<TReply>(Reply? reply, string[] ids)
+    {
+        if (reply is null || reply.Body.IsEmpty) return default;
+        try
+        {
+            return JsonSerializer.Deserialize<TReply>(reply.Body.Span, JsonOptions);
+        }
+        catch (JsonException cause)
+        {
+            throw new SpragException($"the reply ({reply.ContentType}) is not JSON for {typeof(TReply).Name}", cause)
+            { MessageIds = ids, HttpStatus = 200 };
+        }
+    }
+
+    /// <summary>Copies bytes, so that every attempt sends the same ones.</summary>
+    private (string? Text, byte[]? Bytes, string? ContentType) EncodeBody(Message message)
+    {
+        const string Binary = "application/octet-stream";
+        (string? Text, byte[]? Bytes, string? ContentType) body = message.Body switch
+        {
+            null => (null, null, null),
+            string text => (text, null, "text/plain; charset=utf-8"),
+            byte[] bytes => (null, bytes.ToArray(), Binary),
+            ArraySegment<byte> bytes => (null, bytes.ToArray(), Binary),
+            Memory<byte> bytes => (null, bytes.ToArray(), Binary),
+            ReadOnlyMemory<byte> bytes => (null, bytes.ToArray(), Binary),
+            var value => (JsonSerializer.Serialize(value, JsonOptions), null, "application/json"),
+        };
+        return body with { ContentType = message.ContentType ?? body.ContentType };
+    }
+
+    private object ToRecord(Message message)
+    {
+        var (text, bytes, contentType) = EncodeBody(message);
+        return new
+        {
+            id = message.Id,
+            type = message.Type,
+            session = message.Session,
+            body = text,
+            body_base64 = bytes,
+            content_type = contentType,
+            headers = message.Headers,
+            correlation_id = message.CorrelationId,
+            at = message.At,
+            delay_ms = Milliseconds(message.Delay),
+            ttl_ms = Milliseconds(message.TimeToLive),
+        };
+
+        static long? Milliseconds(TimeSpan? time) => time is { } it ? (long)Math.Ceiling(it.TotalMilliseconds) : null;
+    }
+
+    private Request ToRequest(string route, string name, Message message, params (string, string?)[] query)
+    {
+        if (message is not { At: null, Delay: null, TimeToLive: null })
+        {
+            throw new ArgumentException($"a {route} cannot have At, Delay or TimeToLive; use SendAsync");
+        }
+        var (text, bytes, contentType) = EncodeBody(message);
+        var headers = message.Headers is null ? null : JsonSerializer.Serialize(message.Headers, Wire);
+        query = [("type", message.Type), ("session", message.Session), ("headers", headers), .. query];
+        return new(HttpMethod.Post, route, name, query)
+        {
+            Body = text is null ? bytes : Encoding.UTF8.GetBytes(text),
+            ContentType = contentType,
+        };
+    }
+}
