@@ -115,6 +115,8 @@ async function awaitAnswer(operation, call, response, whileDelayed) {
 function encodeBody({ body, contentType }) {
   if (body === undefined) return { contentType };
   if (typeof body === "string") return { content: body, contentType: contentType ?? "text/plain; charset=utf-8" };
+  // JSON.stringify would turn these into an empty object.
+  if (body instanceof Blob || body instanceof ReadableStream) throw new TypeError("read the body into bytes first");
   if (body instanceof ArrayBuffer) body = new Uint8Array(body);
   if (ArrayBuffer.isView(body)) {
     const content = new Uint8Array(body.buffer, body.byteOffset, body.byteLength).slice();
@@ -140,8 +142,11 @@ function toRecord(message) {
   };
 }
 
-/** @param {api.Query} message @param {Record<string, string | undefined>} [parameters] */
+/** @param {api.Message} message @param {Record<string, string | undefined>} [parameters] */
 function toRequest(message, parameters) {
+  if ((message.at ?? message.delay ?? message.ttl) !== undefined) {
+    throw new TypeError("a call or a query cannot have `at`, `delay` or `ttl`; use send");
+  }
   const { content, contentType } = encodeBody(message);
   const { type, session, headers } = message;
   return {

@@ -45,11 +45,14 @@ Steps = Generator[Attempt, httpx.Response | Exception, T]
 
 class Connection:
     def __init__(self, url: str, token: str, timeout: float) -> None:
-        base = httpx.URL(url)
+        try:
+            base = httpx.URL(url)
+        except httpx.InvalidURL:
+            base = httpx.URL()
         if base.scheme not in ("http", "https") or not base.host or base.userinfo or base.query or base.fragment:
             raise ValueError("url must be an http or https address without credentials, query or fragment")
         # Checked here because the HTTP library's own error would quote the token.
-        if not re.fullmatch("[!-~]+", token.strip()):
+        if not token or not re.fullmatch("[!-~]+", token.strip()):
             raise ValueError("token must be a non-empty string of printable ASCII characters")
         self.url = str(base).rstrip("/")
         self.authorization = f"Bearer {token.strip()}"
