@@ -41,7 +41,7 @@ run_package() {
   [ $# -eq 0 ] || [[ $# -eq 2 && $1 == --profile ]] || die "usage: ./x package [--profile NAME]"
   local profile=${2:-release}
   [ "$profile" = dev ] || sprag="$target/$profile/sprag"
-  install_tools compilers packaging
+  install_tools compilers packaging dotnet
   step 'Compile sprag' cargo build --locked --profile "$profile" --package sprag --bin sprag
   rm -rf dist
   step 'Write packages to dist/' host/sprag/package/build "$sprag" dist

@@ -45,6 +45,8 @@ find_missing() {
     clippy) { cargo clippy --version && rustfmt --version; } >/dev/null 2>&1 || components+=(clippy rustfmt) ;;
     cargo-*) have "${1%@*}" || programs+=("$1") ;;
     collector) [ -n "${SPRAG_COLLECTOR:-}" ] || [ -x "$work/collector/rotel/rotel-agent" ] || programs+=(collector) ;;
+    # Without a NuGet source, only this SDK can build for .NET 8.
+    dotnet) [[ $(tests/scripts/dotnet --version 2>/dev/null) == 8.* ]] || programs+=(dotnet) ;;
     *) have "$1" || packages+=("$1") ;;
   esac
 }
@@ -67,7 +69,11 @@ install_missing() {
   [ -z "${components[*]}" ] || rustup component add "${components[@]}"
   [ -z "${targets[*]}" ] || install_rust_targets "${targets[@]}"
   for name in "${programs[@]}"; do
-    if [ "$name" = collector ]; then install_collector; else install_cargo_tool "$name"; fi
+    case $name in
+      collector) install_collector ;;
+      dotnet) install_dotnet ;;
+      *) install_cargo_tool "$name" ;;
+    esac
   done
 }
 
@@ -107,6 +113,12 @@ install_rabbitmq_4() {
   log "  installing RabbitMQ 4.2 into .work/ with micromamba"
   micromamba create --quiet --yes --prefix "$work/rabbitmq" --override-channels --channel conda-forge \
     rabbitmq-server=4.2 >&2
+}
+
+install_dotnet() {
+  have micromamba ||
+    die "the .NET 8 SDK is installed from conda-forge: install micromamba, or the SDK itself, and run the command again"
+  micromamba create --quiet --yes --prefix "$work/dotnet" --override-channels --channel conda-forge dotnet-sdk=8.0 >&2
 }
 
 # An OpenTelemetry collector for tests/tests/otlp.rs. The wheel contains the executable.
