@@ -15,6 +15,7 @@ usage() {
       guests                  tests of the handler SDKs, the templates and the shop sample
       azure                   the Azure Service Bus SDKs against the embedded broker
       api                     the HTTP API under a fuzzer
+      clients                 the TypeScript, Python and .NET clients, against a host that is killed
       browser                 the web console in Chromium
       oidc                    tokens from an OpenID Connect provider
       deploy                  the systemd unit and the Kubernetes manifests
@@ -25,7 +26,7 @@ usage() {
 ./x soak                      Run long forms, further back-end combinations, long fuzzing and mutation testing
 ./x bench [--quick] [--json FILE] [--only PART]
                               Run the benchmarks of docs/performance.md
-./x package [--profile NAME]  Write the tarball, the .deb and the SDK packages to dist/ (default profile: release)
+./x package [--profile NAME]  Write the tarball, the .deb, the SDKs and the clients to dist/ (default profile: release)
 ./x screenshots               Regenerate docs/screenshots
 ./x setup                     Build sprag and the handlers that the tests use
 

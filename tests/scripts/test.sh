@@ -1,6 +1,6 @@
 # `./x test`, `./x check`, `./x soak` and `./x screenshots`.
 
-extended_parts=(builds services guests azure api browser oidc deploy lint)
+extended_parts=(builds services guests azure api clients browser oidc deploy lint)
 
 # What each part needs besides the compilers; see `find_missing`.
 nextest=cargo-nextest@0.9.132
@@ -11,10 +11,11 @@ declare -A tools_of=(
   [guests]='make'
   [azure]=''
   [api]=''
+  [clients]='dotnet'
   [browser]='chromium'
   [oidc]=''
   [deploy]='systemd-analyze'
-  [lint]='clippy shellcheck openssl cargo-deny@0.19.0'
+  [lint]='clippy shellcheck dotnet openssl cargo-deny@0.19.0'
 )
 
 # nextest PROFILE ARGUMENT...
@@ -35,6 +36,7 @@ test_guests() {
 
 test_azure() { SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" "$@"; }
 test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-ledger.wasm; }
+test_clients() { SPRAG_TOOLS="$work/clients" tests/clients/run "$sprag" guests/out/test-replier.wasm; }
 test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
 test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
 test_deploy() { SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"; }
