@@ -33,7 +33,7 @@ single_host = true
 [handler.script]
 grant = ["state", "sql:STORE", "http:127.0.0.1"]
 isolation = "pooled"
-limits = { time = "1h", sql_time = "1h" }
+limits = { time = "1h", sql_time = "10m" }
 
 [host]
 console = "127.0.0.1:0"
@@ -123,8 +123,10 @@ fn queries_read_one_snapshot_through_any_postgres_host() {
     let runtime = flow::runtime();
     let database = runtime.block_on(migrated_database());
     let role = runtime.block_on(database.role());
-    let store =
-        format!("engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = '{}'\nsql_role = '{role}'", database.url());
+    let url = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&url, database.url()).unwrap();
+    let file = url.path().display();
+    let store = format!("engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:{file}'\nsql_role = '{role}'");
     let migration = "CREATE SEQUENCE ids; \
         CREATE FUNCTION add_item() RETURNS bigint LANGUAGE sql AS 'INSERT INTO item VALUES (9) RETURNING n';";
     let [writer, reader] = [(); 2].map(|()| project("db", &store, migration));
@@ -217,4 +219,22 @@ fn check_reports_queries_that_cannot_run() {
         );
         assert_fails(&Place::new(&config, &[("test-query", "script")]).sprag(&["check"]), code, text);
     }
+}
+
+#[test]
+fn scenarios_check_the_replies_of_queries() {
+    let place = project("embedded", EMBEDDED, "");
+    let test = |expected: &str| {
+        let scenario = format!(
+            "[[step]]\nsend = {{ to = 'shop', type = 'Write', session = 's', body = 'set key stored' }}\n\
+             [[step]]\nquery = {{ to = 'shop', type = 'Read', body = 'delete key' }}\nexpect.reply.error = 'read-only'\n\
+             [[step]]\nquery = {{ to = 'shop', type = 'Read', body = 'get key' }}\nexpect.reply.body = '{expected}'"
+        );
+        fs::create_dir_all(place.path().join("scenarios")).unwrap();
+        fs::write(place.path().join("scenarios/read.toml"), scenario).unwrap();
+        place.sprag(&["test"])
+    };
+    test("stored").done();
+    let failed = test("other");
+    assert!(failed.code == Some(1) && failed.stdout.contains("wrong reply"), "{failed:?}");
 }

@@ -19,7 +19,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_runtime::{
-    RunInput, RunSql, StateReader, Unavailable,
+    Environment, RunInput, RunSql, StateReader, Unavailable,
     query::{READ_ONLY, forbidden},
 };
 use sprag_store::snapshot::Snapshot;
@@ -73,6 +73,8 @@ pub struct Query {
     pub event_id: EventId,
     pub received_at: Timestamp,
     pub trace: Option<Trace>,
+    /// See [`RunInput::environment`].
+    pub environment: Option<Arc<dyn Environment>>,
 }
 
 /// Runs a query. Cancelling the call stops the handler and frees its slot.
@@ -109,6 +111,7 @@ pub async fn run(endpoint: &EndpointConfig, handlers: &dyn Handlers, query: Quer
         sql: endpoint.sql.is_some().then(|| Arc::clone(&reader) as _),
         max_body: endpoint.max_body,
         trace: query.trace,
+        environment: query.environment,
         is_query: true,
         clock_skew: endpoint.transport.clock_skew(),
         ..RunInput::default()

@@ -19,7 +19,7 @@ impl Queries for Host {
         let endpoint = self.endpoint(name)?;
         let id = getrandom::u64().map_err(|error| Error::Unavailable(format!("cannot create an id: {error}")))?;
         let event_id = format!("query-{id:016x}").into();
-        let request = Query { message, event_id, received_at: self.now_at(endpoint), trace };
+        let request = Query { message, event_id, received_at: self.now_at(endpoint), trace, environment: None };
         let result = query::run(endpoint, &*self.config.handlers, request).await;
         let counters = self.config.rates.counters(name);
         match &result {

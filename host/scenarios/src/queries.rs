@@ -1,0 +1,89 @@
+//! Steps that query.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use sprag_core::{
+    call::{CALLER, CallState},
+    message::Message,
+};
+use sprag_worker::{
+    handlers::Registered,
+    query::{self, Query, QueryError},
+};
+use toml::Spanned;
+
+use crate::{
+    Problem, calls, clock,
+    expect::{matches, mismatch, normalize},
+    file::{Input, Scenario, Step},
+    handlers::query_environment,
+    schedule::Schedule,
+    simulator::{Endpoint, Simulator},
+};
+
+/// Validates each `query`, and gives it its step's `expect.reply`. It follows [`calls::prepare`].
+pub(crate) fn prepare(scenario: &mut Scenario) -> Result<(), Problem> {
+    for step in &scenario.steps {
+        let Step { query: Some(input), send, .. } = step.get_ref() else { continue };
+        if send.is_some() {
+            return Err(scenario.error(step, "a step with `query` has no `send` or `call`"));
+        }
+        if input.has_reply_address() {
+            return Err(scenario.error(step, "a `query` has no `reply_to`; check its reply with `expect.reply`"));
+        }
+    }
+    for step in scenario.steps.iter_mut().map(Spanned::get_mut).filter(|step| step.query.is_some()) {
+        step.query_reply = step.expect.reply.take();
+    }
+    Ok(())
+}
+
+/// Runs the step's query, if it has one. Every schedule runs it, so that all use the HTTP stubs alike.
+pub(crate) async fn run(
+    simulator: &Simulator<'_>,
+    scenario: &Scenario,
+    number: usize,
+    step: &Step,
+) -> Result<(), Problem> {
+    let Some(input) = &step.query else { return Ok(()) };
+    let endpoint = find_endpoint(simulator, scenario, input)?;
+    let message = Message { reply_to: Some(CALLER.into()), ..input.message(number) };
+    simulator.probe.journal.lock().note(&format!("step {number}: query {} of {}", message.event_type(), endpoint.name));
+    let query = Query {
+        message,
+        event_id: format!("step-{number}").into(),
+        received_at: clock::now(),
+        trace: None,
+        environment: Some(query_environment(&simulator.probe, number)),
+    };
+    let actual = match query::run(&endpoint.config, &Registered(Arc::clone(simulator.registry)), query).await {
+        Ok(answer) => calls::describe_state(CallState::Answered(answer)),
+        Err(QueryError::Unavailable(text)) => json!({ "status": "failed", "error": "transient", "text": text }),
+        Err(error) => return Err(Problem::error(error)),
+    };
+    let expected = step.query_reply.as_ref().map_or_else(|| json!({}), |reply| normalize(&reply.get_ref().0, true));
+    let names_status = expected.get("status").or(expected.get("error")).is_some();
+    let is_expected = matches(&expected, &actual) && (names_status || actual["status"] == "completed");
+    if is_expected || !matches!(simulator.probe.schedule, Schedule::Baseline) {
+        return Ok(());
+    }
+    Err(mismatch("wrong reply", &[expected], &[actual]))
+}
+
+/// `to` may be left out if there is only one endpoint.
+fn find_endpoint<'s>(
+    simulator: &'s Simulator<'_>,
+    scenario: &Scenario,
+    input: &Input,
+) -> Result<&'s Endpoint, Problem> {
+    let known: Vec<&str> = simulator.endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
+    let found = match &input.to {
+        Some(to) => {
+            scenario.check_name("endpoint", to, &known)?;
+            simulator.endpoints.iter().find(|endpoint| endpoint.name.as_str() == to.get_ref())
+        }
+        None => simulator.endpoints.first().filter(|_| known.len() == 1),
+    };
+    found.ok_or_else(|| Problem::error(format!("`query` needs `to`, one of: {}", known.join(", "))))
+}
