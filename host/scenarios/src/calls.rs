@@ -55,7 +55,11 @@ pub(crate) fn duplicate(mut outgoing: Outgoing) -> Outgoing {
 
 /// A stored record as `expect.reply` sees it.
 pub(crate) fn describe(record: Record) -> Value {
-    match record.into_state() {
+    describe_state(record.into_state())
+}
+
+pub(crate) fn describe_state(state: CallState) -> Value {
+    match state {
         CallState::Waiting(status) => json!({ "status": status }),
         CallState::Answered(Answer::Completed(None)) => json!({ "status": "completed" }),
         CallState::Answered(Answer::Completed(Some(reply))) => json!({

@@ -113,6 +113,7 @@ async fn run_step(
             simulator.advance(Duration::ZERO).await?;
         }
     }
+    crate::queries::run(simulator, scenario, number, step).await?;
     if let Some(request) = &probe.journal.lock().http.unmatched {
         return Err(Problem::failure(format!("no [[http]] stub matches {request}")));
     }

@@ -73,6 +73,11 @@ pub(crate) struct Step {
     /// Moved to `send` when the file is loaded.
     #[serde(default, deserialize_with = "one_message")]
     pub call: Option<Input>,
+    #[serde(default, deserialize_with = "one_message")]
+    pub query: Option<Input>,
+    /// The `expect.reply` of a step with `query`.
+    #[serde(skip)]
+    pub query_reply: Option<Spanned<Json>>,
     pub advance: Option<Delay>,
     #[serde(default)]
     pub expect: Expect,
@@ -207,6 +212,7 @@ impl Scenario {
         let mut scenario = Self { text, ..parsed };
         crate::calls::prepare(&mut scenario)?;
         scenario.validate()?;
+        crate::queries::prepare(&mut scenario)?;
         Ok(scenario)
     }
 
@@ -234,14 +240,14 @@ impl Scenario {
     }
 
     fn validate(&self) -> Result<(), Problem> {
-        if self.steps.iter().all(|step| step.get_ref().send.is_none()) {
+        if self.steps.iter().all(|step| step.get_ref().send.is_none() && step.get_ref().query.is_none()) {
             return Err(Problem::error("the scenario sends nothing; add a [[step]] with `send`").at(1));
         }
         for stub in &self.http {
             stub.get_ref().validate().map_err(|cause| self.error(stub, cause))?;
         }
-        for Step { send, expect, .. } in self.steps.iter().map(Spanned::get_ref) {
-            for (name, value) in send.iter().flat_map(|input| &input.headers) {
+        for Step { send, query, expect, .. } in self.steps.iter().map(Spanned::get_ref) {
+            for (name, value) in send.iter().chain(query).flat_map(|input| &input.headers) {
                 if property::RESERVED.contains(&name.as_str()) {
                     return Err(self.error(value, format!("the header {name} is reserved for the host")));
                 }

@@ -157,6 +157,13 @@ impl RunEnvironment {
     }
 }
 
+/// A query never crashes, and does not count as a run.
+pub(crate) fn query_environment(probe: &Arc<Probe>, step: usize) -> Arc<dyn Environment> {
+    let (now, seed) = (clock::now(), Digest::of(&step.to_le_bytes()));
+    let earlier_requests = probe.journal.lock().http.requests.len();
+    Arc::new(RunEnvironment { probe: Arc::clone(probe), now, seed, earlier_requests, crash_after: None })
+}
+
 impl Environment for RunEnvironment {
     fn now(&self) -> Duration {
         self.now.since(Timestamp(0))

@@ -14,6 +14,7 @@ mod handlers;
 mod http;
 mod journal;
 pub mod junit;
+mod queries;
 mod schedule;
 mod simulator;
 

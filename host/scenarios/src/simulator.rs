@@ -36,13 +36,14 @@ type Position = (usize, Option<SessionId>, usize);
 pub(crate) struct Endpoint {
     pub name: EndpointName,
     pub source: EntityName,
+    pub config: sprag_worker::EndpointConfig,
     engine: Arc<dyn Engine>,
     offers: mpsc::UnboundedSender<Arc<dyn Claim>>,
 }
 
 pub(crate) struct Simulator<'a> {
     project: &'a dyn Project,
-    registry: &'a Arc<Registry>,
+    pub registry: &'a Arc<Registry>,
     pub broker: sprag_broker::Engine,
     pub probe: Arc<Probe>,
     pub endpoints: Vec<Endpoint>,
@@ -79,7 +80,13 @@ impl<'a> Simulator<'a> {
             config.engine = Arc::new(GatedEngine { inner: Arc::clone(&engine), offers: receiver.into() });
             // A saturated endpoint makes its sessions take turns in real time.
             config.concurrency = config.concurrency.max(4);
-            self.endpoints.push(Endpoint { name: config.name.clone(), source: config.source.clone(), engine, offers });
+            self.endpoints.push(Endpoint {
+                name: config.name.clone(),
+                source: config.source.clone(),
+                config: config.clone(),
+                engine,
+                offers,
+            });
         }
         let config = WorkerConfig {
             endpoints,
