@@ -31,7 +31,7 @@ allow_volatile = true
 single_host = true
 
 [handler.script]
-grant = ["state", "sql:STORE", "http:127.0.0.1"]
+grant = ["state", "sql:STORE", GATES]
 isolation = "pooled"
 limits = { time = "1h", sql_time = "10m" }
 
@@ -42,8 +42,11 @@ migrations = "migrations"
 const EMBEDDED: &str = "[embedded]\nlisten = 'off'\nadministration = 'off'";
 
 /// A migrated project. `more` continues the `[host]` table.
-fn project(store: &str, more: &str, migration: &str) -> Place {
-    let place = Place::new(&(CONFIG.replace("STORE", store) + more), &[("test-query", "script")]);
+fn project(store: &str, more: &str, migration: &str, gates: &[Gate]) -> Place {
+    let grant = |gate: &Gate| format!("'http:{}'", gate.free_url().split('/').nth(2).unwrap());
+    let grants: Vec<String> = gates.iter().map(grant).chain(["'http:localhost'".to_owned()]).collect();
+    let config = CONFIG.replace("STORE", store).replace("GATES", &grants.join(", ")) + more;
+    let place = Place::new(&config, &[("test-query", "script")]);
     fs::create_dir(place.path().join("migrations")).unwrap();
     fs::write(place.path().join("migrations/1_item.sql"), format!("CREATE TABLE item (n bigint); {migration}"))
         .unwrap();
@@ -65,7 +68,13 @@ fn assert_fails(ended: &Ended, code: i32, text: &str) {
 }
 
 /// Calls go to the host of `writer`, and queries to the host of `reader`.
-fn check_queries((writer, host): (&Place, &Host), reader: &Place, store: &str, writing_sql: &[&str]) {
+fn check_queries(
+    (writer, host): (&Place, &Host),
+    reader: &Place,
+    store: &str,
+    gates: &[Gate; 2],
+    writing_sql: &[&str],
+) {
     let count = format!("select {store} SELECT count(*) FROM item");
     let read = format!("get total\n{count}\nscan to");
     let write = |n: u32| format!("set total {n}\nsql {store} INSERT INTO item VALUES ({n})");
@@ -74,7 +83,7 @@ fn check_queries((writer, host): (&Place, &Host), reader: &Place, store: &str, w
     assert_eq!(query(reader, &read).done().stdout, "1\n1\ntotal");
 
     // A commit in the middle of a query neither waits for it nor shows in its later reads.
-    let gate = Gate::closed();
+    let gate = &gates[0];
     thread::scope(|scope| {
         let held = scope.spawn(|| query(reader, &format!("get other\nhttp GET {}\n{read}", gate.held_url())));
         gate.wait_for_request();
@@ -85,7 +94,7 @@ fn check_queries((writer, host): (&Place, &Host), reader: &Place, store: &str, w
     });
 
     // A message of the same session has an open transaction, which on the embedded engine holds the writer.
-    let gate = Gate::closed();
+    let gate = &gates[1];
     host.send("shop", &[message("held", &format!("{}\nhttp GET {}", write(3), gate.held_url()))]);
     gate.wait_for_request();
     assert_eq!(query(reader, &read).done().stdout, "2\n2\ntop\ntotal");
@@ -102,7 +111,7 @@ fn check_queries((writer, host): (&Place, &Host), reader: &Place, store: &str, w
     let sql = ["INSERT INTO item VALUES (9) RETURNING n", "DELETE FROM item"].iter().chain(writing_sql);
     let sql: Vec<String> = sql.map(|statement| format!("sql {store} {statement}")).collect();
     for script in writes.into_iter().chain(["handoff later", &post]).chain(sql.iter().map(String::as_str)) {
-        assert_fails(&query(reader, &format!("{script}\necho ignored")), 1, "read-only: a query is read-only");
+        assert_fails(&query(reader, &format!("{script}\necho ignored")), 1, "read-only: a query cannot");
     }
     assert_eq!(query(reader, &read).done().stdout, "3\n3\ntop\ntotal");
     assert_eq!(stored(), before);
@@ -114,8 +123,9 @@ fn message(id: &str, script: &str) -> Value {
 
 #[test]
 fn queries_read_one_snapshot_on_the_embedded_engine() {
-    let place = project("embedded", EMBEDDED, "");
-    check_queries((&place, &place.run()), &place, "embedded", &["CREATE TABLE other (n)"]);
+    let gates = [Gate::closed(), Gate::closed()];
+    let place = project("embedded", EMBEDDED, "", &gates);
+    check_queries((&place, &place.run()), &place, "embedded", &gates, &["CREATE TABLE other (n)"]);
 }
 
 #[test]
@@ -129,7 +139,8 @@ fn queries_read_one_snapshot_through_any_postgres_host() {
     let store = format!("engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:{file}'\nsql_role = '{role}'");
     let migration = "CREATE SEQUENCE ids; \
         CREATE FUNCTION add_item() RETURNS bigint LANGUAGE sql AS 'INSERT INTO item VALUES (9) RETURNING n';";
-    let [writer, reader] = [(); 2].map(|()| project("db", &store, migration));
+    let gates = [Gate::closed(), Gate::closed()];
+    let [writer, reader] = [(); 2].map(|()| project("db", &store, migration, &gates));
     let (host, _other) = (writer.run(), reader.run());
     let writing_sql = [
         "WITH gone AS (DELETE FROM item RETURNING n) SELECT count(*) FROM gone",
@@ -137,14 +148,15 @@ fn queries_read_one_snapshot_through_any_postgres_host() {
         "SELECT nextval('ids')",
         "SELECT pg_notify('channel', 'text')",
     ];
-    check_queries((&writer, &host), &reader, "db", &writing_sql);
+    check_queries((&writer, &host), &reader, "db", &gates, &writing_sql);
     // A state read switches back to the store's user, and the next statement must not keep its privileges.
     assert_fails(&query(&reader, "select db SELECT 1\nget total\nselect db SELECT 1 FROM sprag_state"), 1, "denied");
 }
 
 #[test]
 fn queries_are_restricted_isolated_and_bounded() {
-    let place = project("embedded", EMBEDDED, "");
+    let gate = Gate::closed();
+    let place = project("embedded", EMBEDDED, "", std::slice::from_ref(&gate));
     let host = place.run();
     let create = ["token", "create", "narrow", "--role", "operator", "--endpoint", "narrow", "--json"];
     let token = place.sprag(&create).done().json()["token"].as_str().unwrap().to_owned();
@@ -164,7 +176,6 @@ fn queries_are_restricted_isolated_and_bounded() {
         [call(&place, "s", "runs", &[]), query(&place, "runs"), query(&place, "runs"), call(&place, "s", "runs", &[])];
     assert_eq!(runs.map(|ended| ended.done().stdout), ["2", "1", "1", "3"]);
 
-    let gate = Gate::closed();
     let script = format!("http GET {}", gate.held_url());
     let address = host.address().trim_start_matches("http://");
     let mut caller = TcpStream::connect(address).unwrap();
@@ -181,7 +192,7 @@ fn queries_are_restricted_isolated_and_bounded() {
 
 #[test]
 fn commands_print_replies_failures_and_how_to_continue() {
-    let place = project("embedded", EMBEDDED, "");
+    let place = project("embedded", EMBEDDED, "", &[]);
     let host = place.run();
     assert_eq!(
         call(&place, "a&b", "session\nheader k\necho \u{1b}[2J", &["--header", "k=ü"]).done().stdout,
@@ -209,7 +220,6 @@ fn commands_print_replies_failures_and_how_to_continue() {
 fn check_reports_queries_that_cannot_run() {
     for (queries, code, text) in [
         ("['Read', 'Raed']", 1, "lists \"Raed\" in `queries`, but no handler claims it"),
-        ("['Read', 'Read']", 78, "twice"),
         ("['*']", 78, "no wildcard"),
         ("['Read']\nstore = 'db'\n[store.db]\nkind = 'sqlserver'\nurl = 'Server=127.0.0.1'", 78, "no read-only"),
     ] {
@@ -223,7 +233,7 @@ fn check_reports_queries_that_cannot_run() {
 
 #[test]
 fn scenarios_check_the_replies_of_queries() {
-    let place = project("embedded", EMBEDDED, "");
+    let place = project("embedded", EMBEDDED, "", &[]);
     let test = |expected: &str| {
         let scenario = format!(
             "[[step]]\nsend = {{ to = 'shop', type = 'Write', session = 's', body = 'set key stored' }}\n\

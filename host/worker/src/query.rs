@@ -120,7 +120,9 @@ pub async fn run(endpoint: &EndpointConfig, handlers: &dyn Handlers, query: Quer
     let end = match (reader.rejected.get(), output.end) {
         (Some(text), _) => End::failed(READ_ONLY, text),
         (None, End::Handoff { .. }) => End::failed(READ_ONLY, forbidden("hand off")),
-        (None, End::Transient { text, .. }) => return Err(QueryError::Unavailable(text)),
+        (None, End::Transient { text, .. }) => {
+            return Err(QueryError::Unavailable(format!("the query failed temporarily: {text}")));
+        }
         (None, end) => end,
     };
     Ok(Answer::of_run(end, Reply::take(&mut output.unit)).expect("handoffs and transient results are handled above"))

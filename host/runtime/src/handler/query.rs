@@ -15,7 +15,7 @@ pub const READ_ONLY: &str = "read-only";
 
 /// The failure text for a query that tried to do `action`.
 pub fn forbidden(action: &str) -> String {
-    format!("a query is read-only and cannot {action}; send the message or use a call instead")
+    format!("a query cannot {action}; send the message or use a call instead")
 }
 
 impl Handler {

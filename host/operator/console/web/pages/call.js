@@ -137,7 +137,7 @@ export function call(main, { query }, life) {
       control.parentElement.hidden = isQuery;
     }
     form.elements.endpoint.required = isQuery;
-    form.elements.endpoint.placeholder = isQuery ? "" : "If several receive it";
+    form.elements.endpoint.placeholder = isQuery ? "" : "Optional";
     submit.textContent = isQuery ? "Query" : "Call";
   };
 
