@@ -232,12 +232,8 @@ impl Endpoint {
     }
 
     fn check_queries(&self, node: &Node<'_>, config: &Config) {
-        for (index, (item, name)) in node.get("queries").items().iter().zip(&self.queries).enumerate() {
-            if name.as_str() == "*" {
-                item.report(BAD_VALUE, "`queries` has no wildcard; list each type".to_owned());
-            } else if self.queries[..index].contains(name) {
-                item.report(DUPLICATE, format!("`queries` lists {:?} twice", name.as_str()));
-            }
+        if self.queries.iter().any(|name| name.as_str() == "*") {
+            node.reject("queries", "`queries` has no wildcard; list each type");
         }
         let store = config.stores.get(self.store.name());
         if !self.queries.is_empty() && store.is_some_and(|store| store.kind == StoreKind::SqlServer) {
