@@ -74,7 +74,7 @@ pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<(
     let mut instance = linker.allow_shadowing(true).instance("wasi:http/outgoing-handler@0.2.12")?;
     instance.func_wrap("handle", |mut store, (request, options): Arguments| {
         store.data_mut().begin_external_call()?;
-        if !matches!(store.data_mut().http().table.get(&request)?.method, types::Method::Get | types::Method::Head) {
+        if !only_reads(&store.data_mut().http().table.get(&request)?.method) {
             store.data().forbid_in_query("send an HTTP request other than GET or HEAD")?;
         }
         match store.data_mut().http().handle(request, options) {
@@ -82,6 +82,12 @@ pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<(
             Err(error) => Ok((Err(error.downcast()?),)),
         }
     })
+}
+
+/// The Rust SDK passes every method by its name.
+fn only_reads(method: &types::Method) -> bool {
+    use types::Method::{Get, Head, Other};
+    matches!(method, Get | Head) || matches!(method, Other(name) if name == "GET" || name == "HEAD")
 }
 
 /// What a handler's requests need: made once, when it is loaded.
