@@ -24,7 +24,9 @@ impl Recurring {
         let recurring = Self(schedules.iter().filter(is_selected).map(start).collect());
         let steps = || scenario.steps.iter().map(|step| step.get_ref());
         let end = steps().filter_map(|step| step.advance).fold(clock::now(), |time, delay| time.after(delay.0));
-        if steps().all(|step| step.send.is_none()) && recurring.next().is_none_or(|next| next > end) {
+        if steps().all(|step| step.send.is_none() && step.query.is_none())
+            && recurring.next().is_none_or(|next| next > end)
+        {
             let advice = "add a [[step]] with `send`, or `advance` to the time of a schedule";
             return Err(Problem::error(format!("the scenario sends nothing; {advice}")).at(1));
         }
