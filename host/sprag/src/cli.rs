@@ -591,6 +591,16 @@ mod tests {
     }
 
     #[test]
+    fn a_dry_run_is_refused_for_a_single_event() {
+        for command in ["resubmit", "skip"] {
+            let parse =
+                |target| Cli::try_parse_from(format!("sprag {command} {target} --reason r --dry-run").split(' '));
+            assert_eq!(parse("e1").unwrap_err().kind(), clap::error::ErrorKind::ArgumentConflict, "{command}");
+            assert!(parse("--group g").is_ok(), "{command}");
+        }
+    }
+
+    #[test]
     fn every_verb_has_help() {
         for verb in Cli::command().get_subcommands() {
             assert!(verb.get_about().is_some(), "{}", verb.get_name());

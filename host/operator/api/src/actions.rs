@@ -143,7 +143,9 @@ pub struct GroupAction {
     pub reason: Option<String>,
     /// List the affected events without changing them.
     #[serde(default)]
-    #[arg(long, requires = "group", help = "With --group: list the affected events without changing them")]
+    // clap waives `requires` once an event is given, and that event would then be changed.
+    #[arg(long, requires = "group", conflicts_with = "event")]
+    #[arg(help = "With --group: list the affected events without changing them")]
     pub dry_run: bool,
 }
 
