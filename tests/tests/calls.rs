@@ -1,4 +1,5 @@
 //! `POST` and `GET /api/call` on the embedded and the PostgreSQL engine.
+#![expect(clippy::unwrap_used, reason = "a failed request in a helper fails the test")]
 
 use std::{fs, io::Write as _, net::TcpStream, thread};
 

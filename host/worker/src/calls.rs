@@ -1,7 +1,7 @@
 //! Keeps the record of a call in step with its event. See [`sprag_core::call`].
 //!
-//! Each decision about a call writes the record in its own commit, on condition that the record is still as it was read.
-//! So of two messages with one id only one takes effect, with or without an inbox.
+//! Each decision about a call writes the record in its own commit, on condition that the record is still as it was
+//! read. So of two messages with one id only one takes effect, with or without an inbox.
 
 use sprag_core::{
     call::{self, Progress, Record, Reply, Ticket},
