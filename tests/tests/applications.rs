@@ -79,22 +79,27 @@ struct Client {
 impl Client {
     /// A client of the listener that `key` names in the host's `host.json`.
     fn new(place: &Place, key: &str, token: &str) -> Self {
-        let file: Value = serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).unwrap()).unwrap();
+        let file: Value =
+            serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).expect("host.json")).expect("JSON");
         Self { url: file[key].as_str().expect(key).to_owned(), token: token.to_owned() }
     }
 
     /// `route` is a method and a path.
     fn request(&self, route: &str, body: &str) -> Response {
-        let (method, path) = route.split_once(' ').unwrap();
+        let (method, path) = route.split_once(' ').expect("a method and a path");
         let request = ureq::http::Request::builder().method(method).uri(format!("{}{path}", self.url));
-        let request = request.header("authorization", format!("Bearer {}", self.token)).body(body).unwrap();
+        let request =
+            request.header("authorization", format!("Bearer {}", self.token)).body(body).expect("a valid request");
         let config = ureq::Agent::config_builder().http_status_as_error(false).allow_non_standard_methods(true);
         let agent = ureq::Agent::from(config.timeout_global(Some(PATIENCE)).proxy(None).build());
         let mut response = agent.run(request).expect(route);
         Response {
             status: response.status().as_u16(),
-            retry_after: response.headers().get("retry-after").map(|it| it.to_str().unwrap().parse().unwrap()),
-            body: response.body_mut().read_to_string().unwrap(),
+            retry_after: response
+                .headers()
+                .get("retry-after")
+                .map(|it| it.to_str().expect("ASCII").parse().expect("seconds")),
+            body: response.body_mut().read_to_string().expect("a text body"),
         }
     }
 
@@ -124,8 +129,9 @@ fn check_routes(place: &Place, host: &Host, token: &str) {
     let owner = Client::new(place, "applications", &create_token(place, "admin --role owner --rate 1000000"));
     let stranger = Client::new(place, "applications", "");
     let mut closed = vec!["GET /metrics".to_owned()];
-    for (path, operations) in host.get("/api/openapi.json")["paths"].as_object().unwrap() {
-        let routes = operations.as_object().unwrap().keys().map(|method| format!("{} {path}", method.to_uppercase()));
+    for (path, operations) in host.get("/api/openapi.json")["paths"].as_object().expect("paths") {
+        let routes =
+            operations.as_object().expect("methods").keys().map(|method| format!("{} {path}", method.to_uppercase()));
         closed.extend(routes.filter(|route| !OPEN_ROUTES.contains(&route.as_str())));
     }
     assert!(closed.contains(&"POST /api/links".to_owned()) && closed.contains(&"GET /api/live".to_owned()));
@@ -189,7 +195,7 @@ fn check_calls_and_queries(place: &Place, host: &Host, app: &Client) {
     }
 
     // Forwarding does not give access to the answers of another entity's endpoint.
-    host.api().post("/api/call/payroll?type=noop&timeout=50s", "foreign", &json!({})).unwrap().ok();
+    host.api().post("/api/call/payroll?type=noop&timeout=50s", "foreign", &json!({})).expect("a response").ok();
     let front = Client::new(place, "applications", &create_token(place, "front --role app --entity front"));
     for route in ["GET /api/call/front?id=foreign", "POST /api/call/front?type=noop&id=foreign"] {
         let refusal = front.expect(route, "", 400).body;
