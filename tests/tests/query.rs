@@ -217,6 +217,23 @@ fn commands_print_replies_failures_and_how_to_continue() {
 }
 
 #[test]
+fn replies_are_masked_for_operators_only() {
+    let place = project("embedded", &format!("mask = ['$.card']\n{EMBEDDED}"), "", &[]);
+    let _host = place.run();
+    let whole = r#"{"card":"4242","n":1}"#;
+    let script = format!("echo {whole}");
+    assert_eq!(call(&place, "s", &script, &["--id", "earlier"]).done().stdout, whole);
+    for (role, json, text) in [("operator", r#"{"card":"***","n":1}"#, "***"), ("app --entity shop", whole, "4242")] {
+        let create = format!("token create {} --role {role}", &role[..3]);
+        let token = place.sprag(&Vec::from_iter(create.split(' '))).done().stdout;
+        let run = |arguments: &[&str]| place.sprag(&[arguments, &["--token", token.trim()]].concat()).done().stdout;
+        assert_eq!(run(&["call", "shop", "--id", "earlier", "--resume"]), json);
+        assert_eq!(run(&["query", "shop", "--type", "Read", "--body", &script]), json);
+        assert_eq!(run(&["query", "shop", "--type", "Read", "--body", "echo 4242 4242"]).get(..text.len()), Some(text));
+    }
+}
+
+#[test]
 fn check_reports_queries_that_cannot_run() {
     for (queries, code, text) in [
         ("['Read', 'Raed']", 1, "lists \"Raed\" in `queries`, but no handler claims it"),

@@ -103,6 +103,9 @@ pub trait Calls: Send + Sync + 'static {
         trace: Option<&Trace>,
     ) -> Result<Box<dyn OpenCall>>;
 
+    /// A reply as operators may see it.
+    fn mask_reply(&self, reply: Reply) -> Reply;
+
     /// Opens an earlier call without sending anything.
     async fn open_call(
         &self,

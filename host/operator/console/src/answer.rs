@@ -18,7 +18,9 @@ use sprag_core::{
 };
 
 use crate::{
+    access::{Access, Role},
     problem::{BAD_REQUEST, Problem},
+    routes::Shared,
     wire::NewMessage,
 };
 
@@ -68,8 +70,12 @@ pub(crate) fn read_trace(headers: &HeaderMap) -> Option<Trace> {
 }
 
 /// 200 with the reply, 204 without one, or 422 with the failure.
-pub(crate) fn respond(answer: Answer) -> Response {
+pub(crate) fn respond(shared: &Shared, access: &Access, answer: Answer) -> Response {
     match answer {
+        // An operator could otherwise read masked fields with a query, or in the answer to an application's call.
+        Answer::Completed(Some(reply)) if access.role == Role::Operator => {
+            respond_with_reply(shared.operations.mask_reply(reply))
+        }
         Answer::Completed(Some(reply)) => respond_with_reply(reply),
         Answer::Completed(None) => StatusCode::NO_CONTENT.into_response(),
         Answer::Failed { failure: Failure { kind, text }, outcome } => {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use sprag_api::{
     Error, Result,
-    call::{Answer, CallState, CallStatus, Calls, EndpointFilter, OpenCall},
+    call::{Answer, CallState, CallStatus, Calls, EndpointFilter, OpenCall, Reply},
+    mask::HIDDEN,
 };
 use sprag_core::{
     backoff::Backoff,
@@ -19,7 +20,7 @@ use sprag_store::Question;
 use sprag_transport::{CallSupport, Destination, Subscription};
 use sprag_worker::{EndpointConfig, calls::read_record};
 
-use crate::{Host, actions};
+use crate::{Host, actions, state};
 
 /// Commits wake the caller. These reads only cover a notification that is lost: its host crashed after the commit, or
 /// a pooler does not pass it on.
@@ -46,6 +47,15 @@ impl Calls for Host {
         }
         call.initial = Some(recorded.unwrap_or(CallState::Waiting(CallStatus::Pending)));
         Ok(Box::new(call))
+    }
+
+    fn mask_reply(&self, reply: Reply) -> Reply {
+        let view = state::masked(reply.body.clone(), &self.config.masks);
+        match view.body {
+            _ if view.masked.is_empty() => reply,
+            Some(body) => Reply { body: body.into(), ..reply },
+            None => Reply { body: HIDDEN.into(), content_type: Some("text/plain".to_owned()), ..reply },
+        }
     }
 
     async fn open_call(

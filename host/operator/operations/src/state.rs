@@ -163,7 +163,7 @@ fn missing(target: &StateKey) -> Error {
 }
 
 /// Masks apply to a value as they do to a message body.
-fn masked(value: Bytes, masks: &Masks) -> MessageView {
+pub(crate) fn masked(value: Bytes, masks: &Masks) -> MessageView {
     masks.view(&Message { body: Body::Data(value), ..Message::default() }, [&Default::default()])
 }
 

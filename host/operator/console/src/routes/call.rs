@@ -26,7 +26,7 @@ use tokio::{
 use super::{Asked, By, Named, Ops, Shared};
 use crate::{
     MAX_REQUEST,
-    access::Role,
+    access::{Access, Role},
     answer::{self, encoded_header, percent_encode},
     api::{Api, Place},
     body, duration,
@@ -76,7 +76,7 @@ async fn call(
     let trace = answer::read_trace(&headers);
     let is_allowed = |endpoint: &_| shared.authorize_endpoint(&by.access, endpoint).is_ok();
     let call = shared.operations.call(&entity, endpoint.as_ref(), &is_allowed, message, trace.as_ref()).await?;
-    Ok(respond(&shared, &entity, call, deadline, |status| status == CallStatus::Pending).await)
+    Ok(respond(&shared, &by.access, &entity, call, deadline, |status| status == CallStatus::Pending).await)
 }
 
 async fn await_call(
@@ -94,7 +94,7 @@ async fn await_call(
     let Ok(_slot) = GET_SLOTS.try_acquire() else { return Ok(too_many_waiting()) };
     let is_allowed = |endpoint: &_| shared.authorize_endpoint(&by.access, endpoint).is_ok();
     let call = shared.operations.open_call(&entity, endpoint.as_ref(), &is_allowed, request.id).await?;
-    Ok(respond(&shared, &entity, call, deadline, |_| true).await)
+    Ok(respond(&shared, &by.access, &entity, call, deadline, |_| true).await)
 }
 
 fn deadline(timeout: Option<&str>) -> Result<Instant, Problem> {
@@ -117,6 +117,7 @@ fn too_many_waiting() -> Response {
 /// Waits for the answer while `keeps_waiting` accepts the call's status, but not past the deadline or a shutdown.
 async fn respond(
     shared: &Shared,
+    access: &Access,
     entity: &EntityName,
     mut call: Box<dyn OpenCall>,
     deadline: Instant,
@@ -125,7 +126,7 @@ async fn respond(
     let (mut status, mut stopped) = (CallStatus::Pending, shared.stopped());
     let waiting = async {
         loop {
-            let response = poll(&mut *call, &mut status).await;
+            let response = poll(shared, access, &mut *call, &mut status).await;
             if response.is_some() || !keeps_waiting(status) {
                 return response;
             }
@@ -140,7 +141,7 @@ async fn respond(
     };
     let response = match finished {
         Some(response) => response,
-        None => timeout(LAST_READ, poll(&mut *call, &mut status)).await.ok().flatten(),
+        None => timeout(LAST_READ, poll(shared, access, &mut *call, &mut status)).await.ok().flatten(),
     };
     let mut response = response.unwrap_or_else(|| accepted(entity, &*call, status));
     response.headers_mut().insert(MESSAGE_ID_HEADER, encoded_header(call.message_id().as_str()));
@@ -148,9 +149,9 @@ async fn respond(
 }
 
 /// Returns the final response, or else updates `status`.
-async fn poll(call: &mut dyn OpenCall, status: &mut CallStatus) -> Option<Response> {
+async fn poll(shared: &Shared, access: &Access, call: &mut dyn OpenCall, status: &mut CallStatus) -> Option<Response> {
     match call.state().await {
-        Ok(CallState::Answered(answer)) => return Some(answer::respond(answer)),
+        Ok(CallState::Answered(answer)) => return Some(answer::respond(shared, access, answer)),
         Ok(CallState::Waiting(latest)) => *status = latest,
         // The message is stored, so its answer can still come once the store recovers.
         Err(Error::Unavailable(error)) => tracing::debug!(error, "cannot read the state of a call; still waiting"),

@@ -38,7 +38,7 @@ async fn query(
     let parameters = CallRequest { event_type, session, headers, ..CallRequest::default() };
     let message = answer::read_message(parameters, &parts.headers, content)?;
     match shared.operations.query(&endpoint, message, answer::read_trace(&parts.headers)).await {
-        Ok(result) => Ok(answer::respond(result)),
+        Ok(result) => Ok(answer::respond(&shared, &access, result)),
         // A query has no effects, so it is always safe to repeat.
         Err(error @ Error::Unavailable(_)) => {
             Ok(([(header::RETRY_AFTER, HeaderValue::from(1))], Problem::from(error)).into_response())
