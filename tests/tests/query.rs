@@ -43,13 +43,13 @@ const EMBEDDED: &str = "[embedded]\nlisten = 'off'\nadministration = 'off'";
 
 /// A migrated project. `more` continues the `[host]` table.
 fn project(store: &str, more: &str, migration: &str, gates: &[Gate]) -> Place {
-    let grant = |gate: &Gate| format!("'http:{}'", gate.free_url().split('/').nth(2).unwrap());
+    let grant = |gate: &Gate| format!("'http:{}'", gate.free_url().split('/').nth(2).expect("an address"));
     let grants: Vec<String> = gates.iter().map(grant).chain(["'http:localhost'".to_owned()]).collect();
     let config = CONFIG.replace("STORE", store).replace("GATES", &grants.join(", ")) + more;
     let place = Place::new(&config, &[("test-query", "script")]);
-    fs::create_dir(place.path().join("migrations")).unwrap();
+    fs::create_dir(place.path().join("migrations")).expect("a directory");
     fs::write(place.path().join("migrations/1_item.sql"), format!("CREATE TABLE item (n bigint); {migration}"))
-        .unwrap();
+        .expect("a file");
     place.sprag(&["migrate"]).done();
     place
 }
@@ -90,7 +90,7 @@ fn check_queries(
         let written = call(writer, "s", &format!("{}\nset top 1", write(2)), &[]);
         gate.open();
         written.done();
-        assert_eq!(held.join().unwrap().done().stdout, "none\n1\n1\ntotal");
+        assert_eq!(held.join().expect("the query ends").done().stdout, "none\n1\n1\ntotal");
     });
 
     // A message of the same session has an open transaction, which on the embedded engine holds the writer.
