@@ -35,6 +35,8 @@ pub mod property {
     pub const SIGNAL: &str = "SpragSignal";
     /// Marks the message of a [timer](crate::timer), as `ID:NAME`.
     pub const TIMER: &str = "SpragTimer";
+    /// The name of the recurring schedule that sent the message.
+    pub const SCHEDULE: &str = "SpragSchedule";
     /// Marks a [call](crate::call::Ticket).
     pub const CALL: &str = "SpragCall";
     /// On copies of a request that is deduplicated by another id: its original message id, which the reply refers to.

@@ -15,8 +15,6 @@ use sprag_core::{
 };
 pub use timetable::{Expression, Timetable, Zone};
 
-/// The header with the schedule's name.
-pub const NAME_HEADER: &str = "SpragSchedule";
 /// The header with the time that a message is for, in the schedule's time zone.
 pub const TIME_HEADER: &str = "SpragScheduledTime";
 
@@ -102,7 +100,7 @@ impl Schedule {
             ..Message::default()
         };
         message.set_property(property::EVENT_TYPE_ID, Value::string(self.event_type.as_str()));
-        message.set_property(NAME_HEADER, Value::string(self.name.as_str()));
+        message.set_property(property::SCHEDULE, Value::string(self.name.as_str()));
         message.set_property(TIME_HEADER, Value::string(self.timetable.zone.format(time)));
         message
     }

@@ -66,8 +66,8 @@ pub struct Decoded {
 
 /// Reads a wire message.
 pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
-    // A timer comes from the endpoint's own handler, so the producers' format and selectors do not apply.
-    if message.is_timer() {
+    // The host creates the messages of timers and schedules, so the producers' format and selectors do not apply.
+    if message.is_timer() || (message.property(property::SCHEDULE).is_some() && !is_from_handler(message)) {
         return Decoded { event_types: vec![message.event_type()], ..Decoded::default() };
     }
     if let Some(webhook) = ingress::read(message) {

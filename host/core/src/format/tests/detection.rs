@@ -108,3 +108,14 @@ fn the_reason_for_a_missing_type_lists_names_without_values() {
     assert!(reason.contains("`type_from`"), "{reason}");
     assert!(reason.ends_with(r#"Properties: "x-\nname". JSON members: "orderId", "total""#), "{reason}");
 }
+
+#[test]
+fn a_scheduled_message_ignores_the_endpoints_format_and_selectors() {
+    let mut message = Message { body: crate::message::Body::Data(r#"{"id": "eu"}"#.into()), ..Message::default() };
+    message.set_property(property::EVENT_TYPE_ID, Value::string("DayEnded"));
+    message.set_property(property::SCHEDULE, Value::string("nightly"));
+    for format in [None, Some(Format::CloudEvents)] {
+        let config = FormatConfig { format, id_from: "$.id".parse().ok(), ..FormatConfig::default() };
+        assert_eq!(decode(&message, &config), Decoded { event_types: vec!["DayEnded".into()], ..Decoded::default() });
+    }
+}
