@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::json;
-use sprag_tests::host::{PATIENCE, Place};
+use sprag_tests::host::{PATIENCE, Place, until};
 
 use super::{Fixture, message, operations, text};
 
@@ -155,6 +155,34 @@ fn an_idempotency_key_repeats_only_a_completed_change() {
     let path = format!("/api/groups/{}/resubmit", fixture.group_of("dead-1"));
     keyed("group").post(&path, json!({ "dry_run": true })).expect(200);
     keyed("group").post(&path, json!({})).expect(202);
+}
+
+#[test]
+fn a_keyed_send_is_stored_once_if_its_client_disconnects() {
+    let fixture = Fixture::empty();
+    let address = fixture.host.address().trim_start_matches("http://");
+    let token = fixture.place.sprag(&["token", "create", "t", "--role", "operator", "--rate", "1000000"]).done().stdout;
+    let body = json!({ "entity": "tally", "messages": [{ "at": "2100-01-01T00:00:00Z" }] }).to_string();
+    let send = |key: usize| {
+        let mut stream = TcpStream::connect(address).unwrap();
+        let head = format!("Host: {address}\r\nAuthorization: Bearer {}\r\nIdempotency-Key: {key}", token.trim());
+        let length = body.len();
+        let request = format!("POST /api/send HTTP/1.1\r\n{head}\r\nContent-Length: {length}\r\n\r\n{body}");
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    };
+    for key in 0..20 {
+        let abandoned = send(key);
+        // One round trip usually takes the host into the write. The test passes at any other moment too.
+        fixture.owner.get("/healthz");
+        drop(abandoned);
+        until("the repeat succeeds", PATIENCE, || {
+            let mut status = [0; 12];
+            send(key).read_exact(&mut status).unwrap();
+            (&status == b"HTTP/1.1 200").then_some(())
+        });
+    }
+    assert_eq!(fixture.owner.items("/api/scheduled?entity=tally").len(), 20);
 }
 
 #[test]

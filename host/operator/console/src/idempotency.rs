@@ -1,15 +1,13 @@
 //! A mutation that is sent twice with one `Idempotency-Key` happens once.
 //!
-//! Actions on events keep their key in the store as well, so they are safe over a restart; this memory covers everything else while the
-//! process lives. It holds the last [`KEPT`] answers, but none that only shows something: a repeat may look again.
+//! Actions on events keep their key in the store as well, so they are safe over a restart; [`local`] covers everything else while the
+//! process lives. It holds no answer that only shows something: a repeat may look again.
 //! Hosts on the PostgreSQL engine use [`shared`] instead.
 
+mod local;
 mod shared;
 
-use std::{
-    collections::{HashMap, VecDeque},
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use axum::{
     body::{Body, HttpBody as _, to_bytes},
@@ -19,9 +17,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
+pub(crate) use self::local::Answers;
 use crate::{
     MAX_REQUEST,
     access::Access,
@@ -29,7 +27,6 @@ use crate::{
     routes::Shared,
 };
 
-const KEPT: usize = 1_000;
 /// An answer with this among its extensions is not remembered: it is a secret, or changed nothing.
 #[derive(Clone, Copy)]
 pub(crate) struct Unkept;
@@ -38,15 +35,6 @@ pub(crate) struct Unkept;
 const LARGEST_ANSWER: usize = 4 << 20;
 const LONGEST_KEY: usize = 255;
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
-
-#[derive(Default)]
-pub(crate) struct Answers(Mutex<Kept>);
-
-#[derive(Default)]
-struct Kept {
-    by_key: HashMap<String, Entry>,
-    order: VecDeque<String>,
-}
 
 struct Entry {
     request: [u8; 32],
@@ -83,19 +71,6 @@ pub(crate) fn key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     }
 }
 
-/// Forgets a key whose request was not answered, so that a repeat is not refused for ever.
-struct Unanswered<'a>(&'a Answers, Option<String>);
-
-impl Drop for Unanswered<'_> {
-    fn drop(&mut self) {
-        if let Some(key) = self.1.take() {
-            let mut kept = self.0.0.lock();
-            kept.by_key.remove(&key);
-            kept.order.retain(|other| *other != key);
-        }
-    }
-}
-
 pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     // A repeated query must see the current data.
     if request.uri().path().starts_with("/query/") {
@@ -124,23 +99,16 @@ pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, ne
     hash.update(&body);
     let digest: [u8; 32] = hash.finalize().into();
     let request = Request::from_parts(parts, Body::from(body));
-    // Sign-in links are never saved, and must work during a database outage.
-    if let Some(state) = shared.token_store.state.clone().filter(|_| request.uri().path() != "/links") {
-        // A separate task saves the response even if the client disconnects.
-        let result = tokio::spawn(shared::run_once(state, key, digest, request, next)).await;
-        let result = result.unwrap_or_else(|error| Err(sprag_api::Error::Unavailable(error.to_string())));
-        return result.map_err(Problem::from).into_response();
-    }
-    if let Some(answer) = shared.answers.known(&key, digest) {
-        return answer;
-    }
-    let mut unanswered = Unanswered(&shared.answers, Some(key.clone()));
-    let (response, saved) = capture(next.run(request).await).await;
-    if let Some((status, headers, body)) = saved {
-        unanswered.1 = None;
-        shared.answers.keep(&key, status, headers, body);
-    }
-    response
+    // A separate task finishes the request and saves its response even if the client disconnects.
+    let result = tokio::spawn(async move {
+        // Sign-in links are never saved, and must work during a database outage.
+        match shared.token_store.state.clone().filter(|_| request.uri().path() != "/links") {
+            Some(state) => shared::run_once(state, key, digest, request, next).await,
+            None => Ok(shared.answers.run_once(key, digest, next.run(request)).await),
+        }
+    });
+    let result = result.await.unwrap_or_else(|error| Err(sprag_api::Error::Unavailable(error.to_string())));
+    result.map_err(Problem::from).into_response()
 }
 
 /// Returns the response, and a copy if a repeated request should get the same one.
@@ -157,27 +125,4 @@ async fn capture(response: Response) -> (Response, Option<SavedResponse>) {
     };
     let saved = (parts.status, parts.headers.clone(), body.clone());
     (Response::from_parts(parts, Body::from(body)), Some(saved))
-}
-
-impl Answers {
-    /// The answer to a request that is known; None for a new one, which counts as begun from now on.
-    fn known(&self, key: &str, request: [u8; 32]) -> Option<Response> {
-        let mut kept = self.0.lock();
-        if let Some(entry) = kept.by_key.get(key) {
-            return Some(entry.respond(request));
-        }
-        while kept.order.len() >= KEPT {
-            let Some(oldest) = kept.order.pop_front() else { break };
-            kept.by_key.remove(&oldest);
-        }
-        kept.order.push_back(key.to_owned());
-        kept.by_key.insert(key.to_owned(), Entry { request, answer: None });
-        None
-    }
-
-    fn keep(&self, key: &str, status: StatusCode, headers: HeaderMap, body: Bytes) {
-        if let Some(entry) = self.0.lock().by_key.get_mut(key) {
-            entry.answer = Some((status, headers, body));
-        }
-    }
 }
