@@ -50,6 +50,12 @@ source = { queue = "payroll" }
 handlers = ["noop"]
 queries = ["Status"]
 
+[[schedule]]
+name = "leap"
+cron = "0 0 29 2 *"
+entity = "payroll"
+type = "noop"
+
 [handler.noop]
 limits.time = "1h"
 "#;
@@ -163,6 +169,9 @@ fn check_scope(place: &Place, host: &Host, app: &Client) {
         ("small", Some("audited"), json!({}), 403),
         ("small", None, json!({ "reply_to": "payroll" }), 403),
         ("small", None, json!({ "reply_to": "sb://small/payroll" }), 403),
+        ("small", None, json!({ "id": "leap@2028-02-29T00:00:00Z" }), 403),
+        ("small", None, json!({ "headers": { "SpragSchedule": "leap" } }), 403),
+        ("small", None, json!({ "headers": { "SpragIngress": "stripe" } }), 403),
         ("small", None, json!({ "headers": { "SpragActionId": 1 } }), 400),
         ("small", None, json!({ "headers": { "MessageType": "RetryRequest" } }), 400),
     ] {
@@ -180,6 +189,7 @@ fn check_scope(place: &Place, host: &Host, app: &Client) {
 
 fn check_calls_and_queries(place: &Place, host: &Host, app: &Client) {
     app.expect("POST /api/call/orders?type=noop&id=own&timeout=50s", "", 204);
+    app.expect("POST /api/call/orders?type=noop&id=leap@1", "", 403);
     app.expect("GET /api/call/orders?id=own&endpoint=billing", "", 204);
     app.expect("POST /api/query/billing?type=Status", "", 204);
     for route in [

@@ -229,3 +229,26 @@ fn only_a_form_with_one_json_field_has_a_payload() {
         assert_eq!(payload(body, &[ingress::PROPERTY]), None, "{body}");
     }
 }
+
+#[test]
+fn unfinished_bodies_take_bounded_memory() {
+    let config = CONFIG.replace("4KiB", "1MiB") + "[embedded]\nlisten = 'off'\nadministration = 'off'";
+    let place = Place::new(&config, &[("test-ledger", "ledger")]);
+    fs::write(place.path().join("new.txt"), NEW).unwrap();
+    fs::write(place.path().join("old.txt"), OLD).unwrap();
+    let host = place.run();
+    let request =
+        format!("POST /ingress/pay HTTP/1.1\r\nHost: a\r\nContent-Length: 1048576\r\n\r\n{}", " ".repeat(1_000_000));
+    let mut connections = Vec::new();
+    until("a body is refused", PATIENCE, || {
+        let mut stream = TcpStream::connect(host.address().trim_start_matches("http://")).unwrap();
+        // The host may close a refused connection before all of it is written.
+        connections.extend(stream.write_all(request.as_bytes()).map(|()| stream));
+        (count(&host, "not-stored") > 0.0).then_some(())
+    });
+    drop(connections);
+    let body = event("after");
+    until("the memory is free again", PATIENCE, || {
+        (post(host.address(), "pay", &sign(NEW, 0, &body), &body).0 == 200).then_some(())
+    });
+}

@@ -21,6 +21,16 @@ const SMALL_BODY: usize = 256 << 10;
 
 /// Refuses a body that announces more than `limit` bytes without reading it.
 pub(crate) async fn read(headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes, Problem> {
+    read_metered(headers, body, limit, |_| Ok(())).await
+}
+
+/// Like [`read`]. `admit` gets the size of each chunk, and can refuse it.
+pub(crate) async fn read_metered(
+    headers: &HeaderMap,
+    body: Body,
+    limit: usize,
+    mut admit: impl FnMut(usize) -> Result<(), Problem>,
+) -> Result<Bytes, Problem> {
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let mut chunks = body.into_data_stream();
     if announced <= limit {
@@ -35,6 +45,7 @@ pub(crate) async fn read(headers: &HeaderMap, body: Body, limit: usize) -> Resul
             if length > limit {
                 break;
             }
+            admit(chunk.len())?;
             if chunk.len() == announced {
                 return Ok(chunk);
             }

@@ -61,6 +61,8 @@ pub struct Config {
     pub operator: String,
     /// Where tokens are kept, hashed; None keeps them in memory.
     pub tokens: Option<PathBuf>,
+    /// How the message ids of webhooks and schedules begin.
+    pub reserved_id_prefixes: Vec<String>,
     pub clock: fn() -> Timestamp,
 }
 

@@ -71,6 +71,7 @@ pub(crate) struct Shared {
     pub address: SocketAddr,
     /// Names that it may be called by, beside loopback's.
     pub names: Vec<String>,
+    pub reserved_id_prefixes: Vec<String>,
     pub answers: Answers,
     readiness: Readiness,
     clock: fn() -> Timestamp,
@@ -94,6 +95,7 @@ impl Shared {
             limits: Limits::default(),
             address,
             names: config.names.clone(),
+            reserved_id_prefixes: config.reserved_id_prefixes.clone(),
             answers: Answers::default(),
             readiness: Readiness::default(),
             clock: config.clock,

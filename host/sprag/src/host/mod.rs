@@ -504,7 +504,10 @@ fn mark_minutes(rates: Arc<Rates>, stopped: Stop) {
 }
 
 async fn bind(config: &Config, token: String, previous: Option<&Handover>) -> Result<Console, Failure> {
+    let webhook_ids = config.ingresses.iter().map(|ingress| format!("{}:", ingress.name));
+    let schedule_ids = config.schedules.iter().map(|schedule| format!("{}@", schedule.name));
     let console = sprag_console::Config {
+        reserved_id_prefixes: webhook_ids.chain(schedule_ids).collect(),
         listen: config.host.console,
         names: config.host.console_names.clone(),
         token,

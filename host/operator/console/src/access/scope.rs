@@ -3,8 +3,9 @@
 //! A refusal is the same whether or not its target exists, so an application cannot probe for names.
 
 use sprag_core::{
+    format::ingress,
     ids::{EndpointName, EntityName},
-    message::Message,
+    message::{Message, property},
 };
 
 use super::{Access, Role};
@@ -31,6 +32,22 @@ impl Shared {
             )),
             _ => Err(access.limited(endpoint, &format!("entity {entity}"))),
         }
+    }
+
+    /// Keeps an application from posing as a webhook or a schedule, and from suppressing one by using its id first.
+    pub(crate) fn authorize_origin(&self, access: &Access, message: &Message) -> Result<(), Problem> {
+        if access.role != Role::App {
+            return Ok(());
+        }
+        let id = message.message_id.as_ref().map_or("", |id| id.as_str());
+        let prefix = self.reserved_id_prefixes.iter().find(|prefix| id.starts_with(*prefix));
+        let header = [ingress::PROPERTY, property::SCHEDULE].into_iter().find(|name| message.property(name).is_some());
+        let reserved = match (prefix, header) {
+            (Some(prefix), _) => format!("an id that starts with {prefix:?}"),
+            (None, Some(header)) => format!("the header {header}"),
+            (None, None) => return Ok(()),
+        };
+        Err(Problem::new(FORBIDDEN, format!("{reserved} is reserved for webhooks and schedules")))
     }
 
     /// Checks a call's entity and endpoint. Returns the endpoint that the request or the token selects.

@@ -22,8 +22,9 @@ use axum::{
 use bytes::Bytes;
 use parking_lot::RwLock;
 use serde_json::json;
-use sprag_api::{Caller, Operations};
+use sprag_api::{Caller, Error, Operations};
 use sprag_core::{ids::EntityName, time::Timestamp};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::{
     message::Extracted,
@@ -45,6 +46,8 @@ use crate::{
 const UNVERIFIED: (StatusCode, &str) = (StatusCode::FORBIDDEN, "SPR0245");
 /// Bounds how long an unauthenticated client can hold a buffer.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bounds the memory that unauthenticated clients of one ingress can take together.
+const UNVERIFIED_BYTES: usize = 64 << 20;
 
 /// One `[[ingress]]`.
 #[derive(Debug, Clone)]
@@ -70,7 +73,9 @@ impl Ingresses {
     pub fn new(settings: &[Settings], clock: fn() -> Timestamp) -> Arc<Self> {
         let entry = |settings: &Settings| {
             let statistics = Statistics::new(&settings.name);
-            (settings.name.clone(), Ingress { settings: RwLock::new(Arc::new(settings.clone())), statistics })
+            let unverified = Semaphore::new(UNVERIFIED_BYTES.max(4 * settings.max_body_bytes));
+            let ingress = Ingress { settings: RwLock::new(Arc::new(settings.clone())), statistics, unverified };
+            (settings.name.clone(), ingress)
         };
         Arc::new(Self { by_name: settings.iter().map(entry).collect(), clock })
     }
@@ -114,6 +119,8 @@ async fn receive(
 struct Ingress {
     settings: RwLock<Arc<Settings>>,
     statistics: Statistics,
+    /// One permit for each byte of the bodies that are being read.
+    unverified: Semaphore,
 }
 
 impl Ingress {
@@ -159,8 +166,22 @@ impl Ingress {
 
     async fn read_body(&self, settings: &Settings, headers: &HeaderMap, body: Body) -> Result<Bytes, Problem> {
         let limit = settings.max_body_bytes;
-        match tokio::time::timeout(BODY_TIMEOUT, body::read(headers, body, limit)).await {
+        let mut reserved: Option<SemaphorePermit<'_>> = None;
+        let reserve = |bytes: usize| {
+            let permit = u32::try_from(bytes).ok().and_then(|bytes| self.unverified.try_acquire_many(bytes).ok());
+            let permit =
+                permit.ok_or_else(|| Error::Unavailable("too many webhooks are arriving at once".to_owned()))?;
+            match &mut reserved {
+                Some(earlier) => earlier.merge(permit),
+                None => reserved = Some(permit),
+            }
+            Ok(())
+        };
+        match tokio::time::timeout(BODY_TIMEOUT, body::read_metered(headers, body, limit, reserve)).await {
             Ok(Ok(body)) => Ok(body),
+            Ok(Err(problem)) if problem.status == StatusCode::SERVICE_UNAVAILABLE.as_u16() => {
+                Err(self.refuse(Outcome::NotStored, problem))
+            }
             Ok(Err(problem)) if problem.status == TOO_LARGE.0.as_u16() => {
                 let detail = format!("the body exceeds {limit} bytes, the `max_message_size` of its destination");
                 Err(self.refuse(Outcome::TooLarge, Problem::new(TOO_LARGE, detail)))

@@ -67,11 +67,12 @@ async fn call(
     headers: HeaderMap,
     content: Body,
 ) -> Result<Response, Problem> {
+    let endpoint = shared.authorize_call(&by.access, &entity, request.endpoint.take())?;
     let content = body::read(&headers, content, MAX_REQUEST).await?;
     let deadline = deadline(request.timeout.as_deref())?;
-    let endpoint = shared.authorize_call(&by.access, &entity, request.endpoint.take())?;
     request.id = request.id.or(by.caller.idempotency_key);
     let message = answer::read_message(request, &headers, content)?;
+    shared.authorize_origin(&by.access, &message)?;
     let Ok(_slot) = POST_SLOTS.try_acquire() else { return Ok(too_many_waiting()) };
     let trace = answer::read_trace(&headers);
     let is_allowed = |endpoint: &_| shared.authorize_endpoint(&by.access, endpoint).is_ok();

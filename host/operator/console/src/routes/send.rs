@@ -61,6 +61,7 @@ async fn send(State(shared): Ops, by: By, headers: HeaderMap, TextBody(text): Te
         message.map_err(|error| format!("message {}: {error}", index + 1))
     }))?;
     drop(text);
+    messages.iter().try_for_each(|message| shared.authorize_origin(&by.access, message))?;
     by.access.authorize_side_effects(&messages, reason.as_deref())?;
     Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(reason)).await?))
 }
@@ -76,6 +77,7 @@ async fn send_file(
     shared.authorize_entity(&by.access, &entity)?;
     let messages = read_file(&text, shared.operations.clock_skew(&entity).await.apply(shared.now()))?;
     drop(text);
+    messages.iter().try_for_each(|message| shared.authorize_origin(&by.access, message))?;
     by.access.authorize_side_effects(&messages, why.reason.as_deref())?;
     Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(why.reason)).await?))
 }
