@@ -56,7 +56,6 @@ impl Host {
                 backoff: std::time::Duration::from_secs(1),
                 max_deliveries: 10,
                 host_ended_limit: 3,
-                queries: Default::default(),
                 keep_bodies: false,
                 seal: Seal::new(b"the hosts' key"),
             },
