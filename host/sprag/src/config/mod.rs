@@ -213,7 +213,11 @@ impl Config {
     }
 
     pub(crate) fn pool(&self, store: &str, database: &Database) -> u32 {
-        database.pool.unwrap_or_else(|| self.needed_pool(store).max(USUAL_POOL))
+        let with_queries = self.endpoints.iter().filter(|it| !it.queries.is_empty() && it.store.name() == store);
+        let queries: u32 = with_queries.map(|endpoint| endpoint.query_concurrency).sum();
+        let others = self.needed_pool(store).max(USUAL_POOL);
+        // Queries never use more than a quarter of the total.
+        database.pool.unwrap_or(others + queries.min(others / 3))
     }
 
     /// Every entity that can be sent to.

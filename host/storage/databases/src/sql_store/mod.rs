@@ -191,7 +191,8 @@ impl Records for SqlStore {
     }
 
     async fn snapshot(&self, endpoint: &EndpointName, deadline: Instant) -> Result<Option<Box<dyn Snapshot>>, Error> {
-        self.snapshots.as_ref().ok_or_else(snapshot::unsupported)?.open(endpoint, deadline).await
+        let run_permits = self.transactions.as_ref().map(|transactions| &transactions.permits);
+        self.snapshots.as_ref().ok_or_else(snapshot::unsupported)?.open(endpoint, deadline, run_permits).await
     }
 
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {

@@ -62,7 +62,7 @@ pub(super) struct Transactions {
     role: Arc<dyn HandlerRole>,
     next: AtomicU64,
     open: Mutex<HashMap<TransactionId, Slot>>,
-    permits: Arc<Semaphore>,
+    pub(super) permits: Arc<Semaphore>,
 }
 
 type Slot = Arc<tokio::sync::Mutex<Transaction>>;

@@ -3,6 +3,7 @@
 //! A task owns the connection. It finishes a read whose query has been cancelled, and then rolls back.
 
 use std::{
+    iter,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -51,26 +52,31 @@ impl Snapshots {
         }
     }
 
-    /// `None`: other queries used their whole share of the pool until `deadline`.
+    /// `None`: no connection was free until `deadline`.
+    ///
+    /// Queries also count against `run_permits`, so that they leave the connections that runs may not hold.
     pub(crate) async fn open(
         &self,
         endpoint: &EndpointName,
         deadline: Instant,
+        run_permits: Option<&Arc<Semaphore>>,
     ) -> Result<Option<Box<dyn Snapshot>>, Error> {
-        let permit = Arc::clone(&self.permits).acquire_owned();
-        let Ok(Ok(permit)) = tokio::time::timeout_at(deadline.into(), permit).await else { return Ok(None) };
-        let transaction = ReadTransaction {
-            lease: self.connections.lend().await?,
-            endpoint: endpoint.clone(),
-            role: self.role.clone(),
-            is_in_role: false,
+        let acquire = async {
+            let mut permits = Vec::new();
+            for semaphore in iter::once(&self.permits).chain(run_permits) {
+                permits.push(Arc::clone(semaphore).acquire_owned().await.expect("the semaphore is never closed"));
+            }
+            (permits, self.connections.lend().await)
         };
+        let Ok((permits, lease)) = tokio::time::timeout_at(deadline.into(), acquire).await else { return Ok(None) };
+        let transaction =
+            ReadTransaction { lease: lease?, endpoint: endpoint.clone(), role: self.role.clone(), is_in_role: false };
         let (reads, receiver) = mpsc::channel(1);
         let (begun, has_begun) = oneshot::channel();
         let ping_interval = self.ping_interval;
         tokio::spawn(async move {
             transaction.serve(begun, receiver, ping_interval).await;
-            drop(permit);
+            drop(permits);
         });
         has_begun.await.map_err(|_| Error::Unavailable(LOST.to_owned()))??;
         Ok(Some(Box::new(Handle(reads))))
