@@ -199,6 +199,10 @@ fn check_replies(host: &Host, client: &Client) {
         client.call(&format!("retried?session=s&id={id}"), &body).assert_problem(409, "not a call");
     };
     send("sent", None);
+    let envelope = r#"{"specversion": "1.0", "source": "app", "id": "e1", "type": "Conformance", "data": {}}"#;
+    let call_as = |id| client.post(&format!("retried?type=Conformance&session=s&id={id}&timeout=5m"), &[], envelope);
+    call_as("other").assert_problem(400, "ce:app#e1");
+    assert_eq!(call_as("ce:app%23e1").status, 204);
     send("sent-to-caller", Some("$caller"));
 }
 
@@ -242,6 +246,11 @@ fn check_failures(host: &Host, client: &Client) {
     act(host, "events/f1/resubmit", &json!({ "body": reply("repaired") }));
     client.get(&parked[0], "5m").assert_reply("f2");
     client.call("orders?session=f&id=f1", &end("failed")).assert_reply("repaired");
+
+    // A forced rerun is a new event, and leaves the call's answer as it is.
+    act(host, "events/f3/resubmit", &json!({ "again": true, "body": end("handoff") }));
+    host.outcome("f3", "handoff");
+    client.get(&parked[1], "0s").assert_failure("skipped", "skipped");
 
     let handed_off = client.call("orders?session=h&id=h", &end("handoff")).assert_waiting("handed-off");
     act(host, "events/h/handoff/complete", &json!({}));
@@ -335,6 +344,10 @@ fn calls_through_two_hosts_on_postgresql() {
                       WHERE datname = current_database() AND query LIKE 'NOTIFY%'";
     flow::execute(&runtime, &runtime.block_on(database.client()), disconnect);
     check_backlog(&hosts[0], [&a, &b], &gate);
+    let permanent = "SELECT count(*) FROM sprag_state WHERE expires_at IS NULL AND value LIKE '%retrying%' \
+                     AND endpoint = 'orders'";
+    let permanent = flow::number(&runtime, &runtime.block_on(database.client()), permanent);
+    assert_eq!(permanent, 0, "the record of a transient result expires, because its message can");
 }
 
 #[test]

@@ -209,7 +209,7 @@ fn commands_print_replies_failures_and_how_to_continue() {
     assert_eq!(failed.json()["failure"], json!({ "kind": "sold-out", "text": "no tea", "outcome": "failed" }));
 
     let parked = call(&place, "s", "echo at last", &["--id", "parked", "--timeout", "5m", "--json"]);
-    assert_fails(&parked, 75, "to keep waiting: sprag call shop --id parked --resume");
+    assert_fails(&parked, 75, "to keep waiting: sprag call shop --id parked --endpoint shop --resume");
     assert_eq!(parked.json()["status"], "parked");
     place.sprag(&["skip", "blocker", "--reason", "test"]).done();
     host.outcome("parked", "completed");

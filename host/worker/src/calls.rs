@@ -3,11 +3,14 @@
 //! Each decision about a call writes the record in its own commit, on condition that the record is still as it was
 //! read. So of two messages with one id only one takes effect, with or without an inbox.
 
+use std::time::Duration;
+
 use sprag_core::{
     call::{self, Progress, Record, Reply, Ticket},
     effect::{Commit, Effect, HistoryKind, StoreWrite},
     machine::{self, Arrival},
     message::MessageType,
+    outcome::Outcome,
     run::{StateRead, StateWrite, Version},
     session_state::SessionState,
 };
@@ -85,7 +88,7 @@ impl<'a> Call<'a> {
     pub(crate) async fn reserve(&self) -> Result<bool, Error> {
         let Some(record) = self.new_record().filter(|_| !self.is_recorded()) else { return Ok(false) };
         let mut write = StoreWrite::default();
-        self.add_write(&mut write, Some(&record));
+        self.add_write(&mut write, record.to_write(self.key.clone(), self.retention()));
         match self.config.store.write(&self.config.name, write).await {
             Ok(_) | Err(Error::StateConflict) => Ok(true),
             Err(error) => Err(error),
@@ -102,15 +105,24 @@ impl<'a> Call<'a> {
         if line.kind == HistoryKind::Duplicate || event.reason.as_deref() == Some(machine::DUPLICATE) {
             // Another message with this id has been handled, so the call will have no answer of its own.
             if self.is_recorded() && self.answer.is_done() && record.is_unresolved() {
-                self.add_write(write, None);
+                self.add_write(write, StateWrite { key: self.key.clone(), value: None, ttl: None });
             }
             return;
         }
+        // `resubmit --again` runs the event under a new source id, by which later actions cannot find the record.
+        let is_rerun = self.ticket.is_some() && self.new_record().is_none();
+        if is_rerun && !record.is_unresolved() {
+            return;
+        }
+        // A message that awaits its redelivery can expire without a further decision.
+        let may_be_last = is_rerun || event.outcome == Outcome::Pending;
         record.progress = Progress::of(event, Some(line));
         if line.kind == HistoryKind::Run {
             record.reply = reply.cloned();
         }
-        self.add_write(write, Some(&record));
+        let mut change = record.to_write(self.key.clone(), self.retention());
+        change.ttl = change.ttl.or(may_be_last.then(|| self.retention()));
+        self.add_write(write, change);
     }
 
     pub(crate) fn update_commit(&self, commit: &mut Commit, reply: Option<&Reply>) {
@@ -133,16 +145,15 @@ impl<'a> Call<'a> {
         Some(Record::new(self.ticket.filter(is_own)?, self.arrival.event_id.clone()))
     }
 
-    fn add_write(&self, write: &mut StoreWrite, record: Option<&Record>) {
-        let retention = self.config.inbox.as_ref().map_or(InboxConfig::default().retention, |inbox| inbox.retention);
-        let (key, unit) = (self.key.clone(), &mut write.unit);
-        unit.reads.push(StateRead::Key { key: key.clone(), version: self.version });
+    fn retention(&self) -> Duration {
+        self.config.inbox.as_ref().map_or(InboxConfig::default().retention, |inbox| inbox.retention)
+    }
+
+    fn add_write(&self, write: &mut StoreWrite, change: StateWrite) {
+        let unit = &mut write.unit;
+        unit.reads.push(StateRead::Key { key: self.key.clone(), version: self.version });
         // Stores lock keys in this order.
-        let position = unit.writes.partition_point(|other| other.key < key);
-        let change = match record {
-            Some(record) => record.to_write(key, retention),
-            None => StateWrite { key, value: None, ttl: None },
-        };
+        let position = unit.writes.partition_point(|other| other.key < self.key);
         unit.writes.insert(position, change);
     }
 }

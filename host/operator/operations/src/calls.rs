@@ -12,6 +12,7 @@ use sprag_core::{
     backoff::Backoff,
     call::{self, Progress, Record, Ticket},
     effect::HistoryKind,
+    format,
     ids::{EndpointName, EntityName, EventId, MessageId},
     message::{Message, Trace},
     outcome::Outcome,
@@ -41,6 +42,7 @@ impl Calls for Host {
         let id = given_id.clone().unwrap_or_else(|| nonce.clone());
         Ticket::attach(&mut message, &id, nonce.as_str());
         let mut call = self.subscribe(entity, endpoint, is_allowed, id, Some(&message)).await?;
+        call.check_id(&message)?;
         let recorded = if given_id.is_some() { call.read().await? } else { None };
         if recorded.is_none() {
             actions::send_unchecked(self, entity, vec![message], trace).await?;
@@ -163,6 +165,18 @@ struct Subscriber {
 }
 
 impl Subscriber {
+    /// The inbox records a call under the call's id. Under another id, a send of the same message would also run.
+    fn check_id(&self, message: &Message) -> Result<()> {
+        let EndpointConfig { name, inbox, formats, .. } = &self.endpoint;
+        match inbox.as_ref().and_then(|_| format::decode(message, formats).deduplication_id) {
+            Some(id) => Err(Error::Invalid(format!(
+                "by its envelope or `id_from`, endpoint {name} knows this message as {:?}; use that as the call's `id`",
+                id.as_str()
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// `None`: the endpoint has not seen the id.
     async fn read(&self) -> Result<Option<CallState>> {
         let record = self.read_record().await?;

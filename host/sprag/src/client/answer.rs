@@ -22,6 +22,12 @@ pub(crate) struct Payload {
     pub content_type: Option<String>,
 }
 
+pub(crate) struct CallResponse {
+    pub state: CallState,
+    /// The endpoint whose answer a waiting call needs. A topic's filters may have selected it.
+    pub endpoint: Option<String>,
+}
+
 impl Client {
     /// Posts the payload, or sends a GET request if there is none. `wait` is how long the host may hold the request.
     pub(crate) fn request_answer(
@@ -30,7 +36,7 @@ impl Client {
         parameters: &impl Serialize,
         payload: Option<&Payload>,
         wait: Option<Duration>,
-    ) -> Result<CallState, Failure> {
+    ) -> Result<CallResponse, Failure> {
         let parameters = serde_json::to_value(parameters).map_err(|error| Failure::failed(error.to_string()))?;
         let pairs = parameters.as_object().into_iter().flatten().map(|(name, value)| match value {
             Value::String(text) => (name.as_str(), text.clone()),
@@ -54,7 +60,7 @@ impl Client {
         self.read_answer(response.map_err(|error| self.unreachable(&error))?)
     }
 
-    fn read_answer(&self, mut response: Response<ureq::Body>) -> Result<CallState, Failure> {
+    fn read_answer(&self, mut response: Response<ureq::Body>) -> Result<CallResponse, Failure> {
         let body = response.body_mut().with_config().limit(LARGEST).read_to_vec();
         let body = body.map_err(|error| self.unreachable(&error))?;
         let header = |name| response.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
@@ -67,7 +73,10 @@ impl Client {
             StatusCode::NO_CONTENT => Answer::Completed(None),
             StatusCode::ACCEPTED => {
                 let accepted = serde_json::from_slice::<CallAccepted>(&body);
-                return Ok(CallState::Waiting(accepted.map_err(|error| self.not_understood(&error))?.status));
+                let CallAccepted { status, location, .. } = accepted.map_err(|error| self.not_understood(&error))?;
+                let endpoint = location.split(['?', '&']).find_map(|parameter| parameter.strip_prefix("endpoint="));
+                let endpoint = endpoint.map(|name| percent_decode_str(name).decode_utf8_lossy().into());
+                return Ok(CallResponse { state: CallState::Waiting(status), endpoint });
             }
             status => match serde_json::from_slice(&body) {
                 Ok(FailureProblem { kind, text, outcome, .. }) => {
@@ -80,6 +89,6 @@ impl Client {
                 }
             },
         };
-        Ok(CallState::Answered(answer))
+        Ok(CallResponse { state: CallState::Answered(answer), endpoint: None })
     }
 }

@@ -125,15 +125,15 @@ pub(crate) fn call(args: CallArgs) -> Outcome {
     };
     let payload = args.message.payload()?;
     let (client, path) = (Client::connect(&args.host)?, format!("call/{}", client::encode(&args.entity)));
-    let state = if args.resume {
+    let response = if args.resume {
         let (endpoint, timeout) = (request.endpoint.clone(), request.timeout.clone());
         client.request_answer(&path, &AnswerRequest { id: id.as_str().into(), endpoint, timeout }, None, wait)?
     } else {
         client.request_answer(&path, &request, Some(&payload), wait).map_err(|failure| add_help(failure, &id))?
     };
-    let exit = report(&state, Some(&id), args.json)?;
-    if let CallState::Waiting(status) = state {
-        let endpoint = request.endpoint.map(|name| format!(" --endpoint {}", output::id(name.as_str())));
+    let exit = report(&response.state, Some(&id), args.json)?;
+    if let CallState::Waiting(status) = response.state {
+        let endpoint = response.endpoint.map(|name| format!(" --endpoint {}", output::id(&name)));
         let (entity, id, endpoint) = (output::id(&args.entity), output::id(&id), endpoint.unwrap_or_default());
         anstream::eprintln!("{WAITING}no answer yet:{WAITING:#} {}", describe(status));
         anstream::eprintln!("  to keep waiting: sprag call {entity} --id {id}{endpoint} --resume");
@@ -148,7 +148,7 @@ pub(crate) fn query(args: &QueryArgs) -> Outcome {
         headers: args.message.headers()?,
     };
     let (payload, path) = (args.message.payload()?, format!("query/{}", client::encode(&args.endpoint)));
-    report(&Client::connect(&args.host)?.request_answer(&path, &request, Some(&payload), None)?, None, args.json)
+    report(&Client::connect(&args.host)?.request_answer(&path, &request, Some(&payload), None)?.state, None, args.json)
 }
 
 fn add_help(failure: Failure, id: &str) -> Failure {
