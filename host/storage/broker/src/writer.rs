@@ -482,21 +482,27 @@ mod tests {
     use crate::{Engine, EntitySpec, Options};
     use sprag_transport::Transport as _;
 
+    /// Commands that are queued until the result is dropped form one group.
+    fn hold_writer(engine: &Engine) -> std::sync::mpsc::SyncSender<()> {
+        let (go, wait) = std::sync::mpsc::sync_channel(0);
+        let wait = Mutex::new(wait);
+        let (hold, _) = Queued::new(0, move |_| {
+            wait.lock().iter().for_each(drop);
+            Ok(())
+        });
+        assert!(engine.shared.queue.push_now(hold));
+        // This returns once the writer is inside the command, so nothing else can join that command's group.
+        go.send(()).unwrap();
+        go
+    }
+
     /// A statement that fails takes its own command down and no other of its group; so does a refusal.
     #[tokio::test(flavor = "multi_thread")]
     async fn only_the_faulty_command_of_a_group_fails() {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(Options::new(dir.path())).unwrap();
         engine.declare(vec![EntitySpec::queue("q")]).await.unwrap();
-        // The writer waits inside the first command until the others stand behind it, so that they make one group.
-        let (go, wait) = std::sync::mpsc::channel::<()>();
-        let wait = Mutex::new(wait);
-        let (first, _) = Queued::new(0, move |_| {
-            // Until the other end is dropped; a second run does not wait.
-            let _ = wait.lock().recv();
-            Ok(())
-        });
-        assert!(engine.shared.queue.push_now(first));
+        let go = hold_writer(&engine);
         let mut answers = Vec::new();
         for n in 0..10 {
             let (queued, answer) = Queued::new(0, move |tx| match n {
@@ -536,13 +542,7 @@ mod tests {
         engine.send(&"q".into(), vec![Default::default(); count + 1]).await.unwrap();
         let deliveries = engine.receive(&"q".into(), count, Duration::from_secs(10)).await.unwrap();
         assert_eq!(deliveries.len(), count);
-        let (go, wait) = std::sync::mpsc::channel::<()>();
-        let wait = Mutex::new(wait);
-        let (first, _) = Queued::new(0, move |_| {
-            let _ = wait.lock().recv();
-            Ok(())
-        });
-        assert!(engine.shared.queue.push_now(first));
+        let go = hold_writer(&engine);
         let settling: Vec<_> = deliveries
             .iter()
             .map(|delivery| {
