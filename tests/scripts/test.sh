@@ -7,7 +7,7 @@ nextest=cargo-nextest@0.9.132
 declare -A tools_of=(
   [core]="$nextest postgresql util-linux libfaketime"
   [services]="$nextest postgresql util-linux rabbitmq pgbouncer tinyproxy collector groff systemd-analyze"
-  [builds]="$nextest postgresql util-linux"
+  [builds]="$nextest postgresql util-linux curl"
   [guests]='make'
   [azure]=''
   [api]=''
@@ -61,7 +61,7 @@ prepare() {
   # Building handlers mostly uses one core, or waits for downloads.
   [[ ! $wanted =~ \ (core|services|builds)\  ]] || start_background cargo test --workspace --no-run --quiet
   try_step 'Build the test handlers' build_test_handlers
-  [[ ! $wanted =~ \ (services|builds|azure)\  ]] || try_step 'Build the sample handlers' build_sample_handlers
+  [[ ! $wanted =~ \ (services|builds|azure|browser)\  ]] || try_step 'Build the sample handlers' build_sample_handlers
   [ -z "$background" ] || finish_background 'Compile the tests'
   exit_if_failed
 }

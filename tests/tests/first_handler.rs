@@ -48,6 +48,11 @@ fn readme() -> Vec<String> {
     block.lines().map(|line| line.split("  #").next().unwrap_or_default().trim().to_owned()).collect()
 }
 
+/// Replaces the default address, because the test's host listens on a free port.
+fn at_host(script: &str, host: &Host) -> String {
+    script.replace("http://127.0.0.1:8080", host.address())
+}
+
 fn digest(host: &Host) -> Value {
     host.items("/api/handlers")[0]["digest"].clone()
 }
@@ -71,11 +76,12 @@ fn the_first_handler_of_the_readme() {
     let amqp = amqp.unwrap_or_else(|| panic!("{health}"));
     assert_eq!((&amqp["ok"], &amqp["needed"]), (&Value::Bool(false), &Value::Bool(false)), "{amqp}");
 
-    typed(place.path(), &commands[at + 1..].join("\n"));
+    let output = typed(place.path(), &at_host(&commands[at + 1..].join("\n"), &host)).stdout;
+    assert!(output.ends_with(r#"{"greeted":"Anna"}"#), "{output}");
     until("she is greeted", PATIENCE, || {
         (host.items("/api/events?outcome=completed").first()?["session"] == "anna").then_some(())
     });
-    let events = typed(place.path(), commands.last().expect("a command"));
+    let events = typed(place.path(), "sprag events");
     assert!(events.stdout.contains("Greeting") && events.stdout.contains("anna"), "{events:?}");
 
     let send = |id: &str, name: &str| {

@@ -78,9 +78,9 @@ fn interfaces(names: &[&str]) -> BTreeSet<String> {
 /// A Rust component imports what it calls: the template logs, and the SDK's world names more than that.
 #[test]
 fn rust() {
-    assert_eq!(new_builds("greeter-plain", Language::Rust, &[]), interfaces(&["envelope", "log", "types"]));
+    assert_eq!(new_builds("greeter-plain", Language::Rust, &[]), interfaces(&["envelope", "log", "outgoing", "types"]));
     let with = new_builds("greeter-with", Language::Rust, &[Import::State, Import::Config, Import::Http]);
-    assert_eq!(with, interfaces(&["config", "envelope", "log", "state", "types"]));
+    assert_eq!(with, interfaces(&["config", "envelope", "log", "outgoing", "state", "types"]));
 }
 
 /// The imports of the shop sample's handlers. Each further set would prepare and compile another interpreter.
@@ -163,9 +163,9 @@ fn mistakes_in_script_projects_are_explained() {
 /// A component in C imports what it calls, too; what its C library imports, the adapter for WASI has.
 #[test]
 fn c() {
-    assert_eq!(new_builds("greeter-c", Language::C, &[]), interfaces(&["envelope", "log", "types"]));
+    assert_eq!(new_builds("greeter-c", Language::C, &[]), interfaces(&["envelope", "log", "outgoing", "types"]));
     let with = new_builds("greeter-c-with", Language::C, &[Import::State, Import::Sql, Import::Config]);
-    assert_eq!(with, interfaces(&["config", "envelope", "log", "sql", "state", "types"]));
+    assert_eq!(with, interfaces(&["config", "envelope", "log", "outgoing", "sql", "state", "types"]));
 }
 
 fn append(file: &Path, text: &str) {

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use sprag_testkit::databases::{Server, Setup};
 use sprag_tests::host::{PATIENCE, Place, until};
 
-use super::{BUILD, PORTS, tools, typed};
+use super::{BUILD, PORTS, at_host, tools, typed};
 
 fn read_page(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)).expect("the page exists")
@@ -28,7 +28,7 @@ fn the_tutorial_works_as_written() {
     let page = read_page("docs/getting-started.md");
     let handler = code_blocks(&page, "typescript");
     assert_eq!(handler, code_blocks(&read_page("README.md"), "typescript"), "the README shows the same handler");
-    let [create, start, send_twice, fail, inspect, repair] = code_blocks(&page, "sh")[..] else {
+    let [create, start, send_twice, fail, inspect, repair, call] = code_blocks(&page, "sh")[..] else {
         panic!("the tutorial's steps have changed; update this test");
     };
 
@@ -62,6 +62,7 @@ fn the_tutorial_works_as_written() {
     for session in ["anna", "ben"] {
         assert_eq!(balances(&host.log(), session), balances(&page, session), "{}", host.log());
     }
+    assert_eq!(typed(project.path(), &at_host(call, &host)).stdout, code_blocks(&page, "json")[0].trim());
     assert_eq!(host.stop(), Some(0));
 
     run_on_two_hosts(project.path());

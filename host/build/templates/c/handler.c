@@ -20,6 +20,11 @@ static sprag_end greet(const sprag_message *message) {
   const char *hello = sprag_config("greeting"); {{config}}
   sprag_log_info("%s, %s!", hello == NULL ? "Hello" : hello, name); {{config}}
   sprag_log_info("Hello, %s!", name); {{no-config}}
+  if (message->reply_to != NULL) {
+    sprag_json *answer = sprag_json_object();
+    sprag_json_set(answer, "greeted", sprag_json_of_text(name));
+    sprag_reply(.event_type = "Greeted", .json = answer);
+  }
   return sprag_done();
 }
 

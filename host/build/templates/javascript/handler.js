@@ -1,6 +1,6 @@
 // The handler `{{name}}`.
 
-import { deadLetter, failed, handler, log } from './sprag/index.js';
+import { deadLetter, failed, handler, log, reply } from './sprag/index.js';
 import * as config from './sprag/config.js'; {{config}}
 import * as http from './sprag/http.js'; {{http}}
 import * as sql from './sprag/sql.js'; {{sql}}
@@ -23,5 +23,6 @@ export const { describe, handle } = handler({
     log.info(`the health check returned ${response.status}`); {{http}}
     log.info(`${config.get('greeting') ?? 'Hello'}, ${greeting.name}!`); {{config}}
     log.info(`Hello, ${greeting.name}!`); {{no-config}}
+    if (message.replyTo) reply({ eventType: 'Greeted', json: { greeted: greeting.name } });
   },
 });

@@ -1,7 +1,7 @@
 """The handler `{{name}}`."""
 
 from sprag import WitWorld  # noqa: F401 (the component's export)
-from sprag import dead_letter, failed, log, on
+from sprag import dead_letter, failed, log, on, reply
 from sprag import config {{config}}
 from sprag import http {{http}}
 from sprag import sql {{sql}}
@@ -28,3 +28,5 @@ def greet(message):
     log.info(f"the health check returned {response.status}") {{http}}
     log.info(f"{config.get('greeting', 'Hello')}, {name}!") {{config}}
     log.info(f"Hello, {name}!") {{no-config}}
+    if message.reply_to:
+        reply("Greeted", json={"greeted": name})

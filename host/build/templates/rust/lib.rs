@@ -5,7 +5,7 @@ use sprag_handler::config; {{config}}
 use sprag_handler::http; {{http}}
 use sprag_handler::sql; {{sql}}
 use sprag_handler::state; {{state}}
-use sprag_handler::{Failure, Handler, Message, Success, log};
+use sprag_handler::{Content, Failure, Handler, Message, Success, log, reply};
 
 #[derive(Deserialize)]
 struct Greeting {
@@ -36,6 +36,9 @@ impl Handler for Greeter {
         let hello = config::get("greeting").unwrap_or_else(|| "Hello".to_owned()); {{config}}
         log::info(format_args!("{hello}, {}!", greeting.name)); {{config}}
         log::info(format_args!("Hello, {}!", greeting.name)); {{no-config}}
+        if message.reply_to.is_some() {
+            reply(Content::new("Greeted").json(&serde_json::json!({ "greeted": greeting.name }))?)?;
+        }
         Ok(Success::Done)
     }
 }
