@@ -11,6 +11,7 @@ import { safety } from "./safety.mjs";
 import { schedules } from "./schedules.mjs";
 import { stalls } from "./stalls.mjs";
 import { state } from "./state.mjs";
+import { storefront } from "./storefront.mjs";
 
 // `bulk` is for the long list.
 const CONFIG = `
@@ -80,3 +81,4 @@ schedules(world);
 stalls(world);
 state(world);
 call(world);
+storefront(world);

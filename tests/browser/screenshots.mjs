@@ -3,15 +3,15 @@
 import { copyFileSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 
-import { Host, browse, go, tab, until } from "./host.mjs";
+import { browse, go, tab, until } from "./host.mjs";
+import { shopHost } from "./storefront.mjs";
 
 const [folder] = process.argv.slice(2);
 const shop = join(process.env.SPRAG_REPOSITORY, "samples/shop");
 const POISONED = JSON.parse(readFileSync(join(shop, "expected.json"), "utf8")).poisoned.event;
-const config = `[embedded]\nlisten = "off"\nadministration = "off"\n\n[host]\nconsole = "127.0.0.1:0"\n\n${readFileSync(join(shop, "sprag.toml"), "utf8")}`;
 const VIEW = { viewport: { width: 1280, height: 800 } };
 
-const host = new Host(config, Object.fromEntries(["orders", "payments", "shipping"].map((name) => [name, `samples/shop/handlers/${name}.wasm`])));
+const host = shopHost();
 let browser;
 try {
   await host.start();

@@ -63,7 +63,7 @@ fn a_random_idempotency_key_is_caught_reproducibly() {
 
 #[test]
 fn the_shop_and_the_bank_pass_their_scenarios() {
-    assert!(sample("shop", &[]).done().stdout.ends_with("3 passed, 0 failed\n"));
+    assert!(sample("shop", &[]).done().stdout.ends_with("4 passed, 0 failed\n"));
     assert!(sample("bank", &[]).done().stdout.ends_with("2 passed, 0 failed\n"));
 }
 

@@ -16,6 +16,7 @@ const HANDLERS: [&str; 3] = ["orders", "payments", "shipping"];
 fn shop() -> Place {
     let toml = fs::read_to_string(Path::new(SHOP).join("sprag.toml")).expect("the shop's configuration");
     let place = Place::new(&toml, &[]);
+    fs::write(place.path().join("webhook-secret.txt"), "whsec_sample").expect("written");
     for name in HANDLERS {
         let from = format!("{SHOP}/handlers/{name}.wasm");
         fs::copy(&from, place.handler(name)).unwrap_or_else(|error| panic!("{from}: {error} (./x setup builds it)"));

@@ -15,14 +15,10 @@ export const { describe, handle } = handler({
     setTimer(`payment/${order}`, timeout, { eventType: 'PaymentTimedOut', json: { order } });
   },
 
-  PaymentConfirmed(message) {
-    const { order } = message.json();
-    const payment = state.getJson(`pending/${order}`);
-    if (payment === undefined) return discard(`order ${order} has no pending payment`);
-    state.remove(`pending/${order}`);
-    cancelTimer(`payment/${order}`);
-    complete(payment);
-  },
+  PaymentConfirmed: (message) => confirm(message.json().order),
+
+  // The payment provider's webhook. The host has verified its signature.
+  'payment_intent.succeeded': (message) => confirm(message.json().data.object.metadata.order),
 
   PaymentTimedOut(message) {
     const { order } = message.json();
@@ -31,8 +27,17 @@ export const { describe, handle } = handler({
   },
 });
 
+function confirm(order) {
+  const payment = state.getJson(`pending/${order}`);
+  if (payment === undefined) return discard(`order ${order} has no pending payment`);
+  state.remove(`pending/${order}`);
+  cancelTimer(`payment/${order}`);
+  complete(payment);
+}
+
 function complete({ order, cents, country }) {
   state.setJson(`charge/${order}`, { cents, currency: config.get('currency') });
+  publish({ entity: 'orders', eventType: 'OrderPaid', json: { order, cents } });
   publish({ entity: 'shipping', eventType: 'ShipmentRequested', json: { order, country } });
 }
 

@@ -16,7 +16,7 @@ async function hostWithPendingPayment() {
 
 test("a confirmation ships the order and cancels the timeout", async () => {
   const host = await hostWithPendingPayment();
-  assert.deepEqual(published(await host.deliver("PaymentConfirmed", payment)), ["ShipmentRequested"]);
+  assert.deepEqual(published(await host.deliver("PaymentConfirmed", payment)), ["OrderPaid", "ShipmentRequested"]);
   assert.deepEqual(host.timers, []);
 });
 

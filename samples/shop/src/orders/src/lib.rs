@@ -1,7 +1,9 @@
-//! Validates and stores orders, and requests their payment.
+//! Validates and stores orders, requests their payment, and answers the storefront.
+
+mod sales;
 
 use serde::{Deserialize, Serialize};
-use sprag_handler::{Failure, Handler, Message, Outgoing, Success, log, state};
+use sprag_handler::{Content, Failure, Handler, Message, Outgoing, Success, log, reply, state};
 
 #[derive(Deserialize)]
 struct Order {
@@ -25,6 +27,18 @@ struct OrderId {
     order: String,
 }
 
+#[derive(Deserialize)]
+struct Payment {
+    order: String,
+    cents: u64,
+}
+
+#[derive(Serialize)]
+struct Status<'a> {
+    order: &'a str,
+    status: &'a str,
+}
+
 #[derive(Serialize)]
 struct PaymentRequested<'a> {
     order: &'a str,
@@ -36,11 +50,16 @@ struct PaymentRequested<'a> {
 struct Orders;
 
 impl Handler for Orders {
-    const EVENT_TYPES: &[&str] = &["OrderPlaced", "OrderCancelled", "PaymentDeclined"];
+    const EVENT_TYPES: &[&str] = 
+        &["OrderPlaced", "OrderCancelled", "OrderPaid", "PaymentDeclined", "OrderStatus", "DayEnded", "DailyTotals"];
 
     fn handle(message: Message) -> Result<Success, Failure> {
         match message.event_type.as_str() {
-            "OrderPlaced" => place(message.json()?),
+            "OrderPlaced" => place(message.json()?, message.reply_to.is_some()),
+            "OrderPaid" => record_payment(&message.json()?),
+            "OrderStatus" => reply_with_status(&message.json::<OrderId>()?.order),
+            "DayEnded" => sales::close_day(&message),
+            "DailyTotals" => sales::reply_with_totals(),
             "OrderCancelled" => close(&message.json::<OrderId>()?.order, "cancelled"),
             _ => close(&message.json::<OrderId>()?.order, "declined"),
         }
@@ -49,7 +68,7 @@ impl Handler for Orders {
 
 sprag_handler::export!(Orders);
 
-fn place(order: Order) -> Result<Success, Failure> {
+fn place(order: Order, wants_reply: bool) -> Result<Success, Failure> {
     let expected = expected_total(&order);
     if order.total_cents != expected {
         let text = format!("order {} totals {} cents, but its items cost {expected}", order.order, order.total_cents);
@@ -64,6 +83,22 @@ fn place(order: Order) -> Result<Success, Failure> {
             country: &order.country,
         })?
         .publish()?;
+    if wants_reply { reply_with_status(&order.order) } else { Ok(Success::Done) }
+}
+
+fn record_payment(payment: &Payment) -> Result<Success, Failure> {
+    // An order that was cancelled meanwhile stays cancelled.
+    if state::compare_and_set(&key(&payment.order), Some(b"placed"), Some(b"paid"))? {
+        sales::record(&payment.order, payment.cents)?;
+    }
+    Ok(Success::Done)
+}
+
+/// An unknown order gets no reply, which the caller sees as 204.
+fn reply_with_status(order: &str) -> Result<Success, Failure> {
+    if let Some(status) = state::get(&key(order))? {
+        reply(Content::new("OrderStatus").json(&Status { order, status: &String::from_utf8_lossy(&status) })?)?;
+    }
     Ok(Success::Done)
 }
 
