@@ -39,7 +39,10 @@ fn wait_for_health(host: &mut Host, status: u16, text: &str) {
     until(&format!("/readyz is {status} with {text:?}"), PATIENCE, || {
         assert_eq!(host.ended(), None, "{}", host.log());
         let answer = host.found().then(|| host.api().get("/readyz"))?.ok()?;
-        (answer.status == status && answer.json.to_string().contains(text)).then_some(())
+        // `/readyz` is cached, and can still show an earlier occurrence of the same condition.
+        let current = host.api().get("/api/health").ok()?.json;
+        let agrees = current["ready"] == (status == 200) && current.to_string().contains(text);
+        (agrees && answer.status == status && answer.json.to_string().contains(text)).then_some(())
     });
 }
 
