@@ -59,7 +59,8 @@ async function respond(request) {
 
 const server = createServer(async (request, response) => {
   const [file, type] = FILES.get(request.url ?? "") ?? [];
-  if (file) return response.writeHead(200, { "content-type": type }).end(await readFile(new URL(file, import.meta.url)));
+  if (file)
+    return response.writeHead(200, { "content-type": type }).end(await readFile(new URL(file, import.meta.url)));
   const [status, result] = await respond(request);
   response.writeHead(status, { "content-type": "application/json" }).end(JSON.stringify(result ?? null));
 });

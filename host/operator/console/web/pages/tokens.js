@@ -4,6 +4,19 @@ import { get, may, me } from "../api.js";
 import { empty, h, heading, number, redraw, text, time } from "../dom.js";
 import { table } from "../table.js";
 
+/**
+ * @typedef {object} Token
+ * @property {string} name
+ * @property {string} role
+ * @property {string | null} endpoint
+ * @property {string[]} entities
+ * @property {number | null} rate
+ * @property {string} created_at
+ * @property {string} created_by
+ * @property {string | null} expires_at
+ */
+
+/** @type {[title: string, cell: (token: Token) => unknown, style?: string][]} */
 const COLUMNS = [
   ["Name", (token) => h("b", {}, token.name)],
   ["Role", (token) => text(token.role)],
@@ -15,6 +28,11 @@ const COLUMNS = [
   ["Expires", (token) => (token.expires_at === null ? "never" : time(token.expires_at))],
 ];
 
+/**
+ * @param {HTMLElement} main
+ * @param {unknown} _route
+ * @param {{ refresh: () => Promise<void> }} life
+ */
 export function tokens(main, _route, life) {
   const page = h("div", { class: "page" });
   life.refresh = async () => {
