@@ -39,10 +39,11 @@ export function schedules(world) {
     const row = page.getByRole("row", { name: "leap-day" });
     await row.getByText("-02-29 02:30:00").waitFor();
     await row.getByText("<b>Due</b>").waitFor();
-    await row.getByRole("button", { name: "Trigger leap-day" }).click();
+    // A refresh between a click's two halves would replace its target. Keyboard focus survives one.
+    await row.getByRole("button", { name: "Trigger leap-day" }).press("Enter");
     await page.getByLabel("Reason").fill("first run");
     await page.getByRole("dialog").getByRole("button", { name: "Trigger" }).click();
-    await row.getByRole("link", { name: "completed" }).click();
+    await row.getByRole("link", { name: "completed" }).press("Enter");
     await page.getByRole("heading", { name: /leap-day@.*-trigger-/ }).waitFor();
     assert.equal((await host.get("audit")).items[0].reason, "first run");
     await close(page);

@@ -256,11 +256,19 @@ fn check_failures(host: &Host, client: &Client) {
     act(host, "events/h/handoff/complete", &json!({}));
     client.get(&handed_off, "5m").assert_reply("early");
 
-    let retrying = client.call("retried?session=r1&id=r1", &end("failed")).assert_waiting("retrying");
+    // With a separate store, the caller can see the failure before the broker has the block and the retry.
+    let fail = |session: &str| {
+        let response = client.call(&format!("retried?session={session}&id={session}"), &end("failed"));
+        until("the failure is settled", PATIENCE, || {
+            host.items(&format!("/api/sessions?session={session}&blocked=true")).pop()?;
+            host.items(&format!("/api/peek?entity=retried&session={session}")).is_empty().then_some(())
+        });
+        (response.assert_waiting("retrying"), host.items(&format!("/api/scheduled?session={session}")).remove(0))
+    };
+    let (retrying, _) = fail("r1");
     act(host, "sessions/r1/skip", &json!({ "reason": "unwanted", "endpoint": "retried" }));
     client.get(&retrying, "5m").assert_failure("skipped", "skipped");
-    let retrying = client.call("retried?session=r2&id=r2", &end("failed")).assert_waiting("retrying");
-    let retry = &host.items("/api/scheduled?session=r2")[0];
+    let (retrying, retry) = fail("r2");
     act(host, "scheduled/cancel", &json!({ "entity": "retried", "sequence_number": retry["sequence_number"] }));
     client.get(&retrying, "5m").assert_failure("k", "failed");
     let transient = json!({ "end": { "as": "transient", "text": "t", "retry_after": 3_600_000 } });

@@ -161,7 +161,8 @@ impl Fixture {
         let host = place.run();
         let file: Value = serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).unwrap()).unwrap();
         let config = ureq::Agent::config_builder().http_status_as_error(false).max_redirects(0).proxy(None);
-        let agent = config.timeout_global(Some(PATIENCE)).build().into();
+        // The host can close a connection without notice after it has refused a request whose body it did not read.
+        let agent = config.max_idle_connections(0).timeout_global(Some(PATIENCE)).build().into();
         let client = Client { agent, address: host.address().to_owned(), headers: HeaderMap::new() };
         Self { host, owner: client.with_token(&file["token"]), place }
     }

@@ -239,13 +239,13 @@ fn unfinished_bodies_take_bounded_memory() {
     let host = place.run();
     let request =
         format!("POST /ingress/pay HTTP/1.1\r\nHost: a\r\nContent-Length: 1048576\r\n\r\n{}", " ".repeat(1_000_000));
-    let mut connections = Vec::new();
-    until("a body is refused", PATIENCE, || {
+    let begin_request = |_| {
         let mut stream = TcpStream::connect(host.address().trim_start_matches("http://")).unwrap();
         // The host may close a refused connection before all of it is written.
-        connections.extend(stream.write_all(request.as_bytes()).map(|()| stream));
-        (count(&host, "not-stored") > 0.0).then_some(())
-    });
+        stream.write_all(request.as_bytes()).map(|()| stream)
+    };
+    let connections = Vec::from_iter((0..70).map(begin_request));
+    until("a body is refused", PATIENCE, || (count(&host, "not-stored") > 0.0).then_some(()));
     drop(connections);
     let body = event("after");
     until("the memory is free again", PATIENCE, || {

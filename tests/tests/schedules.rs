@@ -142,9 +142,12 @@ fn run_with_past_cursors(place: &Place, engine: &str) {
     let has_error = |text| move |it: &Value| it["error"].as_str().is_some_and(|error| error.contains(text));
     listed(&host, "ahead", has_error("clock has gone back"));
     listed(&host, "full", |it| has_error("small is full")(it) && !it["last"].is_null());
-    let health = host.get("/api/health");
     let is_reported = |check: &Value| check["name"] == "schedule full" && check["ok"] == false;
-    assert!(health["ready"] == true && health["checks"].as_array().unwrap().iter().any(is_reported), "{health}");
+    // Each message that still fits clears the error until the next one is refused.
+    let health = until("the health check names the schedule", PATIENCE, || {
+        Some(host.get("/api/health")).filter(|it| it["checks"].as_array().unwrap().iter().any(is_reported))
+    });
+    assert_eq!(health["ready"], true, "{health}");
     assert_eq!(sent_times(&host, "ahead"), [""; 0]);
 
     until("a run follows a failed one", PATIENCE, || {

@@ -163,11 +163,11 @@ fn locked_sessions_and_failing_upkeep_on_postgres() {
 
     place.sprag(&["endpoints", "pause", "work", "--reason", "test"]).done();
     host.send("work", &[message("locked", Some("order-1"), json!([])), message("lost", Some("order-2"), json!([]))]);
-    until("no claim is in progress", PATIENCE, || {
-        let held = flow::number(&runtime, &client, "SELECT count(*) FROM sprag_lane WHERE token IS NOT NULL");
-        (held == 0).then_some(())
-    });
-    execute("BEGIN; SELECT FROM sprag_lane WHERE substring(lane FROM 5) = 'order-1' FOR UPDATE");
+    // One statement, because a claim that began before the pause can still take the lane.
+    let lock = "SELECT count(*) FROM (SELECT FROM sprag_lane WHERE substring(lane FROM 5) = 'order-1' \
+                AND token IS NULL FOR UPDATE SKIP LOCKED) AS lane";
+    execute("BEGIN");
+    until("the unclaimed lane is locked", PATIENCE, || (flow::number(&runtime, &client, lock) == 1).then_some(()));
     place.sprag(&["endpoints", "resume", "work"]).done();
     host.outcome("lost", "completed");
     let process = flow::number(&runtime, &client, "SELECT pg_backend_pid()::bigint");

@@ -29,6 +29,8 @@ pub(super) fn force(cluster: &mut Cluster, victim: usize, fault: HostFault, turn
     let probes: Vec<Value> = (0..HOSTS).map(probe).collect();
     let committed = |cluster: &Cluster| cluster.count("sprag_state WHERE endpoint = 'probe'");
     let expected = committed(cluster) + HOSTS;
+    // A duplicate run of an earlier probe can have left a connection.
+    while accept(&cluster.probe_listener).is_some() {}
     until("the probes are sent", PATIENCE, || {
         // A host may still be reconnecting after the previous fault.
         let response = cluster.host(victim).api().send("probe", &probes).expect("the host responds");
