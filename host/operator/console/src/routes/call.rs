@@ -6,7 +6,7 @@ use axum::{
     Json,
     body::Body,
     extract::State,
-    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
+    http::{HeaderMap, Method, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use schemars::{Schema, SchemaGenerator};
@@ -19,7 +19,7 @@ use sprag_api::{
 };
 use sprag_core::{identity, ids::EntityName};
 use tokio::{
-    sync::Semaphore,
+    sync::{Semaphore, TryAcquireError},
     time::{Instant, sleep_until, timeout},
 };
 
@@ -73,7 +73,7 @@ async fn call(
     request.id = request.id.or(by.caller.idempotency_key);
     let message = answer::read_message(request, &headers, content)?;
     shared.authorize_origin(&by.access, &message)?;
-    let Ok(_slot) = POST_SLOTS.try_acquire() else { return Ok(too_many_waiting()) };
+    let _slot = POST_SLOTS.try_acquire().map_err(too_many_waiting)?;
     let trace = answer::read_trace(&headers);
     let is_allowed = |endpoint: &_| shared.authorize_endpoint(&by.access, endpoint).is_ok();
     let call = shared.operations.call(&entity, endpoint.as_ref(), &is_allowed, message, trace.as_ref()).await?;
@@ -92,7 +92,7 @@ async fn await_call(
         return Err(Problem::new(BAD_REQUEST, text));
     }
     let endpoint = shared.authorize_call(&by.access, &entity, request.endpoint)?;
-    let Ok(_slot) = GET_SLOTS.try_acquire() else { return Ok(too_many_waiting()) };
+    let _slot = GET_SLOTS.try_acquire().map_err(too_many_waiting)?;
     let is_allowed = |endpoint: &_| shared.authorize_endpoint(&by.access, endpoint).is_ok();
     let call = shared.operations.open_call(&entity, endpoint.as_ref(), &is_allowed, request.id).await?;
     Ok(respond(&shared, &by.access, &entity, call, deadline, |_| true).await)
@@ -110,9 +110,8 @@ fn deadline(timeout: Option<&str>) -> Result<Instant, Problem> {
     Ok(Instant::now() + timeout)
 }
 
-fn too_many_waiting() -> Response {
-    let detail = format!("{MAX_WAITING} calls are already waiting on this host; try again in 1 s");
-    ([(header::RETRY_AFTER, HeaderValue::from(1))], Problem::new(TOO_MANY_WAITING, detail)).into_response()
+fn too_many_waiting(_: TryAcquireError) -> Problem {
+    Problem::new(TOO_MANY_WAITING, format!("{MAX_WAITING} calls are already waiting on this host; try again in 1 s"))
 }
 
 /// Waits for the answer while `keeps_waiting` accepts the call's status, but not past the deadline or a shutdown.

@@ -3,10 +3,10 @@
 use axum::{
     Extension,
     extract::{Request, State},
-    http::{HeaderValue, Method, header},
-    response::{IntoResponse as _, Response},
+    http::Method,
+    response::Response,
 };
-use sprag_api::{Error, call::CallRequest, query::QueryRequest};
+use sprag_api::{call::CallRequest, query::QueryRequest};
 use sprag_core::ids::EndpointName;
 
 use super::{Asked, Named, Ops};
@@ -37,12 +37,6 @@ async fn query(
     let content = body::read(&parts.headers, content, MAX_REQUEST).await?;
     let parameters = CallRequest { event_type, session, headers, ..CallRequest::default() };
     let message = answer::read_message(parameters, &parts.headers, content)?;
-    match shared.operations.query(&endpoint, message, answer::read_trace(&parts.headers)).await {
-        Ok(result) => Ok(answer::respond(&shared, &access, result)),
-        // A query has no effects, so it is always safe to repeat.
-        Err(error @ Error::Unavailable(_)) => {
-            Ok(([(header::RETRY_AFTER, HeaderValue::from(1))], Problem::from(error)).into_response())
-        }
-        Err(error) => Err(error.into()),
-    }
+    let result = shared.operations.query(&endpoint, message, answer::read_trace(&parts.headers)).await?;
+    Ok(answer::respond(&shared, &access, result))
 }

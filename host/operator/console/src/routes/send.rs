@@ -5,14 +5,12 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use sprag_api::view::AllSent;
-use sprag_core::{
-    ids::EntityName,
-    message::{Message, Trace, property},
-};
+use sprag_core::{ids::EntityName, message::Message};
 
 use super::{Answer, Asked, By, MAX_HEADERS, MOST_MESSAGES, Named, Ops, TextBody, invalid_body, parse};
 use crate::{
     access::Role,
+    answer::read_trace,
     api::{Api, Nothing, Place},
     problem::Problem,
     wire::{NewMessage, reader::MessageReader},
@@ -63,7 +61,7 @@ async fn send(State(shared): Ops, by: By, headers: HeaderMap, TextBody(text): Te
     drop(text);
     messages.iter().try_for_each(|message| shared.authorize_origin(&by.access, message))?;
     by.access.authorize_side_effects(&messages, reason.as_deref())?;
-    Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(reason)).await?))
+    Ok(Json(shared.operations.send(&entity, messages, read_trace(&headers).as_ref(), &by.because(reason)).await?))
 }
 
 async fn send_file(
@@ -79,7 +77,7 @@ async fn send_file(
     drop(text);
     messages.iter().try_for_each(|message| shared.authorize_origin(&by.access, message))?;
     by.access.authorize_side_effects(&messages, why.reason.as_deref())?;
-    Ok(Json(shared.operations.send(&entity, messages, trace_of(&headers).as_ref(), &by.because(why.reason)).await?))
+    Ok(Json(shared.operations.send(&entity, messages, read_trace(&headers).as_ref(), &by.because(why.reason)).await?))
 }
 
 fn read_file(text: &str, now: sprag_core::time::Timestamp) -> Result<Vec<Message>, Problem> {
@@ -105,11 +103,4 @@ fn read_batch(messages: impl Iterator<Item = Result<Message, String>>) -> Result
         return Err(invalid_body(format!("a request must contain 1 to {MOST_MESSAGES} messages")));
     }
     Ok(batch)
-}
-
-/// The trace context of a request.
-fn trace_of(headers: &HeaderMap) -> Option<Trace> {
-    let text = |name: &str| headers.get(name)?.to_str().ok().map(str::to_owned);
-    let trace = Trace { traceparent: text(property::TRACEPARENT)?, tracestate: text(property::TRACESTATE) };
-    trace.id().is_some().then_some(trace)
 }
