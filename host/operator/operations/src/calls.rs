@@ -227,8 +227,8 @@ impl Subscriber {
         Ok(Some(record))
     }
 
-    /// The end of an event that an operator has given up outside the worker, and therefore without updating the record:
-    /// by cancelling its retry, or by skipping it because its message is lost.
+    /// The failure of an event whose retry an operator has cancelled, or whose lost message an operator has skipped.
+    /// Both bypass the worker, so they do not update the record.
     async fn read_failure(&self, event_id: &EventId) -> Result<Option<Answer>> {
         let EndpointConfig { name, store, .. } = &self.endpoint;
         let rows = store.find_events(event_id.as_str()).await?;

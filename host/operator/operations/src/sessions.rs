@@ -93,7 +93,7 @@ impl Sessions for Host {
         let mut found = Vec::with_capacity(self.config.endpoints.len());
         for endpoint in &self.config.endpoints {
             let settings = endpoint.transport.settings(&endpoint.source).await;
-            // Without sessions nobody waits for an event that has failed.
+            // Without sessions, a failed event blocks nothing.
             if settings.as_ref().is_ok_and(|settings| !settings.requires_session) {
                 continue;
             }
@@ -188,7 +188,8 @@ impl Sessions for Host {
         let snapshots = Snapshots::take(self, endpoint).await?;
         let mut found = everywhere(self, session, endpoint).await?;
         let is_there = !found.is_empty();
-        // Of one that somebody else holds it may not be known here. Who names its endpoint is believed: a state that can be read stays as it is.
+        // The state of a session that another receiver has locked can be unknown. If the request names the endpoint,
+        // accept it anyway: a repair leaves readable state unchanged.
         found.retain(|(_, line, _)| is_unreadable(line) || line.blocked.is_none() && endpoint.is_some());
         if found.len() > 1 {
             return Err(ambiguous(session, &found));
