@@ -6,11 +6,14 @@
 //! Start reading at [`Calls::send_request`]. [`grant`] says what is allowed.
 
 mod capture;
+mod coding;
+mod decompress;
 mod grant;
 mod length;
 mod stub;
 
 use std::{
+    collections::HashSet,
     fmt,
     pin::Pin,
     sync::Arc,
@@ -27,6 +30,8 @@ use hyper::{
     header::{HOST, HeaderName, HeaderValue, USER_AGENT},
     http::uri::Scheme,
 };
+use parking_lot::Mutex;
+use sprag_core::ids::EventType;
 use sprag_http::connect::{Connector, Fault, Place, Wire};
 use tokio::{
     sync::watch,
@@ -43,6 +48,7 @@ use wasmtime_wasi_http::{
 pub use self::grant::HttpGrant;
 use self::{
     capture::Traffic,
+    decompress::Client,
     grant::{Allowed, Wanted},
 };
 use crate::{
@@ -50,7 +56,7 @@ use crate::{
     config::HandlerConfig,
     environment::Environment,
     handler::Shared,
-    input::{RunInput, Trace},
+    input::{RunInput, Trace, http_after_write_warning},
     log::{Level, Sink},
     recording::{HttpCall, recorder::Budget},
     run_state::{RunState, size},
@@ -62,6 +68,8 @@ const MAX_FIELDS: usize = 32 << 10;
 const PIECE: usize = 16 << 10;
 /// Read ahead on one connection; an answer's header has to fit.
 const READ_AHEAD: usize = 64 << 10;
+/// The default of 100 is too low for responses with many cookies.
+const MAX_RESPONSE_FIELDS: usize = 2_000;
 
 /// Some servers, such as GitHub's API, refuse requests without a user agent.
 const DEFAULT_USER_AGENT: &str = concat!("sprag/", env!("CARGO_PKG_VERSION"));
@@ -77,11 +85,23 @@ pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<(
         if !only_reads(&store.data_mut().http().table.get(&request)?.method) {
             store.data().forbid_in_query("send an HTTP request other than GET or HEAD")?;
         }
+        store.data().warn_if_store_is_held();
         match store.data_mut().http().handle(request, options) {
             Ok(response) => Ok((Ok(response),)),
             Err(error) => Ok((Err(error.downcast()?),)),
         }
     })
+}
+
+impl RunState {
+    /// Warns once per event type, until the handler is reloaded.
+    fn warn_if_store_is_held(&self) {
+        let RunInput { sql: Some(sql), event_type, .. } = &*self.input else { return };
+        let is_first = |http: &Outbound| http.warned_types.lock().insert(event_type.clone());
+        if sql.note_http_request() && self.shared.http.as_ref().is_some_and(is_first) {
+            self.sink.line(Level::Warn, &http_after_write_warning(&self.shared.name, event_type));
+        }
+    }
 }
 
 /// The Rust SDK passes every method by its name.
@@ -94,6 +114,7 @@ fn only_reads(method: &types::Method) -> bool {
 pub(crate) struct Outbound {
     allowed: Allowed,
     connector: Connector,
+    warned_types: Mutex<HashSet<EventType>>,
 }
 
 impl Outbound {
@@ -101,7 +122,7 @@ impl Outbound {
         let allowed = Allowed::of(config).map_err(LoadError::Http)?;
         let connector = Connector::new(&config.authorities)
             .map_err(|error| LoadError::Http(format!("the handler's ca_files: {error}")))?;
-        Ok(Self { allowed, connector })
+        Ok(Self { allowed, connector, warned_types: Mutex::default() })
     }
 }
 
@@ -148,7 +169,7 @@ impl Http {
             stub: input.environment.clone().filter(|environment| !environment.uses_network()),
         });
         let is_recorded = limits.recording > 0 || input.environment.is_some();
-        self.calls.traffic = is_recorded.then(|| Traffic::new(Budget::new(limits, input)));
+        self.calls.traffic = is_recorded.then(|| Traffic::new(Budget::new(limits, input), limits.http_bytes));
     }
 
     /// The calls of the run that has ended, and whether a body was too large to record.
@@ -177,11 +198,11 @@ type Worker = Box<dyn Future<Output = Result<(), Error>> + Send>;
 impl WasiHttpHooks for Calls {
     fn send_request(
         &mut self,
-        request: Request<WasiBody>,
+        mut request: Request<WasiBody>,
         options: Option<RequestOptions>,
         _: Worker,
     ) -> Box<dyn Future<Output = Answered> + Send> {
-        let call = self.admit(&request);
+        let call = self.admit(&mut request);
         let options = options.unwrap_or_default();
         let Some(traffic) = self.traffic.as_mut().filter(|_| call.is_ok()) else {
             return Box::new(async move { call?.carry_out(request, options).await });
@@ -200,7 +221,7 @@ impl WasiHttpHooks for Calls {
 }
 
 impl Calls {
-    fn admit(&mut self, request: &Request<WasiBody>) -> Result<Call, Error> {
+    fn admit(&mut self, request: &mut Request<WasiBody>) -> Result<Call, Error> {
         let to = place(request.uri()).ok_or(Error::HttpRequestUriInvalid)?;
         // It asks for a way to somewhere else.
         if request.method() == Method::CONNECT {
@@ -230,6 +251,7 @@ impl Calls {
             shared: self.shared.clone(),
             sink: self.sink.clone(),
             to,
+            client: Client::take_from(request),
             trace: run.trace.clone(),
             until: run.until,
             over: run.over.subscribe(),
@@ -268,10 +290,12 @@ impl fmt::Display for Shown<'_> {
 }
 
 /// One request that is allowed.
+#[derive(Clone)]
 struct Call {
     shared: Arc<Shared>,
     sink: Arc<Sink>,
     to: Place,
+    client: Client,
     trace: Option<Trace>,
     until: Instant,
     over: watch::Receiver<()>,
@@ -284,7 +308,9 @@ impl Call {
         tokio::select! {
             // The sender says nothing; it goes.
             _ = over.changed() => Err(Error::ConnectionTerminated),
-            answer = self.exchange(request, options) => answer,
+            answer = self.clone().exchange(request, options) => {
+                answer.map(|(response, worker)| (self.decompress(response), worker))
+            }
         }
     }
 
@@ -299,6 +325,9 @@ impl Call {
         let request = length::declare_if_empty(request).await;
         let (mut sender, traffic) = http1::Builder::new()
             .max_buf_size(READ_AHEAD)
+            .max_headers(MAX_RESPONSE_FIELDS)
+            // RFC 9112, section 5.2, requires this of clients.
+            .allow_obsolete_multiline_headers_in_responses(true)
             .handshake(TokioIo::new(wire))
             .await
             .map_err(|error| self.broken(&error))?;
@@ -323,7 +352,7 @@ impl Call {
     }
 
     async fn connect(&self) -> Result<Box<dyn Wire>, Error> {
-        let Outbound { allowed, connector } = self.shared.http.as_ref().ok_or(Error::HttpRequestDenied)?;
+        let Outbound { allowed, connector, .. } = self.shared.http.as_ref().ok_or(Error::HttpRequestDenied)?;
         connector.connect(&self.to, |address| allowed.leads(&self.to, address)).await.map_err(|fault| {
             let error = match &fault {
                 Fault::Lookup(problem) => Error::DnsError { rcode: Some(problem.clone()), info_code: None },
@@ -364,6 +393,7 @@ impl Call {
             headers.insert(HOST, host);
         }
         headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(DEFAULT_USER_AGENT));
+        self.client.add_default_headers(headers);
         let Some(Trace { traceparent, tracestate }) = &self.trace else { return };
         if !headers.contains_key("traceparent") {
             let all = [("traceparent", Some(traceparent)), ("tracestate", tracestate.as_ref())];

@@ -1,4 +1,6 @@
 //! Copies a run's HTTP traffic as it streams past.
+//!
+//! Secrets cannot be found in compressed data, so responses are recorded decoded, and compressed requests not at all.
 
 use std::{
     mem::take,
@@ -12,21 +14,26 @@ use http_body_util::BodyExt as _;
 use hyper::{
     HeaderMap, Request, Response,
     body::{Body, Frame, SizeHint},
-    header::CONTENT_ENCODING,
 };
 use parking_lot::Mutex;
 use wasmtime_wasi_http::{Error, WasiBody};
 
+use super::coding::{self, Coding};
 use crate::recording::{Data, HttpCall, HttpError, HttpRequest, HttpResponse, recorder::Budget};
+
+/// A header's bytes that are not UTF-8 are recorded as this private-use character plus their value.
+const ESCAPED_BYTES: u32 = 0x10_FF00;
 
 /// The calls of one run. Headers are kept even when the budget is spent, because they identify credentials to redact.
 pub(super) struct Traffic {
     budget: Arc<Mutex<Budget>>,
+    max_decoded: usize,
     calls: Vec<Arc<Capture>>,
 }
 
 pub(super) struct Capture {
     budget: Arc<Mutex<Budget>>,
+    max_decoded: usize,
     request: HttpRequest,
     response: Mutex<Option<Result<HttpResponse, HttpError>>>,
     /// Indexed by [`Direction`]. Only whole bodies are kept: a secret that is cut in two cannot be recognised.
@@ -40,13 +47,14 @@ enum Direction {
 }
 
 impl Traffic {
-    pub(super) fn new(budget: Budget) -> Self {
-        Self { budget: Arc::new(Mutex::new(budget)), calls: Vec::new() }
+    pub(super) fn new(budget: Budget, max_decoded: usize) -> Self {
+        Self { budget: Arc::new(Mutex::new(budget)), max_decoded, calls: Vec::new() }
     }
 
     pub(super) fn request(&mut self, request: Request<WasiBody>) -> (Request<WasiBody>, Arc<Capture>) {
         let capture = Arc::new(Capture {
             budget: self.budget.clone(),
+            max_decoded: self.max_decoded,
             request: request_head(&request),
             response: Mutex::default(),
             bodies: Mutex::default(),
@@ -86,12 +94,10 @@ impl Capture {
     }
 
     fn tee(self: &Arc<Self>, direction: Direction, headers: &HeaderMap, body: WasiBody) -> WasiBody {
-        // Secrets cannot be found in compressed data.
-        if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-            return body;
-        }
+        let is_wanted = |codings: &Vec<Coding>| codings.is_empty() || matches!(direction, Direction::Response);
+        let Some(codings) = coding::applied(headers).ok().filter(is_wanted) else { return body };
         let length = headers.get("content-length").and_then(|value| value.to_str().ok()?.parse().ok());
-        let mut tee = Tee { body, copy: Some(Vec::new()), length, capture: self.clone(), direction };
+        let mut tee = Tee { body, copy: Some(Vec::new()), length, codings, capture: self.clone(), direction };
         tee.store_if_complete(false);
         tee.boxed_unsync()
     }
@@ -104,7 +110,27 @@ pub(super) fn request_head(request: &Request<WasiBody>) -> HttpRequest {
 }
 
 fn header_list(headers: &HeaderMap) -> Vec<(String, String)> {
-    headers.iter().map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into())).collect()
+    headers.iter().map(|(name, value)| (name.to_string(), escape_value(value.as_bytes()))).collect()
+}
+
+fn escape_value(bytes: &[u8]) -> String {
+    let escape = |byte: &u8| char::from_u32(ESCAPED_BYTES + u32::from(*byte));
+    bytes
+        .utf8_chunks()
+        .flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().filter_map(escape)))
+        .collect()
+}
+
+/// The bytes of a recorded header.
+pub(super) fn unescape_value(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for character in text.chars() {
+        match u32::from(character).checked_sub(ESCAPED_BYTES).and_then(|byte| u8::try_from(byte).ok()) {
+            Some(byte) => bytes.push(byte),
+            None => bytes.extend(character.encode_utf8(&mut [0; 4]).bytes()),
+        }
+    }
+    bytes
 }
 
 struct Tee {
@@ -113,6 +139,7 @@ struct Tee {
     copy: Option<Vec<u8>>,
     /// A reader may stop at the declared length without polling for the end.
     length: Option<usize>,
+    codings: Vec<Coding>,
     capture: Arc<Capture>,
     direction: Direction,
 }
@@ -121,7 +148,12 @@ impl Tee {
     fn store_if_complete(&mut self, has_ended: bool) {
         let has_ended = has_ended || self.body.is_end_stream();
         if let Some(copy) = self.copy.take_if(|copy| has_ended || self.length == Some(copy.len())) {
-            self.capture.bodies.lock()[self.direction as usize] = Some(Data(copy.into()));
+            let charged = copy.len();
+            // A body that cannot be decoded is reported as unrecorded.
+            let Ok(decoded) = coding::decode(&self.codings, copy, self.capture.max_decoded) else { return };
+            if decoded.len() <= charged || self.capture.budget.lock().charge(decoded.len() - charged) {
+                self.capture.bodies.lock()[self.direction as usize] = Some(Data(decoded.into()));
+            }
         }
     }
 }

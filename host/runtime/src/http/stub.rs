@@ -1,10 +1,19 @@
 //! Responds to a request from the run's [`Environment`], without a connection.
+//!
+//! Stubs and recordings hold decoded bodies. A body is encoded here if its `Content-Encoding` says so.
 
 use http_body_util::{BodyExt as _, Full};
-use hyper::{Method, Request, Response};
+use hyper::{
+    Method, Request, Response,
+    header::{CONTENT_LENGTH, Entry},
+};
 use wasmtime_wasi_http::{Error, WasiBody};
 
-use super::{Answered, Call, capture::request_head};
+use super::{
+    Answered, Call,
+    capture::{request_head, unescape_value},
+    coding,
+};
 use crate::{
     environment::Environment,
     recording::{Data, HttpError, HttpRequest, HttpResponse},
@@ -23,11 +32,20 @@ impl Call {
         }
         let mut response = Response::builder().status(status);
         for (name, value) in headers {
-            // Redaction changes the length of a body.
-            let is_length = has_body && name.eq_ignore_ascii_case("content-length");
-            response = response.header(name, if is_length { body.0.len().to_string() } else { value });
+            response = response.header(name, unescape_value(&value));
         }
-        match response.body(Full::new(body.0).map_err(Error::from).boxed_unsync()) {
+        let mut body = body.0;
+        if let Some(headers) = response.headers_mut().filter(|_| has_body) {
+            // The client reports an unsupported coding, as it does for a server's response.
+            if let Some(codings) = coding::applied(headers).ok().filter(|_| !body.is_empty()) {
+                body = coding::encode(&codings, body.into()).into();
+            }
+            // Redaction and encoding change the length of a body.
+            if let Entry::Occupied(mut length) = headers.entry(CONTENT_LENGTH) {
+                length.insert(body.len().into());
+            }
+        }
+        match response.body(Full::new(body).map_err(Error::from).boxed_unsync()) {
             Ok(response) => Ok((response, Box::new(async { Ok(()) }))),
             Err(error) => Err(self.failed(&format!("invalid stub response: {error}"), Error::HttpProtocolError)),
         }

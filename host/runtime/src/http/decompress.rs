@@ -1,0 +1,106 @@
+//! Decompresses responses for requests that opt in.
+//!
+//! Plain `wasi:http` delivers the server's bytes, because clients such as Python's `requests` decode them on their own.
+//! The SDKs have no decoders, and send [`OPT_IN`] instead.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::{
+    HeaderMap, Method, Request, Response, StatusCode,
+    body::{Body, Frame},
+    header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, HeaderValue, RANGE, TRANSFER_ENCODING},
+};
+use wasmtime_wasi_http::{Error, WasiBody};
+
+use super::{Call, coding};
+
+/// `true` or `false`. It is addressed to the host, so servers, stubs and recordings never see it.
+const OPT_IN: &str = "sprag-decompress";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Client {
+    /// Negotiates and decodes by itself.
+    Raw,
+    Sdk {
+        decompress: bool,
+    },
+}
+
+impl Client {
+    pub(super) fn take_from(request: &mut Request<WasiBody>) -> Self {
+        let has_content = request.method() != Method::HEAD;
+        let value = request.headers_mut().remove(OPT_IN);
+        value.map_or(Self::Raw, |value| Self::Sdk { decompress: has_content && value == "true" })
+    }
+
+    pub(super) fn add_default_headers(self, headers: &mut HeaderMap) {
+        let Self::Sdk { decompress } = self else { return };
+        headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
+        // A range of compressed data cannot be decoded.
+        if decompress && !headers.contains_key(RANGE) {
+            headers.entry(ACCEPT_ENCODING).or_insert(HeaderValue::from_static("gzip, deflate, br"));
+        }
+    }
+}
+
+impl Call {
+    /// Errors are reported when the body is read, because only a stream's error reaches the handler with its text.
+    pub(super) fn decompress(self, response: Response<WasiBody>) -> Response<WasiBody> {
+        let has_content = ![StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&response.status());
+        if self.client != (Client::Sdk { decompress: true }) || !has_content {
+            return response;
+        }
+        let codings = coding::applied(response.headers());
+        if codings.as_ref().is_ok_and(Vec::is_empty) {
+            return response;
+        }
+        let (mut head, body) = response.into_parts();
+        for name in [CONTENT_ENCODING, TRANSFER_ENCODING, CONTENT_LENGTH] {
+            head.headers.remove(name);
+        }
+        let frames = async move {
+            let received = body.collect().await?;
+            let trailers = received.trailers().cloned().map(Frame::trailers);
+            let (encoded, limit) = (Vec::from(received.to_bytes()), self.shared.config.limits.http_bytes);
+            if encoded.is_empty() {
+                return Ok((None, trailers));
+            }
+            let decode = move || coding::decode(&codings?, encoded, limit);
+            let cause = match tokio::task::spawn_blocking(decode).await {
+                Ok(Ok(data)) => return Ok(((!data.is_empty()).then(|| Frame::data(data.into())), trailers)),
+                Ok(Err(error)) => error.to_string(),
+                Err(error) => format!("its response could not be decompressed: {error}"),
+            };
+            Err(self.failed(&cause, Error::InternalError(Some(cause.clone()))))
+        };
+        Response::from_parts(head, Decoded { pending: Some(Box::pin(frames)), frames: (None, None) }.boxed_unsync())
+    }
+}
+
+/// The data and the trailers.
+type Frames = (Option<Frame<Bytes>>, Option<Frame<Bytes>>);
+
+struct Decoded<F> {
+    pending: Option<Pin<Box<F>>>,
+    frames: Frames,
+}
+
+impl<F: Future<Output = Result<Frames, Error>>> Body for Decoded<F> {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        let this = self.get_mut();
+        if let Some(pending) = &mut this.pending {
+            let frames = ready!(pending.as_mut().poll(context));
+            this.pending = None;
+            this.frames = frames?;
+        }
+        Poll::Ready(this.frames.0.take().or_else(|| this.frames.1.take()).map(Ok))
+    }
+}
