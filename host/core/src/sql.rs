@@ -1,6 +1,6 @@
 //! A handler's SQL as values: what a run asks of a database, in the transaction that its commit ends, and what comes back.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use bytes::Bytes;
 
@@ -27,17 +27,51 @@ pub enum Value {
     /// In the canonical form.
     Uuid(String),
     Json(String),
+    /// `YYYY-MM-DD`. Only in [typed](Statement::typed) statements.
+    Date(String),
+    /// One dimension. Only in [typed](Statement::typed) statements.
+    Array(Vec<Value>),
 }
 
 impl Value {
     /// About what it takes in memory, for the limit on a result.
     pub fn bytes(&self) -> usize {
         let own = match self {
-            Self::Text(text) | Self::Decimal(text) | Self::Uuid(text) | Self::Json(text) => text.len(),
+            Self::Text(text) | Self::Decimal(text) | Self::Uuid(text) | Self::Json(text) | Self::Date(text) => {
+                text.len()
+            }
+            Self::Array(elements) => elements.iter().map(Self::bytes).sum(),
             Self::Bytes(bytes) => bytes.len(),
             _ => 0,
         };
         own + std::mem::size_of::<Self>()
+    }
+
+    /// The value in PostgreSQL's input syntax, from which the statement's parameter type is read. `None` is SQL's null.
+    pub fn to_literal(&self) -> Option<Cow<'_, str>> {
+        Some(match self {
+            Self::Null => return None,
+            Self::Boolean(value) => value.to_string().into(),
+            Self::Integer(value) => value.to_string().into(),
+            Self::Float(f64::INFINITY) => "Infinity".into(),
+            Self::Float(f64::NEG_INFINITY) => "-Infinity".into(),
+            Self::Float(value) => format!("{value:?}").into(),
+            Self::Text(text) | Self::Decimal(text) | Self::Uuid(text) | Self::Json(text) | Self::Date(text) => {
+                text.into()
+            }
+            Self::Bytes(bytes) => bytes.iter().fold(r"\x".to_owned(), |hex, byte| hex + &format!("{byte:02x}")).into(),
+            Self::Timestamp(time) => Self::time_text(*time).into(),
+            Self::Array(elements) => {
+                let quote = |text: Cow<'_, str>| format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\""));
+                let elements = elements.iter().map(|element| element.to_literal().map_or("NULL".to_owned(), quote));
+                format!("{{{}}}", elements.collect::<Vec<_>>().join(",")).into()
+            }
+        })
+    }
+
+    /// A `real`, as the double with the same shortest decimal form: 0.1 stays 0.1.
+    pub fn real(value: f32) -> Self {
+        Self::Float(value.to_string().parse().expect("a float's text is a float"))
     }
 
     /// A time for databases that have no type for it, and for parameters sent as text: RFC 3339 in UTC with microseconds.
@@ -53,6 +87,8 @@ impl Value {
 pub struct Statement {
     pub text: String,
     pub parameters: Vec<Value>,
+    /// Values are converted by their SQL types, and the embedded engine follows PostgreSQL's rules.
+    pub typed: bool,
     /// Most rows that are given back; one more is [`StatementError::TooMuch`].
     pub max_rows: usize,
     /// Most bytes of values that are given back.

@@ -9,10 +9,10 @@ wasmtime::component::bindgen!({
     inline: "
         package sprag:host;
         world everything {
-            include sprag:handler/handler@0.1.2;
-            import sprag:handler/state@0.1.2;
-            import sprag:handler/sql@0.1.2;
-            import sprag:handler/config@0.1.2;
+            include sprag:handler/handler@0.1.3;
+            import sprag:handler/state@0.1.3;
+            import sprag:handler/sql@0.1.3;
+            import sprag:handler/config@0.1.3;
         }
     ",
     path: "../../wit",

@@ -12,7 +12,7 @@ use wit_component::ComponentEncoder;
 use crate::config::HandlerConfig;
 
 /// The contract's versions that this host speaks.
-const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.2";
+const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.3";
 
 /// Why a file does not become a handler. Each is one line that names what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

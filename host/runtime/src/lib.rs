@@ -43,7 +43,10 @@ pub use self::{
     environment::Environment,
     handler::{Compile, Handler, Info, query},
     http::HttpGrant,
-    input::{Anywhere, Destinations, NoState, RunInput, RunOutput, RunSql, StateReader, Trace, Unavailable},
+    input::{
+        Anywhere, Destinations, NoState, RunInput, RunOutput, RunSql, StateReader, Trace, Unavailable,
+        http_after_write_warning,
+    },
     registry::{Registry, Resolution},
     snapshot::replace_snapshot,
     watch::ControlError,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use sprag_core::sql::{Rows, Statement, StatementError, Value};
 
 use crate::{
-    bindings::sprag::handler::sql::{self, Host, SqlError},
+    bindings::sprag::handler::sql::{self, Host, Scalar, SqlError, TypedValue},
     ends::Stop,
     run_state::{RunState, size},
 };
@@ -20,19 +20,34 @@ type Answer<T> = wasmtime::Result<Result<T, SqlError>>;
 
 impl Host for RunState {
     async fn query(&mut self, database: String, statement: String, parameters: Vec<sql::Value>) -> Answer<sql::Rows> {
-        Ok(self.carry_out(database, statement, parameters).await?.map(|Rows { columns, rows, .. }| sql::Rows {
+        let parameters = parameters.into_iter().map(from_guest).collect();
+        Ok(self.carry_out(database, statement, parameters, false).await?.map(|Rows { columns, rows, .. }| sql::Rows {
             columns,
             rows: rows.into_iter().map(|row| row.into_iter().map(to_guest).collect()).collect(),
         }))
     }
 
     async fn execute(&mut self, database: String, statement: String, parameters: Vec<sql::Value>) -> Answer<u64> {
-        Ok(self.carry_out(database, statement, parameters).await?.map(|rows| rows.affected))
+        let parameters = parameters.into_iter().map(from_guest).collect();
+        Ok(self.carry_out(database, statement, parameters, false).await?.map(|rows| rows.affected))
+    }
+
+    async fn query_typed(
+        &mut self,
+        database: String,
+        statement: String,
+        parameters: Vec<TypedValue>,
+    ) -> Answer<sql::TypedRows> {
+        let parameters = parameters.into_iter().map(from_typed).collect();
+        Ok(self.carry_out(database, statement, parameters, true).await?.map(|Rows { columns, rows, affected }| {
+            let rows = rows.into_iter().map(|row| row.into_iter().map(to_typed).collect()).collect();
+            sql::TypedRows { columns, rows, affected }
+        }))
     }
 }
 
 impl RunState {
-    async fn carry_out(&mut self, database: String, text: String, parameters: Vec<sql::Value>) -> Answer<Rows> {
+    async fn carry_out(&mut self, database: String, text: String, parameters: Vec<Value>, typed: bool) -> Answer<Rows> {
         self.begin_external_call()?;
         let refuse = |text: String| Ok(Err(SqlError::Refused(text)));
         let grant = format!("sql:{database}");
@@ -52,7 +67,8 @@ impl RunState {
         let left = self.deadline.saturating_duration_since(Instant::now());
         let statement = Statement {
             text,
-            parameters: parameters.into_iter().map(from_guest).collect(),
+            parameters,
+            typed,
             max_rows: limits.sql_rows as usize,
             max_bytes: limits.sql_bytes,
             time: limits.sql_time.min(left),
@@ -122,5 +138,49 @@ fn to_guest(value: Value) -> sql::Value {
         Value::Timestamp(it) => sql::Value::Timestamp(it),
         Value::Uuid(it) => sql::Value::Uuid(it),
         Value::Json(it) => sql::Value::Json(it),
+        // Stores return these only for typed statements.
+        Value::Date(_) | Value::Array(_) => sql::Value::Text(value.to_literal().unwrap_or_default().into_owned()),
+    }
+}
+
+fn from_typed(value: TypedValue) -> Value {
+    let convert = |scalar| match scalar {
+        Scalar::Null => Value::Null,
+        Scalar::Bytes(it) => Value::Bytes(Bytes::from(it)),
+        Scalar::Boolean(it) => Value::Boolean(it),
+        Scalar::Integer(it) => Value::Integer(it),
+        Scalar::Float(it) => Value::Float(it),
+        Scalar::Text(it) => Value::Text(it),
+        Scalar::Decimal(it) => Value::Decimal(it),
+        Scalar::Timestamp(it) => Value::Timestamp(it),
+        Scalar::Uuid(it) => Value::Uuid(it),
+        Scalar::Json(it) => Value::Json(it),
+        Scalar::Date(it) => Value::Date(it),
+    };
+    match value {
+        TypedValue::Scalar(scalar) => convert(scalar),
+        TypedValue::Array(elements) => Value::Array(elements.into_iter().map(convert).collect()),
+    }
+}
+
+fn to_typed(value: Value) -> TypedValue {
+    let convert = |value| match value {
+        Value::Null => Scalar::Null,
+        Value::Bytes(it) => Scalar::Bytes(it.to_vec()),
+        Value::Boolean(it) => Scalar::Boolean(it),
+        Value::Integer(it) => Scalar::Integer(it),
+        Value::Float(it) => Scalar::Float(it),
+        Value::Text(it) => Scalar::Text(it),
+        Value::Decimal(it) => Scalar::Decimal(it),
+        Value::Timestamp(it) => Scalar::Timestamp(it),
+        Value::Uuid(it) => Scalar::Uuid(it),
+        Value::Json(it) => Scalar::Json(it),
+        Value::Date(it) => Scalar::Date(it),
+        // Stores refuse arrays with more than one dimension.
+        Value::Array(_) => Scalar::Text(value.to_literal().unwrap_or_default().into_owned()),
+    };
+    match value {
+        Value::Array(elements) => TypedValue::Array(elements.into_iter().map(convert).collect()),
+        value => TypedValue::Scalar(convert(value)),
     }
 }

@@ -7,7 +7,6 @@ use sprag_core::{
     effect::Commit,
     machine::{self, Arrival, Claim, Concluded, Known, Next},
     message::{Delivery, MessageType, Origin},
-    outcome::kind,
     run::End,
 };
 use sprag_engine::{CommitError, Committed, Decided, commit_error};
@@ -206,7 +205,7 @@ pub(crate) async fn process<'a>(
                 }
             }
             (CommitError::Refused(text), Some(refused)) if !matches!(refused.output.end, End::Failed { .. }) => {
-                run = Some(refused.overruled(End::failed(kind::COMPONENT_ERROR, text)));
+                run = Some(refused.refused(text.clone()));
             }
             (_, uncommitted) => {
                 drop(uncommitted);

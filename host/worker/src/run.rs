@@ -185,6 +185,14 @@ impl Run {
         self
     }
 
+    /// The result of a run whose commit was refused.
+    pub(crate) fn refused(self, mut text: String) -> Self {
+        if let Some(transaction) = &self.transaction {
+            text = transaction.explain(text);
+        }
+        self.overruled(End::failed(sprag_core::outcome::kind::COMPONENT_ERROR, text))
+    }
+
     pub(crate) fn had_sql_conflict(&self) -> bool {
         self.transaction.as_ref().is_some_and(|transaction| transaction.had_conflict())
     }

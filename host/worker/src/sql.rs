@@ -21,11 +21,20 @@ pub(crate) struct Transaction {
     database: Arc<str>,
     id: Mutex<Option<TransactionId>>,
     conflict: AtomicBool,
+    /// The run sent an HTTP request while this transaction blocked all other writes.
+    blocked_during_http: AtomicBool,
 }
 
 impl Transaction {
     pub(crate) fn new(store: Arc<dyn Store>, endpoint: EndpointName, database: Arc<str>) -> Self {
-        Self { store, endpoint, database, id: Mutex::default(), conflict: AtomicBool::new(false) }
+        Self {
+            store,
+            endpoint,
+            database,
+            id: Mutex::default(),
+            conflict: AtomicBool::new(false),
+            blocked_during_http: AtomicBool::new(false),
+        }
     }
 
     /// What was begun, for the run's unit of work.
@@ -36,6 +45,14 @@ impl Transaction {
     /// Others were in the way: the run is to be repeated (P4).
     pub(crate) fn had_conflict(&self) -> bool {
         self.conflict.load(Relaxed)
+    }
+
+    /// Adds the probable cause to a failure that names the transaction's time limit.
+    pub(crate) fn explain(&self, mut failure: String) -> String {
+        if self.blocked_during_http.load(Relaxed) && failure.contains("limits.sql_time") {
+            failure.push_str("; the run sent an HTTP request after a SQL write: send it before the first write");
+        }
+        failure
     }
 
     /// Ends it without effect, unless a write has ended it. An instance that is kept for the next run keeps this, too, so its owner calls it.
@@ -74,6 +91,15 @@ impl RunSql for Transaction {
         if result == Err(StatementError::Conflict) {
             self.conflict.store(true, Relaxed);
         }
-        result
+        result.map_err(|error| match error {
+            StatementError::Over(text) => StatementError::Over(self.explain(text)),
+            other => other,
+        })
+    }
+
+    fn note_http_request(&self) -> bool {
+        let blocks = self.id().zip(self.store.sql()).is_some_and(|(id, sql)| sql.blocks_all_writes(id));
+        self.blocked_during_http.fetch_or(blocks, Relaxed);
+        blocks
     }
 }

@@ -165,6 +165,7 @@ async fn probe(endpoint: &Endpoint) -> bool {
         let statement = Statement {
             text: "SELECT 1".to_owned(),
             parameters: vec![],
+            typed: false,
             max_rows: 1,
             max_bytes: 1 << 10,
             time: PROBE_TIME,

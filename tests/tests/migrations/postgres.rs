@@ -63,7 +63,8 @@ impl Fixture {
             let store = PostgresStore::open(options).await.expect("the store opens");
             let sql = store.sql().expect("the store has SQL");
             let (text, time) = (format!("SELECT count(*) FROM {table}"), PATIENCE);
-            let statement = Statement { text, parameters: vec![], max_rows: 1, max_bytes: 99, time, run_time: time };
+            let statement =
+                Statement { text, parameters: vec![], typed: false, max_rows: 1, max_bytes: 99, time, run_time: time };
             let id = sql.begin(&"q".into()).await.expect("a transaction begins");
             let rows = sql.statement(id, statement).await;
             sql.roll_back(id);

@@ -171,18 +171,25 @@ impl Published {
 pub struct SqlStatement {
     pub text: String,
     pub parameters: Vec<Scalar>,
+    /// A typed statement has other results than the same text without types, so neither replays as the other.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub typed: bool,
 }
 
 impl From<&sprag_core::sql::Statement> for SqlStatement {
     fn from(statement: &sprag_core::sql::Statement) -> Self {
-        Self { text: statement.text.clone(), parameters: statement.parameters.iter().map(Scalar::from).collect() }
+        Self {
+            text: statement.text.clone(),
+            parameters: statement.parameters.iter().map(Scalar::from).collect(),
+            typed: statement.typed,
+        }
     }
 }
 
 impl SqlStatement {
     pub(super) fn visit(&mut self, visit: &mut Visitor<'_>) {
         visit_text(&mut self.text, visit);
-        self.parameters.iter_mut().for_each(|parameter| visit(&mut parameter.value));
+        self.parameters.iter_mut().for_each(|parameter| parameter.visit(visit));
     }
 }
 

@@ -69,7 +69,8 @@ impl SqlCall {
     /// Each value of the result, with the name of its column.
     pub(super) fn cells(&self) -> Vec<(&String, &Scalar)> {
         let SqlResult::Rows { columns, rows, .. } = &self.result else { return Vec::new() };
-        rows.iter().flat_map(|row| columns.iter().zip(row)).collect()
+        let cells = rows.iter().flat_map(|row| columns.iter().zip(row));
+        cells.flat_map(|(name, cell)| cell.elements.iter().chain([cell]).map(move |value| (name, value))).collect()
     }
 
     pub(super) fn succeeded(&self) -> bool {
@@ -98,7 +99,7 @@ impl SqlCall {
         match &mut self.result {
             SqlResult::Rows { columns, rows, .. } => {
                 columns.iter_mut().for_each(|name| visit_text(name, visit));
-                rows.iter_mut().flatten().for_each(|cell| visit(&mut cell.value));
+                rows.iter_mut().flatten().for_each(|cell| cell.visit(visit));
             }
             SqlResult::Refused(text)
             | SqlResult::Failed { text, .. }
@@ -116,7 +117,7 @@ pub struct HttpCall {
     pub request: HttpRequest,
     /// `None` if the run ended first.
     pub response: Option<Result<HttpResponse, HttpError>>,
-    /// False if the response body was left out: it was too large, compressed, or not read to its end.
+    /// False if the response body was left out: it was too large, not decodable, or not read to its end.
     pub is_complete: bool,
 }
 

@@ -63,6 +63,9 @@ pub struct Scalar {
     #[serde(rename = "type")]
     pub kind: ScalarType,
     pub value: Data,
+    /// The elements of an array, whose `value` is empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub elements: Vec<Scalar>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,11 +82,19 @@ pub enum ScalarType {
     Timestamp,
     Uuid,
     Json,
+    Date,
+    Array,
 }
 
 impl Scalar {
     fn new(kind: ScalarType, value: &dyn fmt::Display) -> Self {
-        Self { kind, value: value.to_string().into() }
+        Self { kind, value: value.to_string().into(), elements: Vec::new() }
+    }
+
+    /// Visits each element of an array separately, so that redaction sees it without quoting.
+    pub(super) fn visit(&mut self, visit: &mut Visitor<'_>) {
+        visit(&mut self.value);
+        self.elements.iter_mut().for_each(|element| element.visit(visit));
     }
 
     /// `None` if redaction has left a value that is not of its type.
@@ -101,6 +112,8 @@ impl Scalar {
             ScalarType::Timestamp => Value::Timestamp(text.parse().ok()?),
             ScalarType::Uuid => Value::Uuid(text),
             ScalarType::Json => Value::Json(text),
+            ScalarType::Date => Value::Date(text),
+            ScalarType::Array => Value::Array(self.elements.iter().map(Self::to_sql).collect::<Option<_>>()?),
         })
     }
 }
@@ -114,11 +127,15 @@ impl From<&sql::Value> for Scalar {
             Value::Integer(value) => Self::new(ScalarType::Integer, value),
             Value::Float(value) => Self::new(ScalarType::Float, &format_args!("{value:?}")),
             Value::Text(value) => Self::new(ScalarType::Text, value),
-            Value::Bytes(value) => Self { kind: ScalarType::Bytes, value: Data(value.clone()) },
+            Value::Bytes(value) => Self { kind: ScalarType::Bytes, value: Data(value.clone()), elements: Vec::new() },
             Value::Decimal(value) => Self::new(ScalarType::Decimal, value),
             Value::Timestamp(value) => Self::new(ScalarType::Timestamp, value),
             Value::Uuid(value) => Self::new(ScalarType::Uuid, value),
             Value::Json(value) => Self::new(ScalarType::Json, value),
+            Value::Date(value) => Self::new(ScalarType::Date, value),
+            Value::Array(elements) => {
+                Self { elements: elements.iter().map(Self::from).collect(), ..Self::new(ScalarType::Array, &"") }
+            }
         }
     }
 }
@@ -133,7 +150,7 @@ impl From<&message::Value> for Scalar {
             Value::Ulong(value) => Self::new(ScalarType::Unsigned, value),
             Value::Double(value) => Self::new(ScalarType::Float, &format_args!("{value:?}")),
             Value::String(value) => Self::new(ScalarType::Text, value),
-            Value::Binary(value) => Self { kind: ScalarType::Bytes, value: Data(value.clone()) },
+            Value::Binary(value) => Self { kind: ScalarType::Bytes, value: Data(value.clone()), elements: Vec::new() },
             Value::Timestamp(value) => Self::new(ScalarType::Timestamp, value),
             Value::Uuid(value) => Self::new(ScalarType::Uuid, &message::uuid_text(value)),
             // Handlers cannot publish the remaining AMQP types.
@@ -148,6 +165,9 @@ impl fmt::Display for Scalar {
         match self.kind {
             ScalarType::Null | ScalarType::Boolean | ScalarType::Integer | ScalarType::Float => self.value.fmt(f),
             ScalarType::Text => write!(f, "'{}'", self.value.to_string().replace('\'', "''")),
+            ScalarType::Array => {
+                write!(f, "[{}]", self.elements.iter().map(Self::to_string).collect::<Vec<_>>().join(", "))
+            }
             kind => write!(f, "{kind:?}({})", self.value),
         }
     }

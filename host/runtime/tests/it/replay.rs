@@ -15,7 +15,7 @@ use crate::{
     support::*,
 };
 
-async fn record(handler: &Handler, input: RunInput) -> String {
+pub(crate) async fn record(handler: &Handler, input: RunInput) -> String {
     let event_type = handler.info().event_types[0].clone();
     let output = handler.run(RunInput { record_success: true, event_type, ..input }).await;
     String::from_utf8(output.unit.recording.unwrap().into()).unwrap()
@@ -27,7 +27,7 @@ fn request(recording: &str, body: &str) -> Replay {
     Replay { recording, message, decoded, destinations, current_state: None }
 }
 
-async fn replay(handler: &Handler, recording: &str, body: &str) -> Report {
+pub(crate) async fn replay(handler: &Handler, recording: &str, body: &str) -> Report {
     Sandbox::new(handler).unwrap().replay(request(recording, body)).await.unwrap()
 }
 
@@ -36,7 +36,7 @@ fn differences(report: &Report) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_reproduced(report: &Report) {
+pub(crate) fn assert_reproduced(report: &Report) {
     assert!(report.conclusive && report.differences.is_empty(), "{:#?} {:?}", report.differences, report.unrecorded);
 }
 
@@ -145,6 +145,17 @@ impl RunSql for FakeDatabase {
 
 pub(crate) fn sql_handler() -> Arc<Handler> {
     load(&runtime(), "sql", HandlerConfig { grant: vec!["sql:embedded".into()], ..HandlerConfig::default() })
+}
+
+#[test]
+fn recorded_arrays_keep_their_elements_and_other_values_their_format() {
+    use sprag_runtime::recording::Scalar;
+    let array = Value::Array(vec![Value::Date("2026-01-31".into()), Value::Null, Value::Bytes(vec![255].into())]);
+    for value in [array, Value::Array(Vec::new())] {
+        let stored = serde_json::to_string(&Scalar::from(&value)).unwrap();
+        assert_eq!(serde_json::from_str::<Scalar>(&stored).unwrap().to_sql(), Some(value));
+    }
+    assert_eq!(serde_json::to_string(&Scalar::from(&Value::Integer(1))).unwrap(), r#"{"type":"integer","value":"1"}"#);
 }
 
 #[tokio::test]

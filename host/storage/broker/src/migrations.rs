@@ -13,7 +13,11 @@ use sprag_store::{
     migrations::{History, Migration, MigrationError, pending},
 };
 
-use crate::{Engine, FILE, shared::Shared, sql::why_not};
+use crate::{
+    Engine, FILE,
+    shared::Shared,
+    sql::{migration_hint, why_not},
+};
 
 const HISTORY: &str = "CREATE TABLE IF NOT EXISTS sprag_migration \
     (name TEXT PRIMARY KEY, checksum TEXT NOT NULL, applied_at INTEGER NOT NULL)";
@@ -147,7 +151,10 @@ fn describe(migration: &Migration, script: &str, error: Error) -> MigrationError
         // `sql` is the rest of the file from the failed statement on.
         Error::SqlInputError { msg, sql, offset, .. } => {
             let end = script.len().saturating_sub(sql.len()) + usize::try_from(offset).unwrap_or(0);
-            migration.failed(script.get(..end).map(|before| before.split('\n').count()), msg)
+            let Some((before, after)) = script.split_at_checked(end) else { return migration.failed(None, msg) };
+            let is_syntax = msg.ends_with("syntax error") || msg.starts_with("unrecognized token");
+            let cause = if is_syntax { format!("{msg}; {}", migration_hint(before, after)) } else { msg };
+            migration.failed(Some(before.split('\n').count()), cause)
         }
         error => migration.failed(None, error),
     }

@@ -6,6 +6,7 @@
 mod directives;
 mod files;
 mod lexer;
+mod reach;
 mod script;
 
 use std::{
@@ -19,6 +20,7 @@ use std::{
 use sprag_core::{ids::Digest, outcome::clip};
 
 pub use files::{Directory, load};
+pub use reach::{Reach, Scope};
 pub use script::{Script, Step, StepKind};
 
 /// How long a migration waits for a lock, while other sessions queue behind it. Longer than PostgreSQL's default

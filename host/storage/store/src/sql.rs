@@ -27,6 +27,11 @@ pub trait Sql: Send + Sync {
     /// Ends a transaction without effect, soon. Nothing happens where it is over.
     fn roll_back(&self, transaction: TransactionId);
 
+    /// Whether this transaction keeps every other write to the store waiting.
+    fn blocks_all_writes(&self, _transaction: TransactionId) -> bool {
+        false
+    }
+
     /// False while the store refuses all writes of handlers, although it accepts the host's own.
     fn accepts_writes(&self) -> bool {
         true

@@ -82,6 +82,7 @@ pub(crate) async fn count_up(input: &RunInput) {
     let statement = Statement {
         text: "INSERT INTO done VALUES ($1)".to_owned(),
         parameters: vec![Value::Text(input.event_id.to_string())],
+        typed: false,
         max_rows: 1,
         max_bytes: 100,
         time: HANG_GUARD,

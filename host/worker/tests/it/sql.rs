@@ -36,7 +36,15 @@ async fn create_table(bench: Bench, world: &World) {
 async fn statement(input: &RunInput, text: &str, time: Duration) -> Result<Rows, StatementError> {
     let sql = input.sql.as_ref().expect("the endpoint has SQL");
     let text = text.to_owned();
-    let statement = Statement { text, parameters: vec![], max_rows: 10, max_bytes: 1_000, time, run_time: HANG_GUARD };
+    let statement = Statement {
+        text,
+        parameters: vec![],
+        typed: false,
+        max_rows: 10,
+        max_bytes: 1_000,
+        time,
+        run_time: HANG_GUARD,
+    };
     sql.statement(statement).await
 }
 
@@ -54,6 +62,7 @@ async fn counted(world: &World) -> i64 {
     let statement = Statement {
         text: "SELECT count(*) FROM counter_of_test".to_owned(),
         parameters: vec![],
+        typed: false,
         max_rows: 1,
         max_bytes: 1_000,
         time: HANG_GUARD,

@@ -31,7 +31,15 @@ pub fn at(seconds: u64) -> Timestamp {
 /// A statement of a run that has time.
 pub fn statement(text: &str, parameters: Vec<sql::Value>) -> Statement {
     let time = crate::wait::HANG_GUARD;
-    Statement { text: text.to_owned(), parameters, max_rows: 1_000, max_bytes: 1 << 20, time, run_time: time }
+    Statement {
+        text: text.to_owned(),
+        parameters,
+        typed: false,
+        max_rows: 1_000,
+        max_bytes: 1 << 20,
+        time,
+        run_time: time,
+    }
 }
 
 /// Every type of value, named.

@@ -41,6 +41,7 @@ pub(super) fn refusal() -> String {
 
 impl Guard {
     pub(crate) fn watch(&self, connection: &mut Connection) -> rusqlite::Result<()> {
+        super::typed::register(connection)?;
         let guard = self.clone();
         connection.authorizer(Some(move |context: AuthContext<'_>| {
             if !guard.watches.load(Relaxed) {

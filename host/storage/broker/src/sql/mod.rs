@@ -8,8 +8,10 @@
 //! down. If SQLite itself fails in the group, the statements are lost with it and the run is repeated (P4).
 
 mod guard;
+mod migration_hint;
 mod snapshot;
 mod statement;
+mod typed;
 
 use std::{
     collections::HashMap,
@@ -33,6 +35,7 @@ use sprag_store::Sql;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 pub(crate) use guard::{Guard, why_not};
+pub(crate) use migration_hint::migration_hint;
 pub(crate) use snapshot::ReadSnapshot;
 
 use crate::{
@@ -105,6 +108,11 @@ enum Order {
 impl Sql for Engine {
     fn accepts_writes(&self) -> bool {
         self.shared.options.max_size.is_none_or(|max| self.shared.used_bytes() < max)
+    }
+
+    fn blocks_all_writes(&self, id: TransactionId) -> bool {
+        let slot = self.shared.transactions.open.lock().get(&id).cloned();
+        slot.is_some_and(|slot| slot.try_lock().is_ok_and(|transaction| matches!(transaction.stage, Stage::Writing(_))))
     }
 
     async fn begin(&self, endpoint: &EndpointName) -> Result<TransactionId, StatementError> {
@@ -242,8 +250,18 @@ fn serve(
     let result = loop {
         match orders.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(Order::Statement { statement, reply }) => {
+                // A typed statement can fail after its writes, while its results are converted.
+                if statement.typed {
+                    tx.execute("SAVEPOINT statement", [])?;
+                }
                 let answer = tx.shared.guard.during(deadline, || statement::write(tx, &statement));
                 let is_gone = tx.connection.is_autocommit();
+                if statement.typed && !is_gone {
+                    if answer.is_err() {
+                        tx.execute("ROLLBACK TO statement", [])?;
+                    }
+                    tx.execute("RELEASE statement", [])?;
+                }
                 let answer = match answer {
                     // For example, INSERT OR ROLLBACK met a constraint.
                     Err(error @ StatementError::Failed { .. }) if is_gone && Instant::now() < deadline => {

@@ -8,13 +8,16 @@ use rusqlite::{
 };
 use sprag_core::sql::{Rows, Statement, StatementError, Value};
 
-use super::guard;
+use super::{guard, typed};
 use crate::writer::Tx;
 
 type Answer = Result<Rows, StatementError>;
 
 /// Carries out a statement that only reads. None: it writes, and was not carried out.
 pub(super) fn read(connection: &Connection, statement: &Statement) -> Option<Answer> {
+    if statement.typed {
+        return typed::read(connection, statement);
+    }
     match connection.prepare(&statement.text) {
         Ok(prepared) if prepared.readonly() => Some(run(prepared, statement)),
         Ok(_) => None,
@@ -30,6 +33,9 @@ pub(super) fn write(tx: &Tx<'_>, statement: &Statement) -> Answer {
         let text = format!("the store is full ([host] max_size, {max} bytes)");
         return Err(StatementError::Unavailable(text));
     }
+    if statement.typed {
+        return typed::write(tx.connection, statement);
+    }
     let before = tx.connection.total_changes();
     let prepared = tx.connection.prepare(&statement.text).map_err(failed)?;
     let reads = prepared.readonly();
@@ -41,6 +47,17 @@ pub(super) fn write(tx: &Tx<'_>, statement: &Statement) -> Answer {
 fn run(mut prepared: rusqlite::Statement<'_>, statement: &Statement) -> Answer {
     bind(&mut prepared, &statement.parameters)?;
     let columns: Vec<String> = prepared.column_names().map(str::to_owned).collect();
+    collect(&mut prepared, statement, columns, |_, stored| Ok(value(stored)), failed)
+}
+
+/// Executes a statement whose parameters are bound, and converts its rows within the limits.
+pub(super) fn collect(
+    prepared: &mut rusqlite::Statement<'_>,
+    statement: &Statement,
+    columns: Vec<String>,
+    convert: impl Fn(usize, ValueRef<'_>) -> Result<Value, StatementError>,
+    failed: fn(Error) -> StatementError,
+) -> Answer {
     let mut found = prepared.raw_query();
     let (mut rows, mut bytes) = (Vec::new(), 0);
     while let Some(row) = found.next().map_err(failed)? {
@@ -48,8 +65,8 @@ fn run(mut prepared: rusqlite::Statement<'_>, statement: &Statement) -> Answer {
             let text = format!("the result has more than {} rows (limits.sql_rows)", statement.max_rows);
             return Err(StatementError::TooMuch(text));
         }
-        let values = (0..columns.len()).map(|i| Ok(value(row.get_ref(i)?))).collect::<Result<Vec<_>, Error>>();
-        let values = values.map_err(failed)?;
+        let values = (0..columns.len()).map(|i| convert(i, row.get_ref(i).map_err(failed)?));
+        let values = values.collect::<Result<Vec<_>, _>>()?;
         bytes += values.iter().map(Value::bytes).sum::<usize>();
         if bytes > statement.max_bytes {
             let text = format!("the result has more than {} bytes (limits.sql_bytes)", statement.max_bytes);
@@ -90,9 +107,10 @@ impl rusqlite::ToSql for Parameter<'_> {
             Value::Boolean(it) => (*it).into(),
             Value::Integer(it) => (*it).into(),
             Value::Float(it) => (*it).into(),
-            Value::Text(text) | Value::Decimal(text) | Value::Uuid(text) | Value::Json(text) => {
+            Value::Text(text) | Value::Decimal(text) | Value::Uuid(text) | Value::Json(text) | Value::Date(text) => {
                 ToSqlOutput::Borrowed(ValueRef::Text(text.as_bytes()))
             }
+            Value::Array(_) => return Err(Error::ToSqlConversionFailure("only typed statements take arrays".into())),
             Value::Bytes(bytes) => ToSqlOutput::Borrowed(ValueRef::Blob(bytes)),
             Value::Timestamp(it) => ToSqlOutput::Owned(rusqlite::types::Value::Text(Value::time_text(*it))),
         })
@@ -110,7 +128,7 @@ fn value(found: ValueRef<'_>) -> Value {
 }
 
 /// What a statement failed with, by SQLite's extended result codes.
-fn failed(error: Error) -> StatementError {
+pub(super) fn failed(error: Error) -> StatementError {
     let (code, text) = match &error {
         Error::SqliteFailure(code, text) => (*code, text.clone()),
         Error::SqlInputError { error, msg, .. } => (*error, Some(msg.clone())),

@@ -189,8 +189,11 @@ impl Address {
         if options.tokens.is_some() && config.get_password().is_some_and(|password| !password.is_empty()) {
             return Err("it has a password and the store has a `credential`; remove one".to_owned());
         }
-        if config.get_application_name().is_none() {
-            config.application_name("sprag");
+        if let Some(database) = &options.database {
+            config.dbname(database);
+        }
+        if options.application_name.is_some() || config.get_application_name().is_none() {
+            config.application_name(options.application_name.as_deref().unwrap_or("sprag"));
         }
         // A server that is gone without a word is noticed by these, not by the operating system's two hours.
         config.keepalives_idle(std::time::Duration::from_secs(30));

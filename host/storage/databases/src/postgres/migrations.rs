@@ -21,7 +21,7 @@ use history::HistoryTable;
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `EXECUTE` rejects transaction commands, so a file cannot commit part of itself.
-const EXECUTE: &str = "DO $$ BEGIN EXECUTE current_setting('sprag.migration'); END $$";
+pub(super) const EXECUTE: &str = "DO $$ BEGIN EXECUTE current_setting('sprag.migration'); END $$";
 
 /// Locks distinguish this transaction's new relations from those that other sessions created meanwhile. After a
 /// statement outside a transaction (`$3`), only the owner can.
@@ -350,7 +350,7 @@ fn names(step: &Step, name: &str) -> bool {
 }
 
 /// The line of `sql` to which the error points.
-fn line_of(error: &DbError, sql: &str) -> Option<usize> {
+pub(super) fn line_of(error: &DbError, sql: &str) -> Option<usize> {
     let position = match error.position()? {
         ErrorPosition::Original(position) => position,
         ErrorPosition::Internal { position, query } if query.starts_with(sql) => position,
@@ -359,7 +359,7 @@ fn line_of(error: &DbError, sql: &str) -> Option<usize> {
     Some(1 + sql.trim_end().chars().take(*position as usize).filter(|c| *c == '\n').count())
 }
 
-fn describe(error: &DbError) -> String {
+pub(super) fn describe(error: &DbError) -> String {
     let needs_own_transaction = *error.code() == SqlState::ACTIVE_SQL_TRANSACTION
         || *error.code() == SqlState::FEATURE_NOT_SUPPORTED && error.routine() == Some("exec_stmt_dynexecute");
     let advice = " (each file runs in a transaction, unless it has the line `-- no-transaction`)";

@@ -21,6 +21,7 @@ pub(crate) mod outbox;
 mod pooler;
 pub(crate) mod purge;
 mod schema;
+pub mod scratch;
 mod search_path;
 mod sql;
 pub(crate) mod state;

@@ -14,6 +14,10 @@ pub struct Options {
     pub tokens: Option<Arc<dyn crate::Tokens>>,
     /// Replaces the `search_path` with this schema.
     pub schema: Option<String>,
+    /// Replaces the database of the URL.
+    pub database: Option<String>,
+    /// Replaces the `application_name` of the URL.
+    pub application_name: Option<String>,
     /// PEM files with CA certificates. `verify-full` also trusts the system's, unless the URL has an `sslrootcert`.
     pub extra_roots: Vec<PathBuf>,
     /// Connections at most. At least as many as the endpoints' concurrency where handlers use SQL (P36).
@@ -44,6 +48,8 @@ impl Options {
             url_source: None,
             tokens: None,
             schema: None,
+            database: None,
+            application_name: None,
             extra_roots: Vec::new(),
             pool_size: 16,
             auto_create_table: true,

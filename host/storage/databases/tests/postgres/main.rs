@@ -12,3 +12,4 @@ mod sql;
 mod support;
 mod tls;
 mod trips;
+mod typed_sql;

@@ -173,7 +173,7 @@ async fn carry_out(connection: Connection<'_>, statement: &Statement) -> Result<
                 let text = format!("the result has more than {} rows (limits.sql_rows)", statement.max_rows);
                 return Err(StatementError::TooMuch(text));
             }
-            let row = values::row(&row).map_err(StatementError::Refused)?;
+            let row = values::row(&row, statement.typed).map_err(StatementError::Refused)?;
             bytes += row.iter().map(sprag_core::sql::Value::bytes).sum::<usize>();
             if bytes > statement.max_bytes {
                 let text = format!("the result has more than {} bytes (limits.sql_bytes)", statement.max_bytes);

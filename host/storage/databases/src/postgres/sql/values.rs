@@ -7,13 +7,14 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use sprag_core::sql::Value;
 use tokio_postgres::{
     Row,
-    types::{Format, FromSql, IsNull, ToSql, Type, to_sql_checked},
+    types::{Format, FromSql, IsNull, Kind, ToSql, Type, to_sql_checked},
 };
 
 type Failure = Box<dyn Error + Sync + Send>;
 
 /// Microseconds from 1970 to 2000, where PostgreSQL's time begins.
 const EPOCH: i64 = 946_684_800_000_000;
+const DAYS_OF_YEARS_1_TO_9999: std::ops::RangeInclusive<i32> = -730_119..=2_921_939;
 
 /// A parameter.
 #[derive(Debug)]
@@ -23,15 +24,15 @@ impl ToSql for Parameter<'_> {
     fn to_sql(&self, kind: &Type, out: &mut BytesMut) -> Result<IsNull, Failure> {
         match self.0 {
             Value::Null => return Ok(IsNull::Yes),
-            Value::Boolean(it) => out.put_slice(if *it { b"true" } else { b"false" }),
-            Value::Integer(it) => out.put_slice(it.to_string().as_bytes()),
-            Value::Float(it) => out.put_slice(float_text(*it).as_bytes()),
-            Value::Text(text) | Value::Decimal(text) | Value::Uuid(text) | Value::Json(text) => {
-                out.put_slice(text.as_bytes());
-            }
             Value::Bytes(bytes) if *kind == Type::BYTEA => out.put_slice(bytes),
             Value::Bytes(_) => return Err(format!("bytes are given where the statement needs {kind}").into()),
-            Value::Timestamp(it) => out.put_slice(Value::time_text(*it).as_bytes()),
+            Value::Array(_) if !matches!(kind.kind(), Kind::Array(_)) => {
+                return Err(format!(
+                    "an array is given where the statement needs {kind}; use = ANY($1) for a list, or pass JSON"
+                )
+                .into());
+            }
+            value => out.put_slice(value.to_literal().unwrap_or_default().as_bytes()),
         }
         Ok(IsNull::No)
     }
@@ -50,20 +51,20 @@ impl ToSql for Parameter<'_> {
     to_sql_checked!();
 }
 
-fn float_text(it: f64) -> String {
-    if it.is_nan() {
-        "NaN".to_owned()
-    } else if it.is_infinite() {
-        (if it > 0.0 { "Infinity" } else { "-Infinity" }).to_owned()
-    } else {
-        format!("{it:?}")
-    }
-}
-
 /// The values of a row, or why one has no counterpart.
-pub(crate) fn row(row: &Row) -> Result<Vec<Value>, String> {
+pub(crate) fn row(row: &Row, typed: bool) -> Result<Vec<Value>, String> {
     let value = |(i, column): (usize, &tokio_postgres::Column)| {
-        row.try_get::<_, Cell>(i).map(|cell| cell.0).map_err(|_| {
+        let value = match typed {
+            true => row.try_get::<_, TypedCell>(i).map(|cell| cell.0),
+            false => row.try_get::<_, Cell>(i).map(|cell| cell.0),
+        };
+        value.map_err(|error| {
+            if typed && let Some(cause) = error.source() {
+                let (name, kind) = (column.name(), column.type_());
+                return format!(
+                    "cannot read column {name:?} of type {kind}: {cause}; cast it, for instance to text or jsonb"
+                );
+            }
             format!(
                 "column {:?} is of type {}, which handlers cannot read: cast it, for instance to text or jsonb",
                 column.name(),
@@ -72,6 +73,34 @@ pub(crate) fn row(row: &Row) -> Result<Vec<Value>, String> {
         })
     };
     row.columns().iter().enumerate().map(value).collect()
+}
+
+/// A value in the result of a typed statement.
+struct TypedCell(Value);
+
+impl<'a> FromSql<'a> for TypedCell {
+    fn from_sql(kind: &Type, raw: &'a [u8]) -> Result<Self, Failure> {
+        Ok(Self(match (kind, kind.kind()) {
+            (_, Kind::Array(_)) => {
+                Value::Array(Vec::<Self>::from_sql(kind, raw)?.into_iter().map(|cell| cell.0).collect())
+            }
+            (_, Kind::Domain(base)) => Self::from_sql(base, raw)?.0,
+            (&Type::FLOAT4, _) => Value::real(f32::from_sql(kind, raw)?),
+            (&Type::DATE, _) => match i32::from_be_bytes(raw.try_into()?) {
+                days if DAYS_OF_YEARS_1_TO_9999.contains(&days) => Value::Date(date(days)),
+                _ => return Err("only dates in the years 1 to 9999 are supported".into()),
+            },
+            _ => Cell::from_sql(kind, raw)?.0,
+        }))
+    }
+
+    fn from_sql_null(_: &Type) -> Result<Self, Failure> {
+        Ok(Self(Value::Null))
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
 }
 
 struct Cell(Value);
@@ -105,9 +134,7 @@ impl<'a> FromSql<'a> for Cell {
             Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::NAME | Type::UNKNOWN => {
                 Value::Text(std::str::from_utf8(raw)?.to_owned())
             }
-            _ if matches!(kind.kind(), tokio_postgres::types::Kind::Enum(_)) => {
-                Value::Text(std::str::from_utf8(raw)?.to_owned())
-            }
+            _ if matches!(kind.kind(), Kind::Enum(_)) => Value::Text(std::str::from_utf8(raw)?.to_owned()),
             // A SELECT of a function without a result.
             Type::VOID => Value::Null,
             _ => return Err("unsupported type".into()),

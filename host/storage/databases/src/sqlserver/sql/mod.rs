@@ -247,7 +247,8 @@ impl Reading {
 
     fn keep(&mut self, row: Row, statement: &Statement) {
         let Statement { max_rows, max_bytes, .. } = statement;
-        let values: Vec<Value> = row.into_iter().map(values::value).collect();
+        let convert = if statement.typed { values::typed_value } else { values::value };
+        let values: Vec<Value> = row.into_iter().map(convert).collect();
         self.bytes += values.iter().map(Value::bytes).sum::<usize>();
         let problem = if self.rows.rows.len() == *max_rows {
             format!("the result has more than {max_rows} rows (limits.sql_rows)")

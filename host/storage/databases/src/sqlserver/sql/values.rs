@@ -44,7 +44,8 @@ pub(crate) fn parameter(value: &Value) -> Result<Option<ColumnData<'_>>, String>
             Ok(uuid) => ColumnData::Guid(Some(uuid)),
             Err(_) => as_text(text),
         },
-        Value::Text(text) | Value::Json(text) => as_text(text),
+        Value::Text(text) | Value::Json(text) | Value::Date(text) => as_text(text),
+        Value::Array(_) => return Err("SQL Server has no arrays; pass JSON and read it with OPENJSON".to_owned()),
         Value::Bytes(bytes) => ColumnData::Binary(Some(Cow::Borrowed(bytes))),
         Value::Timestamp(it) => script::time(it.saturating_mul(10)).into_sql(),
     }))
@@ -80,6 +81,18 @@ pub(crate) fn check(column: &Column) -> Result<(), String> {
         "column {:?} is of type {what}, which handlers cannot read: cast it, for instance to decimal(19, 4) or nvarchar",
         column.name()
     ))
+}
+
+/// The value of a cell in the result of a typed statement.
+pub(crate) fn typed_value(cell: ColumnData<'static>) -> Value {
+    if let ColumnData::F32(Some(real)) = cell {
+        return Value::real(real);
+    }
+    let is_date = matches!(cell, ColumnData::Date(_));
+    match value(cell) {
+        Value::Text(date) if is_date => Value::Date(date),
+        value => value,
+    }
 }
 
 /// The value of a cell.

@@ -1,0 +1,123 @@
+//! Typed statements: PostgreSQL's SQL, with PostgreSQL's results, on SQLite.
+//!
+//! SQLite gives types to values, not to expressions, and computes decimals as floats. A typed statement is therefore
+//! parsed as PostgreSQL, each expression gets its type from the tables' declared types, and the statement is written
+//! anew for SQLite with [`functions`] in place of the operations that differ. Anything else is refused, because passing
+//! it through could give another result than PostgreSQL's.
+
+mod calls;
+mod convert;
+mod decimal;
+mod defaults;
+mod error;
+mod expression;
+mod functions;
+mod json;
+mod query;
+mod rows;
+mod scope;
+mod time;
+mod translator;
+mod types;
+mod write;
+
+use rusqlite::Connection;
+use sprag_core::sql::{Rows, Statement, StatementError};
+use sqlparser::{
+    ast,
+    dialect::PostgreSqlDialect,
+    keywords::Keyword,
+    parser::Parser,
+    tokenizer::{Token, TokenWithSpan, Tokenizer},
+};
+
+pub(super) use self::functions::register;
+use self::{
+    error::{Result, failure, from_sqlite, refusal, unsupported},
+    translator::Translator,
+    types::Kind,
+};
+use super::statement;
+
+/// Bounds the depth of the syntax tree, which is dropped recursively. Lists of values do not count.
+const MAX_WORDS_AND_OPERATORS: usize = 10_000;
+/// Enough to drop the deepest tree in an unoptimised build.
+const STACK: usize = 8 << 20;
+
+/// Executes a statement that only reads. `None`: it writes, and was not executed.
+pub(super) fn read(connection: &Connection, statement: &Statement) -> Option<Result<Rows>> {
+    with_tree(statement, |tree| match write::is_write(tree) {
+        true => Ok(None),
+        false => execute(connection, statement, tree).map(Some),
+    })
+    .transpose()
+}
+
+pub(super) fn write(connection: &Connection, statement: &Statement) -> Result<Rows> {
+    with_tree(statement, |tree| execute(connection, statement, tree))
+}
+
+fn with_tree<T>(statement: &Statement, work: impl FnOnce(&ast::Statement) -> Result<T>) -> Result<T> {
+    // Each level of the tree takes at least one byte of text.
+    let needed = (statement.text.len() * 512).min(STACK / 2);
+    stacker::maybe_grow(needed, STACK, || work(&parse(&statement.text)?))
+}
+
+fn parse(text: &str) -> Result<ast::Statement> {
+    let syntax_error = |error: &dyn std::fmt::Display| failure("42601", format_args!("syntax error: {error}"));
+    let dialect = PostgreSqlDialect {};
+    let mut tokens = Tokenizer::new(&dialect, text).tokenize_with_location().map_err(|error| syntax_error(&error))?;
+    let is_in_list = |token: &Token| {
+        use Token::{Comma, LParen, Number, Placeholder, RParen, SingleQuotedString, Whitespace};
+        matches!(token, Whitespace(_) | Comma | LParen | RParen | Placeholder(_) | Number(..) | SingleQuotedString(_))
+    };
+    if tokens.iter().filter(|token| !is_in_list(&token.token)).count() > MAX_WORDS_AND_OPERATORS {
+        let problem = format_args!("takes at most {MAX_WORDS_AND_OPERATORS} words and operators in a statement");
+        return Err(refusal(problem, "split the statement, or pass lists as arrays"));
+    }
+    // The parser nests a type once for each `[]`, and prints it recursively with large frames.
+    let mut significant = tokens.iter().map(|it| &it.token).filter(|it| !matches!(it, Token::Whitespace(_))).peekable();
+    while let Some(token) = significant.next() {
+        if *token == Token::RBracket && significant.peek() == Some(&&Token::LBracket) {
+            return Err(unsupported("arrays with more than one dimension"));
+        }
+    }
+    remove_key_lock_words(&mut tokens);
+    let parsed = Parser::new(&dialect).with_tokens_with_locations(tokens).parse_statements();
+    match <[_; 1]>::try_from(parsed.map_err(|error| syntax_error(&error))?) {
+        Ok([statement]) => Ok(statement),
+        Err(_) => Err(StatementError::Refused("one statement at a time".to_owned())),
+    }
+}
+
+/// The parser lacks `FOR NO KEY UPDATE` and `FOR KEY SHARE`. The translation leaves out all row locks anyway.
+fn remove_key_lock_words(tokens: &mut Vec<TokenWithSpan>) {
+    let mut follows_for = false;
+    tokens.retain(|token| {
+        match &token.token {
+            Token::Word(word) if follows_for && matches!(word.keyword, Keyword::NO | Keyword::KEY) => return false,
+            Token::Whitespace(_) => {}
+            token => follows_for = matches!(token, Token::Word(word) if word.keyword == Keyword::FOR),
+        }
+        true
+    });
+}
+
+fn execute(connection: &Connection, statement: &Statement, tree: &ast::Statement) -> Result<Rows> {
+    let mut translator = Translator::new(connection, &statement.parameters);
+    let translated = translator.statement(tree)?;
+    let bound = translator.finish()?;
+    if translated.columns.iter().any(|column| column.ty.kind == Kind::Interval) {
+        return Err(unsupported("an interval as a result"));
+    }
+    let mut prepared = connection.prepare(&translated.sql).map_err(from_sqlite)?;
+    for (index, value) in bound.iter().enumerate().take(prepared.parameter_count()) {
+        prepared.raw_bind_parameter(index + 1, value).map_err(from_sqlite)?;
+    }
+    let names = translated.columns.iter().map(|column| column.name.clone()).collect();
+    let convert =
+        |index: usize, stored: rusqlite::types::ValueRef<'_>| convert::to_result(stored, translated.columns[index].ty);
+    let rows = statement::collect(&mut prepared, statement, names, convert, from_sqlite)?;
+    // Unlike the connection's total, this count leaves out the rows that foreign keys changed.
+    Ok(if prepared.readonly() { rows } else { Rows { affected: connection.changes(), ..rows } })
+}

@@ -1,0 +1,262 @@
+//! The state of one statement's translation, and the conversions between the types of its operands.
+
+use rusqlite::{Connection, types::Value as Stored};
+use sprag_core::sql::{StatementError, Value};
+use sqlparser::ast::Ident;
+
+use super::{
+    convert,
+    error::{Result, failure, refusal},
+    scope::{Relation, Scope},
+    types::{Kind, Type},
+};
+
+/// SQLite's own limit on the depth of an expression. It also ends a view that refers to itself.
+const MAX_DEPTH: usize = 1_000;
+/// Some translations repeat an operand, so nesting them doubles the text each time.
+const MAX_SQL: usize = 16 << 20;
+/// Some queries are translated twice to find their types, so nesting them doubles the work each time.
+const MAX_STEPS: usize = 1_000_000;
+
+pub(super) struct Translator<'a> {
+    pub(super) connection: &'a Connection,
+    parameters: &'a [Value],
+    /// As in PostgreSQL, a parameter keeps the type of its first use.
+    parameter_types: Vec<Option<Type>>,
+    highest_parameter: usize,
+    /// The values of `?1`, `?2` and so on in the translation.
+    bound: Vec<Stored>,
+    /// The tables of the enclosing queries, innermost last.
+    pub(super) scopes: Vec<Scope>,
+    pub(super) common_tables: Vec<Relation>,
+    /// While `RETURNING` is translated, the table that the statement changes.
+    pub(super) changed_table: Option<String>,
+    /// Microseconds since 1970.
+    pub(super) now: i64,
+    names: usize,
+    depth: usize,
+    steps: usize,
+}
+
+/// A translated expression.
+#[derive(Clone)]
+pub(super) struct Operand {
+    /// Safe to use as an operand without further parentheses. Empty while the type is unknown.
+    pub(super) sql: String,
+    pub(super) ty: Type,
+    /// The value and the parameter's index, while the type is unknown.
+    pending: Option<(Value, Option<usize>)>,
+}
+
+impl Operand {
+    pub(super) fn new(sql: String, ty: impl Into<Type>) -> Self {
+        Self { sql, ty: ty.into(), pending: None }
+    }
+
+    pub(super) fn literal(value: Value) -> Self {
+        Self { sql: String::new(), ty: Kind::Unknown.into(), pending: Some((value, None)) }
+    }
+
+    pub(super) fn text(text: &str) -> Self {
+        Self::new(format!("'{}'", text.replace('\'', "''")), Kind::Text)
+    }
+
+    /// A call of one of [`super::functions`].
+    pub(super) fn call<'o>(name: &str, ty: impl Into<Type>, arguments: impl IntoIterator<Item = &'o Self>) -> Self {
+        let ty = ty.into();
+        let arguments: String = arguments.into_iter().map(|it| format!(", {}, {}", it.sql, it.ty.encode())).collect();
+        Self::new(format!("sprag_call('{name}', {}{arguments})", ty.encode()), ty)
+    }
+
+    /// Brings a stored value into the canonical form of its type.
+    pub(super) fn load(sql: String, ty: Type) -> Self {
+        Self::call("load", ty, [&Self::new(sql, ty)])
+    }
+
+    /// The SQL for a place where values are compared, sorted or grouped.
+    pub(super) fn collated(&self) -> String {
+        match self.ty.scalar() {
+            Some(Kind::Numeric) => format!("{} COLLATE sprag_decimal", self.sql),
+            // SQLite lets a function's result inherit the collation of its arguments.
+            _ if self.sql.contains("COLLATE sprag_decimal") => format!("{} COLLATE BINARY", self.sql),
+            _ => self.sql.clone(),
+        }
+    }
+}
+
+/// A name as PostgreSQL reads it.
+pub(super) fn fold(name: &Ident) -> String {
+    if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
+}
+
+pub(super) fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+pub(super) fn join(parts: impl IntoIterator<Item = String>) -> String {
+    parts.into_iter().collect::<Vec<_>>().join(", ")
+}
+
+impl<'a> Translator<'a> {
+    pub(super) fn new(connection: &'a Connection, parameters: &'a [Value]) -> Self {
+        Self {
+            connection,
+            parameters,
+            parameter_types: vec![None; parameters.len()],
+            highest_parameter: 0,
+            bound: Vec::new(),
+            scopes: Vec::new(),
+            common_tables: Vec::new(),
+            changed_table: None,
+            now: jiff::Timestamp::now().as_microsecond(),
+            names: 0,
+            depth: 0,
+            steps: 0,
+        }
+    }
+
+    /// Returns the values to bind.
+    pub(super) fn finish(self) -> Result<Vec<Stored>> {
+        if self.highest_parameter == self.parameters.len() { Ok(self.bound) } else { Err(self.wrong_count()) }
+    }
+
+    fn wrong_count(&self) -> StatementError {
+        let (used, given) = (self.highest_parameter, self.parameters.len());
+        failure("08P01", format_args!("the statement uses {used} parameters, {given} were given"))
+    }
+
+    /// Runs one level of the recursive translation.
+    pub(super) fn nested<T>(&mut self, translate: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        if self.depth == MAX_DEPTH {
+            return Err(refusal(
+                format_args!("nests at most {MAX_DEPTH} expressions or views"),
+                "simplify the statement",
+            ));
+        }
+        if self.steps == MAX_STEPS {
+            return Err(refusal("cannot translate a statement of this size", "simplify the statement"));
+        }
+        self.steps += 1;
+        self.depth += 1;
+        let result = stacker::maybe_grow(256 << 10, 4 << 20, || translate(self));
+        self.depth -= 1;
+        result
+    }
+
+    pub(super) fn check_length(operand: Operand) -> Result<Operand> {
+        match operand.sql.len() > MAX_SQL {
+            true => Err(refusal("cannot translate an expression of this size", "simplify the statement")),
+            false => Ok(operand),
+        }
+    }
+
+    /// A quoted name for a table that only the translation has.
+    pub(super) fn unique_name(&mut self) -> String {
+        self.names += 1;
+        format!("\"derived table {}\"", self.names)
+    }
+
+    pub(super) fn parameter(&mut self, placeholder: &str) -> Result<Operand> {
+        let number = placeholder.strip_prefix('$').and_then(|digits| digits.parse::<usize>().ok()).filter(|it| *it > 0);
+        let number =
+            number.ok_or_else(|| failure("42601", format_args!("write $1, $2 and so on, not {placeholder}")))?;
+        self.highest_parameter = self.highest_parameter.max(number);
+        let value = self.parameters.get(number - 1).ok_or_else(|| self.wrong_count())?;
+        let operand = Operand { pending: Some((value.clone(), Some(number - 1))), ..Operand::literal(Value::Null) };
+        match self.parameter_types[number - 1] {
+            Some(ty) => self.coerce(operand, ty),
+            None => Ok(operand),
+        }
+    }
+
+    pub(super) fn bind(&mut self, value: Value, ty: impl Into<Type>) -> Operand {
+        self.bound.push(convert::dump(value));
+        Operand::new(format!("?{}", self.bound.len()), ty)
+    }
+
+    /// Gives a type to an operand that has none. PostgreSQL receives parameters as text, so they are read as text here.
+    pub(super) fn resolve(&mut self, operand: Operand, ty: impl Into<Type>) -> Result<Operand> {
+        let ty = ty.into().base();
+        let Some((value, parameter)) = operand.pending else { return Ok(operand) };
+        if let Some(index) = parameter {
+            self.parameter_types[index].get_or_insert(ty);
+        }
+        let mismatch = match value {
+            Value::Array(_) if !ty.is_array => Some(format!(
+                "an array is given where the statement needs {ty}; use = ANY($1) for a list, or pass JSON"
+            )),
+            Value::Bytes(_) if ty != Kind::Bytes.into() => {
+                Some(format!("bytes are given where the statement needs {ty}"))
+            }
+            _ => None,
+        };
+        if let Some(text) = mismatch {
+            return Err(StatementError::Refused(text));
+        }
+        let value = match &value {
+            Value::Bytes(_) => value,
+            _ => match value.to_literal() {
+                Some(text) if text.contains('\0') => return Err(failure("22021", "text cannot contain a zero byte")),
+                Some(text) => convert::constrain(convert::parse(&text, ty)?, ty, false)?,
+                None => Value::Null,
+            },
+        };
+        Ok(self.bind(value, ty))
+    }
+
+    /// An operand in a place that accepts any type. A literal is text there, and a parameter needs a cast.
+    pub(super) fn resolve_any(&mut self, operand: Operand) -> Result<Operand> {
+        if let Some((_, Some(index))) = operand.pending {
+            let name = format!("${}", index + 1);
+            let text =
+                format_args!("could not determine data type of parameter {name}; add a cast, as in {name}::text");
+            return Err(failure("42P18", text));
+        }
+        self.resolve(operand, Kind::Text)
+    }
+
+    /// Converts an operand to a type that [`Type::common`] chose for it.
+    pub(super) fn coerce(&mut self, operand: Operand, ty: impl Into<Type>) -> Result<Operand> {
+        let ty = ty.into().base();
+        let operand = self.resolve(operand, ty)?;
+        let from = operand.ty.base();
+        let is_widened = from.is(Kind::is_integer) && ty.is(Kind::is_integer) && from.kind < ty.kind;
+        Ok(if from == ty || is_widened { Operand::new(operand.sql, ty) } else { Operand::call("cast", ty, [&operand]) })
+    }
+
+    /// Converts an argument or a condition, where PostgreSQL allows only implicit conversions.
+    pub(super) fn expect(&mut self, operand: Operand, ty: impl Into<Type>) -> Result<Operand> {
+        let ty = ty.into().base();
+        if !operand.ty.is_unknown() && Type::common([operand.ty, ty]).ok() != Some(ty) {
+            return Err(failure("42804", format_args!("expected type {ty}, not {}; add a cast", operand.ty)));
+        }
+        self.coerce(operand, ty)
+    }
+
+    /// Converts operands to their common type.
+    pub(super) fn unify(&mut self, operands: Vec<Operand>) -> Result<(Vec<Operand>, Type)> {
+        let ty = Type::common(operands.iter().map(|operand| operand.ty))?;
+        Ok((operands.into_iter().map(|operand| self.coerce(operand, ty)).collect::<Result<_>>()?, ty))
+    }
+
+    pub(super) fn cast(&mut self, operand: Operand, ty: Type) -> Result<Operand> {
+        let operand = self.resolve(operand, ty)?;
+        if !operand.ty.is_castable_to(ty) {
+            return Err(failure("42846", format_args!("cannot cast type {} to {ty}", operand.ty)));
+        }
+        Ok(if operand.ty == ty { operand } else { Operand::call("cast", ty, [&operand]) })
+    }
+
+    /// The SQL that writes an operand to a column.
+    pub(super) fn assign(&mut self, operand: Operand, column: &str, ty: Type) -> Result<String> {
+        let operand = self.resolve(operand, ty)?;
+        if !operand.ty.is_assignable_to(ty) {
+            let text = format_args!("column {column:?} is of type {ty} but expression is of type {}", operand.ty);
+            return Err(failure("42804", text));
+        }
+        if operand.ty == ty && ty.size.is_none() && ty.kind != Kind::Numeric && !ty.kind.is_json() {
+            return Ok(operand.sql);
+        }
+        Ok(Operand::call("store", ty, [&operand, &Operand::text(column)]).sql)
+    }
+}
