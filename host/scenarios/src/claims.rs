@@ -130,7 +130,10 @@ impl Claim for ProbedClaim {
                 write.unit.outgoing.retain(|outgoing| self.is_deliverable(outgoing));
             }
         }
-        let committed = self.inner.commit(deliverable).await?;
+        let committed = match &self.probe.postgres {
+            Some(postgres) => postgres.commit(&*self.inner, deliverable).await?,
+            None => self.inner.commit(deliverable).await?,
+        };
         if self.record(&batch, committed.written) == self.probe.schedule {
             self.probe.crash().await;
         }

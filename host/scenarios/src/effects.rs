@@ -41,6 +41,10 @@ impl Effects {
             let found = query(&simulator.broker, &format!("SELECT * FROM \"{}\"", table.replace('"', "\"\""))).await?;
             rows.extend(found.iter().map(|row| format!("row of {table}: {row}")));
         }
+        if let Some(postgres) = &simulator.probe.postgres {
+            let found = postgres.tables.rows().await.map_err(Problem::error)?;
+            rows.extend(found.iter().map(|(table, row)| format!("row of {table}: {row}")));
+        }
         let journal = simulator.probe.journal.lock();
         lines.extend(journal.http.effects.iter().map(|effect| format!("HTTP {effect}")));
         lines.extend(journal.published.iter().map(|message| format!("published {message}")));
@@ -51,7 +55,7 @@ impl Effects {
     }
 
     pub(crate) fn differences(&self, actual: &Self) -> Vec<String> {
-        // After equal statements, rows differ only by SQLite's own clock and random numbers.
+        // After equal statements, rows differ only by the database's own clock and random numbers.
         let compare_rows = self.statements != actual.statements;
         let mut counts: BTreeMap<&str, [usize; 2]> = BTreeMap::new();
         for (side, effects) in [self, actual].into_iter().enumerate() {
@@ -89,6 +93,7 @@ pub(crate) fn statement(text: &str) -> Statement {
     Statement {
         text: text.to_owned(),
         parameters: vec![],
+        typed: false,
         max_rows: unlimited,
         max_bytes: unlimited,
         time,
@@ -96,22 +101,40 @@ pub(crate) fn statement(text: &str) -> Statement {
     }
 }
 
-/// Each row as an array. Changes are rolled back.
+pub(crate) fn typed_statement(text: &str) -> Statement {
+    Statement { typed: true, ..statement(text) }
+}
+
 pub(crate) async fn query(broker: &Engine, text: &str) -> Result<Vec<Value>, Problem> {
+    rows(broker, statement(text)).await
+}
+
+/// Each row as an array. Changes are rolled back.
+pub(crate) async fn rows(broker: &Engine, statement: Statement) -> Result<Vec<Value>, Problem> {
     let transaction = broker.begin(&"scenario".into()).await.map_err(Problem::error)?;
-    let result = broker.statement(transaction, statement(text)).await;
+    let result = broker.statement(transaction, statement).await;
     broker.roll_back(transaction);
-    let cell = |value| match value {
+    to_json(result)
+}
+
+pub(crate) fn to_json(result: Result<sql::Rows, sql::StatementError>) -> Result<Vec<Value>, Problem> {
+    Ok(result.map_err(Problem::error)?.rows.into_iter().map(|row| row.into_iter().map(cell).collect()).collect())
+}
+
+fn cell(value: sql::Value) -> Value {
+    match value {
         sql::Value::Null => Value::Null,
         sql::Value::Boolean(flag) => flag.into(),
         sql::Value::Integer(number) | sql::Value::Timestamp(number) => number.into(),
         sql::Value::Float(number) => number.into(),
         sql::Value::Bytes(bytes) => bytes.escape_ascii().to_string().into(),
-        sql::Value::Text(text) | sql::Value::Decimal(text) | sql::Value::Uuid(text) | sql::Value::Json(text) => {
-            text.into()
-        }
-    };
-    Ok(result.map_err(Problem::error)?.rows.into_iter().map(|row| row.into_iter().map(cell).collect()).collect())
+        sql::Value::Text(text)
+        | sql::Value::Decimal(text)
+        | sql::Value::Uuid(text)
+        | sql::Value::Json(text)
+        | sql::Value::Date(text) => text.into(),
+        sql::Value::Array(elements) => elements.into_iter().map(cell).collect(),
+    }
 }
 
 pub(crate) async fn tables(broker: &Engine) -> Result<Vec<String>, Problem> {

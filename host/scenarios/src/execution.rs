@@ -12,12 +12,13 @@ use sprag_store::{Records as _, Sql as _};
 use sprag_transport::Transport as _;
 
 use crate::{
-    Problem, Project, clock,
+    Problem, Project, Warnings, clock,
     effects::{self, Effects},
     expect::{self, Mark},
     file::{Input, Scenario, Step},
     http::FakeServer,
     journal::{Journal, Probe},
+    postgres::Postgres,
     recurring::Recurring,
     schedule::Schedule,
     simulator::Simulator,
@@ -28,6 +29,7 @@ pub(crate) fn execute(
     registry: &Arc<Registry>,
     scenario: &Scenario,
     schedule: Schedule,
+    warnings: &mut Warnings,
 ) -> Result<(Effects, Journal), Problem> {
     clock::set(scenario.start()?);
     let directory = tempfile::Builder::new().prefix("sprag-test-").tempdir().map_err(Problem::error)?;
@@ -37,23 +39,26 @@ pub(crate) fn execute(
     let stubs = scenario.http.iter().map(|stub| stub.get_ref().clone()).collect();
     let journal =
         Journal { start: clock::now(), http: FakeServer { stubs, ..Default::default() }, ..Default::default() };
-    let probe = Arc::new(Probe { schedule, journal: journal.into(), crashed: Default::default() });
     // With a runtime of its own, no task outlives the execution.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Problem::error)?;
+    let postgres = runtime.block_on(project.postgres()).map_err(Problem::error)?.map(Postgres::new);
+    let probe = Arc::new(Probe { schedule, journal: journal.into(), crashed: Default::default(), postgres });
     let result = runtime.block_on(async {
         let host_tables = effects::tables(&broker).await?;
         project.prepare(&broker).await.map_err(Problem::error)?;
         let mut simulator = Simulator::start(project, registry, broker.clone(), Arc::clone(&probe)).await?;
         check_endpoints(&simulator, scenario)?;
         simulator.recurring = Recurring::start(project.schedules(), scenario)?;
-        seed(&broker, scenario).await?;
+        seed(&broker, probe.postgres.as_deref(), scenario).await?;
         for (number, step) in (1..).zip(&scenario.steps) {
             let result = run_step(&mut simulator, scenario, number, step.get_ref()).await;
+            let result = probe.postgres.as_deref().map_or(Ok(()), Postgres::check).and(result);
             result.map_err(|problem| problem.at(scenario.line(step)))?;
         }
         Effects::collect(&simulator, &host_tables).await
     });
-    let journal = std::mem::take(&mut *probe.journal.lock());
+    let mut journal = std::mem::take(&mut *probe.journal.lock());
+    warnings.append(&mut journal.warnings);
     match result {
         Ok(effects) => Ok((effects, journal)),
         Err(problem) if problem.is_failure => Err(Problem { trace: journal.trace, ..problem }),
@@ -69,7 +74,7 @@ fn check_endpoints(simulator: &Simulator<'_>, scenario: &Scenario) -> Result<(),
 }
 
 /// Writes the given state and rows.
-async fn seed(broker: &Engine, scenario: &Scenario) -> Result<(), Problem> {
+async fn seed(broker: &Engine, postgres: Option<&Postgres>, scenario: &Scenario) -> Result<(), Problem> {
     for (endpoint, state) in &scenario.given.state {
         let writes = state.iter().map(|(key, value)| StateWrite {
             key: key.clone(),
@@ -82,10 +87,17 @@ async fn seed(broker: &Engine, scenario: &Scenario) -> Result<(), Problem> {
         written.map_err(|error| scenario.error(endpoint, error))?;
     }
     for sql in &scenario.given.sql {
+        if let Some(postgres) = postgres {
+            postgres.tables.execute(sql.get_ref()).await.map_err(|error| scenario.error(sql, error))?;
+            continue;
+        }
         let endpoint = "scenario".into();
         let transaction = broker.begin(&endpoint).await.map_err(Problem::error)?;
-        let executed = broker.statement(transaction, effects::statement(sql.get_ref())).await;
-        executed.map_err(|error| scenario.error(sql, error))?;
+        // SQLite's own dialect comes first, because translating a valid statement could change what it stores.
+        if let Err(error) = broker.statement(transaction, effects::statement(sql.get_ref())).await {
+            let translated = broker.statement(transaction, effects::typed_statement(sql.get_ref())).await;
+            translated.map_err(|other| scenario.error(sql, format!("{error}; as PostgreSQL's SQL: {other}")))?;
+        }
         let unit = UnitOfWork { transaction: Some(transaction), ..UnitOfWork::default() };
         let written = broker.write(&endpoint, StoreWrite { unit, ..Default::default() }).await;
         written.map_err(|error| scenario.error(sql, error))?;

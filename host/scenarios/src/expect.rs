@@ -10,6 +10,7 @@ use crate::{
     Problem, calls, effects,
     file::{Delay, Expect, Json, Patterns, Query, Scenario},
     journal::Journal,
+    postgres,
     simulator::Simulator,
 };
 
@@ -55,13 +56,33 @@ pub(crate) async fn check(
     check_state(simulator, scenario, expect).await?;
     for Query { query, rows } in &expect.sql {
         let line = scenario.line(query);
-        let actual = effects::query(&simulator.broker, query.get_ref()).await.map_err(|problem| problem.at(line))?;
         let expected: Vec<Value> = rows.iter().map(|row| row.iter().map(|cell| cell.0.clone()).collect()).collect();
+        let actual = query_rows(simulator, query.get_ref(), &expected).await;
+        let actual = actual.map_err(|problem| problem.at(line))?;
         if !all_match(&expected, &actual) {
             return Err(mismatch("wrong rows", &expected, &actual).at(line));
         }
     }
     Ok(())
+}
+
+/// Returns PostgreSQL's values on either engine. On the embedded engine, a scenario may also expect SQLite's own.
+async fn query_rows(simulator: &Simulator<'_>, text: &str, expected: &[Value]) -> Result<Vec<Value>, Problem> {
+    let (statement, postgres) = (effects::typed_statement(text), &simulator.probe.postgres);
+    let mut typed = match postgres {
+        Some(postgres) => effects::to_json(postgres.tables.query(&statement).await),
+        None => effects::rows(&simulator.broker, statement).await,
+    };
+    if let Ok(rows) = &mut typed {
+        postgres::accept_numbers(expected, rows);
+    }
+    if postgres.is_some() || typed.as_ref().is_ok_and(|rows| all_match(expected, rows)) {
+        return typed;
+    }
+    match effects::query(&simulator.broker, text).await {
+        Ok(rows) if typed.is_err() || all_match(expected, &rows) => Ok(rows),
+        _ => typed,
+    }
 }
 
 fn check_events(

@@ -10,7 +10,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_runtime::{
-    Environment, Isolation, Registry, RunInput, RunOutput, RunSql,
+    Environment, Isolation, Registry, RunInput, RunOutput, RunSql, http_after_write_warning,
     recording::{HttpError, HttpRequest, HttpResponse},
 };
 use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved};
@@ -44,12 +44,16 @@ pub(crate) struct ProbedHandlers {
 }
 
 impl ProbedHandlers {
+    pub(crate) fn new(registry: &Arc<Registry>, probe: Arc<Probe>) -> Self {
+        Self { inner: Registered(Arc::clone(registry)), probe }
+    }
+
     /// Drops reusable instances, as the start of a host does.
     pub(crate) fn start(registry: &Arc<Registry>, probe: Arc<Probe>) -> Result<Self, Problem> {
         for handler in registry.handlers().iter().filter(|handler| handler.config().isolation != Isolation::Message) {
             handler.sandboxed().and_then(|fresh| registry.insert(fresh)).map_err(Problem::error)?;
         }
-        Ok(Self { inner: Registered(Arc::clone(registry)), probe })
+        Ok(Self::new(registry, probe))
     }
 }
 
@@ -92,12 +96,26 @@ impl Handler for ProbedHandler {
     }
 
     async fn run(&self, mut input: RunInput) -> RunOutput {
+        let postgres = self.probe.postgres.as_ref();
+        if input.is_query {
+            return match postgres {
+                Some(postgres) => postgres.run_query(&*self.inner, input).await,
+                None => self.inner.run(input).await,
+            };
+        }
         let label = format!("{} on {} (attempt {})", self.name(), input.event_type, input.attempt);
         let environment = Arc::new(RunEnvironment::begin(&self.probe, &input, &label));
         input.environment = Some(Arc::clone(&environment) as _);
-        input.sql = input.sql.map(|inner| Arc::new(ProbedSql { inner, probe: Arc::clone(&self.probe) }) as _);
+        input.sql = input.sql.map(|inner| {
+            let inner = postgres.map_or_else(|| Arc::clone(&inner), |postgres| postgres.redirect(Arc::clone(&inner)));
+            let warning = (input.endpoint.clone(), http_after_write_warning(self.name(), &input.event_type));
+            Arc::new(ProbedSql { inner, probe: Arc::clone(&self.probe), warning }) as _
+        });
         let stubs = self.probe.journal.lock().http.stubs.clone();
-        let output = self.inner.run(input).await;
+        let output = match postgres {
+            Some(postgres) => postgres.run(&*self.inner, input, environment.crash_after.is_some()).await,
+            None => self.inner.run(input).await,
+        };
         if environment.crash_after.is_some() {
             // The repeat gets the same responses, so that it continues the scenario as it was written.
             self.probe.journal.lock().http.stubs = stubs;
@@ -193,6 +211,7 @@ impl Environment for RunEnvironment {
 struct ProbedSql {
     inner: Arc<dyn RunSql>,
     probe: Arc<Probe>,
+    warning: (EndpointName, String),
 }
 
 #[async_trait]
@@ -204,5 +223,13 @@ impl RunSql for ProbedSql {
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
         self.probe.journal.lock().open_sql.push(format!("{} {:?}", statement.text, statement.parameters));
         self.inner.statement(statement).await
+    }
+
+    /// Returns false, because the warning belongs in the report and not in the handler's log.
+    fn note_http_request(&self) -> bool {
+        if self.inner.note_http_request() {
+            self.probe.journal.lock().warnings.insert(self.warning.clone());
+        }
+        false
     }
 }

@@ -1,6 +1,6 @@
 //! The record of one execution, shared by the wrappers around claims and handlers.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use sprag_core::{
 };
 use tokio::sync::Notify;
 
-use crate::{clock, http::FakeServer, schedule::Schedule};
+use crate::{Warnings, clock, http::FakeServer, postgres::Postgres, schedule::Schedule};
 
 pub(crate) type EventKey = (EndpointName, EventId);
 
@@ -37,6 +37,7 @@ pub(crate) struct Journal {
     /// The places at which another execution can crash.
     pub crash_points: Vec<(Schedule, String)>,
     pub trace: Vec<String>,
+    pub warnings: Warnings,
 }
 
 impl Journal {
@@ -53,6 +54,7 @@ pub(crate) struct Probe {
     pub schedule: Schedule,
     pub journal: Mutex<Journal>,
     pub crashed: Notify,
+    pub postgres: Option<Arc<Postgres>>,
 }
 
 impl Probe {

@@ -14,12 +14,14 @@ mod handlers;
 mod http;
 mod journal;
 pub mod junit;
+mod postgres;
 mod queries;
 mod recurring;
 mod schedule;
 mod simulator;
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -27,6 +29,8 @@ use std::{
 
 use async_trait::async_trait;
 use sprag_broker::{Engine, Tier};
+use sprag_core::ids::EndpointName;
+use sprag_databases::postgres::scratch::ScratchTables;
 use sprag_runtime::Registry;
 use sprag_worker::EndpointConfig;
 
@@ -46,6 +50,11 @@ pub trait Project: Sync {
 
     /// The endpoints, all on `engine`. Called again after each simulated crash.
     async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String>;
+
+    /// Newly migrated tables for one execution, if handlers' SQL does not run on the embedded engine.
+    async fn postgres(&self) -> Result<Option<ScratchTables>, String> {
+        Ok(None)
+    }
 }
 
 /// Why a scenario did not pass.
@@ -78,23 +87,27 @@ impl Problem {
     }
 }
 
+/// Warnings about the embedded engine, each with the endpoint whose run caused it.
+pub type Warnings = BTreeSet<(EndpointName, String)>;
+
 pub struct Report {
     pub file: PathBuf,
     /// Executions that were started, including the one without faults.
     pub schedules: usize,
     pub took: Duration,
     pub result: Result<(), Problem>,
+    pub warnings: Warnings,
 }
 
 /// Runs one scenario file, and stops at the first schedule that fails. Must not be called from async code.
 pub fn run(project: &dyn Project, file: &Path, with_faults: bool) -> Report {
     let started = Instant::now();
-    let mut schedules = 0;
+    let (mut schedules, mut warnings) = (0, Warnings::new());
     let result = Scenario::load(file).and_then(|scenario| {
         let registry = handlers::configure(project.registry(), &scenario)?;
         let mut execute = |schedule| {
             schedules += 1;
-            execution::execute(project, &registry, &scenario, schedule)
+            execution::execute(project, &registry, &scenario, schedule, &mut warnings)
         };
         let (expected, baseline) = execute(Schedule::Baseline)?;
         for (schedule, description) in Schedule::all(if with_faults { &scenario.faults } else { &[] }, &baseline) {
@@ -108,5 +121,5 @@ pub fn run(project: &dyn Project, file: &Path, with_faults: bool) -> Report {
         }
         Ok(())
     });
-    Report { file: file.to_owned(), schedules, took: started.elapsed(), result }
+    Report { file: file.to_owned(), schedules, took: started.elapsed(), result, warnings }
 }

@@ -7,17 +7,14 @@ use sprag_core::{
     call::{CALLER, CallState},
     message::Message,
 };
-use sprag_worker::{
-    handlers::Registered,
-    query::{self, Query, QueryError},
-};
+use sprag_worker::query::{self, Query, QueryError};
 use toml::Spanned;
 
 use crate::{
     Problem, calls, clock,
     expect::{matches, mismatch, normalize},
     file::{Input, Scenario, Step},
-    handlers::query_environment,
+    handlers::{ProbedHandlers, query_environment},
     schedule::Schedule,
     simulator::{Endpoint, Simulator},
 };
@@ -57,7 +54,8 @@ pub(crate) async fn run(
         trace: None,
         environment: Some(query_environment(&simulator.probe, number)),
     };
-    let actual = match query::run(&endpoint.config, &Registered(Arc::clone(simulator.registry)), query).await {
+    let handlers = ProbedHandlers::new(simulator.registry, Arc::clone(&simulator.probe));
+    let actual = match query::run(&endpoint.config, &handlers, query).await {
         Ok(answer) => calls::describe_state(CallState::Answered(answer)),
         Err(QueryError::Unavailable(text)) => json!({ "status": "failed", "error": "transient", "text": text }),
         Err(error) => return Err(Problem::error(error)),
