@@ -22,7 +22,7 @@ test("the clock is frozen only inside the handler", async () => {
 test("fetch reaches the stub, and fails without one", async () => {
   const call = async () => discard(await (await fetch(url, { method: "POST", body: "7" })).text());
   assert.equal((await deliver(call, { http: (request) => ({ json: request.json() + 1 }) })).reason, "8");
-  assert.equal((await deliver(call)).kind, "exception");
+  assert.equal((await deliver(call)).kind, "http-denied");
 });
 
 test("an HTTP failure is the handler's, and a stub's exception is the test's", async () => {
@@ -43,6 +43,24 @@ test("SQL rows have the host's types, and a failed run commits no statement", as
   assert.equal((await deliver(query, { sql: ({ parameters: [at] }) => [{ count: 1, at }] })).result, "done");
   assert.deepEqual((await deliver(query, { sql: () => [] })).statements, []);
   assert.match((await deliver(query, { sql: () => new Error("deadlock") })).text, /deadlock/);
+});
+
+test("typed SQL passes numbers, arrays and JSON, and errors have their code", async () => {
+  const db = sql.database("db");
+  const row = { count: 3, big: 2n ** 60n, tags: ["a", null], details: { n: [1] }, at: now };
+  const echo = ({ parameters }) => [Object.fromEntries(Object.keys(row).map((name, i) => [name, parameters[i]]))];
+  const run = await deliver(
+    () => {
+      assert.deepEqual(db.one("SELECT", Object.values(row)), row);
+      assert.equal(db.execute("UPDATE", [sql.json([1])]), 1);
+      assert.throws(() => db.query("SELECT", [[new Map()]]), /parameters\[0\]\[0\] must be/);
+    },
+    { sql: echo },
+  );
+  assert.deepEqual([run.result, run.statements[1].parameters], ["done", [[1]]]);
+  const duplicate = () => Object.assign(new Error("duplicate"), { code: "23505" });
+  const insert = () => assert.throws(() => db.execute("INSERT"), { code: "23505" });
+  assert.equal((await deliver(insert, { sql: duplicate })).result, "done");
 });
 
 test("overlapping deliveries lose no update", async () => {

@@ -27,7 +27,27 @@ static sprag_end time_out(const sprag_message *message) {
   return sprag_done();
 }
 
-SPRAG_HANDLERS({"Placed", place}, {"Paid", pay}, {"TimedOut", time_out})
+static sprag_end report(const sprag_message *message) {
+  (void)message;
+  sprag_value days[] = {{SPRAG_DATE, .bytes = sprag_bytes_of("2026-01-31")}, sprag_null(), sprag_integer(7)};
+  sprag_value found = sprag_db_query("db", "SELECT $1", sprag_array(days, 3)).rows[0][0];
+  assert(found.kind == SPRAG_ARRAY && found.array.count == 3);
+  const sprag_value *elements = found.array.elements;
+  assert(elements[0].kind == SPRAG_DATE && elements[1].kind == SPRAG_NULL && elements[2].integer == 7);
+  ASSERT_TEXT(elements[0].bytes.data, "2026-01-31");
+  sprag_sql_execute("db", "SELECT $1", found);
+  return sprag_done();
+}
+
+static sprag_rows echo(const char *statement, const sprag_value *parameters, size_t count) {
+  static const char *const columns[] = {"value"};
+  static const sprag_value *row;
+  (void)statement;
+  row = parameters;
+  return (sprag_rows){1, count, columns, &row};
+}
+
+SPRAG_HANDLERS({"Placed", place}, {"Paid", pay}, {"TimedOut", time_out}, {"Report", report})
 
 static sprag_test_run order(sprag_test_host *host, const char *session, const char *id, const char *reply_to) {
   return sprag_test_deliver(host, .event_type = "Placed", .session_id = session, .message_id = id,
@@ -50,4 +70,8 @@ int main(void) {
   ASSERT_TEXT(run.published[0].text, "2 61");
   ASSERT_TEXT(run.log, "info first=1\n");
   assert(host.timer_count == 0);
+
+  // Only the untyped call at the end of the handler is refused.
+  host.sql = echo;
+  ASSERT_TEXT(sprag_test_deliver(&host, .event_type = "Report").end.name, "sql-refused");
 }

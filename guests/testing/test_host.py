@@ -54,6 +54,17 @@ def test_sql_parameters_can_be_a_tuple_but_not_a_string() -> None:
     assert "parameters must be a list or a tuple" in execute("a").text
 
 
+def test_typed_sql_passes_dates_arrays_and_json() -> None:
+    row = {"total": Decimal("1.10"), "due": NOW.date(), "times": [NOW, None], "details": {"n": [1]}, "gift": False}
+
+    def query(_: sprag.Message) -> None:
+        assert sql.database("db").one("SELECT", row.values()) == row
+        assert sql.database("db").execute("UPDATE", [sql.Json([1])]) == 1
+
+    run = deliver(query, sql=lambda it: [dict(zip(row, it.parameters, strict=False))])
+    assert (run.result, run.statements[1].parameters) == ("done", [[1]])
+
+
 def test_sql_rows_keep_their_types_and_a_failed_run_commits_no_statement() -> None:
     def query(_: sprag.Message) -> None:
         assert sql.query("db", "SELECT", [NOW]) == [{"sum": Decimal("1.10"), "at": NOW}]

@@ -161,6 +161,70 @@ typedef struct sprag_handler_sql_sql_error_t {
 // result.
 #define SPRAG_HANDLER_SQL_SQL_ERROR_OVER 3
 
+// The cases of `value`, and dates.
+typedef struct sprag_handler_sql_scalar_t {
+  uint8_t tag;
+  union {
+    bool     boolean;
+    int64_t     integer;
+    double     float_;
+    bindings_string_t     text;
+    bindings_list_u8_t     bytes;
+    bindings_string_t     decimal;
+    int64_t     timestamp;
+    bindings_string_t     uuid;
+    bindings_string_t     json;
+    bindings_string_t     date;
+  } val;
+} sprag_handler_sql_scalar_t;
+
+#define SPRAG_HANDLER_SQL_SCALAR_NULL 0
+#define SPRAG_HANDLER_SQL_SCALAR_BOOLEAN 1
+#define SPRAG_HANDLER_SQL_SCALAR_INTEGER 2
+#define SPRAG_HANDLER_SQL_SCALAR_FLOAT 3
+#define SPRAG_HANDLER_SQL_SCALAR_TEXT 4
+#define SPRAG_HANDLER_SQL_SCALAR_BYTES 5
+#define SPRAG_HANDLER_SQL_SCALAR_DECIMAL 6
+#define SPRAG_HANDLER_SQL_SCALAR_TIMESTAMP 7
+#define SPRAG_HANDLER_SQL_SCALAR_UUID 8
+#define SPRAG_HANDLER_SQL_SCALAR_JSON 9
+// `YYYY-MM-DD`.
+#define SPRAG_HANDLER_SQL_SCALAR_DATE 10
+
+typedef struct {
+  sprag_handler_sql_scalar_t *ptr;
+  size_t len;
+} sprag_handler_sql_list_scalar_t;
+
+// A parameter or a result of `query-typed`. Arrays have one dimension.
+typedef struct sprag_handler_sql_typed_value_t {
+  uint8_t tag;
+  union {
+    sprag_handler_sql_scalar_t     scalar;
+    sprag_handler_sql_list_scalar_t     array;
+  } val;
+} sprag_handler_sql_typed_value_t;
+
+#define SPRAG_HANDLER_SQL_TYPED_VALUE_SCALAR 0
+#define SPRAG_HANDLER_SQL_TYPED_VALUE_ARRAY 1
+
+typedef struct {
+  sprag_handler_sql_typed_value_t *ptr;
+  size_t len;
+} sprag_handler_sql_list_typed_value_t;
+
+typedef struct {
+  sprag_handler_sql_list_typed_value_t *ptr;
+  size_t len;
+} sprag_handler_sql_list_list_typed_value_t;
+
+typedef struct sprag_handler_sql_typed_rows_t {
+  bindings_list_string_t   columns;
+  sprag_handler_sql_list_list_typed_value_t   rows;
+  // The rows that were inserted, updated or deleted; for a `SELECT`, the rows that were found.
+  uint64_t   affected;
+} sprag_handler_sql_typed_rows_t;
+
 typedef struct {
   bool is_err;
   union {
@@ -176,6 +240,14 @@ typedef struct {
     sprag_handler_sql_sql_error_t err;
   } val;
 } sprag_handler_sql_result_u64_sql_error_t;
+
+typedef struct {
+  bool is_err;
+  union {
+    sprag_handler_sql_typed_rows_t ok;
+    sprag_handler_sql_sql_error_t err;
+  } val;
+} sprag_handler_sql_result_typed_rows_sql_error_t;
 
 typedef struct {
   bindings_string_t f0;
@@ -471,7 +543,7 @@ typedef struct {
   } val;
 } bindings_result_success_failure_t;
 
-// Imported Functions from `sprag:handler/state@0.1.2`
+// Imported Functions from `sprag:handler/state@0.1.3`
 extern bool sprag_handler_state_get(bindings_string_t *key, bindings_option_list_u8_t *ret, sprag_handler_state_state_error_t *err);
 // Removes any time to live that the key had, as `compare-and-set` does.
 extern bool sprag_handler_state_set(bindings_string_t *key, bindings_list_u8_t *value, sprag_handler_state_state_error_t *err);
@@ -484,18 +556,21 @@ extern bool sprag_handler_state_compare_and_set(bindings_string_t *key, bindings
 // Entries whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000).
 extern bool sprag_handler_state_scan(bindings_string_t *prefix, bindings_string_t *maybe_after, uint32_t limit, sprag_handler_state_list_entry_t *ret, sprag_handler_state_state_error_t *err);
 
-// Imported Functions from `sprag:handler/sql@0.1.2`
+// Imported Functions from `sprag:handler/sql@0.1.3`
 // Rows of one statement. Parameters are written `$1`, `$2` on the embedded engine and PostgreSQL, `@P1`, `@P2` on SQL Server.
 extern bool sprag_handler_sql_query(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, sprag_handler_sql_rows_t *ret, sprag_handler_sql_sql_error_t *err);
 // Executes a statement and returns the number of affected rows.
 extern bool sprag_handler_sql_execute(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, uint64_t *ret, sprag_handler_sql_sql_error_t *err);
+// Executes one statement and converts each value by its SQL type. The embedded engine follows PostgreSQL's rules for
+// types, column names and error codes, and refuses a statement for which it cannot. SQL Server has no arrays.
+extern bool sprag_handler_sql_query_typed(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_typed_value_t *parameters, sprag_handler_sql_typed_rows_t *ret, sprag_handler_sql_sql_error_t *err);
 
-// Imported Functions from `sprag:handler/config@0.1.2`
+// Imported Functions from `sprag:handler/config@0.1.3`
 // Returns a string unchanged, and any other value as JSON.
 extern bool sprag_handler_config_get(bindings_string_t *key, bindings_string_t *ret);
 extern void sprag_handler_config_all(bindings_list_tuple2_string_string_t *ret);
 
-// Imported Functions from `sprag:handler/context@0.1.2`
+// Imported Functions from `sprag:handler/context@0.1.3`
 // The endpoint's configured name.
 extern void sprag_handler_context_endpoint(bindings_string_t *ret);
 // The handler's configured name.
@@ -506,16 +581,16 @@ extern uint32_t sprag_handler_context_attempt(void);
 extern uint64_t sprag_handler_context_remaining(void);
 extern bool sprag_handler_context_trace(sprag_handler_context_trace_context_t *ret);
 
-// Imported Functions from `sprag:handler/envelope@0.1.2`
+// Imported Functions from `sprag:handler/envelope@0.1.3`
 // The business payload without its envelope. None: `message.body` is the payload.
 extern bool sprag_handler_envelope_payload(bindings_list_u8_t *ret);
 extern void sprag_handler_envelope_get_metadata(sprag_handler_envelope_metadata_t *ret);
 
-// Imported Functions from `sprag:handler/log@0.1.2`
+// Imported Functions from `sprag:handler/log@0.1.3`
 // Lines beyond `limits.log` are dropped, and the host logs their number.
 extern void sprag_handler_log_write(sprag_handler_log_level_t level, bindings_string_t *text);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.2`
+// Imported Functions from `sprag:handler/outgoing@0.1.3`
 // Publishes the message when the run commits. Returns its message id.
 extern bool sprag_handler_outgoing_publish(sprag_handler_outgoing_outgoing_message_t *message, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
 // Like `publish`, but delivered at a time given in milliseconds since 1970-01-01T00:00:00Z.

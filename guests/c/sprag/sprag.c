@@ -367,10 +367,15 @@ static sprag_handler_types_property_value_t property_value(const sprag_value *va
       made.tag = SPRAG_HANDLER_TYPES_PROPERTY_VALUE_UUID;
       made.val.uuid = sprag_to_host(value->bytes);
       break;
+    case SPRAG_ARRAY:
+      sprag_refuse((sprag_error){.name = "invalid", .text = "a property cannot be an array",
+                                 .end = sprag_failed("publish-invalid", "a property cannot be an array")});
+      break;
     // Properties have no decimals and no JSON: as a text they lose nothing.
     case SPRAG_TEXT:
     case SPRAG_DECIMAL:
     case SPRAG_JSON:
+    case SPRAG_DATE:
       made.tag = SPRAG_HANDLER_TYPES_PROPERTY_VALUE_TEXT;
       made.val.text = sprag_to_host(value->bytes);
   }

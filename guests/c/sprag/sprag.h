@@ -59,6 +59,8 @@ typedef enum sprag_kind {
   SPRAG_UUID,      // bytes: 6ba7b810-9dad-11d1-80b4-00c04fd430c8
   SPRAG_DECIMAL,   // bytes, of SQL: -12.50
   SPRAG_JSON,      // bytes, of SQL
+  SPRAG_DATE,      // bytes, of SQL: 2026-01-31
+  SPRAG_ARRAY,     // array, of SQL
 } sprag_kind;
 
 typedef struct sprag_value {
@@ -69,6 +71,10 @@ typedef struct sprag_value {
     uint64_t natural;
     double real;
     sprag_bytes bytes;
+    struct {
+      const struct sprag_value *elements;
+      size_t count;
+    } array;
   };
 } sprag_value;
 

@@ -5,6 +5,8 @@
 static sprag_handler_sql_value_t to_sql(const sprag_value *value) {
   sprag_handler_sql_value_t made = {.tag = SPRAG_HANDLER_SQL_VALUE_NULL};
   switch (value->kind) {
+    // `accepts` has refused an array.
+    case SPRAG_ARRAY:
     case SPRAG_NULL: break;
     case SPRAG_BOOLEAN:
       made.tag = SPRAG_HANDLER_SQL_VALUE_BOOLEAN;
@@ -35,6 +37,10 @@ static sprag_handler_sql_value_t to_sql(const sprag_value *value) {
     case SPRAG_BYTES:
       made.tag = SPRAG_HANDLER_SQL_VALUE_BYTES;
       made.val.bytes = (bindings_list_u8_t){(uint8_t *)value->bytes.data, value->bytes.length};
+      break;
+    case SPRAG_DATE:
+      made.tag = SPRAG_HANDLER_SQL_VALUE_TEXT;
+      made.val.text = sprag_to_host(value->bytes);
       break;
     // Texts lie in the same place, whatever they say.
     case SPRAG_TEXT:
@@ -103,7 +109,95 @@ static void refuse(const sprag_handler_sql_sql_error_t *refused) {
   sprag_refuse(error);
 }
 
+// Refuses arrays that have more than `dimensions`.
+static bool accepts(const sprag_value *values, size_t count, int dimensions) {
+  for (size_t i = 0; i < count; i++) {
+    if (values[i].kind != SPRAG_ARRAY) continue;
+    if (dimensions == 0) {
+      const char *text = "only sprag_db_query and sprag_db_execute take arrays, and only with one dimension";
+      sprag_refuse((sprag_error){.name = "refused", .text = text, .end = sprag_failed("sql-refused", "%s", text)});
+      return false;
+    }
+    if (!accepts(values[i].array.elements, values[i].array.count, dimensions - 1)) return false;
+  }
+  return true;
+}
+
+// A scalar has the cases of a value, with the same tags and layout, and then `date`.
+typedef union {
+  sprag_handler_sql_value_t value;
+  sprag_handler_sql_scalar_t scalar;
+} value_or_scalar;
+
+static sprag_handler_sql_scalar_t to_scalar(const sprag_value *value) {
+  value_or_scalar converted = {.value = to_sql(value)};
+  if (value->kind == SPRAG_DATE) converted.scalar.tag = SPRAG_HANDLER_SQL_SCALAR_DATE;
+  return converted.scalar;
+}
+
+static sprag_value from_scalar(sprag_handler_sql_scalar_t scalar) {
+  if (scalar.tag != SPRAG_HANDLER_SQL_SCALAR_DATE) return from_sql(&(value_or_scalar){.scalar = scalar}.value);
+  return (sprag_value){SPRAG_DATE, .bytes = sprag_from_host(scalar.val.date.ptr, scalar.val.date.len)};
+}
+
+static sprag_handler_sql_list_typed_value_t to_typed_list(const sprag_value *values, size_t count) {
+  sprag_handler_sql_typed_value_t *list = sprag_allocate(count * sizeof *list);
+  for (size_t i = 0; i < count; i++) {
+    if (values[i].kind != SPRAG_ARRAY) {
+      list[i] = (sprag_handler_sql_typed_value_t){SPRAG_HANDLER_SQL_TYPED_VALUE_SCALAR, {.scalar = to_scalar(&values[i])}};
+      continue;
+    }
+    size_t length = values[i].array.count;
+    sprag_handler_sql_scalar_t *elements = sprag_allocate(length * sizeof *elements);
+    for (size_t j = 0; j < length; j++) elements[j] = to_scalar(&values[i].array.elements[j]);
+    list[i] = (sprag_handler_sql_typed_value_t){SPRAG_HANDLER_SQL_TYPED_VALUE_ARRAY, {.array = {elements, length}}};
+  }
+  return (sprag_handler_sql_list_typed_value_t){list, count};
+}
+
+static const sprag_value *from_typed_list(sprag_handler_sql_list_typed_value_t list) {
+  sprag_value *values = sprag_allocate(list.len * sizeof *values);
+  for (size_t i = 0; i < list.len; i++) {
+    if (list.ptr[i].tag == SPRAG_HANDLER_SQL_TYPED_VALUE_SCALAR) {
+      values[i] = from_scalar(list.ptr[i].val.scalar);
+      continue;
+    }
+    sprag_handler_sql_list_scalar_t array = list.ptr[i].val.array;
+    sprag_value *elements = sprag_allocate(array.len * sizeof *elements);
+    for (size_t j = 0; j < array.len; j++) elements[j] = from_scalar(array.ptr[j]);
+    values[i] = sprag_array(elements, array.len);
+  }
+  return values;
+}
+
+// The result is empty if the statement fails.
+static sprag_handler_sql_typed_rows_t run_typed(const char *database, const char *statement, const sprag_value *parameters, size_t count) {
+  sprag_handler_sql_typed_rows_t result, empty = {0};
+  if (!accepts(parameters, count, 1)) return empty;
+  bindings_string_t name = sprag_to_host(sprag_bytes_of(database));
+  bindings_string_t text = sprag_to_host(sprag_bytes_of(statement));
+  sprag_handler_sql_list_typed_value_t values = to_typed_list(parameters, count);
+  sprag_handler_sql_sql_error_t error;
+  if (sprag_handler_sql_query_typed(&name, &text, &values, &result, &error)) return result;
+  refuse(&error);
+  return empty;
+}
+
+sprag_rows sprag_db_query_with(const char *database, const char *statement, const sprag_value *parameters, size_t count) {
+  sprag_handler_sql_typed_rows_t result = run_typed(database, statement, parameters, count);
+  const char **columns = sprag_allocate(result.columns.len * sizeof *columns);
+  for (size_t i = 0; i < result.columns.len; i++) columns[i] = text_of(result.columns.ptr[i]);
+  const sprag_value **rows = sprag_allocate(result.rows.len * sizeof *rows);
+  for (size_t i = 0; i < result.rows.len; i++) rows[i] = from_typed_list(result.rows.ptr[i]);
+  return (sprag_rows){result.rows.len, result.columns.len, columns, rows};
+}
+
+uint64_t sprag_db_execute_with(const char *database, const char *statement, const sprag_value *parameters, size_t count) {
+  return run_typed(database, statement, parameters, count).affected;
+}
+
 sprag_rows sprag_sql_query_with(const char *database, const char *statement, const sprag_value *parameters, size_t count) {
+  if (!accepts(parameters, count, 0)) return (sprag_rows){0};
   bindings_string_t name = sprag_to_host(sprag_bytes_of(database));
   bindings_string_t text = sprag_to_host(sprag_bytes_of(statement));
   sprag_handler_sql_list_value_t values = list_of(parameters, count);
@@ -125,6 +219,7 @@ sprag_rows sprag_sql_query_with(const char *database, const char *statement, con
 }
 
 uint64_t sprag_sql_execute_with(const char *database, const char *statement, const sprag_value *parameters, size_t count) {
+  if (!accepts(parameters, count, 0)) return 0;
   bindings_string_t name = sprag_to_host(sprag_bytes_of(database));
   bindings_string_t text = sprag_to_host(sprag_bytes_of(statement));
   sprag_handler_sql_list_value_t values = list_of(parameters, count);

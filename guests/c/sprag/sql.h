@@ -1,7 +1,7 @@
 // SQL in a transaction that commits with the run. Needs `grant = ["sql:NAME"]` in `sprag.toml`, where NAME is the endpoint's store, and an inbox with
 // `mode = "transaction"`.
 //
-//   sprag_sql_execute("embedded", "UPDATE account SET cents = cents + $1 WHERE name = $2", sprag_integer(cents), sprag_text(account));
+//   sprag_db_execute("embedded", "UPDATE account SET cents = cents + $1 WHERE name = $2", sprag_integer(cents), sprag_text(account));
 //
 // The transaction begins with the first statement and commits with the record that the message was processed. It is
 // rolled back if the run fails or is a duplicate. A failed statement changes nothing, and the run can continue. To
@@ -18,6 +18,20 @@ typedef struct sprag_rows {
   const char *const *columns;
   const sprag_value *const *rows;
 } sprag_rows;
+
+// The values of these functions are the same on the embedded engine and on PostgreSQL. A failed statement returns no
+// rows, or 0 as the number of affected rows.
+#define sprag_db_query(database, ...) sprag_db_query_with(database, SPRAG_SQL_STATEMENT(__VA_ARGS__, ))
+#define sprag_db_execute(database, ...) sprag_db_execute_with(database, SPRAG_SQL_STATEMENT(__VA_ARGS__, ))
+sprag_rows sprag_db_query_with(const char *database, const char *statement, const sprag_value *parameters, size_t count);
+uint64_t sprag_db_execute_with(const char *database, const char *statement, const sprag_value *parameters, size_t count);
+
+// An array parameter. Its elements cannot be arrays.
+static inline sprag_value sprag_array(const sprag_value *elements, size_t count) {
+  return (sprag_value){SPRAG_ARRAY, .array = {elements, count}};
+}
+
+// The remaining functions are untyped: their values depend on the engine, and they take no arrays.
 
 // The rows of one statement; none if it is refused.
 #define sprag_sql_query(database, ...) sprag_sql_query_with(database, SPRAG_SQL_STATEMENT(__VA_ARGS__, ))

@@ -10,6 +10,7 @@ export class Answer {
   headers: [string, Uint8Array][];
   body: Uint8Array;
   header(name: string): string | undefined;
+  headerValues(name: string): string[];
   text(): string;
   json(): any;
   success(): Answer;
@@ -20,6 +21,7 @@ export interface Options {
   json?: unknown;
   body?: string | Uint8Array;
   timeout?: number;
+  decompress?: boolean;
 }
 
 export function request(method: string, url: string, options?: Options): Answer;

@@ -11,12 +11,13 @@
 // A request is sent immediately and cannot be rolled back, so a repeated run sends it again. Use an idempotency key
 // that stays the same across retries, such as the event id.
 //
-// `fetch` also works in an `async` handler. Its errors have no cause, so an uncaught one fails as `exception`.
+// `fetch` also works in an `async` handler, and its uncaught errors have the same results.
 
 import { handle } from 'wasi:http/outgoing-handler@0.2.0';
 import { Fields, OutgoingBody, OutgoingRequest, RequestOptions } from 'wasi:http/types@0.2.0';
 
 import * as check from './arguments.js';
+import { charsetOf, decodeText, decodeValue, retryDelay } from './http-fields.js';
 import { Failure, failed, transient } from './index.js';
 import { parseJson } from './json.js';
 
@@ -47,19 +48,33 @@ export class Answer {
     this.body = body;
   }
 
-  // The first header of this name, or undefined.
+  // The first header of this name, or undefined. A value that is not UTF-8 is read as ISO-8859-1.
   header(name) {
-    const found = this.headers.find(([other]) => other.toLowerCase() === name.toLowerCase());
-    return found && new TextDecoder().decode(found[1]);
+    return this.headerValues(name)[0];
   }
 
+  // Every header of this name, such as `Set-Cookie` or `Link`, in the server's order.
+  headerValues(name) {
+    const found = this.headers.filter(([other]) => other.toLowerCase() === name.toLowerCase());
+    return found.map(([, value]) => decodeValue(value));
+  }
+
+  // The body in the charset of its `Content-Type`, by default UTF-8.
   text() {
-    return new TextDecoder().decode(this.body);
+    const charset = charsetOf(this.header('content-type')) || undefined;
+    try {
+      return decodeText(this.body, charset);
+    } catch (error) {
+      throw failed('http-answer', `${this.host}: cannot decode the charset "${charset}": ${error.message}`);
+    }
   }
 
   json() {
+    // JSON's own first bytes tell UTF-8 from UTF-16 more reliably than the header does.
+    const charset = charsetOf(this.header('content-type')) || 'utf-8';
+    const text = charset.startsWith('utf') ? undefined : this.text();
     try {
-      return parseJson(this.body);
+      return text === undefined ? parseJson(this.body) : JSON.parse(text);
     } catch (error) {
       throw failed('http-answer', `${this.host}: ${error.message}`);
     }
@@ -71,8 +86,7 @@ export class Answer {
     if (this.status >= 200 && this.status <= 299) return this;
     const text = `${this.host} answered ${this.status}`;
     if (![408, 425, 429].includes(this.status) && this.status < 500) throw failed('http-status', text);
-    const seconds = this.header('retry-after');
-    throw transient(text, { retryAfter: /^\d+$/.test(seconds) ? Number(seconds) * 1000 : undefined });
+    throw transient(text, { retryAfter: retryDelay(this.header('retry-after'), this.header('date')) });
   }
 }
 
@@ -86,10 +100,11 @@ export const remove = (url, options) => request('DELETE', url, options);
 //
 // `url` must be absolute. Pass `json` (any value) or `body` (a string or bytes). `timeout`, in milliseconds, applies to
 // connecting, to the first byte and to each read. It defaults to, and is capped at, the point where a tenth of the
-// run's time is left.
+// run's time is left. With `decompress: false`, no compression is requested, and a compressed body is returned as the
+// server sent it.
 export function request(method, url, options = {}) {
-  const keys = ['headers', 'json', 'body', 'timeout'];
-  const { headers = {}, json, body, timeout } = check.toOptions('options', options, keys);
+  const keys = ['headers', 'json', 'body', 'timeout', 'decompress'];
+  const { headers = {}, json, body, timeout, decompress = true } = check.toOptions('options', options, keys);
   const [, scheme, host, path] = /^(https?):\/\/([^/?#]*)([^#]*)/.exec(url) ?? [];
   if (host === undefined) throw new HttpFailed('invalid', 'the URL must start with https:// or http://');
   const encoder = new TextEncoder();
@@ -101,6 +116,8 @@ export function request(method, url, options = {}) {
   if (json !== undefined && !hasType) fields.push(['Content-Type', 'application/json']);
   const content = check.toBody(json, body);
   if (content !== undefined) fields.push(['Content-Length', String(content.length)]);
+  // The host removes this header.
+  fields.push(['sprag-decompress', String(Boolean(decompress))]);
 
   let made, outgoing;
   try {

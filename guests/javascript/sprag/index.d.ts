@@ -43,6 +43,11 @@ export function handoff(reason: string, options?: { externalId?: string; expecte
 export function transient(text: string, options?: { retryAfter?: number }): Failure;
 export function failed(kind: string, text?: string, options?: { retryAfter?: number }): Failure;
 export function deadLetter(reason: string, text?: string): Failure;
+/**
+ * Rethrows an HTTP library's error: as a transient failure that honours `Retry-After` if its status is 408, 425, 429 or
+ * 5xx, and otherwise unchanged. Use it as `await call().catch(rethrowHttpError)`.
+ */
+export function rethrowHttpError(error: unknown): never;
 
 export interface OutgoingMessage {
   entity: string;

@@ -13,12 +13,13 @@
 // Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the record
 // that the message was processed. A failed run has nothing to undo, and the same message may be run again.
 
-import * as contextImport from 'sprag:handler/context@0.1.2';
-import * as envelope from 'sprag:handler/envelope@0.1.2';
-import { write } from 'sprag:handler/log@0.1.2';
-import * as outgoing from 'sprag:handler/outgoing@0.1.2';
+import * as contextImport from 'sprag:handler/context@0.1.3';
+import * as envelope from 'sprag:handler/envelope@0.1.3';
+import { write } from 'sprag:handler/log@0.1.3';
+import * as outgoing from 'sprag:handler/outgoing@0.1.3';
 
 import * as check from './arguments.js';
+import { retryDelay as parseRetryAfter } from './http-fields.js';
 import { parseJson } from './json.js';
 
 // `sprag build` provides Node's formatting and detects unhandled rejections. Other toolchains get the fallback.
@@ -142,7 +143,7 @@ function successOf(value) {
   throw check.wrongType("a handler's return value", 'undefined, discard(...) or handoff(...)', value);
 }
 
-// Failures: throw one of these. Any other exception is a failure of the kind `exception`.
+// Failures: throw one of these. Any other exception is a failure of the kind `exception`, unless `fetch` caused it.
 
 // The exception that a handler throws to fail.
 export class Failure extends Error {
@@ -173,8 +174,26 @@ export function deadLetter(reason, text = reason) {
   return new Failure('dead-letter', { reason: check.toText('reason', reason), text: check.toText('text', text) }, text);
 }
 
+// Rethrows an HTTP library's error: as a transient failure if its status is 408, 425, 429 or 5xx, otherwise unchanged.
+//
+//   await stripe.paymentIntents.create(payment).catch(rethrowHttpError);
+export function rethrowHttpError(error) {
+  const sources = [error, error?.response, error?.$response, error?.$metadata];
+  const statuses = sources.flatMap((source) => [source?.status, source?.statusCode, source?.httpStatusCode]);
+  const status = statuses.find(Number.isInteger);
+  if (![408, 425, 429].includes(status) && !(status >= 500 && status <= 599)) throw error;
+  const headers = sources.find((source) => source?.headers)?.headers;
+  const header = (name) => (typeof headers?.get === 'function' ? headers.get(name) : headers?.[name]) ?? undefined;
+  const retryAfter = parseRetryAfter(header('retry-after'), header('date'));
+  // The text is stored, and all of a URL but its host may be secret.
+  const detail = error.message ? `: ${error.message}`.replace(/https?:\/\/(?:[^\s/]*@)?([^\s/?#]*)\S*/g, '$1') : '';
+  throw transient(`HTTP status ${status}${detail}`, { retryAfter });
+}
+
 function failureOf(error) {
   if (error instanceof Failure) return error.failure;
+  const request = runtime.classifyHttpError?.(error);
+  if (request) return (request.kind ? failed(request.kind, request.text) : transient(request.text)).failure;
   if (!(error instanceof Error)) return { tag: 'failed', val: { kind: 'exception', text: runtime.format(error) } };
   log.error(error);
   return { tag: 'failed', val: { kind: 'exception', text: `${error.name}: ${error.message}` } };

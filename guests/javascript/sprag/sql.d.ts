@@ -1,3 +1,29 @@
+/**
+ * A value of a result column. Integers are numbers, or BigInts beyond 2^53. Decimals, UUIDs and dates are strings,
+ * timestamps are Dates, and JSON is parsed.
+ */
+export type Column = null | boolean | number | bigint | string | Uint8Array | Date | Column[] | { [key: string]: Column };
+export type Row = Record<string, Column>;
+/** An array is sent as a SQL array, and a plain object as JSON. Pass a decimal as a string. */
+export type Parameter = null | undefined | boolean | number | bigint | string | object;
+
+/** `R` is your description of a row; it is not checked. A statement that fails throws an error with its `code`. */
+export interface Database {
+  query<R = Row>(statement: string, parameters?: readonly Parameter[]): R[];
+  /** The first row, if there is one. */
+  one<R = Row>(statement: string, parameters?: readonly Parameter[]): R | undefined;
+  /** The number of affected rows. */
+  execute(statement: string, parameters?: readonly Parameter[]): number;
+  /** The whole result, for drivers of query builders. */
+  run<R = Row>(statement: string, parameters?: readonly unknown[]): { columns: string[]; rows: R[]; affected: number };
+}
+
+/** The granted store of this name. Its values are the same on the embedded engine and on PostgreSQL. */
+export function database(name: string): Database;
+/** Sends an array or a scalar as JSON. */
+export function json(value: unknown): object;
+
+/** A parameter of the untyped `query` and `execute`. */
 export type Value =
   | null
   | undefined
@@ -8,5 +34,6 @@ export type Value =
   | Uint8Array
   | Date
   | { tag: 'decimal' | 'uuid' | 'json'; val: string };
+/** Untyped: values depend on the engine, integers are BigInts, and JSON is a string. Prefer `database`. */
 export function query(database: string, statement: string, parameters?: Value[]): Record<string, any>[];
 export function execute(database: string, statement: string, parameters?: Value[]): number;

@@ -4,14 +4,40 @@
 // The transaction begins with the first statement and commits with the record that the message was processed. It is
 // rolled back if the run fails or is a duplicate. A failed statement changes nothing, and the run can continue.
 //
-// Parameters are written `$1`, `$2`, and can be strings, booleans, bytes, null, numbers, BigInts and Dates. `{ tag:
-// 'decimal', val: '1.50' }` states a type. In results, integers are BigInts, timestamps are Dates, and decimals, UUIDs
-// and JSON are strings.
+// Parameters are written `$1`, `$2`. `sql.d.ts` describes the values.
 
-import * as sql from 'sprag:handler/sql@0.1.2';
+import * as sql from 'sprag:handler/sql@0.1.3';
 
 import * as check from './arguments.js';
 import { answered } from './index.js';
+import { Json, fromTyped, toTyped } from './sql-values.js';
+
+// The granted store of this name. Its values are the same on the embedded engine and on PostgreSQL.
+export function database(name) {
+  const run = (statement, parameters = []) => runTyped(name, statement, parameters);
+  return {
+    run,
+    query: (statement, parameters) => run(statement, parameters).rows,
+    one: (statement, parameters) => run(statement, parameters).rows[0],
+    execute: (statement, parameters) => run(statement, parameters).affected,
+  };
+}
+
+export const json = (value) => new Json(value);
+
+function runTyped(name, statement, parameters) {
+  if (!Array.isArray(parameters)) throw check.wrongType('parameters', 'an array', parameters);
+  const values = Array.from(parameters, (value, index) => toTyped(`parameters[${index}]`, value));
+  const call = [check.toText('database', name), check.toText('statement', statement), values];
+  try {
+    const { columns, rows, affected } = answered('sql', () => sql.queryTyped(...call));
+    const toObject = (row) => Object.fromEntries(row.map((value, i) => [columns[i], fromTyped(value)]));
+    return { columns, rows: rows.map(toObject), affected: Number(affected) };
+  } catch (error) {
+    if (error.cause?.tag !== 'failed') throw error;
+    throw Object.assign(error, { code: error.cause.val.code, constraint: error.cause.val.constraint });
+  }
+}
 
 // An array with an object for each row.
 export function query(database, statement, parameters = []) {

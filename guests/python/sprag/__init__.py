@@ -30,9 +30,10 @@ from wit_world.imports import envelope, outgoing, types
 
 from . import _arguments as _check
 from . import _asyncio, _logging, _text, log
+from ._net.traffic import Traffic as _Traffic
 
 #: The contract that this SDK needs. `sprag build` looks for it here.
-CONTRACT = "sprag:handler@0.1.2"
+CONTRACT = "sprag:handler@0.1.3"
 
 PropertyValue = types.PropertyValue
 Property = types.Property
@@ -70,7 +71,8 @@ class WitWorld(wit_world.WitWorld):
             log.info(message.text())
             if state := globals().get("state"):
                 state.set_json("a", state.get_json("a"))
-            _success(None)
+            with _Traffic():
+                _success(None)
 
     def describe(self) -> types.HandlerInfo:
         return types.HandlerInfo(list(_functions))
@@ -80,8 +82,9 @@ class WitWorld(wit_world.WitWorld):
             function = _functions.get(message.event_type) or _functions.get("*")
             if function is None:
                 raise failed("no-handler", f"this handler does not claim {message.event_type}")
-            result = function(Message(message, envelope.payload()))
-            return _success(_asyncio.run(result) if isinstance(result, Coroutine) else result)
+            with _Traffic():
+                result = function(Message(message, envelope.payload()))
+                return _success(_asyncio.run(result) if isinstance(result, Coroutine) else result)
         except Failure as failure:
             raise Err(failure.failure) from failure
         except BaseException as error:

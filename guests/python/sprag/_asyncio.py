@@ -1,29 +1,99 @@
-"""Runs `async def` handlers. The standard event loop needs sockets, which a handler does not have."""
+"""Runs `async def` handlers. The standard event loop needs real sockets, which a handler does not have."""
 
 import asyncio
+import socket
+import subprocess
 import time
-from collections.abc import Coroutine
-from typing import Any
+from collections.abc import Callable, Coroutine
+from importlib import import_module
+from typing import Any, NoReturn
 
 # Marks a loop of its own as running when it is imported, so that has to happen before `install`.
 import componentize_py_async_support  # noqa: F401
 
+# The host cannot wait for a response and a timer at once, so the loop polls, less often the longer it has waited.
+_FIRST_POLL_DELAY, _LONGEST_POLL_DELAY = 0.0002, 0.02
 
-class _TimerLoop(asyncio.BaseEventLoop):
-    """An event loop that only waits for timers. Host calls block, so nothing else can become ready."""
+
+class Loop(asyncio.BaseEventLoop):
+    """An event loop that waits for timers and HTTP responses. Other host calls block.
+
+    Its methods import `_net` late, because that needs the SDK's main module, which imports this one."""
 
     def __init__(self) -> None:
         super().__init__()
         self._selector = self
+        self._connections: list[Any] = []
+        self._poll_delay = _FIRST_POLL_DELAY
 
     def select(self, timeout: float | None) -> None:
-        if timeout is None:
+        waiting = [transport for transport in self._connections if transport.is_waiting]
+        if any([transport.poll() for transport in waiting]) or timeout == 0:
+            self._poll_delay = _FIRST_POLL_DELAY
+        elif waiting:
+            time.sleep(min(self._poll_delay, timeout or _LONGEST_POLL_DELAY))
+            self._poll_delay = min(self._poll_delay * 1.2, _LONGEST_POLL_DELAY)
+        elif timeout is None:
             raise RuntimeError("deadlock: every task is waiting, and no timer is pending")
-        if timeout > 0:
+        else:
             time.sleep(timeout)
 
+    async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
+        return socket.getaddrinfo(host, port, **options)
+
+    async def sock_connect(self, sock: socket.socket, address: Any) -> None:
+        sock.connect(address)
+
+    async def create_connection(  # type: ignore[override]
+        self,
+        protocol_factory: Callable[[], Any],
+        host: str | None = None,
+        port: int | None = None,
+        *,
+        ssl: Any = None,
+        sock: Any = None,
+        local_addr: Any = None,
+        server_hostname: str | None = None,
+        **_: object,
+    ) -> tuple[asyncio.Transport, Any]:
+        from ._net.transport import Transport
+
+        if sock is None:
+            sock = socket.socket()
+            if local_addr:
+                sock.bind(local_addr)
+            sock.connect((host, port))
+        protocol = protocol_factory()
+        transport = Transport(self, sock, protocol)
+        if ssl:
+            context = import_module("ssl").create_default_context() if ssl is True else ssl
+            transport.start_tls(context, server_hostname or host)
+        self._connections.append(transport)
+        protocol.connection_made(transport)
+        return transport, protocol
+
+    async def start_tls(self, transport: Any, protocol: Any, sslcontext: Any, **options: Any) -> Any:
+        transport.start_tls(sslcontext, options.get("server_hostname"))
+        transport.set_protocol(protocol)
+        return transport
+
+    def _refuse_socket(self, *_: object, **__: object) -> NoReturn:
+        from ._net.errors import not_http
+
+        raise not_http("this socket operation of asyncio")
+
+    create_server = create_unix_connection = create_datagram_endpoint = _refuse_socket
+    add_reader = add_writer = sock_recv = sock_recv_into = sock_sendall = _refuse_socket
+
+    async def _make_subprocess_transport(self, _protocol: object, arguments: Any, *_: object, **__: object) -> None:
+        """Fails with the message of `subprocess`."""
+        subprocess.Popen(arguments)
+
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
+        """A thread pool runs each task when it is submitted, so there are no workers to wait for."""
+
     def _process_events(self, events: object) -> None:
-        """There are no I/O events."""
+        """`select` has already passed them on."""
 
     def _write_to_self(self) -> None:
         """There is no other thread that could wake the loop."""
@@ -31,7 +101,7 @@ class _TimerLoop(asyncio.BaseEventLoop):
 
 def install() -> None:
     asyncio._set_running_loop(None)
-    asyncio.new_event_loop = asyncio.events.new_event_loop = _TimerLoop  # type: ignore[assignment]
+    asyncio.new_event_loop = asyncio.events.new_event_loop = Loop  # type: ignore[assignment]
 
 
 def run(coroutine: Coroutine[Any, Any, Any]) -> Any:

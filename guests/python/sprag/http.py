@@ -20,7 +20,7 @@ from componentize_py_types import Err
 from wit_world.imports import outgoing_handler, streams
 from wit_world.imports import wasi_http_types as types
 
-from . import Failure, _text, failed, transient
+from . import Failure, _http_fields, _text, failed, transient
 from . import _arguments as _check
 
 # Bytes asked for at a time.
@@ -53,14 +53,24 @@ class Answer:
 
     def header(self, name: str) -> Optional[str]:
         """The first header of this name."""
-        return next((value.decode("latin-1") for other, value in self.headers if other.lower() == name.lower()), None)
+        return next(iter(self.header_values(name)), None)
+
+    def header_values(self, name: str) -> list[str]:
+        """Every header of this name, such as `Set-Cookie` or `Link`, in the server's order."""
+        return [value.decode("latin-1") for other, value in self.headers if other.lower() == name.lower()]
 
     def text(self) -> str:
-        return self.body.decode()
+        """The body in the charset of its `Content-Type`, by default UTF-8."""
+        return _http_fields.decode_text(self.body, self._charset())
+
+    def _charset(self) -> str:
+        return _http_fields.charset_of(self.header("content-type") or "") or "utf-8"
 
     def json(self) -> Any:
         try:
-            return _json.loads(_text.decode(self.body))
+            # JSON's own first bytes tell UTF-8 from UTF-16 more reliably than the header does.
+            is_unicode = self._charset().startswith("utf")
+            return _json.loads(_text.decode(self.body) if is_unicode else self.text().removeprefix("\ufeff"))
         except ValueError as error:
             raise failed("http-answer", f"{self.host}: {error}") from error
 
@@ -71,8 +81,7 @@ class Answer:
             return self
         text = f"{self.host} answered {self.status}"
         if self.status in (408, 425, 429) or self.status >= 500:
-            seconds = self.header("retry-after") or ""
-            raise transient(text, timedelta(seconds=int(seconds)) if seconds.isdecimal() else None)
+            raise transient(text, _http_fields.retry_delay(self.header("retry-after") or "", self.header("date") or ""))
         raise failed("http-status", text)
 
 
@@ -104,12 +113,14 @@ def request(
     json: Any = None,
     body: Union[str, bytes, None] = None,
     timeout: Optional[timedelta] = None,
+    decompress: bool = True,
 ) -> Answer:
     """Sends a request and waits for the complete response, whatever its status. Redirects are not followed.
 
     `url` must be absolute. Pass `json` (any value) or `body` (a str or bytes). `timeout` applies to connecting,
     to the first byte and to each read. It defaults to, and is capped at, the point where a tenth of the run's
-    time is left."""
+    time is left. With `decompress=False`, no compression is requested, and a compressed body is returned as the
+    server sent it."""
     scheme, _, rest = _check.to_text("url", url).partition("://")
     if scheme not in ("https", "http"):
         raise HttpFailed("invalid", "the URL must start with https:// or http://")
@@ -127,6 +138,8 @@ def request(
     content = _check.to_body(json, body)
     if content is not None:
         fields.append(("Content-Length", str(len(content)).encode()))
+    # The host removes this header.
+    fields.append(("sprag-decompress", b"true" if decompress else b"false"))
     try:
         made = types.OutgoingRequest(types.Fields.from_list(fields))
         made.set_method(types.Method_Other(_check.to_text("method", method)))

@@ -4,9 +4,12 @@ the endpoint's store, and an inbox with `mode = "transaction"`.
 The transaction begins with the first statement and commits with the record that the message was processed. It
 is rolled back if the run fails or is a duplicate. A failed statement changes nothing, and the run can continue.
 Parameters are written `$1`, `$2`.
+
+Use `database(name)`, whose values are the same on the embedded engine and on PostgreSQL. The values of the untyped
+functions `query` and `execute` depend on the engine.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import contextmanager
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -18,6 +21,8 @@ from wit_world.imports import sql
 
 from . import Failure, failed, transient
 from . import _arguments as _check
+from ._sql_values import Json as Json
+from ._sql_values import from_typed, to_typed
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
@@ -52,24 +57,55 @@ def _answered():
         raise SqlFailed(error.value) from error
 
 
+class Database:
+    """A granted store. A list or a tuple is sent as a SQL array, and a dict as JSON."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def query(self, statement: str, parameters: Iterable[Any] = ()) -> list[dict[str, Any]]:
+        """Returns a dictionary for each row."""
+        result = self._run(statement, parameters)
+        return [dict(zip(result.columns, map(from_typed, row))) for row in result.rows]
+
+    def one(self, statement: str, parameters: Iterable[Any] = ()) -> Optional[dict[str, Any]]:
+        """Returns the first row, if there is one."""
+        return next(iter(self.query(statement, parameters)), None)
+
+    def execute(self, statement: str, parameters: Iterable[Any] = ()) -> int:
+        """Returns the number of affected rows."""
+        return self._run(statement, parameters).affected
+
+    def _run(self, statement: str, parameters: Iterable[Any]) -> sql.TypedRows:
+        with _answered():
+            return sql.query_typed(*_to_arguments(self.name, statement, parameters, to_typed))
+
+
+def database(name: str) -> Database:
+    """The granted store of this name. Its values are the same on the embedded engine and on PostgreSQL."""
+    return Database(name)
+
+
 def query(database: str, statement: str, parameters: list[Any] = []) -> list[dict[str, Any]]:
     """A dictionary for each row of one statement."""
     with _answered():
-        found = sql.query(*_to_arguments(database, statement, parameters))
+        found = sql.query(*_to_arguments(database, statement, parameters, _to_value))
     return [dict(zip(found.columns, map(_from_value, row))) for row in found.rows]
 
 
 def execute(database: str, statement: str, parameters: list[Any] = []) -> int:
     """Executes a statement and returns the number of affected rows."""
     with _answered():
-        return sql.execute(*_to_arguments(database, statement, parameters))
+        return sql.execute(*_to_arguments(database, statement, parameters, _to_value))
 
 
-def _to_arguments(database: object, statement: object, parameters: object) -> tuple[str, str, list[sql.Value]]:
+def _to_arguments(
+    database: object, statement: object, parameters: object, convert: Callable[[str, Any], Any]
+) -> tuple[str, str, list[Any]]:
     # These can be iterated, but would pass characters or keys.
     if isinstance(parameters, (str, bytes, Mapping)) or not isinstance(parameters, Iterable):
         raise _check.wrong_type("parameters", "a list or a tuple", parameters)
-    values = [_to_value(f"parameters[{index}]", value) for index, value in enumerate(parameters)]
+    values = [convert(f"parameters[{index}]", value) for index, value in enumerate(parameters)]
     return _check.to_text("database", database), _check.to_text("statement", statement), values
 
 

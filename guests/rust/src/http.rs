@@ -16,6 +16,8 @@
 //! }
 //! ```
 
+mod fields;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -65,12 +67,14 @@ pub struct Request {
     timeout: Option<Duration>,
     /// The index of the `Content-Type` that `json` added.
     default_type: Option<usize>,
+    decompress: bool,
 }
 
 impl Request {
     /// `url` is absolute: `https://api.example.com/v1/charges?expand=card`.
     pub fn new(method: impl Into<String>, url: impl Into<String>) -> Self {
-        Self { method: method.into(), url: url.into(), headers: Vec::new(), body: None, timeout: None, default_type: None }
+        let (method, url) = (method.into(), url.into());
+        Self { method, url, headers: Vec::new(), body: None, timeout: None, default_type: None, decompress: true }
     }
 
     /// Adds a header. The host sets `Host` and the connection headers itself.
@@ -109,7 +113,14 @@ impl Request {
         self
     }
 
+    /// With `false`, no compression is requested, and a compressed body is returned as the server sent it.
+    pub fn decompress(mut self, decompress: bool) -> Self {
+        self.decompress = decompress;
+        self
+    }
+
     /// Sends it and waits for the complete response, whatever its status. Redirects are not followed.
+    #[cfg_attr(not(target_family = "wasm"), allow(unreachable_code, unused_variables))]
     pub fn send(self) -> Result<Answer, HttpError> {
         let (scheme, rest) = match self.url.split_once("://") {
             Some(("https", rest)) => (Scheme::Https, rest),
@@ -125,11 +136,15 @@ impl Request {
         if let Some(body) = &self.body {
             headers.push(("Content-Length".to_owned(), body.len().to_string().into_bytes()));
         }
+        // A native build is a unit test, which never reaches the network.
         #[cfg(not(target_family = "wasm"))]
-        if crate::testing::http::is_active() {
+        {
             let url = format!("{}://{host}{path}", if matches!(scheme, Scheme::Https) { "https" } else { "http" });
-            return crate::testing::http::send(self.method, host, url, &headers, self.body.unwrap_or_default());
+            let body = self.body.unwrap_or_default();
+            return crate::testing::http::send(self.method, host, url, &headers, body, self.decompress);
         }
+        // The host removes this header.
+        headers.push(("sprag-decompress".to_owned(), self.decompress.to_string().into_bytes()));
         let headers = Fields::from_list(&headers).map_err(|error| invalid(&format!("invalid header: {error}")))?;
         let request = OutgoingRequest::new(headers);
         request.set_method(&Method::Other(self.method)).map_err(|()| invalid("invalid method"))?;
@@ -202,14 +217,16 @@ fn read(host: &str, answer: &IncomingResponse) -> Result<Answer, HttpError> {
             }
         }
     }
-    Ok(Answer { host: host.to_owned(), status: answer.status(), headers: answer.headers().entries(), body: bytes })
+    Ok(Answer::new(host, answer.status(), answer.headers().entries(), bytes))
 }
 
 /// A complete HTTP response.
 #[derive(Debug, Clone)]
 pub struct Answer {
     /// Errors name only the host, because they are stored and the rest of a URL may be secret.
-    pub(crate) host: String,
+    host: String,
+    /// The header values that are not UTF-8, each with its text.
+    latin1: Vec<(Vec<u8>, String)>,
     pub status: u16,
     /// Names are in lower case.
     pub headers: Vec<(String, Vec<u8>)>,
@@ -217,10 +234,36 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The first header of this name, if it is text.
+    pub(crate) fn new(host: &str, status: u16, headers: Vec<(String, Vec<u8>)>, body: Vec<u8>) -> Self {
+        let values = headers.iter().map(|(_, value)| value).filter(|value| std::str::from_utf8(value).is_err());
+        let latin1 = values.map(|value| (value.clone(), value.iter().copied().map(char::from).collect())).collect();
+        Self { host: host.to_owned(), latin1, status, headers, body }
+    }
+
+    /// The first header of this name. A value that is not UTF-8 is read as ISO-8859-1.
     pub fn header(&self, name: &str) -> Option<&str> {
-        let (_, value) = self.headers.iter().find(|(other, _)| other.eq_ignore_ascii_case(name))?;
-        std::str::from_utf8(value).ok()
+        self.header_values(name).first().copied()
+    }
+
+    /// Every header of this name, such as `Set-Cookie` or `Link`, in the server's order.
+    pub fn header_values(&self, name: &str) -> Vec<&str> {
+        let latin1 = |value: &Vec<u8>| self.latin1.iter().find(|(bytes, _)| bytes == value).map(|(_, text)| &**text);
+        let named = self.headers.iter().filter(|(other, _)| other.eq_ignore_ascii_case(name));
+        named.filter_map(|(_, value)| std::str::from_utf8(value).ok().or_else(|| latin1(value))).collect()
+    }
+
+    /// The body in the charset of its `Content-Type`: UTF-8 by default, UTF-16, ISO-8859-1 or Windows-1252.
+    pub fn text(&self) -> Result<String, Failure> {
+        let charset = self.charset().unwrap_or_else(|| "utf-8".to_owned());
+        fields::decode_text(&self.body, &charset).map_err(|cause| self.unreadable(cause))
+    }
+
+    fn charset(&self) -> Option<String> {
+        fields::charset(self.header("content-type")?).filter(|charset| !charset.is_empty())
+    }
+
+    fn unreadable(&self, cause: impl fmt::Display) -> Failure {
+        Failure::failed("http-answer", format!("{}: {cause}", self.host))
     }
 
     /// Returns the response if its status is 2xx. Statuses 408, 425, 429 and 5xx are transient failures, so the message
@@ -230,10 +273,10 @@ impl Answer {
         match self.status {
             200..=299 => Ok(self),
             408 | 425 | 429 | 500.. => {
-                let seconds = self.header("retry-after").and_then(|value| value.parse().ok());
+                let delay = self.header("retry-after").and_then(|it| fields::retry_delay(it, self.header("date")));
                 let failure = Failure::transient(text);
-                Err(match seconds {
-                    Some(seconds) => failure.retry_after(Duration::from_secs(seconds)),
+                Err(match delay {
+                    Some(delay) => failure.retry_after(delay),
                     None => failure,
                 })
             }
@@ -242,8 +285,10 @@ impl Answer {
     }
 
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        crate::json::from_slice(&self.body)
-            .map_err(|error| Failure::failed("http-answer", format!("{}: {error}", self.host)))
+        // JSON's own first bytes tell UTF-8 from UTF-16 more reliably than the header does.
+        let is_unicode = self.charset().is_none_or(|charset| charset.starts_with("utf"));
+        let text = if is_unicode { None } else { Some(self.text()?) };
+        crate::json::from_slice(text.as_ref().map_or(&self.body[..], String::as_bytes)).map_err(|it| self.unreadable(it))
     }
 }
 

@@ -13,7 +13,7 @@ pub(crate) fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Resul
     serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes))
 }
 
-fn decode_utf16(bytes: &[u8], read_unit: fn([u8; 2]) -> u16) -> serde_json::Result<String> {
+pub(crate) fn decode_utf16(bytes: &[u8], read_unit: fn([u8; 2]) -> u16) -> serde_json::Result<String> {
     let units: Option<Vec<u16>> = bytes.chunks(2).map(|pair| pair.try_into().ok().map(read_unit)).collect();
     units.and_then(|units| String::from_utf16(&units).ok()).ok_or_else(|| serde_json::Error::custom("invalid UTF-16"))
 }

@@ -54,6 +54,8 @@ pub mod sql;
 pub mod state;
 #[cfg(not(target_family = "wasm"))]
 pub mod testing;
+#[cfg(feature = "sql")]
+pub mod typed_sql;
 
 #[cfg(target_family = "wasm")]
 use bindings::sprag::handler as imports;
@@ -78,10 +80,10 @@ pub mod bindings {
         inline: "
             package sprag:sdk;
             world guest {
-                include sprag:handler/handler@0.1.2;
-                import sprag:handler/state@0.1.2;
-                import sprag:handler/sql@0.1.2;
-                import sprag:handler/config@0.1.2;
+                include sprag:handler/handler@0.1.3;
+                import sprag:handler/state@0.1.3;
+                import sprag:handler/sql@0.1.3;
+                import sprag:handler/config@0.1.3;
             }
         ",
         world: "sprag:sdk/guest",

@@ -3,6 +3,9 @@
 //! The transaction begins with the first statement and commits with the record that the message was processed. It is
 //! rolled back if the run fails or is a duplicate. A failed statement changes nothing, and the run can continue.
 //!
+//! Prefer [`database`], whose values are the same on the embedded engine and on PostgreSQL. Those of the untyped
+//! [`Database`] depend on the engine.
+//!
 //! ```no_run
 //! use sprag_handler::{Failure, sql};
 //!
@@ -21,6 +24,7 @@ use crate::errors::ToFailure;
 use crate::imports::sql;
 
 pub use crate::bindings::sprag::handler::sql::{Failure as StatementFailure, Rows, SqlError, Value};
+pub use crate::typed_sql::database;
 
 /// The database that `sprag.toml` grants: `grant = ["sql:NAME"]`, with the name of the endpoint's store.
 #[derive(Debug, Clone, Copy)]

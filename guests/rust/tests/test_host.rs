@@ -68,3 +68,45 @@ fn advancing_the_clock_fires_recurring_timers_and_expires_keys() {
     assert_eq!(Vec::from_iter(host.state.keys()), ["2000"]);
     assert_eq!(host.timers[0].message.at, Some(UNIX_EPOCH + Duration::from_secs(3)));
 }
+
+#[test]
+#[should_panic = "run this code through TestHost::deliver"]
+fn a_request_outside_a_run_does_not_reach_the_network() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    _ = http::get(format!("http://{}/", listener.local_addr().unwrap())).send();
+}
+
+#[test]
+#[should_panic = "the test host does not decompress"]
+fn a_compressed_stub_fails_the_test() {
+    let mut host = TestHost::new::<Reminders>();
+    host.http(|_| Ok(Response::new(200).header("Content-Encoding", "gzip").body([0x1f, 0x8b])));
+    host.deliver(Message::new("Due", "1"));
+}
+
+#[cfg(feature = "sql")]
+#[test]
+fn typed_sql_passes_arrays_and_checks_column_types() {
+    use sprag_handler::{sql, testing::SqlResult, typed_sql::Rows};
+
+    struct Orders;
+
+    impl Handler for Orders {
+        const EVENT_TYPES: &[&str] = &["Load"];
+
+        fn handle(_: Message) -> Result<Success, Failure> {
+            let rows = sql::database("db").query("SELECT", &[[Some(1), None][..].into(), "30.30".into()])?;
+            assert_eq!(rows[0].get::<Vec<Option<i64>>>("ids")?, [Some(1), None]);
+            assert_eq!(rows[0].get::<String>("total")?, "30.30");
+            assert!(rows[0].get::<f64>("total").is_err() && rows[0].get::<bool>("missing").is_err());
+            Ok(Success::Done)
+        }
+    }
+
+    let mut host = TestHost::new::<Orders>();
+    host.sql(|statement| {
+        let columns = vec!["ids".to_owned(), "total".to_owned()];
+        SqlResult::TypedRows(Rows { columns, rows: vec![statement.typed_parameters.clone()], affected: 1 })
+    });
+    assert_eq!(host.deliver(Message::new("Load", "")).statements.len(), 1);
+}

@@ -267,6 +267,20 @@ bool sprag_handler_sql_execute(wit_string *database, wit_string *statement, spra
   return true;
 }
 
+bool sprag_handler_sql_query_typed(wit_string *database, wit_string *statement, sprag_handler_sql_list_typed_value_t *parameters,
+                                   sprag_handler_sql_typed_rows_t *result, sprag_handler_sql_sql_error_t *failure) {
+  (void)database;
+  *failure = (sprag_handler_sql_sql_error_t){SPRAG_HANDLER_SQL_SQL_ERROR_REFUSED, {string("the test host has no sql stub")}};
+  if (staged.sql == NULL) return false;
+  sprag_rows rows = staged.sql(text_of(*statement), from_typed_list(*parameters), parameters->len);
+  *result = (sprag_handler_sql_typed_rows_t){{sprag_allocate(rows.column_count * sizeof *result->columns.ptr), rows.column_count},
+                                             {sprag_allocate(rows.row_count * sizeof *result->rows.ptr), rows.row_count},
+                                             rows.row_count};
+  for (size_t i = 0; i < rows.column_count; i++) result->columns.ptr[i] = string(rows.columns[i]);
+  for (size_t i = 0; i < rows.row_count; i++) result->rows.ptr[i] = to_typed_list(rows.rows ? rows.rows[i] : NULL, rows.column_count);
+  return true;
+}
+
 // --- Configuration, log and context ---
 
 void sprag_handler_config_all(bindings_list_tuple2_string_string_t *all) {

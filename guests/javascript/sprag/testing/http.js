@@ -1,6 +1,8 @@
 // Fakes of fetch and of the part of wasi:http that the SDK uses. Both call the test's stub.
 
 import { toBody, toOptions } from "../arguments.js";
+import { OPT_IN, decompress } from "./content-coding.js";
+import { FetchClient } from "./fetch.js";
 import { Run } from "./run.js";
 import { Content, hostError } from "./values.js";
 
@@ -37,16 +39,47 @@ function send(head, content) {
   return response;
 }
 
-/** @type {(...request: Parameters<typeof fetch>) => Promise<Response>} */
-export async function fakeFetch(input, options) {
-  const request = new Request(input, options);
-  const head = { method: request.method, url: request.url, headers: Object.fromEntries(request.headers) };
-  try {
-    const { body, ...response } = send(head, new Uint8Array(await request.arrayBuffer()));
-    return new Response(body?.slice(), response);
-  } catch (cause) {
-    throw new TypeError("fetch failed", { cause });
-  }
+/** @type {ConstructorParameters<typeof FetchClient>[0]} */
+function openExchange({ method, url, headers, body }) {
+  const run = Run.current();
+  /** @type {Uint8Array | string | undefined} The content, or the reason why it cannot be read. */
+  let unread;
+  return {
+    async send() {
+      try {
+        const head = { method, url: url.href, headers: Object.fromEntries(headers) };
+        const response = send(head, body ?? new Uint8Array());
+        unread = decompress(method, response, run.limits.httpBytes);
+        return { status: response.status, headers: [...response.headers] };
+      } catch (error) {
+        const { payload } = /** @type {any} */ (error);
+        const detail = payload?.tag && DETAILS.get(payload.tag);
+        throw detail ? { payload, detail } : error;
+      }
+    },
+    async read() {
+      const content = unread;
+      unread = undefined;
+      if (typeof content === "string") throw { payload: { tag: "HTTP-response-incomplete" }, detail: content };
+      return content?.length ? new Uint8Array(content) : undefined;
+    },
+    close: ignore,
+  };
+}
+
+const DETAILS = new Map([
+  ["HTTP-request-denied", "the test's http stub returned no response"],
+  ["connection-limit-reached", "over limits.httpRequests or limits.httpBytes"],
+]);
+
+/** @type {WeakMap<Run, FetchClient>} */
+const clients = new WeakMap();
+
+/** @param {Run} run */
+export function fetchClient(run) {
+  const client = clients.get(run) ?? new FetchClient(openExchange);
+  clients.set(run, client);
+  return client;
 }
 
 const ignore = () => {};
@@ -102,16 +135,25 @@ export const types = {
 export function handle({ method, scheme, authority, path, headers, chunks }) {
   // The SDK writes the body after this call, so the request is complete only when it asks for the response.
   const get = () => {
-    const response = send({ method, url: `${scheme}://${authority}${path}`, headers }, Buffer.concat(chunks));
-    return { tag: "ok", val: { tag: "ok", val: incomingResponse(response) } };
+    const { [OPT_IN]: optIn, ...sent } = headers;
+    const response = send({ method, url: `${scheme}://${authority}${path}`, headers: sent }, Buffer.concat(chunks));
+    const body = optIn === "true" ? decompress(method, response, Run.current().limits.httpBytes) : response.body;
+    return { tag: "ok", val: { tag: "ok", val: incomingResponse(response, body) } };
   };
   return resource({ subscribe: () => resource({ block: ignore }), get });
 }
 
-/** @param {ReturnType<typeof send>} response */
-function incomingResponse({ status, headers, body }) {
+/**
+ * @param {ReturnType<typeof send>} response
+ * @param {Uint8Array | string | undefined} body The content, or the reason why it cannot be read.
+ */
+function incomingResponse({ status, headers }, body) {
   const unread = body ? [body] : [];
   const blockingRead = () => {
+    if (typeof body === "string") {
+      const payload = { tag: "last-operation-failed", val: resource({ toDebugString: () => body }) };
+      throw Object.assign(new Error(body), { payload });
+    }
     if (unread.length === 0) throw hostError("closed");
     return unread.pop();
   };

@@ -1,5 +1,5 @@
 import type { Metadata, PlainValue, PropertyValue, handler } from "../index.js";
-import type { Value } from "../sql.js";
+import type { Parameter } from "../sql.js";
 
 export type Handler = ReturnType<typeof handler>;
 
@@ -24,7 +24,7 @@ export interface HostOptions {
   /** Returns a response, an Error for a connection failure, or undefined to deny the request. */
   http?: (request: HttpRequest) => HttpResponse | Error | undefined;
   /** Returns rows, the number of changed rows, or the database's error. */
-  sql?: (statement: Statement) => Record<string, Value>[] | number | (Error & { code?: string; constraint?: string });
+  sql?: (statement: Statement) => Record<string, Parameter>[] | number | SqlError;
   /** The queues and topics that the handler may publish to. Default: any. */
   destinations?: string[];
   limits?: Partial<Record<"body" | "outgoing" | "outgoingBytes" | "httpRequests" | "httpBytes", number>>;
@@ -99,6 +99,11 @@ export interface HttpRequest extends Content {
   headers: Record<string, string>;
 }
 
-export type HttpResponse = Pick<Delivery, "json" | "body"> & { status?: number; headers?: Record<string, string> };
-export type Statement = { database: string; text: string; parameters: PlainValue[] };
+export type HttpResponse = Pick<Delivery, "json" | "body"> & {
+  status?: number;
+  /** Use pairs to repeat a header. */
+  headers?: Record<string, string> | [string, string][];
+};
+export type Statement = { database: string; text: string; parameters: Parameter[] };
+export type SqlError = Error & { code?: string; constraint?: string };
 export type LogLine = { level: "debug" | "info" | "warn" | "error"; text: string };

@@ -3,8 +3,9 @@
 import { register } from "node:module";
 import { format } from "node:util";
 
-import { fakeFetch } from "./http.js";
+import { fetchClient } from "./http.js";
 import { imports } from "./imports.js";
+import { isolateRuns } from "./network.js";
 import { Run } from "./run.js";
 
 /** @type {(name: string, members: object) => string} */
@@ -16,16 +17,25 @@ function moduleUrl(name, members) {
   return `data:text/javascript,${encodeURIComponent(lines.join("\n"))}`;
 }
 
-const data = new Map(Object.entries(imports).map(([name, members]) => [name, moduleUrl(name, members)]));
-register("./resolve.js", import.meta.url, { data });
+const interfaces = new Map(Object.entries(imports).map(([name, members]) => [name, moduleUrl(name, members)]));
+register("./resolve.js", import.meta.url, { data: { interfaces, nodeOptions: process.execArgv } });
+// A test that was bundled with its handler has a source map.
+process.setSourceMapsEnabled(true);
 
-Reflect.set(globalThis, Symbol.for("sprag.runtime"), { format, run: (/** @type {() => unknown} */ run) => run() });
+Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
+  format,
+  run: (/** @type {() => unknown} */ run) => run(),
+  classifyHttpError: (/** @type {unknown} */ error) => fetchClient(Run.current()).classify(error),
+});
 process.env.TZ = "UTC";
 
 // A module may keep a reference to these globals, so they are replaced before it loads. They differ only during a run.
 const nodeFetch = fetch;
-globalThis.fetch = (/** @type {Parameters<typeof fetch>} */ ...request) =>
-  (Run.active() ? fakeFetch : nodeFetch)(...request);
+globalThis.fetch = (/** @type {Parameters<typeof fetch>} */ ...request) => {
+  const run = Run.isolated();
+  return run ? fetchClient(run).fetch(...request) : nodeFetch(...request);
+};
+isolateRuns();
 
 const NodeDate = Date;
 const now = () => Run.active()?.options.now?.getTime() ?? NodeDate.now();

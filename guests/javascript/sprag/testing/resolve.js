@@ -1,15 +1,27 @@
-// Node.js module hooks that resolve the host's interfaces to their fakes.
+// Node.js module hooks. They resolve the host's interfaces to their fakes, and the handler's imports as the build does.
 
-/** @type {Map<string, string>} */
-let urls;
+import { EXTERNAL, bundleWithHandler } from "./bundle.js";
+
+/** @type {{ interfaces: Map<string, string>, nodeOptions: string[] }} */
+let settings;
 
 /** @type {import("node:module").InitializeHook} */
 export const initialize = (data) => {
-  urls = data;
+  settings = data;
 };
 
 /** @type {import("node:module").ResolveHook} */
 export const resolve = (specifier, context, next) => {
-  const url = urls.get(specifier.split("@")[0]);
+  if (specifier.startsWith(EXTERNAL)) {
+    const [original, parentURL] = JSON.parse(specifier.slice(EXTERNAL.length));
+    return next(original, { ...context, parentURL });
+  }
+  const url = settings.interfaces.get(specifier.split("@")[0]);
   return url ? { url, format: "module", shortCircuit: true } : next(specifier, context);
+};
+
+/** @type {import("node:module").LoadHook} */
+export const load = async (url, context, next) => {
+  const source = await bundleWithHandler(url, settings.nodeOptions);
+  return source === undefined ? next(url, context) : { source, format: "module", shortCircuit: true };
 };

@@ -17,6 +17,8 @@ export const MAX_MILLIS = 3650 * 86_400_000;
 
 /** @type {AsyncLocalStorage<Run>} */
 const storage = new AsyncLocalStorage();
+/** @type {AsyncLocalStorage<Run>} The run whose stub is being called. */
+const stubbing = new AsyncLocalStorage();
 
 export class Run {
   /** @type {Map<string, Uint8Array | undefined>} */
@@ -41,7 +43,7 @@ export class Run {
   /** @type {string | undefined} Fails a run that would have succeeded. */
   deniedDestination;
   /** @type {unknown[]} */
-  #stubErrors = [];
+  #testErrors = [];
 
   /**
    * @param {HostOptions} options
@@ -59,6 +61,12 @@ export class Run {
     return storage.getStore();
   }
 
+  /** The run that the calling code belongs to, unless that code is one of the test's stubs. */
+  static isolated() {
+    const run = Run.active();
+    return run === stubbing.getStore() ? undefined : run;
+  }
+
   static current() {
     const run = Run.active();
     if (!run) throw new Error("the host was called outside a handler; run this code through TestHost.deliver()");
@@ -71,11 +79,19 @@ export class Run {
    */
   callStub(stub) {
     try {
-      return stub();
+      return stubbing.run(this, stub);
     } catch (error) {
-      this.#stubErrors.push(error);
-      throw error;
+      return this.failTest(error);
     }
+  }
+
+  /**
+   * Throws the error, and makes `deliver` reject with it even if the handler catches it.
+   * @type {(error: unknown) => never}
+   */
+  failTest(error) {
+    this.#testErrors.push(error);
+    throw error;
   }
 
   /** @type {(handle: () => any) => Promise<import("./values.js").Variant>} */
@@ -88,7 +104,7 @@ export class Run {
       });
     // As in a component, promise callbacks that are already queued still belong to the run.
     await new Promise(nextTurn);
-    if (this.#stubErrors.length > 0) throw this.#stubErrors[0];
+    if (this.#testErrors.length > 0) throw this.#testErrors[0];
     if (this.exceededLimit) return { tag: "failed", val: { kind: "output-limit", text: this.exceededLimit } };
     if (this.deniedDestination && ["done", "discard", "handoff"].includes(result.tag)) {
       return { tag: "failed", val: { kind: "component-error", text: this.deniedDestination } };

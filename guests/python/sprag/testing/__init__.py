@@ -13,6 +13,7 @@ from wit_world.imports import types
 from .. import _properties, _time
 from .._arguments import since_epoch, to_body, to_bytes, to_millis
 from .._logging import _HostHandler
+from . import _isolation
 from ._run import Run
 from ._values import Limits, LogLine, Published, Request, Response, RunResult, SqlError, State, Statement, Timer
 
@@ -29,6 +30,8 @@ __all__ = [
     "Timer",
 ]
 
+_isolation.install()
+
 
 @dataclass
 class TestHost:
@@ -42,7 +45,8 @@ class TestHost:
     config: dict[str, Any] = field(default_factory=dict)
     #: Freezes the clock inside the handler. Needs the package `time-machine`. A naive time is UTC.
     now: datetime | None = None
-    #: Returns a response, a `ConnectionError`, or None to deny the request.
+    #: Gets the requests of `sprag.http` and of HTTP libraries. Returns a response, a `ConnectionError`, a
+    #: `ConnectionRefusedError`, a `TimeoutError`, or None to deny the request.
     http: Callable[[Request], Response | OSError | None] | None = None
     #: Returns rows, the number of changed rows, or the database's error.
     sql: Callable[[Statement], list[dict[str, Any]] | int | SqlError] | None = None
@@ -104,7 +108,8 @@ class TestHost:
                 body_kind=types.BodyKind_Data(),
             )
             run = Run(self, message, attempt, metadata, list(self.timers), dict(self._expiries))
-            result = run.execute(world)
+            with _isolation.refusing_native_clients():
+                result = run.execute(world)
         result.requests, result.logs = run.requests, run.logs
         if result.result in ("done", "handoff"):
             result.published, result.statements = run.published, run.statements

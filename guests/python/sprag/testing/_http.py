@@ -9,6 +9,7 @@ from wit_world.imports import streams
 from wit_world.imports import wasi_http_types as types
 
 from .._arguments import to_body, wrong_type
+from ._content_coding import OPT_IN, decompress
 from ._run import current
 from ._values import Request, Response
 
@@ -29,7 +30,7 @@ def to_headers(fields: list[tuple[str, bytes]]) -> dict[str, str]:
             raise Err(f"header {name!r} is invalid")
         if _FORBIDDEN_HEADER.fullmatch(name.lower()):
             raise Err(f"header {name!r} is reserved for the host")
-        headers.setdefault(name.lower(), []).append(value.decode())
+        headers.setdefault(name.lower(), []).append(value.decode(errors="backslashreplace"))
     return {name: ", ".join(values) for name, values in headers.items()}
 
 
@@ -59,43 +60,73 @@ class OutgoingRequest:
 
 def handle(request: OutgoingRequest, _options: object) -> object:
     # The SDK writes the body after this call, so the request is complete only when it asks for the response.
-    return _resource(subscribe=lambda: _resource(block=lambda: None), get=lambda: Ok(Ok(_send(request.finish()))))
+    def get() -> Ok:
+        try:
+            return Ok(Ok(_send(request.finish())))
+        except Err as error:
+            return Ok(error)
+
+    return _resource(subscribe=lambda: _resource(block=lambda: None, ready=lambda: True), get=get)
 
 
 def _send(request: Request) -> object:
     run = current()
+    wants_decoding = request.headers.pop(OPT_IN, None) == "true"
     if not _TOKEN.fullmatch(request.method) or request.method == "CONNECT":
         raise Err(types.ErrorCode_HttpRequestMethodInvalid())
     if not re.match("https?://[^/@]+/", request.url) or re.search(r"[\x00-\x20\x7f]", request.url):
         raise Err(types.ErrorCode_HttpRequestUriInvalid())
     if len(run.requests) >= run.host.limits.http_requests:
         raise Err(types.ErrorCode_ConnectionLimitReached())
+    wants_decoding = request.headers.pop(OPT_IN, None) == "true"
     run.requests.append(request)
     with run.calling_stub():
         response = run.host.http(request) if run.host.http else None
         if not isinstance(response, Response | OSError | None):
             raise wrong_type("the http stub's result", "a Response, a ConnectionError or None", response)
     if not isinstance(response, Response):
-        raise Err(types.ErrorCode_ConnectionTerminated() if response else types.ErrorCode_HttpRequestDenied())
+        raise Err(_error_code(response))
     with run.calling_stub():
         body = to_body(response.json, response.body) or b""
-        headers = {name.lower(): str(value).encode() for name, value in response.headers.items()}
-    if response.json is not None:
-        headers.setdefault("content-type", b"application/json")
-    if len(body) > run.host.limits.http_bytes:
-        # The SDK reports this code and an oversized response as the same failure.
-        raise Err(types.ErrorCode_ConnectionLimitReached())
-    return _incoming_response(response.status, headers, [body])
+        headers = [
+            (name.lower(), str(value).encode())
+            for name, values in response.headers.items()
+            for value in (values if isinstance(values, list) else [values])
+            if not _FORBIDDEN_HEADER.fullmatch(name.lower())
+        ]
+    if response.json is not None and "content-type" not in dict(headers):
+        headers.append(("content-type", b"application/json"))
+    limit = run.host.limits.http_bytes
+    if len(body) > limit:
+        return _incoming_response(response.status, headers, ["its response exceeds limits.http_bytes"])
+    with run.calling_stub():
+        content = decompress(request.method, response.status, headers, body, limit) if wants_decoding else body
+    return _incoming_response(response.status, headers, [content])
 
 
-def _incoming_response(status: int, headers: dict[str, bytes], unread: list[bytes]) -> object:
+def _error_code(error: OSError | None) -> object:
+    match error:
+        case None:
+            return types.ErrorCode_HttpRequestDenied()
+        case ConnectionRefusedError():
+            return types.ErrorCode_ConnectionRefused()
+        case TimeoutError():
+            return types.ErrorCode_ConnectionReadTimeout()
+    return types.ErrorCode_ConnectionTerminated()
+
+
+def _incoming_response(status: int, headers: list[tuple[str, bytes]], unread: list[bytes | str]) -> object:
+    """A text in `unread` is the cause of a failed read."""
+
     def read(_length: int) -> bytes:
         if not unread:
             raise Err(streams.StreamError_Closed())
-        return unread.pop()
+        if isinstance(content := unread.pop(), str):
+            raise Err(streams.StreamError_LastOperationFailed(_resource(to_debug_string=lambda: content)))
+        return content
 
     return _resource(
         status=lambda: status,
-        headers=lambda: _resource(entries=lambda: list(headers.items())),
-        consume=lambda: _resource(stream=lambda: _resource(blocking_read=read)),
+        headers=lambda: _resource(entries=lambda: headers),
+        consume=lambda: _resource(stream=lambda: _resource(blocking_read=read, read=read)),
     )

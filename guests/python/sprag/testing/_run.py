@@ -1,5 +1,6 @@
 """One run of a handler: its input and its uncommitted effects."""
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -11,6 +12,7 @@ from componentize_py_types import Err
 from wit_world.imports import types
 
 from .. import WitWorld, _time
+from .._net import traffic
 from ._values import LogLine, Published, Request, RunResult, Statement, Timer
 
 if TYPE_CHECKING:
@@ -26,6 +28,17 @@ def current() -> "Run":
     if run := active.get():
         return run
     raise RuntimeError("the host was called outside a handler; run this code through TestHost.deliver()")
+
+
+@contextmanager
+def _environment(variables: dict[Any, Any]) -> Iterator[dict[Any, Any]]:
+    """Replaces the contents of `os.environ`, and yields the previous ones. The C library keeps its own copy."""
+    environ: Any = os.environ
+    previous, environ._data = environ._data, variables
+    try:
+        yield previous
+    finally:
+        environ._data = previous
 
 
 @dataclass
@@ -51,12 +64,15 @@ class Run:
     #: Fails a run that would have succeeded.
     denied_destination: str | None = None
     stub_error: BaseException | None = None
+    #: The test's environment variables, which the handler does not see.
+    variables: dict[Any, Any] = field(default_factory=dict)
 
     @contextmanager
     def calling_stub(self) -> Iterator[None]:
         """Keeps a stub's exception, such as a failed assertion, which the handler would turn into its own failure."""
         try:
-            yield
+            with traffic.suspend(), _environment(self.variables):
+                yield
         except BaseException as error:
             self.stub_error = self.stub_error or error
             raise
@@ -64,7 +80,10 @@ class Run:
     def execute(self, world: WitWorld) -> RunResult:
         token = active.set(self)
         try:
-            returned = world.handle(self.message)
+            # As in a component. It also hides the developer's proxies and credentials from libraries.
+            home = {os.environ.encodekey("HOME"): os.environ.encodevalue("/nonexistent")}
+            with _environment(home) as self.variables:
+                returned = world.handle(self.message)
         except Err as error:
             if isinstance(error.__cause__, KeyboardInterrupt):
                 raise error.__cause__ from None

@@ -6,16 +6,17 @@ from componentize_py_types import Err
 from wit_world.imports import sql
 
 from .._arguments import wrong_type
+from .._sql_values import from_typed, to_typed
 from ..sql import _from_value, _to_value
 from ._run import current
 from ._values import SqlError, Statement
 
 
-def _call_stub(database: str, text: str, parameters: list[sql.Value]) -> list[dict[str, Any]] | int:
+def _call_stub(database: str, text: str, parameters: list[Any]) -> list[dict[str, Any]] | int:
     run = current()
     if run.host.sql is None:
         raise Err(sql.SqlError_Refused("the test host has no sql stub"))
-    statement = Statement(database, text, [_from_value(value) for value in parameters])
+    statement = Statement(database, text, parameters)
     with run.calling_stub():
         result = run.host.sql(statement)
         if not isinstance(result, list | int | SqlError):
@@ -27,7 +28,7 @@ def _call_stub(database: str, text: str, parameters: list[sql.Value]) -> list[di
 
 
 def query(database: str, text: str, parameters: list[sql.Value]) -> sql.Rows:
-    rows = _call_stub(database, text, parameters)
+    rows = _call_stub(database, text, [_from_value(value) for value in parameters])
     if isinstance(rows, int) or not rows:
         return sql.Rows([], [])
     with current().calling_stub():
@@ -35,5 +36,14 @@ def query(database: str, text: str, parameters: list[sql.Value]) -> sql.Rows:
 
 
 def execute(database: str, text: str, parameters: list[sql.Value]) -> int:
-    result = _call_stub(database, text, parameters)
+    result = _call_stub(database, text, [_from_value(value) for value in parameters])
     return result if isinstance(result, int) else len(result)
+
+
+def query_typed(database: str, text: str, parameters: list[sql.TypedValue]) -> sql.TypedRows:
+    rows = _call_stub(database, text, [from_typed(value) for value in parameters])
+    if isinstance(rows, int):
+        return sql.TypedRows([], [], rows)
+    columns = list(rows[0]) if rows else []
+    with current().calling_stub():
+        return sql.TypedRows(columns, [[to_typed(name, row[name]) for name in columns] for row in rows], len(rows))

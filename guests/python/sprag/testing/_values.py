@@ -65,7 +65,8 @@ class Request(_Content):
 @dataclass
 class Response:
     status: int = 200
-    headers: dict[str, str] = field(default_factory=dict)
+    #: A list repeats its header.
+    headers: dict[str, str | list[str]] = field(default_factory=dict)
     json: Any = None
     body: str | bytes | None = None
 

@@ -38,20 +38,30 @@ impl Request {
 
 #[derive(Debug, Clone)]
 #[must_use]
-pub struct Response(Answer);
+pub struct Response {
+    status: u16,
+    headers: Vec<(String, Vec<u8>)>,
+    body: Vec<u8>,
+}
 
 impl Response {
     pub fn new(status: u16) -> Self {
-        Self(Answer { host: String::new(), status, headers: Vec::new(), body: Vec::new() })
+        Self { status, headers: Vec::new(), body: Vec::new() }
     }
 
-    pub fn header(mut self, name: &str, value: &str) -> Self {
-        self.0.headers.push((name.to_ascii_lowercase(), value.into()));
+    /// Adds a header. A name may be repeated.
+    pub fn header(self, name: &str, value: &str) -> Self {
+        self.header_bytes(name, value)
+    }
+
+    /// Adds a header whose value need not be UTF-8.
+    pub fn header_bytes(mut self, name: &str, value: impl Into<Vec<u8>>) -> Self {
+        self.headers.push((name.to_ascii_lowercase(), value.into()));
         self
     }
 
     pub fn body(self, body: impl Into<Vec<u8>>) -> Self {
-        Self(Answer { body: body.into(), ..self.0 })
+        Self { body: body.into(), ..self }
     }
 
     pub fn json(self, value: &impl serde::Serialize) -> Self {
@@ -67,16 +77,13 @@ impl TestHost {
     }
 }
 
-pub fn is_active() -> bool {
-    Run::try_with(|_| ()).is_some()
-}
-
 pub fn send(
     method: String,
     host: &str,
     url: String,
     fields: &[(String, Vec<u8>)],
     body: Vec<u8>,
+    decompress: bool,
 ) -> Result<Answer, HttpError> {
     if !is_token(&method) || method == "CONNECT" {
         return Err(HttpError::Invalid(format!("{host}: invalid method")));
@@ -93,11 +100,19 @@ pub fn send(
         Ok((run.host.http.clone(), run.host.limits.http_bytes))
     })?;
     let stub = stub.ok_or_else(|| HttpError::Denied(format!("{host}: the test host has no http stub")))?;
-    let Response(response) = Run::call_stub(|| stub.borrow_mut()(&request))?;
+    let response = Run::call_stub(|| {
+        stub.borrow_mut()(&request).inspect(|response| {
+            let is_coding = |(name, value): &(String, Vec<u8>)| name == "content-encoding" && value != b"identity";
+            assert!(
+                !decompress || response.body.is_empty() || !response.headers.iter().any(is_coding),
+                "the test host does not decompress; return the decoded body without Content-Encoding, as the host does"
+            );
+        })
+    })?;
     if response.body.len() > max_bytes {
         return Err(HttpError::TooMuch(format!("{host}: the response exceeds limits.http_bytes")));
     }
-    Ok(Answer { host: host.to_owned(), ..response })
+    Ok(Answer::new(host, response.status, response.headers, response.body))
 }
 
 fn to_headers(fields: &[(String, Vec<u8>)]) -> Result<BTreeMap<String, String>, HttpError> {

@@ -50,6 +50,14 @@ impl Guest for Http {
                 say(format!("{} {}", answer.status, String::from_utf8_lossy(&answer.body)))
             }
             "success" => say(http::get(rest).send()?.success()?.json::<String>()?),
+            // Shows the values of the named headers, and the body.
+            "text" | "head" | "encoded" => {
+                let request = Request::new(if mode == "head" { "HEAD" } else { "GET" }, first);
+                let answer = request.decompress(mode != "encoded").send()?;
+                let values: Vec<_> = second.split_whitespace().map(|name| answer.header_values(name)).collect();
+                let hex = || answer.body.iter().map(|byte| format!("{byte:02x}")).collect();
+                say(format!("{values:?} {}", if mode == "encoded" { hex() } else { answer.text()? }))
+            }
             "hurry" => say(http::get(rest).timeout(Duration::from_millis(50)).send()?.status.to_string()),
             "post" => {
                 let request = http::post(first).header("Idempotency-Key", &message.event_id);

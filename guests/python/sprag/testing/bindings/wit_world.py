@@ -75,7 +75,16 @@ _add_variant(_outgoing, "PublishError", "NotAllowed Invalid TooMuch")
 _state = _add_interface("state", "_state", "get set set_with_ttl delete compare_and_set scan", Entry="key value")
 _add_variant(_state, "StateError", "Invalid", empty="Unavailable")
 
-_sql = _add_interface("sql", "_sql", "query execute", Rows="columns rows", Failure="code constraint text")
+_sql = _add_interface(
+    "sql",
+    "_sql",
+    "query execute query_typed",
+    Rows="columns rows",
+    TypedRows="columns rows affected",
+    Failure="code constraint text",
+)
+_add_variant(_sql, "Scalar", "Boolean Integer Float Text Bytes Decimal Timestamp Uuid Json Date", empty="Null")
+_add_variant(_sql, "TypedValue", "Scalar Array")
 _add_variant(_sql, "Value", "Boolean Integer Float Text Bytes Decimal Timestamp Uuid Json", empty="Null")
 _add_variant(_sql, "SqlError", "Refused Failed TooMuch Over")
 
@@ -95,5 +104,5 @@ _add_variant(
     "ErrorCode",
     "HttpRequestHeaderSize HttpRequestBodySize",
     empty="HttpRequestDenied DestinationIpProhibited HttpRequestUriInvalid HttpRequestMethodInvalid "
-    "ConnectionLimitReached ConnectionTerminated",
+    "ConnectionLimitReached ConnectionReadTimeout ConnectionRefused ConnectionTerminated",
 )

@@ -1,0 +1,56 @@
+// Converts between JavaScript values and the values of typed SQL statements.
+
+import { dateMillis, toBytes, toInteger, toJson, wrongType } from "./arguments.js";
+
+/** @typedef {{ tag: string, val?: any }} Variant */
+
+/** A parameter that is sent as JSON although it is an array, a string or another scalar. */
+export class Json {
+  /** @param {unknown} value */
+  constructor(value) {
+    this.text = toJson("value", value);
+  }
+}
+
+/** @type {(name: string, value: unknown) => Variant} */
+function toScalar(name, value) {
+  if (value === null || value === undefined) return { tag: "null" };
+  if (typeof value === "boolean") return { tag: "boolean", val: value };
+  if (typeof value === "string") return { tag: "text", val: value };
+  if (typeof value === "bigint" && BigInt.asIntN(64, value) !== value) return { tag: "decimal", val: String(value) };
+  if (typeof value === "bigint" || Number.isSafeInteger(value)) return { tag: "integer", val: toInteger(name, value) };
+  if (typeof value === "number") return { tag: "float", val: value };
+  if (value instanceof Date) return { tag: "timestamp", val: dateMillis(name, value) * 1000n };
+  if (value instanceof ArrayBuffer || ArrayBuffer.isView(value)) return { tag: "bytes", val: toBytes(name, value) };
+  if (value instanceof Json) return { tag: "json", val: value.text };
+  if (typeof value === "object" && [Object.prototype, null].includes(Object.getPrototypeOf(value))) {
+    return { tag: "json", val: toJson(name, value) };
+  }
+  throw wrongType(name, "a SQL value (pass a decimal as a string, and other data with sql.json)", value);
+}
+
+/** @type {(name: string, value: unknown) => Variant} */
+export function toTyped(name, value) {
+  if (!Array.isArray(value)) return { tag: "scalar", val: toScalar(name, value) };
+  return { tag: "array", val: Array.from(value, (element, index) => toScalar(`${name}[${index}]`, element)) };
+}
+
+/** @type {(scalar: Variant) => unknown} */
+function fromScalar({ tag, val }) {
+  switch (tag) {
+    case "null":
+      return null;
+    case "integer":
+      return Number.isSafeInteger(Number(val)) ? Number(val) : val;
+    case "timestamp":
+      // BigInt division rounds towards zero, which is upwards before 1970.
+      return new Date(Number(val / 1000n - (val % 1000n < 0n ? 1n : 0n)));
+    case "json":
+      return JSON.parse(val);
+    default:
+      return val;
+  }
+}
+
+/** @type {(value: Variant) => any} */
+export const fromTyped = ({ tag, val }) => (tag === "array" ? val.map(fromScalar) : fromScalar(val));

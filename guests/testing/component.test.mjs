@@ -1,0 +1,98 @@
+// Builds JavaScript handlers, and checks their `fetch` and top-level code: SPRAG=BINARY node component.test.mjs
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { copyFileSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { promisify } from "node:util";
+
+import { runCases } from "./test_fetch_cases.js";
+import { listen } from "./test_fetch_server.js";
+
+/** Creates a project with the imports of the conformance handler, whose engine is prepared already. */
+async function createProject(t) {
+  const parent = mkdtempSync(join(tmpdir(), "sprag-"));
+  t.after(() => rmSync(parent, { recursive: true }));
+  const run = (cwd, options) =>
+    promisify(execFile)(process.env.SPRAG, options, { cwd, maxBuffer: Infinity }).catch((failure) => failure);
+  await run(parent, ["new", "app", "--lang", "javascript", "--with", "state,config,http"]);
+  const directory = join(parent, "app");
+  const sprag = (...options) => run(directory, options);
+  return {
+    directory,
+    sprag,
+    /** The code starts on line 2. */
+    build(topLevel, handlers = "") {
+      const imports = `import * as sdk from "./sprag/index.js"; import * as config from "./sprag/config.js";`;
+      const exported = `export const { describe, handle } = sdk.handler({ ${handlers} });`;
+      writeFileSync(join(directory, "handler.js"), [imports, topLevel, exported].join("\n"));
+      return sprag("build");
+    },
+  };
+}
+
+test("fetch behaves as Node's does, and its errors become results", async (t) => {
+  const { directory, sprag, build } = await createProject(t);
+  const [a, b, ungranted] = [await listen(t), await listen(t), await listen(t)];
+  const grants = JSON.stringify(["state", ...[a, b].map((origin) => `http:${new URL(origin).host}`)]);
+  const settings = `[handler.app]\ngrant = ${grants}\nconfig = {}\nlimits = { time = "60s", http_requests = 100 }`;
+  const endpoint = `[[queue]]\nname = "q"\n[[endpoint]]\nname = "e"\nsource = { queue = "q" }\nhandlers = ["app"]`;
+  writeFileSync(join(directory, "sprag.toml"), `${endpoint}\ninbox = { mode = "transaction" }\n${settings}`);
+  copyFileSync(new URL("test_fetch_cases.js", import.meta.url), join(directory, "cases.js"));
+  const built = await build(
+    `import { runCases } from "./cases.js";`,
+    `Cases: async (message) => sdk.publish({ entity: "q", eventType: "T", json: await runCases(message.json()) }),
+     Get: async (message) => void (await (await fetch(message.text())).text()),
+     Timeout: (message) => fetch(message.text(), { signal: AbortSignal.timeout(1) }),`,
+  );
+  assert.equal(built.code, undefined, built.stderr);
+  const invoke = async (type, body, ...flags) =>
+    (await sprag("invoke", "app", "--allow-http", "--type", type, "--body", body, ...flags)).stdout;
+
+  const input = { a, b, network: true };
+  const output = JSON.parse(await invoke("Cases", JSON.stringify(input), "--json"));
+  assert.deepEqual(JSON.parse(output.published[0].body), await runCases(input));
+  assert.match(await invoke("Get", `${a}/reset`), /transient.*connection-terminated/);
+  assert.match(await invoke("Timeout", `${a}/silent`), /transient.*timed out/);
+  const denied = await invoke("Get", `${a}/redirect?status=302&location=${ungranted}`);
+  assert.match(denied, new RegExp(`http-denied.*add "http:${new URL(ungranted).host}"`));
+});
+
+test("top-level calls that cannot work are named with their lines", async (t) => {
+  const { build } = await createProject(t);
+  const { code, stderr } = await build(
+    "crypto.randomUUID();\nMath.random();\nperformance.now();\ntry { config.get('a') } catch {}",
+  );
+  assert.equal(code, 1);
+  ["crypto.randomUUID", "Math.random", "performance.now", "config.get"].forEach((api, index) => {
+    assert.match(stderr, new RegExp(`handler.js:${index + 2}: .* ${api}\\(\\).* Move the call into the handler`));
+  });
+});
+
+test("a package's generator is seeded for each message, and a clock reading gets a warning", async (t) => {
+  const { directory, sprag, build } = await createProject(t);
+  mkdirSync(join(directory, "node_modules/ids"), { recursive: true });
+  const generator = `const [seed] = crypto.getRandomValues(new BigUint64Array(1));
+    let next;
+    Promise.resolve().then(() => {}).then(() => {}).then(() => {}).then(() => (next = seed));
+    export const id = () => String(next++);`;
+  writeFileSync(join(directory, "node_modules/ids/index.js"), generator);
+  writeFileSync(join(directory, "clock.js"), "export const started = new Date();");
+  const { stderr } = await build(
+    `import { started } from "./clock.js"; import { id } from "ids";`,
+    `Event(message) {
+       if (started.constructor !== Date || message.text() === "") throw new Error("here");
+       sdk.log.info("id", id());
+     }`,
+  );
+  assert.match(stderr, /warning: node_modules\/ids\/index.js:1: .* runs again for each message/);
+  assert.match(stderr, /warning: clock.js:1: top-level code calls new Date\(\)/);
+  const invoke = async (body) => (await sprag("invoke", "app", "--type", "Event", "--body", body)).stdout;
+  const id = async () => /id (\d+)/.exec(await invoke("1"))[1];
+  assert.notEqual(await id(), await id());
+  assert.match(await invoke(""), /handler.js:4/);
+  const hasFetch = readFileSync(join(directory, "handlers/app.wasm")).includes("redirect count exceeded");
+  assert.equal(hasFetch, false, "a handler that does not use fetch must not contain it");
+});

@@ -1,0 +1,88 @@
+// Uses of `fetch` whose results must be the same on Node.js, in a component and in the test host.
+// `a` and `b` are the origins of two servers that answer as `respond` in test_fetch_server.js does.
+
+const echo = async (url, init) => (await fetch(url, init)).json();
+const to = (status, location) => `/redirect?${new URLSearchParams({ status, location })}`;
+const head = ({ status, statusText, ok, url, redirected, type }) => ({ status, statusText, ok, url, redirected, type });
+const post = { method: "POST", body: "größe", headers: { Authorization: "a", Cookie: "c", "X-Key": "é" } };
+
+const cases = {
+  defaults: (a) => echo(`${a}/echo?q=ü#fragment`, { headers: { Connection: "keep-alive" } }),
+  ownAccept: (a) => echo(new URL("/echo", a), { method: "delete", headers: { Accept: "text/csv" } }),
+  request: (a) => echo(new Request(`${a}/echo`, post)),
+  redirects: (a) => Promise.all([301, 302, 303, 307, 308].map((status) => echo(a + to(status, "/echo"), post))),
+  putRedirect: (a) => echo(a + to(302, "/echo"), { ...post, method: "PUT" }),
+  otherOrigin: (a, b) => echo(a + to(307, b + to(307, `${a}/echo`)), post),
+  followed: async (a) => head((await fetch(a + to(302, "/echo#x"))).clone()),
+  manual: async (a) => head(await fetch(new Request(a + to(302, "/echo"), { redirect: "manual" }).clone())),
+  refusedRedirect: (a) => fetch(a + to(302, "/echo"), { redirect: "error" }),
+  otherScheme: (a) => fetch(a + to(302, "data:,x")),
+  loop: (a) => fetch(`${a}/loop`),
+  codings: (a) => Promise.all(["gzip", "deflate", "br"].map((coding) => echo(`${a}/compressed?coding=${coding}`))),
+  ownCoding: (a) => echo(`${a}/compressed?coding=gzip`, { headers: { "Accept-Encoding": "gzip" } }),
+  async headers(a) {
+    const { headers } = await fetch(`${a}/headers`);
+    return [["x-twice", "x-empty", "x-latin", "x-absent"].map((name) => headers.get(name)), headers.getSetCookie()];
+  },
+  async emptyBodies(a) {
+    const responses = [await fetch(`${a}/status?status=204`), await fetch(`${a}/echo`, { method: "HEAD" })];
+    return Promise.all(responses.map(async (response) => [head(response), response.body, await response.text()]));
+  },
+  unusualStatus: async (a) => (await fetch(`${a}/status?status=999`)).status,
+  async clone(a) {
+    const response = await fetch(`${a}/bytes`);
+    const copy = response.clone();
+    return [await response.text(), response.bodyUsed, copy.bodyUsed, (await copy.blob()).size];
+  },
+  async large(a) {
+    let size = 0;
+    const response = await fetch(`${a}/mirror`, { method: "PUT", body: new Uint8Array(300_000) });
+    for await (const chunk of response.body) size += chunk.length;
+    return size;
+  },
+  searchParams: (a) => echo(`${a}/echo`, { method: "POST", body: new URLSearchParams({ a: "ü &" }) }),
+  stream: (a) => echo(`${a}/echo`, { method: "POST", body: new Blob(["a", "b"]).stream(), duplex: "half" }),
+  async formData(a) {
+    const body = new FormData();
+    body.append("name", "ü");
+    body.append("file", new Blob(["1,2"], { type: "text/csv" }), "a.csv");
+    const form = await (await fetch(`${a}/mirror`, { method: "POST", body })).formData();
+    return [form.get("name"), form.get("file").name, form.get("file").type, await form.get("file").text()];
+  },
+  dataUrl: async () => (await fetch("data:text/plain;base64,w7w=")).text(),
+  aborted: (a) => fetch(`${a}/echo`, { signal: AbortSignal.abort() }),
+  async abortedBeforeReading(a) {
+    const controller = new AbortController();
+    const response = await fetch(`${a}/stall`, { signal: controller.signal });
+    controller.abort();
+    return response.text();
+  },
+};
+
+/** A stub answers at once, so these need a server. */
+const networkCases = {
+  timeout(a) {
+    // Node.js 20 never fires a timeout whose signal was garbage collected.
+    const timeout = (globalThis.retainedSignal = AbortSignal.timeout(1));
+    return fetch(`${a}/silent`, { ...post, signal: AbortSignal.any([timeout]) });
+  },
+  async abortedWhileReading(a) {
+    const controller = new AbortController();
+    const response = await fetch(`${a}/stall`, { signal: controller.signal });
+    setTimeout(() => controller.abort(), 1);
+    return response.text();
+  },
+  // The server answers neither until it has both.
+  concurrent: (a) => Promise.all([echo(`${a}/pair`), echo(`${a}/pair`)]),
+  reset: (a) => fetch(`${a}/reset`),
+  truncated: async (a) => (await fetch(`${a}/truncated`)).text(),
+};
+
+/** Returns each case's result or error. */
+export async function runCases({ a, b, network }) {
+  const results = {};
+  for (const [name, run] of Object.entries({ ...cases, ...(network && networkCases) })) {
+    results[name] = await run(a, b).catch((error) => [error.name, error instanceof TypeError && error.message]);
+  }
+  return results;
+}
