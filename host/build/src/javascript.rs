@@ -2,27 +2,47 @@
 //!
 //! The component is prepared once per world. A build only evaluates the bundle and replaces the memory snapshot.
 
-use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
 use std::process::Command;
 
 use crate::project::{digest, read};
 use crate::toolbox::{find_program, run};
 use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk};
 
-const PACKAGES: [embedded::File; 2] = [
-    ("package.json", include_str!("../tools/javascript/package.json")),
-    ("package-lock.json", include_str!("../tools/javascript/package-lock.json")),
-];
+/// Every script and package list in `tools/javascript`, by relative path.
+const FILES: &[embedded::File] = include!(concat!(env!("OUT_DIR"), "/javascript_files.rs"));
 const ENGINE_SCRIPT: &str = include_str!("../tools/javascript/engine.mjs");
-const SCRIPTS: [embedded::File; 7] = [
-    ("engine.mjs", ENGINE_SCRIPT),
-    ("snapshot.mjs", include_str!("../tools/javascript/snapshot.mjs")),
-    ("bindings.mjs", include_str!("../tools/javascript/bindings.mjs")),
-    ("driver.mjs", include_str!("../tools/javascript/driver.mjs")),
-    ("bundle.mjs", include_str!("../tools/javascript/bundle.mjs")),
-    ("prelude.mjs", include_str!("../tools/javascript/prelude.mjs")),
-    ("rejections.mjs", include_str!("../tools/javascript/rejections.mjs")),
-];
+
+/// The `package.json` and lock file of one directory of `tools/javascript`. Each list is installed on its own, so a
+/// new polyfill version neither downloads the compiler nor prepares the engines again.
+struct PackageList([embedded::File; 2]);
+
+impl PackageList {
+    /// `directory` is empty or ends with a slash.
+    fn of(directory: &str) -> PackageList {
+        PackageList(["package.json", "package-lock.json"].map(|name| {
+            let file = FILES.iter().find(|(path, _)| path.strip_prefix(directory) == Some(name));
+            (name, file.expect("a package list has both files").1)
+        }))
+    }
+
+    /// Its directory in the toolbox.
+    fn name(&self) -> String {
+        format!("javascript-{}", &digest(self.0.map(|(_, text)| text).concat().as_bytes())[..12])
+    }
+
+    fn install(&self, toolbox: &Toolbox, step: &str, report: Report<'_>) -> Result<PathBuf, Error> {
+        toolbox.installed(&self.name(), |folder| {
+            report(Progress::Step(step));
+            self.0.iter().try_for_each(|(name, text)| component::write(&folder.join(name), text))?;
+            let mut npm = Command::new("npm");
+            // Their packages carry what they need; no script of theirs has to run.
+            npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel", "http"]).current_dir(folder);
+            run(toolbox, "npm ci", &mut npm, report).map(drop)
+        })
+    }
+}
 
 pub(crate) struct Componentizer;
 
@@ -42,12 +62,12 @@ impl Componentizer {
     }
 
     pub(crate) fn version(&self) -> String {
-        digest((self.tools() + &SCRIPTS.map(|(_, text)| text).concat()).as_bytes())
+        digest(FILES.iter().flat_map(|(path, text)| [*path, *text]).collect::<String>().as_bytes())
     }
 
     /// The folder of what npm brings.
     fn tools(&self) -> String {
-        format!("javascript-{}", &digest(PACKAGES.map(|(_, text)| text).concat().as_bytes())[..12])
+        PackageList::of("").name()
     }
 
     pub(crate) fn describe(&self, toolbox: &Toolbox) -> Result<String, Error> {
@@ -56,21 +76,32 @@ impl Componentizer {
         Ok(format!("Node.js {} and componentize-js{fetched}", node.trim()))
     }
 
-    pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Compiled, Error> {
-        toolbox.installed(&self.tools(), |folder| {
-            report(Progress::Step("fetching componentize-js (first build only; npm, about 400 MB on disk)"));
-            for (name, content) in PACKAGES {
-                fs::write(folder.join(name), content).doing(|| format!("writing {name} into {}", folder.display()))?;
-            }
-            let mut npm = Command::new("npm");
-            // Their packages carry what they need; no script of theirs has to run.
-            npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel", "http"]).current_dir(folder);
-            run(toolbox, "npm ci", &mut npm, report).map(drop)
-        })?;
+    /// Installs the scripts and their packages, and returns the scripts' directory.
+    fn install(&self, toolbox: &Toolbox, report: Report<'_>) -> Result<PathBuf, Error> {
+        let step = "fetching componentize-js (first build only; npm, about 400 MB on disk)";
+        PackageList::of("").install(toolbox, step, report)?;
         let scripts = toolbox.installed(&format!("{}/scripts-{}", self.tools(), &self.version()[..12]), |folder| {
-            SCRIPTS.iter().try_for_each(|(name, text)| component::write(&folder.join(name), text))
+            for (path, text) in FILES {
+                component::write(&folder.join(path), text)?;
+                if let Some(directory) = path.strip_suffix("/package-lock.json") {
+                    // Relative, so that the toolbox can be moved or mounted elsewhere.
+                    let toolbox_root = "../".repeat(path.split('/').count() + 1);
+                    let target = toolbox_root + &PackageList::of(&format!("{directory}/")).name() + "/node_modules";
+                    let link = folder.join(directory).join("node_modules");
+                    symlink(target, &link).doing(|| format!("creating {}", link.display()))?;
+                }
+            }
+            Ok(())
         })?;
+        for directory in FILES.iter().filter_map(|(path, _)| path.strip_suffix("/package-lock.json")) {
+            let step = format!("fetching the {directory} polyfills (first build only; npm)");
+            PackageList::of(&format!("{directory}/")).install(toolbox, &step, report)?;
+        }
+        Ok(scripts)
+    }
 
+    pub(crate) fn compile(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<Compiled, Error> {
+        let scripts = self.install(toolbox, report)?;
         let name = &project.name;
         let scratch = tempfile::tempdir().doing(|| "creating a temporary directory".to_owned())?;
         let wit = component::prepare_wit(project, scratch.path())?;
@@ -99,25 +130,4 @@ impl Componentizer {
         let files_read = read(&scratch.path().join("inputs.txt"))?.lines().map(Into::into).collect();
         Ok(Compiled { component, files_read })
     }
-}
-
-/// Runs `npm install` when the manifest or the lock file has changed, unless another package manager is in charge.
-pub(crate) fn install_dependencies(project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<(), Error> {
-    let text = |name: &str| fs::read_to_string(project.folder.join(name)).unwrap_or_default();
-    let state = || digest((text("package.json") + &text("package-lock.json")).as_bytes());
-    let marker = "node_modules/.sprag-installed";
-    let other_locks = ["pnpm-lock.yaml", "yarn.lock", "bun.lock", "bun.lockb"];
-    if !sdk::is_current(project)
-        || !text("package.json").to_lowercase().contains("dependencies\"")
-        || project.folder.ancestors().any(|directory| other_locks.iter().any(|lock| directory.join(lock).exists()))
-        || text(marker) == state()
-    {
-        return Ok(());
-    }
-    report(Progress::Step(&format!("{}: installing npm packages", project.name)));
-    let mut npm = Command::new("npm");
-    // Install scripts mostly build native code, which a handler cannot use.
-    npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(&project.folder);
-    run(toolbox, &format!("{}: npm install", project.name), &mut npm, report)?;
-    component::write(&project.folder.join(marker), &state())
 }

@@ -1,8 +1,14 @@
 // Adjusts the bindings that componentize-js generates for an engine that has no JIT and starts each message from a
 // snapshot.
 
+import { installGuards } from "./top-level/guards.mjs";
+
+/** Starts each line that the guards print. */
+export const REPORT_MARKER = "sprag-top-level ";
+
 /** @type {[RegExp, string][]} */
 const REPLACEMENTS = [
+  [/^defineBuiltinModule\(/gm, "defineInterface("],
   [/^\s*_debugLog\('[^']*'(, \{[^}]*\})?\);$/gm, ""],
   // The original checks for memory growth on every field access. Only a new address can lie outside the current view.
   [/dataView\(\$memory\)/g, "dv"],
@@ -46,11 +52,46 @@ const warmUp = (imports) => `
     };
   }`;
 
+/** Shares the imports with Sprag's scripts in the bundle, which cannot know whether the world has an interface. */
+const HOST = `
+  const host = (${installGuards})(contentGlobal, "${REPORT_MARKER}");
+  contentGlobal[Symbol.for("sprag.host")] = host;
+  function defineInterface(name, members) {
+    host.imports[name.split("@")[0]] = members;
+    defineBuiltinModule(name, members);
+  }
+`;
+
+/** @type {(name: string) => string} */
+function apiName(name) {
+  const [, area, member] = /^\$import_sprag_handler_([a-z]+)\w*\$(?:.*\$)?(\w+)$/.exec(name) ?? [];
+  if (!area) return "the HTTP client";
+  return area === "outgoing" ? `${member}()` : area === "log" ? "log" : `${area}.${member}()`;
+}
+
+/**
+ * Until the exports are bound, calling an import would stop the engine without a JavaScript stack.
+ * @type {(imports: string[]) => string}
+ */
+const refuseImports = (imports) => `
+  {
+    const real = [${imports}];
+    ${imports.map((name) => `${name} = () => host.refuse("${apiName(name)}");`).join(" ")}
+    const bind = bindExports;
+    bindExports = (name) => {
+      [${imports}] = real;
+      host.finishLoading();
+      bind(name);
+    };
+  }`;
+
 /** @type {(bindings: string) => string} */
 export function tuneBindings(bindings) {
   for (const [pattern, replacement] of REPLACEMENTS) {
     if (bindings.search(pattern) < 0) throw new Error(`the generated bindings do not contain ${pattern}`);
     bindings = bindings.replace(pattern, replacement);
   }
-  return bindings + warmUp([...new Set(bindings.match(/\$import_sprag_[\w$]+/g))]);
+  const imports = [...new Set(bindings.match(/\$import_[\w$]+/g))];
+  const spragImports = imports.filter((name) => name.startsWith("$import_sprag_"));
+  return HOST + bindings + warmUp(spragImports) + refuseImports(imports);
 }

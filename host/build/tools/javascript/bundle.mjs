@@ -8,7 +8,32 @@ import { fileURLToPath } from "node:url";
 // @ts-expect-error: the package is installed with the build tools, not in this repository.
 import { build, formatMessages } from "esbuild";
 
+import fetchExtension from "./fetch/extension.mjs";
+import { intl } from "./intl/extension.mjs";
+import { node } from "./node/extension.mjs";
+import { RESOLUTION, resolutionPlugin } from "./resolution.mjs";
+
 const TOOLS = dirname(fileURLToPath(import.meta.url));
+/** Contains the scripts and every package that is installed for them. */
+const TOOLBOX = resolve(TOOLS, "../..");
+/** Matches the name of a module that a plugin generates. */
+const GENERATED = /^sprag-[\w-]+:/;
+
+/**
+ * An addition to the engine. A directory with a package.json and a lock file gets its own node_modules.
+ * @typedef {object} Extension
+ * @property {object[]} [plugins] esbuild plugins.
+ * @property {(code: string) => string[] | Promise<string[]>} [polyfills] Given the bundled code, returns the modules
+ *   to evaluate before the handler. The bundle is rebuilt until no extension names a new one.
+ */
+
+/** @type {Extension[]} */
+const EXTENSIONS = [
+  // Polyfills are evaluated in this order.
+  intl,
+  node,
+  fetchExtension,
+];
 
 /**
  * Writes the bundle. Returns its input files, and a function that replaces bundle positions in a text with the author's.
@@ -40,7 +65,8 @@ export async function bundle(entry, outfile, withPrelude) {
     const source = table.lines[Number(line) - 1];
     return source ? `${table.files[source[0]]}:${source[1]}` : position;
   };
-  const inputs = Object.keys(metafile.inputs).map((file) => resolve(directory, file));
+  const files = Object.keys(metafile.inputs).filter((input) => !GENERATED.test(input));
+  const inputs = files.map((file) => resolve(directory, file));
   return [inputs, (text) => text.replace(/[./]*bundle\.js:(\d+)(?::\d+)?/g, locate)];
 }
 
@@ -49,20 +75,33 @@ async function buildWithPrelude({ entryPoints: [entry], ...base }) {
   const util = await readFile(resolve(TOOLS, "../node_modules/node-inspect-extracted/dist/inspect.js"), "utf8");
   const options = {
     ...base,
-    // The engine has web APIs, so a package's browser build is the one that works.
-    platform: "browser",
-    mainFields: ["browser", "module", "main"],
-    conditions: ["worker", "module"],
-    stdin: { contents: `import "./prelude.mjs"; export * from ${JSON.stringify(entry)};`, resolveDir: TOOLS },
-    define: { SPRAG_UTIL_SOURCE: JSON.stringify(util) },
-    banner: { js: "var Promise = globalThis.Promise;" },
+    ...RESOLUTION,
+    plugins: [...EXTENSIONS.flatMap((extension) => extension.plugins ?? []), resolutionPlugin],
+    banner: { js: `var Promise = globalThis.Promise, SPRAG_UTIL_SOURCE = ${JSON.stringify(util)};` },
   };
   try {
-    return await build({ ...options, supported: { "async-await": false } });
+    return await buildWithPolyfills(entry, { ...options, supported: { "async-await": false } });
   } catch (error) {
     if (!String(error).includes("Top-level await")) throw error;
     console.error("warning: with top-level await, a failure in an async function that nobody awaits goes unnoticed");
-    return build(options);
+    return buildWithPolyfills(entry, options);
+  }
+}
+
+/** @type {(entry: string, options: Record<string, any>) => Promise<any>} */
+async function buildWithPolyfills(entry, options) {
+  const polyfills = EXTENSIONS.map(() => new Set());
+  const list = () => polyfills.flatMap((modules) => [...modules]);
+  for (;;) {
+    const included = list();
+    const imports = ["./prelude.mjs", ...included].map((module) => `import ${JSON.stringify(module)};`).join("");
+    const stdin = { contents: `${imports} export * from ${JSON.stringify(entry)};`, resolveDir: TOOLS };
+    const result = await build({ ...options, stdin });
+    const code = result.outputFiles[1].text.slice(options.banner.js.length);
+    for (const [index, extension] of EXTENSIONS.entries()) {
+      for (const module of (await extension.polyfills?.(code)) ?? []) polyfills[index].add(module);
+    }
+    if (list().length === included.length) return result;
   }
 }
 
@@ -74,7 +113,7 @@ async function explain(failure) {
     if (name === undefined) continue;
     // esbuild's own advice names options that `sprag build` does not have.
     const text = isBuiltin(name)
-      ? "Handlers have no Node.js modules. Use a web API (crypto, fetch, URL, TextEncoder) or a package for browsers."
+      ? "This project's copy of the SDK predates Node.js modules in handlers. Update the copy in sprag/."
       : "Add the package to the dependencies in package.json.";
     error.notes = [{ text }];
   }
@@ -91,12 +130,17 @@ function sourceLines(code, mapText, mapDirectory, directory) {
   const payload = JSON.parse(mapText);
   const map = new SourceMap(payload);
   /** @type {string[]} */
-  const paths = payload.sources.map((/** @type {string} */ source) => resolve(mapDirectory, source));
+  const files = payload.sources.map((/** @type {string} */ source) => {
+    const path = resolve(mapDirectory, source);
+    return GENERATED.test(source) || path.startsWith(`${TOOLBOX}/javascript-`) ? "" : relative(directory, path);
+  });
+  const indexes = new Map(files.map((_, index) => [payload.sources[index], index]));
   const lines = code.split("\n").map((text, line) => {
     const entry = map.findEntry(line, Math.max(0, text.search(/\S/)));
     if (!("generatedLine" in entry) || entry.generatedLine !== line) return 0;
-    const file = payload.sources.indexOf(entry.originalSource);
-    return paths[file].startsWith(TOOLS) ? 0 : [file, entry.originalLine + 1];
+    // A mapping may have no source.
+    const file = indexes.get(entry.originalSource);
+    return file !== undefined && files[file] ? [file, entry.originalLine + 1] : 0;
   });
-  return { files: paths.map((path) => (path.startsWith(TOOLS) ? "" : relative(directory, path))), lines };
+  return { files, lines };
 }

@@ -4,7 +4,7 @@ import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 
 import { bundle } from './bundle.mjs';
-import { checkExports, takeSnapshot } from './snapshot.mjs';
+import { snapshotHandler } from './top-level/evaluate.mjs';
 
 const [entry, engine, ...flags] = process.argv.slice(2);
 const sourcePath = join(process.cwd(), 'bundle.js');
@@ -12,8 +12,7 @@ const sourcePath = join(process.cwd(), 'bundle.js');
 try {
   const [inputs, withSourceLines] = await bundle(entry, sourcePath, flags.includes('prelude'));
   await writeFile('inputs.txt', inputs.join('\n'));
-  const snapshot = takeSnapshot(engine).catch((error) => Promise.reject(withSourceLines(error.message)));
-  checkExports(await snapshot);
+  await snapshotHandler(engine, withSourceLines);
 } catch (error) {
   console.error(error.message ?? error);
   process.exit(1);

@@ -7,7 +7,7 @@ import { readFile, rm, writeFile } from "node:fs/promises";
 // @ts-expect-error: the package is installed with the build tools, not in this repository.
 import { componentNew, preview1AdapterReactorPath } from "@bytecodealliance/jco";
 
-import { takeSnapshot } from "./snapshot.mjs";
+import { evaluateBundle } from "./snapshot.mjs";
 
 /** @typedef {{ params: string[], paramptr: boolean, ret?: string, retptr: boolean, retsize: number }} Signature */
 
@@ -33,6 +33,19 @@ function environment(exports, imports) {
   ]);
 }
 
+/**
+ * Renames an import from WASI preview 1. Both names must have the same length.
+ * @type {(module: Uint8Array, from: string, to: string) => Uint8Array}
+ */
+function renameImport(module, from, to) {
+  const bytes = Buffer.from(module);
+  const prefix = `wasi_snapshot_preview1${String.fromCharCode(from.length)}`;
+  const position = bytes.indexOf(prefix + from);
+  if (position < 0) throw new Error(`the engine does not import ${from}`);
+  bytes.write(to, position + prefix.length);
+  return bytes;
+}
+
 const [wit, world, ...optionalFeatures] = process.argv.slice(2);
 const target = [["stdio", "random", "clocks", ...optionalFeatures], undefined, wit, world];
 const library = new URL("../node_modules/@bytecodealliance/componentize-js/lib/", import.meta.url);
@@ -46,7 +59,11 @@ await writeFile("environment.json", JSON.stringify(environment(exports, imports)
 
 // The component's own snapshot is a placeholder: each build replaces it.
 await writeFile("bundle.js", "export function describe() {}\nexport function handle() {}\n");
-const module = splicer.stubWasi(await takeSnapshot("."), ...target);
+const { failure } = await evaluateBundle(".");
+if (failure) throw new Error(failure);
+// The engine's OpenSSL calls `random_get` for RSA and ECDSA. componentize-js would replace that import with a trap.
+const snapshot = renameImport(await readFile("snapshot.wasm"), "random_get", "RANDOM_GET");
+const module = renameImport(splicer.stubWasi(snapshot, ...target), "RANDOM_GET", "random_get");
 const adapters = [["wasi_snapshot_preview1", await readFile(preview1AdapterReactorPath())]];
 await writeFile("component.wasm", await componentNew(module, adapters, false));
 await rm("snapshot.wasm");

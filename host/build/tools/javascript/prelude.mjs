@@ -34,6 +34,7 @@ const warmUps = [];
 // The SDK and the bindings look for these.
 Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   format: util.format,
+  util,
   run: failOnUnhandledRejection,
   warmUps,
   /** @param {object} message */
@@ -87,17 +88,38 @@ Error.captureStackTrace = (error, caller) => {
   });
 };
 
-// Without Intl the engine ignores a locale and its options, and would return a wrong time or amount.
+// Without Intl the engine ignores locales, and would return a wrong time, amount or order. The polyfills in intl/
+// replace the methods that the handler's code names.
 for (const [prototype, name] of /** @type {[any, string][]} */ ([
   [Date.prototype, "toLocaleString"],
   [Date.prototype, "toLocaleDateString"],
   [Date.prototype, "toLocaleTimeString"],
   [Number.prototype, "toLocaleString"],
   [BigInt.prototype, "toLocaleString"],
+  [String.prototype, "localeCompare"],
+  [String.prototype, "toLocaleLowerCase"],
+  [String.prototype, "toLocaleUpperCase"],
 ])) {
-  const native = prototype[name];
-  prototype[name] = function (/** @type {unknown[]} */ ...options) {
-    if (options.every((option) => option === undefined)) return native.call(this);
-    throw new TypeError(`${name} with a locale or options needs Intl, which handlers do not have`);
+  prototype[name] = () => {
+    throw new TypeError(`${name} needs Intl, which the build adds only if the handler's code calls .${name}() by name`);
   };
+}
+
+for (const name of /** @type {const} */ (["toString", "toTimeString"])) {
+  const native = Date.prototype[name];
+  Date.prototype[name] = function () {
+    return native.call(this).replace("(UTC)", "(Coordinated Universal Time)");
+  };
+}
+
+// Comparators such as `a > b ? 1 : -1` never return 0, so the order of ties depends on the order of the arguments.
+// Node.js passes the later element first, and this engine the earlier one.
+for (const name of /** @type {const} */ (["sort", "toSorted"])) {
+  const native = /** @type {Function} */ (Array.prototype[name]);
+  /** @type {(this: unknown, compare?: (a: unknown, b: unknown) => number) => unknown} */
+  const value = function (compare) {
+    if (typeof compare !== "function") return native.call(this, compare);
+    return native.call(this, (/** @type {unknown} */ a, /** @type {unknown} */ b) => -compare(b, a));
+  };
+  Object.defineProperty(Array.prototype, name, { value });
 }

@@ -15,8 +15,6 @@ class TrackedPromise extends NativePromise {
   /** @param {ConstructorParameters<PromiseConstructor>[0]} executor */
   constructor(executor) {
     super(executor);
-    // Observing a promise creates another one.
-    if (isObserving) return;
     isObserving = true;
     pending++;
     super.then(
@@ -27,6 +25,14 @@ class TrackedPromise extends NativePromise {
       },
     );
     isObserving = false;
+  }
+
+  /**
+   * Observing a promise creates another one, which must not run the constructor of a package's subclass.
+   * @returns {PromiseConstructor}
+   */
+  static get [Symbol.species]() {
+    return /** @type {any} */ (isObserving ? NativePromise : this);
   }
 
   /** @type {Promise<any>["then"]} */
@@ -47,8 +53,8 @@ Object.defineProperty(TrackedPromise, "name", { value: "Promise" });
 // eslint-disable-next-line no-global-assign
 Promise = /** @type {any} */ (TrackedPromise);
 
-const nativeFetch = globalThis.fetch;
-if (nativeFetch) globalThis.fetch = (...request) => Promise.resolve(nativeFetch(...request));
+/** @type {(() => void)[]} Functions that clear what the previous run of a reused instance has left. */
+export const beforeEachRun = [];
 
 /** @type {() => boolean} */
 export const hasPendingPromises = () => pending > 0;
@@ -58,6 +64,7 @@ export const hasPendingPromises = () => pending > 0;
  * @type {(run: () => unknown) => unknown}
  */
 export function failOnUnhandledRejection(run) {
+  for (let index = 0; index < beforeEachRun.length; index++) beforeEachRun[index]();
   unhandled.clear();
   const before = pending;
   const result = run();

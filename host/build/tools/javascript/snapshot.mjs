@@ -6,29 +6,36 @@ import { readFile, writeFile } from "node:fs/promises";
 // @ts-expect-error: the package is installed with the build tools, not in this repository.
 import wizer from "@bytecodealliance/wizer";
 
-import { tuneBindings } from "./bindings.mjs";
+import { REPORT_MARKER, tuneBindings } from "./bindings.mjs";
+
+/** @typedef {{ kind: import("./top-level/guards.mjs").Kind, api: string, stack: string[] }} Report */
 
 /**
  * Both files are in the current directory. Wizer caches the engine's native code.
- * @type {(engineDirectory: string) => Promise<Uint8Array<ArrayBuffer>>}
+ * @type {(engineDirectory: string) => Promise<{ reports: Report[], failure?: string }>}
  */
-export async function takeSnapshot(engineDirectory) {
+export async function evaluateBundle(engineDirectory) {
   await writeFile("initializer.js", tuneBindings(await readFile(`${engineDirectory}/bindings.js`, "utf8")));
   const options = ["--allow-wasi", "--inherit-env=true", "--wasm-bulk-memory=true", "--init-func=componentize.wizer"];
   const files = ["--mapdir=/::.", "-o=snapshot.wasm", `${engineDirectory}/engine.wasm`];
   const { error, status, signal, stderr } = spawnSync(wizer, [...options, ...files], {
     env: JSON.parse(await readFile(`${engineDirectory}/environment.json`, "utf8")),
     input: "--initializer-script-path /initializer.js bundle.js",
-    stdio: ["pipe", "inherit", "pipe"],
+    stdio: ["pipe", process.stderr, "pipe"],
     encoding: "utf8",
+    maxBuffer: Infinity,
   });
   if (error) throw error;
-  if (status !== 0) {
-    // After an exception, the engine's own backtrace adds nothing. Without one, it names the cause.
-    const [exception] = stderr.split("Error: the `componentize.wizer` function trapped");
-    throw new Error(`the handler's top-level code failed:\n${exception.trim() || stderr || signal}`);
-  }
-  return new Uint8Array(await readFile("snapshot.wasm"));
+  const report = new RegExp(`^.*${REPORT_MARKER}(.*)\n`, "gm");
+  const reports = [...stderr.matchAll(report)].map(([, json]) => JSON.parse(json));
+  if (status === 0) return { reports };
+  const output = stderr.replace(report, "");
+  // After an exception, the engine's own backtrace adds nothing. Without one, it names the cause.
+  const [exception] = output.split("Error: the `componentize.wizer` function trapped");
+  const advice = output.includes("arbitrary imports")
+    ? "\nIt runs during the build, without entropy or a host. Move calls that need them into the handler."
+    : "";
+  return { reports, failure: `the handler's top-level code failed:\n${exception.trim() || output || signal}${advice}` };
 }
 
 /**

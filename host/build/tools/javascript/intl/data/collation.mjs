@@ -1,0 +1,121 @@
+// Reads a locale's sort order from Node by sorting the characters of the scripts that are supported.
+
+import { createComparer } from "../runtime/sort-keys.mjs";
+import { combinations } from "./table.mjs";
+
+/** Latin, Greek, Cyrillic, Hebrew, Arabic, Chinese, Japanese and Korean letters, punctuation, symbols and emoji. */
+const RANGES = [
+  [0, 0x2ff],
+  [0x370, 0x482],
+  [0x48a, 0x52f],
+  [0x5d0, 0x5ea],
+  [0x621, 0x64a],
+  [0x1100, 0x11ff],
+  [0x1e00, 0x20cf],
+  [0x2100, 0x2bff],
+  [0x3000, 0x3011],
+  [0x3041, 0x3096],
+  [0x30a1, 0x30fc],
+  [0x4e00, 0x9fff],
+  [0xfb00, 0xfb06],
+  [0xfe0e, 0xfe0f],
+  [0xfeff, 0xfeff],
+  [0x1f1e6, 0x1f1ff],
+  [0x1f300, 0x1faff],
+];
+const LOWER = [..."abcdefghijklmnopqrstuvwxyz"];
+const LETTERS = [...LOWER, "ž"].flatMap((letter) => [letter, letter.toUpperCase()]);
+/** Sorts after every other character. */
+const LAST = "\uffff";
+/** The distance between the weights of single letters, which leaves room for ligatures. */
+const GAP = 64;
+
+/** @typedef {(a: string, b: string) => number} Compare */
+
+/**
+ * Groups units by their first-level weights. Most have one; "æ" has those of "a" and "e".
+ * @type {(units: string[], base: Compare) => { letters: string[][], expansions: Map<string, string[]> }}
+ */
+function groupUnits(units, base) {
+  /** @type {string[][]} */
+  const letters = [];
+  const compound = [];
+  for (const unit of units) {
+    const group = letters.at(-1);
+    if (group && base(group[0], unit) === 0) group.push(unit);
+    else if (group && base(unit, group[0] + LAST) < 0) compound.push(unit);
+    else letters.push([unit]);
+  }
+  const expansions = new Map();
+  for (const unit of compound) {
+    let [text, weights] = ["", ""];
+    while (weights.length < 5 && base(text, unit) !== 0) {
+      let [low, high] = [0, letters.length];
+      while (high - low > 1) {
+        const middle = (low + high) >> 1;
+        if (base(text + letters[middle][0], unit) <= 0) low = middle;
+        else high = middle;
+      }
+      text += letters[low][0];
+      weights += String.fromCharCode(low);
+    }
+    // A unit that expands to unsupported characters is itself unsupported.
+    if (base(text, unit) === 0) expansions.set(weights, [...(expansions.get(weights) ?? []), unit]);
+  }
+  return { letters, expansions };
+}
+
+/** @type {(locale: string) => object} */
+export function readCollation(locale) {
+  const [base, accent, variant] = /** @type {const} */ (["base", "accent", "variant"]).map(
+    (sensitivity) => new Intl.Collator(locale, { sensitivity, numeric: false }).compare,
+  );
+  const characters = RANGES.flatMap(([first, last]) =>
+    Array.from({ length: last - first + 1 }, (_, index) => String.fromCodePoint(first + index)),
+  ).filter((character) => /\P{Cn}/u.test(character) && character === character.normalize());
+  // Pairs that sort as one letter, such as "ch" in Czech.
+  const contractions = combinations({ first: LETTERS, second: LETTERS })
+    .filter(({ first, second }) => variant(first + second, `${first}\u034f${second}`) !== 0)
+    .map(({ first, second }) => first + second);
+  // Japanese sorts the long vowel mark as the vowel before it, which the tables cannot express.
+  const excluded = base("アー", "アア") === 0 ? "ー" : "";
+  const units = [...characters, ...contractions]
+    .filter((unit) => unit !== excluded && base(unit, "") !== 0)
+    .sort(variant);
+  const { letters, expansions } = groupUnits(units, base);
+
+  /** For each unit, the second- and third-level weights, followed by the first-level weights. */
+  const weights = /** @type {Record<string, number[]>} */ ({});
+  for (const character of characters) if (variant(character, "") === 0) weights[character] = [];
+  /** @type {(texts: string[], primary: number[], step: number, known: Map<string, number[]>) => void} */
+  const rank = (texts, primary, step, known) => {
+    let [second, third] = [0, 0];
+    texts.forEach((text, index) => {
+      const previous = texts[index - 1] ?? text;
+      if (known.has(text)) return void ([second, third] = known.get(text) ?? []);
+      if (accent(previous, text) !== 0) [second, third] = [second + step, 0];
+      else if (variant(previous, text) !== 0) third += step;
+      weights[text] = [second, third, ...primary];
+    });
+  };
+  letters.forEach((group, index) => rank(group, [index], GAP, new Map()));
+  for (const [key, group] of expansions) {
+    const primary = [...key].map((character) => character.charCodeAt(0));
+    const rest = primary.slice(1).map((index) => letters[index][0]);
+    const spelled = new Map(letters[primary[0]].map((first) => [first + rest.join(""), weights[first]]));
+    rank([...new Set([...spelled.keys(), ...group])].sort(variant), primary, 1, spelled);
+  }
+
+  // Most characters are alone with their weight, and are stored at that position of a string.
+  const isAlone = letters.map((group) => group.length === 1 && group[0].length === 1);
+  const singles = letters.map((group, index) => (isAlone[index] ? group[0] : "\0")).join("");
+  for (const character of singles) if (character !== "\0") delete weights[character];
+
+  const resolved = new Intl.Collator(locale).resolvedOptions();
+  // The tables cannot express longer contractions (Hungarian) or accents that count from the end (Canadian French).
+  const compare = createComparer({ weights, singles }, false, "variant", () => NaN);
+  const triples = combinations({ a: LOWER, b: LOWER, c: LOWER }).map(({ a, b, c }) => a + b + c);
+  const words = [...triples, "côte", "coté", "a b", "a-c"].sort(variant);
+  const isExact = words.slice(1).every((word, index) => compare(words[index], word) === variant(words[index], word));
+  return isExact ? { locale: resolved.locale, resolved, weights, singles } : { locale };
+}

@@ -1,0 +1,6 @@
+// Gives handlers Node's modules and globals. Everything here is bundled only if the handler's code refers to it.
+
+import { modulesPlugin } from "./modules-plugin.mjs";
+import { globalsPlugin, neededGlobals } from "./globals-plugin.mjs";
+
+export const node = { plugins: [modulesPlugin, globalsPlugin], polyfills: neededGlobals };

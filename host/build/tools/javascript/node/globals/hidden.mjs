@@ -1,0 +1,27 @@
+// The globals that `typeof` does not see. The bundle refers to them as members of `spragHidden`.
+
+import { MISSING_GLOBALS, unsupportedError } from "../unsupported.mjs";
+
+const hidden = {};
+Object.defineProperty(globalThis, "spragHidden", { value: hidden });
+
+/**
+ * A real global of that name, such as the handler's own polyfill, takes precedence.
+ * @type {(name: string, fallback: () => unknown, globalName?: string) => void}
+ */
+export function defineHidden(name, fallback, globalName = name) {
+  Object.defineProperty(hidden, name, {
+    get: () => Reflect.get(globalThis, globalName) ?? fallback(),
+    set(value) {
+      Reflect.set(globalThis, globalName, value);
+    },
+  });
+}
+
+defineHidden("__dirname", () => "/");
+defineHidden("__filename", () => "/handler.js");
+for (const name of MISSING_GLOBALS) {
+  defineHidden(name, () => {
+    throw unsupportedError(name, ReferenceError);
+  });
+}

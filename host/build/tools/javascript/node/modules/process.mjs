@@ -1,0 +1,103 @@
+// `process`. It has no Node version and sets `browser`, as bundlers do, so that packages take their portable path.
+
+import { checkFunction, runScheduled } from "../errors.mjs";
+import { unsupported, unsupportedError } from "../unsupported.mjs";
+
+/** @type {[Function, unknown[]][]} */
+const ticks = [];
+
+function runTicks() {
+  for (const [callback, values] of ticks) runScheduled(callback, values);
+  ticks.length = 0;
+}
+
+/** @type {(callback: Function, ...values: unknown[]) => void} */
+function nextTick(callback, ...values) {
+  checkFunction("callback", callback);
+  if (ticks.push([callback, values]) === 1) Promise.resolve().then(runTicks);
+}
+
+let latestTime = 0;
+
+// Packages take a reference time while they load, which is during the build. Only the wall clock spans both.
+function nanoseconds() {
+  latestTime = Math.max(latestTime, Date.now());
+  return BigInt(latestTime) * 1_000_000n;
+}
+
+/** @type {(previous?: number[]) => number[]} */
+function hrtime([seconds, nanos] = [0, 0]) {
+  const elapsed = nanoseconds() - BigInt(seconds) * 1_000_000_000n - BigInt(nanos);
+  return [Number(elapsed / 1_000_000_000n), Number(elapsed % 1_000_000_000n)];
+}
+
+/** @type {(target: object) => object} */
+function withoutEvents(target) {
+  const methods = ["on", "once", "off", "addListener", "prependListener", "removeListener", "removeAllListeners"];
+  for (const name of [...methods, "setMaxListeners"]) Reflect.set(target, name, () => target);
+  return Object.assign(target, { emit: () => false, listeners: () => [], listenerCount: () => 0 });
+}
+
+/** @type {(fd: number, level: "log" | "error") => object} */
+const logStream = (fd, level) =>
+  withoutEvents({
+    fd,
+    writable: true,
+    write(/** @type {string | Uint8Array} */ chunk, /** @type {any[]} */ ...rest) {
+      console[level]("%s", (typeof chunk === "string" ? chunk : new TextDecoder().decode(chunk)).replace(/\n$/, ""));
+      if (typeof rest.at(-1) === "function") nextTick(rest.at(-1));
+      return true;
+    },
+  });
+
+/** @type {Record<string | symbol, string>} */
+const variables = {};
+
+const common = {
+  browser: true,
+  title: "sprag",
+  platform: "wasi",
+  arch: "wasm32",
+  version: "",
+  versions: {},
+  release: { name: "sprag" },
+  features: {},
+  pid: 1,
+  argv: [],
+  execArgv: [],
+  stdout: logStream(1, "log"),
+  stderr: logStream(2, "error"),
+  nextTick,
+  cwd: () => "/",
+  hrtime: Object.assign(hrtime, { bigint: nanoseconds }),
+  uptime: () => performance.now() / 1000,
+  emitWarning: (/** @type {unknown} */ warning) => console.warn(`${warning}`),
+};
+for (const name of ["exit", "abort", "kill", "chdir", "umask", "memoryUsage", "cpuUsage", "resourceUsage", "binding"]) {
+  Reflect.set(common, name, unsupported(`process.${name}`));
+}
+
+/** Packages routinely read optional variables and register exit listeners. For them, none is set or fires. */
+export const packageProcess = withoutEvents({ ...common, env: variables });
+
+/** @type {(name: string | symbol) => void} */
+function checkIsSet(name) {
+  if (typeof name === "string" && !(name in variables)) throw unsupportedError(`process.env.${name}`);
+}
+
+/** The handler's own code relies on its variables and listeners, so they fail instead of being absent. */
+export const handlerProcess = {
+  ...packageProcess,
+  on: unsupported("process.on"),
+  once: unsupported("process.once"),
+  addListener: unsupported("process.addListener"),
+  env: new Proxy(variables, {
+    get: (_, name) => (checkIsSet(name), variables[name]),
+    has: (_, name) => (checkIsSet(name), name in variables),
+    ownKeys: unsupported("process.env"),
+    set(_, name, value) {
+      if (name === "TZ" && value !== "UTC") throw new Error("process.env.TZ has no effect: handlers run in UTC");
+      return Reflect.set(variables, name, `${value}`);
+    },
+  }),
+};

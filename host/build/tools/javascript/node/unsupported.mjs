@@ -1,0 +1,73 @@
+// Errors for the APIs that handlers do not have. Each names the API and the alternative.
+
+const HTTP = "Use fetch or sprag/http.js (they need the http import), or the package's fetch-based client.";
+const THREADS = "A handler has one thread. Do the work in the handler, or publish a message for it.";
+const CIPHERS = "For ciphers, use a JavaScript package such as @noble/ciphers.";
+const SIGNATURES =
+  "For RSA and ECDSA signatures, use crypto.subtle or the jose package; for other curves, use @noble/curves.";
+
+/** The first matching entry applies. */
+const ALTERNATIVES = /** @type {[RegExp, string][]} */ ([
+  [/^node:fs/, "Import the file so that it is bundled, or keep data in sprag/state.js or sprag/sql.js."],
+  [/^node:(net|tls|dgram|dns)|^WebSocket/, "There are no sockets. Use fetch for HTTP and sprag/sql.js for SQL."],
+  [/^node:http|^XMLHttpRequest/, HTTP],
+  [/^node:child_process/, "Run the program as a service, and call it with fetch or a message."],
+  [/^node:(worker_threads|cluster)|^(Worker|Atomics|SharedArrayBuffer|\w+Channel)$/, THREADS],
+  [/^node:async_hooks/, "Pass the value as an argument, or use a module variable: each message has its own memory."],
+  [/^node:readline/, "Split the text at its line breaks."],
+  [/^node:module/, "Use import, or require with a literal name, so that the module is bundled."],
+  [/^node:vm/, "Use new Function."],
+  [/^node:zlib/, "Use gzip or deflate, or a JavaScript package such as brotli or fzstd."],
+  [/^node:os|^process\.(env|chdir)/, "Put the value into the handler's config table and read it with sprag/config.js."],
+  [/^process\./, "A handler is not a process. Return to finish the run, or throw to fail it."],
+  [/^(node:)?crypto.*(ipher|crypt\b|rapKey|AES)/, CIPHERS],
+  [/^crypto\.subtle.*(derive|PBKDF2|HKDF)/, "Use pbkdf2, hkdf or scrypt from node:crypto, or @noble/curves for ECDH."],
+  [
+    /^crypto\.subtle\.(generate|export)Key/,
+    "Pass an existing key, or bytes from crypto.getRandomValues, to importKey.",
+  ],
+  [/^crypto\.subtle/, "Use HMAC, RSASSA-PKCS1-v1_5 or ECDSA, or a JavaScript package such as @noble/curves."],
+  [/^node:crypto/, SIGNATURES],
+  [
+    /^(DOMParser|document)$/,
+    `Use linkedom, or select the package's Node build with "sprag.nodeBuilds" in package.json.`,
+  ],
+  [/^WebAssembly/, "Use the package's plain JavaScript build, or write the handler in Rust or C."],
+]);
+
+export const MISSING_GLOBALS = [
+  ...["WebAssembly", "SharedArrayBuffer", "Atomics", "Worker", "MessageChannel", "BroadcastChannel"],
+  ...["WebSocket", "XMLHttpRequest", "DOMParser", "document"],
+];
+
+/** @type {(api: string, type?: ErrorConstructor) => Error} */
+export function unsupportedError(api, type = Error) {
+  const alternative = ALTERNATIVES.find(([pattern]) => pattern.test(api))?.[1] ?? "Use a package for browsers instead.";
+  return Object.assign(new type(`${api} is not available in handlers. ${alternative}`), {
+    code: "ERR_SPRAG_UNSUPPORTED",
+  });
+}
+
+/**
+ * Returns a function that throws when it is called or constructed. A class may extend it.
+ * @type {(api: string) => (...values: unknown[]) => never}
+ */
+export function unsupported(api) {
+  return function () {
+    throw unsupportedError(api);
+  };
+}
+
+/**
+ * Adds the constants and functions of Node's module that `exports` lacks.
+ * @type {(name: string, exports: any, shape: { functions: string[], constants: object }) => object}
+ */
+export function complete(name, exports, { functions, constants }) {
+  for (const [key, value] of Object.entries(constants)) if (!(key in exports)) exports[key] = value;
+  for (const path of functions) {
+    const [first, second] = path.split(".");
+    const owner = second ? (exports[first] ??= {}) : exports;
+    if (!((second ?? first) in owner)) owner[second ?? first] = unsupported(`node:${name}.${path}`);
+  }
+  return exports;
+}

@@ -1,0 +1,96 @@
+// How a handler's imports are resolved. Node's built-in modules are in node/modules-plugin.mjs.
+
+import { existsSync, readFileSync } from "node:fs";
+import { createRequire, isBuiltin } from "node:module";
+import { dirname, isAbsolute, join } from "node:path";
+
+/** The engine has web APIs and no sockets, so a package's browser build is usually the one that works. */
+export const RESOLUTION = {
+  platform: "browser",
+  mainFields: ["browser", "module", "main"],
+  conditions: ["worker", "module"],
+};
+
+/**
+ * Packages that get their Node build, in addition to those in the project's `sprag.nodeBuilds`. The browser build of
+ * pino ignores `redact` and the destination, that of yaml returns no Buffer, and the others need a DOM.
+ */
+const NODE_BUILDS = ["pino", "yaml", "@azure/core-xml", "qrcode", "turndown"];
+
+const NAMESPACE = "sprag-missing";
+
+/** @type {(code: string, message: string) => { contents: string }} */
+const failingModule = (code, message) => ({
+  contents: `module.exports = {}; throw Object.assign(new Error(${JSON.stringify(message)}), { code: "${code}" });`,
+});
+
+/**
+ * As on Node, a package's `require` of an uninstalled package fails only if it runs. Query builders and loggers have
+ * one for each driver that they support.
+ * @type {(build: any, request: any) => Promise<object | undefined>}
+ */
+async function deferMissingPackage(build, { path, importer, kind, resolveDir }) {
+  const isDeferred = kind === "require-call" || kind === "dynamic-import";
+  if (!isDeferred || !importer.includes("/node_modules/") || isBuiltin(path)) return undefined;
+  const { errors } = await build.resolve(path, { importer, kind, resolveDir, pluginData: NAMESPACE });
+  return errors.length > 0 ? { path, namespace: NAMESPACE } : undefined;
+}
+
+/**
+ * The `sprag.nodeBuilds` of the nearest package.json.
+ * @type {(directory: string) => string[]}
+ */
+function configuredNodeBuilds(directory) {
+  const file = join(directory, "package.json");
+  if (!existsSync(file)) return dirname(directory) === directory ? [] : configuredNodeBuilds(dirname(directory));
+  const names = JSON.parse(readFileSync(file, "utf8").trim()).sprag?.nodeBuilds ?? [];
+  if (Array.isArray(names) && names.every((name) => typeof name === "string")) return names;
+  throw new Error(`${file}: sprag.nodeBuilds must be a list of package names, such as ["stripe"]`);
+}
+
+/**
+ * Resolves as Node's `require` does, for one of the named packages and for the packages that it imports.
+ * @type {(names: string[], request: { path: string, importer: string }) => object | undefined}
+ */
+function resolveNodeBuild(names, { path, importer }) {
+  const isNamed = names.some(
+    (name) => `${path}/`.startsWith(`${name}/`) || importer.includes(`/node_modules/${name}/`),
+  );
+  if (!isNamed || isBuiltin(path) || !isAbsolute(importer)) return undefined;
+  try {
+    return { path: createRequire(importer).resolve(path) };
+  } catch (/** @type {any} */ error) {
+    // esbuild resolves a package that has only ES modules, and reports a missing one.
+    if (["MODULE_NOT_FOUND", "ERR_PACKAGE_PATH_NOT_EXPORTED"].includes(error.code)) return undefined;
+    throw error;
+  }
+}
+
+/**
+ * There is no DOM, so `x.browser.js` cannot replace `x.js` if it needs one. The AWS SDK's XML parser is such a file.
+ * @type {(file: { path: string }) => object | undefined}
+ */
+function avoidDom({ path }) {
+  const original = path.replace(/[.-]browser(?=\.\w+$)/, "");
+  const needsDom = existsSync(original) && /\bnew DOMParser\b/.test(readFileSync(path, "utf8"));
+  return needsDom ? { contents: readFileSync(original, "utf8") } : undefined;
+}
+
+export const resolutionPlugin = {
+  name: "resolution",
+  /** @param {any} build */
+  setup(build) {
+    const nodeBuilds = [...NODE_BUILDS, ...configuredNodeBuilds(build.initialOptions.absWorkingDir)];
+    build.onResolve({ filter: /^[@\w][^:]*$/ }, (/** @type {any} */ request) =>
+      request.pluginData ? undefined : (resolveNodeBuild(nodeBuilds, request) ?? deferMissingPackage(build, request)),
+    );
+    build.onLoad({ filter: /^/, namespace: NAMESPACE }, (/** @type {{ path: string }} */ { path }) =>
+      failingModule("MODULE_NOT_FOUND", `Cannot find module '${path}'. Add it to the dependencies in package.json.`),
+    );
+    build.onLoad({ filter: /\/node_modules\/.*[.-]browser\.[cm]?js$/, namespace: "file" }, avoidDom);
+    build.onLoad({ filter: /\.node$/, namespace: "file" }, (/** @type {{ path: string }} */ { path }) => {
+      const name = path.split("/node_modules/").at(-1);
+      return failingModule("ERR_DLOPEN_FAILED", `${name} is native code. Use a plain JavaScript package in a handler.`);
+    });
+  },
+};
