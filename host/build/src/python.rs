@@ -3,6 +3,7 @@
 //! componentize-py compiles the interpreter each time it runs, so it only prepares one per world. A build resumes that
 //! interpreter in the runtime, which caches native code, imports the handler, and saves the memory.
 
+mod extensions;
 mod packages;
 
 use std::fs;
@@ -10,8 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use serde::Deserialize;
+use serde_json::json;
 use sprag_runtime::{Folder, HandlerConfig, Limits, Runtime, RuntimeConfig};
 
+use self::extensions::{Extensions, NativeModule};
 use self::packages::{Requirements, site_packages};
 use crate::component::{Wit, read_binary};
 use crate::project::{copy_sources, digest};
@@ -21,12 +25,18 @@ use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, componen
 
 const TIME_ZONES: &str = "tzdata==2026.6";
 const IMPORT_TIME: Duration = Duration::from_secs(300);
-const BUNDLER: [embedded::File; 4] = [
+const BUNDLER: [embedded::File; 10] = [
     // The file overlay comes first, because some standard modules keep their own reference to `open`.
     ("_sprag_start.py", "import _sprag_files\nfrom _sprag_main import WitWorld\n"),
     ("_sprag_main.py", include_str!("../tools/python/_sprag_main.py")),
     ("_sprag_files.py", include_str!("../tools/python/_sprag_files.py")),
     ("_sprag_bundle.py", include_str!("../tools/python/_sprag_bundle.py")),
+    ("_sprag_extensions.py", include_str!("../tools/python/_sprag_extensions.py")),
+    ("_sprag_network.py", include_str!("../tools/python/_sprag_network.py")),
+    ("_sprag_packages.py", include_str!("../tools/python/_sprag_packages.py")),
+    ("_sprag_stdlib.py", include_str!("../tools/python/_sprag_stdlib.py")),
+    ("_sprag_top_level.py", include_str!("../tools/python/_sprag_top_level.py")),
+    ("_sprag_unavailable.py", include_str!("../tools/python/_sprag_unavailable.py")),
 ];
 
 pub(crate) struct Componentizer(Package);
@@ -54,8 +64,7 @@ impl Componentizer {
         let entry = project.entry.as_ref().expect("a Python project has an entry");
         let module = entry.file_stem().expect("an entry is a file").to_string_lossy().into_owned();
         // The module runs in a sandbox that follows no link out of its folders.
-        let [sources, empty, bundler, build] =
-            ["sources", "empty", "bundler", "build"].map(|it| scratch.path().join(it));
+        let [sources, empty, build] = ["sources", "empty", "build"].map(|it| scratch.path().join(it));
         copy_sources(&project.folder, &sources)?;
         // The project's own packages, if it has some; never those that happen to be installed on this machine.
         let own_packages = project.folder.join(".venv");
@@ -73,29 +82,65 @@ impl Componentizer {
         let packages = declared.install(project, &tools, toolbox, report)?;
         files_read.extend(declared.files);
         fs::create_dir(&empty).doing(|| format!("creating {}", empty.display()))?;
-        let key = digest((self.version() + &wit.fingerprint).as_bytes());
-        let interpreter = toolbox.installed(&format!("python-interpreter-{}", &key[..16]), |folder| {
-            let time_zones = Requirements::time_zones().install(project, &tools, toolbox, report)?;
-            report(Progress::Step(&format!("{name}: preparing the Python interpreter (once per set of imports)")));
-            BUNDLER.iter().try_for_each(|(name, text)| component::write(&bundler.join(name), text))?;
-            // The bundler relies on this order. The empty directories reserve the paths that a build mounts.
-            let path = [&empty, &empty, &empty, &time_zones, &bundler];
-            let mut command = componentize(&tools, &wit, &path, "_sprag_start", folder);
-            run(toolbox, &format!("{name}: componentize-py"), command.env("VIRTUAL_ENV", &tools), report).map(drop)
-        })?;
+        let installed = installed.unwrap_or_else(|| empty.clone());
+        let mut extensions = Extensions::find(project, toolbox, [&sources, &packages, &installed])?;
+        loop {
+            let key = digest((self.version() + &wit.fingerprint + &extensions.fingerprint()).as_bytes());
+            let interpreter = toolbox.installed(&format!("python-interpreter-{}", &key[..16]), |folder| {
+                let time_zones = Requirements::time_zones().install(project, &tools, toolbox, report)?;
+                let once = "once per set of imports and extensions";
+                report(Progress::Step(&format!("{name}: preparing the Python interpreter ({once})")));
+                let bundler = scratch.path().join(&key);
+                BUNDLER.iter().try_for_each(|(name, text)| component::write(&bundler.join(name), text))?;
+                extensions.write_into(&bundler)?;
+                // The bundler relies on this order. The empty directories reserve the paths that a build mounts.
+                let path = [&empty, &empty, &empty, &time_zones, &bundler];
+                let mut command = componentize(&tools, &wit, &path, "_sprag_start", folder);
+                run(toolbox, &format!("{name}: componentize-py"), command.env("VIRTUAL_ENV", &tools), report).map(drop)
+            });
+            let interpreter = read_binary(&interpreter.map_err(without_backtrace)?.join("component.wasm"))?;
 
-        report(Progress::Step(&step));
-        component::write(&build.join("entry"), &module)?;
-        let mounts = [("/0", sources), ("/1", packages), ("/2", installed.unwrap_or(empty)), ("/build", build)];
-        let config = HandlerConfig {
-            folders: mounts.map(|(guest, path)| Folder { path, guest: guest.to_owned(), write: false }).into(),
-            limits: Limits { time: IMPORT_TIME, memory: usize::MAX, ..Limits::default() },
-            ..HandlerConfig::named(name.as_str())
-        };
-        let component = import_handler(&read_binary(&interpreter.join("component.wasm"))?, config, toolbox)
-            .map_err(|output| without_backtrace(Error::Step { step, output }))?;
-        Ok(Compiled { component, files_read })
+            report(Progress::Step(&step));
+            let request = json!({ "entry": module, "native_generators": extensions.with_generators() });
+            component::write(&build.join("request.json"), &request.to_string())?;
+            component::write(&build.join("report.json"), "{}")?;
+            let mounts = [("/0", &sources), ("/1", &packages), ("/2", &installed), ("/build", &build)];
+            let mount = |(guest, path): (&str, &PathBuf)| Folder {
+                path: path.clone(),
+                guest: guest.to_owned(),
+                write: guest == "/build",
+            };
+            let config = HandlerConfig {
+                folders: mounts.map(mount).into(),
+                limits: Limits { time: IMPORT_TIME, memory: usize::MAX, ..Limits::default() },
+                ..HandlerConfig::named(name.as_str())
+            };
+            let component = import_handler(&interpreter, config, toolbox);
+            let found: ImportReport = serde_json::from_slice(&read_binary(&build.join("report.json"))?)
+                .map_err(|error| Error::Step { step: step.clone(), output: format!("its import report: {error}") })?;
+            if extensions.compile(found.missing, &tools, report)?
+                || (component.is_ok() && extensions.remove_unused(&found.loaded))
+            {
+                continue;
+            }
+            extensions.remember()?;
+            let component = component.map_err(|output| without_backtrace(Error::Step { step, output }))?;
+            for warning in found.warnings {
+                report(Progress::Warning(&format!("{name}: {warning}")));
+            }
+            return Ok(Compiled { component, files_read });
+        }
     }
+}
+
+/// What `_sprag_main.py` found while it imported the handler, whether or not the import succeeded.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ImportReport {
+    warnings: Vec<String>,
+    missing: Vec<NativeModule>,
+    /// The linked extension modules that were imported.
+    loaded: Vec<String>,
 }
 
 /// The command that writes `component.wasm` into `out`.

@@ -6,6 +6,7 @@
 mod envelopes;
 mod languages;
 mod messaging;
+mod python;
 mod test_hosts;
 
 use std::collections::BTreeMap;

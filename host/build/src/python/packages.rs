@@ -1,62 +1,46 @@
 //! The packages that a Python handler can import.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::project::{digest, source_files, toml_file};
+use crate::component::{read_binary, write};
+use crate::project::{content_digest, digest, toml_at, toml_file};
+use crate::requirements::{Declared, Line};
 use crate::toolbox::run;
-use crate::{Doing, Error, Progress, Project, Report, Toolbox};
+use crate::{Doing, Error, Progress, Project, Report, Toolbox, uv};
 
-/// Arguments for `pip install`, and the local files that they refer to.
-#[derive(Default)]
+const INSTALLER: &str = include_str!("../../tools/python/install.py");
+const PIP_OPTIONS: [&str; 2] = ["--disable-pip-version-check", "--no-input"];
+
+/// Input for `pip install`.
 pub(super) struct Requirements {
-    arguments: Vec<String>,
+    declared: Declared,
+    /// The manifests, lock files and archives that were read.
     pub(super) files: Vec<PathBuf>,
 }
 
 impl Requirements {
     /// The database for `zoneinfo`, which otherwise reads the operating system's.
     pub(super) fn time_zones() -> Self {
-        Self { arguments: vec![super::TIME_ZONES.to_owned()], files: Vec::new() }
+        let lines = vec![Line::Text(super::TIME_ZONES.to_owned())];
+        Self { declared: Declared { lines, ..Declared::default() }, files: Vec::new() }
     }
 
     pub(super) fn declared_by(project: &Project) -> Result<Self, Error> {
-        let mut found = Self::default();
-        if project.folder.join("requirements.txt").is_file() {
-            found.arguments.extend(["-r", "requirements.txt"].map(String::from));
-        }
-        let manifest = project.folder.join("pyproject.toml");
-        if manifest.is_file() {
-            let manifest = toml_file(&manifest)?;
-            let listed = manifest.get("project").and_then(|project| project.get("dependencies")?.as_array());
-            if listed.is_none() && found.arguments.is_empty() && site_packages(&project.folder.join(".venv")).is_none()
-            {
+        let file = project.folder.join("pyproject.toml");
+        if file.is_file()
+            && !project.folder.join("requirements.txt").is_file()
+            && site_packages(&project.folder.join(".venv")).is_none()
+        {
+            let manifest = toml_file(&file)?;
+            if toml_at(&manifest, &["project", "dependencies"]).is_none() {
                 reject_poetry_dependencies(&manifest)?;
             }
-            found.arguments.push("--".to_owned());
-            found.arguments.extend(listed.into_iter().flatten().filter_map(|it| it.as_str().map(String::from)));
-            found.arguments.pop_if(|last| last == "--");
         }
-        found.add_local_files(&project.folder, &found.arguments.join("\n"))?;
-        Ok(found)
-    }
-
-    /// Follows `-r base.txt`, `../shared` and `name @ file:///wheels/name.whl`.
-    fn add_local_files(&mut self, directory: &Path, text: &str) -> Result<(), Error> {
-        for word in text.lines().filter_map(|line| line.split('#').next()?.split_whitespace().last()) {
-            let Ok(path) = fs::canonicalize(directory.join(word.trim_start_matches("file://"))) else { continue };
-            if path.is_dir() {
-                self.files.extend(source_files(&path)?);
-            } else if !self.files.contains(&path) {
-                self.files.push(path.clone());
-                // An archive is not text, and refers to nothing further.
-                if let (Ok(text), Some(parent)) = (fs::read_to_string(&path), path.parent()) {
-                    self.add_local_files(parent, &text)?;
-                }
-            }
-        }
-        Ok(())
+        let declared = Declared::read(&project.folder)?;
+        Ok(Self { files: declared.files.iter().cloned().collect(), declared })
     }
 
     /// The directory with these packages. Projects with the same requirements share it.
@@ -67,21 +51,105 @@ impl Requirements {
         toolbox: &Toolbox,
         report: Report<'_>,
     ) -> Result<PathBuf, Error> {
-        let mut key = self.arguments.join("\n");
-        for file in &self.files {
-            key += &digest(&fs::read(file).doing(|| format!("reading {}", file.display()))?);
+        let Declared { lines, files, lock } = &self.declared;
+        // If one requirement has a hash, pip demands one of all.
+        let has_hashes = lines.iter().any(|line| matches!(line, Line::Text(text) if text.contains("--hash")));
+        let mut requirements = String::new();
+        for line in lines {
+            requirements += &match line {
+                Line::Text(text) => format!("{text}\n"),
+                Line::Local { directory, suffix } => {
+                    let wheel = build_wheel(directory, project, tools, toolbox, report)?;
+                    let hash = if has_hashes {
+                        format!(" --hash=sha256:{}", digest(&read_binary(&wheel)?))
+                    } else {
+                        String::new()
+                    };
+                    format!("{}{suffix}{hash}\n", wheel.display())
+                }
+            };
         }
-        toolbox.installed(&format!("python-packages-{}", &digest(key.as_bytes())[..16]), |target| {
-            if self.arguments.is_empty() {
+        let locked = lock.as_ref().map(uv::Lock::packages).transpose()?.unwrap_or_default();
+        let constraints = locked.iter().filter_map(|it| it.constraint.as_deref()).collect::<Vec<_>>().join("\n");
+        let inlined =
+            |file: &&PathBuf| ["requirements.txt", "pyproject.toml", "uv.lock"].iter().any(|it| file.ends_with(it));
+        let is_passed = |file: &&PathBuf| !inlined(file) || requirements.contains(&*file.to_string_lossy());
+        let key = [INSTALLER, &requirements, &constraints, &content_digest(files.iter().filter(is_passed))?].join("\0");
+        let packages = toolbox.installed(&format!("python-packages-{}", &digest(key.as_bytes())[..16]), |target| {
+            if lines.is_empty() {
                 return Ok(());
             }
             report(Progress::Step(&format!("{}: installing Python packages", project.name)));
+            // An index URL may contain a password.
+            let scratch = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o700)).tempdir();
+            let scratch = scratch.doing(|| "creating a temporary directory".to_owned())?;
             let mut pip = Command::new(tools.join("bin/python"));
-            pip.args(["-m", "pip", "install", "--disable-pip-version-check", "--no-input", "--no-compile", "--target"]);
-            pip.arg(target).args(&self.arguments).current_dir(&project.folder);
-            run(toolbox, &format!("{}: pip install", project.name), &mut pip, report).map(drop)
-        })
+            pip.args(["-I", "-c", INSTALLER]).args(PIP_OPTIONS).args(["--no-compile", "--target"]).arg(target);
+            for (option, name, text) in [("-r", "requirements.txt", &requirements), ("-c", "uv.lock", &constraints)] {
+                write(&scratch.path().join(name), text)?;
+                pip.arg(option).arg(scratch.path().join(name));
+            }
+            let mut result =
+                run(toolbox, &format!("{}: pip install", project.name), pip.current_dir(&project.folder), report);
+            if let (Err(Error::Step { output, .. }), Some(lock)) = (&mut result, lock) {
+                output.push_str(&format!(
+                    "\nVersions are pinned by {}. If it is out of date, run `uv lock`.",
+                    lock.0.display()
+                ));
+            }
+            result.map(drop)
+        })?;
+        if let Some(lock) = lock {
+            for (name, version) in installed_versions(&packages)? {
+                if !locked.iter().any(|it| it.name == name && it.version.as_ref().is_none_or(|it| *it == version)) {
+                    report(Progress::Warning(&format!(
+                        "{}: installed {name} {version}, which {} does not pin for Python 3.14; check requires-python \
+                         and run `uv lock`",
+                        project.name,
+                        lock.0.display()
+                    )));
+                }
+            }
+        }
+        Ok(packages)
     }
+}
+
+fn file_names(directory: &Path) -> Result<Vec<String>, Error> {
+    let names = fs::read_dir(directory).and_then(|entries| {
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<std::io::Result<_>>()
+    });
+    names.doing(|| format!("reading {}", directory.display()))
+}
+
+fn installed_versions(packages: &Path) -> Result<Vec<(String, String)>, Error> {
+    let names = file_names(packages)?;
+    let versions = names.iter().filter_map(|name| name.strip_suffix(".dist-info")?.rsplit_once('-'));
+    Ok(versions.map(|(name, version)| (uv::normalize(name), version.to_owned())).collect())
+}
+
+/// Builds a local package with its own build backend, once per state of its sources.
+fn build_wheel(
+    package: &Path,
+    project: &Project,
+    tools: &Path,
+    toolbox: &Toolbox,
+    report: Report<'_>,
+) -> Result<PathBuf, Error> {
+    let step = format!("{}: packaging {}", project.name, package.display());
+    let directory = toolbox.installed(&format!("python-wheel-{}", &content_digest([package])?[..16]), |out| {
+        report(Progress::Step(&step));
+        // setuptools would otherwise keep `build/` in the package, and put files that were since deleted into the wheel.
+        let scratch = tempfile::tempdir().doing(|| "creating a temporary directory".to_owned())?;
+        let (settings, path) = (scratch.path().join("setup.cfg"), scratch.path().display());
+        write(&settings, &format!("[build]\nbuild_base = {path}/build\n[egg_info]\negg_base = {path}\n"))?;
+        let mut pip = Command::new(tools.join("bin/python"));
+        pip.args(["-I", "-m", "pip", "wheel", "--no-deps", "--ignore-requires-python"]).args(PIP_OPTIONS);
+        pip.arg("--wheel-dir").arg(out).arg(package).env("DIST_EXTRA_CONFIG", settings);
+        run(toolbox, &step, &mut pip, report).map(drop)
+    })?;
+    let wheel = file_names(&directory)?.into_iter().find(|name| name.ends_with(".whl"));
+    wheel.map(|name| directory.join(name)).ok_or_else(|| Error::Step { step, output: "pip built no wheel".to_owned() })
 }
 
 /// pip understands neither Poetry's version constraints nor its lock file.

@@ -1,20 +1,23 @@
 """Imports the handler during the build, and decides which files the component needs at run time."""
 
 import ast
+import functools
 import importlib
 import os
 import sys
-import traceback
 from collections.abc import Iterator
 from types import ModuleType
 
+import _sprag_extensions
+import _sprag_network
+import _sprag_packages
 from _sprag_files import PROJECT, embed
+from _sprag_packages import DECLARED, VENV
 
 # componentize-py mounts the directories that it is given under their position.
-DECLARED, VENV, TIME_ZONES, STDLIB = "/1", "/2", "/3", "/python"
+TIME_ZONES, STDLIB = "/3", "/python"
 UNUSED_STDLIB = {"test", "idlelib", "tkinter", "turtledemo", "ensurepip", "pydoc_data", "venv"}
 PATH_FUNCTIONS = {"open", "Path", "join", "joinpath", "with_name", "listdir", "files", "FileSystemLoader"}
-NATIVE = (".so", ".pyd", ".dylib")
 # Compiling a module takes much longer than the rest of a build, so those that the SDK needs are loaded in advance.
 PRELOADED = "_strptime asyncio base64 dataclasses datetime decimal json logging pathlib urllib.parse uuid"
 
@@ -28,23 +31,35 @@ def prepare() -> None:
 
 
 def load(entry: str) -> ModuleType:
+    preload_clients = _sprag_network.install()
     try:
         module = importlib.import_module(entry)
     except Exception as error:
-        _reject_native_code(error, DECLARED, VENV)
-        if isinstance(error, ModuleNotFoundError) and error.name not in sys.stdlib_module_names:
+        _sprag_extensions.record_missing(error, PROJECT, DECLARED, VENV)
+        if _sprag_extensions.missing:
+            # Each attempt prepares an interpreter, so look for further extensions now.
+            _sprag_extensions.import_native_dependencies(_scan(entry)[0])
+        elif isinstance(error, ModuleNotFoundError) and error.name not in sys.stdlib_module_names:
             error.add_note("List dependencies in requirements.txt, or in [project] dependencies of pyproject.toml.")
         raise
-    imports, names = _scan(entry)
+    imports, names, _ = _scan(entry)
     # Every message gets a fresh instance, so a module that is not loaded now is compiled again for each message.
     for name in sorted(imports):
         try:
             importlib.import_module(name)
         except Exception as error:
             # The import may be optional or never reached. If it is reached, it raises this error again.
-            _reject_native_code(error, DECLARED)
-    embed(path for path in _needed_files(names) if not path.endswith(NATIVE))
+            _sprag_extensions.record_missing(error, DECLARED)
+    preload_clients()
+    _sprag_extensions.import_native_dependencies(list(sys.modules))
+    embed(dict.fromkeys(_needed_files(names)))
     return module
+
+
+def source_files(entry: str) -> set[str]:
+    """The files of all loaded modules, and of the project's modules that the handler imports later."""
+    loaded = (vars(module).get("__file__") for module in list(sys.modules.values()) if type(module) is ModuleType)
+    return {path for path in loaded if path and path.endswith(".py") and os.path.exists(path)} | _scan(entry)[2]
 
 
 def _walk(path: str) -> Iterator[str]:
@@ -55,8 +70,10 @@ def _walk(path: str) -> Iterator[str]:
         yield from (f"{parent}/{name}" for name in names)
 
 
-def _scan(entry: str) -> tuple[set[str], set[str]]:
-    """The libraries that the handler's modules import, and the path segments in their string literals."""
+@functools.cache
+def _scan(entry: str) -> tuple[set[str], set[str], set[str]]:
+    """The libraries that the handler's modules import, the path segments in their string literals, and their files."""
+    sources: set[str] = set()
     libraries: set[str] = set()
     names: set[str] = set()
     pending, seen = [entry], {"sprag"}
@@ -70,6 +87,7 @@ def _scan(entry: str) -> tuple[set[str], set[str]]:
             libraries.add(module)
         for path in files:
             seen.add(top)
+            sources.add(path)
             with open(path, "rb") as file:
                 tree = ast.parse(file.read(), path)
             for node in ast.walk(tree):
@@ -78,7 +96,7 @@ def _scan(entry: str) -> tuple[set[str], set[str]]:
                 elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                     pending.extend([node.module, *(f"{node.module}.{alias.name}" for alias in node.names)])
                 names.update(segment for text in _path_literals(node) for segment in text.split("/"))
-    return libraries, names
+    return libraries, names, sources
 
 
 def _path_literals(node: ast.AST) -> list[str]:
@@ -103,18 +121,9 @@ def _needed_files(names: set[str]) -> Iterator[str]:
     for name in os.listdir(VENV):
         if name.removesuffix(".py") in sys.modules:
             yield from _walk(f"{VENV}/{name}")
+    # Libraries read their own metadata, and import some dependencies only when they are used.
+    for distribution in _sprag_packages.providing(list(sys.modules)):
+        if distribution.root == VENV:
+            for name in {path.partition("/")[0] for path in distribution.files}:
+                yield from _walk(f"{VENV}/{name}")
     yield from _walk(DECLARED)
-
-
-def _reject_native_code(error: Exception, *roots: str) -> None:
-    """Only a failed import shows that native code is required: many packages fall back to pure Python."""
-    if not isinstance(error, ImportError):
-        return
-    frames = [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
-    for module in reversed(frames):
-        package = module.partition(".")[0]
-        if package and any(path.endswith(NATIVE) for root in roots for path in _walk(f"{root}/{package}")):
-            raise ImportError(
-                f"the package {package} needs native code, which cannot run in WebAssembly ({error}). "
-                "Use a pure Python package or version instead (for pydantic: pydantic<2)."
-            ) from None

@@ -6,26 +6,33 @@ componentize-py saves the interpreter's memory and none of its files. Serving co
 
 import _io
 import builtins
+import contextlib
 import errno
 import io
 import os
 import posix
+import re
 import stat
 import zlib
 from collections.abc import Callable, Iterable
 from typing import IO, Any
 
 PROJECT = "/0"
+_MACHINE_CODE = re.compile(r"\.(so(\.\d+)*|pyd|dylib)$")
 
 _files: dict[str, tuple[int, bytes]] = {}
 _directories: dict[str, set[str]] = {}
+_real_access = os.access
 
 
 def embed(paths: Iterable[str]) -> None:
     files = {}
     for path in paths:
-        with open(path, "rb") as file:
-            content = file.read()
+        # Machine code cannot run here, but its file's name tells the importer why a module is missing.
+        content = b""
+        if not _MACHINE_CODE.search(path):
+            with open(path, "rb") as file:
+                content = file.read()
         files[path] = (len(content), zlib.compress(content, 1))
     _files.update(files)
     for path in files:
@@ -69,6 +76,10 @@ def _stat(path: str, **_: object) -> os.stat_result:
     return os.stat_result((mode, zlib.crc32(path.encode()), 0, 1, 0, 0, size, 0, 0, 0))
 
 
+def _access(path: str, mode: int, **_: object) -> bool:
+    return not mode & os.W_OK and (path in _directories or not mode & os.X_OK)
+
+
 def _listdir(path: str) -> list[str]:
     if path in _files:
         raise _error(errno.ENOTDIR, path)
@@ -110,12 +121,35 @@ class _Scandir(list[_DirEntry]):
     close = list.clear
 
 
+def _is_mounted(path: str) -> bool:
+    """Whether the path is in a real directory, which the project's files must not show through."""
+    return _real_access("/" + os.path.normpath(path).lstrip("/").partition("/")[0], os.F_OK)
+
+
 def _overlay(modules: list[Any], name: str, embedded: Callable[..., Any]) -> None:
     real = getattr(modules[0], name)
 
     def dispatch(*args: Any, **options: Any) -> Any:
-        path = _find(args[0]) if args and options.get("dir_fd") is None else None
-        return real(*args, **options) if path is None else embedded(path, *args[1:], **options)
+        if not args and (keyword := next((key for key in ("file", "path") if key in options), None)):
+            args = (options.pop(keyword),)
+        if not args or options.get("dir_fd") is not None:
+            return real(*args, **options)
+        if path := _find(args[0]):
+            return embedded(path, *args[1:], **options)
+        try:
+            return real(*args, **options)
+        except FileNotFoundError:
+            # The working directory is `/`, so `abspath` turns the project's `data/a` into `/data/a`. And during the
+            # build, the project's files are mounted but not yet embedded.
+            in_project = os.path.normpath(f"{PROJECT}/{os.fsdecode(args[0])}")
+            if in_project == PROJECT or _is_mounted(os.fsdecode(args[0])):
+                raise
+            if _find(in_project):
+                return embedded(in_project, *args[1:], **options)
+            if PROJECT not in _directories:
+                with contextlib.suppress(OSError):
+                    return real(in_project, *args[1:], **options)
+            raise
 
     for module in modules:
         setattr(module, name, dispatch)
@@ -125,5 +159,6 @@ def _overlay(modules: list[Any], name: str, embedded: Callable[..., Any]) -> Non
 _overlay([builtins, io, _io], "open", _open)
 _overlay([os, posix], "stat", _stat)
 _overlay([os, posix], "lstat", _stat)
+_overlay([os, posix], "access", _access)
 _overlay([os, posix], "listdir", _listdir)
 _overlay([os, posix], "scandir", _Scandir)

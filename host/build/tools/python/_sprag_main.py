@@ -6,6 +6,7 @@ the handler, and saves the memory as the new component.
 
 import gc
 import importlib
+import json
 import os
 import random
 import sys
@@ -13,16 +14,35 @@ import traceback
 from typing import Any, NoReturn
 
 import _sprag_bundle
+import _sprag_extensions
+import _sprag_packages
+import _sprag_stdlib
+import _sprag_top_level
+import _sprag_unavailable
 
 _host: Any = importlib.import_module("componentize_py_runtime")
 _types = importlib.import_module("wit_world.imports.types")
 
 sys.dont_write_bytecode = True
 _sprag_bundle.prepare()
+_sprag_extensions.install()
+_sprag_stdlib.install()
+_sprag_unavailable.install()
 
 
 def _refuse_host_call(*_: object) -> NoReturn:
     raise RuntimeError("top-level code runs during the build and cannot call the host; move this into the handler")
+
+
+def _write_report(warnings: list[str]) -> None:
+    """`ImportReport` in python.rs reads this."""
+    missing = [
+        {"module": module, "file": file, "is_required": is_required}
+        for module, (file, is_required) in _sprag_extensions.missing.items()
+    ]
+    loaded = [module for module in _sprag_extensions.linked if module in sys.modules]
+    with open("/build/report.json", "w", encoding="utf-8") as report:
+        json.dump({"warnings": warnings, "missing": missing, "loaded": loaded}, report)
 
 
 class WitWorld:
@@ -31,6 +51,7 @@ class WitWorld:
     # componentize-py creates one instance per export.
     _handler: Any = None
     _is_seeded = False
+    _unseeded: list[random.Random] = []
 
     def describe(self) -> object:
         if self._handler is not None:
@@ -44,16 +65,33 @@ class WitWorld:
         return _types.HandlerInfo([])
 
     def handle(self, message: object) -> object:
-        # componentize-py seeds on the first call, which the build has already made.
+        # Every message starts from the same snapshot, which includes the state of each generator.
         if not self._is_seeded:
             self._is_seeded = True
-            random.seed(int.from_bytes(os.urandom(32)))
+            for generator in self._unseeded:
+                random.Random.seed(generator, int.from_bytes(os.urandom(32)))
+            _sprag_stdlib.process_id = int.from_bytes(os.urandom(4)) // 4 + 2
         return self._handler.handle(message)
 
     def _load(self) -> None:
         importlib.invalidate_caches()
-        with open("/build/entry", encoding="utf-8") as entry:
-            WitWorld._handler = _sprag_bundle.load(entry.read()).WitWorld()
+        with open("/build/request.json", encoding="utf-8") as file:
+            request = json.load(file)
+        entry = request["entry"]
+        # Libraries read both when they are imported.
+        sys.argv[:], os.environ["HOME"] = [f"{entry}.py"], "/nonexistent"
+        observer = _sprag_top_level.Observer(request["native_generators"])
+        try:
+            with observer.watching():
+                module = _sprag_bundle.load(entry)
+            sources = filter(_sprag_top_level.is_own, _sprag_bundle.source_files(entry))
+            _write_report([*observer.warnings.values(), *_sprag_top_level.environment_warnings(sources)])
+        except BaseException:
+            _write_report([])
+            raise
+        WitWorld._handler, WitWorld._unseeded = module.WitWorld(), list(observer.unseeded.values())
+        _sprag_packages.installed.cache_clear()
+        _sprag_unavailable.unload()
         # A collection at run time would write to every object in the snapshot.
         gc.collect()
         gc.freeze()

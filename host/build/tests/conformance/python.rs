@@ -1,0 +1,126 @@
+//! What a Python handler's top-level code leaves in the snapshot, and extension modules.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value as Json, json};
+use sprag_build::{Import, Language, Progress, build, new};
+use sprag_runtime::{HandlerConfig, Limits, Runtime, RuntimeConfig};
+
+use super::{Guest, runtime};
+use crate::new_and_build::toolbox;
+
+const REPORT: &str = r#"
+from sprag import WitWorld, on, publish
+on("Conformance")(lambda message: publish("reports", "Report", json={"results": results()}) and None)
+"#;
+
+/// A project whose handler is `source`, which defines `results()`.
+fn project(parent: &Path, source: &str) -> PathBuf {
+    // The imports of the conformance handler, whose interpreter is prepared already.
+    let directory = new(parent, "snapshot", Language::Python, &[Import::State, Import::Config, Import::Http]).unwrap();
+    fs::write(directory.join("handler.py"), format!("{source}{REPORT}")).unwrap();
+    directory
+}
+
+struct Outcome {
+    warnings: Vec<String>,
+    steps: Vec<String>,
+    /// The results of two messages.
+    runs: [Vec<Json>; 2],
+}
+
+fn build_and_run(directory: &Path) -> Outcome {
+    let (mut warnings, mut steps) = (Vec::new(), Vec::new());
+    let mut report = |progress: Progress<'_>| match progress {
+        Progress::Warning(text) => warnings.push(text.to_owned()),
+        Progress::Step(text) => steps.push(text.to_owned()),
+        Progress::Detail(_) => {}
+    };
+    let built = build(&[directory.to_owned()], None, &toolbox(), &mut report).unwrap_or_else(|error| panic!("{error}"));
+    let cache_dir = sprag_runtime::default_cache_dir();
+    let host = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 1, ..RuntimeConfig::default() });
+    let config = HandlerConfig {
+        grant: ["state", "http:localhost"].map(String::from).into(),
+        config: Some([].into()),
+        limits: Limits { time: Duration::from_secs(3600), ..Limits::default() },
+        ..HandlerConfig::default()
+    };
+    let guest = Guest { handler: host.unwrap().load(&fs::read(&built[0].file).unwrap(), config, |_| {}).unwrap() };
+    let tokio = runtime();
+    Outcome { warnings, steps, runs: [(); 2].map(|()| tokio.block_on(guest.results(guest.input(json!({}))))) }
+}
+
+#[test]
+fn generators_are_reseeded_and_frozen_values_are_reported() {
+    let source = include_str!("cases/python_top_level.py");
+    let parent = tempfile::tempdir().unwrap();
+    let Outcome { warnings, runs: [first, second], .. } = build_and_run(&project(parent.path(), source));
+
+    let unseeded = first[0].as_object().unwrap();
+    assert_eq!(unseeded.len(), 7);
+    for (name, value) in unseeded {
+        assert_ne!(*value, second[0][name], "{name}");
+    }
+    // The second value of `random.Random(42)` on CPython, and the messages for `ctypes`.
+    let missing = "ctypes.CDLL is not available in a Sprag handler.";
+    assert_eq!(first[1..], [json!(0.025_010_755_222_666_936), json!("fallback"), json!(missing)]);
+    assert_eq!(first[1..], second[1..]);
+
+    let marked = (1..).zip(source.lines()).filter_map(|(line, code)| Some((line, code.split_once("# warns: ")?.1)));
+    for (line, text) in marked.clone() {
+        let is_match = |warning: &String| {
+            let (place, rest) = warning.split_once('\n').unwrap().0.split_once(&format!("handler.py:{line}")).unzip();
+            place == Some("snapshot: ") && rest.is_some_and(|rest| rest.starts_with([':', ' ']) && rest.contains(text))
+        };
+        assert!(warnings.iter().any(is_match), "line {line}: {warnings:#?}");
+    }
+    assert_eq!(warnings.len(), marked.count(), "{warnings:#?}");
+}
+
+/// Takes minutes with an empty toolbox, so only the soak runs it.
+#[test]
+fn extensions_are_compiled_from_source_or_taken_from_a_wheel() {
+    let source = r#"
+import decimal, pydantic, rpds
+class Order(pydantic.BaseModel):
+    total: decimal.Decimal
+def results():
+    try:
+        Order(total="x")
+    except pydantic.ValidationError as error:
+        order = Order.model_validate_json('{"total": "19.90"}')
+        return [order.model_dump_json(), error.errors()[0]["type"], rpds.HashTrieMap().insert("a", 1)["a"]]
+"#;
+    let parent = tempfile::tempdir().unwrap();
+    let directory = project(parent.path(), source);
+    let requirements = directory.join("requirements.txt");
+    fs::write(&requirements, "pydantic==2.14.4\nrpds-py==2026.12.2\njiter==0.21.0\n").unwrap();
+    let compiled = build_and_run(&directory);
+    assert_eq!(compiled.runs[1], [json!(r#"{"total":"19.90"}"#), json!("decimal_parsing"), json!(1)]);
+    assert_eq!(compiled.warnings, [""; 0]);
+    assert!(!compiled.steps.iter().any(|step| step.contains("jiter")), "unused: {:?}", compiled.steps);
+
+    // A wheel with the module that was just compiled, and no source that could be compiled again.
+    let mut tools = fs::read_dir(crate::new_and_build::tools()).unwrap().map(|entry| entry.unwrap().path());
+    let is_rpds = |path: &PathBuf| path.to_str().unwrap().contains("python-extension-rpds_py-2026.12.2-");
+    let module = tools.find(|path| is_rpds(path) && path.is_dir()).unwrap().join("module.wasm");
+    let script = r#"
+import sys, zipfile
+with zipfile.ZipFile("rpds_py-0-cp314-cp314-wasi_0_0_0_wasm32.whl", "w") as wheel:
+    wheel.write(sys.argv[1], "rpds/rpds.cpython-314-wasm32-wasi.so")
+    wheel.writestr("rpds/__init__.py", "from .rpds import *")
+    wheel.writestr("rpds_py-0.dist-info/METADATA", "Metadata-Version: 2.1\nName: rpds-py\nVersion: 0\n")
+    wheel.writestr("rpds_py-0.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: false\n")
+    wheel.writestr("rpds_py-0.dist-info/RECORD", "")
+"#;
+    assert!(
+        Command::new("python3").args(["-c", script]).arg(module).current_dir(&directory).status().unwrap().success()
+    );
+    fs::write(&requirements, "pydantic==2.14.4\n./rpds_py-0-cp314-cp314-wasi_0_0_0_wasm32.whl\n").unwrap();
+    let shipped = build_and_run(&directory);
+    assert_eq!(shipped.runs, compiled.runs);
+    assert!(!shipped.steps.iter().any(|step| step.contains("for WebAssembly")), "{:?}", shipped.steps);
+}

@@ -1,0 +1,271 @@
+"""Corrects the standard library where CPython on WASI differs silently, or fails without naming an alternative."""
+
+import asyncio
+import contextvars
+import errno
+import locale
+import os
+import re
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any, NoReturn
+
+from _sprag_unavailable import explain
+
+_NO_THREADS = "Call the function directly, or use asyncio or concurrent.futures.ThreadPoolExecutor."
+_NO_PROCESSES = "Do the work in the handler, or call a service with sprag.http."
+_NO_SIGNALS = "Use limits.time to bound a run, or sprag.set_timer to act later."
+_TEMPORARY = "/tmp"
+_POSIX_DIRECTIVES = "aAbBcCdDeFgGhHIjmMnprRsStTuUVwWxXyYzZ%"
+
+_swap_task = asyncio.tasks._swap_current_task  # type: ignore[attr-defined]
+
+#: Libraries compare process ids to notice that their state was copied, and then renew their random identifiers.
+process_id = os.getpid()
+
+
+def _refusal(error: Callable[[str], Exception], api: str, alternative: str) -> Callable[..., NoReturn]:
+    def refuse(*_: object, **__: object) -> NoReturn:
+        raise error(explain(api, alternative))
+
+    return refuse
+
+
+def _explain_attributes(module: Any, alternatives: dict[str, str]) -> None:
+    """The attributes stay absent, because libraries test for them with `hasattr`."""
+    by_name = {name: alternative for names, alternative in alternatives.items() for name in names.split()}
+
+    def missing(name: str) -> NoReturn:
+        if name in by_name:
+            raise AttributeError(explain(f"{module.__name__}.{name}", by_name[name]))
+        raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+    module.__getattr__ = missing
+
+
+def _replace_builtin(module: ModuleType, name: str, function: Callable[..., object]) -> None:
+    # Like a built-in function, a static method does not bind `self` when a class keeps it as an attribute.
+    setattr(module, name, staticmethod(function))
+
+
+class _Environment(os._Environ):  # type: ignore[type-arg,unused-ignore]
+    def __getitem__(self, key: str) -> Any:
+        try:
+            return super().__getitem__(key)
+        except KeyError as error:
+            error.add_note("A handler has no environment variables. Call sprag.config.get in the handler instead.")
+            raise
+
+
+def _patch_os(module: Any) -> None:
+    module.environ.__class__ = _Environment
+    _replace_builtin(module, "getpid", lambda: process_id)
+    users = "A handler has no operating system user; read settings with sprag.config."
+    processes = "fork forkpty system execv execve posix_spawn kill killpg wait waitpid pipe getppid"
+    _explain_attributes(module, {processes: _NO_PROCESSES, "getuid geteuid getgid getegid getlogin chown": users})
+
+
+def _patch_time(module: Any) -> None:
+    musl_strftime = time.strftime
+
+    def directive(match: re.Match[str], moment: time.struct_time) -> str:
+        flags, width, letter = match.groups()
+        flags = {"k": "_", "l": "_"}.get(letter, "") + flags
+        if letter not in f"{_POSIX_DIRECTIVES}klP":
+            return match[0]
+        text = musl_strftime("%" + {"k": "H", "l": "I", "P": "p"}.get(letter, letter), moment)
+        padding = re.sub(r"[#^]", "", flags)[-1:] or ("_" if letter == "e" else "")
+        if text.strip().isdigit():
+            digits, size = str(int(text)), max(int(width or 0), 0 if padding == "-" else len(text))
+            return digits.rjust(size, " " if padding in ("_", "-") else "0")
+        if letter == "P" or ("#" in flags and letter in "pZ"):
+            text = text.lower()
+        elif "^" in flags or ("#" in flags and letter in "aAbBh"):
+            text = text.upper()
+        return text.rjust(int(width or 0), "0" if padding == "0" else " ")
+
+    def strftime(format: str, moment: Any = None, /) -> str:
+        """Adds the directives and flags of glibc, for which the C library here returns an empty string."""
+        moment = time.localtime() if moment is None else moment
+        if not unusual(format):
+            return musl_strftime(format, moment)
+        return re.sub(r"%([-_0^#]*)(\d*)[EO]?(.)", lambda match: directive(match, moment), format)
+
+    unusual = re.compile(f"%[^{_POSIX_DIRECTIVES}]").search
+    _replace_builtin(module, "strftime", strftime)
+    # The C library subtracts the time at which the interpreter was prepared, which gives negative values.
+    module.process_time = module.thread_time = time.perf_counter
+    module.process_time_ns = module.thread_time_ns = time.perf_counter_ns
+    _explain_attributes(module, {"tzset": "Local time is UTC; use zoneinfo.ZoneInfo for other zones."})
+
+
+def _patch_locale(module: Any) -> None:
+    set_locale = module._setlocale
+
+    def set_known_locale(category: int, name: str | None = None) -> Any:
+        # The C library accepts every name, and then formats as in the C locale.
+        if name and not all(part.partition(".")[0] in ("C", "POSIX") for part in name.split(";")):
+            raise locale.Error(explain(f"the locale {name}", "Format numbers and dates with the babel package."))
+        return set_locale(category, name)
+
+    module._setlocale = set_known_locale
+
+
+def _patch_threading(module: Any) -> None:
+    def wait(condition: Any, timeout: float | None = None) -> bool:
+        """Events, queues, semaphores and futures all wait here."""
+        if not condition._is_owned():
+            raise RuntimeError("cannot wait on un-acquired lock")
+        if timeout is None:
+            raise RuntimeError("deadlock: " + explain("waiting for another thread", _NO_THREADS))
+        time.sleep(max(timeout, 0))
+        return False
+
+    module.Condition.wait = wait
+    module.Thread.start = _refusal(RuntimeError, "threading.Thread.start", _NO_THREADS)
+
+
+def _patch_thread_pool(module: Any) -> None:
+    def submit(pool: Any, function: Callable[..., object], /, *args: object, **options: object) -> Future[object]:
+        """Runs the task at once, which is one of the orders that threads could produce."""
+        if pool._shutdown:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        future: Future[object] = Future()
+        future.set_running_or_notify_cancel()
+        # A worker thread has neither its submitter's event loop nor its context variables.
+        loop = asyncio._get_running_loop()
+        task = _swap_task(loop, None) if loop else None
+        asyncio._set_running_loop(None)
+        try:
+            if not hasattr(pool, "_worker"):
+                worker, pool._variables = pool._create_worker_context(), contextvars.Context()
+                pool._variables.run(worker.initialize)
+                pool._worker = worker
+            future.set_result(pool._variables.copy().run(function, *args, **options))
+        except BaseException as error:
+            future.set_exception(error)
+        finally:
+            asyncio._set_running_loop(loop)
+            if loop:
+                _swap_task(loop, task)
+        return future
+
+    async def shutdown_default_executor(loop: Any, timeout: float | None = None) -> None:
+        """The original starts a thread to wait for the workers."""
+        loop._executor_shutdown_called = True
+
+    module.ThreadPoolExecutor.submit = submit
+    asyncio.BaseEventLoop.shutdown_default_executor = shutdown_default_executor  # type: ignore[assignment,method-assign]
+
+
+def _patch_multiprocessing(module: Any) -> None:
+    def factory(name: str) -> Callable[..., object]:
+        return lambda _, *args, **options: getattr(threading, name)(*args, **options)
+
+    # With one process, the locks of `threading` are equivalent.
+    for name in ("Lock", "RLock", "Condition", "Semaphore", "BoundedSemaphore", "Event"):
+        setattr(module.BaseContext, name, factory(name))
+    for name in ("Pool", "Manager", "Pipe", "Queue", "JoinableQueue", "SimpleQueue", "Value", "Array", "Barrier"):
+        setattr(module.BaseContext, name, _refusal(NotImplementedError, f"multiprocessing.{name}", _NO_PROCESSES))
+    module.process.BaseProcess.start = _refusal(NotImplementedError, "multiprocessing.Process.start", _NO_PROCESSES)
+
+
+def _patch_process_pool(module: Any) -> None:
+    module._check_system_limits = _refusal(
+        NotImplementedError, "ProcessPoolExecutor", "Use ThreadPoolExecutor instead."
+    )
+
+
+def _patch_hashlib(module: Any) -> None:
+    def pbkdf2_hmac(hash_name: str, password: bytes, salt: bytes, iterations: int, dklen: int | None = None) -> bytes:
+        """RFC 8018, section 5.2. CPython takes this function from OpenSSL."""
+        inner, outer = module.new(hash_name), module.new(hash_name)
+        key, salt, size = bytes(memoryview(password)), bytes(memoryview(salt)), inner.digest_size
+        length = size if dklen is None else dklen
+        if iterations < 1:
+            raise ValueError("iteration value must be greater than 0.")
+        if length < 1:
+            raise ValueError("key length must be greater than 0.")
+        key = (module.new(hash_name, key).digest() if len(key) > inner.block_size else key).ljust(
+            inner.block_size, b"\0"
+        )
+        inner.update(bytes(byte ^ 0x36 for byte in key))
+        outer.update(bytes(byte ^ 0x5C for byte in key))
+        derived = b""
+        while len(derived) < length:
+            link, block = salt + (len(derived) // size + 1).to_bytes(4), 0
+            for _ in range(iterations):
+                first, second = inner.copy(), outer.copy()
+                first.update(link)
+                second.update(first.digest())
+                link = second.digest()
+                block ^= int.from_bytes(link)
+            derived += block.to_bytes(size)
+        return derived[:length]
+
+    _replace_builtin(module, "pbkdf2_hmac", pbkdf2_hmac)
+    _explain_attributes(module, {"scrypt": "Use hashlib.pbkdf2_hmac instead."})
+
+
+def _patch_tempfile(module: Any) -> None:
+    def explained(create: Callable[..., object]) -> Callable[..., object]:
+        def call(*args: object, **options: object) -> object:
+            try:
+                return create(*args, **options)
+            except FileNotFoundError as error:
+                if os.path.dirname(error.filename) != _TEMPORARY:
+                    raise
+                advice = f"Use io.BytesIO, or grant the handler a writable folder at {_TEMPORARY}."
+                raise FileNotFoundError(errno.ENOENT, explain("tempfile's directory", advice)) from None
+
+        return call
+
+    # Libraries ask for the directory when they are imported, and the build has none of the handler's folders.
+    module._get_default_tempdir = lambda: os.environ.get("TMPDIR", _TEMPORARY)
+    module._mkstemp_inner, module.mkdtemp = explained(module._mkstemp_inner), explained(module.mkdtemp)
+
+
+_ON_IMPORT = {
+    "concurrent.futures.process": _patch_process_pool,
+    "concurrent.futures.thread": _patch_thread_pool,
+    "hashlib": _patch_hashlib,
+    "multiprocessing.context": _patch_multiprocessing,
+    "tempfile": _patch_tempfile,
+}
+
+
+class _PatchingFinder:
+    """Patches modules when they are imported, so that handlers which do not use them stay as small as they are."""
+
+    @staticmethod
+    def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        spec: Any = PathFinder.find_spec(name, path) if name in _ON_IMPORT else None
+        if spec:
+            execute = spec.loader.exec_module
+
+            def execute_and_patch(module: ModuleType) -> None:
+                execute(module)
+                _ON_IMPORT[name](module)
+
+            spec.loader.exec_module = execute_and_patch
+        return spec  # type: ignore[no-any-return,unused-ignore]
+
+
+def install() -> None:
+    _patch_os(os)
+    _patch_time(time)
+    _patch_locale(locale)
+    _patch_threading(threading)
+    _explain_attributes(signal, {"alarm setitimer pause pthread_kill pthread_sigmask sigwait": _NO_SIGNALS})
+    no_processes = _refusal(lambda text: OSError(errno.ENOTSUP, text), "subprocess", _NO_PROCESSES)
+    subprocess.Popen.__init__ = no_processes  # type: ignore[method-assign]
+    for name in _ON_IMPORT.keys() & sys.modules.keys():
+        _ON_IMPORT[name](sys.modules[name])
+    sys.meta_path.insert(0, _PatchingFinder)
