@@ -7,7 +7,7 @@ use sprag_testkit::databases::migrated_database;
 use sprag_tests::host::{Ended, Host, PATIENCE, Place, binary, until};
 
 /// The hang guard of a build.
-const BUILD: Duration = Duration::from_secs(150);
+pub(crate) const BUILD: Duration = Duration::from_secs(150);
 const PORTS: [(&str, &str); 3] = [
     ("SPRAG_HOST__CONSOLE", "127.0.0.1:0"),
     ("SPRAG_EMBEDDED__LISTEN", "off"),
@@ -46,21 +46,21 @@ fn shell(place: &Place, script: &str) -> Command {
 }
 
 #[track_caller]
-fn paste(place: &Place, script: &str, code: i32) -> Ended {
+pub(crate) fn paste(place: &Place, script: &str, code: i32) -> Ended {
     let output = shell(place, script).output().expect("sh runs");
     let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     assert_eq!(output.status.code(), Some(code), "{script}\n{stdout}\n{stderr}");
     Ended { code: Some(code), stdout, stderr }
 }
 
-fn start(place: &Place, command: &str) -> Host {
+pub(crate) fn start(place: &Place, command: &str) -> Host {
     let mut host = place.start(shell(place, &format!("exec {command}")));
     until("the host starts", PATIENCE, || host.found().then_some(()));
     host
 }
 
 /// Saves a file and waits until the host prints `expected` once more.
-fn save(host: &Host, file: &Path, content: &str, expected: &str) {
+pub(crate) fn save(host: &Host, file: &Path, content: &str, expected: &str) {
     let before = host.log().matches(expected).count();
     fs::write(file, content).expect("the file is writable");
     until(expected, BUILD, || (host.log().matches(expected).count() > before).then_some(()));

@@ -167,7 +167,7 @@ fn a_handler_in_c() {
     let line = 1 + text.lines().position(|line| line.contains("return sprag_done();")).expect("the handler's end");
     until("what is wrong is shown", BUILD, || host.log().contains(&format!("\nhandler.c:{line}:")).then_some(()));
 
-    let count = r#"const sprag_value *row = sprag_sql_query("embedded", "SELECT name, times FROM greeted").rows[0];
+    let count = r#"const sprag_value *row = sprag_db_query("embedded", "SELECT $1, 1 + 1", sprag_text(name)).rows[0];
   return sprag_failed("counted", "%s %d and %s", row[0].bytes.data, (int)row[1].integer, sprag_state_get(key));"#;
     let before = digest_of(&host);
     fs::write(&source, text.replace("return sprag_done();", count)).expect("written");

@@ -75,7 +75,7 @@ fn crates_know_only_what_the_architecture_says() {
         ("worker", "core engine runtime store transport"),
         ("replay", "core runtime"),
         ("schedules", "core"),
-        ("scenarios", "broker core engine replay runtime schedules store transport worker"),
+        ("scenarios", "broker core databases engine replay runtime schedules store transport worker"),
         ("api", "core store transport"),
         ("operations", "api core engine entities replay runtime schedules store transport worker"),
         ("console", "api core http"),

@@ -3,7 +3,7 @@
 /// `wit/handler.wit`.
 pub(crate) const CONTRACT: &str = include_str!("../../../wit/handler.wit");
 /// How [`CONTRACT`] and the SDKs that need it spell its version.
-pub(crate) const VERSION: &str = "@0.1.2";
+pub(crate) const VERSION: &str = "@0.1.3";
 
 pub(crate) const FIRST_VERSION: &str = "@0.1.0";
 
@@ -11,8 +11,9 @@ pub(crate) const FIRST_VERSION: &str = "@0.1.0";
 pub(crate) type Contract = (&'static str, &'static str);
 
 /// Every contract that a project's copy of an SDK may need, newest first.
-pub(crate) const CONTRACTS: [Contract; 3] = [
+pub(crate) const CONTRACTS: [Contract; 4] = [
     (VERSION, CONTRACT),
+    ("@0.1.2", include_str!("../../../wit/0.1.2/handler.wit")),
     ("@0.1.1", include_str!("../../../wit/0.1.1/handler.wit")),
     (FIRST_VERSION, include_str!("../../../wit/0.1.0/handler.wit")),
 ];
@@ -36,7 +37,7 @@ macro_rules! files {
 pub(crate) const RUST: &[File] = files!("rust":
     "Cargo.toml", "src/lib.rs", "src/message.rs", "src/outcome.rs", "src/outgoing.rs", "src/context.rs", "src/log.rs", "src/config.rs",
     "src/http.rs", "src/memory.rs", "src/sql.rs", "src/errors.rs", "src/json.rs",
-    "src/state.rs", "src/content.rs", "wit/handler.wit",
+    "src/http/fields.rs", "src/state.rs", "src/content.rs", "src/typed_sql.rs", "wit/handler.wit",
 );
 
 /// A new Rust project starts from the dependency versions that the SDK is tested with. Cargo adds the project itself.
@@ -44,12 +45,16 @@ pub(crate) const RUST_LOCK: &str = include_str!("../../../guests/rust/Cargo.lock
 
 pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
     "index.js", "index.d.ts", "http.js", "http.d.ts", "sql.js", "sql.d.ts", "state.js", "state.d.ts", "config.js", "config.d.ts",
-    "arguments.js", "json.js",
+    "arguments.js", "json.js", "http-fields.js", "sql-values.js",
 );
 
 pub(crate) const PYTHON: &[File] = files!("python/sprag":
-    "__init__.py", "context.py", "log.py", "config.py", "http.py", "sql.py", "state.py", "_arguments.py",
+    "__init__.py", "context.py", "log.py", "config.py", "http.py", "sql.py", "_sql_values.py", "state.py", "_arguments.py",
     "_asyncio.py", "_logging.py", "_text.py",
+    "_http_fields.py",
+    "_net/__init__.py", "_net/clients.py", "_net/connection.py", "_net/errors.py", "_net/exchange.py", "_net/openssl.py",
+    "_net/outcome.py", "_net/parser.py", "_net/setup.py", "_net/sockets.py", "_net/tls.py", "_net/traffic.py",
+    "_net/transport.py",
 );
 
 pub(crate) const C: &[File] = files!("c/sprag":
@@ -86,7 +91,6 @@ fn wit_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::fs;
     use std::path::Path;
 
     use super::*;
@@ -95,25 +99,21 @@ mod tests {
     #[test]
     fn every_file_of_the_sdks_is_embedded() {
         let guests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../guests");
-        for (folder, embedded) in [
-            ("rust/src", RUST),
-            ("rust/wit", RUST),
-            ("javascript/sprag", JAVASCRIPT),
-            ("python/sprag", PYTHON),
-            ("c/sprag", C),
+        for (root, folder, embedded) in [
+            ("rust", "src", RUST),
+            ("javascript/sprag", "", JAVASCRIPT),
+            ("python/sprag", "", PYTHON),
+            ("c/sprag", "", C),
         ] {
-            let prefix = folder.strip_prefix("rust/").map(|folder| format!("{folder}/")).unwrap_or_default();
-            let there: BTreeSet<String> = fs::read_dir(guests.join(folder))
-                .unwrap()
-                .map(|entry| entry.unwrap())
-                .filter(|entry| entry.path().is_file())
-                .map(|entry| format!("{prefix}{}", entry.file_name().to_string_lossy()))
+            let root = guests.join(root);
+            let files = crate::project::source_files(&root.join(folder)).unwrap();
+            let there: BTreeSet<&Path> = files
+                .iter()
+                .map(|file| file.strip_prefix(&root).unwrap())
+                .filter(|file| !file.iter().any(|part| part == "testing"))
                 .collect();
-            let carried = embedded.iter().map(|(path, _)| (*path).to_owned());
-            let carried: BTreeSet<String> = carried
-                .filter(|path| path.starts_with(&prefix) && (!prefix.is_empty() || !path.contains('/')))
-                .collect();
-            assert_eq!(carried, there, "{folder}");
+            let carried = embedded.iter().map(|(path, _)| Path::new(path)).filter(|path| path.starts_with(folder));
+            assert_eq!(carried.collect::<BTreeSet<_>>(), there, "{}", root.display());
         }
     }
 

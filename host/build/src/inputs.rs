@@ -14,7 +14,7 @@ use crate::project::{digest, source_files};
 use crate::{Error, Project, Toolbox};
 
 /// None: the file does not exist.
-type FileVersion = Option<(u64, SystemTime)>;
+pub(crate) type FileVersion = Option<(u64, SystemTime)>;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ExternalInputs(BTreeMap<String, FileVersion>);
@@ -45,7 +45,7 @@ impl ExternalInputs {
     }
 }
 
-fn version(file: &Path) -> FileVersion {
+pub(crate) fn version(file: &Path) -> FileVersion {
     let metadata = fs::metadata(file).ok()?;
     Some((metadata.len(), metadata.modified().ok()?.max(SystemTime::UNIX_EPOCH)))
 }

@@ -9,30 +9,40 @@
 //! *Invariant:* this crate knows the contract in `wit/` and the guests' SDKs. It uses the runtime only for snapshots.
 
 mod c;
+mod cargo;
 mod component;
+mod discover;
+mod edit;
 mod embedded;
 mod inputs;
 mod javascript;
+mod npm;
 mod project;
 mod pypi;
 mod python;
+mod repository;
+mod requirements;
 mod rust;
 mod scaffold;
 mod sdk;
+mod stamp;
 mod toolbox;
+mod uv;
+mod workspace;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io};
 
-use serde::{Deserialize, Serialize};
-
 use crate::inputs::ExternalInputs;
+use crate::stamp::Stamp;
 
+pub use discover::{Discovery, discover};
 pub use project::{Found, Import, Language, Project};
+pub use repository::{Added, add_handler};
 pub use scaffold::{new, new_typescript};
-pub use sdk::update_sdk;
+pub use stamp::Components;
 pub use toolbox::{Toolbox, default_tools_folder};
 
 /// Why there is no component, or no project.
@@ -49,6 +59,8 @@ pub enum Error {
     Step { step: String, output: String },
     #[error("{handler} is not a valid handler: {reason}")]
     NotAHandler { handler: String, reason: String },
+    #[error("cannot read {file}: {reason}")]
+    Manifest { file: PathBuf, reason: String },
     #[error("{0}")]
     Unsupported(String),
     #[error("{name:?} cannot be a handler's name: {reason}")]
@@ -77,6 +89,8 @@ pub enum Progress<'a> {
     Step(&'a str),
     /// A tool said something meanwhile: worth showing while it is the newest.
     Detail(&'a str),
+    /// The build continues, but the handler may not do what its author expects. Must stay visible.
+    Warning(&'a str),
 }
 
 /// Where to report progress to.
@@ -97,7 +111,7 @@ pub struct Built {
     pub took: Duration,
 }
 
-/// Compiles every handler at `paths` (each a project's folder, a folder with projects in it or in its `src`, or a `.js` or `.py` file) and
+/// Compiles every handler at `paths` (each a project's folder, a folder with projects below it, or a `.js` or `.py` file) and
 /// puts `NAME.wasm` into `out`. Without `out` it goes into `handlers/` beside the nearest `sprag.toml` upwards, else into the project's folder.
 ///
 /// A file in `out` is replaced as a whole or not at all. Stops at the first handler that does not build.
@@ -126,13 +140,15 @@ pub fn build_project(
     let compiler = Compiler::find(project.language, &project.folder, sdk::is_current(project), toolbox)?;
     match &compiler {
         Compiler::Rust(toolchain) => toolchain.lock_versions(project, toolbox, report)?,
-        Compiler::JavaScript(_) => javascript::install_dependencies(project, toolbox, report)?,
+        Compiler::JavaScript(_) => npm::prepare(project, toolbox, report)?,
         Compiler::Python(_) | Compiler::C(_) => {}
     }
-    let inputs = project.inputs_digest(&compiler.version())?;
+    let sources = project.sources_digest()?;
+    let tools = [&compiler.version(), embedded::CONTRACT, embedded::WASI_HTTP].join("\0");
+    let tools = project::digest(tools.as_bytes());
 
-    let stamp_file = toolbox.stamp_file(&project.folder, &file);
-    if let Some(stamp) = Stamp::read(&stamp_file).filter(|stamp| stamp.inputs == inputs)
+    if let Some(stamp) = Stamp::for_file(&file, toolbox)
+        && (&stamp.project, &stamp.sources, &stamp.tools) == (&project.path, &sources, &tools)
         && stamp.external.changes().is_none()
         && let Ok(bytes) = fs::read(&file)
         && project::digest(&bytes) == stamp.output
@@ -157,7 +173,9 @@ pub fn build_project(
     let out = file.parent().expect("the file was joined to a directory");
     fs::create_dir_all(out).doing(|| format!("creating {}", out.display()))?;
     replace(&file, &component)?;
-    Stamp { inputs, external, output: project::digest(&component), imports: imports.clone() }.write(&stamp_file)?;
+    let output = project::digest(&component);
+    Stamp { project: project.path.clone(), sources, tools, external, output, imports: imports.clone() }
+        .write(&file, toolbox)?;
     Ok(Built {
         name: project.name.clone(),
         language: project.language,
@@ -175,14 +193,23 @@ fn output_file(project: &Project, out: Option<&Path>) -> PathBuf {
 
 /// Makes the next build of this project compile even if no input has changed.
 pub fn invalidate(project: &Project, out: Option<&Path>, toolbox: &Toolbox) -> Result<(), Error> {
-    let stamp = toolbox.stamp_file(&project.folder, &output_file(project, out));
+    let stamp = Stamp::path(&output_file(project, out), toolbox);
     if stamp.exists() { fs::remove_file(&stamp).doing(|| format!("removing {}", stamp.display())) } else { Ok(()) }
 }
 
 /// Changes with the project's sources and with the other files that its last build read.
 pub fn watch_digest(project: &Project, out: Option<&Path>, toolbox: &Toolbox) -> Result<String, Error> {
-    let stamp = Stamp::read(&toolbox.stamp_file(&project.folder, &output_file(project, out)));
-    project.inputs_digest(&stamp.and_then(|stamp| stamp.external.changes()).unwrap_or_default())
+    let stamp = Stamp::for_file(&output_file(project, out), toolbox);
+    Ok(project.sources_digest()? + &stamp.and_then(|stamp| stamp.external.changes()).unwrap_or_default())
+}
+
+/// Overwrites the project's copy of the SDK with the current one, and fits it to the surrounding repository.
+pub fn update_sdk(project: &Project) -> Result<(), Error> {
+    match project.language {
+        Language::Rust => cargo::update_sdk(project),
+        Language::Python => sdk::update_sdk(project).and_then(|()| scaffold::add_conftest(&project.folder)),
+        Language::JavaScript | Language::C => sdk::update_sdk(project),
+    }
 }
 
 /// What [`build`] would compile handlers of this language with, in this folder; else what is missing.
@@ -234,28 +261,6 @@ impl Compiler {
             Compiler::Python(componentizer) => componentizer.compile(project, toolbox, report),
             Compiler::C(clang) => clang.compile(project, toolbox, report),
         }
-    }
-}
-
-/// What a component was built from. Kept in the toolbox, so that `handlers/` holds handlers only.
-#[derive(Serialize, Deserialize)]
-struct Stamp {
-    inputs: String,
-    external: ExternalInputs,
-    output: String,
-    imports: Vec<String>,
-}
-
-impl Stamp {
-    /// A stamp that cannot be read only costs a build.
-    fn read(file: &Path) -> Option<Stamp> {
-        serde_json::from_slice(&fs::read(file).ok()?).ok()
-    }
-
-    fn write(&self, file: &Path) -> Result<(), Error> {
-        let folder = file.parent().expect("stamp files lie in the toolbox");
-        fs::create_dir_all(folder).doing(|| format!("creating {}", folder.display()))?;
-        replace(file, &serde_json::to_vec(self).expect("a stamp is plain data"))
     }
 }
 

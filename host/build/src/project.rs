@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter, Write as _};
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use sha2::{Digest, Sha256};
 
-use crate::{Doing, Error};
+use crate::requirements::Declared;
+use crate::{Doing, Error, cargo, discover, npm};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Language {
@@ -97,111 +99,16 @@ pub struct Project {
     pub name: String,
     pub language: Language,
     pub folder: PathBuf,
+    /// The folder, or the source file of a single-file handler.
+    pub path: PathBuf,
     /// The module the compiler starts at, relative to the folder. Cargo knows it by itself, and C has no such thing.
     pub(crate) entry: Option<PathBuf>,
 }
 
 /// Folders that hold nothing a component is made from.
 const NOT_SOURCE: [&str; 3] = ["target", "node_modules", "__pycache__"];
-const JAVASCRIPT_ENTRIES: [&str; 4] = ["handler.js", "handler.mjs", "handler.ts", "index.js"];
-const PYTHON_ENTRIES: [&str; 2] = ["handler.py", "app.py"];
 
 impl Project {
-    /// The project at this path, or those in the folders directly below it and below its `src`.
-    pub fn find(path: &Path) -> Result<Vec<Project>, Error> {
-        Project::find_each(path)?.into_iter().map(|(_, project)| project).collect()
-    }
-
-    /// The same, each with its folder: what is wrong with one is no reason not to build the others.
-    pub fn find_each(path: &Path) -> Result<Vec<Found>, Error> {
-        let path = fs::canonicalize(path).doing(|| format!("looking for a handler in {}", path.display()))?;
-        if let Some(project) = Project::at(&path).transpose() {
-            return Ok(vec![(path, project)]);
-        }
-        if path.is_file() {
-            return Err(Error::NoProject(path));
-        }
-        let mut below = Vec::new();
-        for folder in folders(&path)? {
-            match Project::at(&folder).transpose() {
-                Some(project) => below.push((folder, project)),
-                None if folder.ends_with("src") => {
-                    let within = folders(&folder)?.into_iter();
-                    below.extend(within.filter_map(|folder| Some((folder.clone(), Project::at(&folder).transpose()?))));
-                }
-                None => {}
-            }
-        }
-        if below.is_empty() { Err(Error::NoProject(path)) } else { Ok(below) }
-    }
-
-    fn at(path: &Path) -> Result<Option<Project>, Error> {
-        if path.is_file() {
-            let language = match path.extension().and_then(|extension| extension.to_str()) {
-                Some("js" | "mjs" | "ts") => Language::JavaScript,
-                Some("py") => Language::Python,
-                _ => return Ok(None),
-            };
-            let folder = path.parent().expect("a canonical file lies in a folder").to_owned();
-            let name = path.file_stem().expect("a file has a name").to_string_lossy().into_owned();
-            let entry = path.file_name().map(PathBuf::from);
-            return Ok(Some(Project { name, language, folder, entry }));
-        }
-
-        let folder = path.to_owned();
-        let folder_name =
-            || path.file_name().map_or_else(|| "handler".to_owned(), |name| name.to_string_lossy().into_owned());
-        if path.join("Cargo.toml").is_file() {
-            // A workspace's manifest has no package; its members are found when they are named.
-            let Some(name) = rust_manifest(path)?
-                .get("package")
-                .and_then(|package| package.get("name")?.as_str().map(str::to_owned))
-            else {
-                return Ok(None);
-            };
-            return Ok(Some(Project { name, language: Language::Rust, folder, entry: None }));
-        }
-        let first = |candidates: &[&str]| candidates.iter().map(PathBuf::from).find(|entry| path.join(entry).is_file());
-        if path.join("package.json").is_file() {
-            let manifest = path.join("package.json");
-            let manifest: serde_json::Value = read(&manifest)
-                .and_then(|text| serde_json::from_str(&text).map_err(|error| not_readable(&manifest, &error)))?;
-            let entry = manifest["main"].as_str().map(PathBuf::from).or_else(|| first(&JAVASCRIPT_ENTRIES));
-            let entry = entry.map(|entry| if path.join(&entry).is_file() { entry } else { entry.with_extension("ts") });
-            let Some(entry) = entry.filter(|entry| path.join(entry).is_file()) else {
-                return Err(Error::NotAHandler {
-                    handler: path.display().to_string(),
-                    reason: "package.json names no `main` that exists, and there is no handler.js".to_owned(),
-                });
-            };
-            // `@scope/name` is a file called `name`.
-            let name = manifest["name"]
-                .as_str()
-                .and_then(|name| name.rsplit('/').next())
-                .map_or_else(folder_name, str::to_owned);
-            return Ok(Some(Project { name, language: Language::JavaScript, folder, entry: Some(entry) }));
-        }
-        if let Some(entry) = first(&JAVASCRIPT_ENTRIES[..3]) {
-            return Ok(Some(Project {
-                name: folder_name(),
-                language: Language::JavaScript,
-                folder,
-                entry: Some(entry),
-            }));
-        }
-        if let Some(entry) = first(&PYTHON_ENTRIES) {
-            let manifest = path.join("pyproject.toml");
-            let named = if manifest.is_file() { toml_file(&manifest)? } else { toml::Table::new() };
-            let name = named.get("project").and_then(|project| project.get("name")?.as_str()).map(str::to_owned);
-            let name = name.unwrap_or_else(folder_name);
-            return Ok(Some(Project { name, language: Language::Python, folder, entry: Some(entry) }));
-        }
-        if path.join("handler.c").is_file() {
-            return Ok(Some(Project { name: folder_name(), language: Language::C, folder, entry: None }));
-        }
-        Ok(None)
-    }
-
     /// `handlers/` beside the nearest `sprag.toml`, from the project upwards; else the project's own folder.
     pub fn default_out(&self) -> PathBuf {
         self.folder
@@ -217,29 +124,38 @@ impl Project {
         Ok(files.map(|file| below(&self.folder, &file)).collect())
     }
 
-    /// Changes whenever a source file of the project, the contract or the compiler does. Packages from a registry count through
-    /// their lock file, path dependencies of a Rust project by their files.
-    pub fn inputs_digest(&self, compiler: &str) -> Result<String, Error> {
-        let mut folders = BTreeSet::from([self.folder.clone()]);
-        if self.language == Language::Rust {
-            add_path_dependencies(&self.folder, &mut folders)?;
-        }
-        let mut files = BTreeMap::new();
-        for folder in &folders {
-            collect_files(folder, &mut BTreeSet::new(), &mut files)?;
-        }
-        let mut hash = Sha256::new();
-        for part in [compiler, crate::embedded::CONTRACT, crate::embedded::WASI_HTTP, &self.name] {
-            hash.update((part.len() as u64).to_le_bytes());
-            hash.update(part);
-        }
-        for (path, file_digest) in files {
-            hash.update(path.as_os_str().as_encoded_bytes());
-            hash.update([0]);
-            hash.update(file_digest);
-        }
-        Ok(hex(&hash.finalize()))
+    /// Changes with the project's sources, the local packages that it depends on, and its workspace's lock file.
+    pub(crate) fn sources_digest(&self) -> Result<String, Error> {
+        let mut paths = match self.language {
+            Language::Rust => cargo::path_dependencies(&self.folder)?,
+            Language::JavaScript => npm::inputs(&self.folder)?,
+            Language::Python => Declared::read(&self.folder)?.inputs(),
+            Language::C => BTreeSet::new(),
+        };
+        paths.insert(self.folder.clone());
+        content_digest(&paths)
     }
+}
+
+/// A digest of the names and contents of these files, and of the source files below these directories.
+pub(crate) fn content_digest(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<String, Error> {
+    let mut files = BTreeMap::new();
+    for path in paths {
+        let path = path.as_ref();
+        if path.is_dir() {
+            collect_files(path, &mut BTreeSet::new(), &mut files)?;
+        } else if path.is_file() {
+            let content = fs::read(path).doing(|| format!("reading {}", path.display()))?;
+            files.insert(path.to_owned(), Sha256::digest(&content).to_vec());
+        }
+    }
+    let mut hash = Sha256::new();
+    for (path, file_digest) in files {
+        hash.update(path.as_os_str().as_encoded_bytes());
+        hash.update([0]);
+        hash.update(file_digest);
+    }
+    Ok(hex(&hash.finalize()))
 }
 
 /// The source files below a directory, in order.
@@ -277,24 +193,33 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The folders directly below one that can hold sources, in order.
-fn folders(path: &Path) -> Result<Vec<PathBuf>, Error> {
+/// The directories directly below one that can hold sources, in order.
+pub(crate) fn subdirectories(path: &Path) -> Result<Vec<PathBuf>, Error> {
     let reading = || format!("reading {}", path.display());
-    let mut folders = Vec::new();
-    for entry in fs::read_dir(path).doing(reading)? {
-        let entry = entry.doing(reading)?.path();
-        if entry.is_dir() && is_source(&entry) {
-            folders.push(entry);
+    let entries = match fs::read_dir(path) {
+        // A repository may contain another user's directory, such as a database volume, or a tool's temporary one.
+        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotFound) => {
+            return Ok(Vec::new());
+        }
+        entries => entries.doing(reading)?,
+    };
+    let mut directories = Vec::new();
+    for entry in entries {
+        let entry = entry.doing(reading)?;
+        let path = entry.path();
+        if !entry.file_type().is_ok_and(|kind| kind.is_file()) && path.is_dir() && is_source(&path) {
+            directories.push(path);
         }
     }
-    folders.sort();
-    Ok(folders)
+    directories.sort();
+    Ok(directories)
 }
 
 fn is_source(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     !name.starts_with('.')
         && !NOT_SOURCE.contains(&&*name)
+        && !name.ends_with(".egg-info")
         && !path.join("pyvenv.cfg").exists()
         && !is_test_code(path)
         && !is_working_file(path)
@@ -303,8 +228,9 @@ fn is_source(path: &Path) -> bool {
 /// Unit tests, scenarios and the SDKs' fake hosts. They are not bundled, and editing them causes no rebuild.
 fn is_test_code(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let is_python_test = name.ends_with(".py") && (name.starts_with("test_") || name == "conftest.py");
+    let is_python_test = name.ends_with(".py") && name.starts_with("test_");
     path.ends_with("sprag/testing")
+        || name == "conftest.py"
         || [".test.js", ".test.mjs", ".test.ts"].iter().any(|suffix| name.ends_with(suffix))
         || (is_python_test && path.parent().is_some_and(|parent| parent.ends_with("tests")))
         || is_scenario(path)
@@ -345,7 +271,9 @@ fn collect_files(
             continue;
         }
         if path.is_dir() {
-            collect_files(&path, above, files)?;
+            if !discover::is_self_contained(&path) {
+                collect_files(&path, above, files)?;
+            }
         } else if path.is_file() && path.extension().is_none_or(|extension| extension != "wasm") {
             let content = fs::read(&path).doing(|| format!("reading {}", path.display()))?;
             files.insert(path, Sha256::digest(&content).to_vec());
@@ -355,24 +283,20 @@ fn collect_files(
     Ok(())
 }
 
-fn add_path_dependencies(folder: &Path, folders: &mut BTreeSet<PathBuf>) -> Result<(), Error> {
-    let manifest = rust_manifest(folder)?;
-    for table in ["dependencies", "build-dependencies"] {
-        let dependencies = manifest.get(table).and_then(toml::Value::as_table).into_iter().flatten();
-        for path in dependencies.filter_map(|(_, dependency)| dependency.get("path")?.as_str()) {
-            // A wrong path is Cargo's to report, with its own good message.
-            if let Ok(dependency) = fs::canonicalize(folder.join(path))
-                && folders.insert(dependency.clone())
-            {
-                add_path_dependencies(&dependency, folders)?;
-            }
-        }
-    }
-    Ok(())
+pub(crate) fn json_file(file: &Path) -> Result<serde_json::Value, Error> {
+    serde_json::from_str(read(file)?.trim_start_matches('\u{feff}')).map_err(|error| not_readable(file, &error))
 }
 
-fn rust_manifest(folder: &Path) -> Result<toml::Table, Error> {
-    toml_file(&folder.join("Cargo.toml"))
+/// The value at a path of keys.
+pub(crate) fn toml_at<'a>(table: &'a toml::Table, keys: &[&str]) -> Option<&'a toml::Value> {
+    let (first, rest) = keys.split_first()?;
+    rest.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))
+}
+
+/// The strings in the array at a path of keys.
+pub(crate) fn toml_strings(table: &toml::Table, keys: &[&str]) -> Vec<String> {
+    let items = toml_at(table, keys).and_then(toml::Value::as_array).into_iter().flatten();
+    items.filter_map(|item| item.as_str().map(str::to_owned)).collect()
 }
 
 pub(crate) fn toml_file(file: &Path) -> Result<toml::Table, Error> {
@@ -383,15 +307,16 @@ pub(crate) fn read(file: &Path) -> Result<String, Error> {
     fs::read_to_string(file).doing(|| format!("reading {}", file.display()))
 }
 
-fn not_readable(file: &Path, error: &dyn std::error::Error) -> Error {
-    Error::NotAHandler { handler: file.display().to_string(), reason: error.to_string() }
+pub(crate) fn not_readable(file: &Path, error: &dyn std::error::Error) -> Error {
+    Error::Manifest { file: file.to_owned(), reason: error.to_string() }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+    use crate::discover::discover;
 
-    fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
+    pub(crate) fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
         let folder = tempfile::tempdir().unwrap();
         for (path, content) in files {
             let path = folder.path().join(path);
@@ -416,7 +341,7 @@ mod tests {
             ("src/tax/src/handler.py", ""),
         ]);
         let found = |path: &Path| -> Vec<String> {
-            let projects = Project::find_each(path).unwrap().into_iter().filter_map(|(_, project)| project.ok());
+            let projects = discover(path).unwrap().without_sdk.into_iter().filter_map(|(_, project)| project.ok());
             projects.map(|project| format!("{} {}", project.name, project.language)).collect()
         };
         let all =
@@ -456,7 +381,7 @@ mod tests {
             ("sdk/src/lib.rs", "one"),
         ]);
         let project = Project::find(&folder.path().join("h")).unwrap().remove(0);
-        let digest = || project.inputs_digest("compiler 1").unwrap();
+        let digest = || project.sources_digest().unwrap();
         let first = digest();
         assert_eq!(digest(), first);
 
@@ -470,7 +395,6 @@ mod tests {
         assert_ne!(second, first, "a path dependency counts");
         std::os::unix::fs::symlink("..", folder.path().join("h/up")).unwrap();
         assert_ne!(digest(), second, "a link is followed, and one upwards ends");
-        assert_ne!(project.inputs_digest("compiler 2").unwrap(), digest());
     }
 
     #[test]
@@ -479,9 +403,9 @@ mod tests {
         let project = Project::find(&folder.path().join("h")).unwrap().remove(0);
         let digest_after = |file: &str, text: &str| {
             fs::write(project.folder.join("scenarios").join(file), text).unwrap();
-            project.inputs_digest("compiler").unwrap()
+            project.sources_digest().unwrap()
         };
-        let first = project.inputs_digest("compiler").unwrap();
+        let first = project.sources_digest().unwrap();
         assert_eq!(digest_after("order.toml", "[[step]]\nsend = { type = \"A\" }"), first);
         assert_eq!(digest_after("refunds/unfinished.toml", "[[step]]\nsend = {"), first);
         assert_ne!(digest_after("refunds/rates.toml", "rate = 2"), first, "the handler's data is a source");

@@ -7,8 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::project::{digest, read, source_files, toml_at, toml_file};
 use crate::toolbox::{find_program, run};
-use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded};
+use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, cargo, component, embedded};
 
 /// A Rust toolchain that can compile for WebAssembly.
 pub(crate) struct Toolchain {
@@ -72,12 +73,48 @@ impl Toolchain {
 
     /// Lets Cargo write the lock file that the first build would write: it is one of the inputs.
     pub(crate) fn lock_versions(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<(), Error> {
-        if fs::read_to_string(project.folder.join("Cargo.lock")).is_ok_and(|lock| lock != embedded::RUST_LOCK) {
+        let modified = |name: &str| fs::metadata(project.folder.join(name)).and_then(|file| file.modified()).ok();
+        if cargo::enclosing_workspace(&project.folder)?.is_none()
+            && modified("Cargo.lock") >= modified("Cargo.toml")
+            && fs::read_to_string(project.folder.join("Cargo.lock")).is_ok_and(|lock| lock != embedded::RUST_LOCK)
+        {
             return Ok(());
         }
         let mut command = self.cargo(&project.folder);
-        command.args(["metadata", "--format-version", "1"]);
-        run(toolbox, &format!("{}: cargo metadata", project.name), &mut command, report).map(drop)
+        command.args(["metadata", "--format-version", "1", "--filter-platform", self.target]);
+        let step = format!("{}: cargo metadata", project.name);
+        run(toolbox, &step, &mut command, report).map(drop).map_err(cargo::explain_sdk_conflict)
+    }
+
+    /// Cargo identifies a local package by its path within the workspace, and compares only modification times. In the
+    /// shared target directory it would therefore link another checkout's version of the package.
+    fn evict_other_checkouts(&self, project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<(), Error> {
+        let root = cargo::enclosing_workspace(&project.folder)?.map_or_else(|| project.folder.clone(), |it| it.root);
+        let lock = read(&root.join("Cargo.lock"))?;
+        for directory in cargo::path_dependencies(&project.folder)? {
+            let manifest = toml_file(&directory.join("Cargo.toml"))?;
+            let Some(name) = toml_at(&manifest, &["package", "name"]).and_then(toml::Value::as_str) else { continue };
+            // An optional dependency that nothing enables is not locked, and `cargo clean` would reject its name.
+            if !lock.contains(&format!("name = {name:?}")) {
+                continue;
+            }
+            let mut content = String::new();
+            for file in source_files(&directory)? {
+                content += &digest(&component::read_binary(&file)?);
+            }
+            let (content, location) = (digest(content.as_bytes()), directory.display().to_string());
+            let record = toolbox.rust_target().join(self.target).join("local-packages").join(name);
+            let previous = fs::read_to_string(&record).unwrap_or_default();
+            if previous.split_once(' ').is_none_or(|previous| previous.0 != content && previous.1 != location)
+                && toolbox.rust_target().join(self.target).join("release").is_dir()
+            {
+                let mut clean = self.cargo(&project.folder);
+                clean.args(["clean", "--release", "--target", self.target, "--package", name, "--target-dir"]);
+                run(toolbox, &format!("{}: cargo clean", project.name), clean.arg(toolbox.rust_target()), report)?;
+            }
+            component::write(&record, &format!("{content} {location}"))?;
+        }
+        Ok(())
     }
 
     pub(crate) fn version(&self) -> String {
@@ -102,6 +139,7 @@ impl Toolchain {
             report(Progress::Step(&format!("{name}: {missing}; run `rustup target add {WASI}` to get them")));
         }
 
+        self.evict_other_checkouts(project, toolbox, report)?;
         let mut command = self.cargo(&project.folder);
         command.args([
             "rustc",
@@ -113,6 +151,7 @@ impl Toolchain {
             "json-render-diagnostics",
         ]);
         command.arg("--target-dir").arg(&target_folder);
+        command.args(cargo::profile_arguments(&project.folder)?);
         if let Some(linker) = &self.build_std {
             command.env("RUSTC_BOOTSTRAP", "1").args(["-Z", "build-std=std,panic_abort"]);
             if let Some(linker) = linker {
@@ -134,10 +173,10 @@ impl Toolchain {
         let module = fs::read(&artifact).doing(|| format!("reading {}", artifact.display()))?;
         remove_artifact(&artifact)?;
         // A Makefile rule, with a backslash before each space in a path.
-        let rule = crate::project::read(&artifact.with_extension("d"))?.replace("\\ ", "\0");
+        let rule = read(&artifact.with_extension("d"))?.replace("\\ ", "\0");
         let sources = rule.split_whitespace().skip(1).map(|path| project.folder.join(path.replace('\0', " ")));
-        let workspace =
-            project.folder.ancestors().flat_map(|it| ["Cargo.toml", "Cargo.lock"].map(|name| it.join(name)));
+        let settings = ["Cargo.toml", "Cargo.lock", ".cargo/config.toml"];
+        let workspace = project.folder.ancestors().flat_map(|it| settings.map(|name| it.join(name)));
         Ok(Compiled { component: component::wrap(name, module)?, files_read: sources.chain(workspace).collect() })
     }
 

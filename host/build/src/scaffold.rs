@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use crate::{Doing, Error, Import, Language, component, embedded, project, sdk};
 
 const README: &str = include_str!("../templates/README.md");
-const SPRAG_TOML: &str = include_str!("../templates/sprag.toml");
+pub(crate) const SPRAG_TOML: &str = include_str!("../templates/sprag.toml");
+/// Node.js 20 cannot run TypeScript. `sprag build` would install tsx if it were a development dependency.
+pub(crate) const TSX: &str = "npx --yes --prefer-offline tsx@4.23.16 --import";
 const GITIGNORE: &str = "/handlers/*.wasm\n/.sprag\ntarget\nnode_modules\n__pycache__\n.venv\n";
 
 /// Writes a handler's project into the folder `name` under `parent`, and answers that folder.
@@ -55,6 +57,7 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
             write("handler.py", &fill(include_str!("../templates/python/handler.py")))?;
             write("tests/test_handler.py", &fill(include_str!("../templates/python/test_handler.py")))?;
             write("pytest.ini", include_str!("../templates/python/pytest.ini"))?;
+            add_conftest(&folder)?;
         }
         Language::C => {
             write("handler.c", &fill(include_str!("../templates/c/handler.c")))?;
@@ -87,9 +90,8 @@ pub fn new_typescript(parent: &Path, name: &str, with: &[Import]) -> Result<Path
     for (file, javascript, typescript) in [
         ("handler.ts", "message.json()", "message.json<{ name?: string }>()"),
         ("package.json", "handler.js", "handler.ts"),
-        // Node.js 20 cannot run TypeScript. `sprag build` would install tsx if it were a development dependency.
-        ("package.json", "node --import", "npx --yes --prefer-offline tsx@4.23.16 --import"),
-        // Nor does it find TypeScript tests by itself.
+        ("package.json", "node --import", TSX),
+        // Node.js 20 does not find TypeScript tests by itself.
         ("package.json", "--test", "--test $(find . -name node_modules -prune -o -name '*.test.ts' -print)"),
         ("README.md", "handler.js", "handler.ts"),
     ] {
@@ -98,6 +100,12 @@ pub fn new_typescript(parent: &Path, name: &str, with: &[Import]) -> Result<Path
     }
     component::write(&folder.join("tsconfig.json"), include_str!("../templates/typescript/tsconfig.json"))?;
     Ok(folder)
+}
+
+/// Writes the pytest hooks that keep several handlers' modules apart, unless the project has its own `conftest.py`.
+pub(crate) fn add_conftest(folder: &Path) -> Result<(), Error> {
+    let file = folder.join("conftest.py");
+    if file.exists() { Ok(()) } else { component::write(&file, include_str!("../templates/python/conftest.py")) }
 }
 
 fn source(language: Language) -> &'static str {
@@ -136,7 +144,7 @@ fn sdk_text(language: Language) -> &'static str {
 }
 
 /// Lines that end in `{{state}}`, `{{sql}}`, `{{config}}`, `{{no-state}}` and so on, or `{{granted}}`, stay only if that fits; the mark goes.
-fn fill(template: &str, name: &str, with: &[Import]) -> String {
+pub(crate) fn fill(template: &str, name: &str, with: &[Import]) -> String {
     // What is called first is the host's own console: there is something to call wherever this runs.
     let all =
         [(Import::State, "\"state\""), (Import::Sql, "\"sql:embedded\""), (Import::Http, "\"http:localhost:8080\"")];
@@ -169,7 +177,7 @@ fn fill(template: &str, name: &str, with: &[Import]) -> String {
 }
 
 /// A name that is good as a package, a file, a queue and an endpoint, on every system and in every language.
-fn check_name(name: &str) -> Result<(), Error> {
+pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     let refused = |reason| Err(Error::Name { name: name.to_owned(), reason });
     if name.is_empty() || name.len() > 64 {
         return refused("it must have 1 to 64 characters");

@@ -34,11 +34,14 @@ fn test_host(language: Language) -> &'static [embedded::File] {
         ),
         Language::JavaScript => test_host!("javascript/sprag", "testing":
             "http.js", "imports.js", "index.d.ts", "index.js", "outgoing.js", "register.js", "resolve.js", "run.js",
-            "state.js", "values.js",
+            "sql.js", "state.js", "values.js", "content-coding.js", "bundle.js", "esbuild.js", "fetch.js", "network.js",
+            "resolution.js",
         ),
         Language::Python => test_host!("python/sprag", "testing":
             "__init__.py", "_context.py", "_http.py", "_outgoing.py", "_run.py", "_sql.py", "_state.py", "_values.py",
+            "_isolation.py",
             "bindings/componentize_py_async_support.py", "bindings/componentize_py_types.py", "bindings/wit_world.py",
+            "_content_coding.py",
         ),
         Language::C => test_host!("c/sprag", "testing": "host.c", "testing.h",),
     }
@@ -53,7 +56,7 @@ pub(crate) fn install(project: &Path, language: Language) -> Result<(), Error> {
 }
 
 /// Overwrites the project's copy of the SDK and of the contract with the current ones.
-pub fn update_sdk(project: &Project) -> Result<(), Error> {
+pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {
     let directory = project.folder.join(layout(project.language).0);
     if !directory.is_dir() || directory.is_symlink() {
         return Err(Error::Unsupported(format!(
@@ -112,6 +115,11 @@ pub(crate) fn explain_missing_import(project: &Project, mut error: Error) -> Err
 pub(crate) fn update_wit(directory: &Path, (version, contract): Contract) -> Result<(), Error> {
     for file in source_files(directory)?.iter().filter(|file| file.extension().is_some_and(|it| it == "wit")) {
         let text = read(file)?;
+        // An earlier copy of the HTTP interfaces lacks functions that `fetch` and the Python SDK call.
+        if text.lines().next() == embedded::WASI_HTTP.lines().next() {
+            write(file, embedded::WASI_HTTP)?;
+            continue;
+        }
         let update = |item: &str| {
             let versions = CONTRACTS.iter().filter(|_| item.contains("sprag:handler/"));
             versions.fold(item.to_owned(), |item, (other, _)| item.replace(other, version))

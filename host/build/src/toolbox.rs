@@ -97,11 +97,9 @@ impl Toolbox {
         self.folder.join("rust")
     }
 
-    pub(crate) fn stamp_file(&self, project: &Path, out: &Path) -> PathBuf {
-        // `build` and `dev` spell the same output path differently.
-        let out = std::path::absolute(out).unwrap_or_else(|_| out.to_owned());
-        let key = project::digest(format!("{}\0{}", project.display(), out.display()).as_bytes());
-        self.folder.join("built").join(format!("{}.json", &key[..32]))
+    /// The file that records the state of `subject` at its last build.
+    pub(crate) fn stamp_file(&self, subject: &str) -> PathBuf {
+        self.folder.join("built").join(format!("{}.json", &project::digest(subject.as_bytes())[..32]))
     }
 
     /// Waits until no other process uses what `name` stands for.
@@ -208,7 +206,7 @@ mod tests {
         let run = |step: &str, command: &mut Command, report: Report<'_>| run(&toolbox, step, command, report);
         let mut details = Vec::new();
         let mut report = |progress: Progress<'_>| match progress {
-            Progress::Step(text) | Progress::Detail(text) => details.push(text.to_owned()),
+            Progress::Step(text) | Progress::Detail(text) | Progress::Warning(text) => details.push(text.to_owned()),
         };
         let script = "yes out | head -n 50000; yes err | head -n 50000 >&2; echo bad luck >&2; exit 3";
         let error = run("the step", Command::new("sh").args(["-c", script]), &mut report).unwrap_err().to_string();

@@ -16,12 +16,12 @@ use wit_component::DecodedWasm;
 use wit_parser::{WorldItem, WorldKey};
 
 /// The tools that `./x` fetches; a bare `cargo test` shares them.
-fn tools() -> PathBuf {
+pub(crate) fn tools() -> PathBuf {
     let folder = env::var_os("SPRAG_TOOLS").map(PathBuf::from);
     folder.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.work/tools"))
 }
 
-fn toolbox() -> Toolbox {
+pub(crate) fn toolbox() -> Toolbox {
     Toolbox::new(tools()).unwrap()
 }
 
@@ -72,7 +72,7 @@ fn assert_exports(file: &Path) {
 }
 
 fn interfaces(names: &[&str]) -> BTreeSet<String> {
-    names.iter().map(|name| format!("sprag:handler/{name}@0.1.2")).collect()
+    names.iter().map(|name| format!("sprag:handler/{name}@0.1.3")).collect()
 }
 
 /// A Rust component imports what it calls: the template logs, and the SDK's world names more than that.
@@ -145,9 +145,9 @@ fn mistakes_in_script_projects_are_explained() {
     for (language, file, text, expected) in [
         (Language::JavaScript, "handler.js", "export const other = 1;", "must export describe and handle"),
         (Language::JavaScript, "handler.js", "throw new Error('too early');", "too early"),
-        (Language::JavaScript, "handler.js", "import './sprag/sql.js';", "add `import sprag:handler/sql@0.1.2;`"),
+        (Language::JavaScript, "handler.js", "import './sprag/sql.js';", "add `import sprag:handler/sql@0.1.3;`"),
         (Language::JavaScript, "handler.js", "import './sprag/http.js';", "add `import wasi:http/outgoing-handler@"),
-        (Language::Python, "handler.py", "from sprag import state", "add `import sprag:handler/state@0.1.2;`"),
+        (Language::Python, "handler.py", "from sprag import state", "add `import sprag:handler/state@0.1.3;`"),
         (Language::Python, "handler.py", "from sprag import http", "add `import wasi:http/outgoing-handler@"),
         (Language::Python, "handler.py", "from sprag import config\nconfig.get('a')", "cannot call the host"),
         (Language::Python, "pyproject.toml", poetry, "cannot install attrs from [tool.poetry.dependencies]"),
@@ -205,9 +205,9 @@ fn typescript_dependencies_are_installed_and_count_as_inputs() {
     let (_, steps) = build_one(&folder).unwrap();
     assert!(steps.iter().any(|step| step.contains("top-level await")), "{steps:?}");
     assert!(build_one(&folder).unwrap().0.unchanged);
-    append(&package.join("index.js"), "import 'node:crypto';");
+    append(&package.join("index.js"), "import 'not-installed';");
     let error = build_one(&folder).unwrap_err().to_string();
-    assert!(error.contains("no Node.js modules") && !error.contains("platform"), "{error}");
+    assert!(error.contains("Add the package") && !error.contains("external"), "{error}");
 }
 
 #[test]
@@ -232,9 +232,9 @@ fn updating_the_sdk_replaces_its_files_and_keeps_the_authors() {
     let files = ["handler.py", "sprag/__init__.py", "wit/world.wit", "wit/deps/sprag-handler/handler.wit"];
     let contents = || files.map(|file| fs::read_to_string(folder.join(file)).unwrap());
     let current = contents();
-    for version in ["@0.1.0", "@0.1.1"] {
+    for version in ["@0.1.0", "@0.1.1", "@0.1.2"] {
         for (file, text) in files.iter().zip(&current) {
-            fs::write(folder.join(file), text.replace("@0.1.2", version)).unwrap();
+            fs::write(folder.join(file), text.replace("@0.1.3", version)).unwrap();
         }
         update_sdk(&Project::find(&folder).unwrap()[0]).unwrap();
         assert_eq!(contents(), current);

@@ -211,7 +211,7 @@ Examples:
   sprag dev
   sprag dev --no-build")]
 pub(crate) struct DevArgs {
-    /// Project directory
+    /// Project directory, or a directory below its sprag.toml
     #[arg(default_value = ".")]
     pub dir: PathBuf,
     /// Address of the console and HTTP API [default: from sprag.toml, or 127.0.0.1:8080]

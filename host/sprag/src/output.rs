@@ -29,6 +29,11 @@ pub(crate) fn of_outcome(outcome: Outcome) -> Style {
     }
 }
 
+/// Prints a warning on stderr.
+pub(crate) fn warn(text: &str) {
+    anstream::eprintln!("{WAITING}warning:{WAITING:#} {}", safe(text));
+}
+
 /// Says that something was done and is not in the audit trail.
 pub(crate) fn unaudited(why: Option<&str>) {
     if let Some(why) = why {

@@ -14,9 +14,9 @@ static sprag_end greet(const sprag_message *message) {
   int times = before == NULL ? 1 : atoi(before) + 1; {{state}}
   sprag_state_set(key, sprag_format("%d", times)); {{state}}
   sprag_log_info("%s was greeted %d times", name, times); {{state}}
-  sprag_sql_execute("embedded", "CREATE TABLE IF NOT EXISTS greeted (name TEXT PRIMARY KEY, times INTEGER NOT NULL)"); {{sql}}
-  const char *count = "INSERT INTO greeted VALUES ($1, 1) ON CONFLICT (name) DO UPDATE SET times = times + 1"; {{sql}}
-  sprag_sql_execute("embedded", count, sprag_text(name)); {{sql}}
+  // Tables come from migrations; see `sprag migrate --help`. {{sql}}
+  sprag_rows result = sprag_db_query("embedded", "SELECT upper($1)", sprag_text(name)); {{sql}}
+  if (result.row_count > 0) sprag_log_info("in capitals: %s", result.rows[0][0].bytes.data); {{sql}}
   const char *hello = sprag_config("greeting"); {{config}}
   sprag_log_info("%s, %s!", hello == NULL ? "Hello" : hello, name); {{config}}
   sprag_log_info("Hello, %s!", name); {{no-config}}

@@ -5,13 +5,13 @@
 
 #include <assert.h>
 
-static sprag_rows change_one_row(const char *statement, const sprag_value *parameters, size_t count) { {{sql}}
-  return (sprag_rows){.row_count = 1}; {{sql}}
+static sprag_rows no_rows(const char *statement, const sprag_value *parameters, size_t count) { {{sql}}
+  return (sprag_rows){0}; {{sql}}
 } {{sql}}
 {{sql}}
 int main(void) {
   sprag_test_host host = {0};
-  host.sql = change_one_row; {{sql}}
+  host.sql = no_rows; {{sql}}
   host.config = (const sprag_setting[]){{"greeting", "Hi"}, {NULL, NULL}}; {{config}}
 
   sprag_test_run run = sprag_test_deliver(&host, .event_type = "Greeting", .body = sprag_bytes_of("{\"name\": \"Ada\"}"));

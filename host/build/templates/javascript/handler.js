@@ -15,9 +15,9 @@ export const { describe, handle } = handler({
     const times = (state.getJson(key) ?? 0) + 1; {{state}}
     state.setJson(key, times); {{state}}
     log.info(`${greeting.name} was greeted ${times} times`); {{state}}
-    sql.execute('embedded', 'CREATE TABLE IF NOT EXISTS greeted (name TEXT PRIMARY KEY, times INTEGER NOT NULL)'); {{sql}}
-    const count = 'INSERT INTO greeted VALUES ($1, 1) ON CONFLICT (name) DO UPDATE SET times = times + 1'; {{sql}}
-    sql.execute('embedded', count, [greeting.name]); {{sql}}
+    // Tables come from migrations; see `sprag migrate --help`. {{sql}}
+    const row = sql.database('embedded').one('SELECT upper($1) AS name', [greeting.name]); {{sql}}
+    log.info(`in capitals: ${row?.name}`); {{sql}}
     // A retry repeats the request. For requests with side effects, send `message.eventId` as an idempotency key. {{http}}
     const response = http.get('http://localhost:8080/healthz').success(); {{http}}
     log.info(`the health check returned ${response.status}`); {{http}}

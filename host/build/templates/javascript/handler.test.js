@@ -8,7 +8,7 @@ test('greets by name', async () => {
   const host = new TestHost(handler);
   host.config = { greeting: 'Welcome' }; {{config}}
   host.http = () => ({ status: 200 }); {{http}}
-  host.sql = () => 1; {{sql}}
+  host.sql = () => [{ name: 'WORLD' }]; {{sql}}
   host.state.setJson('greeted/world', 1); {{state}}
 
   const run = await host.deliver('Greeting', { json: { name: 'world' } });
@@ -17,7 +17,7 @@ test('greets by name', async () => {
   assert.equal(run.logs.at(-1)?.text, 'Welcome, world!'); {{config}}
   assert.equal(run.logs.at(-1)?.text, 'Hello, world!'); {{no-config}}
   assert.equal(run.requests[0].url, 'http://localhost:8080/healthz'); {{http}}
-  assert.deepEqual(run.statements[1].parameters, ['world']); {{sql}}
+  assert.deepEqual(run.statements[0].parameters, ['world']); {{sql}}
   assert.equal(host.state.getJson('greeted/world'), 2); {{state}}
 });
 

@@ -20,9 +20,9 @@ def greet(message):
     times = state.get_json(key, 0) + 1 {{state}}
     state.set_json(key, times) {{state}}
     log.info(f"{name} was greeted {times} times") {{state}}
-    sql.execute("embedded", "CREATE TABLE IF NOT EXISTS greeted (name TEXT PRIMARY KEY, times INTEGER NOT NULL)") {{sql}}
-    count = "INSERT INTO greeted VALUES ($1, 1) ON CONFLICT (name) DO UPDATE SET times = times + 1" {{sql}}
-    sql.execute("embedded", count, [name]) {{sql}}
+    # Tables come from migrations; see `sprag migrate --help`. {{sql}}
+    row = sql.database("embedded").one("SELECT upper($1) AS name", [name]) {{sql}}
+    log.info(f"in capitals: {row['name']}") {{sql}}
     # A retry repeats the request. For requests with side effects, send `message.event_id` as an idempotency key. {{http}}
     response = http.get("http://localhost:8080/healthz").success() {{http}}
     log.info(f"the health check returned {response.status}") {{http}}

@@ -26,10 +26,10 @@ impl Handler for Greeter {
         let times = state::get_json::<u64>(&key)?.unwrap_or(0) + 1; {{state}}
         state::set_json(&key, &times)?; {{state}}
         log::info(format_args!("{} was greeted {times} times", greeting.name)); {{state}}
-        let database = sql::Database::new("embedded"); {{sql}}
-        database.execute("CREATE TABLE IF NOT EXISTS greeted (name TEXT PRIMARY KEY, times INTEGER NOT NULL)", &[])?; {{sql}}
-        let count = "INSERT INTO greeted VALUES ($1, 1) ON CONFLICT (name) DO UPDATE SET times = times + 1"; {{sql}}
-        database.execute(count, &[greeting.name.as_str().into()])?; {{sql}}
+        // Tables come from migrations; see `sprag migrate --help`. {{sql}}
+        for row in sql::database("embedded").query("SELECT upper($1) AS name", &[greeting.name.as_str().into()])? { {{sql}}
+            log::info(format_args!("in capitals: {}", row.get::<String>("name")?)); {{sql}}
+        } {{sql}}
         // A retry repeats the request. For requests with side effects, send `message.event_id` as an idempotency key. {{http}}
         let response = http::get("http://localhost:8080/healthz").send()?.success()?; {{http}}
         log::info(format_args!("the health check returned {}", response.status)); {{http}}
@@ -58,7 +58,7 @@ mod tests {
         let mut host = TestHost::new::<Greeter>();
         host.config.insert("greeting".into(), "Welcome".into()); {{config}}
         host.http(|_| Ok(Response::new(200))); {{http}}
-        host.sql(|_| SqlResult::Changed(1)); {{sql}}
+        host.sql(|_| SqlResult::Rows(sql::Rows { columns: vec!["name".into()], rows: vec![vec!["WORLD".into()]] })); {{sql}}
         host.state.set_json("greeted/world", &1); {{state}}
 
         let run = host.deliver(Message::new("Greeting", r#"{"name": "world"}"#));
@@ -67,7 +67,7 @@ mod tests {
         assert_eq!(run.logs.last().unwrap().text, "Welcome, world!"); {{config}}
         assert_eq!(run.logs.last().unwrap().text, "Hello, world!"); {{no-config}}
         assert_eq!(run.requests[0].url, "http://localhost:8080/healthz"); {{http}}
-        assert_eq!(run.statements[1].parameters[0].as_str(), Some("world")); {{sql}}
+        assert_eq!(run.statements[0].parameters[0].as_str(), Some("world")); {{sql}}
         assert_eq!(host.state.get_json("greeted/world"), Some(2)); {{state}}
     }
 

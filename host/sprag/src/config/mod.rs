@@ -56,7 +56,7 @@ pub(crate) use servicebus::ServiceBus;
 pub(crate) use source::{Remote, Subscription, Topology};
 pub(crate) use store::{Database, StoreKind, StoreRef};
 pub(crate) use telemetry::Telemetry;
-pub(crate) use units::{duration as parse_duration, limits as show_limits, show_duration};
+pub(crate) use units::{duration as parse_duration, limits as show_limits, reference, show_duration};
 pub(crate) use webhook::{Webhook, WebhookTo};
 
 /// The name of the file.

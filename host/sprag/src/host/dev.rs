@@ -1,6 +1,6 @@
 //! The configuration of `sprag dev`, and its changes while the host runs.
 
-pub(crate) mod rebuild;
+mod rebuild;
 
 use std::{
     fs,
@@ -37,6 +37,19 @@ pub(crate) struct DevLoop {
     loaded: FileVersion,
     listeners: Reached,
     builder: Option<Builder>,
+}
+
+/// Points the arguments at the directory of the nearest `sprag.toml`, as `build` and `test` do. A directory that
+/// already has a host's data keeps it.
+pub(crate) fn with_project_root(args: &DevArgs) -> DevArgs {
+    let real = fs::canonicalize(&args.dir).unwrap_or_else(|_| args.dir.clone());
+    match real.ancestors().find(|directory| directory.join(config::FILE).is_file()) {
+        Some(root) if root != real && !real.join(".sprag").is_dir() => {
+            anstream::eprintln!("using {}", crate::output::safe(&root.join(config::FILE).display().to_string()));
+            DevArgs { dir: root.to_owned(), ..args.clone() }
+        }
+        _ => args.clone(),
+    }
 }
 
 impl DevLoop {
@@ -88,8 +101,8 @@ impl DevLoop {
     pub(super) async fn watch(&mut self, serving: &Config, listeners: &Reached) -> HostSettings {
         self.listeners = listeners.clone();
         let out = &serving.host.handlers;
-        if !self.args.no_build && self.builder.as_ref().is_none_or(|builder| builder.out != *out) {
-            self.builder = Builder::start(&self.args.dir, out, self.args.build).inspect_err(Failure::report).ok();
+        if self.builder.as_ref().is_none_or(|builder| builder.out != *out) {
+            self.builder = Builder::start(&self.args, out).inspect_err(Failure::report).ok();
         }
         self.next_settings(Some(serving)).await
     }

@@ -38,13 +38,18 @@ pub(crate) struct Target {
 /// Reads the files of every store that has an endpoint with SQL. A subdirectory named after a store replaces the
 /// shared files.
 pub(crate) fn targets(config: &Config) -> Result<Vec<Target>, Failure> {
+    targets_in(config, Dialect::Sqlite)
+}
+
+/// Like [`targets`], with another dialect in place of the embedded engine's.
+pub(crate) fn targets_in(config: &Config, embedded: Dialect) -> Result<Vec<Target>, Failure> {
     let mut targets: Vec<Target> = Vec::new();
     let Some(shared) = &config.host.migrations else { return Ok(targets) };
     let mut stores: Vec<&str> = config.stores.keys().map(String::as_str).collect();
     stores.extend(config.endpoints.iter().map(|endpoint| endpoint.store.name()));
     for store in config.endpoints.iter().filter(|endpoint| endpoint.has_sql()).map(|endpoint| &endpoint.store) {
         let dialect = match config.stores.get(store.name()).map(|database| database.kind) {
-            None => Dialect::Sqlite,
+            None => embedded,
             Some(StoreKind::SqlServer) => Dialect::SqlServer,
             Some(_) => Dialect::Postgres,
         };

@@ -7,49 +7,95 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use sprag_build::{Import, Progress, Project, Toolbox, default_tools_folder};
+use sprag_build::{Import, Progress, Toolbox, default_tools_folder};
 
 use crate::{
     cli::{BuildArgs, Language, NewArgs},
+    config,
     failure::{Exit, Failure, Outcome},
     output::{self, FAINT, GOOD},
 };
 
-pub(super) fn create(parent: &Path, name: &str, language: Language, with: &[Import]) -> Result<PathBuf, Failure> {
-    let language = match language {
+fn build_language(language: Language) -> sprag_build::Language {
+    match language {
         Language::Rust => sprag_build::Language::Rust,
-        Language::Javascript => sprag_build::Language::JavaScript,
-        Language::Typescript => return sprag_build::new_typescript(parent, name, with).map_err(refused),
+        Language::Javascript | Language::Typescript => sprag_build::Language::JavaScript,
         Language::Python => sprag_build::Language::Python,
         Language::C => sprag_build::Language::C,
-    };
-    sprag_build::new(parent, name, language, with).map_err(refused)
+    }
+}
+
+/// Creates a standalone project, whatever surrounds it.
+pub(super) fn create(parent: &Path, name: &str, language: Language, with: &[Import]) -> Result<PathBuf, Failure> {
+    match language {
+        Language::Typescript => sprag_build::new_typescript(parent, name, with),
+        _ => sprag_build::new(parent, name, build_language(language), with),
+    }
+    .map_err(refused)
 }
 
 pub(crate) fn new(args: &NewArgs) -> Outcome {
     let with: Vec<Import> = args.with.iter().map(|name| name.parse()).collect::<Result<_, _>>().map_err(refused)?;
-    let folder = create(&args.dir, &args.name, args.lang, &with)?;
-    output::line(&folder.display().to_string())?;
-    anstream::eprintln!("next:\n  cd {}\n  sprag dev", output::id(&folder.to_string_lossy()));
+    let is_typescript = matches!(args.lang, Language::Typescript);
+    let added = sprag_build::add_handler(&args.dir, &args.name, build_language(args.lang), is_typescript, &with)
+        .map_err(refused)?;
+    output::line(&added.folder.display().to_string())?;
+    for file in &added.changed {
+        anstream::eprintln!("updated {}", output::safe(&short_path(file)));
+    }
+    for note in &added.notes {
+        anstream::eprintln!("note: {}", output::safe(note));
+    }
+    let current = std::env::current_dir().ok();
+    match added.configuration.as_deref().and_then(Path::parent) {
+        Some(root) if current.is_some_and(|current| current.starts_with(root)) => {
+            anstream::eprintln!("next:\n  sprag dev");
+        }
+        _ => anstream::eprintln!("next:\n  cd {}\n  sprag dev", output::id(&added.folder.to_string_lossy())),
+    }
     Ok(Exit::Done)
+}
+
+/// Relative to the current directory, if the path is below it.
+fn short_path(path: &Path) -> String {
+    let relative = std::env::current_dir().ok().and_then(|current| path.strip_prefix(current).ok());
+    relative.filter(|relative| *relative != Path::new("")).unwrap_or(path).display().to_string()
 }
 
 pub(crate) fn build(args: &BuildArgs) -> Outcome {
     let toolbox = Toolbox::new(default_tools_folder()).map_err(refused)?;
+    let mut projects = Vec::new();
+    for path in &args.paths {
+        let discovery = sprag_build::discover(path).map_err(refused)?;
+        for (ignored, _) in discovery.without_sdk.iter().filter(|_| !discovery.handlers.is_empty()) {
+            anstream::eprintln!("{FAINT}ignored {}: no Sprag SDK found{FAINT:#}", output::safe(&short_path(ignored)));
+        }
+        projects.extend(discovery.into_buildable(path).map_err(refused)?);
+    }
+    // Cargo reads every member of a workspace, so all copies of the SDK are updated before the first build.
+    if args.update_sdk {
+        projects.iter().try_for_each(sprag_build::update_sdk).map_err(refused)?;
+    }
     let shown = Shown::new();
     let mut built = Vec::new();
-    for path in &args.paths {
-        for project in Project::find(path).map_err(refused)? {
-            if args.update_sdk {
-                sprag_build::update_sdk(&project).map_err(refused)?;
-            }
-            if args.force {
-                sprag_build::invalidate(&project, args.out.as_deref(), &toolbox).map_err(refused)?;
-            }
-            let mut report = |progress: Progress<'_>| shown.show(progress);
-            let one = sprag_build::build_project(&project, args.out.as_deref(), &toolbox, &mut report);
-            built.push(one.inspect_err(|_| shown.end()).map_err(refused)?);
+    for project in &projects {
+        let mut configurations = project.folder.ancestors().map(|it| it.join(config::FILE)).filter(|it| it.is_file());
+        if args.out.is_none()
+            && project.folder.join(config::FILE).is_file()
+            && let Some(outer) = configurations.nth(1)
+        {
+            output::warn(&format!(
+                "{} has its own sprag.toml, so it is not built for {}; delete the inner file, or pass --out",
+                project.name,
+                outer.display()
+            ));
         }
+        if args.force {
+            sprag_build::invalidate(project, args.out.as_deref(), &toolbox).map_err(refused)?;
+        }
+        let mut report = |progress: Progress<'_>| shown.show(progress);
+        let one = sprag_build::build_project(project, args.out.as_deref(), &toolbox, &mut report);
+        built.push(one.inspect_err(|_| shown.end()).map_err(refused)?);
     }
     shown.end();
     for mut one in built {
@@ -108,6 +154,7 @@ impl Shown {
                 self.spinner.enable_steady_tick(Duration::from_millis(120));
             }
             Progress::Step(step) => anstream::eprintln!("{}", output::safe(step)),
+            Progress::Warning(warning) => self.spinner.suspend(|| output::warn(warning)),
             Progress::Detail(detail) => self.spinner.set_message(output::one_line(detail)),
         }
     }

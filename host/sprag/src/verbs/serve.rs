@@ -20,6 +20,7 @@ pub(crate) fn dev(args: &DevArgs) -> Outcome {
     if !args.dir.is_dir() {
         return Err(Failure::usage(format!("{} is not a directory", args.dir.display())));
     }
+    let args = &host::dev::with_project_root(args);
     let (dev, settings) = DevLoop::new(args)?;
     host::serve(settings, &args.dir, Some((dev, Show { messages: !args.quiet })))
 }

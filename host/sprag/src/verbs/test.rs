@@ -1,21 +1,24 @@
 //! `sprag test`.
 
+mod database;
 pub(crate) mod sandbox;
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
 };
 
 use clap::Args;
-use sprag_scenarios::{Report, junit};
+use sprag_core::ids::EndpointName;
+use sprag_scenarios::{Project, Report, junit};
 
-use self::sandbox::Sandbox;
+use self::{database::Server, sandbox::Sandbox};
 use crate::{
     cli::LogFormat,
-    config,
+    config::{self, Config, StoreRef},
     failure::{Exit, Failure, Outcome},
-    output::{self, BAD, FAINT, GOOD},
+    output::{self, BAD, FAINT, GOOD, WAITING},
 };
 
 const DIRECTORY: &str = "scenarios";
@@ -30,6 +33,7 @@ Exits with 1 if a scenario fails or is invalid. `sprag explain SPR0701` shows a 
 Examples:
   sprag test
   sprag test scenarios/refund.toml
+  sprag test --database env:TEST_DATABASE_URL
   sprag test --no-build --junit report.xml")]
 pub(crate) struct TestArgs {
     /// Projects, directories of scenarios, or scenario files
@@ -50,6 +54,13 @@ pub(crate) struct TestArgs {
     /// Configuration file [default: the nearest sprag.toml above each scenario]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Run migrations and SQL in a temporary schema on this PostgreSQL server; pass env:NAME or file:PATH to keep the
+    /// password out of the process list
+    #[arg(long, value_name = "URL")]
+    database: Option<String>,
+    /// Use a temporary database instead of a schema, for SQL that names a schema
+    #[arg(long, requires = "database")]
+    temporary_database: bool,
 }
 
 pub(crate) fn test(args: &TestArgs) -> Outcome {
@@ -66,12 +77,25 @@ pub(crate) fn test(args: &TestArgs) -> Outcome {
         return Err(Failure::usage(format!("--config: {} is not a file", file.display())));
     }
     let config_of = |file: &Path| args.config.clone().unwrap_or_else(|| find_config(file));
+    let server = args.database.as_ref().map(|url| Server::connect(url, args.temporary_database)).transpose()?;
     let mut reports = Vec::new();
     for files in files.chunk_by(|a, b| config_of(a) == config_of(b)) {
-        let sandbox = Sandbox::load(&config_of(&files[0]), !args.no_build)?;
+        let config_file = config_of(&files[0]);
+        let sandbox = Sandbox::load(&config_file, !args.no_build)?;
+        let production = config_file.exists().then(|| Config::load_offline(&config_file)).transpose()?;
+        let on_postgres = server.as_ref().map(|server| server.host(&sandbox, production.as_ref())).transpose()?;
+        let project = on_postgres.as_ref().map_or(&sandbox as &dyn Project, |project| project);
+        let mut warned = BTreeSet::new();
         for file in files {
-            let report = sprag_scenarios::run(&sandbox, file, !args.no_faults);
+            let report = sprag_scenarios::run(project, file, !args.no_faults);
+            let cleaned = server.as_ref().map_or(Ok(()), Server::clean_up);
             print(&report)?;
+            cleaned?;
+            for (endpoint, warning) in &report.warnings {
+                if uses_embedded_store(production.as_ref(), endpoint) && warned.insert(warning.clone()) {
+                    warn(warning);
+                }
+            }
             reports.push(report);
         }
     }
@@ -83,6 +107,16 @@ pub(crate) fn test(args: &TestArgs) -> Outcome {
         written.map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
     }
     Ok(if failed == 0 { Exit::Done } else { Exit::Failed })
+}
+
+/// Whether the endpoint's SQL runs on the embedded engine outside scenarios too.
+fn uses_embedded_store(production: Option<&Config>, name: &EndpointName) -> bool {
+    let endpoint = production.and_then(|config| config.endpoints.iter().find(|endpoint| endpoint.name == *name));
+    endpoint.is_none_or(|endpoint| matches!(endpoint.store, StoreRef::Embedded(_)))
+}
+
+fn warn(text: &str) {
+    anstream::eprintln!("{WAITING}warning:{WAITING:#} {}", output::safe(text));
 }
 
 fn discover(path: &Path) -> Result<Vec<PathBuf>, Failure> {
@@ -130,7 +164,7 @@ fn find_config(scenario: &Path) -> PathBuf {
     with(config::FILE).or_else(|| with(DIRECTORY)).unwrap_or(Path::new(".")).join(config::FILE)
 }
 
-fn print(Report { file, schedules, took, result }: &Report) -> Result<(), Failure> {
+fn print(Report { file, schedules, took, result, .. }: &Report) -> Result<(), Failure> {
     let Err(problem) = result else {
         let (file, seconds) = (output::safe(&file.display().to_string()), took.as_secs_f64());
         let plural = if *schedules == 1 { "" } else { "s" };

@@ -1,20 +1,21 @@
 //! Rebuilds handler projects when their sources change. The runtime's watcher then loads the new components.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     fmt::Display,
     fs,
     path::{Path, PathBuf},
     sync::mpsc::{self, Receiver, RecvTimeoutError},
     thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
-use sprag_build::{Error, Progress, Project, Toolbox, default_tools_folder};
+use sprag_build::{Components, Discovery, Error, Progress, Project, Toolbox, default_tools_folder};
 
 use crate::{
+    cli::DevArgs,
     failure::Failure,
-    output::{self, BAD, FAINT, GOOD},
+    output::{self, BAD, FAINT, GOOD, WAITING},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,19 +30,19 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    /// `build_all` includes projects that show no sign of being handlers.
-    pub(super) fn start(directory: &Path, out: &Path, build_all: bool) -> Result<Self, Failure> {
+    pub(super) fn start(args: &DevArgs, out: &Path) -> Result<Self, Failure> {
         let failed = |error: &dyn Display| {
-            Failure::failed(format!("handlers will not be rebuilt: {error}"))
-                .help("set SPRAG_TOOLS to a writable directory, or pass --no-build")
+            Failure::failed(format!("handlers will not be rebuilt or compared with their sources: {error}"))
+                .help("set SPRAG_TOOLS to a writable directory")
         };
         let toolbox = Toolbox::new(default_tools_folder()).map_err(|error| failed(&error))?.with_end();
         let watcher = SourceWatcher {
-            directory: directory.to_owned(),
+            args: args.clone(),
             out: out.to_owned(),
-            build_all,
             toolbox: toolbox.clone(),
-            seen: HashMap::new(),
+            components: Components::new(out, &toolbox),
+            attempts: HashMap::new(),
+            notices: BTreeSet::new(),
         };
         let (stop, stopped) = mpsc::channel();
         let thread = thread::Builder::new().name("sprag-build".to_owned());
@@ -58,12 +59,21 @@ impl Drop for Builder {
 }
 
 struct SourceWatcher {
-    directory: PathBuf,
+    args: DevArgs,
     out: PathBuf,
-    build_all: bool,
     toolbox: Toolbox,
-    /// Per project directory: the source digest of the last build attempt, or the last message printed instead.
-    seen: HashMap<PathBuf, String>,
+    components: Components,
+    /// The last build of each project, by the project's path.
+    attempts: HashMap<PathBuf, Attempt>,
+    /// The messages that currently apply. Each is printed when it first does.
+    notices: BTreeSet<String>,
+}
+
+struct Attempt {
+    digest: String,
+    succeeded: bool,
+    /// The files that an error message named. A failed build leaves no other record of the files that it read.
+    blamed: Vec<(PathBuf, Option<SystemTime>)>,
 }
 
 impl SourceWatcher {
@@ -71,54 +81,99 @@ impl SourceWatcher {
         let wait = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         loop {
             let started = Instant::now();
-            let changed = self.changed_projects();
+            let mut notices = BTreeSet::new();
+            let changed = self.poll(&mut notices).unwrap_or_else(|error| {
+                notices.insert(not_built(&self.args.dir.display().to_string(), &error));
+                Vec::new()
+            });
+            notices.difference(&self.notices).for_each(|notice| anstream::println!("{notice}"));
+            self.notices = notices;
             // A large tree is polled less often, so that watching it does not occupy a core.
             let idle = (started.elapsed() * 5).clamp(POLL_INTERVAL, Duration::from_secs(2));
             if !wait(if changed.is_empty() { idle } else { DEBOUNCE }) {
                 return;
             }
-            changed.iter().take_while(|_| !self.toolbox.is_over()).for_each(|project| self.build(project));
-        }
-    }
-
-    fn changed_projects(&mut self) -> Vec<Project> {
-        let found = match Project::find_each(&self.directory) {
-            Ok(found) => found,
-            Err(Error::NoProject(_)) if !self.build_all => Vec::new(),
-            Err(error) => vec![(self.directory.clone(), Err(error))],
-        };
-        let mut changed = Vec::new();
-        for (directory, project) in found {
-            let name = directory.display().to_string();
-            let state = project.map_err(|error| not_built(&name, &error)).and_then(|project| {
-                if !self.build_all && !uses_sdk(&directory) {
-                    let name = output::safe(&name);
-                    return Err(format!(
-                        "{FAINT}ignored       {name}: no Sprag SDK found; --build includes it{FAINT:#}"
-                    ));
-                }
-                let digest = || sprag_build::watch_digest(&project, Some(&self.out), &self.toolbox);
-                // An editor's temporary file can vanish during a scan, so only a repeated error counts.
-                Ok((digest().or_else(|_| digest()).map_err(|error| not_built(&name, &error))?, project))
-            });
-            let (Ok((key, _)) | Err(key)) = &state;
-            if self.seen.insert(directory, key.clone()).as_ref() != Some(key) {
-                match state {
-                    Ok((_, project)) => changed.push(project),
-                    Err(message) => anstream::println!("{message}"),
+            for (project, digest) in changed {
+                if !self.toolbox.is_over() {
+                    self.build(&project, digest);
                 }
             }
         }
-        changed
     }
 
-    fn build(&self, project: &Project) {
+    /// Returns the projects to build, each with the digest of its sources.
+    fn poll(&mut self, notices: &mut BTreeSet<String>) -> Result<Vec<(Project, String)>, Error> {
+        let mut discovery = sprag_build::discover(&self.args.dir)?;
+        if !self.args.no_build {
+            self.select_projects(&mut discovery, notices)?;
+        }
+        let (mut changed, mut current) = (Vec::new(), Vec::new());
+        for (path, project) in &discovery.handlers {
+            let name = path.display().to_string();
+            let project = match project {
+                Ok(_) if self.args.no_build => continue,
+                Ok(project) => project,
+                Err(error) => {
+                    notices.insert(not_built(&name, error));
+                    continue;
+                }
+            };
+            let digest = || sprag_build::watch_digest(project, Some(&self.out), &self.toolbox);
+            // An editor's temporary file can vanish during a scan, so only a repeated error counts.
+            match (digest().or_else(|_| digest()), self.attempts.get(path)) {
+                (Err(error), _) => drop(notices.insert(not_built(&name, &error))),
+                (Ok(digest), Some(last))
+                    if last.digest == digest && last.blamed.iter().all(|(file, time)| modified(file) == *time) =>
+                {
+                    current.extend(last.succeeded.then(|| project.name.clone()));
+                }
+                (Ok(digest), last) => {
+                    // At the start, the host serves the existing component while the first build runs.
+                    current.extend(last.map(|_| project.name.clone()));
+                    changed.push((project.clone(), digest));
+                }
+            }
+        }
+        for message in self.components.stale(&discovery, &current)? {
+            notices.insert(format!("{WAITING}stale{WAITING:#}         {}", output::safe(&message)));
+        }
+        Ok(changed)
+    }
+
+    /// Extends the handlers by the projects that `--build` includes, and by those that were built here before.
+    fn select_projects(&mut self, discovery: &mut Discovery, notices: &mut BTreeSet<String>) -> Result<(), Error> {
+        if self.args.build {
+            discovery.handlers.append(&mut discovery.without_sdk);
+        }
+        let others = self.components.other_projects(&discovery.handlers)?;
+        discovery.handlers.extend(others);
+        if self.args.build && discovery.handlers.is_empty() {
+            discovery.handlers.push((self.args.dir.clone(), Err(Error::NoProject(self.args.dir.clone()))));
+        }
+        let without_sdk =
+            discovery.without_sdk.iter().map(|(path, _)| (path, "no Sprag SDK found; --build includes it"));
+        let separate = discovery.separate.iter().map(|project| (&project.path, "it has its own sprag.toml"));
+        for (path, reason) in without_sdk.chain(separate) {
+            if !discovery.handlers.iter().any(|(handler, _)| handler == path) {
+                let path = path.display().to_string();
+                notices.insert(format!("{FAINT}ignored       {}: {reason}{FAINT:#}", output::safe(&path)));
+            }
+        }
+        Ok(())
+    }
+
+    fn build(&mut self, project: &Project, digest: String) {
         let mut report = |progress: Progress<'_>| {
             if let Progress::Step(step) = progress {
                 anstream::println!("{FAINT}{}{FAINT:#}", output::safe(step));
+            } else if let Progress::Warning(warning) = progress {
+                output::warn(warning);
             }
         };
-        match sprag_build::build_project(project, Some(&self.out), &self.toolbox, &mut report) {
+        let result = sprag_build::build_project(project, Some(&self.out), &self.toolbox, &mut report);
+        let blamed = result.as_ref().err().map(|error| named_files(project, &error.to_string())).unwrap_or_default();
+        self.attempts.insert(project.path.clone(), Attempt { digest, succeeded: result.is_ok(), blamed });
+        match result {
             Ok(built) if built.unchanged => {}
             Ok(built) => {
                 anstream::println!("{GOOD}built{GOOD:#}         {} in {:.1} s", built.name, built.took.as_secs_f64());
@@ -130,17 +185,19 @@ impl SourceWatcher {
     }
 }
 
-fn not_built(name: &str, error: &Error) -> String {
-    format!("{BAD}not built{BAD:#}     {}", output::safe(&format!("{name}: {error}")))
+fn modified(file: &Path) -> Option<SystemTime> {
+    fs::metadata(file).and_then(|metadata| metadata.modified()).ok()
 }
 
-/// `sprag dev` also serves as a local broker inside other applications, whose install and build scripts it must not run.
-pub(crate) fn uses_sdk(project: &Path) -> bool {
-    let mentions = |file: &str, text: &str| fs::read_to_string(project.join(file)).is_ok_and(|it| it.contains(text));
-    mentions("wit/world.wit", "sprag:handler")
-        || ["sprag/index.js", "sprag/__init__.py", "sprag/sprag.h"].iter().any(|file| project.join(file).is_file())
-        || ["Cargo.toml", "package.json", "pyproject.toml", "requirements.txt"]
-            .iter()
-            .any(|manifest| mentions(manifest, "sprag-handler"))
-        || ["js", "mjs", "ts", "py", "c"].iter().any(|extension| mentions(&format!("handler.{extension}"), "sprag"))
+/// Compilers print paths relative to the project or to its workspace.
+fn named_files(project: &Project, error: &str) -> Vec<(PathBuf, Option<SystemTime>)> {
+    let words = error.split(|letter: char| letter.is_whitespace() || ":\"'`()".contains(letter));
+    let paths: BTreeSet<&str> = words.filter(|word| word.contains('/') && !word.ends_with(".log")).collect();
+    let files =
+        paths.iter().filter_map(|path| project.folder.ancestors().map(|it| it.join(path)).find(|it| it.is_file()));
+    files.map(|file| (file.clone(), modified(&file))).collect()
+}
+
+fn not_built(name: &str, error: &Error) -> String {
+    format!("{BAD}not built{BAD:#}     {}", output::safe(&format!("{name}: {error}")))
 }

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_broker::{Engine, FilterSpec, Tier};
-use sprag_build::{Progress, Toolbox, default_tools_folder};
+use sprag_build::{Components, Progress, Toolbox, default_tools_folder};
 use sprag_core::{
     ids::{EntityName, HandlerName},
     retry::Jitter,
@@ -21,7 +21,6 @@ use crate::{
     failure::Failure,
     host::{
         self, Board,
-        dev::rebuild::uses_sdk,
         engine::HostEngine,
         migrations::{self, Target},
         parts::{self, Parts},
@@ -33,7 +32,7 @@ use crate::{
 const LOCK_DURATION: Duration = Duration::from_secs(300);
 
 pub(super) struct Sandbox {
-    config: Config,
+    pub(super) config: Config,
     /// Per endpoint, whether its real source is on a remote broker.
     is_remote: Vec<bool>,
     migrations: Vec<Target>,
@@ -48,9 +47,7 @@ impl Sandbox {
         if config.endpoints.is_empty() {
             config = config.with_folder(directory);
         }
-        if should_build {
-            build(directory, &config.host.handlers).map_err(|error| Failure::failed(error.to_string()))?;
-        }
+        build(directory, &config.host.handlers, should_build).map_err(|error| Failure::failed(error.to_string()))?;
         let registry = Registry::new(if has_default_endpoint { Vec::new() } else { parts::handlers_of(&config) });
         load_handlers(&config, &registry)?;
         if has_default_endpoint {
@@ -70,20 +67,36 @@ impl Sandbox {
     }
 }
 
-/// Builds the projects that `dev` would.
-fn build(directory: &Path, out: &Path) -> Result<(), sprag_build::Error> {
-    let found = match sprag_build::Project::find_each(directory) {
-        Err(sprag_build::Error::NoProject(_)) => return Ok(()),
-        found => found?,
+/// Builds the projects that `dev` would, and warns about every other component that may be stale.
+fn build(directory: &Path, out: &Path, should_build: bool) -> Result<(), sprag_build::Error> {
+    let toolbox = match Toolbox::new(default_tools_folder()) {
+        // Prebuilt components can be tested where the cache directory is read-only.
+        Err(error) if !should_build || sprag_build::discover(directory)?.handlers.is_empty() => {
+            output::warn(&format!("cannot check whether the components are up to date: {error}"));
+            return Ok(());
+        }
+        toolbox => toolbox?,
     };
+    let mut discovery = sprag_build::discover(directory)?;
+    let mut components = Components::new(out, &toolbox);
+    let mut built = Vec::new();
     let mut report = |progress: Progress<'_>| {
         if let Progress::Step(step) = progress {
             anstream::eprintln!("{}", output::safe(step));
+        } else if let Progress::Warning(warning) = progress {
+            output::warn(warning);
         }
     };
-    for (_, project) in found.into_iter().filter(|(directory, _)| uses_sdk(directory)) {
-        sprag_build::build_project(&project?, Some(out), &Toolbox::new(default_tools_folder())?, &mut report)?;
+    if should_build {
+        let others = components.other_projects(&discovery.handlers)?;
+        for (_, project) in discovery.handlers.drain(..).chain(others) {
+            built.push(sprag_build::build_project(&project?, Some(out), &toolbox, &mut report)?.name);
+        }
     }
+    for error in discovery.handlers.iter().filter_map(|(_, project)| project.as_ref().err()) {
+        output::warn(&error.to_string());
+    }
+    components.stale(&discovery, &built)?.iter().for_each(|message| output::warn(message));
     Ok(())
 }
 

@@ -1,0 +1,132 @@
+//! Rust handlers that are members of a Cargo workspace.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::component::write;
+use crate::project::{read, toml_at, toml_file};
+use crate::workspace::{Kind, Workspace};
+use crate::{Error, Language, Project, edit, sdk};
+
+const SDK: &str = "sprag-handler";
+const TEMPLATE: &str = include_str!("../templates/rust/Cargo.toml.in");
+
+/// The workspace above a package that is not a workspace root itself.
+pub(crate) fn enclosing_workspace(directory: &Path) -> Result<Option<Workspace>, Error> {
+    if toml_file(&directory.join("Cargo.toml"))?.contains_key("workspace") {
+        return Ok(None);
+    }
+    Ok(Workspace::above(directory, &[Kind::Cargo])?.filter(|workspace| !workspace.excludes(directory)))
+}
+
+/// The directories of the local packages that a package depends on, directly or not.
+pub(crate) fn path_dependencies(directory: &Path) -> Result<BTreeSet<PathBuf>, Error> {
+    let (mut found, mut pending) = (BTreeSet::new(), vec![directory.to_owned()]);
+    while let Some(package) = pending.pop() {
+        let manifest = toml_file(&package.join("Cargo.toml"))?;
+        let targets = manifest.get("target").and_then(toml::Value::as_table).into_iter().flat_map(|it| it.values());
+        let sections = targets.filter_map(toml::Value::as_table).chain([&manifest]);
+        let tables = sections.flat_map(|it| ["dependencies", "build-dependencies"].map(|key| it.get(key)));
+        for (name, dependency) in tables.filter_map(|table| table?.as_table()).flatten() {
+            let path = match dependency.get("path").and_then(toml::Value::as_str) {
+                Some(path) => Some(package.join(path)),
+                None if dependency.get("workspace").is_some() => inherited_path(&package, name)?,
+                None => None,
+            };
+            // A wrong path is Cargo's to report.
+            if let Some(path) = path.and_then(|path| fs::canonicalize(path).ok())
+                && path.join("Cargo.toml").is_file()
+                && path != directory
+                && found.insert(path.clone())
+            {
+                pending.push(path);
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// The directory that `[workspace.dependencies]` gives for a package.
+fn inherited_path(member: &Path, name: &str) -> Result<Option<PathBuf>, Error> {
+    let root = enclosing_workspace(member)?.map_or_else(|| member.to_owned(), |workspace| workspace.root);
+    let manifest = toml_file(&root.join("Cargo.toml"))?;
+    let path = toml_at(&manifest, &["workspace", "dependencies", name, "path"]).and_then(toml::Value::as_str);
+    Ok(path.map(|path| root.join(path)))
+}
+
+/// Cargo ignores a member's profiles, so the template's settings are passed for the keys that the workspace leaves unset.
+pub(crate) fn profile_arguments(directory: &Path) -> Result<Vec<String>, Error> {
+    let Some(workspace) = enclosing_workspace(directory)? else { return Ok(Vec::new()) };
+    let manifest = toml_file(&workspace.manifest())?;
+    let profile = TEMPLATE.lines().skip_while(|line| *line != "[profile.release]").skip(1);
+    let settings = profile.map_while(|line| line.split_once(" = "));
+    let unset = settings.filter(|(key, _)| toml_at(&manifest, &["profile", "release", key]).is_none());
+    Ok(unset.map(|(key, value)| format!("--config=profile.release.{key}={value}")).collect())
+}
+
+/// Turns a new standalone project into a workspace member.
+pub(crate) fn convert_to_member(directory: &Path, name: &str) -> Result<(), Error> {
+    let file = directory.join("Cargo.toml");
+    let text = read(&file)?;
+    let text = text.split("\n[profile.release]").next().unwrap_or(&text);
+    write(&file, text)?;
+    crate::repository::remove(&directory.join("Cargo.lock"))?;
+    if inherited_path(directory, SDK)?.is_none() {
+        return rename_sdk(directory, name);
+    }
+    write(&file, &text.replace("path = \"sprag-handler\"", "workspace = true"))?;
+    crate::repository::remove(&directory.join(SDK))
+}
+
+/// A workspace cannot contain two packages with one name, so each member's copy of the SDK is named after the member.
+fn rename_sdk(directory: &Path, handler: &str) -> Result<(), Error> {
+    let file = directory.join("Cargo.toml");
+    let manifest = toml_file(&file)?;
+    let package = match toml_at(&manifest, &["dependencies", SDK, "package"]).and_then(toml::Value::as_str) {
+        Some(package) => package.to_owned(),
+        // The workspace's other members refer to this copy by its original name.
+        None if toml_at(&manifest, &["dependencies", SDK, "path"]).is_none() => SDK.to_owned(),
+        None => {
+            let package = format!("{SDK}-{handler}");
+            let edited = edit::toml_set(&read(&file)?, &["dependencies", SDK], "package", &format!("{package:?}"));
+            let manual = || format!("add `package = {package:?}` to the {SDK} dependency in {}", file.display());
+            write(&file, &edited.ok_or_else(|| Error::Unsupported(manual()))?)?;
+            package
+        }
+    };
+    fit_sdk(&directory.join(SDK), &package)
+}
+
+/// Makes a fresh copy of the SDK an ordinary member, whose own tests do not run with the workspace's.
+fn fit_sdk(sdk: &Path, package: &str) -> Result<(), Error> {
+    let file = sdk.join("Cargo.toml");
+    let text = read(&file)?.replacen(&format!("name = {SDK:?}"), &format!("name = {package:?}"), 1);
+    write(&file, &text.replace("\n[workspace]", "\n[lib]\ntest = false\ndoctest = false"))
+}
+
+pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {
+    let Some(workspace) = enclosing_workspace(&project.folder)? else { return sdk::update_sdk(project) };
+    let shared = inherited_path(&project.folder, SDK)?.and_then(|path| fs::canonicalize(path).ok());
+    match shared.filter(|path| path.ends_with(SDK) && path.starts_with(&workspace.root)) {
+        Some(shared) if !project.folder.join(SDK).exists() => {
+            sdk::install(shared.parent().expect("the path ends with the SDK's name"), Language::Rust)?;
+            fit_sdk(&shared, SDK)
+        }
+        _ => sdk::update_sdk(project).and_then(|()| rename_sdk(&project.folder, &project.name)),
+    }
+}
+
+/// Adds the fix to Cargo's errors about standalone handlers that were moved into a workspace.
+pub(crate) fn explain_sdk_conflict(mut error: Error) -> Error {
+    let conflicts = ["multiple workspace roots", "package collision", "two packages named"];
+    if let Error::Step { output, .. } = &mut error
+        && conflicts.iter().any(|conflict| output.contains(conflict))
+    {
+        output.push_str(
+            "\nTo make handlers members of a Cargo workspace, remove [workspace] from each handler's Cargo.toml, then \
+             run `sprag build --update-sdk` at the root. It gives each copy of the SDK its own package name.",
+        );
+    }
+    error
+}
