@@ -13,6 +13,7 @@ usage() {
       builds                  `sprag new`, `sprag build`, `sprag dev` and the tutorial, with the real compilers
       services                Rust tests with RabbitMQ, the Service Bus client, the database fakes and the samples
       guests                  tests of the handler SDKs, the templates and the shop sample
+      libraries               a few npm and PyPI packages in handlers, compared with Node.js and CPython
       azure                   the Azure Service Bus SDKs against the embedded broker
       api                     the HTTP API under a fuzzer
       clients                 the TypeScript, Python and .NET clients, against a host that is killed
@@ -24,7 +25,7 @@ usage() {
 ./x test PART...              Run only those parts; `rust` is `core builds services`
 ./x test FILTER...            Run matching Rust tests of any tier; the arguments go to cargo nextest
 ./x check                     The same as ./x test lint
-./x soak                      Run long forms, further back-end combinations, long fuzzing and mutation testing
+./x soak                      Run long forms, further back ends, all libraries, long fuzzing and mutation testing
 ./x bench [--quick] [--json FILE] [--only PART]
                               Run the benchmarks of docs/performance.md
 ./x package [--profile NAME]  Write the tarball, the .deb, the SDKs and the clients to dist/ (default profile: release)

@@ -1,6 +1,6 @@
 # `./x test`, `./x check`, `./x soak` and `./x screenshots`.
 
-extended_parts=(builds services guests azure api clients browser oidc ingress deploy lint)
+extended_parts=(builds services guests libraries azure api clients browser oidc ingress deploy lint)
 
 # What each part needs besides the compilers; see `find_missing`.
 nextest=cargo-nextest@0.9.132
@@ -9,6 +9,7 @@ declare -A tools_of=(
   [services]="$nextest postgresql util-linux rabbitmq pgbouncer tinyproxy collector groff systemd-analyze"
   [builds]="$nextest postgresql util-linux curl"
   [guests]='make'
+  [libraries]=''
   [azure]=''
   [api]=''
   [clients]='dotnet'
@@ -35,6 +36,7 @@ test_guests() {
   guests/testing/run "$sprag"
 }
 
+test_libraries() { tests/libraries/run "$sprag" --ci; }
 test_azure() { SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" "$@"; }
 test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-ledger.wasm; }
 test_clients() { SPRAG_TOOLS="$work/clients" tests/clients/run "$sprag" guests/out/test-replier.wasm; }
@@ -110,6 +112,7 @@ run_soak() {
   prepare core services builds
   SPRAG_SOAK=1 try_step 'Soak: rust' nextest soak -E "$soak_tests" "$@"
   try_step 'Soak: RabbitMQ cluster' test_rabbitmq_cluster
+  try_step 'Soak: libraries' tests/libraries/run "$sprag"
   try_step 'Soak: mutants' test_mutants
   SPRAG_SOAK=300 SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" try_step 'Soak: azure' test_azure rust soak
   SPRAG_SOAK=1 try_step 'Soak: browser' test_browser

@@ -3,12 +3,16 @@
 # Tests that run Cargo or npm, or compile an interpreter to native code. They run apart from all others, and before the
 # service tests, which use the samples' cached code.
 build_tests='
-  binary(guests) & test(/^new_and_build::|^conformance::test_hosts::/)
-  + binary(process) & test(/^(demo|first_handler)::|^dev_loop::first_steps|^scenarios::the_shop_and_the_bank/)'
+  binary(guests) & test(/^(intl|new_and_build|node)::|^conformance::test_hosts::|^conformance::python::generators/)
+  + binary(process) & test(/^(demo|first_handler)::|^dev_loop::first_steps|^scenarios::the_shop_and_the_bank/)
+  + binary(process) & test(/^repositories::/) - test(/^repositories::slow::/)'
 
 # Only in the soak: scenarios and conformance suites that CI runs on another back end, or through another interface.
+# Also the test that compiles Python extensions, which takes minutes.
 repeated_tests='
   binary(worker) & test(/::sql_server::/) - test(/^databases::/)
+  + binary(guests) & test(/^conformance::python::extensions/)
+  + binary(process) & test(/^repositories::slow::/)
   + binary(process) & test(/^bank::on_sql_server|bulk_repair_on_the_sql_server/)
   + (binary(broker) + binary(sqlserver)) & test(/as_an_inbox::|transport_conformance::inbox_beside::/)'
 
@@ -29,4 +33,5 @@ core_tests="all() - ($build_tests) - ($repeated_tests) - ($service_tests)"
 soak_tests="($repeated_tests)
   + binary(process) & test(/^(bank|crash_limit|failover|hosts|outage|reload|repair|walk)::/) + package(sprag-amqp)
   + test(/^(accounting|azure|batching|counts|crash|order|scale|engine::hosts)::/)
+  + test(/^intl::/)
   + test(/resident_memory_is_flat|output_limit_by_count|cut_again_and_again|a_counter_that_all|skipping_a_session/)"
