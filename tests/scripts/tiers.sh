@@ -14,7 +14,7 @@ repeated_tests='
   + binary(guests) & test(/^conformance::python::extensions/)
   + binary(process) & test(/^repositories::slow::/)
   + binary(process) & test(/^bank::on_sql_server|bulk_repair_on_the_sql_server/)
-  + (binary(broker) + binary(sqlserver)) & test(/as_an_inbox::|transport_conformance::inbox_beside::/)'
+  + (binary(embedded) + binary(sqlserver)) & test(/as_an_inbox::|transport_conformance::inbox_beside::/)'
 
 # Tests that need a remote broker, another server than PostgreSQL, a fake database, a sample or root, and long ones.
 service_tests="(

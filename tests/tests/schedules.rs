@@ -210,7 +210,7 @@ fn check_triggers(place: &Place, host: &Host) {
 fn on_the_embedded_engine() {
     let place = Place::new("", &[("test-probe", "probe")]);
     flow::runtime().block_on(async {
-        let engine = sprag_broker::Engine::open(sprag_broker::Options::new(place.path().join(".sprag"))).unwrap();
+        let engine = sprag_embedded::Engine::open(sprag_embedded::Options::new(place.path().join(".sprag"))).unwrap();
         store(&engine, past_cursors()).await;
         engine.close().await;
     });

@@ -106,7 +106,7 @@ fn an_old_host_takes_its_file_back_from_a_newer_one() {
     };
     change(&format!(
         "ALTER TABLE event ADD COLUMN newer TEXT; PRAGMA user_version = {}",
-        sprag_broker::SCHEMA_VERSION + 1
+        sprag_embedded::SCHEMA_VERSION + 1
     ));
     let host = place.run();
     host.send("work", &[event("second")]);

@@ -40,7 +40,7 @@ pub(crate) struct Release {
 
 pub(crate) struct ProbedClaim {
     pub inner: Arc<dyn Claim>,
-    pub broker: sprag_broker::Engine,
+    pub broker: sprag_embedded::Engine,
     pub probe: Arc<Probe>,
     pub release: Mutex<Release>,
     pub finished: Option<oneshot::Sender<Release>>,

@@ -22,7 +22,7 @@ pub(crate) fn set(time: Timestamp) {
     NOW.with(|now| now.store(time.0, SeqCst));
 }
 
-pub(crate) fn handle() -> sprag_broker::Clock {
+pub(crate) fn handle() -> sprag_embedded::Clock {
     let now = NOW.with(Arc::clone);
     Arc::new(move || Timestamp(now.load(SeqCst)))
 }

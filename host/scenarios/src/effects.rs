@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
-use sprag_broker::Engine;
 use sprag_core::{
     call,
     format::{self, FormatConfig},
@@ -13,6 +12,7 @@ use sprag_core::{
     sql::{self, Statement},
     timer,
 };
+use sprag_embedded::Engine;
 use sprag_runtime::recording::HttpRequest;
 use sprag_store::{Records as _, Sql as _, query::EventRow};
 

@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_broker::{Engine, Options};
 use sprag_core::{
     effect::StoreWrite,
     run::{Outgoing, StateWrite, UnitOfWork},
 };
+use sprag_embedded::{Engine, Options};
 use sprag_runtime::Registry;
 use sprag_store::{Records as _, Sql as _};
 use sprag_transport::Transport as _;

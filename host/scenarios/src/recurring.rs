@@ -1,7 +1,7 @@
 //! Fires the project's `[[schedule]]`s on virtual time.
 
-use sprag_broker::Engine;
 use sprag_core::{run::Outgoing, time::Timestamp};
+use sprag_embedded::Engine;
 use sprag_schedules::Schedule;
 use sprag_transport::Transport as _;
 

@@ -45,7 +45,7 @@ pub(crate) struct Endpoint {
 pub(crate) struct Simulator<'a> {
     project: &'a dyn Project,
     pub registry: &'a Arc<Registry>,
-    pub broker: sprag_broker::Engine,
+    pub broker: sprag_embedded::Engine,
     pub probe: Arc<Probe>,
     pub endpoints: Vec<Endpoint>,
     pub recurring: Recurring,
@@ -61,7 +61,7 @@ impl<'a> Simulator<'a> {
     pub(crate) async fn start(
         project: &'a dyn Project,
         registry: &'a Arc<Registry>,
-        broker: sprag_broker::Engine,
+        broker: sprag_embedded::Engine,
         probe: Arc<Probe>,
     ) -> Result<Self, Problem> {
         let (endpoints, recurring, worker, ready, held) = Default::default();

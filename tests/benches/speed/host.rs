@@ -9,7 +9,6 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use sprag_broker::{Engine, EntitySpec, Options};
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     ids::{EndpointName, EntityName, EventId, MessageId, SessionId},
@@ -18,6 +17,7 @@ use sprag_core::{
     seal::Seal,
     time::Timestamp,
 };
+use sprag_embedded::{Engine, EntitySpec, Options};
 use sprag_runtime::{Anywhere, HandlerConfig, Registry, Runtime, RuntimeConfig, registry::EndpointHandlers};
 use sprag_split::{Parts, SplitEngine};
 use sprag_store::{

@@ -5,7 +5,7 @@
 
 mod host;
 mod inbox;
-#[path = "../../../host/storage/broker/benches/limit/mod.rs"]
+#[path = "../../../host/storage/embedded/benches/limit/mod.rs"]
 mod limit;
 mod start;
 

@@ -70,7 +70,8 @@ impl Fixture {
 
 async fn open_engine(options: &Options) -> PostgresEngine {
     let engine = PostgresEngine::open(options.clone()).await.expect("open the engine");
-    let queue = sprag_broker::EntitySpec { lock_duration: HANG_GUARD * 5, ..sprag_broker::EntitySpec::queue(QUEUE) };
+    let queue =
+        sprag_embedded::EntitySpec { lock_duration: HANG_GUARD * 5, ..sprag_embedded::EntitySpec::queue(QUEUE) };
     engine.declare(vec![queue.with_sessions()]).await.expect("declare the queue");
     engine
 }

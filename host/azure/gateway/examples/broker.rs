@@ -10,7 +10,7 @@
 
 use std::{error::Error, io::Read as _, net::SocketAddr, time::Duration};
 
-use sprag_broker::{Engine, EntitySpec, FilterSpec, Options};
+use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options};
 use sprag_gateway::{
     access::{Access, Key, Right, Rights},
     administration::{Server, ServerConfig},

@@ -7,11 +7,11 @@ use std::{net::SocketAddr, sync::Arc};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hmac::{Hmac, Mac};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use sprag_broker::{Engine, EntitySpec, FilterSpec, Options};
 use sprag_core::{
     message::{Body, Message},
     time::Timestamp,
 };
+use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options};
 use sprag_gateway::{
     access::{Access, Key, Right, Rights},
     administration,

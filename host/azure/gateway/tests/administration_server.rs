@@ -3,8 +3,8 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::support::{PATIENCE, file, through_tls};
-use sprag_broker::{Engine, Options};
 use sprag_core::time::Timestamp;
+use sprag_embedded::{Engine, Options};
 use sprag_gateway::{
     access::Access,
     administration::{BindError, Server, ServerConfig},

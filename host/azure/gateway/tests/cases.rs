@@ -25,7 +25,7 @@ use sprag_amqp::{
     performative::{AmqpError, DeliveryState},
     value::{Array, Map, Symbol, Value},
 };
-use sprag_broker::EntitySpec;
+use sprag_embedded::EntitySpec;
 use support::{Broker, Client, Received, in_session, map, message};
 use tokio::net::TcpStream;
 

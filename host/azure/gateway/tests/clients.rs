@@ -7,7 +7,7 @@ use sprag_amqp::{
     performative::{Begin, DeliveryState, Disposition, Flow, Open, Performative, Role, Transfer},
     value::{Described, Symbol, Value},
 };
-use sprag_broker::EntitySpec;
+use sprag_embedded::EntitySpec;
 use sprag_gateway::amqp::Config;
 use support::{Broker, Client, SESSION_FILTER, in_session, message, until};
 use tokio::net::TcpStream;

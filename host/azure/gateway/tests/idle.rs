@@ -7,7 +7,7 @@ use sprag_amqp::{
     performative::DeliveryState,
     value::{Array, Value},
 };
-use sprag_broker::EntitySpec;
+use sprag_embedded::EntitySpec;
 use sprag_gateway::amqp::Config;
 use support::{Broker, Client, ManualClock, in_session, map, message};
 use tokio::{net::TcpStream, time::advance};

@@ -10,7 +10,7 @@ use sprag_amqp::{
     },
     value::{Array, Map, Symbol, Value},
 };
-use sprag_broker::{EntitySpec, EntityStatus, FilterSpec};
+use sprag_embedded::{EntitySpec, EntityStatus, FilterSpec};
 use sprag_gateway::amqp::Config;
 use support::{Broker, Client, LONG_LOCK, SHORT_LOCK, condition, in_session, map, message, until};
 

@@ -11,7 +11,7 @@ use sprag_amqp::{
     performative::{DeliveryState, Performative, SaslCode},
     value::{Array, Map, Value},
 };
-use sprag_broker::{Engine, EntitySpec, FilterSpec, Options};
+use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options};
 use sprag_gateway::{
     access::{Access, Key, Right, Rights},
     amqp::{BuildError, Config, Gateway, Tls},

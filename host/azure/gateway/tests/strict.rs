@@ -6,8 +6,8 @@ use sprag_amqp::{
     performative::DeliveryState,
     value::Value,
 };
-use sprag_broker::{EntitySpec, FilterSpec, Operation, Tier};
 use sprag_core::message::{self as core, Body, Message};
+use sprag_embedded::{EntitySpec, FilterSpec, Operation, Tier};
 use sprag_transport::Transport as _;
 use tokio::net::TcpStream;
 

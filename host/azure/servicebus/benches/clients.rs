@@ -20,8 +20,8 @@ use std::{
 use azservicebus::{
     ServiceBusClient, ServiceBusClientOptions, ServiceBusRetryOptions, authorization::AzureNamedKeyCredential,
 };
-use sprag_broker::{Engine, EntitySpec, Options};
 use sprag_core::{ids::EntityName, message::Message};
+use sprag_embedded::{Engine, EntitySpec, Options};
 use sprag_gateway::{
     access::Access,
     amqp::{Config as GatewayConfig, Gateway},

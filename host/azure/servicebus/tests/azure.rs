@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use sprag_broker::{EntitySpec, Operation, Tier};
 use sprag_core::{
     ids::{EntityName, SequenceNumber},
     message::{Body, IdKind, Message, Value, property},
 };
+use sprag_embedded::{EntitySpec, Operation, Tier};
 use sprag_servicebus::{Config, ServiceBus, administration::Path};
 use sprag_testkit::transport::parked_copy;
 use sprag_transport::{Metered as _, Parked, Part, SCAN_LIMIT, Settlement, Transport as _};

@@ -170,7 +170,7 @@ async fn parked_messages_are_looked_at_once() {
     let copies = shuffled.map(|number| Message { session_id: Some("s".into()), ..parked_copy(&delivery, *number) });
     send(&transport, "orders.deferred", copies.collect()).await;
     session.settle(delivery.lock, Settlement::Complete).await.expect("it is completed");
-    let peeked = || broker.engine.meter().messages(sprag_broker::Operation::Peek);
+    let peeked = || broker.engine.meter().messages(sprag_embedded::Operation::Peek);
     let before = peeked();
     for number in 0..MANY {
         let Parked::Copy(copy) = session.receive_parked().await.expect("the look works") else {
@@ -256,7 +256,7 @@ async fn what_comes_too_late_is_not_stuck() {
 #[tokio::test]
 async fn consecutive_sessions_share_an_amqp_session_and_prefetch_only_on_request() {
     let (broker, _dir, transport) = bench().await;
-    let delivered = || broker.engine.meter().messages(sprag_broker::Operation::Receive);
+    let delivered = || broker.engine.meter().messages(sprag_embedded::Operation::Receive);
     let mut begins = BTreeSet::new();
     for round in 0..5 {
         send(&transport, "orders", vec![message(Some(&format!("s{round}")), "m"); 10]).await;
@@ -271,7 +271,7 @@ async fn consecutive_sessions_share_an_amqp_session_and_prefetch_only_on_request
         while all.len() < 10 {
             all.extend(session.receive_many(20).await.expect("receiving works"));
         }
-        let peeked = || broker.engine.meter().messages(sprag_broker::Operation::Peek);
+        let peeked = || broker.engine.meter().messages(sprag_embedded::Operation::Peek);
         let before = peeked();
         assert!(session.receive_many(20).await.expect("receiving works").is_empty());
         assert_eq!(peeked(), before, "unsettled messages are not taken for waiting ones");
@@ -294,8 +294,8 @@ async fn a_session_that_is_held_for_a_backoff_keeps_no_message_locked() {
         received += session.receive_many(20).await.expect("receiving works").len();
     }
     session.release(HOUR).await.expect("it is released");
-    until("all are released", || broker.engine.meter().count(sprag_broker::Operation::Settle) == 3).await;
+    until("all are released", || broker.engine.meter().count(sprag_embedded::Operation::Settle) == 3).await;
     let held = transport.accept(&"orders".into(), &"s".into(), Duration::ZERO).await.map(drop);
     assert!(matches!(held, Err(Error::SessionHeld(_))), "{held:?}");
-    assert_eq!(broker.engine.meter().messages(sprag_broker::Operation::Receive), 3, "the leftover credit is revoked");
+    assert_eq!(broker.engine.meter().messages(sprag_embedded::Operation::Receive), 3, "the leftover credit is revoked");
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprag_broker::client::{Mode, Settle};
 use sprag_core::{
     ids::{EntityName, SessionId},
     message::{IdKind, Message},
 };
+use sprag_embedded::client::{Mode, Settle};
 use sprag_servicebus::ServiceBus;
 use sprag_transport::{Error, Settlement, Transport};
 

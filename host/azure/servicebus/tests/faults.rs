@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use sprag_broker::EntitySpec;
 use sprag_core::{ids::EntityName, message::Message};
+use sprag_embedded::EntitySpec;
 use sprag_servicebus::{Config, ServiceBus, Settle};
 use sprag_transport::{Error, Part, Session, Settlement, Transport};
 use tokio::time::{self, Instant};

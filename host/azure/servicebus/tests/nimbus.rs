@@ -3,12 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_broker::{Engine, EntitySpec, FilterSpec, RuleSpec};
 use sprag_core::{
     ids::{EntityName, SequenceNumber},
     message::{Message, Value, property},
     seal::Seal,
 };
+use sprag_embedded::{Engine, EntitySpec, FilterSpec, RuleSpec};
 use sprag_servicebus::{
     Config, ServiceBus,
     topology::{self, NimbusEndpoint, Severity, wanted_nimbus},

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use sprag_broker::EntitySpec;
+use sprag_embedded::EntitySpec;
 use sprag_gateway::amqp::Tls;
 use sprag_servicebus::{Config, ConnectionString, ServiceBus};
 use sprag_transport::{Error, Settlement, Transport};

@@ -10,11 +10,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use sprag_broker::{DEFAULT_RULE, EntityKind, EntitySpec, EntityStatus, FilterSpec, RuleSpec};
 use sprag_core::{
     ids::EntityName,
     message::{Body, Message, Value, property},
 };
+use sprag_embedded::{DEFAULT_RULE, EntityKind, EntitySpec, EntityStatus, FilterSpec, RuleSpec};
 use sprag_servicebus::{
     Config, ConnectionString, EntitySettings, ServiceBus, Token, TokenError, TokenSource,
     administration::{self, Administration, Error, Path, Rule, Setting},

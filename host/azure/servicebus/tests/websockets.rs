@@ -6,8 +6,8 @@ use std::{
     process::Stdio,
 };
 
-use sprag_broker::EntitySpec;
 use sprag_core::message::{Body, Message};
+use sprag_embedded::EntitySpec;
 use sprag_gateway::amqp::Tls;
 use sprag_servicebus::{Config, Proxy, ServiceBus};
 use sprag_transport::{Settlement, Transport as _};

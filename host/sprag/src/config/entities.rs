@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use sprag_broker::{Correlation, DEFAULT_RULE, EntityStatus, FilterSpec, FilterValue, RuleSpec};
 use sprag_core::ids::EntityName;
+use sprag_embedded::{Correlation, DEFAULT_RULE, EntityStatus, FilterSpec, FilterValue, RuleSpec};
 use toml::de::DeValue;
 
 use super::{

@@ -135,7 +135,7 @@ pub(crate) struct Embedded {
     pub plain_beyond_loopback: bool,
     /// Enforce the limits and behaviour of this Azure Service Bus tier. Default: off.
     #[schemars(with = "Option<String>", transform = one_of(&["standard", "premium"]), example = &"standard")]
-    pub emulate: Option<sprag_broker::Tier>,
+    pub emulate: Option<sprag_embedded::Tier>,
     /// How long a client waits for an available session if it sets no timeout.
     #[schemars(transform = duration("100ms", "1h"), extend("default" = "60s"))]
     pub session_wait: Duration,

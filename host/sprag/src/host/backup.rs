@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use sprag_api::{Error, Result};
-use sprag_broker::{Beside, Engine};
+use sprag_embedded::{Beside, Engine};
 use sprag_operations::Backup;
 
 /// Without the key, the host's own messages that wait would be strangers' after a restore (P31); tokens are hashes.

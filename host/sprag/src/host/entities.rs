@@ -2,7 +2,7 @@
 //!
 //! The engine keeps them. What the file says is declared at every start; what it does not name stays as an administrator has left it.
 
-use sprag_broker::{EntityKind, EntitySpec, FilterSpec};
+use sprag_embedded::{EntityKind, EntitySpec, FilterSpec};
 
 use crate::config::{Config, Queue};
 
@@ -51,8 +51,8 @@ fn spec(queue: &Queue, kind: EntityKind, max_message_size: u64) -> EntitySpec {
 mod tests {
     use std::path::Path;
 
-    use sprag_broker::{Engine, EntityStatus, Options, RuleSpec};
     use sprag_core::ids::EntityName;
+    use sprag_embedded::{Engine, EntityStatus, Options, RuleSpec};
 
     use super::*;
 

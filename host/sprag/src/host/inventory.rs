@@ -7,9 +7,9 @@ use sprag_api::{
     Error,
     entities::{Entity, EntityOrigin},
 };
-use sprag_broker::{DeclareError, StoredEntity};
 use sprag_core::ids::EntityName;
 use sprag_databases::postgres::PostgresEngine;
+use sprag_embedded::{DeclareError, StoredEntity};
 use sprag_operations::entities::{Declared, EntityStore};
 
 use super::{databases, engine::HostEngine, entities, shared};
@@ -78,7 +78,7 @@ pub(crate) async fn check(config: &Config) -> Result<Vec<String>, String> {
     let stored = match &config.host.engine {
         None => {
             let is_removed = |stored: &StoredEntity| declared.describe(stored).origin == EntityOrigin::Removed;
-            sprag_broker::read_inventory(&config.host.data, is_removed)?
+            sprag_embedded::read_inventory(&config.host.data, is_removed)?
         }
         Some(name) => {
             let options = databases::postgres_options(config, name, &config.stores[name]);

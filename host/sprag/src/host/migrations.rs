@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sprag_broker::Engine;
 use sprag_databases::{postgres::PostgresStore, sqlserver::SqlServerStore};
+use sprag_embedded::Engine;
 use sprag_store::migrations::{self, Dialect, Migration, MigrationError};
 
 pub(crate) use status::{Status, warnings};

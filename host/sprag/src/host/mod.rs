@@ -36,9 +36,9 @@ use std::{
 };
 
 use sprag_api::{Operations, view::HealthCheck};
-use sprag_broker::Engine;
 use sprag_console::{Console, Handover, ingress::Ingresses, oidc::Provider};
 use sprag_core::{ids::HandlerName, seal::Seal};
+use sprag_embedded::Engine;
 use sprag_hooks::Hooks;
 use sprag_operations::{Cluster, Host as Operating, HostConfig, Rates, Watchdog};
 use sprag_runtime::{Mode, Registry, Runtime, watch::Watcher};

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use sprag_api::view::HealthCheck;
-use sprag_broker::{Clock, Engine};
+use sprag_embedded::{Clock, Engine};
 use sprag_gateway::{
     Certificate, TlsError,
     access::{Access, Key},

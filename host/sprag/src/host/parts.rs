@@ -10,13 +10,13 @@ use std::{
     time::Duration,
 };
 
-use sprag_broker::{Engine, OpenError, Options, Tier};
 use sprag_core::{
     format::{PublishFormat, nimbus},
     ids::EntityName,
     limits::{self, Violation},
     message::Message,
 };
+use sprag_embedded::{Engine, OpenError, Options, Tier};
 use sprag_runtime::{Destinations, Runtime, RuntimeConfig, registry::EndpointHandlers};
 use sprag_servicebus::{administration, topology::Severity};
 use sprag_split::SplitEngine;

@@ -2,7 +2,7 @@
 
 use bytesize::ByteSize;
 use sprag_api::view::HealthCheck;
-use sprag_broker::{Engine, Usage};
+use sprag_embedded::{Engine, Usage};
 
 const WARN_AT_PERCENT: u64 = 80;
 const MIN_FREE_DISK: u64 = 256 << 20;

@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock, atomic::Ordering::Relaxed};
 
 use sprag_api::Operations;
-use sprag_broker::{Engine, OperationCount};
 use sprag_console::{Metrics, ingress::Ingresses};
+use sprag_embedded::{Engine, OperationCount};
 use sprag_hooks::View;
 use sprag_runtime::watch::HandlerEvent;
 use sprag_telemetry::{

@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use sprag_api::view::BackupDone;
-use sprag_broker::{Present, RestoreError};
+use sprag_embedded::{Present, RestoreError};
 
 use crate::{
     client::{Client, HostArgs},
@@ -112,7 +112,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
         }
     };
     let present = if args.replace { Present::SetAside(&BESIDE) } else { Present::Kept };
-    let replaced = sprag_broker::restore(from, &args.file, &data, present, crate::cli::now(), |beside| {
+    let replaced = sprag_embedded::restore(from, &args.file, &data, present, crate::cli::now(), |beside| {
         write_beside(&data, beside)
     })
     .map_err(|error| {

@@ -1,6 +1,6 @@
 //! Where a host remembers: inbox, tracking, handler state, outbox and operator actions behind four traits.
 //!
-//! Start reading at [`Store`]. [`memory::MemoryStore`] is the small implementation; the embedded engine in `host/storage/broker` is the
+//! Start reading at [`Store`]. [`memory::MemoryStore`] is the small implementation; the embedded engine in `host/storage/embedded` is the
 //! durable one; both pass `sprag_testkit::store`. An inbox in another place than the rest is an [`inbox::Inbox`].
 //!
 //! *Invariant:* this crate knows no transport, no runtime and no loop.

@@ -1,7 +1,7 @@
 //! Where messages come from and go to.
 //!
 //! Start reading at [`Transport`], then [`Session`]. The test kit's `MemoryTransport` is the small implementation; the embedded
-//! broker in `host/storage/broker` is the durable one; both pass `sprag_testkit::transport`.
+//! broker in `host/storage/embedded` is the durable one; both pass `sprag_testkit::transport`.
 //!
 //! *Invariant:* this crate knows no runtime and no loop, and decides nothing: it only carries out.
 

@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_broker::{Engine, EntitySpec, FilterSpec, Options, Tier};
 use sprag_databases::{
     postgres::{self, PostgresEngine, PostgresStore},
     sqlserver::{self, SqlServerStore},
 };
+use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options, Tier};
 use sprag_gateway::{
     access::Access,
     amqp::{Config as GatewayConfig, Gateway},

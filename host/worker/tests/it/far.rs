@@ -6,7 +6,6 @@ use std::{
 };
 
 use sprag_api::{Page, SessionFilter, Sessions as _};
-use sprag_broker::Operation;
 use sprag_core::{
     action::ActionKind,
     ids::EntityName,
@@ -16,6 +15,7 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
 };
+use sprag_embedded::Operation;
 use sprag_transport::{Error, Part, Settlement, Transport as _};
 
 use crate::{

@@ -10,7 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use sprag_broker::EntitySpec;
+use sprag_embedded::EntitySpec;
 use sprag_engine::{Claim, Engine, EntitySettings, Error};
 
 use crate::world::{Bench, SOURCE, Setup};
@@ -35,7 +35,7 @@ impl ObservedEngine {
     }
 
     /// Makes the locks of all claims so far expire in a second, the broker's minimum. No host may be running.
-    pub(crate) async fn expire_locks(&self, broker: &sprag_broker::Engine) {
+    pub(crate) async fn expire_locks(&self, broker: &sprag_embedded::Engine) {
         let claims = std::mem::take(&mut *self.claims.lock());
         let spec = broker.entity(&SOURCE.into()).expect("the source exists").spec;
         let short = EntitySpec { lock_duration: Duration::from_secs(1), ..spec.clone() };

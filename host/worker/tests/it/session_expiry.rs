@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use sprag_broker::EntitySpec;
 use sprag_core::{
     action::{ActionKind, ActionState},
     message::{Message, MessageType},
     outcome::Outcome,
     run::{End, UnitOfWork},
 };
+use sprag_embedded::EntitySpec;
 use sprag_transport::Part;
 
 use crate::world::{Bench, Gate, HOUR, SOURCE, Setup, World, event, fails, retries, until};

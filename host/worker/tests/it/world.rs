@@ -15,7 +15,6 @@ use sprag_api::{
     Actions as _, Caller, DeadLetters as _, EventAction, Events as _, ReplayDeadLetters, Sessions as _, SkipSession,
     mask::Masks, view,
 };
-use sprag_broker::Engine;
 use sprag_core::{
     action::{ActionKind, ActionState},
     circuit,
@@ -29,6 +28,7 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
 };
+use sprag_embedded::Engine;
 use sprag_operations::{Host, HostConfig, Rates};
 use sprag_runtime::{Anywhere, RunInput};
 use sprag_split::SplitEngine;

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use sprag_broker::{Engine, EntitySpec, Options};
+use sprag_embedded::{Engine, EntitySpec, Options};
 use sprag_gateway::amqp::{Config, Gateway};
 use tokio::net::TcpStream;
 

@@ -10,7 +10,7 @@
 mod support;
 
 mod broker;
-#[path = "../../../../storage/broker/benches/limit/mod.rs"]
+#[path = "../../../../storage/embedded/benches/limit/mod.rs"]
 mod limit;
 mod load;
 

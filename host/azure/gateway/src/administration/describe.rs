@@ -1,6 +1,6 @@
 //! Descriptions of entities, in the order in which Azure writes their elements.
 
-use sprag_broker::{EntityCounts, EntityView, Tier};
+use sprag_embedded::{EntityCounts, EntityView, Tier};
 
 use super::{
     atom::{Entry, Frame},

@@ -8,8 +8,8 @@ use axum::{
 };
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
-use sprag_broker::{DeclareError, EntityKind, EntitySpec, EntityView, Operation, RuleSpec, Tier};
 use sprag_core::{ids::EntityName, time::Timestamp};
+use sprag_embedded::{DeclareError, EntityKind, EntitySpec, EntityView, Operation, RuleSpec, Tier};
 
 use super::{
     Administration,

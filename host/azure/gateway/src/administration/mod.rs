@@ -31,7 +31,7 @@ mod settings;
 pub use server::{BindError, Server, ServerConfig};
 
 use axum::Router;
-use sprag_broker::{Clock, Engine};
+use sprag_embedded::{Clock, Engine};
 use sprag_messages::{duration, xml};
 
 use crate::access::Access;

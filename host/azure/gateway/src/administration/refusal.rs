@@ -6,7 +6,7 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
-use sprag_broker::{DeclareError, Throttled};
+use sprag_embedded::{DeclareError, Throttled};
 
 use super::xml::{Element, XmlError};
 

@@ -4,8 +4,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use sprag_broker::{Correlation, FilterSpec, FilterValue, RuleSpec, RuleView, SqlText};
 use sprag_core::time::Timestamp;
+use sprag_embedded::{Correlation, FilterSpec, FilterValue, RuleSpec, RuleView, SqlText};
 
 use super::{atom::Entry, duration, refusal::Refusal, xml::Element};
 
@@ -27,7 +27,7 @@ pub(super) fn read(description: &Element, name: Option<&str>) -> Result<RuleSpec
             )));
         }
         (Some(name), _) | (None, Some(name)) => name,
-        (None, None) => sprag_broker::DEFAULT_RULE,
+        (None, None) => sprag_embedded::DEFAULT_RULE,
     };
     let filter = description.child("Filter").map_or(Ok(FilterSpec::All), filter)?;
     let action = description.child("Action").map_or(Ok(None), action)?;

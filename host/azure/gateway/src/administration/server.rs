@@ -12,7 +12,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     serve::Listener,
 };
-use sprag_broker::{Clock, Engine};
+use sprag_embedded::{Clock, Engine};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},

@@ -9,8 +9,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use sprag_broker::{DUPLICATE_WINDOWS, EntityKind, EntitySpec, EntityStatus, FilterSpec, Tier};
 use sprag_core::ids::EntityName;
+use sprag_embedded::{DUPLICATE_WINDOWS, EntityKind, EntitySpec, EntityStatus, FilterSpec, Tier};
 
 use super::{duration, refusal::Refusal, xml::Element};
 

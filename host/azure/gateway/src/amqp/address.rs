@@ -1,8 +1,8 @@
 //! What an address names. Clients write the same one in many ways: with a scheme and a host (`amqps://host/q`, `sb://host/q`) or without,
 //! with slashes at the ends, in any case.
 
-use sprag_broker::{DEAD_LETTER_SUFFIX, TRANSFER_DEAD_LETTER_SUFFIX};
 use sprag_core::ids::EntityName;
+use sprag_embedded::{DEAD_LETTER_SUFFIX, TRANSFER_DEAD_LETTER_SUFFIX};
 
 /// A place that links lead to.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use sprag_broker::Clock;
 use sprag_core::time::Timestamp;
+use sprag_embedded::Clock;
 
 use crate::{access::Access, listening::TlsError};
 

@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use sprag_broker::{Clock, Engine};
 use sprag_core::time::Timestamp;
+use sprag_embedded::{Clock, Engine};
 
 use super::{peer::IdleLimits, receivers::Receivers, token::Tokens};
 use crate::access::Access;

@@ -2,8 +2,8 @@
 //! they are chosen.
 
 use sprag_amqp::{condition, performative::AmqpError, value::Symbol};
-use sprag_broker::{DeclareError, Throttled, client::Error};
 use sprag_core::excerpt::{MAX_ERROR_BYTES, excerpt};
+use sprag_embedded::{DeclareError, Throttled, client::Error};
 
 use super::message::Unreadable;
 

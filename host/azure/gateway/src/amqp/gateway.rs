@@ -6,7 +6,7 @@ use std::{
 };
 
 use sprag_amqp::connection as amqp;
-use sprag_broker::Engine;
+use sprag_embedded::Engine;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
-use sprag_broker::client::Source;
+use sprag_embedded::client::Source;
 
 use super::failure::Failure;
 

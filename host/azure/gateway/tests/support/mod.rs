@@ -27,7 +27,7 @@ use sprag_amqp::{
     },
     value::{Map, Symbol, Value},
 };
-use sprag_broker::{Engine, EntitySpec, Options, Tier};
+use sprag_embedded::{Engine, EntitySpec, Options, Tier};
 use sprag_gateway::amqp::{Config, Gateway, Handle};
 use tempfile::TempDir;
 use tokio::{
@@ -678,7 +678,7 @@ pub(crate) fn condition(state: &DeliveryState) -> String {
 }
 
 /// A clock that the test sets, in seconds since 1970.
-pub(crate) fn clock() -> (Arc<std::sync::atomic::AtomicI64>, sprag_broker::Clock) {
+pub(crate) fn clock() -> (Arc<std::sync::atomic::AtomicI64>, sprag_embedded::Clock) {
     let shown = Arc::new(std::sync::atomic::AtomicI64::new(1_796_000_000));
     let read = Arc::clone(&shown);
     (shown, Arc::new(move || sprag_core::time::Timestamp(read.load(Relaxed) * 1_000)))

@@ -15,8 +15,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use sprag_broker::{Engine, EntitySpec, Options, Tier};
 use sprag_core::message::{Body, Message};
+use sprag_embedded::{Engine, EntitySpec, Options, Tier};
 use sprag_gateway::amqp::{Gateway, Handle};
 pub use sprag_gateway::{access::Access, amqp::Config as GatewayConfig};
 use sprag_servicebus::{Config, ConnectionString, EntitySettings, ServiceBus};

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use sprag_broker::{EntitySpec, FilterSpec, RuleSpec};
 use sprag_core::ids::{EndpointName, EntityName};
+use sprag_embedded::{EntitySpec, FilterSpec, RuleSpec};
 use sprag_servicebus::{
     EntitySettings,
     administration::{Filter, Path, Rule, Setting},

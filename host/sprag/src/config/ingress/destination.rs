@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use sprag_broker::EntityStatus;
 use sprag_core::ids::EntityName;
+use sprag_embedded::EntityStatus;
 
 use crate::config::{
     Config, Endpoint, Queue,

@@ -3,8 +3,8 @@
 use std::{fmt::Display, sync::Arc};
 
 use async_trait::async_trait;
-use sprag_broker::{Engine, Options};
 use sprag_core::sql::{Rows, Statement, StatementError, TransactionId};
+use sprag_embedded::{Engine, Options};
 use sprag_runtime::RunSql;
 use sprag_store::Sql as _;
 use tempfile::TempDir;

@@ -3,12 +3,12 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use sprag_broker::{Engine, FilterSpec, Tier};
 use sprag_build::{Components, Progress, Toolbox, default_tools_folder};
 use sprag_core::{
     ids::{EntityName, HandlerName},
     retry::Jitter,
 };
+use sprag_embedded::{Engine, FilterSpec, Tier};
 use sprag_runtime::{
     Destinations, Registry,
     watch::{self, WatchConfig},

@@ -40,7 +40,7 @@ async fn host(database: &Database, specs: Vec<EntitySpec>) -> PostgresEngine {
 }
 
 struct Engines {
-    embedded: sprag_broker::Engine,
+    embedded: sprag_embedded::Engine,
     postgres: PostgresEngine,
     database: Database,
     _directory: tempfile::TempDir,
@@ -49,7 +49,7 @@ struct Engines {
 impl Engines {
     async fn new(specs: Vec<EntitySpec>) -> Self {
         let (database, directory) = (migrated_database().await, tempfile::tempdir().unwrap());
-        let embedded = sprag_broker::Engine::open(sprag_broker::Options::new(directory.path())).unwrap();
+        let embedded = sprag_embedded::Engine::open(sprag_embedded::Options::new(directory.path())).unwrap();
         embedded.declare(specs.clone()).await.unwrap();
         Self { embedded, postgres: host(&database, specs).await, database, _directory: directory }
     }

@@ -3,14 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_amqp::value::{Array, Map, Symbol, Value};
-use sprag_broker::{
-    Operation,
-    client::{ClientMessage, ClientSession, Error, Mode, Modified, Settle, Source},
-};
 use sprag_core::{
     ids::SequenceNumber,
     message::{LockToken, Message},
     time::Timestamp,
+};
+use sprag_embedded::{
+    Operation,
+    client::{ClientMessage, ClientSession, Error, Mode, Modified, Settle, Source},
 };
 
 use super::{Answer, Request, body};

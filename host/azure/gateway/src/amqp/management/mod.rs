@@ -10,8 +10,8 @@ mod sessions;
 use std::sync::Arc;
 
 use sprag_amqp::value::{Map, Value};
-use sprag_broker::{Operation, client::ClientSession};
 use sprag_core::{ids::SessionId, message::LockToken};
+use sprag_embedded::{Operation, client::ClientSession};
 
 use super::{address::Place, context::Context, failure::Failure};
 use crate::access::Right;

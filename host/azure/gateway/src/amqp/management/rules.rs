@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use sprag_amqp::value::{Described, Map, Symbol, Value};
-use sprag_broker::{Correlation, FilterSpec, FilterValue, RuleSpec, RuleView, SqlText};
 use sprag_core::{message::uuid_text, time::Timestamp};
+use sprag_embedded::{Correlation, FilterSpec, FilterValue, RuleSpec, RuleView, SqlText};
 
 use super::{Answer, Request, body};
 use crate::amqp::{context::Context, failure::Failure};

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use sprag_amqp::value::{Array, Map, Value};
-use sprag_broker::client::Sessions;
 use sprag_core::time::Timestamp;
+use sprag_embedded::client::Sessions;
 
 use super::{Answer, Request, body, messages::session};
 use crate::amqp::{context::Context, failure::Failure};

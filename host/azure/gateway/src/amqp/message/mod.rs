@@ -9,8 +9,8 @@ mod write;
 
 use bytes::Bytes;
 use sprag_amqp::message::Sections;
-use sprag_broker::client::Error;
 use sprag_core::{limits, message::Message};
+use sprag_embedded::client::Error;
 
 use super::failure::Failure;
 

@@ -8,12 +8,12 @@ use sprag_amqp::{
     },
     value::{Array, Map, Symbol, Value as Wire},
 };
-use sprag_broker::client::{ClientMessage, Lock, MessageState};
 use sprag_core::{
     ids::SequenceNumber,
     message::{Body, IdKind, LockToken, Message, Value},
     time::Timestamp,
 };
+use sprag_embedded::client::{ClientMessage, Lock, MessageState};
 
 use super::{Handed, Unreadable, read, write};
 

@@ -4,8 +4,8 @@ use sprag_amqp::{
     message::{self as wire, Header},
     value::{Map, Value as Wire},
 };
-use sprag_broker::client::{ClientMessage, MessageState};
 use sprag_core::message::Rare;
+use sprag_embedded::client::{ClientMessage, MessageState};
 use sprag_messages::annotations;
 
 /// How a receiver comes to have a message.

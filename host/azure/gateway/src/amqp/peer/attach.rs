@@ -7,7 +7,7 @@ use sprag_amqp::{
     performative::{Attach, Role, SenderSettle, Target},
     value::{Symbol, Value},
 };
-use sprag_broker::{
+use sprag_embedded::{
     Operation,
     client::{ClientSession, Error, Mode, Source},
 };
@@ -133,7 +133,7 @@ impl Peer {
             return Err(permission::missing(Right::Send, &place));
         }
         let name = &place.name;
-        let source_only = name.as_str().ends_with(sprag_broker::DEAD_LETTER_SUFFIX);
+        let source_only = name.as_str().ends_with(sprag_embedded::DEAD_LETTER_SUFFIX);
         if source_only {
             return Err(Failure::not_allowed("cannot send to a dead-letter queue"));
         }

@@ -24,8 +24,8 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use sprag_amqp::connection::{Connection, Event, IncomingKey, LinkKey, OutgoingKey, SessionKey};
-use sprag_broker::client::{ClientSession, Error};
 use sprag_core::{ids::SessionId, message::LockToken, time::Timestamp};
+use sprag_embedded::client::{ClientSession, Error};
 use tokio::sync::Notify;
 
 use super::{address::Place, context::Context, failure::Failure, permission::Permissions, receivers::Seat};
@@ -86,7 +86,7 @@ enum Kind {
         attach: Arc<sprag_amqp::performative::Attach>,
         cancel: Cancel,
     },
-    Sender(sprag_broker::client::Target),
+    Sender(sprag_embedded::client::Target),
     Receiver(Box<Receiver>),
     /// On which requests come: to an entity, or with tokens.
     Requests,

@@ -7,11 +7,11 @@ use sprag_amqp::{
     connection::{LinkKey, Outgoing, SessionKey},
     performative::DeliveryState,
 };
-use sprag_broker::{
+use sprag_core::message::LockToken;
+use sprag_embedded::{
     Operation,
     client::{ClientMessage, ClientSession, Error, Mode, Settle, Source},
 };
-use sprag_core::message::LockToken;
 
 use super::{Cancel, Done, Kind, Link, OUTPUT_LIMIT, Peer, Unsettled};
 use crate::amqp::{

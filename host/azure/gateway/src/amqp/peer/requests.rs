@@ -9,7 +9,7 @@ use sprag_amqp::{
     performative::DeliveryState,
     value::{Map, Symbol, Value},
 };
-use sprag_broker::{Operation, client::ClientSession};
+use sprag_embedded::{Operation, client::ClientSession};
 
 use super::{Done, Kind, Link, Peer};
 use crate::amqp::{

@@ -6,8 +6,8 @@ use sprag_amqp::{
     message::{BATCH_FORMAT, batch},
     performative::DeliveryState,
 };
-use sprag_broker::{Operation, client::Error};
 use sprag_core::message::Message;
+use sprag_embedded::{Operation, client::Error};
 
 use super::{Done, Kind, Link, Peer, Unanswered};
 use crate::amqp::{failure::Failure, message};
@@ -34,7 +34,7 @@ impl Peer {
         }
     }
 
-    fn send(&mut self, target: sprag_broker::client::Target, delivery: Delivery) {
+    fn send(&mut self, target: sprag_embedded::client::Target, delivery: Delivery) {
         let Delivery { link, key, settled, format, payload, state, .. } = delivery;
         let delivery = (!settled).then_some(key);
         let bytes = payload.len();

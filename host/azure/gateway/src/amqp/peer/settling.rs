@@ -7,11 +7,11 @@ use sprag_amqp::{
     performative::{AmqpError, DeliveryState},
     value::{Map, Value as Wire},
 };
-use sprag_broker::{
+use sprag_core::message::LockToken;
+use sprag_embedded::{
     Operation,
     client::{Error, Modified, Settle},
 };
-use sprag_core::message::LockToken;
 
 use super::{Done, Kind, Link, Peer, Unsettled};
 use crate::amqp::{

@@ -73,7 +73,7 @@ async fn a_rule_is_removed_with_its_declaration() {
 #[tokio::test]
 async fn the_embedded_inventory_tells_declared_entities_from_administered_ones() {
     let directory = tempfile::Builder::new().prefix("a ?#%41").tempdir().unwrap();
-    let engine = sprag_broker::Engine::open(sprag_broker::Options::new(directory.path())).unwrap();
+    let engine = sprag_embedded::Engine::open(sprag_embedded::Options::new(directory.path())).unwrap();
     engine.declare(vec![queue("declared")]).await.unwrap();
     engine.create_entity(queue("created"), Vec::new()).await.unwrap();
     let later = Message { scheduled_for: from_now(3_600_000), ..message("later", None) };
@@ -83,7 +83,7 @@ async fn the_embedded_inventory_tells_declared_entities_from_administered_ones()
         StoredEntity { active: 2, scheduled: 1, ..StoredEntity::new(queue("created"), false) },
     ];
     assert_eq!(engine.inventory(), expected);
-    assert_eq!(sprag_broker::read_inventory(directory.path(), |_| true).unwrap(), expected);
+    assert_eq!(sprag_embedded::read_inventory(directory.path(), |_| true).unwrap(), expected);
     engine.close().await;
-    assert_eq!(sprag_broker::read_inventory(directory.path(), |_| true).unwrap(), expected);
+    assert_eq!(sprag_embedded::read_inventory(directory.path(), |_| true).unwrap(), expected);
 }

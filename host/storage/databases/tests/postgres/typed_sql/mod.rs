@@ -3,9 +3,9 @@
 use std::{fs, path::Path};
 
 use serde_json::Value as Json;
-use sprag_broker::Engine;
 use sprag_core::sql::{Rows, Statement, StatementError, TransactionId, Value};
 use sprag_databases::postgres::{Options, PostgresStore};
+use sprag_embedded::Engine;
 use sprag_store::{
     Records as _, Sql,
     migrations::{self, Dialect},
@@ -63,7 +63,7 @@ fn error_code(result: &Result<Rows, StatementError>) -> Option<&str> {
 }
 
 async fn open_embedded(data: &Path, migrations: &Path) -> (Engine, TransactionId) {
-    let engine = Engine::open(sprag_broker::Options::new(data)).expect("the engine opens");
+    let engine = Engine::open(sprag_embedded::Options::new(data)).expect("the engine opens");
     let loaded = migrations::load(migrations, Dialect::Sqlite, &[]).expect("the migrations load");
     engine.migrate_next(&loaded.migrations).await.expect("the migration applies");
     let transaction = engine.begin(&sample::endpoint()).await.expect("a transaction begins");
@@ -144,7 +144,7 @@ async fn the_embedded_engine_keeps_its_limits_and_its_untyped_values() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_migration_that_sqlite_rejects_says_what_to_write_instead() {
     let (data, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let engine = Engine::open(sprag_broker::Options::new(data.path())).unwrap();
+    let engine = Engine::open(sprag_embedded::Options::new(data.path())).unwrap();
     for (sql, advice) in [
         ("CREATE TABLE t (at TIMESTAMPTZ NOT NULL DEFAULT NOW())", "DEFAULT (now())"),
         ("CREATE TABLE t (id UUID DEFAULT gen_random_uuid())", "DEFAULT (gen_random_uuid())"),

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use crate::support;
 use bytes::Bytes;
-use sprag_broker::{
-    EntitySpec,
-    client::{ClientMessage, Error, MessageState, Mode, Sessions, Settle},
-};
 use sprag_core::{
     ids::SequenceNumber,
     message::{LockToken, Value, property},
     time::Timestamp,
+};
+use sprag_embedded::{
+    EntitySpec,
+    client::{ClientMessage, Error, MessageState, Mode, Sessions, Settle},
 };
 use sprag_transport::{Part, Transport as _};
 use support::*;
@@ -443,7 +443,7 @@ async fn a_peek_shows_all_states() {
 /// A scheduled message comes due under a new number and keeps the one under which it was accepted; also through a topic and a restart.
 #[tokio::test]
 async fn scheduled_messages_keep_the_number_of_their_acceptance() {
-    let subscription = EntitySpec::subscription(&"t".into(), "s", sprag_broker::FilterSpec::All);
+    let subscription = EntitySpec::subscription(&"t".into(), "s", sprag_embedded::FilterSpec::All);
     let (engine, dir, clock) = timed(vec![EntitySpec::queue("q"), EntitySpec::topic("t"), subscription]).await;
     let mut scheduled = Vec::new();
     for name in ["q", "t"] {

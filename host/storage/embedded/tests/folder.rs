@@ -2,13 +2,13 @@
 
 use std::{path::Path, time::Duration};
 
-use sprag_broker::{Engine, EntitySpec, FILE, OpenError, Options, Present, RestoreError, SCHEMA_VERSION};
 use sprag_core::{
     effect::{LeaseEnd, LeaseEnding, StoreWrite},
     ids::SequenceNumber,
     message::Message,
     time::Timestamp,
 };
+use sprag_embedded::{Engine, EntitySpec, FILE, OpenError, Options, Present, RestoreError, SCHEMA_VERSION};
 use sprag_store::{Records as _, lease::Leased};
 use sprag_transport::{Part, Transport as _};
 
@@ -65,7 +65,7 @@ fn an_old_file_ends_as_a_fresh_one_begins() {
 /// A topic with subscriptions as version 1 wrote them: their filters become rules, and a declaration as before changes nothing.
 #[tokio::test]
 async fn filters_of_version_1_become_rules() {
-    use sprag_broker::{Correlation, DEFAULT_RULE, EntitySpec, FilterSpec};
+    use sprag_embedded::{Correlation, DEFAULT_RULE, EntitySpec, FilterSpec};
     let dir = tempfile::tempdir().unwrap();
     let connection = rusqlite::Connection::open(dir.path().join(FILE)).unwrap();
     connection.execute_batch(include_str!("fixtures/schema_v1.sql")).unwrap();
@@ -232,7 +232,7 @@ async fn a_copy_leaves_nothing_behind_and_replaces_an_engine() {
     let _ = std::os::unix::fs::chown(other.path(), Some(65_534), Some(65_534));
     let restore = |from: &mut dyn std::io::Read| {
         let present = Present::SetAside(&["key", "nothing"]);
-        sprag_broker::restore(from, "copy".as_ref(), other.path(), present, Timestamp(1), |_| Ok(()))
+        sprag_embedded::restore(from, "copy".as_ref(), other.path(), present, Timestamp(1), |_| Ok(()))
     };
     assert!(matches!(restore(&mut &b"text"[..]), Err(RestoreError::NoBackup { .. })));
     assert!(other.path().join("key").exists(), "it was no backup, so all is as it was");
@@ -257,7 +257,7 @@ async fn a_file_and_a_backup_of_version_7_are_migrated() {
     let execute = |sql| rusqlite::Connection::open(&file).unwrap().execute_batch(sql).unwrap();
     execute(include_str!("fixtures/backup_v7.sql"));
     let backup = std::fs::File::open(&file).unwrap();
-    sprag_broker::restore(backup, &file, restored.path(), Present::Kept, Timestamp(1), |_| Ok(())).unwrap();
+    sprag_embedded::restore(backup, &file, restored.path(), Present::Kept, Timestamp(1), |_| Ok(())).unwrap();
     execute("DROP TABLE sprag_carried");
     for dir in [in_place, restored] {
         let (engine, endpoint) = (open(dir.path()).unwrap(), "q".into());

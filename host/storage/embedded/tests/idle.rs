@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use crate::support::*;
-use sprag_broker::{Engine, EntitySpec, FilterSpec, client::Mode};
 use sprag_core::{ids::EntityName, message::Message, time::Timestamp};
+use sprag_embedded::{Engine, EntitySpec, FilterSpec, client::Mode};
 
 fn brief(spec: EntitySpec) -> EntitySpec {
     EntitySpec { auto_delete_on_idle: Some(Duration::from_secs(300)), ..spec }

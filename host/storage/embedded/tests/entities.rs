@@ -5,15 +5,15 @@
 use std::time::Duration;
 
 use crate::support;
-use sprag_broker::{
-    Correlation, DEFAULT_RULE, DeclareError, Engine, EntityKind, EntitySpec, EntityStatus, FilterSpec, FilterValue,
-    RuleSpec, SqlText,
-    client::{ClientMessage, Error, Mode, Settle},
-};
 use sprag_core::{
     ids::{EntityName, SequenceNumber},
     message::{Message, Value, property},
     time::Timestamp,
+};
+use sprag_embedded::{
+    Correlation, DEFAULT_RULE, DeclareError, Engine, EntityKind, EntitySpec, EntityStatus, FilterSpec, FilterValue,
+    RuleSpec, SqlText,
+    client::{ClientMessage, Error, Mode, Settle},
 };
 use sprag_store::Try;
 use sprag_transport::{Settlement, Transport as _};
@@ -276,7 +276,7 @@ async fn entities_are_removed_with_all_they_hold() {
     let fresh = engine.source(&name("s")).unwrap().accept(&"x".into(), Duration::ZERO).await.unwrap();
     assert_eq!(fresh.state().unwrap(), None);
     engine.close().await;
-    let connection = rusqlite::Connection::open(dir.path().join(sprag_broker::FILE)).unwrap();
+    let connection = rusqlite::Connection::open(dir.path().join(sprag_embedded::FILE)).unwrap();
     let left = connection.query_row("SELECT count(*) FROM message", [], |row| row.get::<_, i64>(0)).unwrap();
     assert_eq!(left, 2, "nothing of what was removed is left in the file");
 }
@@ -303,7 +303,7 @@ async fn a_removal_and_sends_at_the_same_time() {
         }
     }
     engine.close().await;
-    let connection = rusqlite::Connection::open(dir.path().join(sprag_broker::FILE)).unwrap();
+    let connection = rusqlite::Connection::open(dir.path().join(sprag_embedded::FILE)).unwrap();
     let left = connection.query_row("SELECT count(*) FROM message", [], |row| row.get::<_, i64>(0)).unwrap();
     assert_eq!(left, 0);
 }

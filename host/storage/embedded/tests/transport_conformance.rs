@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sprag_broker::{Engine, EntitySpec, Options};
+use sprag_embedded::{Engine, EntitySpec, Options};
 use sprag_testkit::{transport as conformance, transport::Bench};
 
 async fn bench(entities: &[conformance::EntitySpec]) -> Bench {

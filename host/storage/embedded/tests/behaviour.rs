@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use sprag_broker::{Correlation, Engine, EntityKind, EntitySpec, FilterSpec, Options};
 use sprag_core::{
     action::ActionKind,
     effect::{Commit, Effect, OutcomeGuard, OutcomeWrite, StoreWrite},
@@ -18,6 +17,7 @@ use sprag_core::{
     run::{Outgoing, UnitOfWork},
     time::Timestamp,
 };
+use sprag_embedded::{Correlation, Engine, EntityKind, EntitySpec, FilterSpec, Options};
 use sprag_store::{NewAction, Outbox as _, Purge as _, Queries as _, Question, Records as _, Retention, Try, query};
 use sprag_transport::{Error, Parked, Part, Peeked, Session, Settlement, Transport as _};
 
@@ -315,7 +315,7 @@ async fn resolved_sessions_cost_nothing() {
     }
     assert!(engine.sessions(&name("s"), None, 10).await.unwrap().is_empty());
     engine.close().await;
-    let connection = rusqlite::Connection::open(dir.path().join(sprag_broker::FILE)).unwrap();
+    let connection = rusqlite::Connection::open(dir.path().join(sprag_embedded::FILE)).unwrap();
     assert_eq!(connection.query_row("SELECT count(*) FROM session", [], |row| row.get::<_, i64>(0)).unwrap(), 0);
 }
 
@@ -633,9 +633,9 @@ async fn a_closed_engine_refuses_and_a_backup_opens() {
     drop((engine, other));
     let now = sprag_core::time::Timestamp(1);
     let mut carried = Vec::new();
-    let restore = |from: &std::path::Path, to: &std::path::Path, carried: &mut Vec<sprag_broker::Beside>| {
+    let restore = |from: &std::path::Path, to: &std::path::Path, carried: &mut Vec<sprag_embedded::Beside>| {
         let file = std::fs::File::open(from).unwrap();
-        sprag_broker::restore(file, from, to, sprag_broker::Present::Kept, now, |beside| {
+        sprag_embedded::restore(file, from, to, sprag_embedded::Present::Kept, now, |beside| {
             beside.iter().try_for_each(|(name, bytes)| std::fs::write(to.join(name), bytes))?;
             carried.extend_from_slice(beside);
             Ok(())
@@ -643,21 +643,21 @@ async fn a_closed_engine_refuses_and_a_backup_opens() {
     };
     restore(&backup, &copy, &mut carried).unwrap();
     assert_eq!(carried, beside);
-    assert!(matches!(restore(&backup, &copy, &mut carried), Err(sprag_broker::RestoreError::Taken { .. })));
+    assert!(matches!(restore(&backup, &copy, &mut carried), Err(sprag_embedded::RestoreError::Taken { .. })));
     let copied = open(&copy);
     assert_eq!(ids(&peek(&copied, "q", Part::Active).await), ["m"]);
-    assert!(matches!(restore(&backup, &copy, &mut carried), Err(sprag_broker::RestoreError::Held { .. })));
+    assert!(matches!(restore(&backup, &copy, &mut carried), Err(sprag_embedded::RestoreError::Held { .. })));
     // Cut in the middle, or something else: told, and the folder has no engine.
     let (broken, elsewhere) = (dir.path().join("broken"), dir.path().join("elsewhere"));
     for wrong in [std::fs::read(&backup).unwrap()[..4_096].to_vec(), b"text".to_vec(), Vec::new()] {
         std::fs::write(&broken, wrong).unwrap();
         let error = restore(&broken, &elsewhere, &mut carried).unwrap_err();
-        assert!(matches!(error, sprag_broker::RestoreError::NoBackup { .. }), "{error}");
-        assert!(!elsewhere.join(sprag_broker::FILE).exists());
+        assert!(matches!(error, sprag_embedded::RestoreError::NoBackup { .. }), "{error}");
+        assert!(!elsewhere.join(sprag_embedded::FILE).exists());
     }
     // The log of an engine whose file was moved away would be taken for the new one's.
     std::fs::write(elsewhere.join("engine.db-wal"), "left").unwrap();
-    assert!(matches!(restore(&backup, &elsewhere, &mut carried), Err(sprag_broker::RestoreError::Taken { .. })));
+    assert!(matches!(restore(&backup, &elsewhere, &mut carried), Err(sprag_embedded::RestoreError::Taken { .. })));
 }
 
 /// Many waiters, few messages, sessions that come and go: everybody who can be served is served, in order, one at a time (A05, A08, A84).

@@ -13,13 +13,13 @@ use std::{
     time::Duration,
 };
 
-use sprag_broker::{Engine, EntitySpec, Options};
 use sprag_core::{
     effect::Commit,
     ids::SequenceNumber,
     message::{Body, Delivery, Message},
     time::Timestamp,
 };
+use sprag_embedded::{Engine, EntitySpec, Options};
 use sprag_engine::{Claim, Decided};
 pub(crate) use sprag_testkit::wait::{ENDLESS, HANG_GUARD as EVENTUALLY, guarded, until};
 use sprag_transport::{Part, Peeked, Transport as _};

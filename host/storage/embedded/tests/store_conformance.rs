@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sprag_broker::{Engine, Options};
+use sprag_embedded::{Engine, Options};
 use sprag_store::inbox::{InboxBeside, InboxOf};
 use tempfile::TempDir;
 

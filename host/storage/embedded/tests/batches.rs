@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use sprag_broker::{EntitySpec, client::Mode};
 use sprag_core::{
     effect::{Commit, Effect, HistoryKind, HistoryLine, StoreWrite},
     message::{Body, Message},
     run::StateWrite,
     time::Timestamp,
 };
+use sprag_embedded::{EntitySpec, client::Mode};
 use sprag_engine::CommitError;
 use sprag_store::{Queries as _, Records as _};
 use sprag_transport::Transport as _;

@@ -5,14 +5,14 @@
 
 use std::{io::Write as _, time::Duration};
 
-use sprag_broker::{
-    Engine, EntitySpec, FilterSpec, Options, RuleSpec,
-    client::{Mode, Settle},
-};
 use sprag_core::{
     effect::{Commit, Effect, StoreWrite},
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Body, Message},
+};
+use sprag_embedded::{
+    Engine, EntitySpec, FilterSpec, Options, RuleSpec,
+    client::{Mode, Settle},
 };
 use sprag_engine::{Claim, Decided};
 use sprag_transport::{Part, Transport as _};

@@ -1,6 +1,6 @@
 //! How fast the engine is next to plain batched SQLite that inserts and deletes the same rows.
 //!
-//! `cargo bench -p sprag-broker` (or the binary itself): `[--messages N] [--sessions N] [--body BYTES] [--inbox ROWS] [--quick]`. Prints what one
+//! `cargo bench -p sprag-embedded` (or the binary itself): `[--messages N] [--sessions N] [--body BYTES] [--inbox ROWS] [--quick]`. Prints what one
 //! `fsync` costs here, the limit measured in the same run, messages per second through send, receive, check and commit, and the processor time
 //! of the writer's thread per message. `--inbox` fills the inbox beforehand.
 
@@ -14,7 +14,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sprag_broker::{Engine, EntitySpec, Options};
 use sprag_core::{
     effect::{Commit, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     ids::{Digest, EndpointName, EntityName, EventId, MessageId, SessionId},
@@ -23,6 +22,7 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
 };
+use sprag_embedded::{Engine, EntitySpec, Options};
 use sprag_engine::{Claim, Decided};
 use sprag_store::{Question, Records as _};
 use sprag_transport::Transport as _;

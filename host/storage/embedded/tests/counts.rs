@@ -6,11 +6,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::support;
-use sprag_broker::{
+use sprag_core::{ids::SequenceNumber, message::Value};
+use sprag_embedded::{
     Engine, EntityCounts, EntitySpec, FILE, FilterSpec, RuleSpec,
     client::{ClientMessage, ClientSession, Mode, Settle},
 };
-use sprag_core::{ids::SequenceNumber, message::Value};
 use sprag_transport::{Settlement, Transport as _};
 use support::*;
 

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_broker::{Engine, Options};
 use sprag_core::sql::{Rows, Statement, StatementError, TransactionId, Value};
+use sprag_embedded::{Engine, Options};
 use sprag_store::{Error, Records as _, Sql as _, Written};
 use sprag_testkit::store::sample;
 use tempfile::TempDir;

@@ -9,8 +9,8 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use sprag_broker::{Engine, OpenError, Options};
 use sprag_core::ids::SequenceNumber;
+use sprag_embedded::{Engine, OpenError, Options};
 use sprag_store::{Queries as _, query};
 use sprag_transport::{Part, Transport as _};
 
@@ -116,7 +116,7 @@ async fn killed_under_load_nothing_acknowledged_is_lost() {
 /// What clients and administrators were told holds after a kill: deferred messages, counts, schedules, entities, rules, forwarding.
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_under_clients_nothing_they_were_told_is_lost() {
-    use sprag_broker::client::{MessageState, Mode};
+    use sprag_embedded::client::{MessageState, Mode};
     for round in 0..rounds() {
         let dir = tempfile::tempdir().unwrap();
         let mut child = Killed(load(&["clients", dir.path().to_str().unwrap()]).spawn().unwrap());
