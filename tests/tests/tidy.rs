@@ -59,6 +59,7 @@ fn crates_know_only_what_the_architecture_says() {
     let may: BTreeMap<&str, &str> = BTreeMap::from([
         ("amqp", ""),
         ("core", ""),
+        ("clock", "core"),
         ("http", ""),
         ("store", "core"),
         ("transport", "core"),
@@ -95,7 +96,9 @@ fn crates_know_only_what_the_architecture_says() {
         let name = folder.rsplit('/').next().expect("split gives one");
         let allowed = may.get(name).unwrap_or_else(|| panic!("{folder} is new: list it here and in ARCHITECTURE.md"));
         assert!(architecture.contains(&format!("`{folder}`")), "ARCHITECTURE.md does not name {folder}");
-        for other in ours(&manifest, "[dependencies]") {
+        // Every crate that is not pure may read the clock.
+        let may_read_clock = !["amqp", "core", "schedules"].contains(&name);
+        for other in ours(&manifest, "[dependencies]").into_iter().filter(|it| !(may_read_clock && it == "clock")) {
             assert!(
                 allowed.split(' ').any(|it| it == other || it == "*" && other != "testkit"),
                 "{folder} must not depend on sprag-{other}"

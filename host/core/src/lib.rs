@@ -6,7 +6,6 @@
 //! *Invariant:* this crate knows no store, no transport, no runtime and no clock; every time is an argument.
 
 pub mod action;
-pub mod backoff;
 pub mod call;
 pub mod circuit;
 pub mod effect;

@@ -26,6 +26,11 @@ impl Timestamp {
     }
 }
 
+/// `delay`, doubled `times` times. Saturates instead of overflowing.
+pub fn doubled(delay: Duration, times: u32) -> Duration {
+    delay.saturating_mul(2_u32.saturating_pow(times))
+}
+
 /// How many milliseconds another clock is ahead of this machine's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Skew(pub i64);

@@ -11,7 +11,7 @@ use lapin::{
     uri::{AMQPScheme, AMQPUri},
 };
 use parking_lot::Mutex;
-use sprag_core::backoff::Backoff;
+use sprag_clock::Backoff;
 use sprag_http::connect::Wire;
 use tokio::{
     net::{TcpStream, lookup_host},

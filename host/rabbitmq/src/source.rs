@@ -14,7 +14,7 @@ use futures_util::{
     future::{BoxFuture, Shared},
 };
 use lapin::message::Delivery;
-use sprag_core::backoff::Backoff;
+use sprag_clock::Backoff;
 use sprag_engine::{Feed, Inbound, Ingress, Rejection};
 use tokio::{
     task::{JoinError, JoinSet},

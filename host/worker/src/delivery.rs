@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use sprag_clock::random;
 use sprag_core::{
-    backoff::random,
     effect::Commit,
     machine::{self, Arrival, Claim, Concluded, Known, Next},
     message::{Delivery, MessageType, Origin},

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use sprag_core::backoff::Backoff;
+use sprag_clock::Backoff;
 use tokio::{
     sync::{Semaphore, watch},
     task::{JoinError, JoinSet},

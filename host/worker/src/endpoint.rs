@@ -10,8 +10,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use sprag_clock::Backoff;
 use sprag_core::{
-    backoff::Backoff,
     ids::{EndpointName, EventId, MessageId, SessionId},
     machine::{Arrival, Rules},
     time::Timestamp,

@@ -30,8 +30,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use sprag_clock::Backoff;
 use sprag_core::{
-    backoff::Backoff,
     effect::{ActionResult, ActionWrite, StoreWrite},
     ids::{ActionId, EndpointName, EntityName},
     limits,

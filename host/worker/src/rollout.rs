@@ -13,8 +13,8 @@ use std::{
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use sprag_clock::random;
 use sprag_core::{
-    backoff::random,
     effect::StoreWrite,
     ids::{EndpointName, EventType},
     machine::Arrival,

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use sprag_clock::random;
 use sprag_core::{
-    backoff::random,
     call::Reply,
     effect::StoreWrite,
     identity,

@@ -7,8 +7,8 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use sprag_clock::random;
 use sprag_core::{
-    backoff::random,
     effect::StoreWrite,
     ids::SequenceNumber,
     machine,

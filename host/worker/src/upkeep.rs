@@ -5,7 +5,8 @@ use std::{
     time::Duration,
 };
 
-use sprag_core::{backoff::random, time::Timestamp};
+use sprag_clock::random;
+use sprag_core::time::Timestamp;
 use sprag_store::{Retention, Store};
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -199,7 +200,7 @@ mod tests {
         let store = Arc::new(FaultyStore::in_memory());
         let (_running, stop) = Stop::new();
         let named = Named::new("main", Arc::clone(&store) as _);
-        let purging = tokio::spawn(purge_tracking(named, Keep::default(), sprag_store::clock::now, stop));
+        let purging = tokio::spawn(purge_tracking(named, Keep::default(), sprag_clock::now, stop));
         tokio::time::sleep(FIRST_PURGE + Duration::from_secs(1)).await;
         assert_eq!(store.faults().calls(Call::Purge), 1);
         tokio::time::sleep(PURGE_TRACKING).await;

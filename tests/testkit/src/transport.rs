@@ -44,7 +44,7 @@ pub struct Bench {
     /// What the engine writes to.
     pub store: Arc<dyn Store>,
     pub engine: EngineFactory,
-    /// Wall time as the transport sees it: [`sprag_store::clock::now`] will do.
+    /// Wall time as the transport sees it: [`sprag_clock::now`] will do.
     pub now: fn() -> Timestamp,
     /// The broker is not near: it does not tell the numbers of what is sent, since when a message is dead, or of a held session that has
     /// nothing, and takes simple values for properties only. Each rule that this concerns says so.

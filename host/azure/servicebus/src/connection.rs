@@ -23,7 +23,8 @@ use fe2o3_amqp::{
     session::SessionHandle,
 };
 use parking_lot::Mutex;
-use sprag_core::{backoff::Backoff, time::Timestamp};
+use sprag_clock::Backoff;
+use sprag_core::time::Timestamp;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time::Instant,

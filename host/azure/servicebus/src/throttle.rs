@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_core::backoff::{Backoff, random};
+use sprag_clock::{Backoff, random};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 

@@ -8,8 +8,8 @@ use std::{
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use sprag_clock::Backoff;
 use sprag_core::{
-    backoff::Backoff,
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Body, Delivery, LockToken, Message, MessageType},
     time::Timestamp,

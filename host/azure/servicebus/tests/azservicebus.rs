@@ -21,7 +21,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
         engine: Box::new(sprag_testkit::engine::split),
         transport,
         store,
-        now: sprag_store::clock::now,
+        now: sprag_clock::now,
         far: true,
         keep: Box::new((broker, dir)),
     }

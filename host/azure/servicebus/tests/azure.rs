@@ -105,7 +105,7 @@ async fn a_stored_copy_loses_its_expiry_and_its_binary_signature() {
     client.send(&orders, vec![message(Some("s"), "1")]).await.unwrap();
     let session = client.accept_next(&orders, EVENTUALLY).await.unwrap().unwrap();
     let delivery = session.receive(EVENTUALLY).await.unwrap().unwrap();
-    let (mut copy, now) = (parked_copy(&delivery, 0), sprag_store::clock::now());
+    let (mut copy, now) = (parked_copy(&delivery, 0), sprag_clock::now());
     copy.set_property(property::SIGNATURE, Value::Binary("abc".into()));
     copy.rare_mut().creation_time = Some(now);
     copy.rare_mut().absolute_expiry_time = Some(now.after(Duration::from_secs(600)));
@@ -170,7 +170,7 @@ async fn a_retry_and_the_start_of_a_drain_cost_the_same_with_any_backlog() {
         fill(&namespace, "orders", 1_000, |_| "s".into()).await;
         fill(&namespace, "orders.deferred", 1_000, |_| "s".into()).await;
     }
-    let later = sprag_store::clock::now().after(Duration::from_secs(600));
+    let later = sprag_clock::now().after(Duration::from_secs(600));
     client.enqueue(&orders, Message { scheduled_for: Some(later), ..message(Some("s"), "retry") }).await.unwrap();
     assert!(client.cancel_scheduled_id(&orders, &"retry".into()).await.unwrap());
     assert!(!client.cancel_scheduled_id(&orders, &"unknown".into()).await.unwrap());

@@ -91,7 +91,7 @@ async fn what_is_there_is_received_from_afar() {
     let orders = "orders".into();
     let way = Way::far(bench.broker.address(), LATENCY).await;
     let transport = support::transport(way.address, &specs());
-    let later = Message { scheduled_for: Some(sprag_store::clock::now().after(HOUR)), ..message(Some("s"), "later") };
+    let later = Message { scheduled_for: Some(sprag_clock::now().after(HOUR)), ..message(Some("s"), "later") };
     bench.transport.send(&orders, vec![later]).await.expect("it is taken");
     for id in ["1", "2", "3"] {
         bench.transport.send(&orders, vec![message(Some("s"), id)]).await.expect("it is taken");

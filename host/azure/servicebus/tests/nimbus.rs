@@ -41,7 +41,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
         engine: Box::new(sprag_testkit::engine::split),
         transport,
         store,
-        now: sprag_store::clock::now,
+        now: sprag_clock::now,
         far: true,
         keep: Box::new((broker, dir)),
     }
@@ -163,7 +163,7 @@ async fn a_stand_in_reaches_its_own_endpoint_only() {
     let mut written_otherwise = event("c");
     written_otherwise.set_property("to", Value::string("Resolver"));
     written_otherwise.set_property("from", Value::Null);
-    let due = sprag_store::clock::now().after(HOUR);
+    let due = sprag_clock::now().after(HOUR);
     let later = Message { scheduled_for: Some(due), ..stand_in("later", forwarded("d")) };
     let sent = [
         stand_in("own", event("a")),
@@ -201,7 +201,7 @@ async fn a_stand_in_reaches_its_own_endpoint_only() {
 #[tokio::test]
 async fn what_waits_on_the_topic_is_taken_back() {
     let world = World::start().await;
-    let tomorrow = sprag_store::clock::now().after(Duration::from_secs(86_400));
+    let tomorrow = sprag_clock::now().after(Duration::from_secs(86_400));
     let later = |id: &str| Message { scheduled_for: Some(tomorrow), ..event(id) };
     for id in ["mine", "theirs"] {
         world.transport.enqueue(&world.source, later(id)).await.expect("it is taken");

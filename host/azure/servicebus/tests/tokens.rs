@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use sprag_core::time::Timestamp;
 use sprag_servicebus::{ServiceBus, Token, TokenError, TokenSource};
-use sprag_store::clock;
 use sprag_transport::{Error, Settlement, Transport};
 use tokio::time::Instant;
 
@@ -57,7 +56,7 @@ impl TokenSource for ShortLived {
         let signature = encoded(&STANDARD.encode(mac.finalize().into_bytes()));
         let name = Access::EMULATOR_NAME;
         let text = format!("SharedAccessSignature sr={resource}&sig={signature}&se={end}&skn={name}");
-        Ok(Token { text, kind: "servicebus.windows.net:sastoken", expires_at: clock::now().after(self.lifetime) })
+        Ok(Token { text, kind: "servicebus.windows.net:sastoken", expires_at: sprag_clock::now().after(self.lifetime) })
     }
 }
 
@@ -129,8 +128,8 @@ async fn a_denied_refresh_surfaces() {
     // With the management link open, the renewals below reach the broker, which then reads its clock.
     held.renew().await.expect("the lock is renewed");
     source.denies.store(true, SeqCst);
-    let expiry = clock::now().after(BRIEF);
-    until("the client's last token has expired", || clock::now() > expiry).await;
+    let expiry = sprag_clock::now().after(BRIEF);
+    until("the client's last token has expired", || sprag_clock::now() > expiry).await;
     source.broker_seconds.fetch_add(2 * VALID_FOR, SeqCst);
     support::is_lost(until_lost(&*held).await);
     until("the session is free again", || broker.handle.counts().sessions == 0).await;

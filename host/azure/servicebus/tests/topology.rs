@@ -500,7 +500,7 @@ async fn tokens_of_an_identity_are_shown_until_they_end() {
         async fn token(&self, audience: &str) -> Result<Token, TokenError> {
             assert_eq!(audience, "sb://127.0.0.1/");
             let text = format!("token-{}", self.0.fetch_add(1, SeqCst));
-            Ok(Token { text, kind: "jwt", expires_at: sprag_store::clock::now().after(self.1) })
+            Ok(Token { text, kind: "jwt", expires_at: sprag_clock::now().after(self.1) })
         }
     }
 

@@ -225,7 +225,7 @@ async fn what_is_scheduled_among_the_parked_ones_hides_none() {
     assert_eq!((state.parked, state.next_sequence), (1, 6));
     let mut never = forged("never", "EventRequest");
     never.set_property(property::DEFERRAL_SEQUENCE, Value::Uint(0));
-    never.scheduled_for = Some(sprag_store::clock::now().after(std::time::Duration::from_secs(86_400)));
+    never.scheduled_for = Some(sprag_clock::now().after(std::time::Duration::from_secs(86_400)));
     host.transport.send(&"orders.deferred".into(), vec![never]).await.expect("it is taken");
     assert_eq!(host.read(&host.parked().await).source_text(), "own");
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::{Arrival, Rules};
 use crate::{
-    backoff::Backoff,
     effect::{HistoryKind, HistoryLine, StoreWrite},
     message::{MessageType, Value, property},
     outcome::{Failure, kind},
     run::End,
     time::Timestamp,
+    time::doubled,
 };
 
 /// A longer chain of handlers is treated as a loop.
@@ -38,7 +38,7 @@ pub fn after_conflict(conflicts: u32, in_sql: bool) -> Result<Duration, End> {
         };
         return Err(End::transient(format!("the handler's {cause} {MAX_CONFLICTS} times")));
     }
-    Ok(Backoff::new(Duration::from_millis(1), Duration::from_millis(64)).delay(conflicts))
+    Ok(doubled(Duration::from_millis(1), conflicts).min(Duration::from_millis(64)))
 }
 
 /// What is known about crashes during earlier deliveries of a message.

@@ -21,7 +21,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// The delay after so many failures in a row.
 pub fn backoff_delay(rules: &Rules, failures: u32) -> Duration {
-    crate::backoff::Backoff::new(rules.backoff, MAX_BACKOFF).delay(failures.saturating_sub(1))
+    crate::time::doubled(rules.backoff, failures.saturating_sub(1)).min(MAX_BACKOFF)
 }
 
 /// Transient results of this message in a row, the present one included. The broker counts only abandoned deliveries.

@@ -11,8 +11,8 @@ use std::{
 
 use parking_lot::Mutex;
 use sprag_api::view;
+use sprag_clock::Backoff;
 use sprag_core::{
-    backoff::Backoff,
     ids::{EndpointName, EntityName},
     time::Timestamp,
 };

@@ -9,9 +9,9 @@ use std::{
 
 use async_trait::async_trait;
 use sprag_api::{Actions, Caller, Error, EventAction, GroupAction, Result, view};
+use sprag_clock::Backoff;
 use sprag_core::{
     action::ActionKind,
-    backoff::Backoff,
     effect::Published,
     format,
     ids::{ActionId, EndpointName, EntityName, EventId, MessageId},

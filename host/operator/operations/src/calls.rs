@@ -8,8 +8,8 @@ use sprag_api::{
     call::{Answer, CallState, CallStatus, Calls, EndpointFilter, OpenCall, Reply},
     mask::HIDDEN,
 };
+use sprag_clock::Backoff;
 use sprag_core::{
-    backoff::Backoff,
     call::{self, Progress, Record, Ticket},
     effect::HistoryKind,
     format,

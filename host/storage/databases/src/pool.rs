@@ -4,14 +4,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use sprag_core::backoff;
 use sprag_store::Error;
 use tokio::sync::Semaphore;
 
 /// Idle connections are closed after this time, before a firewall drops them or another host runs short.
 pub(crate) const IDLE: Duration = Duration::from_secs(4);
 pub(crate) const MIN_BACKOFF: Duration = Duration::from_millis(50);
-const DELAYS: backoff::Backoff = backoff::Backoff::new(MIN_BACKOFF, Duration::from_secs(1));
+const DELAYS: sprag_clock::Backoff = sprag_clock::Backoff::new(MIN_BACKOFF, Duration::from_secs(1));
 
 pub(crate) fn check_limits(size: usize, timeouts: [Duration; 2]) -> Result<(), String> {
     if size == 0 || size > Semaphore::MAX_PERMITS {

@@ -243,7 +243,7 @@ async fn a_restart_keeps_everything_but_locks() {
     for n in 0..4 {
         send(&engine, "s", in_session("1", &format!("m{n}"))).await;
     }
-    let tomorrow = Timestamp(sprag_store::clock::now().0 + 86_400_000);
+    let tomorrow = Timestamp(sprag_clock::now().0 + 86_400_000);
     for n in 0..3 {
         send(&engine, "s", Message { scheduled_for: Some(tomorrow), ..in_session("1", &format!("retry{n}")) }).await;
     }

@@ -8,7 +8,7 @@ use sprag_testkit::{transport as conformance, transport::Bench};
 async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let mut options = Options::new(dir.path());
-    options.clock = Arc::new(sprag_store::clock::now);
+    options.clock = Arc::new(sprag_clock::now);
     let engine = Engine::open(options).expect("an empty folder opens");
     let specs = entities.iter().map(|it| EntitySpec {
         requires_session: it.requires_session,
@@ -21,7 +21,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
         transport: Arc::new(engine.clone()),
         store: Arc::new(engine.clone()),
         engine: Box::new(move |_, source| engine.endpoint(sprag_testkit::store::sample::endpoint(), source)),
-        now: sprag_store::clock::now,
+        now: sprag_clock::now,
         far: false,
         keep: Box::new(dir),
     }

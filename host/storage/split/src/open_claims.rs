@@ -14,7 +14,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_core::{backoff::Backoff, ids::SessionId};
+use sprag_clock::Backoff;
+use sprag_core::ids::SessionId;
 use sprag_store::Error;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};

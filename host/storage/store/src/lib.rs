@@ -6,7 +6,6 @@
 //! *Invariant:* this crate knows no transport, no runtime and no loop.
 
 mod claim;
-pub mod clock;
 pub mod codec;
 pub mod decision;
 pub mod inbox;

@@ -23,7 +23,7 @@ use sprag_core::{
 
 use crate::{
     ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question,
-    Records, Retention, Try, Versioned, Written, clock,
+    Records, Retention, Try, Versioned, Written,
     lease::{Leased, Leases},
     query,
     race::ActionSnapshot,
@@ -53,7 +53,7 @@ impl Clone for MemoryStore {
 impl MemoryStore {
     /// Follows tokio's clock: see [`clock`].
     pub fn new() -> Self {
-        Self::with_clock(clock::now)
+        Self::with_clock(sprag_clock::now)
     }
 
     pub fn with_clock(now: fn() -> Timestamp) -> Self {

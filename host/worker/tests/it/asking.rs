@@ -15,7 +15,6 @@ use sprag_core::{
     outcome::Outcome,
     run::{End, Outgoing, UnitOfWork},
 };
-use sprag_store::clock;
 use sprag_testkit::faulty_store::Call;
 use sprag_transport::Part;
 
@@ -44,7 +43,8 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
     let gives_up = End::DeadLetter { reason: "unreadable".into(), text: String::new() };
     let world = World::start(bench, Setup::default(), move |_, _| gives_up.clone()).await;
     let source = SOURCE.into();
-    let later = Message { scheduled_for: Some(clock::now().after(Duration::from_secs(3_600))), ..event("s", "E2") };
+    let later =
+        Message { scheduled_for: Some(sprag_clock::now().after(Duration::from_secs(3_600))), ..event("s", "E2") };
     world
         .operations
         .send(&source, vec![event("s", "E1"), later], None, &because("a try"))
@@ -83,7 +83,7 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
     assert_eq!(listed(AuditFilter { verb: Some("send".into()), ..AuditFilter::default() }).await, all[2..]);
     assert!(
         listed(AuditFilter {
-            until: Some(clock::now().before(Duration::from_secs(600)).into()),
+            until: Some(sprag_clock::now().before(Duration::from_secs(600)).into()),
             ..AuditFilter::default()
         })
         .await
@@ -96,7 +96,8 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
 /// line is not accepted without it.
 async fn what_was_done_without_its_audit_line_says_so(bench: Bench) {
     let world = World::start(bench, Setup::default(), |_, _| fails("no")).await;
-    let later = |id| Message { scheduled_for: Some(clock::now().after(Duration::from_secs(3_600))), ..event("l", id) };
+    let later =
+        |id| Message { scheduled_for: Some(sprag_clock::now().after(Duration::from_secs(3_600))), ..event("l", id) };
     world.send(vec![event("s", "E1"), later("L1"), later("L2")]).await;
     world.until_outcome("E1", Outcome::Failed).await;
     let numbers: Vec<_> = world.peek(SOURCE, Part::Scheduled).await.iter().map(|it| it.sequence).collect();
@@ -153,9 +154,9 @@ async fn parked_messages_are_found_by_type_and_time(bench: Bench) {
     }
     let hour = Duration::from_secs(3_600);
     for (since, until, count) in [
-        (Some(clock::now().before(hour)), None, 6),
-        (Some(clock::now().after(hour)), None, 0),
-        (None, Some(clock::now().before(hour)), 0),
+        (Some(sprag_clock::now().before(hour)), None, 6),
+        (Some(sprag_clock::now().after(hour)), None, 0),
+        (None, Some(sprag_clock::now().before(hour)), 0),
     ] {
         let filter =
             PlaceFilter { since: since.map(Into::into), until: until.map(Into::into), ..PlaceFilter::default() };

@@ -13,7 +13,7 @@ use sprag_gateway::{
 };
 use sprag_servicebus::{ConnectionString, EntitySettings, ServiceBus, topology::MOST_DELIVERIES};
 use sprag_store::{
-    Store, clock,
+    Store,
     inbox::{InboxBeside, InboxOf},
 };
 use sprag_testkit::databases::{Client, Database, migrated_database, tds::Fake};
@@ -317,7 +317,7 @@ async fn engine(tier: Option<Tier>, setup: &Setup, dir: &std::path::Path, more: 
     let mut options = Options::new(dir.join("engine"));
     // Scenarios poll the broker constantly, which would exhaust its credits.
     (options.emulate, options.credits_per_second) = (tier, Some(u32::MAX));
-    options.clock = Arc::new(clock::now);
+    options.clock = Arc::new(sprag_clock::now);
     let engine = Engine::open(options).expect("an empty folder opens");
     engine.declare([entities(setup), more].concat()).await.expect("the entities are taken");
     engine

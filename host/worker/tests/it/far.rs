@@ -68,7 +68,7 @@ async fn a_broker_that_is_not_near() {
 async fn a_clock_that_is_wrong() {
     static WRONG_BY: AtomicI64 = AtomicI64::new(0);
     fn clock() -> Timestamp {
-        Timestamp(sprag_store::clock::now().0 + WRONG_BY.load(SeqCst))
+        Timestamp(sprag_clock::now().0 + WRONG_BY.load(SeqCst))
     }
     for wrong_by in [90_000, -90_000] {
         WRONG_BY.store(wrong_by, SeqCst);

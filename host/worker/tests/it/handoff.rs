@@ -8,7 +8,6 @@ use sprag_core::{
     run::End,
     session_state::BlockKind,
 };
-use sprag_store::clock;
 use sprag_transport::Part;
 
 use crate::world::{Bench, Setup, World, on_every_store, retries, until};
@@ -27,7 +26,7 @@ fn hands_off(
 ) -> impl Fn(&sprag_runtime::RunInput, u32) -> End + Send + Sync + 'static {
     move |input, number| {
         if input.event_id.as_str() == event && number == 1 {
-            let expected_by = within.map(|within| clock::now().after(within));
+            let expected_by = within.map(|within| sprag_clock::now().after(within));
             End::Handoff { reason: "job".into(), external_id: Some("J1".into()), expected_by }
         } else {
             End::Done

@@ -21,7 +21,6 @@ use sprag_core::{
 };
 use sprag_runtime::RunInput;
 use sprag_store::{
-    clock,
     lease::Leased,
     query::{InboxFilter, LeaseRow, Page},
 };
@@ -279,7 +278,7 @@ async fn a_long_run_keeps_its_lease(bench: Bench) {
 fn hands_off(expires: &'static str) -> impl Fn(&RunInput, u32) -> End + Send + Sync + 'static {
     move |input, number| {
         let within = (input.event_id.as_str() == expires).then_some(Duration::from_millis(50));
-        let expected_by = within.map(|within| clock::now().after(within));
+        let expected_by = within.map(|within| sprag_clock::now().after(within));
         match number {
             1 => End::Handoff { reason: "job".into(), external_id: None, expected_by },
             _ => End::Done,

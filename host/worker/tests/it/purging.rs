@@ -10,7 +10,7 @@ use sprag_core::{
     run::End,
     time::Timestamp,
 };
-use sprag_store::{Error, clock};
+use sprag_store::Error;
 use sprag_testkit::faulty_store::Call;
 use sprag_worker::InboxConfig;
 use tokio::time::sleep;
@@ -78,7 +78,7 @@ async fn health_shows_a_purge_that_fails() {
 #[tokio::test(start_paused = true)]
 async fn a_host_that_is_ahead_purges_nothing_young() {
     fn ahead() -> Timestamp {
-        clock::now().after(Duration::from_secs(400 * 86_400))
+        sprag_clock::now().after(Duration::from_secs(400 * 86_400))
     }
     let remembers = InboxConfig { retention: 180 * MINUTE, ..short().remembers };
     let setup = Setup { clock: ahead, remembers, ..Setup::default() };
@@ -86,7 +86,7 @@ async fn a_host_that_is_ahead_purges_nothing_young() {
     world.send_events("s", &["E"]).await;
     world.until_outcome("E", Outcome::Completed).await;
     let own = world.row("E").await.expect("it is there").outcome;
-    let others = OutcomeWrite { event_id: "F".into(), at: clock::now(), ..own };
+    let others = OutcomeWrite { event_id: "F".into(), at: sprag_clock::now(), ..own };
     let write = StoreWrite { outcome: Some(others), ..StoreWrite::default() };
     world.store.write(&ENDPOINT.into(), write).await.expect("it is written");
     sleep(150 * MINUTE).await;

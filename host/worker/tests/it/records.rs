@@ -13,7 +13,7 @@ use sprag_core::{
     run::End,
     time::Timestamp,
 };
-use sprag_store::{clock, query};
+use sprag_store::query;
 use sprag_testkit::memory_transport::Call;
 
 use crate::world::{Bench, ENDPOINT, Setup, World, event, fails, on_every_store, operator, until};
@@ -26,7 +26,7 @@ on_every_store! {
 
 /// The record of an event that was deferred so long ago, and has no message anywhere.
 async fn lost(world: &World, id: &str, ago: Duration) {
-    let at = clock::now().before(ago);
+    let at = sprag_clock::now().before(ago);
     let outcome = OutcomeWrite {
         event_id: id.into(),
         message_id: Some(format!("m-{id}").into()),

@@ -16,7 +16,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    Try, clock,
+    Try,
     query::{OutboxListRow, Page},
 };
 use sprag_testkit::memory_transport::Call;
@@ -172,7 +172,7 @@ async fn what_is_refused_for_good_becomes_poison() {
 #[tokio::test(start_paused = true)]
 async fn a_host_that_is_ahead_tries_again_in_time() {
     fn ahead() -> Timestamp {
-        clock::now().after(Duration::from_secs(86_400))
+        sprag_clock::now().after(Duration::from_secs(86_400))
     }
     let world = World::start(Bench::Memory, Setup { clock: ahead, ..Setup::default() }, |_, _| End::Done).await;
     world.memory().transport.faults().fail(Call::Send, 1, Error::Unavailable("planned".to_owned()));

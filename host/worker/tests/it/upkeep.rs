@@ -9,7 +9,6 @@ use sprag_core::{
     run::{End, Outgoing, UnitOfWork},
     time::Timestamp,
 };
-use sprag_store::clock;
 use sprag_worker::InboxConfig;
 use tokio::time::sleep;
 
@@ -32,7 +31,7 @@ async fn an_inbox_is_measured_and_purged() {
     assert_eq!(told(), (3, 0), "measured, and too young to go");
     sleep(retention).await;
     assert_eq!(told(), (0, 3), "gone, and measured again");
-    let lag = clock::now().since(Timestamp(counters.purged_at.load(Relaxed)));
+    let lag = sprag_clock::now().since(Timestamp(counters.purged_at.load(Relaxed)));
     assert!(lag <= cleanup_interval, "{lag:?}");
     world.end().await;
 }

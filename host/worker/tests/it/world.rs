@@ -32,7 +32,7 @@ use sprag_embedded::Engine;
 use sprag_operations::{Host, HostConfig, Rates};
 use sprag_runtime::{Anywhere, RunInput};
 use sprag_split::SplitEngine;
-use sprag_store::{Store, clock, inbox::InboxOf, query};
+use sprag_store::{Store, inbox::InboxOf, query};
 use sprag_testkit::{crash::CrashingEngine, faulty_store::FaultyStore};
 use sprag_transport::{Part, Peeked, SessionInfo, Transport};
 use sprag_worker::{
@@ -98,7 +98,7 @@ impl Default for Setup {
             lock: Duration::from_secs(if is_time_virtual() { 30 } else { 300 }),
             reported_lock: None,
             distance: Duration::ZERO,
-            clock: clock::now,
+            clock: sprag_clock::now,
             deliveries: 10,
             concurrency: 8,
             retry: None,
@@ -281,7 +281,7 @@ impl World {
             masks: setup.masks.clone(),
             backup: Arc::new(NoHost),
             signals: Signals::default(),
-            rates: Arc::new(Rates::new(Arc::clone(&counters), clock::now())),
+            rates: Arc::new(Rates::new(Arc::clone(&counters), sprag_clock::now())),
             beside: Arc::new(Vec::new),
             clock: setup.clock,
         });

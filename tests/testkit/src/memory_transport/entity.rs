@@ -12,7 +12,6 @@ use sprag_core::{
     message::{Delivery, LockToken, Message, Origin},
     time::Timestamp,
 };
-use sprag_store::clock;
 use tokio::time::Instant;
 
 use super::EntityConfig;
@@ -62,7 +61,13 @@ pub(super) struct Slot {
 
 impl Stored {
     fn new(message: Message) -> Self {
-        Self { message: Arc::new(message), enqueued_at: clock::now(), delivery_count: 0, moved_at: None, lock: None }
+        Self {
+            message: Arc::new(message),
+            enqueued_at: sprag_clock::now(),
+            delivery_count: 0,
+            moved_at: None,
+            lock: None,
+        }
     }
 
     fn session(&self) -> Option<&SessionId> {
@@ -90,7 +95,7 @@ impl Entity {
 
     /// Brings the entity up to this moment: what is due becomes active, what has lapsed is given back. Comes before every look.
     pub(super) fn catch_up(&mut self) {
-        let (now, wall) = (Instant::now(), clock::now());
+        let (now, wall) = (Instant::now(), sprag_clock::now());
         let is_due = |stored: &Stored| stored.message.scheduled_for.is_none_or(|due| due <= wall);
         let mut due: Vec<_> = self
             .scheduled
@@ -133,7 +138,7 @@ impl Entity {
 
     /// When time alone changes something next.
     pub(super) fn next_moment(&self) -> Option<Instant> {
-        let wall = clock::now();
+        let wall = sprag_clock::now();
         let due = self.scheduled.values().filter_map(|stored| stored.message.scheduled_for);
         let due = due.min().map(|due| Instant::now() + due.since(wall) + Duration::from_millis(1));
         let locks = self.active.values().filter_map(|stored| stored.lock.and_then(|lock| lock.until));
@@ -174,7 +179,7 @@ impl Entity {
     }
 
     fn bury(&mut self, sequence: SequenceNumber, stored: Stored, reason: String, description: String) {
-        let stored = Stored { lock: None, moved_at: Some(clock::now()), ..stored };
+        let stored = Stored { lock: None, moved_at: Some(sprag_clock::now()), ..stored };
         self.dead.insert(sequence, Dead { stored, reason, description });
     }
 
@@ -378,7 +383,7 @@ impl Entity {
             message: Arc::new(copy.clone()),
             enqueued_at: delivery.enqueued_at,
             delivery_count: 0,
-            moved_at: Some(clock::now()),
+            moved_at: Some(sprag_clock::now()),
             lock: None,
         };
         self.parked.insert((number, sequence), copy);
@@ -460,7 +465,7 @@ impl Entity {
     }
 
     fn put(&mut self, message: Message) -> SequenceNumber {
-        if message.scheduled_for.is_some_and(|due| due > clock::now()) {
+        if message.scheduled_for.is_some_and(|due| due > sprag_clock::now()) {
             let sequence = self.next_sequence();
             self.scheduled.insert(sequence, Stored::new(message));
             return sequence;

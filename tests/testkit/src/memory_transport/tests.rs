@@ -20,7 +20,7 @@ async fn bench(entities: &[EntitySpec]) -> Bench {
         engine: Box::new(crate::engine::split),
         transport,
         store,
-        now: sprag_store::clock::now,
+        now: sprag_clock::now,
         far: false,
         keep: Box::new(()),
     }

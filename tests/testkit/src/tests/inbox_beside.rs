@@ -21,7 +21,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    Answer, Error, Queries as _, Question, Store, Written, clock,
+    Answer, Error, Queries as _, Question, Store, Written,
     inbox::{Inbox, InboxBeside, InboxOf},
     query::{self, Listing, Page},
 };
@@ -43,7 +43,7 @@ impl Cut {
 #[async_trait]
 impl Inbox for Cut {
     async fn now(&self) -> Result<Timestamp, Error> {
-        Ok(clock::now())
+        Ok(sprag_clock::now())
     }
 
     async fn recorded(&self, asked: &[(EndpointName, MessageId)]) -> Result<Vec<bool>, Error> {

@@ -86,7 +86,7 @@ fn blocked() -> SessionState {
 
 /// Outcome, retry, block, completion.
 fn failure() -> Commit {
-    let due = sprag_store::clock::now().after(Duration::from_secs(3_600));
+    let due = sprag_clock::now().after(Duration::from_secs(3_600));
     let retry = Message { scheduled_for: Some(due), ..message(Some("s"), "retry-1") };
     let rest = vec![Effect::Enqueue(Box::new(retry)), Effect::SetState(blocked()), Effect::Complete];
     let write = StoreWrite {

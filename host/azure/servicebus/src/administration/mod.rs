@@ -18,7 +18,8 @@ mod tests;
 
 use std::{num::NonZeroU32, path::PathBuf, sync::Arc, time::Duration};
 
-use sprag_core::{backoff::Backoff, ids::EntityName};
+use sprag_clock::Backoff;
+use sprag_core::ids::EntityName;
 use sprag_messages::{duration, xml};
 use tracing::debug;
 

@@ -23,8 +23,8 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use sprag_clock::Backoff;
 use sprag_core::{
-    backoff::Backoff,
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message},
 };

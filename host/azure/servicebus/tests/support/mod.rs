@@ -92,7 +92,7 @@ impl Broker {
         (options.emulate, options.credits_per_second) = (tier, Some(u32::MAX));
         let clock_offset = Arc::new(AtomicU64::new(0));
         let offset = Arc::clone(&clock_offset);
-        options.clock = Arc::new(move || sprag_store::clock::now().after(Duration::from_secs(offset.load(SeqCst))));
+        options.clock = Arc::new(move || sprag_clock::now().after(Duration::from_secs(offset.load(SeqCst))));
         let engine = Engine::open(options).expect("the folder opens");
         engine.declare(specs).await.expect("the entities are taken");
         let gateway = Gateway::build(config, engine.clone()).await.expect("the port is free");

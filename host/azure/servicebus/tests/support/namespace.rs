@@ -47,7 +47,7 @@ impl Namespace {
         let server = Server::bind(any_port()).await.expect("a free port");
         let port = server.address().port();
         let (stop, stopped) = oneshot::channel::<()>();
-        let (engine, clock) = (broker.engine.clone(), Arc::new(sprag_store::clock::now));
+        let (engine, clock) = (broker.engine.clone(), Arc::new(sprag_clock::now));
         let served = tokio::spawn(async move {
             let until = async {
                 let _either_way = stopped.await;

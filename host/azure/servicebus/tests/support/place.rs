@@ -92,7 +92,7 @@ impl Place {
             engine: Box::new(sprag_testkit::engine::split),
             transport,
             store,
-            now: sprag_store::clock::now,
+            now: sprag_clock::now,
             far: true,
             keep: Box::new(made),
         }
@@ -225,5 +225,5 @@ fn made_at(name: &EntityName) -> Option<u64> {
 
 /// Seconds, as names have them.
 pub fn now() -> u64 {
-    u64::try_from(sprag_store::clock::now().0 / 1_000).expect("it is after 1970")
+    u64::try_from(sprag_clock::now().0 / 1_000).expect("it is after 1970")
 }

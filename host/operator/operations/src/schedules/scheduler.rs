@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sprag_api::{Error, Result, shared::SharedState, time::Time, view::HealthCheck};
+use sprag_clock::Backoff;
 use sprag_core::{
-    backoff::Backoff,
     ids::{EndpointName, EntityName},
     message::Message,
     run::Version,

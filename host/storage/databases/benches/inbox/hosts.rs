@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use sprag_core::time::Timestamp;
 use sprag_databases::SqlStore;
-use sprag_store::{Purge as _, clock};
+use sprag_store::Purge as _;
 
 use crate::{
     Bench, endpoint, millis,
@@ -27,7 +27,7 @@ pub(crate) async fn run(bench: &Bench, rows: u64, report: &mut Report) {
     let part = Part {
         store: bench.store().await,
         client: bench.client().await,
-        before: clock::now().before(RETENTION),
+        before: sprag_clock::now().before(RETENTION),
         pass: PASS,
     };
     println!(

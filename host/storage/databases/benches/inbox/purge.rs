@@ -9,7 +9,7 @@ use std::{
 use serde_json::json;
 use sprag_core::{effect::StoreWrite, ids::MessageId, time::Timestamp};
 use sprag_databases::SqlStore;
-use sprag_store::{Purge as _, Records as _, Written, clock};
+use sprag_store::{Purge as _, Records as _, Written};
 use tokio_postgres::Client;
 
 use crate::{
@@ -40,7 +40,7 @@ pub(crate) async fn run(bench: &Bench, rows: u64, report: &mut Report) {
     let store = bench.store().await;
     let client = bench.client().await;
     let pass = if bench.quick { QUICK_PASS } else { PASS };
-    let before = clock::now().before(RETENTION);
+    let before = sprag_clock::now().before(RETENTION);
     let part = Part { store, client, before, pass };
     let old = rows / 10 * 9;
     println!(

@@ -307,7 +307,7 @@ impl Client {
             drop(permit);
             received
         });
-        let back_off = sprag_core::backoff::Backoff::new(FIRST_PAUSE, FIRST_PAUSE * 16).delay(tries);
+        let back_off = sprag_clock::Backoff::new(FIRST_PAUSE, FIRST_PAUSE * 16).delay(tries);
         Ok(match received.await {
             Err(_) => return Err(closed()),
             Ok(Err(error)) => Next::Again { pause: back_off, because: Fault::NoAnswer(error.to_string()) },

@@ -7,8 +7,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use sprag_clock::Backoff;
 use sprag_core::{
-    backoff::Backoff,
     effect::StoreWrite,
     ids::{SequenceNumber, SessionId},
     message::{Delivery, LockToken, Origin},

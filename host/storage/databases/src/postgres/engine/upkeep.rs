@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sprag_core::backoff::Backoff;
+use sprag_clock::Backoff;
 use sprag_entities::EntitySpec;
 use sprag_store::Error;
 use tokio::time::sleep;

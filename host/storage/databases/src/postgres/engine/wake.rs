@@ -11,7 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_core::backoff::Backoff;
+use sprag_clock::Backoff;
 use sprag_transport::Callers;
 use tokio::{
     sync::{Notify, watch},

@@ -9,7 +9,6 @@ use sprag_core::{
 use sprag_databases::postgres::PostgresEngine;
 use sprag_engine::{Inbound, Ingress};
 use sprag_entities::EntitySpec;
-use sprag_store::clock;
 use sprag_testkit::store::sample;
 use sprag_transport::{Part, Settlement, Transport as _};
 
@@ -105,7 +104,7 @@ async fn a_cancelled_message_can_be_sent_again_despite_duplicate_detection() {
     let (first, second, _database) = two_hosts().await;
     declare([&first, &second], &[EntitySpec { duplicate_detection: Some(HOUR), ..EntitySpec::queue("once") }]).await;
     let once = EntityName::from("once");
-    let later = vec![Message { scheduled_for: Some(clock::now().after(HOUR)), ..sample::message("m") }];
+    let later = vec![Message { scheduled_for: Some(sprag_clock::now().after(HOUR)), ..sample::message("m") }];
     let sequence = first.send(&once, later.clone()).await.unwrap()[0];
     second.cancel_scheduled(&once, sequence).await.unwrap();
     first.send(&once, later).await.unwrap();

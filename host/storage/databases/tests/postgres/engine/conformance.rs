@@ -28,7 +28,7 @@ async fn bench(entities: &[transport::EntitySpec]) -> Bench {
         transport: Arc::new(engine.clone()),
         store: Arc::new(engine.store()),
         engine: Box::new(move |_, source| engine.endpoint(shop(), source)),
-        now: sprag_store::clock::now,
+        now: sprag_clock::now,
         far: false,
         keep: Box::new(()),
     }

@@ -13,10 +13,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sprag_core::{
-    backoff::Backoff,
-    message::{Body, Message},
-};
+use sprag_clock::Backoff;
+use sprag_core::message::{Body, Message};
 use sprag_engine::Rejection;
 use sprag_entities::Prepared;
 use sprag_store::Error;

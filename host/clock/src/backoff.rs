@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use sprag_core::time::doubled;
+
+use crate::random;
+
 /// Delays that double from `first` up to `max`.
 #[derive(Debug, Clone, Copy)]
 pub struct Backoff {
@@ -17,7 +21,7 @@ impl Backoff {
 
     /// The delay after `earlier` previous failures, without jitter.
     pub fn delay(&self, earlier: u32) -> Duration {
-        self.first.saturating_mul(2_u32.saturating_pow(earlier)).min(self.max)
+        doubled(self.first, earlier).min(self.max)
     }
 
     /// Counts a failure and returns the delay, less up to a quarter so that hosts do not retry in step.
@@ -30,11 +34,6 @@ impl Backoff {
     pub fn reset(&mut self) {
         self.failures = 0;
     }
-}
-
-/// Uniform in 0..1, for jitter. 0.5 if the system has no randomness.
-pub fn random() -> f64 {
-    getrandom::u32().map_or(0.5, |number| f64::from(number) / (f64::from(u32::MAX) + 1.0))
 }
 
 #[cfg(test)]
