@@ -24,6 +24,10 @@ impl Engine for GatedEngine {
         self.inner.settings().await
     }
 
+    fn keep_exhausted(&self) {
+        self.inner.keep_exhausted();
+    }
+
     async fn claim(&self, _: usize, _: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
         let offer = self.offers.lock().await.recv().await;
         offer.map(|claim| vec![claim]).ok_or_else(|| Error::Unavailable("the scenario has ended".to_owned()))

@@ -9,7 +9,7 @@ use sprag_core::{
 use sprag_embedded::{Engine, Options};
 use sprag_runtime::Registry;
 use sprag_store::{Records as _, Sql as _};
-use sprag_transport::Transport as _;
+use sprag_transport::{EntityMonitor as _, MessageSender as _};
 
 use crate::{
     Problem, Project, Warnings, clock,

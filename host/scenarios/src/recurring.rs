@@ -3,7 +3,7 @@
 use sprag_core::{run::Outgoing, time::Timestamp};
 use sprag_embedded::Engine;
 use sprag_schedules::Schedule;
-use sprag_transport::Transport as _;
+use sprag_transport::MessageSender as _;
 
 use crate::{Problem, clock, effects, file::Scenario, journal::Probe};
 

@@ -9,7 +9,7 @@ use sprag_servicebus::{
     topology::{self, Problem, Wanted},
 };
 
-use sprag_transport::Transport;
+use sprag_transport::ReceivingTransport;
 
 use crate::{
     config::{self, Config},
@@ -25,7 +25,7 @@ pub(crate) fn transport(
     config: &Config,
     name: &str,
     namespace: &config::ServiceBus,
-) -> Result<Arc<dyn Transport>, Failure> {
+) -> Result<Arc<dyn ReceivingTransport>, Failure> {
     let entities = endpoints(config, name).map(|(endpoint, remote)| sprag_servicebus::EntitySettings {
         name: endpoint.source.clone(),
         requires_session: remote.requires_session,
@@ -68,7 +68,7 @@ pub(crate) fn transport(
 }
 
 #[cfg(feature = "azservicebus")]
-fn alternative(name: &str, options: sprag_servicebus::Config) -> Result<Arc<dyn Transport>, Failure> {
+fn alternative(name: &str, options: sprag_servicebus::Config) -> Result<Arc<dyn ReceivingTransport>, Failure> {
     match sprag_servicebus::azservicebus::AzServiceBus::new(options) {
         Ok(transport) => Ok(Arc::new(transport)),
         Err(error) => Err(refused(name, &error)),
@@ -76,7 +76,7 @@ fn alternative(name: &str, options: sprag_servicebus::Config) -> Result<Arc<dyn 
 }
 
 #[cfg(not(feature = "azservicebus"))]
-fn alternative(name: &str, _: sprag_servicebus::Config) -> Result<Arc<dyn Transport>, Failure> {
+fn alternative(name: &str, _: sprag_servicebus::Config) -> Result<Arc<dyn ReceivingTransport>, Failure> {
     let how = "cargo build --release --features azservicebus";
     Err(refused(name, &format!("`client = \"azservicebus\"` needs a build with the feature azservicebus ({how})")))
 }

@@ -129,7 +129,7 @@ impl Worker {
                 .await
                 .map_err(|error| Error::Source { endpoint: config.name.clone(), error })?;
             refuse_lease(&config, &settings)?;
-            config.transport.keep_exhausted(&config.source);
+            config.engine.keep_exhausted();
             let counted = counters.of(&config.name);
             for look in [&counted.inbox_size, &counted.outbox_waiting, &counted.outbox_poison] {
                 look.store(-1, Ordering::Relaxed);

@@ -24,7 +24,7 @@ use sprag_store::{
     Records as _, Store,
     inbox::{InboxBeside, InboxOf},
 };
-use sprag_transport::Transport;
+use sprag_transport::MessageSender as _;
 use sprag_worker::{
     EndpointConfig, InboxConfig, Named, Stop, Worker, WorkerConfig,
     handlers::Registered,

@@ -70,6 +70,10 @@ impl Engine for CrashingEngine {
         self.inner.settings().await
     }
 
+    fn keep_exhausted(&self) {
+        self.inner.keep_exhausted();
+    }
+
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
         let claims = self.inner.claim(max, wait).await?;
         Ok(claims.into_iter().map(|inner| Arc::new(CrashingClaim { inner, engine: self.clone() }) as _).collect())

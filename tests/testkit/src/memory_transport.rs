@@ -32,7 +32,10 @@ use tokio::{
 
 use entity::Entity;
 use session::MemorySession;
-use sprag_transport::{EntityInfo, Error, Part, Peeked, Session, SessionInfo, Settlement, Transport};
+use sprag_transport::{
+    EntityInfo, EntityMonitor, Error, MessageBrowser, MessageReceiver, MessageSender, Part, Peeked, Session,
+    SessionInfo, Settlement,
+};
 
 /// An entity, declared by the test.
 #[derive(Debug, Clone)]
@@ -239,7 +242,7 @@ impl Shared {
 }
 
 #[async_trait]
-impl Transport for MemoryTransport {
+impl MessageReceiver for MemoryTransport {
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
         self.shared.enter(Call::Accept).await?;
         let taken = self.shared.wait_for(source, wait, |entity| entity.accept_next(|| self.shared.new_lock())).await?;
@@ -274,7 +277,10 @@ impl Transport for MemoryTransport {
         self.shared.enter(Call::Settle).await?;
         self.shared.change(source, |entity| entity.settle(None, lock, settlement))?
     }
+}
 
+#[async_trait]
+impl MessageSender for MemoryTransport {
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
         self.shared.enter(Call::Send).await?;
         self.shared.refused()?;
@@ -297,18 +303,6 @@ impl Transport for MemoryTransport {
         self.shared.change(source, |entity| entity.cancel_id(id))
     }
 
-    async fn peek(
-        &self,
-        entity: &EntityName,
-        part: Part,
-        session: Option<&SessionId>,
-        from: SequenceNumber,
-        max: usize,
-    ) -> Result<Vec<Peeked>, Error> {
-        self.shared.enter(Call::Look).await?;
-        self.shared.look(entity, |entity| entity.peek(part, session, from, max))
-    }
-
     async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
         self.shared.enter(Call::Send).await?;
         self.shared.refused()?;
@@ -319,20 +313,20 @@ impl Transport for MemoryTransport {
         self.shared.enter(Call::Settle).await?;
         self.shared.change(entity, |entity| entity.remove_dead(sequences))
     }
+}
 
-    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
+#[async_trait]
+impl MessageBrowser for MemoryTransport {
+    async fn peek(
+        &self,
+        entity: &EntityName,
+        part: Part,
+        session: Option<&SessionId>,
+        from: SequenceNumber,
+        max: usize,
+    ) -> Result<Vec<Peeked>, Error> {
         self.shared.enter(Call::Look).await?;
-        self.shared.look(entity, |entity| entity.describe())
-    }
-
-    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
-        self.shared.enter(Call::Look).await?;
-        let mut entities = self.shared.entities.lock();
-        let infos = entities.values_mut().map(|entity| {
-            entity.catch_up();
-            entity.describe()
-        });
-        Ok(infos.collect())
+        self.shared.look(entity, |entity| entity.peek(part, session, from, max))
     }
 
     async fn sessions(
@@ -348,6 +342,24 @@ impl Transport for MemoryTransport {
     async fn session(&self, entity: &EntityName, session: &SessionId) -> Result<Option<SessionInfo>, Error> {
         self.shared.enter(Call::Look).await?;
         self.shared.look(entity, |entity| entity.session(session))
+    }
+}
+
+#[async_trait]
+impl EntityMonitor for MemoryTransport {
+    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
+        self.shared.enter(Call::Look).await?;
+        self.shared.look(entity, |entity| entity.describe())
+    }
+
+    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
+        self.shared.enter(Call::Look).await?;
+        let mut entities = self.shared.entities.lock();
+        let infos = entities.values_mut().map(|entity| {
+            entity.catch_up();
+            entity.describe()
+        });
+        Ok(infos.collect())
     }
 }
 

@@ -5,7 +5,7 @@
 //! [`entities`] and nothing in them. Each rule becomes a test of its own.
 //!
 //! Rules wait with tokio's time only, so they run where it is paused as well as in real time. Where a lock has to lapse they ask the
-//! entity for how long that takes ([`Transport::describe`]), so a transport may make [`SHORT_LOCK`] longer if it must.
+//! entity for how long that takes ([`EntityMonitor::describe`]), so a transport may make [`SHORT_LOCK`] longer if it must.
 //!
 //! The trait cannot end a lock early, so a rule about expiry takes a short lock and waits. [`Bench::under_short_lock`]
 //! keeps the steps that need such a lock independent of speed.
@@ -32,7 +32,7 @@ use sprag_core::{
 };
 use sprag_store::Store;
 
-use sprag_transport::{Parked, Part, Peeked, Session, Settlement, Transport};
+use sprag_transport::{Parked, Part, Peeked, ReceivingTransport, Session, Settlement};
 use tokio::time::{Instant, timeout};
 
 /// Builds the engine of [`sample::endpoint`] for a source.
@@ -40,7 +40,7 @@ pub type EngineFactory = Box<dyn Fn(&Bench, EntityName) -> Arc<dyn sprag_engine:
 
 /// What an implementation's test makes for each rule.
 pub struct Bench {
-    pub transport: Arc<dyn Transport>,
+    pub transport: Arc<dyn ReceivingTransport>,
     /// What the engine writes to.
     pub store: Arc<dyn Store>,
     pub engine: EngineFactory,

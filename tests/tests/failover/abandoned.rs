@@ -24,7 +24,7 @@ use sprag_tests::{
     flow,
     proxy::{Cut, Message, Proxy},
 };
-use sprag_transport::Transport as _;
+use sprag_transport::MessageSender as _;
 use tokio::runtime::Runtime;
 
 const QUEUE: &str = "orders";

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use sprag_core::message::{Body, Message, Value, uuid_text};
 use sprag_servicebus::{Config, ConnectionString, EntitySettings, ServiceBus};
 use sprag_tests::host::{Host, PATIENCE, Place};
-use sprag_transport::{Session, Settlement, Transport as _};
+use sprag_transport::{MessageReceiver as _, MessageSender as _, Session, Settlement};
 use tokio::runtime::{Builder, Runtime};
 
 pub(super) const HANDLER: &str =

@@ -16,7 +16,7 @@ use sprag_gateway::{
     access::{Access, Key, Right, Rights},
     administration,
 };
-use sprag_transport::Transport as _;
+use sprag_transport::MessageSender as _;
 
 /// When all of it takes place, in seconds.
 const NOW: i64 = 1_800_000_000;

@@ -8,7 +8,7 @@ use sprag_amqp::{
 };
 use sprag_core::message::{self as core, Body, Message};
 use sprag_embedded::{EntitySpec, FilterSpec, Operation, Tier};
-use sprag_transport::Transport as _;
+use sprag_transport::MessageSender as _;
 use tokio::net::TcpStream;
 
 use crate::support::{Broker, Client, condition, in_session, map, message};

@@ -27,7 +27,7 @@ use sprag_gateway::{
     amqp::{Config as GatewayConfig, Gateway},
 };
 use sprag_servicebus::{Config, ConnectionString, EntitySettings, ServiceBus, azservicebus::AzServiceBus};
-use sprag_transport::{Settlement, Transport};
+use sprag_transport::{ReceivingTransport, Settlement};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -77,8 +77,8 @@ fn main() -> Result<(), Failure> {
         ..Config::new(ConnectionString::parse(&text)?)
     };
     let clients = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let own: Arc<dyn Transport> = Arc::new(ServiceBus::new(config.clone())?);
-    let other: Arc<dyn Transport> = Arc::new(AzServiceBus::new(config)?);
+    let own: Arc<dyn ReceivingTransport> = Arc::new(ServiceBus::new(config.clone())?);
+    let other: Arc<dyn ReceivingTransport> = Arc::new(AzServiceBus::new(config)?);
     for (title, transport) in [("own", own), ("azservicebus", other)] {
         println!("\n{title}");
         report("send one by one, 256 B", runs, SENDS, || clients.block_on(send(&transport, 1)))?;
@@ -162,7 +162,7 @@ fn plain() -> EntityName {
     "plain".into()
 }
 
-async fn send(transport: &Arc<dyn Transport>, callers: usize) -> Result<Duration, Failure> {
+async fn send(transport: &Arc<dyn ReceivingTransport>, callers: usize) -> Result<Duration, Failure> {
     transport.send(&plain(), vec![message(None, 256)]).await?;
     let began = Instant::now();
     let tasks: Vec<_> = (0..callers)
@@ -182,14 +182,14 @@ async fn send(transport: &Arc<dyn Transport>, callers: usize) -> Result<Duration
     Ok(began.elapsed())
 }
 
-async fn fill(transport: &Arc<dyn Transport>) -> Result<(), Failure> {
+async fn fill(transport: &Arc<dyn ReceivingTransport>) -> Result<(), Failure> {
     for _ in 0..RECEIVES / 100 {
         transport.send(&plain(), (0..100).map(|_| message(None, 256)).collect()).await?;
     }
     Ok(())
 }
 
-async fn receive(transport: &Arc<dyn Transport>) -> Result<Duration, Failure> {
+async fn receive(transport: &Arc<dyn ReceivingTransport>) -> Result<Duration, Failure> {
     let began = Instant::now();
     let mut left = RECEIVES;
     while left > 0 {
@@ -202,7 +202,7 @@ async fn receive(transport: &Arc<dyn Transport>) -> Result<Duration, Failure> {
     Ok(began.elapsed())
 }
 
-async fn empty(transport: &Arc<dyn Transport>) -> Result<(), Failure> {
+async fn empty(transport: &Arc<dyn ReceivingTransport>) -> Result<(), Failure> {
     loop {
         let got = transport.receive(&plain(), 100, Duration::from_millis(300)).await?;
         if got.is_empty() {
@@ -214,7 +214,7 @@ async fn empty(transport: &Arc<dyn Transport>) -> Result<(), Failure> {
     }
 }
 
-async fn fill_sessions(transport: &Arc<dyn Transport>) -> Result<(), Failure> {
+async fn fill_sessions(transport: &Arc<dyn ReceivingTransport>) -> Result<(), Failure> {
     for session in 0..SESSIONS {
         let messages = (0..IN_EACH).map(|_| message(Some(format!("s{session}")), 256)).collect();
         transport.send(&"sessions".into(), messages).await?;
@@ -222,7 +222,7 @@ async fn fill_sessions(transport: &Arc<dyn Transport>) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn sessions(transport: &Arc<dyn Transport>) -> Result<Duration, Failure> {
+async fn sessions(transport: &Arc<dyn ReceivingTransport>) -> Result<Duration, Failure> {
     let began = Instant::now();
     let tasks: Vec<_> = (0..WORKERS)
         .map(|_| {
@@ -269,7 +269,7 @@ fn busy<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
-async fn hunt(transport: &Arc<dyn Transport>, size: usize) -> Result<usize, Failure> {
+async fn hunt(transport: &Arc<dyn ReceivingTransport>, size: usize) -> Result<usize, Failure> {
     let mut hung = 0;
     for _ in 0..HUNT {
         // The transport gives up by itself after as long; this one is for what does not.

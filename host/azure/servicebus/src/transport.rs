@@ -15,8 +15,8 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_transport::{
-    Depth, EntityInfo, EntitySettings as Settings, Error, Metered, Part, Peeked, Place, SCAN_LIMIT, Scan, Session,
-    SessionInfo, SessionPage, Settlement, Transport,
+    Depth, EntityInfo, EntityMonitor, EntitySettings as Settings, Error, MessageBrowser, MessageReceiver,
+    MessageSender, Metered, Part, Peeked, Place, SCAN_LIMIT, Scan, Session, SessionInfo, SessionPage, Settlement,
 };
 use tokio::time::Instant;
 
@@ -250,7 +250,7 @@ impl Shared {
 }
 
 #[async_trait]
-impl Transport for ServiceBus {
+impl MessageReceiver for ServiceBus {
     /// The broker is asked for a part of the time, again and again: what a host that is frozen had asked for is granted to it, and nobody has it for
     /// as long as a lock holds. So no question is open any more when the first of its locks lapses (A27).
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
@@ -298,7 +298,10 @@ impl Transport for ServiceBus {
     async fn settle(&self, source: &EntityName, lock: LockToken, settlement: Settlement) -> Result<(), Error> {
         plain::settle(&self.shared, source, lock, settlement).await
     }
+}
 
+#[async_trait]
+impl MessageSender for ServiceBus {
     /// Numbers are told for messages that are all scheduled, and not otherwise.
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
         self.shared.check(entity, &messages)?;
@@ -364,6 +367,21 @@ impl Transport for ServiceBus {
         }
     }
 
+    fn parks_in(&self, source: &EntityName) -> Option<EntityName> {
+        Some(self.shared.way(source).parked(source))
+    }
+
+    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        listing::end_dead_letters(&self.shared, entity, sequences, listing::Ended::Replayed).await
+    }
+
+    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        listing::end_dead_letters(&self.shared, entity, sequences, listing::Ended::Removed).await
+    }
+}
+
+#[async_trait]
+impl MessageBrowser for ServiceBus {
     async fn peek(
         &self,
         entity: &EntityName,
@@ -376,10 +394,6 @@ impl Transport for ServiceBus {
         Ok(listing::scan(&self.shared, entity, query).await.map_err(|fault| fault.about(entity))?.messages)
     }
 
-    async fn probe(&self, source: &EntityName) -> Result<(), Error> {
-        Management::of(&self.shared.client, source).probe().await.map_err(|fault| fault.about(source))
-    }
-
     fn places(&self, source: &EntityName) -> Vec<Place> {
         let waiting = [Part::Active, Part::Scheduled].map(|part| Place::new(source.clone(), part));
         let parked = self.shared.parking(source).map(|it| Place { is_optional: true, ..Place::new(it, Part::Active) });
@@ -390,54 +404,8 @@ impl Transport for ServiceBus {
         listing::dead_letter_places(&self.shared, source)
     }
 
-    fn parks_in(&self, source: &EntityName) -> Option<EntityName> {
-        Some(self.shared.way(source).parked(source))
-    }
-
-    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        listing::end_dead_letters(&self.shared, entity, sequences, listing::Ended::Replayed).await
-    }
-
-    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        listing::end_dead_letters(&self.shared, entity, sequences, listing::Ended::Removed).await
-    }
-
-    async fn settings(&self, entity: &EntityName) -> Result<Settings, Error> {
-        Management::of(&self.shared.client, entity).exists().await.map_err(|fault| fault.about(entity))?;
-        let known = self.shared.settings(entity, false);
-        Ok(Settings {
-            requires_session: known.requires_session,
-            lock_duration: known.lock_duration,
-            max_delivery_count: known.max_delivery_count,
-        })
-    }
-
-    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
-        Ok(counts::measure(&self.shared, entity).await.map_err(|fault| fault.about(entity))?.info)
-    }
-
-    async fn depth(&self, entity: &EntityName) -> Result<Depth, Error> {
-        counts::cached(&self.shared, entity).await
-    }
-
     fn metered(&self) -> Option<&dyn Metered> {
         Some(self)
-    }
-
-    fn throttled(&self) -> u64 {
-        self.shared.client.throttle.count()
-    }
-
-    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
-        let mut all = Vec::new();
-        for known in &self.shared.client.config.entities {
-            all.push(self.describe(&known.name).await?);
-        }
-        Ok(all)
-    }
-
-    async fn names(&self) -> Result<Vec<EntityName>, Error> {
-        Ok(self.shared.client.config.entities.iter().map(|known| known.name.clone()).collect())
     }
 
     async fn sessions(
@@ -460,6 +428,47 @@ impl Transport for ServiceBus {
 
     async fn session(&self, entity: &EntityName, session: &SessionId) -> Result<Option<SessionInfo>, Error> {
         session_listing::inspect(&self.shared, entity, session, SCAN_LIMIT).await.map_err(|fault| fault.about(entity))
+    }
+}
+
+#[async_trait]
+impl EntityMonitor for ServiceBus {
+    async fn probe(&self, source: &EntityName) -> Result<(), Error> {
+        Management::of(&self.shared.client, source).probe().await.map_err(|fault| fault.about(source))
+    }
+
+    async fn settings(&self, entity: &EntityName) -> Result<Settings, Error> {
+        Management::of(&self.shared.client, entity).exists().await.map_err(|fault| fault.about(entity))?;
+        let known = self.shared.settings(entity, false);
+        Ok(Settings {
+            requires_session: known.requires_session,
+            lock_duration: known.lock_duration,
+            max_delivery_count: known.max_delivery_count,
+        })
+    }
+
+    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
+        Ok(counts::measure(&self.shared, entity).await.map_err(|fault| fault.about(entity))?.info)
+    }
+
+    async fn depth(&self, entity: &EntityName) -> Result<Depth, Error> {
+        counts::cached(&self.shared, entity).await
+    }
+
+    fn throttled(&self) -> u64 {
+        self.shared.client.throttle.count()
+    }
+
+    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
+        let mut all = Vec::new();
+        for known in &self.shared.client.config.entities {
+            all.push(self.describe(&known.name).await?);
+        }
+        Ok(all)
+    }
+
+    async fn names(&self) -> Result<Vec<EntityName>, Error> {
+        Ok(self.shared.client.config.entities.iter().map(|known| known.name.clone()).collect())
     }
 }
 

@@ -9,7 +9,10 @@ use sprag_core::{
 use sprag_embedded::{EntitySpec, Operation, Tier};
 use sprag_servicebus::{Config, ServiceBus, administration::Path};
 use sprag_testkit::transport::parked_copy;
-use sprag_transport::{Metered as _, Parked, Part, SCAN_LIMIT, Settlement, Transport as _};
+use sprag_transport::{
+    EntityMonitor as _, MessageBrowser as _, MessageReceiver as _, MessageSender as _, Metered as _, Parked, Part,
+    SCAN_LIMIT, Settlement,
+};
 
 use crate::{
     namespace::Namespace,

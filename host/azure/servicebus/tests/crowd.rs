@@ -9,7 +9,9 @@ use sprag_core::{
 };
 use sprag_servicebus::ServiceBus;
 use sprag_testkit::transport::parked_copy;
-use sprag_transport::{Error, Parked, Part, Session, Settlement, Transport};
+use sprag_transport::{
+    Error, MessageBrowser as _, MessageReceiver as _, MessageSender as _, Parked, Part, Session, Settlement,
+};
 use tokio::task::JoinSet;
 
 use crate::support;

@@ -9,7 +9,7 @@ use sprag_core::{
 };
 use sprag_embedded::client::{Mode, Settle};
 use sprag_servicebus::ServiceBus;
-use sprag_transport::{Error, Settlement, Transport};
+use sprag_transport::{Error, MessageReceiver as _, MessageSender as _, Settlement};
 
 use crate::support;
 use support::{Broker, EVENTUALLY, any_port, is_lost, message, queue, transport, with_sessions};

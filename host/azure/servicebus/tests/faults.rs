@@ -6,7 +6,9 @@ use bytes::Bytes;
 use sprag_core::{ids::EntityName, message::Message};
 use sprag_embedded::EntitySpec;
 use sprag_servicebus::{Config, ServiceBus, Settle};
-use sprag_transport::{Error, Part, Session, Settlement, Transport};
+use sprag_transport::{
+    Error, MessageBrowser as _, MessageReceiver as _, MessageSender as _, Part, Session, Settlement,
+};
 use tokio::time::{self, Instant};
 
 use crate::support::{

@@ -15,7 +15,10 @@ use sprag_servicebus::{
 };
 use sprag_store::memory::MemoryStore;
 use sprag_testkit::{transport as conformance, transport::Bench};
-use sprag_transport::{Parked, Part, Session, Settlement, Transport};
+use sprag_transport::{
+    EntityMonitor as _, MessageBrowser as _, MessageReceiver as _, MessageSender as _, Parked, Part, Session,
+    Settlement,
+};
 
 use crate::{namespace, nimbus_place as nimbus, prefixed, support};
 use namespace::Namespace;

@@ -8,7 +8,7 @@ use std::{
 use sprag_embedded::EntitySpec;
 use sprag_gateway::amqp::Tls;
 use sprag_servicebus::{Config, ConnectionString, ServiceBus};
-use sprag_transport::{Error, Settlement, Transport};
+use sprag_transport::{Error, MessageReceiver as _, MessageSender as _, Settlement};
 
 use crate::support;
 use support::{Access, Broker, EVENTUALLY, GatewayConfig, message};

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use sprag_core::time::Timestamp;
 use sprag_servicebus::{ServiceBus, Token, TokenError, TokenSource};
-use sprag_transport::{Error, Settlement, Transport};
+use sprag_transport::{Error, MessageReceiver as _, MessageSender as _, Settlement};
 use tokio::time::Instant;
 
 use crate::support;

@@ -23,7 +23,7 @@ use sprag_servicebus::{
         check, current, diff, read_settings, view, wanted, wanted_nimbus,
     },
 };
-use sprag_transport::{Parked, Settlement, Transport as _};
+use sprag_transport::{MessageReceiver as _, MessageSender as _, Parked, Settlement};
 
 use crate::{namespace, support};
 use namespace::{Fake, Namespace};

@@ -16,7 +16,7 @@ use sprag_engine::{Decided, Engine as _};
 use sprag_servicebus::ServiceBus;
 use sprag_split::{Parts, SplitEngine};
 use sprag_store::memory::MemoryStore;
-use sprag_transport::{Parked, Transport};
+use sprag_transport::{MessageSender as _, Parked};
 
 use crate::support;
 use support::{Broker, EVENTUALLY, any_port, message, transport, with_sessions};

@@ -10,7 +10,7 @@ use sprag_core::message::{Body, Message};
 use sprag_embedded::EntitySpec;
 use sprag_gateway::amqp::Tls;
 use sprag_servicebus::{Config, Proxy, ServiceBus};
-use sprag_transport::{Settlement, Transport as _};
+use sprag_transport::{MessageReceiver as _, MessageSender as _, Settlement};
 use tokio::process::{Child, Command};
 
 use crate::{

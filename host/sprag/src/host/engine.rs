@@ -15,7 +15,7 @@ use sprag_databases::postgres::PostgresEngine;
 use sprag_embedded::{DeclareError, Engine};
 use sprag_engine::Ingress;
 use sprag_store::Store;
-use sprag_transport::Transport;
+use sprag_transport::ReceivingTransport;
 
 use super::{databases, entities, parts};
 use crate::{
@@ -83,7 +83,7 @@ impl HostEngine {
         }
     }
 
-    pub(super) fn transport(&self) -> Arc<dyn Transport> {
+    pub(super) fn transport(&self) -> Arc<dyn ReceivingTransport> {
         match self {
             Self::Embedded(engine) => Arc::new(engine.clone()),
             Self::Postgres(engine, _) => Arc::new(engine.clone()),

@@ -25,7 +25,7 @@ use sprag_store::{
     inbox::{Inbox, InboxBeside, InboxOf},
     memory::MemoryStore,
 };
-use sprag_transport::{EntitySettings, Transport};
+use sprag_transport::{EntitySettings, ReceivingTransport, Transport};
 use sprag_worker::{EndpointConfig, InboxConfig, Intake, Named, NimbusConfig};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -63,8 +63,8 @@ pub(crate) async fn open(config: &Config) -> Result<Engine, Failure> {
 /// What endpoints are put together from: transports and stores, each once.
 pub(crate) struct Parts {
     engine: HostEngine,
-    near: Arc<dyn Transport>,
-    remote: BTreeMap<String, Arc<dyn Transport>>,
+    near: Arc<dyn ReceivingTransport>,
+    remote: BTreeMap<String, Arc<dyn ReceivingTransport>>,
     memory: Arc<dyn Store>,
     databases: BTreeMap<String, Opened>,
     /// Told by every endpoint and every operator who leaves something in an outbox.
@@ -75,7 +75,7 @@ impl Parts {
     /// Opens what endpoints use. A namespace that cannot be reached is no error: it is tried again. A database has to answer once, because
     /// nothing is known of its tables before.
     pub(crate) async fn build(engine: &HostEngine, config: &Config) -> Result<Self, Failure> {
-        let mut remote: BTreeMap<String, Arc<dyn Transport>> = BTreeMap::new();
+        let mut remote: BTreeMap<String, Arc<dyn ReceivingTransport>> = BTreeMap::new();
         for (name, namespace) in &config.servicebus {
             remote.insert(name.clone(), namespaces::transport(config, name, namespace)?);
         }
@@ -105,12 +105,12 @@ impl Parts {
 
     /// The host's engine first: it is asked first where an entity is.
     pub(super) fn transports(&self) -> Vec<Arc<dyn Transport>> {
-        std::iter::once(&self.near).chain(self.remote.values()).cloned().collect()
+        std::iter::once(&self.near).chain(self.remote.values()).map(|it| Arc::clone(it) as _).collect()
     }
 
     /// By the NAME of a [servicebus.NAME]; none is the host's engine. The reader of the configuration has refused other names.
     pub(super) fn transport(&self, name: Option<&str>) -> Arc<dyn Transport> {
-        Arc::clone(name.map_or(&self.near, |name| &self.remote[name]))
+        Arc::clone(name.map_or(&self.near, |name| &self.remote[name])) as _
     }
 
     pub(super) fn endpoints(&self, config: &Config) -> Vec<EndpointConfig> {
@@ -150,7 +150,7 @@ impl Parts {
             name: endpoint.name.clone(),
             source: endpoint.source.clone(),
             engine,
-            transport: Arc::clone(transport),
+            transport: Arc::clone(transport) as _,
             store,
             records,
             inbox_at,

@@ -25,7 +25,7 @@ use sprag_core::{
 use sprag_embedded::{Engine, EntitySpec, Options};
 use sprag_engine::{Claim, Decided};
 use sprag_store::{Question, Records as _};
-use sprag_transport::Transport as _;
+use sprag_transport::MessageSender as _;
 
 struct Plan {
     messages: usize,

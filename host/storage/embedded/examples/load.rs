@@ -15,7 +15,7 @@ use sprag_embedded::{
     client::{Mode, Settle},
 };
 use sprag_engine::{Claim, Decided};
-use sprag_transport::{Part, Transport as _};
+use sprag_transport::{MessageBrowser as _, MessageSender as _, Part};
 
 const SESSIONS: usize = 16;
 

@@ -10,7 +10,10 @@ use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message, Origin},
 };
-use sprag_transport::{EntityInfo, Error, Part, Peeked, Place, Receipt, Session, SessionInfo, Settlement, Transport};
+use sprag_transport::{
+    EntityInfo, EntityMonitor, Error, MessageBrowser, MessageReceiver, MessageSender, Part, Peeked, Place, Receipt,
+    Session, SessionInfo, Settlement,
+};
 use tokio::sync::Notify;
 
 use crate::{
@@ -239,7 +242,7 @@ impl Engine {
 }
 
 #[async_trait]
-impl Transport for Engine {
+impl MessageReceiver for Engine {
     fn keep_exhausted(&self, source: &EntityName) {
         // Receiving from an unknown source reports the error.
         if let Ok(at) = self.shared.topology().address(source) {
@@ -310,17 +313,16 @@ impl Transport for Engine {
         let at = plain_entity(&self.shared.topology(), source)?;
         self.shared.settle_plain(at, lock, settlement).await
     }
+}
 
+#[async_trait]
+impl MessageSender for Engine {
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
         Ok(self.send_with_receipts(entity, messages).await?.iter().map(|receipt| receipt.sequence).collect())
     }
 
     fn call_support(&self) -> Option<&dyn sprag_transport::CallSupport> {
         Some(self)
-    }
-
-    fn unmatched(&self) -> Vec<(EntityName, u64)> {
-        self.shared.unmatched.totals(&self.shared.topology())
     }
 
     async fn send_with_receipts(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
@@ -371,6 +373,22 @@ impl Transport for Engine {
         Ok(self.shared.write(64, move |tx| messages::cancel_by_id(tx, at, &id)).await?)
     }
 
+    fn max_message_size(&self, entity: &EntityName) -> Option<u64> {
+        let topology = self.shared.topology();
+        topology.position(entity).map(|at| topology.entities[at].spec.max_message_size)
+    }
+
+    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        self.end_dead_letters(entity, sequences, messages::replay).await
+    }
+
+    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        self.end_dead_letters(entity, sequences, messages::remove_dead).await
+    }
+}
+
+#[async_trait]
+impl MessageBrowser for Engine {
     async fn peek(
         &self,
         entity: &EntityName,
@@ -406,11 +424,6 @@ impl Transport for Engine {
         own.map(|part| Place::new(source.clone(), part)).into_iter().chain([transfer]).collect()
     }
 
-    fn max_message_size(&self, entity: &EntityName) -> Option<u64> {
-        let topology = self.shared.topology();
-        topology.position(entity).map(|at| topology.entities[at].spec.max_message_size)
-    }
-
     fn transfer_dead_letters(&self, entity: &EntityName) -> Option<EntityName> {
         let topology = self.shared.topology();
         let at = topology.position(entity)?;
@@ -420,31 +433,9 @@ impl Transport for Engine {
         forwards.then(|| transfer_dead_letters(entity))
     }
 
-    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        self.end_dead_letters(entity, sequences, messages::replay).await
-    }
-
-    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        self.end_dead_letters(entity, sequences, messages::remove_dead).await
-    }
-
     async fn heads(&self, source: &EntityName) -> Result<Option<Vec<sprag_transport::Head>>, Error> {
         let at = self.shared.topology().address(source)?.entity;
         Ok(Some(self.shared.with_index(|index| index.heads(at))))
-    }
-
-    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
-        let topology = self.shared.topology();
-        let at = topology.address(entity)?.entity;
-        Ok(self.shared.with_index(|index| describe(&topology, index, at)))
-    }
-
-    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
-        let topology = self.shared.topology();
-        let there = |at: &EntityIndex| !topology.entities[*at].is_gone();
-        Ok(self.shared.with_index(|index| {
-            (0..topology.entities.len()).filter(there).map(|at| describe(&topology, index, at)).collect()
-        }))
     }
 
     async fn sessions(
@@ -471,6 +462,27 @@ impl Transport for Engine {
             known.map(|known| session_info(session, known))
         });
         Ok(self.with_times(found.into_iter().collect()).await?.pop())
+    }
+}
+
+#[async_trait]
+impl EntityMonitor for Engine {
+    fn unmatched(&self) -> Vec<(EntityName, u64)> {
+        self.shared.unmatched.totals(&self.shared.topology())
+    }
+
+    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
+        let topology = self.shared.topology();
+        let at = topology.address(entity)?.entity;
+        Ok(self.shared.with_index(|index| describe(&topology, index, at)))
+    }
+
+    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
+        let topology = self.shared.topology();
+        let there = |at: &EntityIndex| !topology.entities[*at].is_gone();
+        Ok(self.shared.with_index(|index| {
+            (0..topology.entities.len()).filter(there).map(|at| describe(&topology, index, at)).collect()
+        }))
     }
 }
 

@@ -13,7 +13,7 @@ use sprag_core::{
     message::{Delivery, LockToken, Origin},
 };
 use sprag_engine::{Claim, CommitError, Committed, Decided, EntitySettings, Error, Parked};
-use sprag_transport::{Session as _, Settlement, Transport as _};
+use sprag_transport::{EntityMonitor as _, MessageReceiver as _, Session as _, Settlement};
 
 use crate::{
     Engine,
@@ -42,6 +42,10 @@ struct Endpoint {
 impl sprag_engine::Engine for Endpoint {
     async fn settings(&self) -> Result<EntitySettings, Error> {
         self.engine.settings(&self.source).await
+    }
+
+    fn keep_exhausted(&self) {
+        self.engine.keep_exhausted(&self.source);
     }
 
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {

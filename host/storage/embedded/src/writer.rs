@@ -480,7 +480,7 @@ impl Writer {
 mod tests {
     use super::*;
     use crate::{Engine, EntitySpec, Options};
-    use sprag_transport::Transport as _;
+    use sprag_transport::{EntityMonitor as _, MessageReceiver as _, MessageSender as _};
 
     /// Commands that are queued until the result is dropped form one group.
     fn hold_writer(engine: &Engine) -> std::sync::mpsc::SyncSender<()> {

@@ -19,7 +19,10 @@ use sprag_core::{
 };
 use sprag_embedded::{Correlation, Engine, EntityKind, EntitySpec, FilterSpec, Options};
 use sprag_store::{NewAction, Outbox as _, Purge as _, Queries as _, Question, Records as _, Retention, Try, query};
-use sprag_transport::{Error, Parked, Part, Peeked, Session, Settlement, Transport as _};
+use sprag_transport::{
+    EntityMonitor as _, Error, MessageBrowser as _, MessageReceiver as _, MessageSender as _, Parked, Part, Peeked,
+    Session, Settlement,
+};
 
 use crate::support::{EVENTUALLY, T0, claim, decided, engine, in_session, message, timed, until, until_dead};
 

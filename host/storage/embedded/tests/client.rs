@@ -15,7 +15,7 @@ use sprag_embedded::{
     EntitySpec,
     client::{ClientMessage, Error, MessageState, Mode, Sessions, Settle},
 };
-use sprag_transport::{Part, Transport as _};
+use sprag_transport::{MessageBrowser as _, MessageReceiver as _, Part};
 use support::*;
 
 fn complete() -> Settle {

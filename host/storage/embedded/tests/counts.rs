@@ -11,7 +11,7 @@ use sprag_embedded::{
     Engine, EntityCounts, EntitySpec, FILE, FilterSpec, RuleSpec,
     client::{ClientMessage, ClientSession, Mode, Settle},
 };
-use sprag_transport::{Settlement, Transport as _};
+use sprag_transport::{MessageReceiver as _, Settlement};
 use support::*;
 
 /// A small generator, so that a seed names a run.

@@ -12,7 +12,7 @@ use std::{
 use sprag_core::ids::SequenceNumber;
 use sprag_embedded::{Engine, OpenError, Options};
 use sprag_store::{Queries as _, query};
-use sprag_transport::{Part, Transport as _};
+use sprag_transport::{MessageBrowser as _, MessageSender as _, Part};
 
 /// `examples/load.rs`, which is built with the tests.
 fn load(arguments: &[&str]) -> Command {

@@ -16,7 +16,7 @@ use sprag_embedded::{
     client::{ClientMessage, Error, Mode, Settle},
 };
 use sprag_store::Try;
-use sprag_transport::{Settlement, Transport as _};
+use sprag_transport::{EntityMonitor as _, MessageReceiver as _, MessageSender as _, Settlement};
 use support::*;
 
 fn name(text: &str) -> EntityName {

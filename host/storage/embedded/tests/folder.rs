@@ -10,7 +10,7 @@ use sprag_core::{
 };
 use sprag_embedded::{Engine, EntitySpec, FILE, OpenError, Options, Present, RestoreError, SCHEMA_VERSION};
 use sprag_store::{Records as _, lease::Leased};
-use sprag_transport::{Part, Transport as _};
+use sprag_transport::{EntityMonitor as _, MessageBrowser as _, MessageSender as _, Part};
 
 use crate::support::engine;
 

@@ -26,6 +26,9 @@ pub trait Engine: Send + Sync + 'static {
     /// The source's settings, or the configured ones while a remote source is unreachable.
     async fn settings(&self) -> Result<EntitySettings, Error>;
 
+    /// Asks the broker to keep delivering messages past their delivery limit, because the worker enforces that limit.
+    fn keep_exhausted(&self);
+
     /// Locks up to `max` sessions, or messages of a source without sessions. Returns as soon as it has one, and with
     /// none after `wait`.
     ///

@@ -125,6 +125,10 @@ impl Engine for SplitEngine {
         Ok(*self.settings.get_or_init(|| settings))
     }
 
+    fn keep_exhausted(&self) {
+        self.parts.transport.keep_exhausted(&self.parts.source);
+    }
+
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
         let settings = self.settings().await?;
         let deadline = Instant::now() + wait;

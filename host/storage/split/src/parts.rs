@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use sprag_core::ids::{EndpointName, EntityName};
 use sprag_store::Store;
-use sprag_transport::{EntitySettings, Transport};
+use sprag_transport::{EntitySettings, ReceivingTransport};
 
 pub struct Parts {
     pub endpoint: EndpointName,
     pub source: EntityName,
-    pub transport: Arc<dyn Transport>,
+    pub transport: Arc<dyn ReceivingTransport>,
     pub store: Arc<dyn Store>,
     /// The configured settings of a remote source.
     pub expected: Option<EntitySettings>,

@@ -79,7 +79,7 @@ pub enum Part {
     DeadLetters,
 }
 
-/// A place in which messages of an endpoint can be, as [`Transport::peek`] takes it.
+/// A place in which messages of an endpoint can be, as [`MessageBrowser::peek`] takes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
     pub entity: EntityName,
@@ -189,7 +189,7 @@ pub const SCAN_LIMIT: usize = 1_000;
 /// Queries whose cost does not grow with the backlog, for a broker that bills and throttles every peeked message.
 #[async_trait]
 pub trait Metered: Send + Sync {
-    /// Like [`Transport::peek`], but examines at most [`SCAN_LIMIT`] messages of each queue.
+    /// Like [`MessageBrowser::peek`], but examines at most [`SCAN_LIMIT`] messages of each queue.
     async fn scan(
         &self,
         entity: &EntityName,
@@ -208,26 +208,35 @@ pub trait Metered: Send + Sync {
         max: usize,
     ) -> Result<SessionPage, Error>;
 
-    /// The cached size of one of the [`Transport::dead_letter_places`], if the broker reports it.
+    /// The cached size of one of the [`MessageBrowser::dead_letter_places`], if the broker reports it.
     async fn dead_letter_count(&self, place: &Place) -> Option<u64>;
 
     /// How often to poll for new dead letters.
     fn poll_interval(&self) -> Duration;
 }
 
-/// A broker, near or far.
+/// A broker as the worker and operators see it: they send and inspect, but cannot receive.
 ///
-/// Rules for every implementation, checked by `sprag_testkit::transport`:
+/// `sprag_testkit::transport` checks every implementation against the rules that the traits state.
+pub trait Transport: MessageSender + MessageBrowser + EntityMonitor {}
+
+impl<T: MessageSender + MessageBrowser + EntityMonitor> Transport for T {}
+
+/// A broker as the split engine sees it.
+pub trait ReceivingTransport: Transport + MessageReceiver {}
+
+impl<T: Transport + MessageReceiver> ReceivingTransport for T {}
+
+/// Locks and settles messages. Only an engine receives.
 ///
-/// - A message is handed to one receiver at a time; a session is held by one receiver at a time and its messages come in sequence order.
-///   [`Session::receive`] returns the next one only after the one before was settled or released.
-/// - A message given back comes again in its place: nothing overtakes it within its session.
-/// - `send` answers after the message is as durable as the transport makes things. Refused means: not there.
-/// - Locks run on monotonic time. A lapsed lock refuses every settlement with [`Error::LockLost`] and changes nothing.
-/// - A delivery past the entity's delivery limit goes to the dead letters with reason `MaxDeliveryCountExceeded`, except
-///   after [`Transport::keep_exhausted`].
+/// - A message is locked by one receiver at a time. So is a session, whose messages arrive in sequence order.
+///   [`Session::receive`] returns the next one only after the previous one was settled or released.
+/// - A released message keeps its position: no message of its session overtakes it.
+/// - Locks run on monotonic time. After a lock expires, settlements fail with [`Error::LockLost`] and change nothing.
+/// - A delivery past the entity's delivery limit is dead-lettered with reason `MaxDeliveryCountExceeded`, except after
+///   [`MessageReceiver::keep_exhausted`].
 #[async_trait]
-pub trait Transport: Send + Sync + 'static {
+pub trait MessageReceiver: Send + Sync + 'static {
     /// Asks the broker to keep delivering the source's messages past their delivery limit, because the caller enforces
     /// it. Dead-lettering one would let its session continue without it. A remote broker ignores this.
     fn keep_exhausted(&self, _source: &EntityName) {}
@@ -247,20 +256,20 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Settles a delivery of an entity without sessions.
     async fn settle(&self, source: &EntityName, lock: LockToken, settlement: Settlement) -> Result<(), Error>;
+}
 
+/// Adds messages to entities and withdraws them. A send returns once the messages are as durable as the broker makes
+/// them, and a refused send stores nothing.
+#[async_trait]
+pub trait MessageSender: Send + Sync + 'static {
     /// Sends all or none. A message with `scheduled_for` becomes visible then. Answers the numbers, in order; none at all where the broker does not
     /// tell them (AMQP tells those of scheduled messages only). May refuse properties that are of no simple AMQP type.
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error>;
 
-    /// Like [`Transport::send`], with what the broker knows about routing. A remote broker reports nothing unmatched.
+    /// Like [`MessageSender::send`], with what the broker knows about routing. A remote broker reports nothing unmatched.
     async fn send_with_receipts(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
         let numbers = self.send(entity, messages).await?;
         Ok(numbers.into_iter().map(|sequence| Receipt { sequence, is_unmatched: false }).collect())
-    }
-
-    /// For each topic that this process routes, how many messages have matched no subscription.
-    fn unmatched(&self) -> Vec<(EntityName, u64)> {
-        Vec::new()
     }
 
     /// Sends one of the host's own messages to the source itself, bypassing duplicate detection. A remote broker may
@@ -274,6 +283,36 @@ pub trait Transport: Send + Sync + 'static {
     /// searches only briefly.
     async fn cancel_scheduled_id(&self, source: &EntityName, id: &MessageId) -> Result<bool, Error>;
 
+    /// The entity's limit on the stored size of a message, if this transport enforces one itself.
+    fn max_message_size(&self, _entity: &EntityName) -> Option<u64> {
+        None
+    }
+
+    /// Where copies of parked messages are sent. None: parking is a change of place, and makes no copy.
+    fn parks_in(&self, _source: &EntityName) -> Option<EntityName> {
+        None
+    }
+
+    /// Puts dead letters back onto their entity as they were, without the dead-letter properties. Answers how many.
+    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error>;
+
+    /// Ends dead letters, for who has their messages already. Answers how many.
+    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error>;
+
+    /// `None` for a remote broker, which cannot wake a caller on another host.
+    fn call_support(&self) -> Option<&dyn CallSupport> {
+        None
+    }
+
+    /// The skew of the clock that decides when scheduled messages are due. Compute due times with it. Zero if unknown.
+    fn clock_skew(&self) -> Skew {
+        Skew::default()
+    }
+}
+
+/// Reads messages and sessions without locking them.
+#[async_trait]
+pub trait MessageBrowser: Send + Sync + 'static {
     /// Looks without locking, from a sequence number on, in sequence order (parked: in parking order). Empty when there is nothing.
     ///
     /// Only an empty page marks the end: Sprag's own engines end a page with the message that reaches [`PAGE_BYTES`].
@@ -301,35 +340,12 @@ pub trait Transport: Send + Sync + 'static {
         self.places(source).into_iter().filter(is_dead).collect()
     }
 
-    /// Where messages of the entity stay that it could not forward, as [`Transport::peek`] takes it. None: it forwards none.
+    /// Where messages of the entity stay that it could not forward, as [`MessageBrowser::peek`] takes it. None: it forwards none.
     fn transfer_dead_letters(&self, _entity: &EntityName) -> Option<EntityName> {
         None
     }
 
-    /// The entity's limit on the stored size of a message, if this transport enforces one itself.
-    fn max_message_size(&self, _entity: &EntityName) -> Option<u64> {
-        None
-    }
-
-    /// Where copies of parked messages are sent. None: parking is a change of place, and makes no copy.
-    fn parks_in(&self, _source: &EntityName) -> Option<EntityName> {
-        None
-    }
-
-    /// Puts dead letters back onto their entity as they were, without the dead-letter properties. Answers how many.
-    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error>;
-
-    /// Ends dead letters, for who has their messages already. Answers how many.
-    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error>;
-
-    /// Whether the entity is there, and what serving it needs. Cheap, unlike [`Transport::describe`], which counts: for whoever only wants to
-    /// know that.
-    async fn settings(&self, entity: &EntityName) -> Result<EntitySettings, Error> {
-        let EntityInfo { requires_session, lock_duration, max_delivery_count, .. } = self.describe(entity).await?;
-        Ok(EntitySettings { requires_session, lock_duration, max_delivery_count })
-    }
-
-    /// [`Metered::scan`] on a remote broker, else [`Transport::peek`].
+    /// [`Metered::scan`] on a remote broker, else [`MessageBrowser::peek`].
     async fn peek_bounded(
         &self,
         entity: &EntityName,
@@ -349,19 +365,37 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
-    /// `None` for a remote broker, which cannot wake a caller on another host.
-    fn call_support(&self) -> Option<&dyn CallSupport> {
-        None
-    }
-
-    /// The skew of the clock that decides when scheduled messages are due. Compute due times with it. Zero if unknown.
-    fn clock_skew(&self) -> Skew {
-        Skew::default()
-    }
-
     /// A bounded sample of the messages that are next in line. `None` if the broker cannot provide one.
     async fn heads(&self, _source: &EntityName) -> Result<Option<Vec<Head>>, Error> {
         Ok(None)
+    }
+
+    /// Sessions of an entity in order of their ids, after `after`, at most `max`. A broker that is not near does not list one that is held and
+    /// has neither messages nor state, and may not tell the state of one that is held.
+    async fn sessions(
+        &self,
+        entity: &EntityName,
+        after: Option<&SessionId>,
+        max: usize,
+    ) -> Result<Vec<SessionInfo>, Error>;
+
+    /// One session. None: it has neither messages nor state, and nobody holds it.
+    async fn session(&self, entity: &EntityName, session: &SessionId) -> Result<Option<SessionInfo>, Error>;
+}
+
+/// The settings, counts and health of entities.
+#[async_trait]
+pub trait EntityMonitor: MessageBrowser {
+    /// For each topic that this process routes, how many messages have matched no subscription.
+    fn unmatched(&self) -> Vec<(EntityName, u64)> {
+        Vec::new()
+    }
+
+    /// Whether the entity is there, and what serving it needs. Cheap, unlike [`EntityMonitor::describe`], which counts: for whoever only wants to
+    /// know that.
+    async fn settings(&self, entity: &EntityName) -> Result<EntitySettings, Error> {
+        let EntityInfo { requires_session, lock_duration, max_delivery_count, .. } = self.describe(entity).await?;
+        Ok(EntitySettings { requires_session, lock_duration, max_delivery_count })
     }
 
     /// Fails with [`Error::Unavailable`] if the broker does not respond. Any reply, also a refusal, shows that it does.
@@ -392,24 +426,13 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Settings and current counts. A remote transport may cap the counts; see [`Depth::caveat`].
     async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error>;
+
     async fn entities(&self) -> Result<Vec<EntityInfo>, Error>;
 
-    /// The entities by name only. Cheap, unlike [`Transport::entities`], which counts.
+    /// The entities by name only. Cheap, unlike [`EntityMonitor::entities`], which counts.
     async fn names(&self) -> Result<Vec<EntityName>, Error> {
         Ok(self.entities().await?.into_iter().map(|info| info.name).collect())
     }
-
-    /// Sessions of an entity in order of their ids, after `after`, at most `max`. A broker that is not near does not list one that is held and
-    /// has neither messages nor state, and may not tell the state of one that is held.
-    async fn sessions(
-        &self,
-        entity: &EntityName,
-        after: Option<&SessionId>,
-        max: usize,
-    ) -> Result<Vec<SessionInfo>, Error>;
-
-    /// One session. None: it has neither messages nor state, and nobody holds it.
-    async fn session(&self, entity: &EntityName, session: &SessionId) -> Result<Option<SessionInfo>, Error>;
 }
 
 /// A session that this host holds. Dropping it without [`Session::release`] gives it back when its lock lapses at the latest.

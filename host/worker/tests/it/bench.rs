@@ -19,7 +19,7 @@ use sprag_store::{
 use sprag_testkit::databases::{Client, Database, migrated_database, tds::Fake};
 use sprag_testkit::faulty_store::FaultyStore;
 use sprag_testkit::memory_transport::{EntityConfig, MemoryTransport};
-use sprag_transport::Transport;
+use sprag_transport::ReceivingTransport;
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use crate::{
@@ -183,7 +183,7 @@ pub(crate) struct Served {
 }
 
 pub(crate) struct Parts {
-    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) transport: Arc<dyn ReceivingTransport>,
     pub(crate) store: Arc<dyn Store>,
     /// The endpoint's engine, if it is not the split one.
     pub(crate) atomic: Option<Arc<dyn sprag_engine::Engine>>,
@@ -219,7 +219,7 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             let engine = engine(None, setup, dir, vec![]).await;
             let shared = Arc::new(engine.clone());
             Parts {
-                transport: Arc::clone(&shared) as Arc<dyn Transport>,
+                transport: Arc::clone(&shared) as Arc<dyn ReceivingTransport>,
                 store: Arc::clone(&shared) as Arc<dyn Store>,
                 atomic: Some(engine.endpoint(ENDPOINT.into(), SOURCE.into())),
                 memory: None,
@@ -298,7 +298,7 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
                 operation_timeout: HANG_GUARD,
                 ..sprag_servicebus::Config::new(ConnectionString::parse(&connection).expect("it is one"))
             };
-            let transport: Arc<dyn Transport> = Arc::new(ServiceBus::new(config).expect("it needs nothing"));
+            let transport: Arc<dyn ReceivingTransport> = Arc::new(ServiceBus::new(config).expect("it needs nothing"));
             let store: Arc<dyn Store> = Arc::new(FaultyStore::in_memory());
             Parts {
                 transport,

@@ -16,7 +16,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_embedded::Operation;
-use sprag_transport::{Error, Part, Settlement, Transport as _};
+use sprag_transport::{Error, MessageReceiver as _, MessageSender as _, Part, Settlement};
 
 use crate::{
     bench::INGRESS,

@@ -55,6 +55,10 @@ impl Engine for ObservedEngine {
         Ok(EntitySettings { lock_duration: self.reported_lock.unwrap_or(settings.lock_duration), ..settings })
     }
 
+    fn keep_exhausted(&self) {
+        self.inner.keep_exhausted();
+    }
+
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
         self.is_suspended.store(false, SeqCst);
         let claims = self.inner.claim(max, wait).await?;

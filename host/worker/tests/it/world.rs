@@ -34,7 +34,7 @@ use sprag_runtime::{Anywhere, RunInput};
 use sprag_split::SplitEngine;
 use sprag_store::{Store, inbox::InboxOf, query};
 use sprag_testkit::{crash::CrashingEngine, faulty_store::FaultyStore};
-use sprag_transport::{Part, Peeked, SessionInfo, Transport};
+use sprag_transport::{MessageBrowser as _, Part, Peeked, ReceivingTransport, SessionInfo};
 use sprag_worker::{
     EndpointConfig, InboxConfig, Intake, Left, Named, Stop, Worker, WorkerConfig,
     signal::{Counters, CountersByEndpoint, Signals},
@@ -157,7 +157,7 @@ struct Running {
 
 /// One host, its bench and all that happened.
 pub(crate) struct World {
-    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) transport: Arc<dyn ReceivingTransport>,
     pub(crate) store: Arc<dyn Store>,
     pub(crate) commits: CrashingEngine,
     pub(crate) observed: Arc<ObservedEngine>,
@@ -249,7 +249,7 @@ impl World {
             name: ENDPOINT.into(),
             source: SOURCE.into(),
             sql: bench.sql().map(Into::into),
-            transport: Arc::clone(&transport),
+            transport: Arc::clone(&transport) as _,
             store: Arc::clone(&store),
             records: Named::new("main", Arc::clone(&store)),
             inbox_at: Named::new("main", Arc::new(InboxOf::new(Arc::clone(&store)))),
@@ -274,7 +274,7 @@ impl World {
         let counters: Arc<CountersByEndpoint> = Arc::default();
         let operations = Host::new(HostConfig {
             endpoints: vec![endpoint.clone()],
-            transports: vec![Arc::clone(&transport)],
+            transports: vec![Arc::clone(&transport) as _],
             handlers: Arc::new(Scripts(Arc::clone(&script))),
             listing: Arc::new(NoHost),
             seal: seal.clone(),
@@ -495,7 +495,7 @@ impl World {
     /// Where the store is in another place than the messages an outcome is seen some time before the session's state and its settlement are. Waits until no
     /// session is held.
     async fn come_to_rest(&self) {
-        let transport: &dyn Transport = match (&self.engine, &self.gateway) {
+        let transport: &dyn ReceivingTransport = match (&self.engine, &self.gateway) {
             (Some(engine), Some(_)) => engine,
             _ if self.memory.is_some() => &*self.transport,
             _ => return,

@@ -23,7 +23,9 @@ use crate::{
 };
 use sprag_engine::Claim;
 use sprag_split::{Parts, SplitEngine};
-use sprag_transport::{CommitError, Error, Part, Transport};
+use sprag_transport::{
+    CommitError, Error, MessageBrowser as _, MessageReceiver as _, MessageSender as _, Part, ReceivingTransport,
+};
 
 struct World {
     store: Arc<FaultyStore>,
@@ -66,7 +68,12 @@ impl World {
     }
 }
 
-fn engine(store: Arc<dyn Store>, transport: Arc<dyn Transport>, source: &str, is_shared: bool) -> CrashingEngine {
+fn engine(
+    store: Arc<dyn Store>,
+    transport: Arc<dyn ReceivingTransport>,
+    source: &str,
+    is_shared: bool,
+) -> CrashingEngine {
     let parts =
         Parts { endpoint: sample::endpoint(), source: source.into(), transport, store, expected: None, is_shared };
     CrashingEngine::new(Arc::new(SplitEngine::new(parts)))

@@ -29,8 +29,8 @@ use sprag_core::{
     message::{Delivery, LockToken, Message},
 };
 use sprag_transport::{
-    Depth, EntityInfo, EntitySettings as Settings, Error, Metered, Part, Peeked, Place, Session, SessionInfo,
-    Settlement, Transport,
+    Depth, EntityInfo, EntityMonitor, EntitySettings as Settings, Error, MessageBrowser, MessageReceiver,
+    MessageSender, Metered, Part, Peeked, Place, Session, SessionInfo, Settlement,
 };
 use tokio::time::Instant;
 
@@ -133,7 +133,7 @@ impl AzServiceBus {
 }
 
 #[async_trait]
-impl Transport for AzServiceBus {
+impl MessageReceiver for AzServiceBus {
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
         match self.granted(source, session::Wanted::Next(wait)).await {
             Ok(session) => Ok(Some(session)),
@@ -179,7 +179,10 @@ impl Transport for AzServiceBus {
     async fn settle(&self, source: &EntityName, lock: LockToken, settlement: Settlement) -> Result<(), Error> {
         self.receiver(source).settle(lock, settlement).await.map_err(|fault| fault.about(source))
     }
+}
 
+#[async_trait]
+impl MessageSender for AzServiceBus {
     /// Scheduled messages are our own client's: the crate gives all of a list one time, and the numbers are needed to take them back.
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
         if messages.iter().all(|message| message.scheduled_for.is_some()) {
@@ -203,6 +206,21 @@ impl Transport for AzServiceBus {
         self.inner.own.cancel_scheduled_id(source, id).await
     }
 
+    fn parks_in(&self, source: &EntityName) -> Option<EntityName> {
+        self.inner.own.parks_in(source)
+    }
+
+    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        self.inner.own.replay_dead_letters(entity, sequences).await
+    }
+
+    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        self.inner.own.remove_dead_letters(entity, sequences).await
+    }
+}
+
+#[async_trait]
+impl MessageBrowser for AzServiceBus {
     async fn peek(
         &self,
         entity: &EntityName,
@@ -222,44 +240,8 @@ impl Transport for AzServiceBus {
         self.inner.own.dead_letter_places(source)
     }
 
-    fn parks_in(&self, source: &EntityName) -> Option<EntityName> {
-        self.inner.own.parks_in(source)
-    }
-
-    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        self.inner.own.replay_dead_letters(entity, sequences).await
-    }
-
-    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        self.inner.own.remove_dead_letters(entity, sequences).await
-    }
-
-    async fn settings(&self, entity: &EntityName) -> Result<Settings, Error> {
-        self.inner.own.settings(entity).await
-    }
-
-    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
-        self.inner.own.describe(entity).await
-    }
-
-    async fn depth(&self, entity: &EntityName) -> Result<Depth, Error> {
-        self.inner.own.depth(entity).await
-    }
-
     fn metered(&self) -> Option<&dyn Metered> {
         self.inner.own.metered()
-    }
-
-    fn throttled(&self) -> u64 {
-        self.inner.own.throttled()
-    }
-
-    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
-        self.inner.own.entities().await
-    }
-
-    async fn names(&self) -> Result<Vec<EntityName>, Error> {
-        self.inner.own.names().await
     }
 
     async fn sessions(
@@ -273,5 +255,32 @@ impl Transport for AzServiceBus {
 
     async fn session(&self, entity: &EntityName, session: &SessionId) -> Result<Option<SessionInfo>, Error> {
         self.inner.own.session(entity, session).await
+    }
+}
+
+#[async_trait]
+impl EntityMonitor for AzServiceBus {
+    async fn settings(&self, entity: &EntityName) -> Result<Settings, Error> {
+        self.inner.own.settings(entity).await
+    }
+
+    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
+        self.inner.own.describe(entity).await
+    }
+
+    async fn depth(&self, entity: &EntityName) -> Result<Depth, Error> {
+        self.inner.own.depth(entity).await
+    }
+
+    fn throttled(&self) -> u64 {
+        self.inner.own.throttled()
+    }
+
+    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
+        self.inner.own.entities().await
+    }
+
+    async fn names(&self) -> Result<Vec<EntityName>, Error> {
+        self.inner.own.names().await
     }
 }

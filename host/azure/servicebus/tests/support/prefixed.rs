@@ -13,7 +13,8 @@ use sprag_core::{
 };
 use sprag_servicebus::ServiceBus;
 use sprag_transport::{
-    EntityInfo, EntitySettings, Error, Parked, Part, Peeked, Session, SessionInfo, Settlement, Transport,
+    EntityInfo, EntityMonitor, EntitySettings, Error, MessageBrowser, MessageReceiver, MessageSender, Parked, Part,
+    Peeked, Session, SessionInfo, Settlement,
 };
 
 pub struct Prefixed {
@@ -88,7 +89,7 @@ impl Names {
 }
 
 #[async_trait]
-impl Transport for Prefixed {
+impl MessageReceiver for Prefixed {
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
         let accepted = self.names.said(self.inner.accept_next(&self.names.there(source), wait).await)?;
         Ok(accepted.map(|session| self.session(session)))
@@ -115,7 +116,10 @@ impl Transport for Prefixed {
     async fn settle(&self, source: &EntityName, lock: LockToken, settlement: Settlement) -> Result<(), Error> {
         self.names.said(self.inner.settle(&self.names.there(source), lock, settlement).await)
     }
+}
 
+#[async_trait]
+impl MessageSender for Prefixed {
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
         self.names.said(self.inner.send(&self.names.there(entity), messages).await)
     }
@@ -132,6 +136,17 @@ impl Transport for Prefixed {
         self.names.said(self.inner.cancel_scheduled_id(&self.names.there(source), id).await)
     }
 
+    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        self.names.said(self.inner.replay_dead_letters(&self.names.there(entity), sequences).await)
+    }
+
+    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        self.names.said(self.inner.remove_dead_letters(&self.names.there(entity), sequences).await)
+    }
+}
+
+#[async_trait]
+impl MessageBrowser for Prefixed {
     async fn peek(
         &self,
         entity: &EntityName,
@@ -141,29 +156,6 @@ impl Transport for Prefixed {
         max: usize,
     ) -> Result<Vec<Peeked>, Error> {
         self.names.said(self.inner.peek(&self.names.there(entity), part, session, from, max).await)
-    }
-
-    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        self.names.said(self.inner.replay_dead_letters(&self.names.there(entity), sequences).await)
-    }
-
-    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        self.names.said(self.inner.remove_dead_letters(&self.names.there(entity), sequences).await)
-    }
-
-    // Not left to the trait: the transport's own is what commits ask.
-    async fn settings(&self, entity: &EntityName) -> Result<EntitySettings, Error> {
-        self.names.said(self.inner.settings(&self.names.there(entity)).await)
-    }
-
-    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
-        let info = self.names.said(self.inner.describe(&self.names.there(entity)).await)?;
-        Ok(self.names.info(info))
-    }
-
-    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
-        let all = self.names.said(self.inner.entities().await)?;
-        Ok(all.into_iter().map(|info| self.names.info(info)).collect())
     }
 
     async fn sessions(
@@ -177,6 +169,24 @@ impl Transport for Prefixed {
 
     async fn session(&self, entity: &EntityName, session: &SessionId) -> Result<Option<SessionInfo>, Error> {
         self.names.said(self.inner.session(&self.names.there(entity), session).await)
+    }
+}
+
+#[async_trait]
+impl EntityMonitor for Prefixed {
+    // Not left to the trait: the transport's own is what commits ask.
+    async fn settings(&self, entity: &EntityName) -> Result<EntitySettings, Error> {
+        self.names.said(self.inner.settings(&self.names.there(entity)).await)
+    }
+
+    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
+        let info = self.names.said(self.inner.describe(&self.names.there(entity)).await)?;
+        Ok(self.names.info(info))
+    }
+
+    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
+        let all = self.names.said(self.inner.entities().await)?;
+        Ok(all.into_iter().map(|info| self.names.info(info)).collect())
     }
 }
 

@@ -8,7 +8,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_testkit::memory_transport::{EntityConfig, MemoryTransport};
-use sprag_transport::Part;
+use sprag_transport::{MessageBrowser as _, Part};
 use sprag_worker::signal::{SignalKind, Signals};
 
 use super::*;

@@ -27,7 +27,10 @@ use sprag_testkit::{
     databases::{Client, Database, migrated_database},
     store::sample,
 };
-use sprag_transport::{Error, Part, Peeked, Settlement, Transport};
+use sprag_transport::{
+    EntityMonitor as _, Error, MessageBrowser as _, MessageReceiver as _, MessageSender as _, Part, Peeked,
+    ReceivingTransport, Settlement,
+};
 
 use crate::support::{options, shop, until};
 
@@ -61,7 +64,7 @@ impl Engines {
         expected.is_ok()
     }
 
-    fn both(&self) -> [&dyn Transport; 2] {
+    fn both(&self) -> [&dyn ReceivingTransport; 2] {
         [&self.embedded, &self.postgres]
     }
 
@@ -81,7 +84,7 @@ impl Engines {
     async fn assert_same_contents(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         for place in self.embedded.names().await.unwrap().iter().flat_map(|name| self.embedded.places(name)) {
-            let contents = async |engine: &dyn Transport| {
+            let contents = async |engine: &dyn ReceivingTransport| {
                 let found = peek(engine, place.entity.as_str(), place.part).await.into_iter();
                 Vec::from_iter(found.map(|it| (it.message, it.dead_letter_reason, it.dead_letter_description)))
             };
@@ -95,11 +98,11 @@ impl Engines {
     }
 }
 
-async fn peek(engine: &dyn Transport, entity: &str, part: Part) -> Vec<Peeked> {
+async fn peek(engine: &dyn ReceivingTransport, entity: &str, part: Part) -> Vec<Peeked> {
     engine.peek(&entity.into(), part, None, SequenceNumber(0), 10_000).await.unwrap()
 }
 
-async fn ids(engine: &dyn Transport, entity: &str, part: Part) -> Vec<String> {
+async fn ids(engine: &dyn ReceivingTransport, entity: &str, part: Part) -> Vec<String> {
     peek(engine, entity, part).await.into_iter().map(|it| it.message.message_id.unwrap().to_string()).collect()
 }
 

@@ -22,7 +22,7 @@ use sprag_core::{
 use sprag_embedded::{Engine, EntitySpec, Options};
 use sprag_engine::{Claim, Decided};
 pub(crate) use sprag_testkit::wait::{ENDLESS, HANG_GUARD as EVENTUALLY, guarded, until};
-use sprag_transport::{Part, Peeked, Transport as _};
+use sprag_transport::{MessageBrowser as _, Part, Peeked};
 use tempfile::TempDir;
 
 pub(crate) const T0: i64 = 1_796_000_000_000;

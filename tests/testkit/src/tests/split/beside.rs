@@ -1,6 +1,7 @@
 //! The inbox in another place than the store (P34, P35): cut after every effect, and between the two writes of the first.
 
 use sprag_store::inbox::{Inbox as _, InboxBeside, InboxOf};
+use sprag_transport::MessageSender as _;
 
 use super::*;
 

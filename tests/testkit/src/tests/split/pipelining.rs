@@ -1,6 +1,7 @@
 //! The split engine's call counts, and fencing with a host frozen at each point.
 
 use sprag_engine::Engine as _;
+use sprag_transport::MessageSender as _;
 
 use super::*;
 use crate::{

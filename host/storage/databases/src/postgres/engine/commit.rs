@@ -18,7 +18,7 @@ use sprag_core::{
 use sprag_engine::{
     Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Parked, Provenance, Rejection, Written,
 };
-use sprag_transport::{Settlement, Transport as _};
+use sprag_transport::{EntityMonitor as _, MessageReceiver as _, Settlement};
 
 use super::{
     change::{Change, Target},
@@ -37,6 +37,10 @@ pub(super) struct Endpoint {
 impl Engine for Endpoint {
     async fn settings(&self) -> Result<EntitySettings, Error> {
         self.claimer.engine.settings(&self.claimer.source).await
+    }
+
+    fn keep_exhausted(&self) {
+        self.claimer.engine.keep_exhausted(&self.claimer.source);
     }
 
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {

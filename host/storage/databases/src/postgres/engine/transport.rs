@@ -15,8 +15,8 @@ use sprag_core::{
 };
 use sprag_entities::{EntitySpec, TRANSFER_DEAD_LETTER_SUFFIX, check_session};
 use sprag_transport::{
-    EntityInfo, EntitySettings, Error, Parked, Part, Peeked, Place, Receipt, Session, SessionInfo, Settlement,
-    Transport,
+    EntityInfo, EntityMonitor, EntitySettings, Error, MessageBrowser, MessageReceiver, MessageSender, Parked, Part,
+    Peeked, Place, Receipt, Session, SessionInfo, Settlement,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -99,7 +99,7 @@ impl PostgresEngine {
 }
 
 #[async_trait]
-impl Transport for PostgresEngine {
+impl MessageReceiver for PostgresEngine {
     fn keep_exhausted(&self, source: &EntityName) {
         // Receiving from an unknown source reports the error.
         self.0.keeps_exhausted.write().extend(self.catalog().get(source).map(|entity| entity.id));
@@ -153,7 +153,10 @@ impl Transport for PostgresEngine {
         lease.abandon().await;
         Ok(())
     }
+}
 
+#[async_trait]
+impl MessageSender for PostgresEngine {
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
         Ok(self.send_messages(entity, messages).await?.iter().map(|receipt| receipt.sequence).collect())
     }
@@ -164,11 +167,6 @@ impl Transport for PostgresEngine {
 
     fn call_support(&self) -> Option<&dyn sprag_transport::CallSupport> {
         Some(self)
-    }
-
-    fn unmatched(&self) -> Vec<(EntityName, u64)> {
-        let catalog = self.catalog();
-        catalog.unmatched.totals(&catalog.topology)
     }
 
     async fn enqueue(&self, source: &EntityName, message: Message) -> Result<(), Error> {
@@ -184,6 +182,25 @@ impl Transport for PostgresEngine {
         browse::cancel_by_id(self, self.catalog().get(source)?.id, id).await
     }
 
+    fn max_message_size(&self, entity: &EntityName) -> Option<u64> {
+        self.catalog().get(entity).ok().map(|entity| entity.spec.max_message_size)
+    }
+
+    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        browse::replay(self, entity, sequences).await
+    }
+
+    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+        browse::remove(self, entity, sequences).await
+    }
+
+    fn clock_skew(&self) -> sprag_core::time::Skew {
+        self.0.catalog.read().observed.skew()
+    }
+}
+
+#[async_trait]
+impl MessageBrowser for PostgresEngine {
     async fn peek(
         &self,
         entity: &EntityName,
@@ -193,10 +210,6 @@ impl Transport for PostgresEngine {
         max: usize,
     ) -> Result<Vec<Peeked>, Error> {
         browse::peek(self, entity, part, session, from, max).await
-    }
-
-    fn max_message_size(&self, entity: &EntityName) -> Option<u64> {
-        self.catalog().get(entity).ok().map(|entity| entity.spec.max_message_size)
     }
 
     fn places(&self, source: &EntityName) -> Vec<Place> {
@@ -210,43 +223,8 @@ impl Transport for PostgresEngine {
         self.catalog().get(entity).is_ok().then(|| transfer_name(entity))
     }
 
-    async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        browse::replay(self, entity, sequences).await
-    }
-
-    async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        browse::remove(self, entity, sequences).await
-    }
-
-    async fn settings(&self, entity: &EntityName) -> Result<EntitySettings, Error> {
-        let (entity, _) = self.catalog().address(entity)?;
-        let EntitySpec { requires_session, lock_duration, max_delivery_count, .. } = entity.spec;
-        Ok(EntitySettings { requires_session, lock_duration, max_delivery_count })
-    }
-
-    fn clock_skew(&self) -> sprag_core::time::Skew {
-        self.0.catalog.read().observed.skew()
-    }
-
     async fn heads(&self, source: &EntityName) -> Result<Option<Vec<sprag_transport::Head>>, Error> {
         super::monitor::heads(self, source).await.map(Some)
-    }
-
-    async fn upkeep(&self) -> Result<Option<sprag_transport::Upkeep>, Error> {
-        super::monitor::upkeep(self).await.map(Some)
-    }
-
-    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
-        let (entity, _) = self.catalog().address(entity)?;
-        Ok(browse::describe(self, &[entity]).await?.remove(0))
-    }
-
-    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
-        browse::describe(self, &Vec::from_iter(self.catalog().existing().cloned())).await
-    }
-
-    async fn names(&self) -> Result<Vec<EntityName>, Error> {
-        Ok(self.catalog().existing().map(|entity| entity.spec.name.clone()).collect())
     }
 
     async fn sessions(
@@ -266,6 +244,37 @@ impl Transport for PostgresEngine {
         let lane = Lane::session(expect_sessions(self.catalog().get(entity)?, true)?.id, session);
         let end = key_after(&lane);
         Ok(browse::sessions(self, lane.0..end, 1).await?.pop())
+    }
+}
+
+#[async_trait]
+impl EntityMonitor for PostgresEngine {
+    fn unmatched(&self) -> Vec<(EntityName, u64)> {
+        let catalog = self.catalog();
+        catalog.unmatched.totals(&catalog.topology)
+    }
+
+    async fn settings(&self, entity: &EntityName) -> Result<EntitySettings, Error> {
+        let (entity, _) = self.catalog().address(entity)?;
+        let EntitySpec { requires_session, lock_duration, max_delivery_count, .. } = entity.spec;
+        Ok(EntitySettings { requires_session, lock_duration, max_delivery_count })
+    }
+
+    async fn upkeep(&self) -> Result<Option<sprag_transport::Upkeep>, Error> {
+        super::monitor::upkeep(self).await.map(Some)
+    }
+
+    async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
+        let (entity, _) = self.catalog().address(entity)?;
+        Ok(browse::describe(self, &[entity]).await?.remove(0))
+    }
+
+    async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
+        browse::describe(self, &Vec::from_iter(self.catalog().existing().cloned())).await
+    }
+
+    async fn names(&self) -> Result<Vec<EntityName>, Error> {
+        Ok(self.catalog().existing().map(|entity| entity.spec.name.clone()).collect())
     }
 }
 

@@ -10,7 +10,9 @@ use sprag_databases::postgres::PostgresEngine;
 use sprag_engine::{Inbound, Ingress};
 use sprag_entities::EntitySpec;
 use sprag_testkit::store::sample;
-use sprag_transport::{Part, Settlement, Transport as _};
+use sprag_transport::{
+    EntityMonitor as _, MessageBrowser as _, MessageReceiver as _, MessageSender as _, Part, Settlement,
+};
 
 use super::{
     DEADLINE, ORDERS, PAYMENTS, assert_consistent, claim, count, entities, id, ids, message, peek, send, two_hosts,

@@ -11,7 +11,7 @@ use sprag_testkit::{
     databases::{Client, Database, Server, Setup, migrated_database},
     store::sample::{self, statement},
 };
-use sprag_transport::{Error, Part, Transport as _};
+use sprag_transport::{EntityMonitor as _, Error, MessageReceiver as _, MessageSender as _, Part};
 use tokio::time::timeout;
 
 use super::{

@@ -18,7 +18,7 @@ use sprag_testkit::{
     databases::{Client, Database, migrated_database},
     store::sample,
 };
-use sprag_transport::{Part, Peeked, Transport as _};
+use sprag_transport::{MessageBrowser as _, MessageSender as _, Part, Peeked};
 
 use crate::support::{options, shop, success};
 

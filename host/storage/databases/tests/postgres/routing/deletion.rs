@@ -4,7 +4,7 @@ use sprag_core::message::Message;
 use sprag_databases::postgres::PostgresEngine;
 use sprag_entities::{EntitySpec, FilterSpec, RuleSpec, StoredEntity};
 use sprag_testkit::databases::migrated_database;
-use sprag_transport::{Error, Part, Settlement, Transport};
+use sprag_transport::{EntityMonitor as _, Error, MessageReceiver as _, MessageSender as _, Part, Settlement};
 
 use super::{Engines, HOUR, count, from_now, host, ids, message, queue, subscription};
 use crate::support::{options, until};

@@ -4,7 +4,7 @@ use sprag_core::ids::SequenceNumber;
 use sprag_databases::postgres::{PostgresEngine, PostgresStore};
 use sprag_store::Records as _;
 use sprag_testkit::databases::{Client, migrated_database};
-use sprag_transport::{Part, Session, Settlement, Transport as _};
+use sprag_transport::{MessageBrowser as _, MessageReceiver as _, MessageSender as _, Part, Session, Settlement};
 
 use super::{HOUR, count, host, ids, message, queue};
 use crate::support::{HANG_GUARD, open, options, shop, success, until};

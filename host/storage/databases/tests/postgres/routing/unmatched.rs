@@ -3,7 +3,7 @@
 use sprag_core::message::{Message, Value};
 use sprag_engine::{Inbound, Ingress};
 use sprag_entities::{EntitySpec, FilterSpec};
-use sprag_transport::{Part, Transport};
+use sprag_transport::{Part, ReceivingTransport};
 
 use super::{Engines, deduplicating, forwarding, from_now, message, publish, queue};
 use crate::support::{shop, until};
@@ -16,7 +16,7 @@ async fn engines() -> Engines {
     Engines::new(vec![topic, subscription, forwarding(queue("hop"), "topic"), queue("in")]).await
 }
 
-fn total(engine: &dyn Transport) -> u64 {
+fn total(engine: &dyn ReceivingTransport) -> u64 {
     let totals = engine.unmatched();
     assert_eq!(Vec::from_iter(totals.iter().map(|it| it.0.as_str())), ["topic"]);
     totals[0].1
