@@ -6,6 +6,7 @@ pub mod engine;
 pub mod faults;
 pub mod faulty_store;
 pub mod memory_transport;
+pub mod network;
 pub mod store;
 #[cfg(test)]
 mod tests;

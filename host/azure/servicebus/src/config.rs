@@ -59,6 +59,8 @@ pub struct Config {
     /// there among its dead letters.
     pub ingress: Vec<(EntityName, EntityName)>,
     pub settle: Settle,
+    /// Replaces TCP, TLS and WebSockets. The administration API is then used only if `administration_port` is set.
+    pub connector: Option<crate::Connector>,
     /// Overrides the connection string's `TransportType`.
     pub websockets: Option<bool>,
     pub proxy: Option<crate::Proxy>,
@@ -96,6 +98,7 @@ impl Config {
             nimbus: Vec::new(),
             ingress: Vec::new(),
             settle: Settle::default(),
+            connector: None,
             websockets: None,
             proxy: None,
             administration_port: None,

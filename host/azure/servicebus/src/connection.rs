@@ -32,7 +32,6 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use crate::{
-    clock,
     config::Config,
     connection_string::Credential,
     ear::{Heard, Listening},
@@ -371,7 +370,7 @@ impl Connection {
     pub(crate) async fn authorize(self: &Arc<Self>, path: &str) -> Result<(), Fault> {
         let shown = self.shown.lock().get(path).copied();
         match shown {
-            Some(shown) if shown.expires_at > clock::now() => Ok(()),
+            Some(shown) if shown.expires_at > sprag_clock::now() => Ok(()),
             _ => {
                 let (connection, path) = (Arc::clone(self), path.to_owned());
                 to_its_end(async move { connection.show(&path).await }).await
@@ -413,7 +412,7 @@ impl Connection {
         };
         drop(cbs);
         open.put_token(&audience, &token).await?;
-        let left = token.expires_at.since(clock::now());
+        let left = token.expires_at.since(sprag_clock::now());
         let margin = (left / 5).min(REFRESH_BEFORE);
         let shown = Shown { expires_at: token.expires_at, renew_at: Instant::now() + (left - margin) };
         self.shown.lock().insert(path.to_owned(), shown);
@@ -436,7 +435,7 @@ impl Connection {
     /// A token could not be shown anew.
     fn show_again_later(&self, path: &str) {
         if let Some(shown) = self.shown.lock().get_mut(path) {
-            let left = shown.expires_at.since(clock::now());
+            let left = shown.expires_at.since(sprag_clock::now());
             shown.renew_at = Instant::now() + (left / 2).clamp(REFRESH_AGAIN.0, REFRESH_AGAIN.1);
         }
     }

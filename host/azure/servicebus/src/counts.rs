@@ -61,7 +61,8 @@ impl Api {
     fn administration(&mut self, client: &Client) -> Result<Administration, String> {
         let (config, credential) = (&client.config, client.credential());
         // The default port could belong to another broker on the same machine.
-        if config.administration_port.is_none() && !config.connection.has_default_port() {
+        if config.administration_port.is_none() && (config.connector.is_some() || !config.connection.has_default_port())
+        {
             return Err("`administration_port` is not set".to_owned());
         }
         if let Some((_, administration)) = self.client.as_ref().filter(|(used, _)| *used == credential) {

@@ -22,7 +22,7 @@ use azure_identity::{
 use sprag_core::time::Timestamp;
 
 use crate::{
-    BuildError, clock,
+    BuildError,
     token::{Token, TokenError, TokenSource},
 };
 use http::Http;
@@ -138,7 +138,7 @@ impl Identity {
         };
         let expires_at = i64::try_from(token.expires_on.unix_timestamp_nanos() / 1_000_000).unwrap_or(i64::MAX);
         let expires_at = Timestamp(expires_at);
-        if expires_at <= clock::now() {
+        if expires_at <= sprag_clock::now() {
             // Shown all the same it would be due again at once.
             let text = format!("the new token expired at {expires_at}; check this machine's clock");
             return Err(TokenError::Unavailable(text));

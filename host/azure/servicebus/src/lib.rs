@@ -18,7 +18,6 @@ pub mod administration;
 #[cfg(feature = "azservicebus")]
 pub mod azservicebus;
 mod browser;
-mod clock;
 mod config;
 mod connection;
 mod connection_string;
@@ -54,7 +53,7 @@ pub use deferred::Deferred;
 #[cfg(feature = "azure-identity")]
 pub use identity::{Identity, IdentityError};
 pub use rotation::ConnectionSource;
-pub use socket::Proxy;
+pub use socket::{Connector, Proxy};
 pub use token::{Token, TokenError, TokenSource};
 pub use transport::{Counts, ServiceBus};
 

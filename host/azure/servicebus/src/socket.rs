@@ -1,8 +1,8 @@
 //! The byte stream under an AMQP connection: TCP or a proxy tunnel, then optionally TLS and a WebSocket.
 
-use std::fmt;
+use std::{fmt, io, pin::Pin, sync::Arc};
 
-use sprag_http::connect::{Connector, Place, Wire};
+use sprag_http::connect::{self, Place, Wire};
 use sprag_messages::WebSocketIo;
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::ClientRequestBuilder;
@@ -35,9 +35,28 @@ impl fmt::Debug for Proxy {
     }
 }
 
+type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn Wire>>> + Send>>;
+
+/// Opens the byte stream of each AMQP connection, for a broker that is not reached through a socket.
+#[derive(Clone)]
+pub struct Connector(Arc<dyn Fn() -> Connecting + Send + Sync>);
+
+impl Connector {
+    pub fn new<S: Wire, F>(connect: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = io::Result<S>> + Send + 'static,
+    {
+        Self(Arc::new(move || {
+            let connecting = connect();
+            Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn Wire>) })
+        }))
+    }
+}
+
 pub(crate) struct Dialer {
+    connector: Option<Connector>,
     target: Place,
-    proxy: Option<(Connector, Proxy)>,
+    proxy: Option<(connect::Connector, Proxy)>,
     tls: Option<Tls>,
     websocket: Option<Uri>,
 }
@@ -48,6 +67,9 @@ impl Dialer {
         let websockets = config.uses_websockets();
         let port = if websockets { connection.websocket_port } else { connection.port };
         let target = Place { host: connection.host.clone(), port, secure: !connection.plain };
+        if let Some(connector) = config.connector.clone() {
+            return Ok(Self { connector: Some(connector), target, proxy: None, tls: None, websocket: None });
+        }
         let websocket = websockets.then(|| websocket_url(&target)).transpose()?;
         // Proxies rarely allow the AMQP port, so the environment's proxy applies to WebSockets only.
         let from_environment = || {
@@ -56,9 +78,9 @@ impl Dialer {
         };
         let proxy = config.proxy.clone().or_else(from_environment);
         let tls = target.secure.then(|| Tls::new(config)).transpose()?;
-        let proxy = proxy.map(|proxy| Connector::new(&config.extra_roots).map(|connector| (connector, proxy)));
+        let proxy = proxy.map(|proxy| connect::Connector::new(&config.extra_roots).map(|connector| (connector, proxy)));
         let proxy = proxy.transpose().map_err(|error| BuildError::Tls(error.to_string()))?;
-        Ok(Self { target, proxy, tls, websocket })
+        Ok(Self { connector: None, target, proxy, tls, websocket })
     }
 
     pub(crate) fn failed(&self, step: &str, error: impl fmt::Display) -> Fault {
@@ -66,7 +88,7 @@ impl Dialer {
     }
 
     pub(crate) async fn connect(&self) -> Result<Box<dyn Wire>, Fault> {
-        let mut stream = self.tcp().await.map_err(|error| self.failed("connecting to", error))?;
+        let mut stream = self.stream().await.map_err(|error| self.failed("connecting to", error))?;
         if let Some(tls) = &self.tls {
             let secured = tls.connect(&self.target.host, stream).await;
             stream = Box::new(secured.map_err(|error| self.failed("the TLS handshake with", error))?);
@@ -78,9 +100,12 @@ impl Dialer {
         Ok(Box::new(WebSocketIo::new(socket)))
     }
 
-    async fn tcp(&self) -> std::io::Result<Box<dyn Wire>> {
+    async fn stream(&self) -> io::Result<Box<dyn Wire>> {
+        if let Some(Connector(connect)) = &self.connector {
+            return connect().await;
+        }
         if let Some((connector, proxy)) = &self.proxy {
-            return connector.through(&proxy.0, &self.target).await.map_err(std::io::Error::other);
+            return connector.through(&proxy.0, &self.target).await.map_err(io::Error::other);
         }
         let stream = TcpStream::connect((self.target.host.as_str(), self.target.port)).await?;
         stream.set_nodelay(true)?;

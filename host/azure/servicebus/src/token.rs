@@ -9,7 +9,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::Sha256;
 use sprag_core::time::Timestamp;
 
-use crate::{clock, connection_string::Credential};
+use crate::connection_string::Credential;
 
 /// What is shown.
 #[derive(Clone)]
@@ -48,11 +48,11 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 impl TokenSource for Credential {
     async fn token(&self, audience: &str) -> Result<Token, TokenError> {
         match self {
-            Self::Key { name, key } => Ok(signed(audience, name, key, clock::now().after(LIFE))),
+            Self::Key { name, key } => Ok(signed(audience, name, key, sprag_clock::now().after(LIFE))),
             Self::Signature(text) => {
                 let expires_at =
                     end_of(text).ok_or_else(|| TokenError::Denied("the signature has no expiry (se)".to_owned()))?;
-                if expires_at <= clock::now() {
+                if expires_at <= sprag_clock::now() {
                     return Err(TokenError::Denied(format!("the signature expired at {expires_at}")));
                 }
                 Ok(Token { text: text.clone(), kind: SAS, expires_at })

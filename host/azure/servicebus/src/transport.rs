@@ -23,7 +23,6 @@ use tokio::time::Instant;
 use crate::{
     BuildError, address,
     browser::HeldLinks,
-    clock,
     config::{Config, EntitySettings},
     connection::Client,
     counts::{self, CountCache},
@@ -159,7 +158,7 @@ impl Shared {
     pub(crate) fn check_lock_duration(&self, entity: &EntityName, asked: Instant, expiry: Option<Timestamp>) {
         let Some(expiry) = expiry else { return };
         let configured = self.settings(entity, false).lock_duration;
-        if expiry.since(clock::now()) + asked.elapsed() + CLOCK_SKEW < configured {
+        if expiry.since(sprag_clock::now()) + asked.elapsed() + CLOCK_SKEW < configured {
             let text = "the broker's locks expire earlier than `lock_duration` says; set it to the entity's lock \
                         duration, or correct this machine's clock";
             self.warn_once(entity, text);

@@ -30,7 +30,7 @@ pub use rule::{DEFAULT as DEFAULT_RULE, Filter, OtherFilter, Rule};
 pub use setting::Setting;
 
 use crate::{
-    BuildError, clock,
+    BuildError,
     connection_string::ConnectionString,
     token::{Token, TokenSource},
 };
@@ -347,7 +347,7 @@ impl Administration {
     /// For the whole namespace, or for the one entity that the credential is for. Kept until it ends.
     async fn token(&self) -> Result<Token, Error> {
         let mut kept = self.shared.token.lock().await;
-        if let Some(token) = kept.as_ref().filter(|token| token.expires_at > clock::now().after(TOKEN_MARGIN)) {
+        if let Some(token) = kept.as_ref().filter(|token| token.expires_at > sprag_clock::now().after(TOKEN_MARGIN)) {
             return Ok(token.clone());
         }
         let entity = self.shared.config.connection.entity.as_ref().map_or("", |entity| entity.as_str());

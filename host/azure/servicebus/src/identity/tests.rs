@@ -135,10 +135,10 @@ fn with_secret(variable: &str) -> Option<String> {
 async fn a_client_with_its_secret() {
     let entra = FakeEntra::new(StatusCode::Ok, GIVEN);
     let identity = Identity::described("environment", with_secret, entra.clone()).expect("all is set");
-    let (before, token) = (clock::now(), identity.token(ORDERS).await.expect("it is given"));
+    let (before, token) = (sprag_clock::now(), identity.token(ORDERS).await.expect("it is given"));
     assert_eq!((token.text.as_str(), token.kind), ("a.b.c", "jwt"));
     let hour = Duration::from_secs(3_600);
-    assert!(token.expires_at >= before.after(hour) && token.expires_at <= clock::now().after(hour));
+    assert!(token.expires_at >= before.after(hour) && token.expires_at <= sprag_clock::now().after(hour));
     // It is good for every entity, and kept.
     identity.token("sb://somewhere.servicebus.windows.net/mails").await.expect("it is given");
     let (url, body) = entra.only();
