@@ -8,6 +8,7 @@ use std::{
 use sprag_amqp::connection as amqp;
 use sprag_embedded::Engine;
 use tokio::{
+    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
@@ -69,26 +70,16 @@ impl Handle {
     }
 }
 
-impl Gateway {
-    /// Takes the ports, so that one that is taken is known before anything else starts.
-    pub async fn build(config: Config, engine: Engine) -> Result<Self, BuildError> {
-        if config.listen.is_none() && config.tls.is_none() {
-            return Err(BuildError::Nowhere);
-        }
-        if let Some(address) = config.listen
-            && !address.ip().is_loopback()
-            && !config.plain_beyond_loopback
-        {
-            return Err(BuildError::PlainBeyondLoopback(address));
-        }
-        let plain = match config.listen {
-            Some(address) => Some(listen(address).await?),
-            None => None,
-        };
-        let tls = match &config.tls {
-            Some(tls) => Some((listen(tls.listen).await?, Certificate::load(&tls.certificate, &tls.key)?)),
-            None => None,
-        };
+/// A gateway without a listener: it serves the streams that it is given. Cheap to clone.
+#[derive(Clone)]
+pub struct Server {
+    context: Arc<Context>,
+    max_connections: usize,
+}
+
+impl Server {
+    /// Ignores the addresses in `config`.
+    pub fn new(config: Config, engine: Engine) -> Result<Self, BuildError> {
         let protocol = amqp::Config {
             max_frame_size: config.max_frame_size,
             idle_time_out: Some(config.idle_time_out),
@@ -110,12 +101,45 @@ impl Gateway {
             receivers: Receivers::new(config.max_receivers),
             clock: config.clock,
         });
+        Ok(Self { context, max_connections: config.max_connections })
+    }
+
+    /// Serves one client until its connection ends. To cut the connection, close the other end of the stream.
+    pub async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin) {
+        let counted = Counted::new(&self.context, self.max_connections);
+        let (_running, stop) = watch::channel(false);
+        Box::pin(websocket::serve(stream, false, Peer::new(self.context, counted.is_some()), stop)).await;
+    }
+}
+
+impl Gateway {
+    /// Takes the ports, so that one that is taken is known before anything else starts.
+    pub async fn build(config: Config, engine: Engine) -> Result<Self, BuildError> {
+        if config.listen.is_none() && config.tls.is_none() {
+            return Err(BuildError::Nowhere);
+        }
+        if let Some(address) = config.listen
+            && !address.ip().is_loopback()
+            && !config.plain_beyond_loopback
+        {
+            return Err(BuildError::PlainBeyondLoopback(address));
+        }
+        let plain = match config.listen {
+            Some(address) => Some(listen(address).await?),
+            None => None,
+        };
+        let tls = match &config.tls {
+            Some(tls) => Some((listen(tls.listen).await?, Certificate::load(&tls.certificate, &tls.key)?)),
+            None => None,
+        };
+        let max_connections = config.max_connections;
+        let Server { context, .. } = Server::new(config, engine)?;
         let handle = Handle {
             context: Arc::clone(&context),
             plain: plain.as_ref().and_then(|listener| listener.local_addr().ok()),
             tls: tls.as_ref().and_then(|(listener, _)| listener.local_addr().ok()),
         };
-        Ok(Self { plain, tls, max_connections: config.max_connections, context, handle })
+        Ok(Self { plain, tls, max_connections, context, handle })
     }
 
     pub fn certificate(&self) -> Option<Certificate> {

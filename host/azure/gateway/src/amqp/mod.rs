@@ -22,4 +22,4 @@ mod token;
 mod websocket;
 
 pub use config::{BuildError, Config, Tls};
-pub use gateway::{Counts, Gateway, Handle};
+pub use gateway::{Counts, Gateway, Handle, Server};

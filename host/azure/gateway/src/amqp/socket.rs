@@ -1,11 +1,12 @@
 //! The bytes of one connection: read, handed to the peer, written together.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     sync::watch,
+    time::Instant,
 };
 
 use super::peer::Peer;
@@ -38,10 +39,10 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
             if output.capacity() > KEPT_OUTPUT {
                 output = Vec::new();
             }
-            peer.amqp.poll_output(&mut output, Instant::now());
+            peer.amqp.poll_output(&mut output, Instant::now().into_std());
             peer.drained_output();
             if output.is_empty() {
-                peer.amqp.poll_output(&mut output, Instant::now());
+                peer.amqp.poll_output(&mut output, Instant::now().into_std());
             }
         }
         let now = Instant::now();
@@ -51,8 +52,11 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
             }
             give_up.get_or_insert(now + LAST_WRITE);
         }
-        let due = [peer.amqp.poll_timeout(), peer.next_expiry(), peer.next_idle(), give_up].into_iter().flatten().min();
-        let due = tokio::time::Instant::from_std(due.unwrap_or(now + FAR));
+        let due = [peer.amqp.poll_timeout().map(Instant::from_std), peer.next_expiry(), peer.next_idle(), give_up]
+            .into_iter()
+            .flatten()
+            .min();
+        let due = due.unwrap_or(now + FAR);
         if timer.deadline() != due {
             timer.as_mut().reset(due);
         }
@@ -61,20 +65,20 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
                 input.reserve(read_size);
                 reader.read_buf(&mut input).await
             }, if peer.reads() => match read {
-                Ok(0) => peer.amqp.handle_disconnect(Instant::now()),
+                Ok(0) => peer.amqp.handle_disconnect(Instant::now().into_std()),
                 Ok(len) => {
                     read_size = if len >= read_size { LARGE_READ } else { READ };
-                    peer.amqp.handle_input(&mut input, Instant::now());
+                    peer.amqp.handle_input(&mut input, Instant::now().into_std());
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a connection broke");
-                    peer.amqp.handle_disconnect(Instant::now());
+                    peer.amqp.handle_disconnect(Instant::now().into_std());
                 }
             },
             wrote = write_or_flush(&mut writer, &output[written..]), if written < output.len() || !is_flushed => match wrote {
                 Ok(len) => (written, is_flushed) = (written + len, len == 0),
                 Err(_) => {
-                    peer.amqp.handle_disconnect(Instant::now());
+                    peer.amqp.handle_disconnect(Instant::now().into_std());
                     peer.advance();
                     break;
                 }
@@ -89,7 +93,7 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
                     give_up = None;
                     peer.stop_now();
                 } else {
-                    peer.amqp.handle_timeout(now);
+                    peer.amqp.handle_timeout(now.into_std());
                     peer.expire();
                     peer.close_idle();
                 }

@@ -1,12 +1,12 @@
 //! Serves AMQP and AMQP over WebSockets on the same port. The first byte tells them apart.
 
-use std::{net::IpAddr, time::Instant};
+use std::net::IpAddr;
 
 use sprag_messages::WebSocketIo;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader},
     sync::watch,
-    time::timeout_at,
+    time::{Instant, timeout_at},
 };
 use tokio_tungstenite::{
     accept_hdr_async_with_config,
@@ -34,7 +34,7 @@ where
 {
     // Reads that are larger than this buffer bypass it.
     let mut stream = BufReader::with_capacity(1, stream);
-    let deadline = peer.amqp.poll_timeout().unwrap_or_else(|| Instant::now() + TLS_HANDSHAKE).into();
+    let deadline = peer.amqp.poll_timeout().map_or_else(|| Instant::now() + TLS_HANDSHAKE, Instant::from_std);
     let mut stopping = stop.clone();
     let is_http = tokio::select! {
         first = timeout_at(deadline, stream.fill_buf()) => matches!(first, Ok(Ok(b"G"))),

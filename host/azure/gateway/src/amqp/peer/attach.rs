@@ -96,7 +96,7 @@ impl Peer {
     fn put(&mut self, key: LinkKey, place: Option<Place>, right: Option<Right>, seat: Option<Seat>, kind: Kind) {
         self.context.counters.links(1);
         if !matches!(kind, Kind::Requests | Kind::Replies(_)) {
-            self.idle.attached(key, super::idle::now());
+            self.idle.attached(key, tokio::time::Instant::now());
         }
         self.links.insert(key, Link { place, right, _seat: seat, kind });
     }
@@ -258,7 +258,7 @@ impl Peer {
     fn give_up(&mut self, key: LinkKey, failure: &Failure) {
         self.refuse(key, failure);
         if self.links.remove(&key).is_some() {
-            self.idle.gone(key, super::idle::now());
+            self.idle.gone(key, tokio::time::Instant::now());
             self.context.counters.links(-1);
         }
     }

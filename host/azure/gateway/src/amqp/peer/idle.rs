@@ -7,25 +7,17 @@
 //!
 //! Renewing a lock uses the link that the message, or the session, came by, so that a handler that takes long does not lose it (A80).
 
-use std::{
-    collections::HashMap,
-    hash::Hash,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, hash::Hash, time::Duration};
 
 use sprag_amqp::{condition, connection::LinkKey, performative::AmqpError, value::Value};
 use sprag_core::message::LockToken;
+use tokio::time::Instant;
 
 use super::{Kind, Link, Peer};
 use crate::amqp::{failure::Failure, management};
 
 /// How long a connection may be without its first link, at most; as on Azure.
 const FIRST_LINK: Duration = Duration::from_secs(60);
-
-/// Idle time is measured on Tokio's clock, which tests can advance.
-pub(super) fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
-}
 
 /// How long something may be left alone. None: for ever.
 #[derive(Debug, Clone, Copy)]
@@ -108,7 +100,7 @@ impl Peer {
 
     /// Closes what has been left alone for too long.
     pub(in crate::amqp) fn close_idle(&mut self) {
-        let now = now();
+        let now = Instant::now();
         for link in self.idle.due_links(now) {
             let who = match self.links.get(&link).map(|link| &link.kind) {
                 Some(Kind::Sender(_)) => ("publisher", "AmqpMessagePublisher"),
@@ -141,12 +133,12 @@ impl Peer {
     }
 
     pub(super) fn used(&mut self, link: LinkKey) {
-        self.idle.used(link, now());
+        self.idle.used(link, Instant::now());
     }
 
     /// A request about messages or sessions that came by links of this connection.
     pub(super) fn used_by_request(&mut self, request: &management::Request) {
-        let now = now();
+        let now = Instant::now();
         self.idle.asked(now);
         if let Some(tokens) = request.body.get("lock-tokens").and_then(Value::as_items) {
             let bytes = |token: &Value| match token {

@@ -19,14 +19,13 @@ use std::{
     collections::{BTreeMap, HashMap},
     pin::Pin,
     sync::Arc,
-    time::Instant,
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use sprag_amqp::connection::{Connection, Event, IncomingKey, LinkKey, OutgoingKey, SessionKey};
 use sprag_core::{ids::SessionId, message::LockToken, time::Timestamp};
 use sprag_embedded::client::{ClientSession, Error};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::{address::Place, context::Context, failure::Failure, permission::Permissions, receivers::Seat};
 use crate::access::Right;
@@ -128,8 +127,8 @@ pub(super) struct Peer {
 impl Peer {
     pub(super) fn new(context: Arc<Context>, is_welcome: bool) -> Self {
         Self {
-            amqp: Connection::new(Arc::clone(&context.protocol), Instant::now()),
-            idle: Idle::new(context.settings.idle, idle::now()),
+            amqp: Connection::new(Arc::clone(&context.protocol), Instant::now().into_std()),
+            idle: Idle::new(context.settings.idle, Instant::now()),
             permissions: Permissions::new(context.access.clone()),
             context,
             jobs: FuturesUnordered::new(),
@@ -274,7 +273,7 @@ impl Peer {
     /// A link is gone: its waits end, its session is given back. Messages that it had without a session stay locked until their locks lapse.
     fn forget(&mut self, key: LinkKey) {
         let Some(link) = self.links.remove(&key) else { return };
-        self.idle.gone(key, idle::now());
+        self.idle.gone(key, Instant::now());
         self.context.counters.links(-1);
         match link.kind {
             Kind::Asking { cancel, .. } => cancel.cancel(),

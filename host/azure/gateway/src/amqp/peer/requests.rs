@@ -84,7 +84,7 @@ impl Peer {
             correlation: properties.message_id.or(properties.correlation_id),
         };
         let Some(place) = place else {
-            self.idle.asked(super::idle::now());
+            self.idle.asked(tokio::time::Instant::now());
             let answer = self.put_token(&sections);
             return self.answer(&to, &answer);
         };
