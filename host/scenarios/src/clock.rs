@@ -1,28 +1,9 @@
-//! Virtual time.
-//!
-//! The worker takes its clock as a plain function. An execution's tasks all run on one thread, so the time belongs to
-//! that thread, and the engine's threads get a handle to it.
+//! Virtual time. Each execution injects a stopped clock into its thread, and the engine's writer inherits it.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicI64, Ordering::SeqCst},
-};
-
+use sprag_clock::VirtualClock;
+pub(crate) use sprag_clock::now;
 use sprag_core::time::Timestamp;
 
-thread_local! {
-    static NOW: Arc<AtomicI64> = Arc::default();
-}
-
-pub(crate) fn now() -> Timestamp {
-    NOW.with(|now| Timestamp(now.load(SeqCst)))
-}
-
 pub(crate) fn set(time: Timestamp) {
-    NOW.with(|now| now.store(time.0, SeqCst));
-}
-
-pub(crate) fn handle() -> sprag_embedded::Clock {
-    let now = NOW.with(Arc::clone);
-    Arc::new(move || Timestamp(now.load(SeqCst)))
+    VirtualClock::current().expect("the execution has injected a clock").set(time);
 }

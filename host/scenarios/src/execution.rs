@@ -31,16 +31,16 @@ pub(crate) fn execute(
     schedule: Schedule,
     warnings: &mut Warnings,
 ) -> Result<(Effects, Journal), Problem> {
-    clock::set(scenario.start()?);
+    let virtual_clock = sprag_clock::VirtualClock::stopped(scenario.start()?, 0);
+    let _injected = virtual_clock.clone().inject();
     let directory = tempfile::Builder::new().prefix("sprag-test-").tempdir().map_err(Problem::error)?;
-    let options =
-        Options { simulated: true, emulate: project.tier(), clock: clock::handle(), ..Options::new(directory.path()) };
+    let options = Options { simulated: true, emulate: project.tier(), ..Options::new(directory.path()) };
     let broker = Engine::open(options).map_err(Problem::error)?;
     let stubs = scenario.http.iter().map(|stub| stub.get_ref().clone()).collect();
     let journal =
         Journal { start: clock::now(), http: FakeServer { stubs, ..Default::default() }, ..Default::default() };
     // With a runtime of its own, no task outlives the execution.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Problem::error)?;
+    let runtime = virtual_clock.runtime().build().map_err(Problem::error)?;
     let postgres = runtime.block_on(project.postgres()).map_err(Problem::error)?.map(Postgres::new);
     let probe = Arc::new(Probe { schedule, journal: journal.into(), crashed: Default::default(), postgres });
     let result = runtime.block_on(async {

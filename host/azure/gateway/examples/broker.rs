@@ -56,8 +56,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let tls = config.tls.as_ref().map(|tls| (tls.certificate.clone(), tls.key.clone()));
         let server = Server::bind(ServerConfig { tls, ..listen.into() }).await?;
         println!("administration {}", server.address().port());
-        let (access, clock) = (config.access.clone(), config.clock.clone());
-        serving = Some(tokio::spawn(server.run(engine.clone(), access, clock, std::future::pending())));
+        let access = config.access.clone();
+        serving = Some(tokio::spawn(server.run(engine.clone(), access, std::future::pending())));
     }
     let gateway = Gateway::build(config, engine.clone()).await?;
     let handle = gateway.handle();

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests, where a panic is the answer")]
 
-use std::{net::SocketAddr, sync::Arc};
+use std::net::SocketAddr;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hmac::{Hmac, Mac};
@@ -57,8 +57,10 @@ impl Server {
 
     fn over(folder: tempfile::TempDir, access: Access) -> Self {
         let engine = Engine::open(Options::new(folder.path())).unwrap();
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let router = administration::router(engine.clone(), access, Arc::new(|| Timestamp(NOW * 1_000)));
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        let stop_clock = || std::mem::forget(sprag_clock::VirtualClock::stopped(Timestamp(NOW * 1_000), 0).inject());
+        let runtime = runtime.worker_threads(1).on_thread_start(stop_clock).enable_all().build().unwrap();
+        let router = administration::router(engine.clone(), access);
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
         runtime.spawn(async move { axum::serve(listener, router).await });

@@ -1,9 +1,8 @@
 //! The port of the administration API: TLS and plain HTTP on one, and by which names it is asked.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use crate::support::{PATIENCE, file, through_tls};
-use sprag_core::time::Timestamp;
 use sprag_embedded::{Engine, Options};
 use sprag_gateway::{
     access::Access,
@@ -42,8 +41,7 @@ async fn one_port_speaks_tls_and_plain_http() {
     let server = Server::bind(config).await.unwrap();
     let address = server.address();
     let (stop, stopped) = oneshot::channel::<()>();
-    let clock = Arc::new(|| Timestamp(1_796_000_000_000));
-    let running = tokio::spawn(server.run(engine.clone(), Access::open(), clock, async move { drop(stopped.await) }));
+    let running = tokio::spawn(server.run(engine.clone(), Access::open(), async move { drop(stopped.await) }));
     // Says nothing, and holds up nobody.
     let _silent = TcpStream::connect(address).await.unwrap();
     for (host, status) in [
@@ -69,8 +67,7 @@ async fn one_port_speaks_tls_and_plain_http() {
     );
     let server = Server::bind(ServerConfig { tls, ..everywhere.into() }).await.unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], server.address().port()));
-    let clock = Arc::new(|| Timestamp(1_796_000_000_000));
-    tokio::spawn(server.run(engine, Access::open(), clock, tokio::time::sleep(Duration::from_secs(600))));
+    tokio::spawn(server.run(engine, Access::open(), tokio::time::sleep(Duration::from_secs(600))));
     assert_eq!(ask(TcpStream::connect(address).await.unwrap(), "localhost").await, None);
     assert_eq!(ask(through_tls(address).await, "localhost").await, Some(200));
 }

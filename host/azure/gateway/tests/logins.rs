@@ -1,9 +1,6 @@
 //! Who is let in, and who is not: logins, tokens, rights, TLS, addresses.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::time::Duration;
 
 use crate::support;
 use sprag_amqp::{
@@ -11,12 +8,14 @@ use sprag_amqp::{
     performative::{DeliveryState, Performative, SaslCode},
     value::{Array, Map, Value},
 };
+use sprag_clock::{Injected, VirtualClock};
+use sprag_core::time::Timestamp;
 use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options};
 use sprag_gateway::{
     access::{Access, Key, Right, Rights},
     amqp::{BuildError, Config, Gateway, Tls},
 };
-use support::{Broker, Client, clock, file, map, message, through_tls, token};
+use support::{Broker, Client, file, map, message, through_tls, token};
 
 const NOW: i64 = 1_796_000_000;
 
@@ -40,9 +39,9 @@ fn entities() -> Vec<EntitySpec> {
     ]
 }
 
-async fn guarded() -> (Broker, Arc<std::sync::atomic::AtomicI64>) {
-    let (time, clock) = clock();
-    (Broker::with(entities(), Config { access: keys(), clock, ..Config::default() }).await, time)
+async fn guarded() -> (Broker, Injected) {
+    let time = VirtualClock::stopped(Timestamp(NOW * 1_000), 0).inject();
+    (Broker::with(entities(), Config { access: keys(), ..Config::default() }).await, time)
 }
 
 fn unauthorized<T: std::fmt::Debug>(result: Result<T, sprag_amqp::performative::AmqpError>) {
@@ -52,7 +51,7 @@ fn unauthorized<T: std::fmt::Debug>(result: Result<T, sprag_amqp::performative::
 /// Case A85: who failed the login can do nothing; nothing that it sends is read.
 #[tokio::test]
 async fn a_failed_login_ends_the_connection() {
-    let (broker, _) = guarded().await;
+    let (broker, _time) = guarded().await;
     for (mechanism, response) in [
         ("PLAIN", &b"\0root\0wrong"[..]),
         ("PLAIN", b"\0nobody\0root-secret"),
@@ -73,7 +72,7 @@ async fn a_failed_login_ends_the_connection() {
 /// Case A85: who has shown nothing can open links to `$cbs` and nowhere else.
 #[tokio::test]
 async fn without_a_token_nothing_can_be_done() {
-    let (broker, _) = guarded().await;
+    let (broker, _time) = guarded().await;
     for mechanism in ["ANONYMOUS", "MSSBCBS", "EXTERNAL"] {
         let mut client = broker.connect().await;
         client.log_in(mechanism, Some(b"")).await.unwrap();
@@ -91,7 +90,7 @@ async fn without_a_token_nothing_can_be_done() {
 
 #[tokio::test]
 async fn a_key_by_plain_is_as_good_as_a_token() {
-    let (broker, _) = guarded().await;
+    let (broker, _time) = guarded().await;
     let mut client = broker.connect().await;
     client.log_in("PLAIN", Some(b"\0sender\0sender-secret")).await.unwrap();
     client.open().await;
@@ -102,7 +101,7 @@ async fn a_key_by_plain_is_as_good_as_a_token() {
 
 #[tokio::test]
 async fn tokens_that_are_none_are_refused() {
-    let (broker, _) = guarded().await;
+    let (broker, _time) = guarded().await;
     let mut client = broker.client().await;
     for bad in [
         token("sb://h/q", "root", "wrong", NOW + 60),
@@ -120,7 +119,7 @@ async fn tokens_that_are_none_are_refused() {
 /// Each right, and each reach of a token.
 #[tokio::test]
 async fn rights_are_per_link_and_per_request() {
-    let (broker, _) = guarded().await;
+    let (broker, _time) = guarded().await;
     let numbers = || map([("sequence-numbers", Array::longs([1]))]);
     let peek = || map([("from-sequence-number", Value::Long(1)), ("message-count", Value::Int(1))]);
 
@@ -164,14 +163,14 @@ async fn rights_are_per_link_and_per_request() {
 /// A token that ends takes its links with it; one that is renewed in time does not.
 #[tokio::test]
 async fn tokens_end_and_are_renewed() {
-    let (broker, time) = guarded().await;
+    let (broker, _time) = guarded().await;
     let (mut renewed, mut ended) = (broker.client().await, broker.client().await);
     for client in [&mut renewed, &mut ended] {
         client.put_token(&token("sb://h/q", "root", "root-secret", NOW + 1)).await;
     }
     let (stays, goes) = (renewed.receiver("q", 1).await.unwrap(), ended.receiver("q", 1).await.unwrap());
     assert_eq!(renewed.put_token(&token("sb://h/q", "root", "root-secret", NOW + 600)).await, 202);
-    time.fetch_add(2, Relaxed);
+    VirtualClock::current().unwrap().set(Timestamp((NOW + 2) * 1_000));
     assert_eq!(ended.detached(goes).await.unwrap().condition, "amqp:unauthorized-access");
     unauthorized(ended.receiver("q", 1).await);
     let sender = renewed.sender("q").await.unwrap();

@@ -154,6 +154,7 @@ async fn the_resolver_and_the_forwarder_are_there() {
 /// they did when they were sent, under a seal that holds (P31).
 #[tokio::test]
 async fn a_stand_in_reaches_its_own_endpoint_only() {
+    let _clock = sprag_clock::VirtualClock::stopped(sprag_clock::now(), 0).inject();
     let world = World::start().await;
     let seal = Seal::new(b"the hosts' key");
     let stand_in = |id: &str, of: Message| {

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI64, Ordering::SeqCst},
+        atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use sprag_clock::{Injected, VirtualClock};
 use sprag_core::time::Timestamp;
 use sprag_servicebus::{ServiceBus, Token, TokenError, TokenSource};
 use sprag_transport::{Error, MessageReceiver as _, MessageSender as _, Settlement};
@@ -26,8 +27,8 @@ use support::{
     with_sessions,
 };
 
-/// Seconds for which the broker accepts a token, on a clock that only the test moves.
-const VALID_FOR: i64 = 1_000;
+/// How long the broker accepts a token, on a clock that only the test moves.
+const VALID_FOR: Duration = Duration::from_secs(1_000);
 /// A lifetime that makes the client renew its tokens continually.
 const BRIEF: Duration = Duration::from_millis(100);
 
@@ -35,7 +36,6 @@ const BRIEF: Duration = Duration::from_millis(100);
 struct ShortLived {
     /// The lifetime that the client is told.
     lifetime: Duration,
-    broker_seconds: AtomicI64,
     /// Requests by audience.
     asked: Mutex<BTreeMap<String, usize>>,
     denies: AtomicBool,
@@ -49,7 +49,7 @@ impl TokenSource for ShortLived {
             return Err(TokenError::Denied("the identity was switched off".to_owned()));
         }
         let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-        let end = self.broker_seconds.load(SeqCst) + VALID_FOR;
+        let end = sprag_clock::now().after(VALID_FOR).0 / 1_000;
         let resource = encoded(audience);
         let mut mac = Hmac::<sha2::Sha256>::new_from_slice(Access::EMULATOR_KEY.as_bytes()).expect("a key");
         mac.update(format!("{resource}\n{end}").as_bytes());
@@ -60,23 +60,17 @@ impl TokenSource for ShortLived {
     }
 }
 
-async fn bench(lifetime: Duration) -> (Broker, tempfile::TempDir, Arc<ShortLived>, ServiceBus) {
+async fn bench(lifetime: Duration) -> (Broker, (tempfile::TempDir, Injected), Arc<ShortLived>, ServiceBus) {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let specs = vec![with_sessions("orders"), with_sessions("orders.deferred"), queue("mails")];
-    let broker_seconds = AtomicI64::new(1_796_000_000);
-    let source = Arc::new(ShortLived { lifetime, broker_seconds, asked: Mutex::default(), denies: false.into() });
-    let shared = Arc::clone(&source);
-    let gateway = GatewayConfig {
-        listen: Some(any_port()),
-        access: Access::emulator(),
-        clock: Arc::new(move || Timestamp(shared.broker_seconds.load(SeqCst) * 1_000)),
-        ..GatewayConfig::default()
-    };
+    let clock = VirtualClock::stopped(Timestamp(1_796_000_000_000), 0).inject();
+    let source = Arc::new(ShortLived { lifetime, asked: Mutex::default(), denies: false.into() });
+    let gateway = GatewayConfig { listen: Some(any_port()), access: Access::emulator(), ..GatewayConfig::default() };
     let broker = Broker::with(dir.path(), specs.clone(), gateway).await;
     let mut config = config(broker.address(), &specs);
     config.tokens = Some(source.clone());
     let transport = ServiceBus::new(config).expect("it needs nothing");
-    (broker, dir, source, transport)
+    (broker, (dir, clock), source, transport)
 }
 
 /// A16: links for receiving, sending and asking live on over several ends of their tokens. The broker lets none go on without one.
@@ -91,7 +85,7 @@ async fn links_outlive_their_tokens() {
     // Nothing is made anew: whatever a token's end takes away fails at once.
     for round in 0..5 {
         // A token survives one such step, but not two.
-        source.broker_seconds.fetch_add(VALID_FOR * 3 / 5, SeqCst);
+        support::advance_wall_clock(VALID_FOR * 3 / 5);
         source.asked.lock().values_mut().for_each(|count| *count = 0);
         // Renewals are sequential, so a second request means that the broker has accepted the first token.
         until("every token is renewed", || source.asked.lock().values().all(|count| *count >= 2)).await;
@@ -114,6 +108,7 @@ async fn a_token_is_renewed_before_it_expires() {
     let lifetime = Duration::from_secs(5);
     let (_broker, _dir, source, transport) = bench(lifetime).await;
     transport.send(&"mails".into(), vec![message(None, "1")]).await.expect("it is taken");
+    support::advance_wall_clock(lifetime * 9 / 10);
     tokio::time::advance(lifetime * 9 / 10).await;
     until("the token is renewed", || source.asked.lock().values().any(|count| *count >= 2)).await;
 }
@@ -128,9 +123,7 @@ async fn a_denied_refresh_surfaces() {
     // With the management link open, the renewals below reach the broker, which then reads its clock.
     held.renew().await.expect("the lock is renewed");
     source.denies.store(true, SeqCst);
-    let expiry = sprag_clock::now().after(BRIEF);
-    until("the client's last token has expired", || sprag_clock::now() > expiry).await;
-    source.broker_seconds.fetch_add(2 * VALID_FOR, SeqCst);
+    support::advance_wall_clock(2 * VALID_FOR);
     support::is_lost(until_lost(&*held).await);
     until("the session is free again", || broker.handle.counts().sessions == 0).await;
     let refused = transport.send(&orders, vec![message(Some("s"), "2")]).await;

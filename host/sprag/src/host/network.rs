@@ -1,9 +1,9 @@
 //! The embedded engine's face to the network: AMQP and the administration API, as configured.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use sprag_api::view::HealthCheck;
-use sprag_embedded::{Clock, Engine};
+use sprag_embedded::Engine;
 use sprag_gateway::{
     Certificate, TlsError,
     access::{Access, Key},
@@ -159,7 +159,7 @@ impl Network {
         }
         if let Some((server, engine)) = self.administration.zip(engine) {
             let (engine, stopped) = (engine.clone(), stopped.clone());
-            let serving = server.run(engine, self.access, clock(), async move { stopped.wait().await });
+            let serving = server.run(engine, self.access, async move { stopped.wait().await });
             tasks.push(tokio::spawn(async move {
                 if let Err(error) = serving.await {
                     tracing::error!(%error, "the administration API has stopped");
@@ -206,7 +206,6 @@ async fn gateway(config: &Embedded, access: &Access, engine: &Engine) -> Result<
         max_receivers: config.max_receivers as usize,
         link_idle: Some(config.link_idle),
         connection_idle: Some(config.connection_idle),
-        clock: clock(),
         ..amqp::Config::default()
     };
     Gateway::build(config, engine.clone()).await.map(Some)
@@ -215,10 +214,6 @@ async fn gateway(config: &Embedded, access: &Access, engine: &Engine) -> Result<
 fn administration(config: &Embedded, listen: SocketAddr) -> ServerConfig {
     let tls = config.tls.as_ref().map(|tls| (tls.certificate.clone(), tls.key.clone()));
     ServerConfig { listen, tls, names: config.administration_names.clone() }
-}
-
-fn clock() -> Clock {
-    Arc::new(crate::cli::now)
 }
 
 fn key(key: &crate::config::SharedKey) -> Key {

@@ -173,7 +173,7 @@ impl Engine {
         rule: RuleSpec,
         replaces: bool,
     ) -> Result<RuleView, DeclareError> {
-        let rule = compiled(subscription, rule, self.shared.now())?;
+        let rule = compiled(subscription, rule, sprag_clock::now())?;
         let subscription = subscription.clone();
         self.change_topology(move |tx| {
             let at = subscription_of(tx.topology, &subscription)?;

@@ -1,11 +1,9 @@
 //! [`Transport`] on the engine.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use sprag_clock::Instant;
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message, Origin},
@@ -38,7 +36,7 @@ pub(crate) async fn look_until<T, E>(
     if wait.is_zero() {
         return look();
     }
-    let deadline = tokio::time::Instant::now() + wait;
+    let deadline = Instant::now() + wait;
     loop {
         // Listening begins before the look, so what comes between the two is not missed.
         let woken = wake.notified();
@@ -173,7 +171,7 @@ impl Engine {
         let wake = self.shared.with_index(|index| Arc::clone(&index.plain(at).wake));
         let found = look_until(&wake, wait, || {
             self.shared.refuse_when_closed()?;
-            let wall = self.shared.now().0;
+            let wall = sprag_clock::now().0;
             let handed = self.shared.with_index(|index| {
                 index.open(at).map_err(|shut| shut_error(shut, source))?;
                 Ok::<_, Error>(index.take_plain(at, max.max(1), Instant::now(), wall))
@@ -263,7 +261,7 @@ impl MessageReceiver for Engine {
         let entity = session_entity(&self.shared.topology(), source)?;
         crate::entity::check_session(session).map_err(Error::Refused)?;
         self.shared.refuse_when_closed()?;
-        let deadline = tokio::time::Instant::now() + wait;
+        let deadline = Instant::now() + wait;
         loop {
             let accept = || {
                 self.shared.with_index(|index| {
@@ -330,7 +328,7 @@ impl MessageSender for Engine {
         let at = topology.position(entity).ok_or_else(|| Error::NoSuchEntity(entity.clone()))?;
         let spec = &topology.entities[at].spec;
         spec.check_destination()?;
-        topology.entities[at].touch(self.shared.now());
+        topology.entities[at].touch(sprag_clock::now());
         let prepared = messages
             .into_iter()
             .map(|message| {

@@ -1,13 +1,11 @@
 //! The worker's [`sprag_engine::Engine`] for an endpoint whose source and store are both embedded.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use sprag_clock::Instant;
 use sprag_core::{
     ids::{EndpointName, EntityName, SessionId},
     message::{Delivery, LockToken, Origin},

@@ -2,9 +2,8 @@
 //!
 //! There is nothing that could be left undone, so no decision is kept for a redelivery (P1), and parking is a change of place in the same row.
 
-use std::time::Instant;
-
 use bytes::Bytes;
+use sprag_clock::Instant;
 use sprag_core::{
     effect::Effect,
     ids::{EndpointName, MessageId},

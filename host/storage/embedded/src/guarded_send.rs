@@ -31,7 +31,7 @@ impl Engine {
         let at = topology.position(entity).ok_or_else(|| Error::NoSuchEntity(entity.clone()))?;
         let spec = &topology.entities[at].spec;
         spec.check_destination()?;
-        topology.entities[at].touch(self.shared.now());
+        topology.entities[at].touch(sprag_clock::now());
         let messages = messages.into_iter().map(Prepared::new).collect::<Result<Vec<_>, _>>()?;
         messages.iter().try_for_each(|message| self.shared.check_sent(spec, message))?;
         let unit = UnitOfWork {

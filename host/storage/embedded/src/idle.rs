@@ -21,28 +21,27 @@ use crate::{
 
 /// Somebody who uses an entity for a while. When it is dropped, that was the last use.
 pub(crate) struct InUse {
-    shared: Arc<Shared>,
     live: Arc<Live>,
 }
 
 impl Shared {
-    pub(crate) fn using(self: &Arc<Self>, at: EntityIndex) -> InUse {
+    pub(crate) fn using(&self, at: EntityIndex) -> InUse {
         let live = Arc::clone(&self.topology().entities[at].live);
         live.enter();
-        InUse { shared: Arc::clone(self), live }
+        InUse { live }
     }
 }
 
 impl Drop for InUse {
     fn drop(&mut self) {
-        self.live.leave(self.shared.now());
+        self.live.leave(sprag_clock::now());
     }
 }
 
 impl Engine {
     /// Removes entities that nobody has used for as long as they say. To be called every minute or so; answers which have gone.
     pub async fn remove_idle(&self) -> Result<Vec<EntityName>, DeclareError> {
-        let (now, topology) = (self.shared.now(), self.shared.topology());
+        let (now, topology) = (sprag_clock::now(), self.shared.topology());
         let (mut idle, mut used) = (Vec::new(), Vec::new());
         for (at, entity) in topology.entities.iter().enumerate().filter(|(_, entity)| !entity.is_gone()) {
             let Some(limit) = entity.spec.auto_delete_on_idle else { continue };

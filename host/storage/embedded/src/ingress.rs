@@ -1,13 +1,10 @@
 //! The embedded engine's side of connectors to other brokers.
 
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use sprag_clock::Instant;
 use sprag_core::ids::EntityName;
 use sprag_engine::{Error, Feed, Inbound, Ingress};
 use sprag_entities::{EntityIndex, Prepared};

@@ -14,7 +14,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -247,10 +247,10 @@ pub(crate) fn is_empty(connection: &Connection) -> rusqlite::Result<bool> {
 /// The thread that fills the filter.
 pub(crate) fn run(shared: &Arc<Shared>) {
     while shared.known.wait() {
-        let started = Instant::now();
+        let started = sprag_clock::real::instant();
         match fill(shared) {
             Ok(true) => {
-                let took: Duration = started.elapsed();
+                let took: Duration = sprag_clock::real::instant() - started;
                 tracing::debug!(?took, "the Bloom filter of message ids is loaded");
             }
             // The engine closes.

@@ -61,7 +61,7 @@ pub use capacity::{Capacity, Usage};
 pub use engine::{Engine, FILE};
 pub use inventory::read_inventory;
 pub use meter::{Meter, Operation, OperationCount, Throttled};
-pub use options::{Clock, OpenError, Options};
+pub use options::{OpenError, Options};
 pub use schema::VERSION as SCHEMA_VERSION;
 pub use sprag_entities::{
     Correlation, DEAD_LETTER_SUFFIX, DEFAULT_RULE, DUPLICATE_WINDOWS, DeclareError, EntityKind, EntitySpec,

@@ -111,7 +111,7 @@ fn apply(shared: &Shared, migrations: &[Migration]) -> Result<Vec<usize>, Migrat
     if let Some(table) = orphan.map_err(|error| migration.failed(None, error))? {
         return Err(migration.failed(None, format!("a row of {table} violates a foreign key")));
     }
-    let row = (&migration.name, migration.checksum(), shared.now().0);
+    let row = (&migration.name, migration.checksum(), sprag_clock::now().0);
     transaction.execute("INSERT OR REPLACE INTO sprag_migration VALUES (?1, ?2, ?3)", row).map_err(unavailable)?;
     transaction.commit().map_err(unavailable)?;
     Ok(pending)
@@ -123,7 +123,7 @@ fn connect(shared: &Shared, authorizer: Arc<Mutex<Authorizer>>) -> rusqlite::Res
     let mut connection = Connection::open(&shared.file)?;
     connection.busy_timeout(shared.options.busy_timeout)?;
     connection.pragma_update(None, "foreign_keys", false)?;
-    connection.pragma_update(None, "synchronous", if shared.options.simulated { "OFF" } else { "FULL" })?;
+    connection.pragma_update(None, "synchronous", shared.options.synchronous())?;
     connection.authorizer(Some(move |context: AuthContext<'_>| authorizer.lock().check(&context.action)))?;
     Ok(connection)
 }

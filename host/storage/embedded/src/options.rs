@@ -1,13 +1,8 @@
 //! How an engine is opened, and why it may not be.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
-
-use sprag_core::time::Timestamp;
+use std::{path::PathBuf, time::Duration};
 
 use crate::Tier;
-
-/// What gives the wall time. Only what is stored or shown, schedules and times to live use it; locks do not.
-pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// How an engine is opened.
 #[derive(Clone)]
@@ -38,9 +33,11 @@ pub struct Options {
     pub emulate: Option<Tier>,
     /// Overrides the tier's throttling budget for network clients.
     pub credits_per_second: Option<u32>,
-    pub clock: Clock,
     /// For a temporary engine on virtual time: commits are not synced, and only [`crate::Engine::tick`] fires timers.
     pub simulated: bool,
+    /// For [`sprag_clock::simulate`]: the writer is a task of the caller's runtime, the engine starts no thread, and
+    /// commits are not synced.
+    pub inline: bool,
 }
 
 impl Options {
@@ -58,15 +55,15 @@ impl Options {
             busy_timeout: Duration::from_secs(5),
             emulate: None,
             credits_per_second: None,
-            clock: Arc::new(wall_clock),
             simulated: false,
+            inline: false,
         }
     }
-}
 
-fn wall_clock() -> Timestamp {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+    /// The value of SQLite's `synchronous` pragma.
+    pub(crate) fn synchronous(&self) -> &'static str {
+        if self.simulated || self.inline { "OFF" } else { "FULL" }
+    }
 }
 
 /// Why an engine could not be opened. Each names the folder and, where there is one, the way out.

@@ -37,7 +37,7 @@ pub(crate) fn forward(shared: &Shared, posts: Vec<Post>) {
                 (queued.with_undo(undo), answer)
             }
             Post::Due { entity, seqs } => {
-                let undo = vec![Change::NotDue { seqs: seqs.clone(), again_at: shared.now().0 + AGAIN }];
+                let undo = vec![Change::NotDue { seqs: seqs.clone(), again_at: sprag_clock::now().0 + AGAIN }];
                 let (queued, answer) = Queued::new(1_024 * seqs.len(), move |tx| {
                     seqs.iter().try_for_each(|seq| messages::come_due(tx, entity, *seq))
                 });

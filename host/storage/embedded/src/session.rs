@@ -1,12 +1,10 @@
 //! A session in a receiver's hands.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use sprag_clock::Instant;
 use sprag_core::{
     ids::SessionId,
     message::{Delivery, LockToken, Message, Origin},
@@ -49,7 +47,7 @@ impl Handle {
     /// Stops before an unreadable message, and fails once that is the first.
     fn take(&self, demand: Demand) -> Result<Vec<Delivery>, Error> {
         self.shared.refuse_when_closed()?;
-        let (now, wall) = (Instant::now(), self.shared.now().0);
+        let (now, wall) = (Instant::now(), sprag_clock::now().0);
         let handed =
             self.shared.with_index(|index| index.next_several(self.entity, &self.id, self.token, demand, now, wall))?;
         let (mut snapshot, mut deliveries) = (self.shared.snapshot(), Vec::with_capacity(handed.len()));
@@ -126,7 +124,7 @@ impl Session for Handle {
 
     async fn receive_parked(&self) -> Result<Parked, Error> {
         self.shared.refuse_when_closed()?;
-        let wall = self.shared.now().0;
+        let wall = sprag_clock::now().0;
         let handed = self
             .shared
             .with_index(|index| index.next_parked(self.entity, &self.id, self.token, Instant::now(), wall))?;

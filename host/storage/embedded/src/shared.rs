@@ -6,12 +6,11 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Instant,
 };
 
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 use rusqlite::{Connection, OpenFlags};
-use sprag_core::time::Timestamp;
+use sprag_clock::Instant;
 
 use crate::{
     cache::Cache,
@@ -60,17 +59,11 @@ pub(crate) struct Shared {
     pub(crate) guard: sql::Guard,
 }
 
-/// When the timer's thread wakes.
+/// When the timer task wakes.
 #[derive(Default)]
 struct Timer {
-    next: Mutex<TimerState>,
-    changed: Condvar,
-}
-
-#[derive(Default)]
-struct TimerState {
-    wake_at: Option<Instant>,
-    ends: bool,
+    wake_at: Mutex<Option<Instant>>,
+    changed: tokio::sync::Notify,
 }
 
 impl Shared {
@@ -102,10 +95,6 @@ impl Shared {
             transactions: sql::Transactions::default(),
             guard: sql::Guard::default(),
         }
-    }
-
-    pub(crate) fn now(&self) -> Timestamp {
-        (self.options.clock)()
     }
 
     pub(crate) fn topology(&self) -> Arc<Topology> {
@@ -157,7 +146,7 @@ impl Shared {
         let (result, posts, wake_at) = {
             let mut index = self.index.lock();
             let result = work(&mut index);
-            (result, std::mem::take(&mut index.posts), index.next_tick(Instant::now(), self.now().0))
+            (result, std::mem::take(&mut index.posts), index.next_tick(Instant::now(), sprag_clock::now().0))
         };
         self.wake_by(wake_at);
         let buries = posts.iter().any(|post| matches!(post, Post::Bury { .. }));
@@ -183,37 +172,28 @@ impl Shared {
 
     fn wake_by(&self, at: Option<Instant>) {
         let Some(at) = at else { return };
-        let mut timer = self.timer.next.lock();
-        if timer.wake_at.is_none_or(|planned| at < planned) {
-            timer.wake_at = Some(at);
+        let mut wake_at = self.timer.wake_at.lock();
+        if wake_at.is_none_or(|planned| at < planned) {
+            *wake_at = Some(at);
             self.timer.changed.notify_one();
         }
     }
 
-    /// The timer's thread: one for all locks, pauses, schedules and times to live.
-    pub(crate) fn run_timer(&self) {
+    /// The one timer for all locks, pauses, schedules and times to live.
+    pub(crate) async fn run_timer(self: Arc<Self>) {
         loop {
-            {
-                let mut timer = self.timer.next.lock();
-                while !timer.ends && timer.wake_at.is_none_or(|at| at > Instant::now()) {
-                    match timer.wake_at {
-                        Some(at) => drop(self.timer.changed.wait_until(&mut timer, at)),
-                        None => self.timer.changed.wait(&mut timer),
-                    }
-                }
-                if timer.ends {
-                    return;
-                }
-                timer.wake_at = None;
+            let wake_at = *self.timer.wake_at.lock();
+            let changed = self.timer.changed.notified();
+            let Some(at) = wake_at else {
+                changed.await;
+                continue;
+            };
+            if tokio::time::timeout_at(at, changed).await.is_err() {
+                *self.timer.wake_at.lock() = None;
+                // `with_index` plans the next wake.
+                self.with_index(|index| index.tick(Instant::now(), sprag_clock::now().0));
             }
-            // `with_index` plans the next wake.
-            self.with_index(|index| index.tick(Instant::now(), self.now().0));
         }
-    }
-
-    pub(crate) fn end_timer(&self) {
-        self.timer.next.lock().ends = true;
-        self.timer.changed.notify_all();
     }
 
     /// Runs a command. It waits for room in the queue first.
@@ -306,6 +286,11 @@ impl Shared {
         self: &Arc<Self>,
         work: impl FnOnce(&Connection) -> Result<T, ReadFailure> + Send + 'static,
     ) -> Result<T, ReadFailure> {
+        if self.options.inline {
+            // A thread would make the order of tasks depend on the machine.
+            tokio::task::yield_now().await;
+            return self.read(work);
+        }
         let shared = Arc::clone(self);
         tokio::task::spawn_blocking(move || shared.read(work))
             .await

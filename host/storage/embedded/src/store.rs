@@ -113,7 +113,7 @@ impl Records for Engine {
     }
 
     async fn now(&self) -> Result<Timestamp, Error> {
-        Ok(self.shared.now())
+        Ok(sprag_clock::now())
     }
 
     async fn check(&self, question: Question<'_>) -> Result<Answer, Error> {
@@ -181,7 +181,7 @@ impl Records for Engine {
         let found = self.shared.read(|connection| match self.shared.endpoint(connection, endpoint)? {
             Some(endpoint) => {
                 let cached = self.shared.state.lock().get(endpoint, key);
-                Ok(if cached.is_some() { cached } else { state::get(connection, endpoint, key, self.shared.now())? })
+                Ok(if cached.is_some() { cached } else { state::get(connection, endpoint, key, sprag_clock::now())? })
             }
             None => Ok(None),
         });
@@ -196,7 +196,7 @@ impl Records for Engine {
         limit: u32,
     ) -> Result<Vec<(String, Versioned)>, Error> {
         let found = self.shared.read(|connection| match self.shared.endpoint(connection, endpoint)? {
-            Some(endpoint) => Ok(state::scan(connection, endpoint, prefix, after, limit, self.shared.now())?),
+            Some(endpoint) => Ok(state::scan(connection, endpoint, prefix, after, limit, sprag_clock::now())?),
             None => Ok(Vec::new()),
         });
         Ok(found?)

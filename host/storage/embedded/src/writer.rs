@@ -14,13 +14,18 @@ use std::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    task::{Context, Poll, ready},
+    time::Duration,
 };
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use rusqlite::{Connection, ErrorCode};
+use sprag_clock::{Instant, real};
 use sprag_core::time::Timestamp;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, Semaphore, oneshot},
+};
 
 use crate::{
     cache::CachedMessage,
@@ -75,7 +80,7 @@ impl Tx<'_> {
 
 trait Command: Send {
     /// May be called a second time, after a rollback.
-    fn apply(&mut self, tx: &mut Tx<'_>) -> Result<(), Stop>;
+    fn poll(&mut self, tx: &mut Tx<'_>, context: &mut Context<'_>) -> Poll<Result<(), Stop>>;
     fn answer(self: Box<Self>, stop: Option<Stop>);
 }
 
@@ -87,12 +92,12 @@ struct Call<F, T> {
 
 impl<F, T> Command for Call<F, T>
 where
-    F: FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
+    F: FnMut(&mut Tx<'_>, &mut Context<'_>) -> Poll<Result<T, Stop>> + Send,
     T: Send,
 {
-    fn apply(&mut self, tx: &mut Tx<'_>) -> Result<(), Stop> {
-        self.done = Some((self.apply)(tx)?);
-        Ok(())
+    fn poll(&mut self, tx: &mut Tx<'_>, context: &mut Context<'_>) -> Poll<Result<(), Stop>> {
+        self.done = Some(ready!((self.apply)(tx, context))?);
+        Poll::Ready(Ok(()))
     }
 
     fn answer(self: Box<Self>, stop: Option<Stop>) {
@@ -125,7 +130,15 @@ pub(crate) struct Queued {
 impl Queued {
     pub(crate) fn new<T: Send + 'static>(
         bytes: usize,
-        apply: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send + 'static,
+        mut apply: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send + 'static,
+    ) -> (Self, oneshot::Receiver<Result<T, Stop>>) {
+        Self::interactive(bytes, move |tx, _| Poll::Ready(apply(tx)))
+    }
+
+    /// A command that can wait for its caller. The transaction stays open meanwhile, and no other command runs.
+    pub(crate) fn interactive<T: Send + 'static>(
+        bytes: usize,
+        apply: impl FnMut(&mut Tx<'_>, &mut Context<'_>) -> Poll<Result<T, Stop>> + Send + 'static,
     ) -> (Self, oneshot::Receiver<Result<T, Stop>>) {
         let (reply, answer) = oneshot::channel();
         let command = Box::new(Call { apply, done: None, reply });
@@ -161,7 +174,7 @@ impl Queued {
 /// engine asks of itself, is bounded by what can be held and goes in at once.
 pub(crate) struct Queue {
     waiting: Mutex<Waiting>,
-    filled: Condvar,
+    filled: Notify,
     room: Arc<Semaphore>,
 }
 
@@ -174,7 +187,7 @@ struct Waiting {
 
 impl Queue {
     pub(crate) fn new(size: usize) -> Self {
-        Self { waiting: Mutex::default(), filled: Condvar::new(), room: Arc::new(Semaphore::new(size)) }
+        Self { waiting: Mutex::default(), filled: Notify::new(), room: Arc::new(Semaphore::new(size)) }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -207,18 +220,24 @@ impl Queue {
 
     pub(crate) fn end(&self) {
         self.waiting.lock().ends = true;
-        self.filled.notify_all();
+        self.filled.notify_one();
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.waiting.lock().ends
     }
 
     /// The next group; none when the engine ends and nothing is left.
-    fn take(&self, max_count: usize, max_bytes: usize, group: &mut Vec<Queued>) -> bool {
-        let mut waiting = self.waiting.lock();
-        while waiting.commands.is_empty() {
-            if waiting.ends {
-                return false;
+    async fn take(&self, max_count: usize, max_bytes: usize, group: &mut Vec<Queued>) -> bool {
+        let mut waiting = loop {
+            {
+                let waiting = self.waiting.lock();
+                if waiting.ends || !waiting.commands.is_empty() {
+                    break waiting;
+                }
             }
-            self.filled.wait(&mut waiting);
-        }
+            self.filled.notified().await;
+        };
         let mut bytes = 0;
         while group.len() < max_count
             && let Some(next) = waiting.commands.front()
@@ -227,18 +246,20 @@ impl Queue {
             bytes += next.bytes;
             group.extend(waiting.commands.pop_front());
         }
-        true
+        !group.is_empty()
     }
 }
 
 /// A group of more commands or settlements than this leaves work that can wait to later ones.
 const BUSY_FROM: usize = 16;
 
-/// The writing end: lives in its own thread.
+/// Commits the queued commands.
 pub(crate) struct Writer {
     connection: Connection,
     shared: Arc<Shared>,
     local: Local,
+    /// The runtime whose clock the locks follow.
+    runtime: Handle,
     /// Pages in the write-ahead log after the last commit.
     log_pages: Arc<AtomicU32>,
     /// Pages in the log when it was last moved into the file.
@@ -246,7 +267,12 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(mut connection: Connection, shared: Arc<Shared>, local: Local) -> rusqlite::Result<Self> {
+    pub(crate) fn new(
+        mut connection: Connection,
+        shared: Arc<Shared>,
+        local: Local,
+        runtime: Handle,
+    ) -> rusqlite::Result<Self> {
         let log_pages = Arc::new(AtomicU32::new(0));
         let pages = Arc::clone(&log_pages);
         connection.wal_hook(Some(move |_: &mut rusqlite::hooks::Wal, count: std::ffi::c_int| {
@@ -254,11 +280,11 @@ impl Writer {
             Ok(())
         }))?;
         shared.guard.watch(&mut connection)?;
-        Ok(Self { connection, shared, local, log_pages, checkpointed_at: 0 })
+        Ok(Self { connection, shared, local, runtime, log_pages, checkpointed_at: 0 })
     }
 
     /// Until the queue ends; then what was left to later is done.
-    pub(crate) fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         // If a command panics, this thread ends with it; then nobody may wait for an answer that never comes.
         struct Ending(Arc<Shared>);
         impl Drop for Ending {
@@ -270,26 +296,25 @@ impl Writer {
             }
         }
         let _ending = Ending(Arc::clone(&self.shared));
-        self.shared.stats.name_writer();
         let (count, bytes) = (self.shared.options.group_count, self.shared.options.group_bytes);
         let mut group = Vec::with_capacity(count);
-        while self.shared.queue.take(count.max(1), bytes, &mut group) {
-            self.commit(&mut group);
+        while self.shared.queue.take(count.max(1), bytes, &mut group).await {
+            self.commit(&mut group, sprag_clock::now()).await;
             self.checkpoint();
         }
         if self.local.settled != Some(0) {
-            self.commit(&mut Vec::new());
+            self.commit(&mut Vec::new(), sprag_clock::now()).await;
         }
         if let Err(error) = self.move_log("TRUNCATE") {
             tracing::warn!(%error, "WAL checkpoint failed; it will run at the next start");
         }
     }
 
-    fn commit(&mut self, group: &mut Vec<Queued>) {
-        let started = Instant::now();
-        match self.attempt(group) {
+    async fn commit(&mut self, group: &mut Vec<Queued>, now: Timestamp) {
+        let started = real::instant();
+        match self.attempt(group, now).await {
             Ok(synced) => {
-                self.shared.stats.group(group.len(), started.elapsed(), synced);
+                self.shared.stats.group(group.len(), real::instant() - started, synced);
                 self.answer(std::mem::take(group));
             }
             Err(failure) if failure.is_fatal() => self.refuse_all(group, failure),
@@ -305,7 +330,7 @@ impl Writer {
                 );
                 for queued in group.drain(..) {
                     let mut single = vec![queued];
-                    match self.attempt(&mut single) {
+                    match self.attempt(&mut single, now).await {
                         Ok(_) => {}
                         Err(failure) if failure.is_fatal() => {
                             self.refuse_all(&mut single, failure);
@@ -320,12 +345,12 @@ impl Writer {
     }
 
     /// Runs the group in one transaction. Answers how long its commit took.
-    fn attempt(&mut self, group: &mut [Queued]) -> Result<Duration, SqlFailure> {
+    async fn attempt(&mut self, group: &mut [Queued], now: Timestamp) -> Result<Duration, SqlFailure> {
         if let Some(reason) = self.shared.closed() {
             group.iter_mut().for_each(|queued| queued.stop = Some(Stop::Closed(reason.to_owned())));
             return Ok(Duration::ZERO);
         }
-        let result = self.try_group(group);
+        let result = self.try_group(group, now).await;
         if result.is_err() {
             if !self.connection.is_autocommit()
                 && let Err(error) = self.connection.execute_batch("ROLLBACK")
@@ -340,40 +365,47 @@ impl Writer {
         })
     }
 
-    fn try_group(&mut self, group: &mut [Queued]) -> Result<Duration, Stop> {
+    async fn try_group(&mut self, group: &mut [Queued], mut now: Timestamp) -> Result<Duration, Stop> {
         let topology = Arc::clone(&self.shared.topology.read());
         let is_busy = group.iter().map(|queued| queued.pins.len().max(1)).sum::<usize>() > BUSY_FROM;
         self.connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         for queued in group.iter_mut() {
-            let mut tx = Tx {
-                connection: &self.connection,
-                shared: &self.shared,
-                topology: &topology,
-                local: &mut self.local,
-                now: self.shared.now(),
-                is_busy,
-                changes: Vec::new(),
-                fresh: Vec::new(),
-                unmatched: Vec::new(),
-                in_run: false,
-            };
-            queued.stop = match queued.command.apply(&mut tx) {
-                Ok(()) => None,
-                Err(stop @ Stop::Sql(_)) => return Err(stop),
-                Err(refused) => Some(refused),
-            };
-            if queued.stop.is_none() {
-                queued.changes = tx.changes;
-                queued.fresh = tx.fresh;
-                queued.unmatched = tx.unmatched;
-            }
+            let (connection, shared, local) = (&mut self.connection, &*self.shared, &mut self.local);
+            let (topology, now) = (&*topology, &mut now);
+            let applied = std::future::poll_fn(move |context| {
+                let (changes, fresh, unmatched) = Default::default();
+                let mut tx = Tx {
+                    connection,
+                    shared,
+                    topology,
+                    local,
+                    now: *now,
+                    is_busy,
+                    changes,
+                    fresh,
+                    unmatched,
+                    in_run: false,
+                };
+                queued.stop = match ready!(queued.command.poll(&mut tx, context)) {
+                    Ok(()) => None,
+                    Err(stop @ Stop::Sql(_)) => return Poll::Ready(Err(stop)),
+                    Err(refused) => Some(refused),
+                };
+                // An interactive command moves the time forward by how long it has waited.
+                *now = tx.now;
+                if queued.stop.is_none() {
+                    (queued.changes, queued.fresh, queued.unmatched) = (tx.changes, tx.fresh, tx.unmatched);
+                }
+                Poll::Ready(Ok(()))
+            });
+            applied.await?;
         }
         messages::sweep(&self.connection, &mut self.local, is_busy)?;
         self.local.save(&self.connection)?;
-        let syncing = Instant::now();
+        let syncing = real::instant();
         self.connection.prepare_cached("COMMIT")?.execute([])?;
         self.shared.state.lock().update(self.local.state_writes.drain(..));
-        Ok(syncing.elapsed())
+        Ok(real::instant() - syncing)
     }
 
     fn answer(&mut self, group: Vec<Queued>) {
@@ -387,6 +419,7 @@ impl Writer {
         for unmatched in group.iter().filter(|queued| queued.stop.is_none()).flat_map(|queued| &queued.unmatched) {
             self.shared.unmatched.record(unmatched);
         }
+        let _clock = self.runtime.enter();
         self.shared.with_index(|index| {
             let now = Instant::now();
             for queued in group {
@@ -455,12 +488,12 @@ impl Writer {
         if pages < limit || pages - self.checkpointed_at < limit / 4 || self.shared.closed().is_some() {
             return;
         }
-        let started = Instant::now();
+        let started = real::instant();
         // Readers are short; if one has kept the log from starting over for long, wait for it (up to the busy timeout).
         let mode = if pages >= limit.saturating_mul(8) { "RESTART" } else { "PASSIVE" };
         let result = self.move_log(mode);
         self.checkpointed_at = pages;
-        self.shared.stats.checkpoint(started.elapsed());
+        self.shared.stats.checkpoint(real::instant() - started);
         if let Err(error) = result {
             match Stop::from(error) {
                 Stop::Sql(failure) if failure.is_fatal() => {

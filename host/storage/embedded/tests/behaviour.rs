@@ -2,11 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests, where a panic is the answer")]
 
-use std::{
-    path::Path,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use sprag_core::{
     action::ActionKind,
@@ -103,7 +99,7 @@ async fn a_topic_copies_to_the_subscriptions_that_want_it() {
 }
 
 /// A scheduled message waits at the topic, can be found and cancelled there, and is copied when it comes due.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_topic_copies_a_scheduled_message_when_it_is_due() {
     let (engine, _dir, clock) = timed(shop()).await;
     let later = |id: &str| Message { scheduled_for: Some(Timestamp(T0 + 1_000)), ..in_session("c1", id) };
@@ -112,7 +108,7 @@ async fn a_topic_copies_a_scheduled_message_when_it_is_due() {
     assert_eq!(ids(&peek(&engine, "shop", Part::Scheduled).await), ["stays", "goes"]);
     assert!(peek(&engine, "shop/all", Part::Active).await.is_empty());
     engine.cancel_scheduled(&name("shop"), cancelled).await.unwrap();
-    clock.store(T0 + 1_001, Relaxed);
+    clock.set(T0 + 1_001);
     send(&engine, "shop", in_session("c1", "poke")).await;
     until("the copy", async || peek(&engine, "shop/all", Part::Active).await.len() == 2).await;
     assert_eq!(peek(&engine, "shop", Part::Scheduled).await.len(), 0);
@@ -120,7 +116,7 @@ async fn a_topic_copies_a_scheduled_message_when_it_is_due() {
 }
 
 /// P25, A45: within the window a second message with an id is dropped and answered with the first one's number; the host's own pass.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn duplicates_are_dropped_within_the_window() {
     let spec = EntitySpec { duplicate_detection: Some(Duration::from_secs(60)), ..EntitySpec::queue("q") };
     let (engine, dir, clock) = timed(vec![spec]).await;
@@ -147,17 +143,14 @@ async fn duplicates_are_dropped_within_the_window() {
 
     engine.close().await;
     drop(engine);
-    let mut options = Options::new(dir.path());
-    let shown = Arc::clone(&clock);
-    options.clock = Arc::new(move || Timestamp(shown.load(Relaxed)));
-    let engine = Engine::open(options).unwrap();
+    let engine = crate::support::open_inline(dir.path());
     assert_eq!(send(&engine, "q", message("b")).await, twice[0], "the window survives a restart");
-    clock.store(T0 + 60_001, Relaxed);
+    clock.set(T0 + 60_001);
     assert_ne!(send(&engine, "q", message("b")).await, twice[0], "the window is over");
 }
 
 /// Spec 8: expired messages go away, or to the dead letters; parked ones always to the dead letters (P24).
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn messages_expire() {
     let kept = EntitySpec {
         dead_letter_on_expiry: true,
@@ -179,7 +172,7 @@ async fn messages_expire() {
     let delivery = next(&session).await;
     session.park(&delivery, 1, &delivery.message).await.unwrap();
     session.settle(delivery.lock, Settlement::Complete).await.unwrap();
-    clock.store(T0 + 5_000, Relaxed);
+    clock.set(T0 + 5_000);
     let delivery = next(&session).await;
     assert_eq!(
         delivery.message.message_id.as_ref().unwrap().as_str(),
@@ -193,20 +186,20 @@ async fn messages_expire() {
     assert_eq!(engine.describe(&name("dropped")).await.unwrap().dead_letters, 0);
     let dead = until_dead(&engine, "kept", 1).await;
     assert_eq!(ids(&dead), ["short"]);
-    clock.store(T0 + 10_000, Relaxed);
+    clock.set(T0 + 10_000);
     // The entity's time to live bounds the message's own.
     assert!(engine.receive(&name("kept"), 1, SOON).await.unwrap().is_empty());
     assert_eq!(ids(&until_dead(&engine, "kept", 2).await), ["short", "long"]);
 }
 
 /// A message that is in somebody's hands does not expire there, and does when it comes back.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_in_hand_does_not_expire() {
     let (engine, _dir, clock) = timed(vec![EntitySpec::queue("q")]).await;
     let short = Message { time_to_live: Some(Duration::from_secs(5)), ..message("m") };
     send(&engine, "q", short.clone()).await;
     let delivery = take(&engine, "q").await;
-    clock.store(T0 + 60_000, Relaxed);
+    clock.set(T0 + 60_000);
     send(&engine, "q", message("poke")).await;
     engine.settle(&name("q"), delivery.lock, Settlement::Abandon).await.unwrap();
     assert_eq!(take(&engine, "q").await.message.message_id, Some("poke".into()));
@@ -499,12 +492,12 @@ async fn inbox(engine: &Engine, limit: u32) -> Vec<String> {
 
 /// Spec 4: a record that is kept with its event is a record like any other: found, first time stays, listed, purged by its own age, and it
 /// outlives its event (P38).
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_kept_with_their_events_are_records() {
     let (engine, _dir, clock) = timed(vec![]).await;
     let endpoint = "billing".into();
     for n in 0..6 {
-        clock.store(T0 + n, Relaxed);
+        clock.set(T0 + n);
         let id = format!("m{n}");
         // Every other one in a row of its own.
         let outcome = (n % 2 == 0).then(|| outcome(&id, Outcome::Completed));
@@ -559,14 +552,14 @@ async fn records_kept_with_their_events_are_records() {
 }
 
 /// The host's own messages do not expire by the entity's default, and cannot be such that nobody could receive them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_hosts_own_messages_do_not_expire_by_default() {
     let spec = EntitySpec { default_ttl: Some(Duration::from_secs(1)), ..EntitySpec::queue("s").with_sessions() };
     let (engine, _dir, clock) = timed(vec![spec]).await;
     send(&engine, "s", in_session("1", "event")).await;
     engine.enqueue(&name("s"), in_session("1", "trigger")).await.unwrap();
     assert!(matches!(engine.enqueue(&name("s"), message("no session")).await, Err(Error::Refused(_))));
-    clock.store(T0 + 60_000, Relaxed);
+    clock.set(T0 + 60_000);
     let (claim, deliveries) = claim(&engine, "s").await;
     assert_eq!(deliveries[0].message.message_id, Some("trigger".into()));
     let effects = vec![Effect::Enqueue(Box::new(message("no session"))), Effect::Complete];

@@ -139,7 +139,7 @@ async fn deferred_messages_are_received_by_number() {
 }
 
 /// A deferred message lives as long as it would have lived.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deferred_messages_expire() {
     let spec = EntitySpec { dead_letter_on_expiry: true, ..EntitySpec::queue("q") };
     let (engine, _dir, clock) = timed(vec![spec, EntitySpec::queue("s").with_sessions()]).await;
@@ -155,7 +155,7 @@ async fn deferred_messages_expire() {
     let held = session.receive(1, EVENTUALLY, Mode::PeekLock).await.unwrap();
     assert_eq!(held[0].expires_at, Some(Timestamp(T0 + 10_000)));
     session.settle(token(&held[0]), defer()).await.unwrap();
-    advance(&clock, 11);
+    clock.advance(11);
     let dead = until_dead(&engine, "q", 1).await;
     assert_eq!(dead[0].dead_letter_reason.as_deref(), Some("TTLExpiredException"));
     until("expired", async || engine.entity(&"s".into()).unwrap().counts.deferred == 0).await;
@@ -339,7 +339,7 @@ async fn a_session_whose_last_holder_still_writes_is_not_held() {
 }
 
 /// Session state: none is none, empty is empty; listed by state, messages and time; all of it after a restart.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn session_state_and_listing() {
     let (engine, dir, clock) = timed(vec![EntitySpec::queue("s").with_sessions()]).await;
     let source = engine.source(&"s".into()).unwrap();
@@ -350,7 +350,7 @@ async fn session_state_and_listing() {
     session.set_state(Some(Bytes::new())).await.unwrap();
     assert_eq!(session.state().unwrap(), Some(Bytes::new()));
     session.set_state(Some(Bytes::from_static(b"one"))).await.unwrap();
-    advance(&clock, 10);
+    clock.advance(10);
     let other = source.accept(&"b".into(), Duration::ZERO).await.unwrap();
     other.set_state(Some(Bytes::from_static(b"two"))).await.unwrap();
     let names = |which, skip, max| {
@@ -441,7 +441,7 @@ async fn a_peek_shows_all_states() {
 }
 
 /// A scheduled message comes due under a new number and keeps the one under which it was accepted; also through a topic and a restart.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn scheduled_messages_keep_the_number_of_their_acceptance() {
     let subscription = EntitySpec::subscription(&"t".into(), "s", sprag_embedded::FilterSpec::All);
     let (engine, dir, clock) = timed(vec![EntitySpec::queue("q"), EntitySpec::topic("t"), subscription]).await;
@@ -457,8 +457,8 @@ async fn scheduled_messages_keep_the_number_of_their_acceptance() {
     }
     let engine = reopen(engine, &dir).await;
     drop(engine);
-    advance(&clock, 61);
-    let engine = open_at(dir.path(), &clock);
+    clock.advance(61);
+    let engine = open_inline(dir.path());
     for (n, name) in ["q", "t/s"].into_iter().enumerate() {
         let source = engine.source(&name.into()).unwrap();
         let got = source.receive(1, EVENTUALLY, Mode::PeekLock).await.unwrap();

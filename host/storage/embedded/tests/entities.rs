@@ -62,7 +62,7 @@ fn dead_letter() -> Settle {
 }
 
 /// Made once; described with times, counts and size; names compare without case; all of it after a restart.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn entities_are_made_and_described() {
     let (engine, dir, clock) = timed(vec![]).await;
     let made = engine.create_entity(queue("Orders"), vec![]).await.unwrap();
@@ -77,7 +77,7 @@ async fn entities_are_made_and_described() {
     engine.create_entity(subscription("shop", "All"), vec![]).await.unwrap();
     assert_eq!(engine.entity(&name("shop")).unwrap().subscriptions, [name("shop/All")]);
 
-    advance(&clock, 5);
+    clock.advance(5);
     send(&engine, "oRDERS", message("1")).await;
     send(&engine, "shop", message("2")).await;
     assert_eq!(ids(&engine, "SHOP/all").await, ["2"]);
@@ -94,7 +94,7 @@ async fn entities_are_made_and_described() {
 
     engine.close().await;
     drop(engine);
-    let engine = open_at(dir.path(), &clock);
+    let engine = open_inline(dir.path());
     let again = engine.entity(&name("orders")).unwrap();
     assert_eq!((again.created_at, again.counts, again.bytes), (view.created_at, view.counts, view.bytes));
     let names: Vec<_> = engine.all_entities().into_iter().map(|it| it.spec.name).collect();
@@ -102,13 +102,13 @@ async fn entities_are_made_and_described() {
 }
 
 /// What may change changes in place, also for what waits and for who holds something; what Azure fixes is refused.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn entities_are_updated_in_place() {
     let (engine, dir, clock) = timed(vec![]).await;
     let spec = EntitySpec { duplicate_detection: Some(Duration::from_secs(60)), ..queue("q") };
     engine.create_entity(spec.clone(), vec![]).await.unwrap();
     send(&engine, "q", message("1")).await;
-    advance(&clock, 5);
+    clock.advance(5);
     let changed = EntitySpec {
         lock_duration: Duration::from_secs(60),
         max_delivery_count: 3,
@@ -145,7 +145,7 @@ async fn entities_are_updated_in_place() {
     assert!(matches!(error, DeclareError::NoSuchEntity(_)), "{error}");
     engine.close().await;
     drop(engine);
-    assert_eq!(open_at(dir.path(), &clock).entity(&name("q")).unwrap().spec, changed);
+    assert_eq!(open_inline(dir.path()).entity(&name("q")).unwrap().spec, changed);
 }
 
 /// Configuration wins for the keys it names, and for those it named before; the rest is the administration's.
@@ -351,7 +351,7 @@ async fn a_status_closes_what_it_names() {
 
 /// On in the same transaction: through queues, a topic and a subscription; what waits goes on when forwarding is turned on; scheduled ones
 /// when they come due.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn messages_are_forwarded() {
     let subscription = EntitySpec { forward_to: Some(name("end")), ..subscription("t", "s") };
     let specs = vec![queue("end"), EntitySpec::topic("t"), subscription, forwarding("b", "t"), forwarding("a", "B")];
@@ -366,7 +366,7 @@ async fn messages_are_forwarded() {
     later.scheduled_for = Some(Timestamp(T0 + 60_000));
     let scheduled = send(&engine, "a", later).await;
     assert_eq!(engine.entity(&name("a")).unwrap().counts.scheduled, 1);
-    advance(&clock, 61);
+    clock.advance(61);
     until("it comes due", async || ids(&engine, "end").await.len() == 2).await;
     assert_eq!(look(&engine, "end").await[1].enqueue_sequence, scheduled);
 
@@ -549,11 +549,11 @@ async fn configuration_names_rules() {
 }
 
 /// Dead letters go on with reason and source, whatever made them dead; those that are there already as well; from the worker's API too.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dead_letters_are_forwarded() {
     let to_letters = |spec: EntitySpec| EntitySpec { forward_dead_letters_to: Some(name("letters")), ..spec };
     let specs = vec![queue("letters"), to_letters(EntitySpec { max_delivery_count: 1, ..queue("Q") }), queue("late")];
-    let (engine, dir, clock) = timed(specs).await;
+    let (engine, dir, _clock) = timed(specs).await;
     let check = async |engine: &Engine, id: &str, source: &str, reason: &str| {
         let letter = take(engine, "letters").await;
         assert_eq!(letter.message.message_id, Some(id.into()));
@@ -592,7 +592,7 @@ async fn dead_letters_are_forwarded() {
     settle(&engine, "q", &got, dead_letter()).await;
     engine.close().await;
     drop(engine);
-    let engine = open_at(dir.path(), &clock);
+    let engine = open_inline(dir.path());
     // It was tried again at the start.
     until("it is back", async || ids(&engine, "q/$DeadLetterQueue").await == ["5"]).await;
     assert_eq!(engine.entity(&name("q")).unwrap().counts.dead_letters, 1);
@@ -669,7 +669,7 @@ async fn rules_choose_and_change_copies() {
 }
 
 /// A message lives as long as it says, its topic says and the subscription says: the shortest of them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_topic_has_a_time_to_live_as_well() {
     let seconds = |n| Some(Duration::from_secs(n));
     let topic = EntitySpec { default_ttl: seconds(60), ..EntitySpec::topic("t") };

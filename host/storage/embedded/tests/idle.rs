@@ -21,7 +21,7 @@ async fn send(engine: &Engine, to: &str, message: Message) {
 }
 
 /// Each way to use an entity keeps it; the others go, with what they hold.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_nobody_uses_goes() {
     let (engine, _dir, clock) = timed(vec![EntitySpec::queue("stays"), EntitySpec::topic("shop")]).await;
     let error = EntitySpec { auto_delete_on_idle: Some(Duration::from_secs(299)), ..EntitySpec::queue("q") };
@@ -45,7 +45,7 @@ async fn what_nobody_uses_goes() {
     let mut waiting = Box::pin(awaited.receive(1, EVENTUALLY, Mode::PeekLock));
     assert!(futures_poll(&mut waiting).await.is_none());
 
-    advance(&clock, 299);
+    clock.advance(299);
     assert_eq!(engine.remove_idle().await.unwrap(), []);
     send(&engine, "sent", message("1")).await;
     // What a subscription gets is no use of it.
@@ -54,35 +54,35 @@ async fn what_nobody_uses_goes() {
         engine.source(&name.into()).unwrap().receive(1, Duration::ZERO, Mode::PeekLock).await.unwrap();
     }
     engine.source(&"peeked".into()).unwrap().peek(sprag_core::ids::SequenceNumber(0), 1, None).await.unwrap();
-    advance(&clock, 1);
+    clock.advance(1);
     assert_eq!(engine.remove_idle().await.unwrap(), names(&["left", "shop/unused"]));
     assert!(engine.source(&"left".into()).is_err());
 
-    advance(&clock, 300);
+    clock.advance(300);
     drop((waiting, session));
     let gone = engine.remove_idle().await.unwrap();
     assert_eq!(gone, names(&["sent", "received", "peeked", "t"]), "and not what was let go just now");
-    advance(&clock, 300);
+    clock.advance(300);
     assert_eq!(engine.remove_idle().await.unwrap(), names(&["awaited", "held"]));
     let left: Vec<_> = engine.all_entities().into_iter().map(|it| it.spec.name).collect();
     assert_eq!(left, names(&["stays", "shop", "scheduled", "forwards"]));
 }
 
 /// A restart is no use, and takes no time away.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_last_use_is_known_after_a_restart() {
     let (engine, dir, clock) = timed(vec![]).await;
     engine.create_entity(brief(EntitySpec::queue("q")), vec![]).await.unwrap();
-    advance(&clock, 200);
+    clock.advance(200);
     send(&engine, "q", message("1")).await;
-    advance(&clock, 50);
+    clock.advance(50);
     assert_eq!(engine.remove_idle().await.unwrap(), []);
     engine.close().await;
     drop(engine);
-    advance(&clock, 249);
-    let engine = open_at(dir.path(), &clock);
+    clock.advance(249);
+    let engine = open_inline(dir.path());
     assert_eq!(engine.entity(&"q".into()).unwrap().accessed_at, Timestamp(T0 + 200_000));
     assert_eq!(engine.remove_idle().await.unwrap(), []);
-    advance(&clock, 1);
+    clock.advance(1);
     assert_eq!(engine.remove_idle().await.unwrap(), names(&["q"]));
 }

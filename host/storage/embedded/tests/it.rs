@@ -10,6 +10,7 @@ mod crash;
 mod entities;
 mod folder;
 mod idle;
+mod inline;
 mod sql_conformance;
 mod store_conformance;
 mod transport_conformance;

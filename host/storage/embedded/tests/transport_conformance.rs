@@ -7,9 +7,7 @@ use sprag_testkit::{transport as conformance, transport::Bench};
 
 async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let mut options = Options::new(dir.path());
-    options.clock = Arc::new(sprag_clock::now);
-    let engine = Engine::open(options).expect("an empty folder opens");
+    let engine = Engine::open(Options::new(dir.path())).expect("an empty folder opens");
     let specs = entities.iter().map(|it| EntitySpec {
         requires_session: it.requires_session,
         lock_duration: it.lock_duration,

@@ -61,7 +61,7 @@ pub(super) async fn handle(State(administration): State<Administration>, request
 
 async fn answer(administration: &Administration, request: Request<Body>) -> Result<Response, Refusal> {
     let (parts, body) = request.into_parts();
-    let now = (administration.clock)();
+    let now = sprag_clock::now();
     let path = parts.uri.path();
     let grant = authorized(administration, &parts.headers, path, now)?;
     administration.engine.meter().admit(Operation::Administration)?;

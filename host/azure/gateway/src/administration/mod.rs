@@ -31,7 +31,7 @@ mod settings;
 pub use server::{BindError, Server, ServerConfig};
 
 use axum::Router;
-use sprag_embedded::{Clock, Engine};
+use sprag_embedded::Engine;
 use sprag_messages::{duration, xml};
 
 use crate::access::Access;
@@ -41,10 +41,9 @@ use crate::access::Access;
 struct Administration {
     engine: Engine,
     access: Access,
-    clock: Clock,
 }
 
-/// The API, to be served on a port of its own. `clock` tells which tokens have ended.
-pub fn router(engine: Engine, access: Access, clock: Clock) -> Router {
-    Router::new().fallback(handle::handle).with_state(Administration { engine, access, clock })
+/// The API, to be served on a port of its own.
+pub fn router(engine: Engine, access: Access) -> Router {
+    Router::new().fallback(handle::handle).with_state(Administration { engine, access })
 }

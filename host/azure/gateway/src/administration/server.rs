@@ -12,7 +12,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     serve::Listener,
 };
-use sprag_embedded::{Clock, Engine};
+use sprag_embedded::Engine;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -105,11 +105,10 @@ impl Server {
         self,
         engine: Engine,
         access: Access,
-        clock: Clock,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> std::io::Result<()> {
         let named = middleware::from_fn_with_state(self.names, only_by_its_names);
-        let router = router(engine.clone(), access, clock).layer(named);
+        let router = router(engine.clone(), access).layer(named);
         let serving = axum::serve(self.door, router).with_graceful_shutdown(stop);
         tokio::select! {
             served = serving.into_future() => served,

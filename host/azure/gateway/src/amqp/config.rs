@@ -1,9 +1,6 @@
 //! How the gateway is opened, and why it may not be.
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
-
-use sprag_core::time::Timestamp;
-use sprag_embedded::Clock;
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use crate::{access::Access, listening::TlsError};
 
@@ -39,8 +36,6 @@ pub struct Config {
     pub credit: u32,
     /// How long connections may take to end their writes when the gateway stops. Default 10 s.
     pub stop_grace: Duration,
-    /// By which tokens end. Default: the system's.
-    pub clock: Clock,
 }
 
 /// A port with TLS.
@@ -70,14 +65,8 @@ impl Default for Config {
             max_frame_size: 64 << 10,
             credit: 1_000,
             stop_grace: Duration::from_secs(10),
-            clock: Arc::new(wall_clock),
         }
     }
-}
-
-fn wall_clock() -> Timestamp {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
 /// Why a gateway was not opened. Each names the way out where there is one.

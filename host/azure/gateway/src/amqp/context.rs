@@ -9,7 +9,7 @@ use std::{
 };
 
 use sprag_core::time::Timestamp;
-use sprag_embedded::{Clock, Engine};
+use sprag_embedded::Engine;
 
 use super::{peer::IdleLimits, receivers::Receivers, token::Tokens};
 use crate::access::Access;
@@ -22,7 +22,6 @@ pub(super) struct Context {
     pub(super) settings: Settings,
     pub(super) counters: Counters,
     pub(super) receivers: Arc<Receivers>,
-    pub(super) clock: Clock,
 }
 
 pub(super) struct Settings {
@@ -40,7 +39,7 @@ impl Context {
     }
 
     pub(super) fn now(&self) -> Timestamp {
-        (self.clock)()
+        sprag_clock::now()
     }
 }
 

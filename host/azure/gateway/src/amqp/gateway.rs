@@ -99,7 +99,6 @@ impl Server {
             },
             counters: Counters::default(),
             receivers: Receivers::new(config.max_receivers),
-            clock: config.clock,
         });
         Ok(Self { context, max_connections: config.max_connections })
     }

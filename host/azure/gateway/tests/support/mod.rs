@@ -677,13 +677,6 @@ pub(crate) fn condition(state: &DeliveryState) -> String {
     }
 }
 
-/// A clock that the test sets, in seconds since 1970.
-pub(crate) fn clock() -> (Arc<std::sync::atomic::AtomicI64>, sprag_embedded::Clock) {
-    let shown = Arc::new(std::sync::atomic::AtomicI64::new(1_796_000_000));
-    let read = Arc::clone(&shown);
-    (shown, Arc::new(move || sprag_core::time::Timestamp(read.load(Relaxed) * 1_000)))
-}
-
 /// Keeps Tokio's paused clock from advancing by itself while the test waits for a socket, so that only
 /// `tokio::time::advance` moves it. Tokio's timeouts cannot end a hung test then, so this aborts the process.
 pub(crate) struct ManualClock(std::sync::mpsc::Sender<()>);

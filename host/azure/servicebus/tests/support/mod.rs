@@ -7,10 +7,7 @@ pub mod way;
 use std::{
     net::SocketAddr,
     path::Path,
-    sync::{
-        Arc, LazyLock,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
@@ -28,8 +25,6 @@ use tokio::{runtime::Runtime, sync::oneshot, task::JoinHandle};
 pub struct Broker {
     pub engine: Engine,
     pub handle: Handle,
-    /// Seconds by which the engine's wall clock is ahead.
-    clock_offset: Arc<AtomicU64>,
     stop: Option<oneshot::Sender<()>>,
     served: Option<JoinHandle<()>>,
 }
@@ -90,9 +85,6 @@ impl Broker {
     async fn open(tier: Option<Tier>, folder: &Path, specs: Vec<EntitySpec>, config: GatewayConfig) -> Self {
         let mut options = Options::new(folder);
         (options.emulate, options.credits_per_second) = (tier, Some(u32::MAX));
-        let clock_offset = Arc::new(AtomicU64::new(0));
-        let offset = Arc::clone(&clock_offset);
-        options.clock = Arc::new(move || sprag_clock::now().after(Duration::from_secs(offset.load(SeqCst))));
         let engine = Engine::open(options).expect("the folder opens");
         engine.declare(specs).await.expect("the entities are taken");
         let gateway = Gateway::build(config, engine.clone()).await.expect("the port is free");
@@ -105,7 +97,7 @@ impl Broker {
                 })
                 .await;
         });
-        Self { engine, handle, clock_offset, stop: Some(stop), served: Some(served) }
+        Self { engine, handle, stop: Some(stop), served: Some(served) }
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -118,9 +110,9 @@ impl Broker {
         self.engine.update_entity(EntitySpec { lock_duration, ..spec }).await.expect("the duration is valid");
     }
 
-    /// Moves the engine's wall clock forward, and activates the scheduled messages that are due.
+    /// Moves the injected wall clock forward, and activates the scheduled messages that are due.
     pub async fn advance_clock(&self, by: Duration) {
-        self.clock_offset.fetch_add(by.as_secs(), SeqCst);
+        advance_wall_clock(by);
         self.engine.tick().await.expect("the engine is open");
     }
 
@@ -131,6 +123,10 @@ impl Broker {
         }
         self.engine.close().await;
     }
+}
+
+pub fn advance_wall_clock(by: Duration) {
+    sprag_clock::VirtualClock::current().expect("the test has injected a clock").set(sprag_clock::now().after(by));
 }
 
 pub fn connection_string(address: SocketAddr) -> ConnectionString {

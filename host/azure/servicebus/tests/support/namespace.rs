@@ -47,12 +47,12 @@ impl Namespace {
         let server = Server::bind(any_port()).await.expect("a free port");
         let port = server.address().port();
         let (stop, stopped) = oneshot::channel::<()>();
-        let (engine, clock) = (broker.engine.clone(), Arc::new(sprag_clock::now));
+        let engine = broker.engine.clone();
         let served = tokio::spawn(async move {
             let until = async {
                 let _either_way = stopped.await;
             };
-            server.run(engine, Access::emulator(), clock, until).await.expect("it serves");
+            server.run(engine, Access::emulator(), until).await.expect("it serves");
         });
         let administration = Administration::new(config(port)).expect("it needs nothing");
         Self { broker, administration, port, stop: Some(stop), served: Some(served), _dir: dir }

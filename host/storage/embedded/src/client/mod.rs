@@ -13,11 +13,9 @@ mod session;
 mod source;
 mod target;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
+use sprag_clock::Instant;
 use sprag_core::{
     ids::{EntityName, SequenceNumber, SessionId},
     message::{LockToken, Message, Value},
@@ -279,7 +277,7 @@ impl Shared {
 
     /// The wall time of a moment to come.
     fn wall_of(&self, until: Instant) -> Timestamp {
-        self.now().after(until.saturating_duration_since(Instant::now()))
+        sprag_clock::now().after(until - Instant::now())
     }
 
     fn client_message(

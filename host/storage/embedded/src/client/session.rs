@@ -5,10 +5,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
+use sprag_clock::Instant;
 use sprag_core::{
     ids::{SequenceNumber, SessionId},
     message::LockToken,
@@ -91,7 +92,7 @@ impl ClientSession {
 
     /// Until when the session is held, unless it is renewed. Now, for one that is lost.
     pub fn locked_until(&self) -> Timestamp {
-        self.shared().now().after(self.remaining())
+        sprag_clock::now().after(self.remaining())
     }
 
     /// How long the session is still held, unless it is renewed. Zero, for one that is lost.
@@ -103,7 +104,7 @@ impl ClientSession {
     pub fn renew(&self) -> Result<Timestamp, Error> {
         let now = Instant::now();
         let renewed = self.shared().with_index(|index| index.renew(self.entity(), &self.id, self.token, now));
-        Ok(self.shared().now().after(renewed.map_err(|error| self.why(error))?))
+        Ok(sprag_clock::now().after(renewed.map_err(|error| self.why(error))?))
     }
 
     /// None where none was ever set, or none since it was set to none.
@@ -137,7 +138,7 @@ impl ClientSession {
         let (shared, entity) = (self.shared(), self.entity());
         let found = look_until(&self.wake, wait.min(LONGEST_WAIT), || {
             shared.refuse_when_closed()?;
-            let wall = shared.now().0;
+            let wall = sprag_clock::now().0;
             let handed = shared.with_index(|index| {
                 index.open(self.source.at).map_err(|shut| Error::shut(shut, &self.source.name))?;
                 index

@@ -1,10 +1,8 @@
 //! Where messages are received from.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
+use sprag_clock::Instant;
 use sprag_core::{
     ids::{EntityName, SequenceNumber, SessionId},
     message::LockToken,
@@ -105,7 +103,7 @@ impl Source {
     }
 
     pub(super) fn touch(&self) {
-        self.entity().touch(self.shared().now());
+        self.entity().touch(sprag_clock::now());
     }
 
     fn plain(&self) -> Result<(), Error> {
@@ -130,7 +128,7 @@ impl Source {
         let wake = shared.with_index(|index| Arc::clone(&index.plain(at).wake));
         let found = look_until(&wake, wait.min(LONGEST_WAIT), || {
             shared.refuse_when_closed()?;
-            let wall = shared.now().0;
+            let wall = sprag_clock::now().0;
             let handed = shared.with_index(|index| {
                 index.open(at).map_err(|shut| Error::shut(shut, &self.name))?;
                 Ok::<_, Error>(index.take_plain(at, max.max(1), Instant::now(), wall))
@@ -167,7 +165,7 @@ impl Source {
         let mut snapshot = self.shared().snapshot();
         for handed in handed {
             let until = self.shared().with_index(|index| index.plain_until(self.at, handed.lock));
-            let until = until.map_or(self.shared().now(), |until| self.shared().wall_of(until));
+            let until = until.map_or(sprag_clock::now(), |until| self.shared().wall_of(until));
             match self.shared().client_message(&mut snapshot, handed, state, Some(until)) {
                 Ok(message) => messages.push(message),
                 Err(error) => {
@@ -220,7 +218,7 @@ impl Source {
         let renewed: Vec<_> = self
             .shared()
             .with_index(|index| locks.iter().map(|lock| index.renew_plain(self.at, lock.0, now)).collect());
-        let wall = self.shared().now();
+        let wall = sprag_clock::now();
         self.touch();
         renewed.into_iter().map(|lock| Ok(wall.after(lock?))).collect()
     }
@@ -271,7 +269,7 @@ impl Source {
     pub async fn accept(&self, session: &SessionId, wait: Duration) -> Result<ClientSession, Error> {
         self.with_sessions()?;
         crate::entity::check_session(session).map_err(Error::Refused)?;
-        let (shared, began) = (self.shared(), tokio::time::Instant::now());
+        let (shared, began) = (self.shared(), Instant::now());
         let wait = wait.min(LONGEST_WAIT);
         loop {
             let accept = || {

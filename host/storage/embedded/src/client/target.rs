@@ -87,7 +87,7 @@ impl Target {
         let topology = shared.topology();
         let filters: usize = entity.subscriptions.iter().map(|at| topology.entities[*at].rules.len()).sum();
         shared.meter.spend((filters * prepared.len()) as u64);
-        entity.touch(shared.now());
+        entity.touch(sprag_clock::now());
         let bytes = prepared.iter().map(Prepared::bytes).sum();
         let sent = shared.write(bytes, move |tx| {
             capacity::check_room(tx, at, prepared.iter().map(|message| u64::from(message.size)).sum())?;

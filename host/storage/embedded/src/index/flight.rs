@@ -1,7 +1,8 @@
 //! A session's unsettled messages: delivering, returning and settling them.
 
-use std::{collections::HashSet, time::Instant};
+use std::collections::HashSet;
 
+use sprag_clock::Instant;
 use sprag_core::{ids::SessionId, message::Origin};
 use sprag_transport::{Error, PAGE_BYTES};
 

@@ -19,10 +19,11 @@ mod timing;
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
+use sprag_clock::Instant;
 use sprag_core::ids::SessionId;
 use tokio::sync::Notify;
 

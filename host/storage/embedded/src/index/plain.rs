@@ -2,9 +2,10 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
+use sprag_clock::Instant;
 use sprag_transport::Error;
 
 use super::{Deadline, Handed, Index, NEVER, Pin, Pinned, Place, Post, Settled, Slot, Taken};

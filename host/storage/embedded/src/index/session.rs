@@ -1,12 +1,9 @@
 //! Sessions: one holder at a time, messages in order.
 
-use std::{
-    collections::VecDeque,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use sprag_clock::Instant;
 use sprag_core::ids::SessionId;
 use sprag_transport::Error;
 use tokio::sync::Notify;

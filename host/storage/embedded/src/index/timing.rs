@@ -1,7 +1,8 @@
 //! What time does: locks lapse, pauses end, messages come due and expire.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use sprag_clock::Instant;
 use sprag_core::ids::SessionId;
 
 use super::{Deadline, EntityIndex, Index, Place, Post, Taken};

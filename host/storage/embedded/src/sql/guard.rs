@@ -56,8 +56,9 @@ impl Guard {
             }
         }))?;
         let guard = self.clone();
-        let is_over =
-            move || guard.watches.load(Relaxed) && guard.until.lock().is_some_and(|until| Instant::now() >= until);
+        let is_over = move || {
+            guard.watches.load(Relaxed) && guard.until.lock().is_some_and(|until| sprag_clock::real::instant() >= until)
+        };
         connection.progress_handler(STEPS, Some(is_over))
     }
 

@@ -18,21 +18,25 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
-        mpsc::{self, RecvTimeoutError},
     },
-    time::{Duration, Instant},
+    task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use rusqlite::Connection;
+use sprag_clock::{Instant, real};
 use sprag_core::{
     ids::EndpointName,
     sql::{Rows, Statement, StatementError, TransactionId},
 };
 use sprag_engine::Committed;
 use sprag_store::Sql;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    time::Sleep,
+};
 
 pub(crate) use guard::{Guard, why_not};
 pub(crate) use migration_hint::migration_hint;
@@ -46,7 +50,7 @@ use crate::{
     writer::{LatePin, Queued, Tx},
 };
 
-/// What the writer does at the end of a run's transaction. May be called a second time only after a rollback, which it is not: see [`serve`].
+/// What the writer does at the end of a run's transaction. May be called a second time only after a rollback, which it is not: see [`Turn`].
 type Finish = Box<dyn FnMut(&mut Tx<'_>) -> Result<Committed, Stop> + Send>;
 
 /// The transactions of runs; one at a time.
@@ -94,7 +98,7 @@ struct Reader {
 
 /// The writer serves this run.
 struct Writing {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::UnboundedSender<Order>,
     done: oneshot::Receiver<Result<Committed, Stop>>,
     pin: LatePin,
 }
@@ -171,7 +175,7 @@ async fn carry_out(
             Some(reader) => reader,
             None => begin_reading(&shared_for_read)?,
         };
-        let until = Instant::now() + asked.time;
+        let until = real::instant() + asked.time;
         let result = reader.guard.during(until, || statement::read(&reader.connection, &asked));
         Ok::<_, StatementError>((reader, result))
     });
@@ -207,13 +211,15 @@ fn begin_reading(shared: &Shared) -> Result<Reader, StatementError> {
 
 /// Queues the run at the writer. The first order waits there for its turn.
 async fn take_writer(shared: &Arc<Shared>, endpoint: &EndpointName, time: Duration) -> Result<Writing, StatementError> {
-    let (orders, given) = mpsc::channel();
+    let (orders, given) = mpsc::unbounded_channel();
     let pin = LatePin::default();
-    let (mut given, endpoint) = (Some(given), endpoint.clone());
-    let (queued, done) = Queued::new(1 << 16, move |tx| match given.take() {
-        Some(given) => serve(tx, &endpoint, &given, time),
-        // Its group was rolled back after it, and its statements with it.
-        None => Err(sprag_store::Error::StateConflict.into()),
+    let mut turn = Some(Turn { endpoint: endpoint.clone(), orders: given, time, deadline: None, timeout: None });
+    let (queued, done) = Queued::interactive(1 << 16, move |tx, context| {
+        // The group was rolled back after this run, and the run's statements with it.
+        let Some(current) = &mut turn else { return Poll::Ready(Err(sprag_store::Error::StateConflict.into())) };
+        let result = ready!(current.poll(tx, context));
+        turn = None;
+        Poll::Ready(result)
     });
     match shared.queue.push(queued.with_late_pin(pin.clone())).await {
         true => Ok(Writing { orders, done, pin }),
@@ -236,70 +242,89 @@ fn too_long(time: Duration) -> String {
     format!("the transaction held the store for longer than {time:?} (limits.sql_time); nothing of it was committed")
 }
 
-/// Serves one run, on the writer's thread.
-fn serve(
-    tx: &mut Tx<'_>,
-    endpoint: &EndpointName,
-    orders: &mpsc::Receiver<Order>,
+/// A run's exclusive use of the writer.
+struct Turn {
+    endpoint: EndpointName,
+    orders: mpsc::UnboundedReceiver<Order>,
     time: Duration,
-) -> Result<Committed, Stop> {
-    // Outside of the savepoint, because its number is remembered whatever becomes of the run.
-    tx.local.endpoint(tx.connection, endpoint)?;
-    tx.execute("SAVEPOINT run", [])?;
-    let deadline = Instant::now() + time;
-    let result = loop {
-        match orders.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-            Ok(Order::Statement { statement, reply }) => {
-                // A typed statement can fail after its writes, while its results are converted.
-                if statement.typed {
-                    tx.execute("SAVEPOINT statement", [])?;
-                }
-                let answer = tx.shared.guard.during(deadline, || statement::write(tx, &statement));
-                let is_gone = tx.connection.is_autocommit();
-                if statement.typed && !is_gone {
-                    if answer.is_err() {
-                        tx.execute("ROLLBACK TO statement", [])?;
-                    }
-                    tx.execute("RELEASE statement", [])?;
-                }
-                let answer = match answer {
-                    // For example, INSERT OR ROLLBACK met a constraint.
-                    Err(error @ StatementError::Failed { .. }) if is_gone && Instant::now() < deadline => {
-                        Err(StatementError::Aborted(format!("the database has ended the transaction: {error}")))
-                    }
-                    Err(_) if is_gone => Err(StatementError::Over(too_long(time))),
-                    answer => answer,
-                };
-                // Whoever has gone away needs no answer.
-                let _ = reply.send(answer);
-                if is_gone {
-                    // SQLite has rolled the whole group back, to stop a statement that took too long or for want of room.
-                    return Err(Stop::lost_transaction());
-                }
-            }
-            Ok(Order::Finish(mut finish)) => {
-                tx.in_run = true;
-                let state_writes = tx.local.state_writes.len();
-                let result = finish(tx);
-                if result.is_err() {
-                    tx.local.state_writes.truncate(state_writes);
-                }
-                tx.in_run = false;
-                break result;
-            }
-            Err(RecvTimeoutError::Timeout) => break Err(sprag_store::Error::Refused(too_long(time)).into()),
-            Err(RecvTimeoutError::Disconnected) => {
-                break Err(sprag_store::Error::Refused("the run was rolled back".to_owned()).into());
-            }
+    /// Set when the writer reaches the run.
+    deadline: Option<Instant>,
+    timeout: Option<std::pin::Pin<Box<Sleep>>>,
+}
+
+impl Turn {
+    /// Executes the orders that have arrived. Ready when the run has committed or rolled back.
+    fn poll(&mut self, tx: &mut Tx<'_>, context: &mut Context<'_>) -> Poll<Result<Committed, Stop>> {
+        if self.deadline.is_none() {
+            // Outside the savepoint, because the endpoint's number is cached whatever becomes of the run.
+            tx.local.endpoint(tx.connection, &self.endpoint)?;
+            tx.execute("SAVEPOINT run", [])?;
         }
-    };
-    match result {
-        Err(stop @ Stop::Sql(_)) => return Err(stop),
-        Err(_) => tx.drop_statements_of_run()?,
-        Ok(_) => {}
+        let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + self.time);
+        let finish = loop {
+            match self.orders.poll_recv(context) {
+                Poll::Ready(Some(Order::Statement { statement, reply })) => {
+                    self.execute(tx, &statement, reply, deadline - Instant::now())?;
+                }
+                Poll::Ready(Some(Order::Finish(finish))) => break Ok(finish),
+                Poll::Pending if !tx.shared.queue.has_ended() => {
+                    let timeout = self.timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
+                    ready!(timeout.as_mut().poll(context));
+                    break Err(too_long(self.time));
+                }
+                Poll::Ready(None) | Poll::Pending => break Err("the run was rolled back".to_owned()),
+            }
+        };
+        // The group's time was read before the run, which may have taken seconds.
+        tx.now = sprag_clock::now();
+        let state_writes = tx.local.state_writes.len();
+        tx.in_run = true;
+        let result = finish.map_err(|text| sprag_store::Error::Refused(text).into()).and_then(|mut finish| finish(tx));
+        match result {
+            Err(Stop::Sql(_)) => return Poll::Ready(result),
+            Err(_) => {
+                tx.local.state_writes.truncate(state_writes);
+                tx.drop_statements_of_run()?;
+            }
+            Ok(_) => {}
+        }
+        tx.execute("RELEASE run", [])?;
+        Poll::Ready(result)
     }
-    tx.execute("RELEASE run", [])?;
-    result
+
+    fn execute(
+        &self,
+        tx: &Tx<'_>,
+        statement: &Statement,
+        reply: oneshot::Sender<Result<Rows, StatementError>>,
+        remaining: Duration,
+    ) -> Result<(), Stop> {
+        // A typed statement can fail after its writes, while its results are converted.
+        if statement.typed {
+            tx.execute("SAVEPOINT statement", [])?;
+        }
+        let deadline = real::instant() + remaining;
+        let result = tx.shared.guard.during(deadline, || statement::write(tx, statement));
+        // SQLite rolls the whole group back to stop a statement that takes too long, or when the disk is full.
+        let is_rolled_back = tx.connection.is_autocommit();
+        if statement.typed && !is_rolled_back {
+            if result.is_err() {
+                tx.execute("ROLLBACK TO statement", [])?;
+            }
+            tx.execute("RELEASE statement", [])?;
+        }
+        let result = match result {
+            // For example, INSERT OR ROLLBACK met a constraint.
+            Err(error @ StatementError::Failed { .. }) if is_rolled_back && real::instant() < deadline => {
+                Err(StatementError::Aborted(format!("the database has ended the transaction: {error}")))
+            }
+            Err(_) if is_rolled_back => Err(StatementError::Over(too_long(self.time))),
+            result => result,
+        };
+        // The caller may have been cancelled.
+        let _ = reply.send(result);
+        if is_rolled_back { Err(Stop::lost_transaction()) } else { Ok(()) }
+    }
 }
 
 impl Tx<'_> {

@@ -50,7 +50,7 @@ impl ReadTransaction {
         connection.prepare_cached("BEGIN")?.execute([])?;
         // This first read fixes the snapshot.
         let endpoint = tracking::endpoint_id(&connection, name)?;
-        let (shared, now) = (Arc::clone(shared), shared.now());
+        let (shared, now) = (Arc::clone(shared), sprag_clock::now());
         Ok(Self { shared, connection: Some(connection), endpoint, now, _permit: permit })
     }
 
@@ -67,7 +67,9 @@ impl ReadTransaction {
         // The guard stays on the pooled connection, where it is inactive outside `during`.
         let guard = Guard::default();
         guard.watch(connection).map_err(|error| StatementError::Unavailable(error.to_string()))?;
-        guard.during(Instant::now() + statement.time, || statement::read(connection, statement)).transpose()
+        guard
+            .during(sprag_clock::real::instant() + statement.time, || statement::read(connection, statement))
+            .transpose()
     }
 }
 

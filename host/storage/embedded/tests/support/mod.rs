@@ -3,16 +3,10 @@
 #![allow(dead_code, reason = "each test program uses some of them")]
 #![expect(clippy::unwrap_used, reason = "helpers of tests, where a panic is the answer")]
 
-use std::{
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicI64, Ordering::Relaxed},
-    },
-    task::Poll,
-    time::Duration,
-};
+use std::{path::Path, sync::Arc, task::Poll, time::Duration};
 
+pub(crate) use sprag_clock::now;
+use sprag_clock::{Injected, VirtualClock};
 use sprag_core::{
     effect::Commit,
     ids::SequenceNumber,
@@ -49,34 +43,41 @@ pub(crate) async fn engine(specs: Vec<EntitySpec>) -> (Engine, TempDir) {
     (engine, dir)
 }
 
-/// An engine whose wall clock the test sets.
-pub(crate) async fn timed(specs: Vec<EntitySpec>) -> (Engine, TempDir, Arc<AtomicI64>) {
-    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(AtomicI64::new(T0)));
-    let engine = open_at(dir.path(), &clock);
+/// A wall clock that the test sets. It applies to the test's thread and to the engines opened there.
+pub(crate) struct WallClock {
+    clock: VirtualClock,
+    _injected: Injected,
+}
+
+impl WallClock {
+    pub(crate) fn set(&self, millis: i64) {
+        self.clock.set(Timestamp(millis));
+    }
+
+    pub(crate) fn advance(&self, seconds: i64) {
+        self.set(now().0 + seconds * 1_000);
+    }
+}
+
+/// An engine whose wall clock stands at [`T0`] until the test moves it.
+pub(crate) async fn timed(specs: Vec<EntitySpec>) -> (Engine, TempDir, WallClock) {
+    let clock = VirtualClock::stopped(Timestamp(T0), 0);
+    let clock = WallClock { _injected: clock.clone().inject(), clock };
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open_inline(dir.path());
     engine.declare(with_long_locks(specs)).await.unwrap();
     (engine, dir, clock)
 }
 
-pub(crate) fn open_at(dir: &Path, clock: &Arc<AtomicI64>) -> Engine {
-    let shown = Arc::clone(clock);
-    let clock = Arc::new(move || Timestamp(shown.load(Relaxed)));
-    Engine::open(Options { clock, ..Options::new(dir) }).unwrap()
+pub(crate) fn open_inline(dir: &Path) -> Engine {
+    Engine::open(Options { inline: true, ..Options::new(dir) }).unwrap()
 }
 
-pub(crate) fn advance(clock: &AtomicI64, seconds: i64) {
-    clock.fetch_add(seconds * 1_000, Relaxed);
-}
-
-pub(crate) fn now() -> Timestamp {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
-    Timestamp(since.as_millis() as i64)
-}
-
-/// Closed and opened again, on the system's clock.
+/// Closes the engine and opens it again inline.
 pub(crate) async fn reopen(engine: Engine, dir: &TempDir) -> Engine {
     engine.close().await;
     drop(engine);
-    Engine::open(Options::new(dir.path())).unwrap()
+    open_inline(dir.path())
 }
 
 pub(crate) fn message(id: &str) -> Message {

@@ -108,7 +108,7 @@ impl<'a> Translator<'a> {
             scopes: Vec::new(),
             common_tables: Vec::new(),
             changed_table: None,
-            now: jiff::Timestamp::now().as_microsecond(),
+            now: i64::try_from(sprag_clock::since_epoch().as_micros()).unwrap_or(i64::MAX),
             names: 0,
             depth: 0,
             steps: 0,
