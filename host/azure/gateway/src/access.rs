@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 use sprag_core::time::Timestamp;
 use subtle::ConstantTimeEq;
 
-use token::Token;
+use token::{Token, normalized};
 
 /// What a key allows. `Manage` implies the other two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
@@ -181,13 +181,13 @@ impl Access {
 
     /// Checks `SharedAccessSignature sr=…&sig=…&se=…&skn=…`.
     pub fn check(&self, token: &str, now: Timestamp) -> Result<Grant, Denied> {
-        self.check_read(Token::read(token, None)?, now)
+        self.check_read(Token::read(token, None).map_err(Denied::Malformed)?, now)
     }
 
     /// The same for a token whose resource may also be this host, as the client named it, without a scheme: what the JavaScript
     /// administration client sends to prove that it may forward.
     pub fn check_at(&self, token: &str, host: &str, now: Timestamp) -> Result<Grant, Denied> {
-        self.check_read(Token::read(token, Some(host))?, now)
+        self.check_read(Token::read(token, Some(host)).map_err(Denied::Malformed)?, now)
     }
 
     fn check_read(&self, token: Token, now: Timestamp) -> Result<Grant, Denied> {
@@ -222,10 +222,6 @@ impl Access {
         let name = name.to_owned();
         Err(if known { Denied::WrongSignature { name } } else { Denied::UnknownKey { name } })
     }
-}
-
-fn normalized(path: &str) -> String {
-    path.trim_matches('/').to_lowercase()
 }
 
 /// Both as [`normalized`] makes them. Entities whose names have slashes are below those that their names start with, as on Azure.

@@ -11,8 +11,6 @@ use percent_encoding::percent_decode_str;
 use sha2::Sha256;
 use sprag_core::time::Timestamp;
 
-use super::{Denied, normalized};
-
 const PREFIX: &str = "SharedAccessSignature ";
 /// Azure's own take up to some hundred bytes; this is against being made to work for nothing.
 const MAX_LENGTH: usize = 4_096;
@@ -27,21 +25,21 @@ pub(super) struct Token {
 }
 
 impl Token {
-    pub(super) fn read(text: &str, host: Option<&str>) -> Result<Self, Denied> {
-        let malformed = |problem| Err(Denied::Malformed(problem));
+    /// The error says how the token is malformed.
+    pub(super) fn read(text: &str, host: Option<&str>) -> Result<Self, &'static str> {
         if text.len() > MAX_LENGTH {
-            return malformed("it is too long");
+            return Err("it is too long");
         }
         let text = text.trim();
         let Some((prefix, fields)) = text.split_at_checked(PREFIX.len()) else {
-            return malformed("it is not a shared access signature");
+            return Err("it is not a shared access signature");
         };
         if !prefix.eq_ignore_ascii_case(PREFIX) {
-            return malformed("it is not a shared access signature");
+            return Err("it is not a shared access signature");
         }
         let (mut resource, mut signature, mut expiry, mut key_name) = (None, None, None, None);
         for field in fields.trim().split('&') {
-            let Some((name, value)) = field.split_once('=') else { return malformed("a field has no value") };
+            let Some((name, value)) = field.split_once('=') else { return Err("a field has no value") };
             let place = match name.trim() {
                 "sr" => &mut resource,
                 "sig" => &mut signature,
@@ -50,22 +48,22 @@ impl Token {
                 _ => continue,
             };
             if place.replace(value).is_some() {
-                return malformed("a field appears twice");
+                return Err("a field appears twice");
             }
         }
         let (Some(resource), Some(signature), Some(expiry), Some(key_name)) = (resource, signature, expiry, key_name)
         else {
-            return malformed("one of sr, sig, se and skn is missing");
+            return Err("one of sr, sig, se and skn is missing");
         };
-        let Ok(seconds) = expiry.parse::<u64>() else { return malformed("se is not a number of seconds") };
+        let Ok(seconds) = expiry.parse::<u64>() else { return Err("se is not a number of seconds") };
         let expires_at = Timestamp(i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(1_000));
         // Base64 has no spaces, so a plus is a plus here, however it was encoded.
         let signature = percent_decode_str(signature).collect::<Vec<u8>>();
-        let Ok(signature) = STANDARD.decode(signature) else { return malformed("sig is not base64") };
+        let Ok(signature) = STANDARD.decode(signature) else { return Err("sig is not base64") };
         let Some(path) = decoded(resource).as_deref().and_then(|it| path_of(it, host)) else {
-            return malformed("sr is not an address");
+            return Err("sr is not an address");
         };
-        let Some(key_name) = decoded(key_name) else { return malformed("skn is not UTF-8") };
+        let Some(key_name) = decoded(key_name) else { return Err("skn is not UTF-8") };
         Ok(Self { path, key_name, expires_at, signed: format!("{resource}\n{expiry}"), signature })
     }
 
@@ -78,6 +76,10 @@ impl Token {
         mac.update(self.signed.as_bytes());
         mac.verify_slice(&self.signature).is_ok()
     }
+}
+
+pub(super) fn normalized(path: &str) -> String {
+    path.trim_matches('/').to_lowercase()
 }
 
 fn decoded(text: &str) -> Option<String> {

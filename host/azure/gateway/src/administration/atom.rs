@@ -10,7 +10,7 @@ use axum::{
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use sprag_core::time::Timestamp;
 
-use super::xml::{ATOM, Element};
+use sprag_messages::xml::{ATOM, Element};
 
 /// What a path cannot have as it is.
 const UNSAFE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'`');

@@ -1,12 +1,11 @@
 //! Descriptions of entities, in the order in which Azure writes their elements.
 
 use sprag_embedded::{EntityCounts, EntityView, Tier};
+use sprag_messages::{duration::write as duration, xml::Element};
 
 use super::{
     atom::{Entry, Frame},
-    duration::write as duration,
     settings::{self, Kind, kept, status_text},
-    xml::Element,
 };
 
 /// Of the counts alone: JavaScript wants one declaration here, and takes the prefix from it.

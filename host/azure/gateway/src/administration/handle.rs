@@ -1,6 +1,7 @@
 //! What each method does with each resource.
 
 use axum::{
+    Router,
     body::Body,
     extract::{Query, State},
     http::{HeaderMap, Method, Request, StatusCode, header},
@@ -9,19 +10,18 @@ use axum::{
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use sprag_core::{ids::EntityName, time::Timestamp};
-use sprag_embedded::{DeclareError, EntityKind, EntitySpec, EntityView, Operation, RuleSpec, Tier};
+use sprag_embedded::{DeclareError, Engine, EntityKind, EntitySpec, EntityView, Operation, RuleSpec, Tier};
+use sprag_messages::xml::Element;
 
 use super::{
-    Administration,
     atom::{Entry, Frame},
     describe,
     path::Resource,
     refusal::Refusal,
     rules,
     settings::{self, Kind},
-    xml::Element,
 };
-use crate::access::{Grant, Right};
+use crate::access::{Access, Grant, Right};
 
 /// Far above what a description can have; Azure's own limit is not written down.
 const MAX_BODY: usize = 256 * 1024;
@@ -55,7 +55,18 @@ struct Call<'a> {
     now: Timestamp,
 }
 
-pub(super) async fn handle(State(administration): State<Administration>, request: Request<Body>) -> Response {
+#[derive(Clone)]
+struct Administration {
+    engine: Engine,
+    access: Access,
+}
+
+/// The administration API, to be served on its own port.
+pub fn router(engine: Engine, access: Access) -> Router {
+    Router::new().fallback(handle).with_state(Administration { engine, access })
+}
+
+async fn handle(State(administration): State<Administration>, request: Request<Body>) -> Response {
     answer(&administration, request).await.unwrap_or_else(IntoResponse::into_response)
 }
 

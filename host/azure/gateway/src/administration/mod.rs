@@ -28,22 +28,5 @@ mod rules;
 mod server;
 mod settings;
 
+pub use handle::router;
 pub use server::{BindError, Server, ServerConfig};
-
-use axum::Router;
-use sprag_embedded::Engine;
-use sprag_messages::{duration, xml};
-
-use crate::access::Access;
-
-/// What all requests share.
-#[derive(Clone)]
-struct Administration {
-    engine: Engine,
-    access: Access,
-}
-
-/// The API, to be served on a port of its own.
-pub fn router(engine: Engine, access: Access) -> Router {
-    Router::new().fallback(handle::handle).with_state(Administration { engine, access })
-}

@@ -7,8 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use sprag_embedded::{DeclareError, Throttled};
-
-use super::xml::{Element, XmlError};
+use sprag_messages::xml::{Element, XmlError};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {

@@ -6,8 +6,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use sprag_core::time::Timestamp;
 use sprag_embedded::{Correlation, FilterSpec, FilterValue, RuleSpec, RuleView, SqlText};
+use sprag_messages::{duration, xml::Element};
 
-use super::{atom::Entry, duration, refusal::Refusal, xml::Element};
+use super::{atom::Entry, refusal::Refusal};
 
 const SCHEMA: &str = "http://www.w3.org/2001/XMLSchema";
 const PAIR: &str = "KeyValueOfstringanyType";

@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use super::router;
+use super::handle::router;
 use crate::{
     access::Access,
     listening::{self, Certificate, TLS_HANDSHAKE, TlsError},

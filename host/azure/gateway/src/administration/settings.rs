@@ -11,8 +11,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use sprag_core::ids::EntityName;
 use sprag_embedded::{DUPLICATE_WINDOWS, EntityKind, EntitySpec, EntityStatus, FilterSpec, Tier};
+use sprag_messages::{duration, xml::Element};
 
-use super::{duration, refusal::Refusal, xml::Element};
+use super::refusal::Refusal;
 
 /// Kept without effect: name and default.
 const KEPT: &[(&str, &str)] = &[

@@ -1,68 +1,69 @@
-//! What all connections of a gateway share.
+//! The state that all connections of a gateway share.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicI64, Ordering::Relaxed},
-    },
-    time::Duration,
+use std::sync::Arc;
+
+use sprag_amqp::connection as protocol;
+use sprag_core::ids::EntityName;
+use sprag_embedded::{Engine, client::Error};
+
+use super::{
+    config::{BuildError, Config},
+    receivers::Receivers,
+    token::Tokens,
 };
-
-use sprag_core::time::Timestamp;
-use sprag_embedded::Engine;
-
-use super::{peer::IdleLimits, receivers::Receivers, token::Tokens};
-use crate::access::Access;
 
 pub(super) struct Context {
     pub(super) engine: Engine,
-    pub(super) access: Access,
+    pub(super) config: Config,
     pub(super) tokens: Tokens,
-    pub(super) protocol: Arc<sprag_amqp::connection::Config>,
-    pub(super) settings: Settings,
-    pub(super) counters: Counters,
+    pub(super) protocol: Arc<protocol::Config>,
     pub(super) receivers: Arc<Receivers>,
-}
-
-pub(super) struct Settings {
-    pub(super) session_wait: Duration,
-    pub(super) credit: u32,
-    pub(super) max_unsettled: usize,
-    pub(super) stop_grace: Duration,
-    pub(super) idle: IdleLimits,
+    pub(super) connections: Gauge,
+    pub(super) links: Gauge,
+    pub(super) sessions: Gauge,
 }
 
 impl Context {
+    pub(super) fn new(config: Config, engine: Engine) -> Result<Arc<Self>, BuildError> {
+        let (max_frame_size, idle_time_out) = (config.max_frame_size, Some(config.idle_time_out));
+        Ok(Arc::new(Self {
+            engine,
+            tokens: Tokens::new().map_err(BuildError::Random)?,
+            protocol: Arc::new(protocol::Config { max_frame_size, idle_time_out, ..protocol::Config::default() }),
+            receivers: Receivers::new(config.max_receivers),
+            connections: Gauge::default(),
+            links: Gauge::default(),
+            sessions: Gauge::default(),
+            config,
+        }))
+    }
+
     /// Whether the engine emulates an Azure tier.
     pub(super) fn is_strict(&self) -> bool {
         self.engine.tier().is_some()
     }
 
-    pub(super) fn now(&self) -> Timestamp {
-        sprag_clock::now()
+    /// Succeeds for any existing entity, even if it is disabled or cannot be sent to.
+    pub(super) fn check_exists(&self, name: &EntityName) -> Result<(), Error> {
+        match self.engine.target(name) {
+            Err(Error::NoSuchEntity(_)) => self.engine.source(name).map(drop),
+            _ => Ok(()),
+        }
     }
 }
 
-/// What there is at the moment.
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    pub(super) connections: AtomicI64,
-    links: AtomicI64,
-    sessions: AtomicI64,
-}
+/// Counts the live values that [`Gauge::count`] has returned.
+#[derive(Default)]
+pub(super) struct Gauge(Arc<()>);
 
-impl Counters {
-    pub(super) fn links(&self, by: i64) {
-        self.links.fetch_add(by, Relaxed);
+pub(super) type Counted = Arc<()>;
+
+impl Gauge {
+    pub(super) fn count(&self) -> Counted {
+        Arc::clone(&self.0)
     }
 
-    pub(super) fn sessions(&self, by: i64) {
-        self.sessions.fetch_add(by, Relaxed);
-    }
-
-    /// Connections, links, sessions.
-    pub(super) fn all(&self) -> [u64; 3] {
-        [&self.connections, &self.links, &self.sessions]
-            .map(|counter| u64::try_from(counter.load(Relaxed)).unwrap_or(0))
+    pub(super) fn get(&self) -> u64 {
+        Arc::strong_count(&self.0) as u64 - 1
     }
 }

@@ -1,11 +1,14 @@
 //! Every error that a client can hear, and its names: the condition on a link, the status of an answer to a request. The one place where
 //! they are chosen.
 
-use sprag_amqp::{condition, performative::AmqpError, value::Symbol};
+use sprag_amqp::{
+    condition,
+    performative::{AmqpError, DeliveryState},
+    value::Symbol,
+};
 use sprag_core::excerpt::{MAX_ERROR_BYTES, excerpt};
 use sprag_embedded::{DeclareError, Throttled, client::Error};
-
-use super::message::Unreadable;
+use sprag_messages::Unreadable;
 
 /// Conditions of Azure Service Bus.
 pub(crate) mod named {
@@ -92,6 +95,10 @@ impl Failure {
 
     pub(crate) fn to_error(&self) -> AmqpError {
         AmqpError::new(self.condition.clone(), self.text.clone())
+    }
+
+    pub(crate) fn to_rejection(&self) -> DeliveryState {
+        DeliveryState::Rejected(Some(self.to_error()))
     }
 }
 

@@ -1,11 +1,7 @@
 //! Who listens: ports, connections, and their end.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{net::SocketAddr, sync::Arc};
 
-use sprag_amqp::connection as amqp;
 use sprag_embedded::Engine;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -17,10 +13,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::{
     config::{BuildError, Config},
-    context::{Context, Counters, Settings},
-    peer::{IdleLimits, Peer},
-    receivers::Receivers,
-    token::Tokens,
+    context::{Context, Counted},
+    peer::Peer,
     websocket,
 };
 use crate::listening::{self, Certificate, TLS_HANDSHAKE};
@@ -32,9 +26,7 @@ const MAX_TURNED_AWAY: usize = 100;
 pub struct Gateway {
     plain: Option<TcpListener>,
     tls: Option<(TcpListener, Certificate)>,
-    max_connections: usize,
     context: Arc<Context>,
-    handle: Handle,
 }
 
 /// What is to be known of a gateway while it runs. Cheap to clone.
@@ -65,49 +57,26 @@ impl Handle {
     }
 
     pub fn counts(&self) -> Counts {
-        let [connections, links, sessions] = self.context.counters.all();
-        Counts { connections, links, sessions }
+        let Context { connections, links, sessions, .. } = &*self.context;
+        Counts { connections: connections.get(), links: links.get(), sessions: sessions.get() }
     }
 }
 
 /// A gateway without a listener: it serves the streams that it is given. Cheap to clone.
 #[derive(Clone)]
-pub struct Server {
-    context: Arc<Context>,
-    max_connections: usize,
-}
+pub struct Server(Arc<Context>);
 
 impl Server {
     /// Ignores the addresses in `config`.
     pub fn new(config: Config, engine: Engine) -> Result<Self, BuildError> {
-        let protocol = amqp::Config {
-            max_frame_size: config.max_frame_size,
-            idle_time_out: Some(config.idle_time_out),
-            ..amqp::Config::default()
-        };
-        let context = Arc::new(Context {
-            engine,
-            access: config.access,
-            tokens: Tokens::new().map_err(BuildError::Random)?,
-            protocol: Arc::new(protocol),
-            settings: Settings {
-                session_wait: config.session_wait,
-                credit: config.credit,
-                max_unsettled: config.max_unsettled,
-                stop_grace: config.stop_grace,
-                idle: IdleLimits { link: config.link_idle, connection: config.connection_idle },
-            },
-            counters: Counters::default(),
-            receivers: Receivers::new(config.max_receivers),
-        });
-        Ok(Self { context, max_connections: config.max_connections })
+        Context::new(config, engine).map(Self)
     }
 
     /// Serves one client until its connection ends. To cut the connection, close the other end of the stream.
     pub async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin) {
-        let counted = Counted::new(&self.context, self.max_connections);
+        let counted = admit(&self.0);
         let (_running, stop) = watch::channel(false);
-        Box::pin(websocket::serve(stream, false, Peer::new(self.context, counted.is_some()), stop)).await;
+        Box::pin(websocket::serve(stream, false, Peer::new(self.0, counted.is_some()), stop)).await;
     }
 }
 
@@ -131,14 +100,7 @@ impl Gateway {
             Some(tls) => Some((listen(tls.listen).await?, Certificate::load(&tls.certificate, &tls.key)?)),
             None => None,
         };
-        let max_connections = config.max_connections;
-        let Server { context, .. } = Server::new(config, engine)?;
-        let handle = Handle {
-            context: Arc::clone(&context),
-            plain: plain.as_ref().and_then(|listener| listener.local_addr().ok()),
-            tls: tls.as_ref().and_then(|(listener, _)| listener.local_addr().ok()),
-        };
-        Ok(Self { plain, tls, max_connections, context, handle })
+        Ok(Self { plain, tls, context: Context::new(config, engine)? })
     }
 
     pub fn certificate(&self) -> Option<Certificate> {
@@ -146,12 +108,17 @@ impl Gateway {
     }
 
     pub fn handle(&self) -> Handle {
-        self.handle.clone()
+        Handle {
+            context: Arc::clone(&self.context),
+            plain: self.plain.as_ref().and_then(|listener| listener.local_addr().ok()),
+            tls: self.tls.as_ref().and_then(|(listener, _)| listener.local_addr().ok()),
+        }
     }
 
     /// Serves until `stop` is there, and then until every connection has ended its writes and is closed, or the grace is over.
     pub async fn run(self, stop: impl Future<Output = ()>) {
-        let Self { plain, tls, max_connections, context, .. } = self;
+        let Self { plain, tls, context } = self;
+        let max_connections = context.config.max_connections;
         let (stopping, stopped) = watch::channel(false);
         let mut connections = JoinSet::new();
         tokio::pin!(stop);
@@ -171,10 +138,7 @@ impl Gateway {
                 tracing::warn!(max_connections, "too many connections; closed one without a handshake");
                 continue;
             }
-            let counted = Counted::new(&context, max_connections);
-            if counted.is_none() {
-                tracing::warn!(max_connections, "too many connections; refusing a new one");
-            }
+            let counted = admit(&context);
             connections.spawn(serve(Arc::clone(&context), stream, acceptor, stopped.clone(), counted));
         }
         drop((plain, tls));
@@ -201,25 +165,14 @@ async fn accept(listener: Option<&TcpListener>) -> TcpStream {
     }
 }
 
-/// Counts a connection for as long as it lives, however it ends.
-struct Counted(Arc<Context>);
-
-impl Counted {
-    /// None: there are as many as there may be. Only the one task that accepts calls it.
-    fn new(context: &Arc<Context>, most: usize) -> Option<Self> {
-        let connections = &context.counters.connections;
-        if usize::try_from(connections.load(Relaxed)).is_ok_and(|there| there >= most) {
-            return None;
-        }
-        connections.fetch_add(1, Relaxed);
-        Some(Self(Arc::clone(context)))
+/// Counts a new connection, unless the gateway is at its limit.
+fn admit(context: &Context) -> Option<Counted> {
+    let max_connections = context.config.max_connections;
+    if context.connections.get() >= max_connections as u64 {
+        tracing::warn!(max_connections, "too many connections; refusing a new one");
+        return None;
     }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.counters.connections.fetch_sub(1, Relaxed);
-    }
+    Some(context.connections.count())
 }
 
 /// Without a count, the client is told that there is no room for it.

@@ -9,6 +9,7 @@
 
 mod address;
 mod config;
+mod consumer;
 mod context;
 mod failure;
 mod gateway;

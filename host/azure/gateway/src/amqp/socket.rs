@@ -39,23 +39,20 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
             if output.capacity() > KEPT_OUTPUT {
                 output = Vec::new();
             }
-            peer.amqp.poll_output(&mut output, Instant::now().into_std());
-            peer.drained_output();
+            peer.amqp().poll_output(&mut output, Instant::now().into_std());
+            peer.resume_receivers();
             if output.is_empty() {
-                peer.amqp.poll_output(&mut output, Instant::now().into_std());
+                peer.amqp().poll_output(&mut output, Instant::now().into_std());
             }
         }
         let now = Instant::now();
-        if peer.amqp.is_finished() {
+        if peer.amqp().is_finished() {
             if output.is_empty() {
                 break;
             }
             give_up.get_or_insert(now + LAST_WRITE);
         }
-        let due = [peer.amqp.poll_timeout().map(Instant::from_std), peer.next_expiry(), peer.next_idle(), give_up]
-            .into_iter()
-            .flatten()
-            .min();
+        let due = [peer.next_timeout(), give_up].into_iter().flatten().min();
         let due = due.unwrap_or(now + FAR);
         if timer.deadline() != due {
             timer.as_mut().reset(due);
@@ -64,46 +61,43 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
             read = async {
                 input.reserve(read_size);
                 reader.read_buf(&mut input).await
-            }, if peer.reads() => match read {
-                Ok(0) => peer.amqp.handle_disconnect(Instant::now().into_std()),
+            }, if peer.wants_input() => match read {
+                Ok(0) => peer.amqp().handle_disconnect(Instant::now().into_std()),
                 Ok(len) => {
                     read_size = if len >= read_size { LARGE_READ } else { READ };
-                    peer.amqp.handle_input(&mut input, Instant::now().into_std());
+                    peer.amqp().handle_input(&mut input, Instant::now().into_std());
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a connection broke");
-                    peer.amqp.handle_disconnect(Instant::now().into_std());
+                    peer.amqp().handle_disconnect(Instant::now().into_std());
                 }
             },
             wrote = write_or_flush(&mut writer, &output[written..]), if written < output.len() || !is_flushed => match wrote {
                 Ok(len) => (written, is_flushed) = (written + len, len == 0),
                 Err(_) => {
-                    peer.amqp.handle_disconnect(Instant::now().into_std());
+                    peer.amqp().handle_disconnect(Instant::now().into_std());
                     peer.advance();
                     break;
                 }
             },
-            Some(done) = peer.next_job(), if peer.has_jobs() => peer.finish(done),
+            Some(done) = peer.next_job() => peer.finish(done),
             () = &mut timer => {
                 let now = Instant::now();
                 if give_up.is_some_and(|at| at <= now) {
-                    if peer.amqp.is_finished() {
+                    if peer.amqp().is_finished() {
                         break;
                     }
                     give_up = None;
                     peer.stop_now();
                 } else {
-                    peer.amqp.handle_timeout(now.into_std());
-                    peer.expire();
-                    peer.close_idle();
+                    peer.handle_timeout(now);
                 }
             }
             changed = stop.changed(), if !stopping => {
                 // A sender that is gone has nothing to say but that.
                 let _ = changed;
                 stopping = true;
-                give_up = Some(Instant::now() + peer.context().settings.stop_grace);
-                peer.stop();
+                give_up = Some(peer.stop());
             }
         }
     }

@@ -28,13 +28,13 @@ const MAX_MESSAGE: usize = 1 << 20;
 const READ_BUFFER: usize = 16 << 10;
 
 /// Serves one connection until it ends.
-pub(super) async fn serve<S>(stream: S, is_tls: bool, peer: Peer, stop: watch::Receiver<bool>)
+pub(super) async fn serve<S>(stream: S, is_tls: bool, mut peer: Peer, stop: watch::Receiver<bool>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     // Reads that are larger than this buffer bypass it.
     let mut stream = BufReader::with_capacity(1, stream);
-    let deadline = peer.amqp.poll_timeout().map_or_else(|| Instant::now() + TLS_HANDSHAKE, Instant::from_std);
+    let deadline = peer.amqp().poll_timeout().map_or_else(|| Instant::now() + TLS_HANDSHAKE, Instant::from_std);
     let mut stopping = stop.clone();
     let is_http = tokio::select! {
         first = timeout_at(deadline, stream.fill_buf()) => matches!(first, Ok(Ok(b"G"))),

@@ -1,6 +1,6 @@
 //! Requests about messages: looked at, received by number, settled, renewed, scheduled.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use sprag_amqp::value::{Array, Map, Symbol, Value};
 use sprag_core::{
@@ -10,15 +10,18 @@ use sprag_core::{
 };
 use sprag_embedded::{
     Operation,
-    client::{ClientMessage, ClientSession, Error, Mode, Modified, Settle, Source},
+    client::{ClientMessage, Error, Mode, Modified, Settle, Source},
 };
 
-use super::{Answer, Request, body};
+use super::{
+    body,
+    request::{Answer, Request},
+};
 use crate::amqp::{
+    consumer::Consumer,
     context::Context,
     failure::Failure,
     message::{self, Handed},
-    peer::modified,
 };
 
 /// The most messages that one request is answered with, and about how many bytes of them: a client asks again for the rest.
@@ -34,13 +37,6 @@ fn source(context: &Context, request: &Request) -> Result<Source, Failure> {
     Ok(context.engine.source(&request.place.name)?)
 }
 
-/// The session that the request is about, which the asking connection has to hold.
-pub(super) fn session(request: &Request) -> Result<&Arc<ClientSession>, Failure> {
-    let id = request.session.as_ref().ok_or_else(|| Failure::argument("session-id: a string is required"))?;
-    let held = request.held.first().filter(|session| session.id() == id);
-    held.ok_or_else(|| Failure::session_lost(id.as_str()))
-}
-
 /// `message`, and `lock-token` for one that is locked.
 fn entry(context: &Context, message: &ClientMessage, handed: Handed) -> (usize, Value) {
     let mut encoded = Vec::with_capacity(message.message.body.len() + 512);
@@ -53,10 +49,6 @@ fn entry(context: &Context, message: &ClientMessage, handed: Handed) -> (usize, 
     (len, Value::Map(map))
 }
 
-fn one(field: &str, value: Value) -> Map {
-    [(field.to_owned(), value)].into_iter().collect()
-}
-
 pub(super) async fn peek(context: &Context, request: &Request) -> Result<Answer, Failure> {
     let from = SequenceNumber(body::number(&request.body, "from-sequence-number")?);
     let limit = if context.is_strict() { MAX_PEEKED_ON_AZURE } else { MAX_MESSAGES };
@@ -64,7 +56,7 @@ pub(super) async fn peek(context: &Context, request: &Request) -> Result<Answer,
     let place = context.engine.looked_at(&request.place.name)?;
     // Azure may return nothing for a session that the caller has not locked. Always doing so exposes reliance on it.
     if context.is_strict() && request.session.is_some() && !request.held.iter().any(|session| session.is_held()) {
-        return Ok(Answer::nothing());
+        return Ok(Answer::no_content());
     }
     let found = place.peek(from, count, request.session.as_ref()).await?;
     let mut bytes = 0;
@@ -79,8 +71,8 @@ pub(super) async fn peek(context: &Context, request: &Request) -> Result<Answer,
     }
     context.engine.meter().record_messages(Operation::Peek, entries.len());
     match entries.is_empty() {
-        true => Ok(Answer::nothing()),
-        false => Ok(Answer::ok(one("messages", Value::List(entries)))),
+        true => Ok(Answer::no_content()),
+        false => Ok(Answer::ok([("messages", Value::List(entries))])),
     }
 }
 
@@ -90,10 +82,9 @@ pub(super) async fn receive_deferred(context: &Context, request: &Request) -> Re
         Some(0) => Mode::Delete,
         _ => Mode::PeekLock,
     };
-    let source = source(context, request)?;
-    let messages = match source.requires_session() {
-        true => session(request)?.receive_deferred(&numbers, mode).await?,
-        false => source.receive_deferred(&numbers, mode).await?,
+    let messages = match request.consumer(&context.engine)? {
+        Consumer::Entity(source) => source.receive_deferred(&numbers, mode).await?,
+        Consumer::Session(session) => session.receive_deferred(&numbers, mode).await?,
     };
     context.engine.meter().record_messages(Operation::ReceiveDeferred, messages.len());
     let entries = messages.iter().map(|message| {
@@ -103,7 +94,7 @@ pub(super) async fn receive_deferred(context: &Context, request: &Request) -> Re
         };
         entry(context, message, handed).1
     });
-    Ok(Answer::ok(one("messages", Value::List(entries.collect()))))
+    Ok(Answer::ok([("messages", Value::List(entries.collect()))]))
 }
 
 /// The locks that a request names. One of another process is as lost as one that has lapsed.
@@ -157,7 +148,7 @@ pub(super) async fn update_disposition(
     settled.extend(locks.iter().zip(&results).filter(|(_, result)| result.is_ok()).map(|(lock, _)| *lock));
     let failed = results.len() - settled.len();
     match results.into_iter().find_map(Result::err) {
-        None => Ok(Answer::done()),
+        None => Ok(Answer::ok([])),
         Some(error) if locks.len() == 1 => Err(error.into()),
         Some(error) => {
             let failure = Failure::from(error);
@@ -171,25 +162,13 @@ pub(super) async fn update_disposition(
 pub(super) async fn delete(context: &Context, request: &Request) -> Result<Answer, Failure> {
     let wanted = body::count(&request.body, "message-count", 1)?.min(MAX_DELETED);
     let before = body::optional(&request.body, "enqueued-time-utc").and_then(Value::as_i64).unwrap_or(i64::MAX);
-    let source = source(context, request)?;
-    let session = match source.requires_session() {
-        true => Some(session(request)?),
-        false => None,
-    };
-    let receive = async |max: usize| match session {
-        Some(session) => session.receive(max, Duration::ZERO, Mode::PeekLock).await,
-        None => source.receive(max, Duration::ZERO, Mode::PeekLock).await,
-    };
+    let consumer = request.consumer(&context.engine)?;
     let settle = async |message: &ClientMessage, how: Settle| -> Result<(), Error> {
-        let lock = message.lock.ok_or(Error::LockLost)?.token;
-        match session {
-            Some(session) => session.settle(lock, how).await,
-            None => source.settle(lock, how).await,
-        }
+        consumer.settle(message.lock.ok_or(Error::LockLost)?.token, how).await
     };
     let mut deleted = 0;
     while deleted < wanted {
-        let taken = receive(DELETED_AT_A_TIME.min(wanted - deleted)).await?;
+        let taken = consumer.receive(DELETED_AT_A_TIME.min(wanted - deleted), Duration::ZERO).await?;
         let count = taken.len();
         let (old, newer): (Vec<_>, Vec<_>) = taken.into_iter().partition(|message| message.enqueued_at.0 <= before);
         // Together, so that they share a write.
@@ -206,15 +185,15 @@ pub(super) async fn delete(context: &Context, request: &Request) -> Result<Answe
         }
     }
     match i32::try_from(deleted) {
-        Ok(0) | Err(_) => Ok(Answer::nothing()),
-        Ok(deleted) => Ok(Answer::ok(one("message-count", Value::Int(deleted)))),
+        Ok(0) | Err(_) => Ok(Answer::no_content()),
+        Ok(deleted) => Ok(Answer::ok([("message-count", Value::Int(deleted))])),
     }
 }
 
 fn disposition(body: &Map) -> Result<Settle, Failure> {
     let properties = || -> Result<Modified, Failure> {
         match body::optional(body, "properties-to-modify") {
-            Some(Value::Map(map)) => modified(map, &[]),
+            Some(Value::Map(map)) => message::modified_properties(map, &[]),
             None => Ok(Modified::new()),
             Some(_) => Err(Failure::argument("properties-to-modify: expected a map")),
         }
@@ -238,7 +217,7 @@ pub(super) fn renew(context: &Context, request: &Request) -> Result<Answer, Fail
     let locks = locks(context, request)?;
     let renewed: Result<Vec<Timestamp>, Error> = source(context, request)?.renew(&locks).into_iter().collect();
     let expirations = renewed?.into_iter().map(|until| until.0);
-    Ok(Answer::ok(one("expirations", Array::timestamps(expirations))))
+    Ok(Answer::ok([("expirations", Array::timestamps(expirations))]))
 }
 
 pub(super) async fn schedule(context: &Context, request: &Request) -> Result<Answer, Failure> {
@@ -246,7 +225,7 @@ pub(super) async fn schedule(context: &Context, request: &Request) -> Result<Ans
     context.engine.meter().record_messages(Operation::Schedule, messages.len());
     let sent = context.engine.target(&request.place.name)?.send(messages).await?;
     let numbers = Array::longs(sent.into_iter().map(|number| number.0));
-    Ok(Answer::ok(one("sequence-numbers", numbers)))
+    Ok(Answer::ok([("sequence-numbers", numbers)]))
 }
 
 fn scheduled(entry: &Value) -> Result<Message, Failure> {
@@ -266,5 +245,5 @@ fn scheduled(entry: &Value) -> Result<Message, Failure> {
 pub(super) async fn cancel(context: &Context, request: &Request) -> Result<Answer, Failure> {
     let numbers: Vec<_> = body::numbers(&request.body, "sequence-numbers")?.into_iter().map(SequenceNumber).collect();
     context.engine.target(&request.place.name)?.cancel_scheduled(&numbers).await?;
-    Ok(Answer::done())
+    Ok(Answer::ok([]))
 }

@@ -4,60 +4,22 @@
 
 mod body;
 mod messages;
+mod request;
 mod rules;
 mod sessions;
 
-use std::sync::Arc;
+use sprag_core::message::LockToken;
+use sprag_embedded::Operation;
 
-use sprag_amqp::value::{Map, Value};
-use sprag_core::{ids::SessionId, message::LockToken};
-use sprag_embedded::{Operation, client::ClientSession};
-
-use super::{address::Place, context::Context, failure::Failure};
+use super::{context::Context, failure::Failure};
 use crate::access::Right;
-
-/// A request that may be carried out.
-pub(crate) struct Request {
-    pub(crate) operation: String,
-    pub(crate) place: Place,
-    /// The session that it names.
-    pub(crate) session: Option<SessionId>,
-    pub(crate) body: Map,
-    /// Sessions of the entity that the asking connection holds: the named one, or all when none is named.
-    pub(crate) held: Vec<Arc<ClientSession>>,
-}
+pub(crate) use request::{Answer, Request};
 
 /// What has become of a request.
 pub(crate) struct Outcome {
     pub(crate) answer: Result<Answer, Failure>,
     /// Messages that were settled. A failure has some too, where others could not be.
     pub(crate) settled: Vec<LockToken>,
-}
-
-/// What is answered when it went well.
-#[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) status: i32,
-    pub(crate) text: &'static str,
-    pub(crate) body: Value,
-}
-
-impl Answer {
-    fn ok(body: Map) -> Self {
-        Self { status: 200, text: "OK", body: Value::Map(body) }
-    }
-
-    fn done() -> Self {
-        Self::ok(Map::new())
-    }
-
-    fn nothing() -> Self {
-        Self { status: 204, text: "No Content", body: Value::Null }
-    }
-
-    pub(crate) fn accepted() -> Self {
-        Self { status: 202, text: "Accepted", body: Value::Null }
-    }
 }
 
 /// The operation without its vendor.

@@ -6,7 +6,10 @@ use sprag_amqp::value::{Described, Map, Symbol, Value};
 use sprag_core::{message::uuid_text, time::Timestamp};
 use sprag_embedded::{Correlation, FilterSpec, FilterValue, RuleSpec, RuleView, SqlText};
 
-use super::{Answer, Request, body};
+use super::{
+    body,
+    request::{Answer, Request},
+};
 use crate::amqp::{context::Context, failure::Failure};
 
 /// Codes of the described lists that rules are listed as.
@@ -35,7 +38,7 @@ pub(super) async fn add(context: &Context, request: &Request) -> Result<Answer, 
     };
     let rule = RuleSpec { name: name.to_owned(), filter: filter(description)?, action };
     context.engine.add_rule(&request.place.name, rule).await?;
-    Ok(Answer::done())
+    Ok(Answer::ok([]))
 }
 
 fn filter(description: &Map) -> Result<FilterSpec, Failure> {
@@ -102,7 +105,7 @@ fn compared(key: &str, value: &Value) -> Result<FilterValue, Failure> {
 
 pub(super) async fn remove(context: &Context, request: &Request) -> Result<Answer, Failure> {
     context.engine.remove_rule(&request.place.name, body::text(&request.body, "rule-name")?).await?;
-    Ok(Answer::done())
+    Ok(Answer::ok([]))
 }
 
 pub(super) fn list(context: &Context, request: &Request) -> Result<Answer, Failure> {
@@ -111,8 +114,8 @@ pub(super) fn list(context: &Context, request: &Request) -> Result<Answer, Failu
     let rules = context.engine.rules(&request.place.name)?;
     let listed: Vec<Value> = rules.iter().skip(skip).take(top).map(described).collect();
     match listed.is_empty() {
-        true => Ok(Answer::nothing()),
-        false => Ok(Answer::ok([("rules".to_owned(), Value::List(listed))].into_iter().collect())),
+        true => Ok(Answer::no_content()),
+        false => Ok(Answer::ok([("rules", Value::List(listed))])),
     }
 }
 

@@ -1,11 +1,14 @@
 //! Requests about sessions. But for the listing, they are for who holds the session, and nobody else.
 
 use bytes::Bytes;
-use sprag_amqp::value::{Array, Map, Value};
+use sprag_amqp::value::{Array, Value};
 use sprag_core::time::Timestamp;
 use sprag_embedded::client::Sessions;
 
-use super::{Answer, Request, body, messages::session};
+use super::{
+    body,
+    request::{Answer, Request},
+};
 use crate::amqp::{context::Context, failure::Failure};
 
 /// `DateTime.MaxValue` as .NET encodes it, rounded up. It selects the sessions that have messages or state.
@@ -14,13 +17,13 @@ const END_OF_TIME: i64 = 253_402_300_800_000;
 const MAX_SESSIONS: usize = 1_000;
 
 pub(super) fn renew(request: &Request) -> Result<Answer, Failure> {
-    let until = session(request)?.renew()?;
-    Ok(Answer::ok([("expiration".to_owned(), Value::Timestamp(until.0))].into_iter().collect()))
+    let until = request.held_session()?.renew()?;
+    Ok(Answer::ok([("expiration", Value::Timestamp(until.0))]))
 }
 
 pub(super) fn state(request: &Request) -> Result<Answer, Failure> {
-    let state = session(request)?.state()?.map_or(Value::Null, Value::Binary);
-    Ok(Answer::ok([("session-state".to_owned(), state)].into_iter().collect()))
+    let state = request.held_session()?.state()?.map_or(Value::Null, Value::Binary);
+    Ok(Answer::ok([("session-state", state)]))
 }
 
 pub(super) async fn set_state(request: &Request) -> Result<Answer, Failure> {
@@ -31,8 +34,8 @@ pub(super) async fn set_state(request: &Request) -> Result<Answer, Failure> {
         Some(Value::String(state)) => Some(Bytes::copy_from_slice(state.as_bytes())),
         Some(_) => return Err(Failure::argument("session-state: a binary or null is required")),
     };
-    session(request)?.set_state(state).await?;
-    Ok(Answer::done())
+    request.held_session()?.set_state(state).await?;
+    Ok(Answer::ok([]))
 }
 
 pub(super) fn list(context: &Context, request: &Request) -> Result<Answer, Failure> {
@@ -49,10 +52,9 @@ pub(super) fn list(context: &Context, request: &Request) -> Result<Answer, Failu
     let name = &request.place.name;
     let found = context.engine.source(name)?.sessions(which, skip, top)?;
     if found.is_empty() {
-        return Ok(Answer::nothing());
+        return Ok(Answer::no_content());
     }
     let next = i32::try_from(skip + found.len()).unwrap_or(i32::MAX);
     let ids = Array::strings(found.iter().map(|id| id.to_string()));
-    let body: Map = [("skip".to_owned(), Value::Int(next)), ("sessions-ids".to_owned(), ids)].into_iter().collect();
-    Ok(Answer::ok(body))
+    Ok(Answer::ok([("skip", Value::Int(next)), ("sessions-ids", ids)]))
 }

@@ -7,14 +7,16 @@
 mod tests;
 mod write;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use sprag_amqp::message::Sections;
+use sprag_amqp::{message::Sections, value::Map};
 use sprag_core::{limits, message::Message};
-use sprag_embedded::client::Error;
+use sprag_embedded::client::{Error, Modified};
+use sprag_messages::{from_wire, read_sent};
 
 use super::failure::Failure;
 
-pub(crate) use sprag_messages::{Unreadable, from_wire, read_sent as read};
 pub(crate) use write::{Handed, write};
 
 /// Reads a client's message, unless the sections around its body exceed their limit. Decoded, they can take 30 times
@@ -24,5 +26,17 @@ pub(crate) fn read_checked(payload: Bytes) -> Result<Message, Failure> {
         let body = Sections::find(payload.clone())?.body();
         limits::check_metadata(payload.len() - body.len()).map_err(Error::TooLarge)?;
     }
-    Ok(read(payload)?)
+    Ok(read_sent(payload)?)
+}
+
+/// Reads the properties that a settlement sets on a message. The keys may be symbols or strings.
+pub(crate) fn modified_properties(map: &Map, except: &[&str]) -> Result<Modified, Failure> {
+    let mut properties = Modified::new();
+    for (key, value) in map.iter() {
+        let key = key.as_str().ok_or_else(|| Failure::argument("the name of a property to modify must be a string"))?;
+        if !except.contains(&key) {
+            properties.push((Arc::from(key), from_wire(value.clone())?));
+        }
+    }
+    Ok(properties)
 }

@@ -14,8 +14,9 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_embedded::client::{ClientMessage, Lock, MessageState};
+use sprag_messages::{Unreadable, read_sent as read};
 
-use super::{Handed, Unreadable, read, write};
+use super::{Handed, write};
 
 /// One value of every type, some within each other.
 fn every_value() -> Vec<Wire> {

@@ -1,369 +1,222 @@
-//! What one client does here: its links, the sessions that it holds, and the work that it waits for.
+//! One client connection: joins the AMQP state machine to the engine.
 //!
-//! A [`Peer`] joins the state machine of the protocol ([`sprag_amqp::connection::Connection`]) and the engine. It waits for nothing: events
-//! go in, and what takes time becomes a [`Job`], whose end comes back as [`Done`]. All of it runs in the one task of the connection, which
-//! reads and writes the socket ([`super::socket`]).
+//! A [`Peer`] never waits. It handles protocol events and starts a job for anything that takes time; the job's result
+//! comes back as a [`Done`]. Events and jobs all run in the connection's task, which also drives the socket.
 //!
-//! *Invariant:* what was begun for a client that has gone is ended without it: what waits is cancelled and has taken nothing, what writes
-//! runs to its end.
+//! Each module uses only those on the lines below it:
+//!
+//! 1. `attach`, `requests` and `settlement` handle frames that add, search or remove links.
+//! 2. `links` is the table of links.
+//! 3. `receiver` and `sender` run one link each.
+//! 4. `connection` is the state that all links share.
+//! 5. `jobs`, `idle`, `login` and `replies`.
+//!
+//! *Invariant:* when a client disconnects, its waits are cancelled without taking a message, and its writes finish.
 
 mod attach;
+mod connection;
 mod idle;
+mod jobs;
+mod links;
 mod login;
-mod receiving;
+mod receiver;
+mod replies;
 mod requests;
-mod sending;
-mod settling;
+mod sender;
+mod settlement;
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    pin::Pin,
-    sync::Arc,
-};
+use std::sync::Arc;
 
-use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
-use sprag_amqp::connection::{Connection, Event, IncomingKey, LinkKey, OutgoingKey, SessionKey};
-use sprag_core::{ids::SessionId, message::LockToken, time::Timestamp};
-use sprag_embedded::client::{ClientSession, Error};
-use tokio::{sync::Notify, time::Instant};
+use futures_util::FutureExt as _;
+use sprag_amqp::connection::{self as protocol, Delivery, Event, LinkKey};
+use sprag_embedded::client::Error;
+use tokio::time::Instant;
 
-use super::{address::Place, context::Context, failure::Failure, permission::Permissions, receivers::Seat};
-use crate::access::Right;
-use idle::Idle;
-pub(super) use idle::Limits as IdleLimits;
-use receiving::{Receiver, Taken};
-use requests::{Answered, Replies};
-use sending::Sent;
-use settling::Settled;
-pub(super) use settling::modified;
+use super::{context::Context, failure::Failure};
+use connection::Connection;
+use jobs::Done;
+use links::{Kind, Links};
+use receiver::Receiver;
+use requests::Requests;
 
-/// Bytes that wait to be written above which no message is taken for anybody, and nothing more is read.
-const OUTPUT_LIMIT: usize = 1 << 20;
-/// Bytes of messages that came and are not in the file yet, above which nothing more is read.
+/// Reading pauses while this many bytes of received messages await their commit.
 const INPUT_LIMIT: usize = 16 << 20;
 
-pub(super) type Job = Pin<Box<dyn Future<Output = Done> + Send>>;
-
-/// How a job has ended.
-pub(super) enum Done {
-    Sent(Sent),
-    Accepted { link: LinkKey, session: Result<Option<ClientSession>, Error> },
-    Taken(Taken),
-    Settled(Settled),
-    Answered(Box<Answered>),
-    SessionLost(LinkKey),
-    Released,
-    Cancelled,
-}
-
-/// Ends a wait. Each has one who waits.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Cancel(Arc<Notify>);
-
-impl Cancel {
-    pub(super) fn cancel(&self) {
-        self.0.notify_one();
-    }
-
-    pub(super) async fn cancelled(&self) {
-        self.0.notified().await;
-    }
-}
-
-/// A link, and the right that it needs.
-struct Link {
-    place: Option<Place>,
-    right: Option<Right>,
-    /// Of one that receives, or will.
-    _seat: Option<Seat>,
-    kind: Kind,
-}
-
-enum Kind {
-    /// A session is awaited for it.
-    Asking {
-        attach: Arc<sprag_amqp::performative::Attach>,
-        cancel: Cancel,
-    },
-    Sender(sprag_embedded::client::Target),
-    Receiver(Box<Receiver>),
-    /// On which requests come: to an entity, or with tokens.
-    Requests,
-    Replies(Replies),
-}
-
-/// A message that was handed over with a lock.
-#[derive(Clone, Copy)]
-struct Unsettled {
-    link: LinkKey,
-    delivery: OutgoingKey,
-    /// Its settlement is under way: what becomes of the lock is told by that.
-    settling: bool,
-}
-
 pub(super) struct Peer {
-    context: Arc<Context>,
-    pub(super) amqp: Connection,
-    jobs: FuturesUnordered<Job>,
-    /// Jobs that write: the broker does not stop before they have ended.
-    writing: usize,
-    links: BTreeMap<LinkKey, Link>,
-    /// Sessions that this connection holds, by entity (small letters) and id.
-    held: HashMap<(String, SessionId), Arc<ClientSession>>,
-    /// Deliveries that nobody has settled, by their locks.
-    locks: HashMap<LockToken, Unsettled>,
-    /// Receivers that wait for the client to read.
-    starved: Vec<LinkKey>,
-    permissions: Permissions,
-    /// What is used, and when it was last.
-    idle: Idle<LinkKey>,
-    unwritten: usize,
-    stopping: bool,
-    /// False: the broker has as many connections as it may.
-    is_welcome: bool,
-    is_python_sdk: bool,
+    conn: Connection,
+    links: Links,
+    requests: Requests,
+    /// False if the broker is at its connection limit.
+    is_admitted: bool,
 }
 
 impl Peer {
-    pub(super) fn new(context: Arc<Context>, is_welcome: bool) -> Self {
-        Self {
-            amqp: Connection::new(Arc::clone(&context.protocol), Instant::now().into_std()),
-            idle: Idle::new(context.settings.idle, Instant::now()),
-            permissions: Permissions::new(context.access.clone()),
-            context,
-            jobs: FuturesUnordered::new(),
-            writing: 0,
-            links: BTreeMap::new(),
-            held: HashMap::new(),
-            locks: HashMap::new(),
-            starved: Vec::new(),
-            unwritten: 0,
-            stopping: false,
-            is_welcome,
-            is_python_sdk: false,
-        }
+    pub(super) fn new(context: Arc<Context>, is_admitted: bool) -> Self {
+        Self { conn: Connection::new(context), links: Links::default(), requests: Requests::default(), is_admitted }
     }
 
-    pub(super) fn context(&self) -> &Context {
-        &self.context
+    pub(super) fn amqp(&mut self) -> &mut protocol::Connection {
+        &mut self.conn.amqp
     }
 
-    /// Whether more may be read: not while what came before waits to be written into the file, or to the client.
-    pub(super) fn reads(&self) -> bool {
-        let closing = self.stopping && self.amqp.is_open();
-        self.amqp.wants_input() && !closing && self.unwritten < INPUT_LIMIT && self.amqp.output_len() < OUTPUT_LIMIT
+    /// False while earlier input waits for the engine, or its output waits for the client.
+    pub(super) fn wants_input(&self) -> bool {
+        let conn = &self.conn;
+        let is_closing = conn.is_stopping && conn.amqp.is_open();
+        conn.amqp.wants_input() && !is_closing && conn.uncommitted_bytes < INPUT_LIMIT && !conn.is_output_full()
     }
 
-    /// Does all that can be done without waiting.
+    /// Handles all pending events and finished jobs.
     pub(super) fn advance(&mut self) {
-        loop {
-            let mut moved = false;
-            while let Some(event) = self.amqp.poll_event() {
-                self.on_event(event);
-                moved = true;
+        let mut has_progressed = true;
+        while std::mem::take(&mut has_progressed) {
+            while let Some(event) = self.conn.amqp.poll_event() {
+                self.handle_event(event);
+                has_progressed = true;
             }
-            while let Some(Some(done)) = self.jobs.next().now_or_never() {
+            while let Some(Some(done)) = self.next_job().now_or_never() {
                 self.finish(done);
-                moved = true;
-            }
-            if !moved {
-                break;
+                has_progressed = true;
             }
         }
-        if self.stopping && self.writing == 0 {
-            // Gone already is closed already.
-            let _ = self.amqp.close(Some(Failure::stopping()));
+        if self.conn.is_stopping && !self.conn.jobs.has_writes() {
+            self.stop_now();
         }
     }
 
-    pub(super) fn has_jobs(&self) -> bool {
-        !self.jobs.is_empty()
-    }
-
-    /// Waits until a job has ended, and deals with it.
+    /// Waits for a job to finish. Returns `None` if there is none. Cancel safe.
     pub(super) async fn next_job(&mut self) -> Option<Done> {
-        self.jobs.next().await
+        self.conn.jobs.next().await
     }
 
     pub(super) fn finish(&mut self, done: Done) {
+        let Self { conn, links, .. } = self;
         match done {
-            Done::Sent(sent) => self.sent(sent),
-            Done::Accepted { link, session } => self.accepted(link, session),
-            Done::Taken(taken) => self.taken(taken),
-            Done::Settled(settled) => self.settled(settled),
-            Done::Answered(answered) => self.answered(*answered),
-            Done::SessionLost(link) => self.session_lost(link),
-            Done::Released => self.writing -= 1,
-            Done::Cancelled => {}
+            Done::Sent { link, delivery, bytes, result } => {
+                conn.uncommitted_bytes -= bytes;
+                if let Err(failure) = sender::acknowledge(conn, delivery, result) {
+                    links.detach(conn, link, &failure);
+                }
+            }
+            Done::SessionAccepted { link, session } => attach::finish_session(conn, links, link, session),
+            Done::Fetched { link, messages, .. } if links.receiver(link).is_some() => {
+                links.with_receiver(conn, link, |receiver, conn| receiver.finish_fetch(conn, messages));
+            }
+            Done::Fetched { consumer, messages, .. } => receiver::release_orphans(conn, consumer, messages),
+            Done::Settled { delivery, lock, outcome, result } => {
+                links.forget_delivery(conn, lock);
+                settlement::confirm(conn, delivery, outcome, result);
+            }
+            Done::Executed(executed) => {
+                let (reply_to, outcome) = *executed;
+                settlement::end_deliveries(conn, links, &outcome.settled);
+                requests::respond(conn, links, &reply_to, &outcome.answer);
+            }
+            Done::SessionLost { link, session } => {
+                links.with_receiver(conn, link, |_, _| Err(Error::SessionLockLost(session).into()));
+            }
+            Done::Nothing => {}
         }
     }
 
-    /// What was written has reached the socket: who waited for that goes on.
-    pub(super) fn drained_output(&mut self) {
-        for link in std::mem::take(&mut self.starved) {
-            self.pump(link);
+    /// Resumes the receivers that waited for the output buffer to drain.
+    pub(super) fn resume_receivers(&mut self) {
+        for link in std::mem::take(&mut self.conn.awaiting_output) {
+            self.links.with_receiver(&mut self.conn, link, Receiver::pump);
         }
     }
 
-    /// The broker stops: nothing new is begun, what writes is waited for, and then the connection is closed.
-    pub(super) fn stop(&mut self) {
-        self.stopping = true;
-        self.cancel_waits();
+    /// Starts no new work, and closes the connection once its writes have finished. Returns when to [`Self::stop_now`].
+    pub(super) fn stop(&mut self) -> Instant {
+        self.conn.is_stopping = true;
+        self.links.iter().for_each(|(_, link)| link.cancel_waits());
+        Instant::now() + self.conn.context.config.stop_grace
     }
 
-    /// The time for stopping is over.
     pub(super) fn stop_now(&mut self) {
-        // Gone already is closed already.
-        let _ = self.amqp.close(Some(Failure::stopping()));
+        self.conn.close(Failure::stopping());
     }
 
-    fn cancel_waits(&mut self) {
-        for link in self.links.values() {
-            match &link.kind {
-                Kind::Asking { cancel, .. } => cancel.cancel(),
-                Kind::Receiver(receiver) => receiver.cancel_all(),
-                Kind::Sender(_) | Kind::Requests | Kind::Replies(_) => {}
-            }
-        }
-    }
-
-    /// The connection is gone. Runs what has to run to its end.
+    /// Removes all links and runs the remaining jobs. Dropping a job's result releases a session that it accepted.
     pub(super) async fn end(mut self) {
-        self.forget_all();
-        while let Some(done) = self.jobs.next().await {
-            if let Done::Accepted { session: Ok(Some(session)), .. } = done {
-                // Dropped, it is given back.
-                drop(session);
-            }
+        self.remove_links(|_| true);
+        while self.next_job().await.is_some() {}
+    }
+
+    /// When to call [`Self::handle_timeout`].
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        let conn = &self.conn;
+        let token_expiry = conn.permissions.next_end().map(|end| Instant::now() + end.since(sprag_clock::now()));
+        [conn.amqp.poll_timeout().map(Instant::from_std), token_expiry, conn.idle.next()].into_iter().flatten().min()
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        self.conn.amqp.handle_timeout(now.into_std());
+        self.links.detach_unauthorized(&mut self.conn);
+        self.links.detach_idle(&mut self.conn, now);
+        if let Some(limit) = self.conn.idle.due_connection(now) {
+            self.conn.close(idle::connection_error(limit));
         }
     }
 
-    fn on_event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
+        let Self { conn, links, .. } = self;
         match event {
-            Event::SaslInit { mechanism, response, .. } => self.log_in(mechanism.as_str(), response.as_deref()),
-            Event::SaslResponse { response } => self.log_in("PLAIN", Some(&response)),
-            Event::Opened { .. } if !self.is_welcome => {
-                let failure = Failure::too_many("the broker has reached its connection limit: close some");
-                // Gone already is closed already.
-                let _ = self.amqp.close(Some(failure.to_error()));
+            Event::SaslInit { mechanism, response, .. } => {
+                login::log_in(&mut conn.amqp, &mut conn.permissions, mechanism.as_str(), response.as_deref());
             }
-            Event::Opened { open } => {
-                let product = open.properties.get("product").and_then(|product| product.as_str());
-                self.is_python_sdk = product == Some("azsdk-python-servicebus");
+            Event::SaslResponse { response } => {
+                login::log_in(&mut conn.amqp, &mut conn.permissions, "PLAIN", Some(&response));
             }
-            Event::SessionBegun { .. } => {}
-            Event::AttachRequested { link, attach } => self.attach(link, attach),
-            Event::Delivery(delivery) => self.received(delivery),
-            Event::CreditChanged { link, drain, .. } => self.credit_changed(link, drain),
-            Event::WindowOpened { session } => self.window_opened(session),
-            Event::Disposition { deliveries, settled, state } => self.disposed(deliveries, settled, state),
-            // Sent and withdrawn at once: it is in the file or will be; there is nobody to tell.
-            Event::Withdrawn { .. } => {}
-            Event::Detached { link, .. } => self.forget(link),
-            Event::SessionEnded { session, .. } => self.forget_session(session),
+            Event::Opened { .. } if !self.is_admitted => {
+                conn.close(Failure::too_many("the broker has reached its connection limit: close some").to_error());
+            }
+            Event::Opened { open } => self.requests = Requests::for_client(&open),
+            Event::AttachRequested { link, attach } => attach::attach(conn, links, link, &attach),
+            Event::Delivery(delivery) => self.handle_transfer(&delivery),
+            Event::CreditChanged { link, drain, .. } => match links.kind(link) {
+                Some(Kind::Replies(replies)) => replies.handle_credit(&mut conn.amqp, drain),
+                _ => links.with_receiver(conn, link, |receiver, conn| receiver.handle_credit(conn, drain)),
+            },
+            Event::WindowOpened { session } => {
+                for link in links.select(|link, _| link.session() == session) {
+                    links.with_receiver(conn, link, Receiver::pump);
+                }
+            }
+            Event::Disposition { deliveries, settled, state } => {
+                settlement::handle_disposition(conn, links, deliveries, settled, state.as_ref());
+            }
+            // A withdrawn transfer is committed or will be, and its sender expects no outcome.
+            Event::SessionBegun { .. } | Event::Withdrawn { .. } => {}
+            Event::Detached { link, .. } => links.remove(conn, link),
+            Event::SessionEnded { session, .. } => self.remove_links(|link| link.session() == session),
             Event::Closed { error, .. } => {
                 if let Some(error) = error {
                     tracing::debug!(condition = %error.condition, text = ?error.description, "a connection was closed");
                 }
-                self.forget_all();
+                self.remove_links(|_| true);
             }
         }
     }
 
-    /// A link is gone: its waits end, its session is given back. Messages that it had without a session stay locked until their locks lapse.
-    fn forget(&mut self, key: LinkKey) {
-        let Some(link) = self.links.remove(&key) else { return };
-        self.idle.gone(key, Instant::now());
-        self.context.counters.links(-1);
-        match link.kind {
-            Kind::Asking { cancel, .. } => cancel.cancel(),
-            Kind::Receiver(receiver) => {
-                receiver.cancel_all();
-                self.locks.retain(|_, unsettled| unsettled.link != key);
-                if let Some(session) = receiver.session() {
-                    self.give_back(&session);
+    fn handle_transfer(&mut self, delivery: &Delivery) {
+        let Self { conn, links, requests, .. } = self;
+        let link = delivery.link;
+        match links.kind(link) {
+            Some(Kind::Sender(target)) => {
+                if let Err(failure) = sender::send(conn, target.clone(), delivery) {
+                    links.detach(conn, link, &failure);
                 }
             }
-            Kind::Sender(_) | Kind::Requests | Kind::Replies(_) => {}
+            Some(Kind::Requests) => requests.handle(conn, links, delivery),
+            // The link has been removed; other kinds get no transfers.
+            _ => {}
         }
     }
 
-    fn give_back(&mut self, session: &Arc<ClientSession>) {
-        let name = (session.source().name().as_str().to_ascii_lowercase(), session.id().clone());
-        // One whose lock lapsed may be held by another link of this connection by now.
-        if self.held.get(&name).is_some_and(|held| Arc::ptr_eq(held, session)) {
-            self.held.remove(&name);
-        }
-        self.context.counters.sessions(-1);
-        let session = Arc::clone(session);
-        self.write(async move {
-            if let Err(error) = session.release().await {
-                // Lost before: it is somebody else's already.
-                tracing::debug!(session = %session.id(), %error, "cannot release a session");
-            }
-            Done::Released
-        });
-    }
-
-    fn forget_session(&mut self, session: SessionKey) {
-        let of_session: Vec<LinkKey> = self.links.keys().filter(|link| link.session() == session).copied().collect();
-        of_session.into_iter().for_each(|link| self.forget(link));
-    }
-
-    fn forget_all(&mut self) {
-        let all: Vec<LinkKey> = self.links.keys().copied().collect();
-        all.into_iter().for_each(|link| self.forget(link));
-    }
-
-    /// Detaches a link because of a failure. The peer is told; nothing more is heard of the link.
-    fn detach(&mut self, link: LinkKey, failure: &Failure) {
-        // It may have detached by itself in the meantime.
-        let _ = self.amqp.detach(link, Some(&failure.to_error()));
-        self.forget(link);
-    }
-
-    /// Begins something that ends by itself or is cancelled.
-    fn wait(&mut self, job: impl Future<Output = Done> + Send + 'static) {
-        self.jobs.push(Box::pin(job));
-    }
-
-    /// Begins something that has to run to its end. Its [`Done`] takes it off the count.
-    fn write(&mut self, job: impl Future<Output = Done> + Send + 'static) {
-        self.writing += 1;
-        self.jobs.push(Box::pin(job));
-    }
-
-    fn now(&self) -> Timestamp {
-        self.context.now()
-    }
-
-    /// When a token of this connection ends, the next time.
-    pub(super) fn next_expiry(&self) -> Option<Instant> {
-        let end = self.permissions.next_end()?;
-        Some(Instant::now() + end.since(self.now()))
-    }
-
-    /// Detaches links whose token has ended without a new one having been shown.
-    pub(super) fn expire(&mut self) {
-        let now = self.now();
-        if !self.permissions.forget_ended(now) {
-            return;
-        }
-        let bare: Vec<LinkKey> =
-            self.links.iter().filter(|(_, link)| !self.may_stay(link, now)).map(|(key, _)| *key).collect();
-        for link in bare {
-            self.detach(link, &Failure::unauthorized("ExpiredToken: the token of this link has expired"));
-        }
-    }
-
-    fn may_stay(&self, link: &Link, now: Timestamp) -> bool {
-        match (&link.place, link.right) {
-            (Some(place), Some(right)) => self.permissions.allows(place, right, now),
-            (Some(place), None) => self.permissions.allows_some(place, now),
-            (None, _) => true,
+    fn remove_links(&mut self, matches: impl Fn(LinkKey) -> bool) {
+        for link in self.links.select(|link, _| matches(link)) {
+            self.links.remove(&mut self.conn, link);
         }
     }
 }
-
-/// A delivery that waits for its answer. None: its sender does not want to hear of it.
-type Unanswered = Option<IncomingKey>;
