@@ -7,9 +7,9 @@ use sprag_amqp::{
     performative::DeliveryState,
     value::{Array, Value},
 };
-use sprag_embedded::{Engine, EntitySpec, Options};
-use sprag_gateway::amqp::{Config, Server};
-use support::{Broker, Client, ManualClock, in_session, map, message};
+use sprag_embedded::EntitySpec;
+use sprag_gateway::amqp::Config;
+use support::{Broker, Client, ManualClock, SimulatedBroker, in_session, map, message};
 use tokio::{net::TcpStream, time::advance};
 
 /// Longer than the limits of [`limited`].
@@ -112,14 +112,9 @@ async fn connections_without_links_are_closed() {
 #[test]
 fn a_stream_in_memory_is_served_on_virtual_time() {
     sprag_clock::simulate(1, async {
-        let dir = tempfile::tempdir().unwrap();
-        let server = Server::new(limited(), Engine::open(Options::new(dir.path())).unwrap()).unwrap();
-        let (client, stream) = tokio::io::duplex(4_096);
+        let broker = SimulatedBroker::with(Vec::new(), limited()).await;
         let start = sprag_clock::Instant::now();
-        tokio::spawn(server.serve(stream));
-        let mut client = Client::over(client);
-        client.log_in("ANONYMOUS", None).await.unwrap();
-        client.open().await;
+        let mut client = broker.client().await;
         assert_eq!(client.closed().await.unwrap().condition, "amqp:connection:forced");
         assert_eq!(start.elapsed(), Duration::from_secs(3));
     });

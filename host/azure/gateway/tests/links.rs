@@ -12,7 +12,7 @@ use sprag_amqp::{
 };
 use sprag_embedded::{EntitySpec, EntityStatus, FilterSpec};
 use sprag_gateway::amqp::Config;
-use support::{Broker, Client, LONG_LOCK, SHORT_LOCK, condition, in_session, map, message, until};
+use support::{Broker, Client, LONG_LOCK, SHORT_LOCK, SimulatedBroker, condition, in_session, map, message, until};
 
 #[tokio::test]
 async fn a_message_goes_through_with_the_answers_of_azure() {
@@ -259,22 +259,24 @@ async fn credit_that_is_taken_back_is_gone() {
 }
 
 /// Case A30: a settlement after the lock has lapsed is refused, and says so.
-#[tokio::test]
-async fn a_lock_that_lapsed_settles_nothing() {
-    let broker = Broker::start(vec![EntitySpec::queue("q")]).await;
-    let mut client = broker.client().await;
-    let sender = client.sender("q").await.unwrap();
-    client.send(sender, &message("x")).await;
-    broker.set_lock_duration("q", SHORT_LOCK).await;
-    let receiver = client.receiver("q", 1).await.unwrap();
-    let first = client.receive(receiver).await;
-    broker.set_lock_duration("q", LONG_LOCK).await;
-    client.give(receiver, 1, 1, false).await;
-    let again = client.receive(receiver).await;
-    assert_eq!(again.sections.header().unwrap().unwrap().delivery_count, 1);
-    let lost = client.settle(first.id, DeliveryState::Accepted).await;
-    assert_eq!(condition(&lost), "com.microsoft:message-lock-lost");
-    assert_eq!(client.settle(again.id, DeliveryState::Accepted).await, DeliveryState::Accepted);
+#[test]
+fn a_lock_that_lapsed_settles_nothing() {
+    sprag_clock::simulate(1, async {
+        let broker = SimulatedBroker::start(vec![EntitySpec::queue("q")]).await;
+        let mut client = broker.client().await;
+        let sender = client.sender("q").await.unwrap();
+        client.send(sender, &message("x")).await;
+        broker.set_lock_duration("q", SHORT_LOCK).await;
+        let receiver = client.receiver("q", 1).await.unwrap();
+        let first = client.receive(receiver).await;
+        broker.set_lock_duration("q", LONG_LOCK).await;
+        client.give(receiver, 1, 1, false).await;
+        let again = client.receive(receiver).await;
+        assert_eq!(again.sections.header().unwrap().unwrap().delivery_count, 1);
+        let lost = client.settle(first.id, DeliveryState::Accepted).await;
+        assert_eq!(condition(&lost), "com.microsoft:message-lock-lost");
+        assert_eq!(client.settle(again.id, DeliveryState::Accepted).await, DeliveryState::Accepted);
+    });
 }
 
 #[tokio::test]
@@ -319,106 +321,114 @@ async fn a_cut_in_the_middle() {
     assert_eq!(broker.handle.counts().sessions, 1);
 }
 
-#[tokio::test]
-async fn sessions_are_held_awaited_lost_and_given_back() {
-    let broker = Broker::start(vec![EntitySpec::queue("s").with_sessions()]).await;
-    let (mut one, mut other) = (broker.client().await, broker.client().await);
-    let of = Client::<tokio::net::TcpStream>::of_session;
+#[test]
+fn sessions_are_held_awaited_lost_and_given_back() {
+    sprag_clock::simulate(1, async {
+        let broker = SimulatedBroker::start(vec![EntitySpec::queue("s").with_sessions()]).await;
+        let (mut one, mut other) = (broker.client().await, broker.client().await);
+        let of = Client::<tokio::net::TcpStream>::of_session;
 
-    let (session, answer) = one.attach(of("s", Some("a"), None)).await.unwrap();
-    let filters = answer.source.unwrap().filters;
-    assert_eq!(filters.get(support::SESSION_FILTER.as_str()), Some(&Value::from("a")));
-    let until_ticks = answer.properties.get("com.microsoft:locked-until-utc").and_then(Value::as_i64).unwrap();
-    assert!(until_ticks > 639_000_000_000_000_000, "{until_ticks}: tenths of microseconds since the year 1");
-    // As SDKs that describe their filters write it.
-    let mut described = of("s", None, None);
-    let value = Value::described(0x137_0000_000c, Value::from("a"));
-    described.source.as_mut().unwrap().filters.set(support::SESSION_FILTER, value);
-    assert_eq!(other.attach(described).await.unwrap_err().condition, "com.microsoft:session-cannot-be-locked");
-    let none = other.attach(of("s", None, Some(Duration::from_millis(50)))).await.unwrap_err();
-    assert_eq!(none.condition, "com.microsoft:timeout");
+        let (session, answer) = one.attach(of("s", Some("a"), None)).await.unwrap();
+        let filters = answer.source.unwrap().filters;
+        assert_eq!(filters.get(support::SESSION_FILTER.as_str()), Some(&Value::from("a")));
+        let until_ticks = answer.properties.get("com.microsoft:locked-until-utc").and_then(Value::as_i64).unwrap();
+        assert!(until_ticks > 639_000_000_000_000_000, "{until_ticks}: tenths of microseconds since the year 1");
+        // As SDKs that describe their filters write it.
+        let mut described = of("s", None, None);
+        let value = Value::described(0x137_0000_000c, Value::from("a"));
+        described.source.as_mut().unwrap().filters.set(support::SESSION_FILTER, value);
+        assert_eq!(other.attach(described).await.unwrap_err().condition, "com.microsoft:session-cannot-be-locked");
+        let none = other.attach(of("s", None, Some(Duration::from_millis(50)))).await.unwrap_err();
+        assert_eq!(none.condition, "com.microsoft:timeout");
 
-    // Nobody renews it: its holder is told, by a detach.
-    one.detach(session).await;
-    broker.set_lock_duration("s", SHORT_LOCK).await;
-    let (session, _) = one.attach(of("s", Some("a"), None)).await.unwrap();
-    assert_eq!(one.detached(session).await.unwrap().condition, "com.microsoft:session-lock-lost");
-    broker.set_lock_duration("s", LONG_LOCK).await;
-    // The detach can precede the broker's timer, which frees the session.
-    broker.engine.tick().await.unwrap();
-    let (session, _) = other.attach(of("s", Some("a"), None)).await.unwrap();
-    other.detach(session).await;
-    one.attach(of("s", Some("a"), None)).await.unwrap();
+        // Nobody renews it: its holder is told, by a detach.
+        one.detach(session).await;
+        broker.set_lock_duration("s", SHORT_LOCK).await;
+        let (session, _) = one.attach(of("s", Some("a"), None)).await.unwrap();
+        assert_eq!(one.detached(session).await.unwrap().condition, "com.microsoft:session-lock-lost");
+        broker.set_lock_duration("s", LONG_LOCK).await;
+        // The detach can precede the broker's timer, which frees the session.
+        broker.engine.tick().await.unwrap();
+        let (session, _) = other.attach(of("s", Some("a"), None)).await.unwrap();
+        other.detach(session).await;
+        one.attach(of("s", Some("a"), None)).await.unwrap();
+    });
 }
 
 /// As every processor of sessions has it: one link holds a session, another of the same connection waits for the next one. When the lock
 /// lapses that is the same session, and its new holder may ask about it.
-#[tokio::test]
-async fn a_session_that_changes_links_is_the_new_ones() {
-    let broker = Broker::start(vec![EntitySpec::queue("s").with_sessions()]).await;
-    let mut client = broker.client().await;
-    let of = Client::<tokio::net::TcpStream>::of_session;
-    let sender = client.sender("s").await.unwrap();
-    client.send(sender, &in_session("a", "x")).await;
-    let requests = client.requests("s/$management").await.unwrap();
-    let (first, _) = client.attach(of("s", Some("a"), None)).await.unwrap();
-    client.give(first, 0, 5, false).await;
-    client.receive(first).await;
-    // A renewal shortens the first link's lock. The next holder gets a long one.
-    let named = || ("session-id", Value::from("a"));
-    broker.set_lock_duration("s", SHORT_LOCK).await;
-    assert_eq!(client.manage(&requests, "renew-session-lock", map([named()])).await.0, 200);
-    broker.set_lock_duration("s", LONG_LOCK).await;
-    let next = Attach { name: "next".into(), handle: 9, ..of("s", None, None) };
-    client.say(Performative::Attach(Box::new(next))).await;
-    let granted = client.wanted(|said, _| match said {
-        Performative::Attach(answer) if answer.handle == 9 => Some(answer.source.clone()),
-        _ => None,
+#[test]
+fn a_session_that_changes_links_is_the_new_ones() {
+    sprag_clock::simulate(1, async {
+        let broker = SimulatedBroker::start(vec![EntitySpec::queue("s").with_sessions()]).await;
+        let mut client = broker.client().await;
+        let of = Client::<tokio::net::TcpStream>::of_session;
+        let sender = client.sender("s").await.unwrap();
+        client.send(sender, &in_session("a", "x")).await;
+        let requests = client.requests("s/$management").await.unwrap();
+        let (first, _) = client.attach(of("s", Some("a"), None)).await.unwrap();
+        client.give(first, 0, 5, false).await;
+        client.receive(first).await;
+        // A renewal shortens the first link's lock. The next holder gets a long one.
+        let named = || ("session-id", Value::from("a"));
+        broker.set_lock_duration("s", SHORT_LOCK).await;
+        assert_eq!(client.manage(&requests, "renew-session-lock", map([named()])).await.0, 200);
+        broker.set_lock_duration("s", LONG_LOCK).await;
+        let next = Attach { name: "next".into(), handle: 9, ..of("s", None, None) };
+        client.say(Performative::Attach(Box::new(next))).await;
+        let granted = client.wanted(|said, _| match said {
+            Performative::Attach(answer) if answer.handle == 9 => Some(answer.source.clone()),
+            _ => None,
+        });
+        assert!(granted.await.is_some(), "the session");
+        assert_eq!(client.detached(first).await.unwrap().condition, "com.microsoft:session-lock-lost");
+        client.give(9, 0, 5, false).await;
+        let Value::Uuid(token) = client.receive(9).await.lock_token() else { panic!("a UUID") };
+        let settle =
+            map([("disposition-status", Value::from("completed")), ("lock-tokens", Array::uuids([token])), named()]);
+        for (operation, body) in [
+            ("renew-session-lock", map([named()])),
+            ("get-session-state", map([named()])),
+            ("update-disposition", settle),
+        ] {
+            assert_eq!(client.manage(&requests, operation, body).await.0, 200, "{operation}");
+        }
+        assert_eq!(broker.server.counts().sessions, 1);
     });
-    assert!(granted.await.is_some(), "the session");
-    assert_eq!(client.detached(first).await.unwrap().condition, "com.microsoft:session-lock-lost");
-    client.give(9, 0, 5, false).await;
-    let Value::Uuid(token) = client.receive(9).await.lock_token() else { panic!("a UUID") };
-    let settle =
-        map([("disposition-status", Value::from("completed")), ("lock-tokens", Array::uuids([token])), named()]);
-    for (operation, body) in
-        [("renew-session-lock", map([named()])), ("get-session-state", map([named()])), ("update-disposition", settle)]
-    {
-        assert_eq!(client.manage(&requests, operation, body).await.0, 200, "{operation}");
-    }
-    assert_eq!(broker.handle.counts().sessions, 1);
 }
 
 /// A receiver may hold so many messages, and no more. Those whose locks have lapsed it does not hold.
-#[tokio::test]
-async fn lapsed_locks_do_not_use_up_a_link() {
-    let config = Config { max_unsettled: 3, ..Config::default() };
-    let broker = Broker::with(vec![EntitySpec::queue("q")], config).await;
-    let mut client = broker.client().await;
-    let sender = client.sender("q").await.unwrap();
-    for n in 0..3 {
-        client.send(sender, &message(&n.to_string())).await;
-    }
-    broker.set_lock_duration("q", SHORT_LOCK).await;
-    let receiver = client.receiver("q", 3).await.unwrap();
-    for _ in 0..3 {
+#[test]
+fn lapsed_locks_do_not_use_up_a_link() {
+    sprag_clock::simulate(1, async {
+        let config = Config { max_unsettled: 3, ..Config::default() };
+        let broker = SimulatedBroker::with(vec![EntitySpec::queue("q")], config).await;
+        let mut client = broker.client().await;
+        let sender = client.sender("q").await.unwrap();
+        for n in 0..3 {
+            client.send(sender, &message(&n.to_string())).await;
+        }
+        broker.set_lock_duration("q", SHORT_LOCK).await;
+        let receiver = client.receiver("q", 3).await.unwrap();
+        for _ in 0..3 {
+            client.receive(receiver).await;
+        }
+        broker.set_lock_duration("q", LONG_LOCK).await;
+        // Somebody else gets one when the locks have lapsed.
+        let mut other = broker.client().await;
+        let elsewhere = other.receiver("q", 1).await.unwrap();
+        let got = other.receive(elsewhere).await;
+        assert_eq!(other.settle(got.id, DeliveryState::Accepted).await, DeliveryState::Accepted);
+        client.give(receiver, 3, 2, false).await;
+        for _ in 0..2 {
+            assert_eq!(client.receive(receiver).await.sections.header().unwrap().unwrap().delivery_count, 1);
+        }
+        client.send(sender, &message("3")).await;
+        client.give(receiver, 5, 1, false).await;
         client.receive(receiver).await;
-    }
-    broker.set_lock_duration("q", LONG_LOCK).await;
-    // Somebody else gets one when the locks have lapsed.
-    let mut other = broker.client().await;
-    let elsewhere = other.receiver("q", 1).await.unwrap();
-    let got = other.receive(elsewhere).await;
-    assert_eq!(other.settle(got.id, DeliveryState::Accepted).await, DeliveryState::Accepted);
-    client.give(receiver, 3, 2, false).await;
-    for _ in 0..2 {
-        assert_eq!(client.receive(receiver).await.sections.header().unwrap().unwrap().delivery_count, 1);
-    }
-    client.send(sender, &message("3")).await;
-    client.give(receiver, 5, 1, false).await;
-    client.receive(receiver).await;
-    client.give(receiver, 6, 1, false).await;
-    assert_eq!(client.detached(receiver).await.unwrap().condition, "amqp:resource-limit-exceeded");
+        client.give(receiver, 6, 1, false).await;
+        assert_eq!(client.detached(receiver).await.unwrap().condition, "amqp:resource-limit-exceeded");
+    });
 }
 
 /// All that receive from an entity count, wherever their connections are; a topic's subscriptions are one, as on Azure.
@@ -613,17 +623,19 @@ async fn a_stop_closes_connections_after_their_writes() {
     assert!(late.is_err(), "nobody listens any more");
 }
 
-#[tokio::test]
-async fn a_receive_and_delete_link_outlives_its_session_lock() {
-    let broker = Broker::start(vec![EntitySpec::queue("q").with_sessions()]).await;
-    broker.set_lock_duration("q", SHORT_LOCK).await;
-    let mut client = broker.client().await;
-    let attach = Client::<tokio::net::TcpStream>::of_session("q", Some("s"), None);
-    let start = std::time::Instant::now();
-    let receiver = client.attach(Attach { sender_settle: SenderSettle::Settled, ..attach }).await.unwrap().0;
-    client.give(receiver, 0, 1, false).await;
-    assert_eq!(client.detached(receiver).await.unwrap().condition.as_str(), "com.microsoft:session-lock-lost");
-    assert!(start.elapsed() > Duration::from_secs(2), "the link was detached as soon as the lock expired");
+#[test]
+fn a_receive_and_delete_link_outlives_its_session_lock() {
+    sprag_clock::simulate(1, async {
+        let broker = SimulatedBroker::start(vec![EntitySpec::queue("q").with_sessions()]).await;
+        broker.set_lock_duration("q", SHORT_LOCK).await;
+        let mut client = broker.client().await;
+        let attach = Client::<tokio::net::TcpStream>::of_session("q", Some("s"), None);
+        let start = sprag_clock::Instant::now();
+        let receiver = client.attach(Attach { sender_settle: SenderSettle::Settled, ..attach }).await.unwrap().0;
+        client.give(receiver, 0, 1, false).await;
+        assert_eq!(client.detached(receiver).await.unwrap().condition.as_str(), "com.microsoft:session-lock-lost");
+        assert!(start.elapsed() > Duration::from_secs(2), "the link was detached as soon as the lock expired");
+    });
 }
 
 #[tokio::test]

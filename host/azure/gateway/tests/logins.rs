@@ -15,7 +15,7 @@ use sprag_gateway::{
     access::{Access, Key, Right, Rights},
     amqp::{BuildError, Config, Gateway, Tls},
 };
-use support::{Broker, Client, file, map, message, through_tls, token};
+use support::{Broker, Client, SimulatedBroker, file, map, message, through_tls, token};
 
 const NOW: i64 = 1_796_000_000;
 
@@ -240,17 +240,19 @@ async fn what_a_gateway_is_not_opened_with() {
 }
 
 /// Half-open connections: one that says nothing after its start, and one that says nothing any more.
-#[tokio::test]
-async fn who_says_nothing_is_gone() {
-    let config = Config { idle_time_out: Duration::from_millis(200), ..Config::default() };
-    let broker = Broker::with(entities(), config).await;
-    let mut client = broker.connect().await;
-    client.log_in("ANONYMOUS", None).await.unwrap();
-    client.open_with_link(Client::<tokio::net::TcpStream>::receiving("q")).await;
-    let error = client.closed().await.expect("it says why");
-    assert_eq!(error.condition, "amqp:resource-limit-exceeded");
-    support::until("the connection is gone", || broker.handle.counts().connections == 0).await;
-    assert_eq!(broker.handle.counts().links, 0);
+#[test]
+fn who_says_nothing_is_gone() {
+    sprag_clock::simulate(1, async {
+        let config = Config { idle_time_out: Duration::from_millis(200), ..Config::default() };
+        let broker = SimulatedBroker::with(entities(), config).await;
+        let mut client = broker.connect();
+        client.log_in("ANONYMOUS", None).await.unwrap();
+        client.open_with_link(Client::<tokio::net::TcpStream>::receiving("q")).await;
+        let error = client.closed().await.expect("it says why");
+        assert_eq!(error.condition, "amqp:resource-limit-exceeded");
+        support::until("the connection is gone", || broker.server.counts().connections == 0).await;
+        assert_eq!(broker.server.counts().links, 0);
+    });
 }
 
 #[tokio::test]

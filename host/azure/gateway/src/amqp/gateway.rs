@@ -57,8 +57,7 @@ impl Handle {
     }
 
     pub fn counts(&self) -> Counts {
-        let Context { connections, links, sessions, .. } = &*self.context;
-        Counts { connections: connections.get(), links: links.get(), sessions: sessions.get() }
+        Server(Arc::clone(&self.context)).counts()
     }
 }
 
@@ -70,6 +69,11 @@ impl Server {
     /// Ignores the addresses in `config`.
     pub fn new(config: Config, engine: Engine) -> Result<Self, BuildError> {
         Context::new(config, engine).map(Self)
+    }
+
+    pub fn counts(&self) -> Counts {
+        let Context { connections, links, sessions, .. } = &*self.0;
+        Counts { connections: connections.get(), links: links.get(), sessions: sessions.get() }
     }
 
     /// Serves one client until its connection ends. To cut the connection, close the other end of the stream.

@@ -28,10 +28,10 @@ use sprag_amqp::{
     value::{Map, Symbol, Value},
 };
 use sprag_embedded::{Engine, EntitySpec, Options, Tier};
-use sprag_gateway::amqp::{Config, Gateway, Handle};
+use sprag_gateway::amqp::{Config, Gateway, Handle, Server};
 use tempfile::TempDir;
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream},
     net::TcpStream,
     sync::oneshot,
     task::JoinHandle,
@@ -76,9 +76,7 @@ impl Broker {
 
     async fn open(specs: Vec<EntitySpec>, config: Config, emulate: Option<Tier>) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(Options { emulate, ..Options::new(dir.path()) }).unwrap();
-        let specs = specs.into_iter().map(|spec| EntitySpec { lock_duration: LONG_LOCK, ..spec });
-        engine.declare(specs.collect()).await.unwrap();
+        let engine = open_engine(Options { emulate, ..Options::new(dir.path()) }, specs).await;
         let config = Config { listen: Some(([127, 0, 0, 1], 0).into()), ..config };
         let gateway = Gateway::build(config, engine.clone()).await.unwrap();
         let handle = gateway.handle();
@@ -91,8 +89,7 @@ impl Broker {
 
     /// Applies to locks that are taken or renewed from now on.
     pub(crate) async fn set_lock_duration(&self, entity: &str, lock_duration: Duration) {
-        let spec = self.engine.entity(&entity.into()).unwrap().spec;
-        self.engine.update_entity(EntitySpec { lock_duration, ..spec }).await.unwrap();
+        set_lock_duration(&self.engine, entity, lock_duration).await;
     }
 
     pub(crate) fn begin_stop(&mut self) {
@@ -114,6 +111,54 @@ impl Broker {
     pub(crate) async fn connect(&self) -> Client {
         Client::over(TcpStream::connect(self.handle.address().unwrap()).await.unwrap())
     }
+}
+
+/// A broker for `sprag_clock::simulate`, with an inline engine and connections in memory.
+pub(crate) struct SimulatedBroker {
+    pub(crate) engine: Engine,
+    pub(crate) server: Server,
+    _dir: TempDir,
+}
+
+impl SimulatedBroker {
+    pub(crate) async fn start(specs: Vec<EntitySpec>) -> Self {
+        Self::with(specs, Config::default()).await
+    }
+
+    pub(crate) async fn with(specs: Vec<EntitySpec>, config: Config) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open_engine(Options { inline: true, ..Options::new(dir.path()) }, specs).await;
+        Self { server: Server::new(config, engine.clone()).unwrap(), engine, _dir: dir }
+    }
+
+    pub(crate) async fn set_lock_duration(&self, entity: &str, lock_duration: Duration) {
+        set_lock_duration(&self.engine, entity, lock_duration).await;
+    }
+
+    pub(crate) async fn client(&self) -> Client<DuplexStream> {
+        let mut client = self.connect();
+        client.log_in("ANONYMOUS", None).await.unwrap();
+        client.open().await;
+        client
+    }
+
+    pub(crate) fn connect(&self) -> Client<DuplexStream> {
+        let (client, stream) = tokio::io::duplex(64 << 10);
+        tokio::spawn(self.server.clone().serve(stream));
+        Client::over(client)
+    }
+}
+
+async fn open_engine(options: Options, specs: Vec<EntitySpec>) -> Engine {
+    let engine = Engine::open(options).unwrap();
+    let specs = specs.into_iter().map(|spec| EntitySpec { lock_duration: LONG_LOCK, ..spec });
+    engine.declare(specs.collect()).await.unwrap();
+    engine
+}
+
+async fn set_lock_duration(engine: &Engine, entity: &str, lock_duration: Duration) {
+    let spec = engine.entity(&entity.into()).unwrap().spec;
+    engine.update_entity(EntitySpec { lock_duration, ..spec }).await.unwrap();
 }
 
 /// One connection, with one session on channel 0.
