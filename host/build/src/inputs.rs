@@ -30,7 +30,7 @@ impl ExternalInputs {
         let own: BTreeSet<PathBuf> = source_files(&project.folder)?.into_iter().map(real).collect();
         let external = files.into_iter().map(real).filter(|file| !own.contains(file) && !toolbox.contains(file));
         // A file that was saved during the build may have been read before that, so it must count as changed.
-        let during_build = started..=SystemTime::now();
+        let during_build = started..=sprag_clock::real::system_time();
         let entry = |file: PathBuf| {
             (file.to_string_lossy().into_owned(), version(&file).filter(|(_, time)| !during_build.contains(time)))
         };

@@ -32,7 +32,7 @@ mod workspace;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 use std::{fs, io};
 
 use crate::inputs::ExternalInputs;
@@ -135,7 +135,7 @@ pub fn build_project(
     toolbox: &Toolbox,
     report: Report<'_>,
 ) -> Result<Built, Error> {
-    let started = Instant::now();
+    let started = sprag_clock::real::instant();
     let file = output_file(project, out);
     let compiler = Compiler::find(project.language, &project.folder, sdk::is_current(project), toolbox)?;
     match &compiler {
@@ -165,7 +165,7 @@ pub fn build_project(
         });
     }
 
-    let compile_started = SystemTime::now();
+    let compile_started = sprag_clock::real::system_time();
     let Compiled { component, files_read } =
         compiler.compile(project, toolbox, report).map_err(|error| sdk::explain_missing_import(project, error))?;
     let external = ExternalInputs::record(files_read, project, toolbox, compile_started)?;

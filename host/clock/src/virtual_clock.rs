@@ -38,6 +38,15 @@ impl VirtualClock {
         Self(Arc::new(Mutex::new(State { wall, running_since: None, generator: seed })))
     }
 
+    /// A clock that reads `wall` now and then follows Tokio's time.
+    pub fn running(wall: Timestamp, seed: u64) -> Self {
+        Self(Arc::new(Mutex::new(State { wall, running_since: Some(Instant::now()), generator: seed })))
+    }
+
+    pub fn now(&self) -> Timestamp {
+        Timestamp::default().after(self.since_epoch())
+    }
+
     /// This thread's clock, for injection into a thread that it starts.
     pub fn current() -> Option<Self> {
         Self::with_current(Self::clone)

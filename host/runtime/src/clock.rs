@@ -1,6 +1,6 @@
 //! The WASI clocks. They belong to the run, so a reused instance records and replays like a new one.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use sprag_core::time::{Skew, Timestamp};
 use wasmtime::{Result, component::Resource};
@@ -19,7 +19,7 @@ use crate::run_state::RunState;
 
 /// The time since 1970 on a clock with this skew.
 pub(crate) fn system_time(skew: Skew) -> Duration {
-    let (local, shift) = (SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(), skew.0.unsigned_abs());
+    let (local, shift) = (sprag_clock::since_epoch(), skew.0.unsigned_abs());
     if skew.0 < 0 { local.saturating_sub(Duration::from_millis(shift)) } else { local + Duration::from_millis(shift) }
 }
 

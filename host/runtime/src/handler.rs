@@ -133,7 +133,7 @@ impl Runtime {
         config: HandlerConfig,
         progress: impl Fn(Compile) + Send + Sync,
     ) -> Result<Arc<Handler>, LoadError> {
-        let started = Instant::now();
+        let started = sprag_clock::real::instant();
         let mut handler = self.prepare(bytes, config, component::check, false, &progress)?;
         handler.info = handler.describe()?;
         handler.took = started.elapsed();
@@ -149,7 +149,7 @@ impl Runtime {
         needs_snapshot: bool,
         progress: &dyn Fn(Compile),
     ) -> Result<Handler, LoadError> {
-        let started = Instant::now();
+        let started = sprag_clock::real::instant();
         let name = config.name();
         let whole = component::from_file(bytes)?;
         let outside = component::outside(&whole)?;
@@ -339,7 +339,7 @@ impl Handler {
     }
 
     async fn execute(&self, input: Arc<RunInput>) -> RunOutput {
-        let started = Instant::now();
+        let started = sprag_clock::real::instant();
         let limit = self.shared.config.limits.time;
         let deadline = started + limit;
         let key = Key::of(self.shared.config.isolation, &input);
@@ -447,7 +447,7 @@ impl Handler {
         store.set_epoch_deadline(1);
         // Each tick, a guest that only computes gives way to the thread's other tasks.
         store.epoch_deadline_callback(|mut store| {
-            if Instant::now() >= store.data().deadline {
+            if sprag_clock::real::instant() >= store.data().deadline {
                 store.data_mut().faults.time_is_over();
                 return Err(wasmtime::Error::new(Stop::Timeout));
             }
@@ -493,8 +493,9 @@ impl Handler {
     fn describe_blocking(&self) -> Result<Vec<String>, String> {
         let executor =
             tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(|error| error.to_string())?;
-        let mut store =
-            self.store(Arc::new(nothing()), Instant::now() + DESCRIBE_TIME).map_err(|stop| stop.to_string())?;
+        let mut store = self
+            .store(Arc::new(nothing()), sprag_clock::real::instant() + DESCRIBE_TIME)
+            .map_err(|stop| stop.to_string())?;
         let described = executor.block_on(async {
             tokio::time::timeout(DESCRIBE_TIME, async {
                 let exports = self.instantiate(&mut store).await?;

@@ -2,7 +2,7 @@
 //!
 //! Nothing here has an effect outside the run: messages are held back in [`Work`](crate::run_state::Work).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use sprag_core::{
@@ -52,7 +52,7 @@ impl context::Host for RunState {
     }
 
     fn remaining(&mut self) -> wasmtime::Result<u64> {
-        let left = self.deadline.saturating_duration_since(Instant::now());
+        let left = self.deadline.saturating_duration_since(sprag_clock::real::instant());
         Ok(u64::try_from(left.as_millis()).unwrap_or(u64::MAX))
     }
 

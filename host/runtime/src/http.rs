@@ -378,7 +378,9 @@ impl Call {
 
     /// When a wait ends that the handler wants to last at most so long.
     fn by(&self, wanted: Option<Duration>) -> Instant {
-        wanted.and_then(|wanted| Instant::now().checked_add(wanted)).map_or(self.until, |at| at.min(self.until))
+        wanted
+            .and_then(|wanted| sprag_clock::real::instant().checked_add(wanted))
+            .map_or(self.until, |at| at.min(self.until))
     }
 
     /// Makes of the handler's request one for a server.

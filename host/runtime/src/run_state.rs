@@ -74,7 +74,7 @@ pub(crate) struct Faults {
 impl Faults {
     /// The run asks a store that has so long to answer. What comes a tenth of the run's time after that is late.
     pub(crate) fn asks(&mut self, time: Duration, limit: Duration) {
-        self.overdue_from = Some(Instant::now() + time + limit / 10);
+        self.overdue_from = Some(sprag_clock::real::instant() + time + limit / 10);
     }
 
     /// The store has answered; true when that was late.
@@ -86,7 +86,7 @@ impl Faults {
     }
 
     fn is_overdue(&self) -> bool {
-        self.overdue_from.is_some_and(|from| Instant::now() >= from)
+        self.overdue_from.is_some_and(|from| sprag_clock::real::instant() >= from)
     }
 
     /// The run's time is over. When an answer is overdue or came late, the fault is the store's: an outage must not look like a handler that is too

@@ -2,8 +2,6 @@
 //!
 //! Nothing is carried out here; what a statement may be is for the database that carries it out to say (P37).
 
-use std::time::Instant;
-
 use bytes::Bytes;
 use sprag_core::sql::{Rows, Statement, StatementError, Value};
 
@@ -64,7 +62,7 @@ impl RunState {
             return refuse(format!("a statement has at most {}", size(MAX_STATEMENT)));
         }
         let limits = &self.shared.config.limits;
-        let left = self.deadline.saturating_duration_since(Instant::now());
+        let left = self.deadline.saturating_duration_since(sprag_clock::real::instant());
         let statement = Statement {
             text,
             parameters,

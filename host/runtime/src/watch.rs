@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{Arc, mpsc},
     thread::JoinHandle,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use notify::Watcher as _;
@@ -162,12 +162,12 @@ pub fn load_folder(runtime: &Runtime, registry: &Arc<Registry>, config: WatchCon
     let (signal, signals) = mpsc::channel();
     let config = WatchConfig { settle: Duration::ZERO, notices: false, poll: Duration::from_millis(50), ..config };
     let mut folder = Folder::new(runtime.clone(), registry.clone(), config, on_event, signal);
-    folder.look(Instant::now());
+    folder.look(sprag_clock::real::instant());
     while !folder.first_pass_done {
-        if let Ok(Signal::Ended(ended)) = signals.recv_timeout(folder.next_look(Instant::now())) {
+        if let Ok(Signal::Ended(ended)) = signals.recv_timeout(folder.next_look(sprag_clock::real::instant())) {
             folder.ended(*ended);
         }
-        folder.look(Instant::now());
+        folder.look(sprag_clock::real::instant());
     }
     // Nobody looks again.
     registry.set_loading(false);
@@ -309,7 +309,7 @@ impl Folder {
         on_event: OnEvent,
         signal: mpsc::Sender<Signal>,
     ) -> Self {
-        let next_retry = Instant::now() + config.poll;
+        let next_retry = sprag_clock::real::instant() + config.poll;
         registry.set_loading(true);
         Self {
             runtime,
@@ -340,8 +340,8 @@ impl Folder {
             {
                 self.tell(HandlerEvent::PollingOnly { why });
             }
-            self.look(Instant::now());
-            let mut signal = signals.recv_timeout(self.next_look(Instant::now()));
+            self.look(sprag_clock::real::instant());
+            let mut signal = signals.recv_timeout(self.next_look(sprag_clock::real::instant()));
             // One look for all that has happened.
             loop {
                 match signal {
@@ -615,7 +615,7 @@ fn list(folder: &Path) -> io::Result<BTreeMap<HandlerName, Listed>> {
         // Through symlinks. What cannot be looked at (a link to nowhere, for a moment) counts as not there.
         let Ok(metadata) = fs::metadata(&path) else { continue };
         if metadata.is_file() {
-            let age = metadata.modified().ok().and_then(|at| SystemTime::now().duration_since(at).ok());
+            let age = metadata.modified().ok().and_then(|at| sprag_clock::real::system_time().duration_since(at).ok());
             present.insert(HandlerName::from(name), (path.clone(), Stamp::of(&metadata), age));
         }
     }

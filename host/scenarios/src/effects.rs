@@ -16,7 +16,7 @@ use sprag_embedded::Engine;
 use sprag_runtime::recording::HttpRequest;
 use sprag_store::{Records as _, Sql as _, query::EventRow};
 
-use crate::{Problem, calls, clock, simulator::Simulator};
+use crate::{Problem, calls, simulator::Simulator};
 
 /// Everything that an execution leaves behind.
 pub(crate) struct Effects {
@@ -182,7 +182,7 @@ pub(crate) fn published(Outgoing { entity, message }: &Outgoing) -> Value {
         "id": message.message_id,
         "session": message.session_id,
         "correlation_id": message.correlation_id,
-        "delay": message.scheduled_for.map(|due| humantime::format_duration(due.since(clock::now())).to_string()),
+        "delay": message.scheduled_for.map(|due| humantime::format_duration(due.since(sprag_clock::now())).to_string()),
         "headers": (!headers.is_empty()).then_some(headers),
         "body": body,
     }))

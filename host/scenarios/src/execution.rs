@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use sprag_clock::VirtualClock;
 use sprag_core::{
     effect::StoreWrite,
     run::{Outgoing, StateWrite, UnitOfWork},
@@ -12,7 +13,7 @@ use sprag_store::{Records as _, Sql as _};
 use sprag_transport::{EntityMonitor as _, MessageSender as _};
 
 use crate::{
-    Problem, Project, Warnings, clock,
+    Problem, Project, Warnings,
     effects::{self, Effects},
     expect::{self, Mark},
     file::{Input, Scenario, Step},
@@ -31,22 +32,22 @@ pub(crate) fn execute(
     schedule: Schedule,
     warnings: &mut Warnings,
 ) -> Result<(Effects, Journal), Problem> {
-    let virtual_clock = sprag_clock::VirtualClock::stopped(scenario.start()?, 0);
-    let _injected = virtual_clock.clone().inject();
+    let clock = VirtualClock::stopped(scenario.start()?, 0);
+    let _injected = clock.clone().inject();
     let directory = tempfile::Builder::new().prefix("sprag-test-").tempdir().map_err(Problem::error)?;
     let options = Options { simulated: true, emulate: project.tier(), ..Options::new(directory.path()) };
     let broker = Engine::open(options).map_err(Problem::error)?;
     let stubs = scenario.http.iter().map(|stub| stub.get_ref().clone()).collect();
     let journal =
-        Journal { start: clock::now(), http: FakeServer { stubs, ..Default::default() }, ..Default::default() };
+        Journal { start: sprag_clock::now(), http: FakeServer { stubs, ..Default::default() }, ..Default::default() };
     // With a runtime of its own, no task outlives the execution.
-    let runtime = virtual_clock.runtime().build().map_err(Problem::error)?;
+    let runtime = clock.runtime().build().map_err(Problem::error)?;
     let postgres = runtime.block_on(project.postgres()).map_err(Problem::error)?.map(Postgres::new);
     let probe = Arc::new(Probe { schedule, journal: journal.into(), crashed: Default::default(), postgres });
     let result = runtime.block_on(async {
         let host_tables = effects::tables(&broker).await?;
         project.prepare(&broker).await.map_err(Problem::error)?;
-        let mut simulator = Simulator::start(project, registry, broker.clone(), Arc::clone(&probe)).await?;
+        let mut simulator = Simulator::start(project, registry, broker.clone(), Arc::clone(&probe), clock).await?;
         check_endpoints(&simulator, scenario)?;
         simulator.recurring = Recurring::start(project.schedules(), scenario)?;
         seed(&broker, probe.postgres.as_deref(), scenario).await?;

@@ -16,7 +16,7 @@ use sprag_runtime::{
 use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved};
 use tokio::sync::watch;
 
-use crate::{Problem, clock, file::Scenario, journal::Probe, schedule::Schedule};
+use crate::{Problem, file::Scenario, journal::Probe, schedule::Schedule};
 
 /// How far the clock of a run that crashes is from that of its repeat. This exposes keys derived from the time.
 const CRASH_SKEW: Duration = Duration::from_secs(1);
@@ -170,14 +170,14 @@ impl RunEnvironment {
         *attempts += u32::from(crash_after.is_none());
         let seed = Digest::of(format!("{}\0{}\0{attempts}\0{}", event.0, event.1, crash_after.is_some()).as_bytes());
         journal.touched.push(event);
-        let now = clock::now().after(crash_after.map_or(Duration::ZERO, |_| CRASH_SKEW));
+        let now = sprag_clock::now().after(crash_after.map_or(Duration::ZERO, |_| CRASH_SKEW));
         Self { probe: Arc::clone(probe), now, seed, earlier_requests: journal.http.requests.len(), crash_after }
     }
 }
 
 /// A query never crashes, and does not count as a run.
 pub(crate) fn query_environment(probe: &Arc<Probe>, step: usize) -> Arc<dyn Environment> {
-    let (now, seed) = (clock::now(), Digest::of(&step.to_le_bytes()));
+    let (now, seed) = (sprag_clock::now(), Digest::of(&step.to_le_bytes()));
     let earlier_requests = probe.journal.lock().http.requests.len();
     Arc::new(RunEnvironment { probe: Arc::clone(probe), now, seed, earlier_requests, crash_after: None })
 }

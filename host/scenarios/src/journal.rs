@@ -11,7 +11,7 @@ use sprag_core::{
 };
 use tokio::sync::Notify;
 
-use crate::{Warnings, clock, http::FakeServer, postgres::Postgres, schedule::Schedule};
+use crate::{Warnings, http::FakeServer, postgres::Postgres, schedule::Schedule};
 
 pub(crate) type EventKey = (EndpointName, EventId);
 
@@ -42,7 +42,7 @@ pub(crate) struct Journal {
 
 impl Journal {
     pub(crate) fn note(&mut self, text: &str) {
-        self.trace.push(format!("[{}] {text}", humantime::format_duration(clock::now().since(self.start))));
+        self.trace.push(format!("[{}] {text}", humantime::format_duration(sprag_clock::now().since(self.start))));
     }
 
     pub(crate) fn add_crash_point(&mut self, schedule: Schedule, when: &str) {

@@ -5,7 +5,6 @@
 
 mod calls;
 mod claims;
-mod clock;
 mod effects;
 mod execution;
 mod expect;
@@ -24,7 +23,7 @@ use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -101,7 +100,7 @@ pub struct Report {
 
 /// Runs one scenario file, and stops at the first schedule that fails. Must not be called from async code.
 pub fn run(project: &dyn Project, file: &Path, with_faults: bool) -> Report {
-    let started = Instant::now();
+    let started = sprag_clock::real::instant();
     let (mut schedules, mut warnings) = (0, Warnings::new());
     let result = Scenario::load(file).and_then(|scenario| {
         let registry = handlers::configure(project.registry(), &scenario)?;

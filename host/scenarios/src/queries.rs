@@ -11,7 +11,7 @@ use sprag_worker::query::{self, Query, QueryError};
 use toml::Spanned;
 
 use crate::{
-    Problem, calls, clock,
+    Problem, calls,
     expect::{matches, mismatch, normalize},
     file::{Input, Scenario, Step},
     handlers::{ProbedHandlers, query_environment},
@@ -50,7 +50,7 @@ pub(crate) async fn run(
     let query = Query {
         message,
         event_id: format!("step-{number}").into(),
-        received_at: clock::now(),
+        received_at: sprag_clock::now(),
         trace: None,
         environment: Some(query_environment(&simulator.probe, number)),
     };

@@ -5,7 +5,7 @@ use sprag_embedded::Engine;
 use sprag_schedules::Schedule;
 use sprag_transport::MessageSender as _;
 
-use crate::{Problem, clock, effects, file::Scenario, journal::Probe};
+use crate::{Problem, effects, file::Scenario, journal::Probe};
 
 /// Each schedule with its next time.
 #[derive(Default)]
@@ -20,10 +20,10 @@ impl Recurring {
         let is_selected = |schedule: &&Schedule| {
             scenario.schedules.as_ref().is_none_or(|names| names.iter().any(|name| *name.get_ref() == schedule.name))
         };
-        let start = |schedule: &Schedule| (schedule.clone(), schedule.timetable.next_after(clock::now()));
+        let start = |schedule: &Schedule| (schedule.clone(), schedule.timetable.next_after(sprag_clock::now()));
         let recurring = Self(schedules.iter().filter(is_selected).map(start).collect());
         let steps = || scenario.steps.iter().map(|step| step.get_ref());
-        let end = steps().filter_map(|step| step.advance).fold(clock::now(), |time, delay| time.after(delay.0));
+        let end = steps().filter_map(|step| step.advance).fold(sprag_clock::now(), |time, delay| time.after(delay.0));
         if steps().all(|step| step.send.is_none() && step.query.is_none())
             && recurring.next().is_none_or(|next| next > end)
         {
@@ -40,7 +40,7 @@ impl Recurring {
     /// Sends the messages that are due. The duplicates fault leaves them out, because a host never sends one twice.
     pub(crate) async fn fire(&mut self, broker: &Engine, probe: &Probe) -> Result<(), Problem> {
         for (schedule, next) in &mut self.0 {
-            while let Some(time) = next.filter(|time| *time <= clock::now()) {
+            while let Some(time) = next.filter(|time| *time <= sprag_clock::now()) {
                 let outgoing = Outgoing { entity: schedule.entity.clone(), message: schedule.message(time) };
                 let note = format!("schedule {}: send {}", schedule.name, effects::label(&outgoing));
                 let sent = broker.send(&outgoing.entity, vec![outgoing.message]).await;

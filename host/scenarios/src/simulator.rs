@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use sprag_clock::VirtualClock;
 use sprag_core::{
     ids::{EndpointName, EntityName, SessionId},
     seal::Seal,
@@ -19,7 +20,7 @@ use tokio::{
 use crate::{
     Problem, Project,
     claims::{GatedEngine, ProbedClaim, Release},
-    clock, effects,
+    effects,
     handlers::ProbedHandlers,
     journal::Probe,
     recurring::Recurring,
@@ -49,6 +50,7 @@ pub(crate) struct Simulator<'a> {
     pub probe: Arc<Probe>,
     pub endpoints: Vec<Endpoint>,
     pub recurring: Recurring,
+    clock: VirtualClock,
     worker: JoinSet<Vec<Left>>,
     stop: (watch::Sender<bool>, Stop),
     claimed: usize,
@@ -63,6 +65,7 @@ impl<'a> Simulator<'a> {
         registry: &'a Arc<Registry>,
         broker: sprag_embedded::Engine,
         probe: Arc<Probe>,
+        clock: VirtualClock,
     ) -> Result<Self, Problem> {
         let (endpoints, recurring, worker, ready, held) = Default::default();
         let mut simulator = Self {
@@ -72,6 +75,7 @@ impl<'a> Simulator<'a> {
             probe,
             endpoints,
             recurring,
+            clock,
             worker,
             stop: Stop::new(),
             claimed: 0,
@@ -110,7 +114,6 @@ impl<'a> Simulator<'a> {
             purges: false,
             signals: Signals::default(),
             counters: Arc::default(),
-            clock: clock::now,
         };
         let worker = Worker::build(config, self.stop.1.clone()).await.map_err(Problem::error)?;
         self.worker.spawn(worker.run(Duration::ZERO));
@@ -119,15 +122,15 @@ impl<'a> Simulator<'a> {
 
     /// Processes everything that is due within `duration`, each at its own time.
     pub(crate) async fn advance(&mut self, duration: Duration) -> Result<(), Problem> {
-        let end = clock::now().after(duration);
+        let end = sprag_clock::now().after(duration);
         loop {
             self.recurring.fire(&self.broker, &self.probe).await?;
             let due = self.drain().await?.into_iter().chain(self.recurring.next());
-            if clock::now() == end {
+            if sprag_clock::now() == end {
                 return Ok(());
             }
             let next = self.held.iter().map(|(until, ..)| *until).chain(due).fold(end, Timestamp::min);
-            clock::set(next.max(clock::now().after(Duration::from_millis(1))));
+            self.clock.set(next.max(sprag_clock::now().after(Duration::from_millis(1))));
         }
     }
 
@@ -155,13 +158,13 @@ impl<'a> Simulator<'a> {
                 interrupted = is_unfinished.then_some(position);
             }
             let release = release.unwrap_or_default();
-            self.held.push((clock::now().after(release.delay), claim, release));
+            self.held.push((sprag_clock::now().after(release.delay), claim, release));
             self.read_outcomes(touched).await?;
         }
     }
 
     async fn claim_all(&mut self) -> Result<Option<Timestamp>, Problem> {
-        for (_, claim, release) in self.held.extract_if(.., |(until, ..)| *until <= clock::now()) {
+        for (_, claim, release) in self.held.extract_if(.., |(until, ..)| *until <= sprag_clock::now()) {
             if let Some((delivery, counts)) = release.put_back {
                 claim.put_back(&delivery, counts).await.map_err(Problem::error)?;
             }

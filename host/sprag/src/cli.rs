@@ -8,7 +8,6 @@ use sprag_api::{
     AuditFilter, EventActionRequest, EventFilter, GroupAction, InboxFilter, PeekFilter, PurgeInbox, RepairSession,
     Scope, SessionFilter, SkipSession, args::moment,
 };
-use sprag_core::time::Timestamp;
 
 use crate::{client::HostArgs, config};
 
@@ -571,12 +570,6 @@ pub(crate) struct DoctorArgs {
     pub json: bool,
     #[command(flatten)]
     pub host: HostArgs,
-}
-
-/// Wall time now, for what is asked of a host.
-pub(crate) fn now() -> Timestamp {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
 #[cfg(test)]

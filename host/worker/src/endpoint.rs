@@ -68,13 +68,12 @@ pub(crate) struct Endpoint {
     pub(crate) turns: Semaphore,
     pub(crate) traced: TracedEndpoint,
     pub(crate) stop: Stop,
-    pub(crate) clock: fn() -> Timestamp,
 }
 
 impl Endpoint {
     /// The time on the clock that decides when this endpoint's scheduled messages are due.
     pub(crate) fn now(&self) -> Timestamp {
-        self.config.transport.clock_skew().apply((self.clock)())
+        self.config.transport.clock_skew().apply(sprag_clock::now())
     }
 
     pub(crate) fn subject(&self, arrival: &Arrival) -> Subject {

@@ -89,7 +89,6 @@ pub(crate) struct Relay {
     pub(crate) nudge: watch::Receiver<()>,
     pub(crate) counters: Arc<CountersByEndpoint>,
     pub(crate) signals: Signals,
-    pub(crate) clock: fn() -> sprag_core::time::Timestamp,
     pub(crate) told: Told,
 }
 
@@ -463,7 +462,7 @@ impl Relay {
     /// that could not be written.
     async fn refuse(&self, endpoint: &EndpointName, id: ActionId, why: &str) -> bool {
         let result = ActionResult::Conflict { text: format!("its message was refused: {why}") };
-        let end = ActionWrite { id, result, at: (self.clock)() };
+        let end = ActionWrite { id, result, at: sprag_clock::now() };
         let written = self.store.write(endpoint, StoreWrite { action: Some(end), ..StoreWrite::default() }).await;
         if let Err(error) = &written {
             warn!(%endpoint, action = %id, %error, "cannot record that an action was refused; retrying");

@@ -6,7 +6,6 @@ use std::{
 };
 
 use sprag_clock::random;
-use sprag_core::time::Timestamp;
 use sprag_store::{Retention, Store};
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -68,7 +67,7 @@ pub(crate) async fn follow_pause(endpoint: Arc<Endpoint>, stop: Stop) {
 
 /// Deletes an endpoint's expired inbox rows, for ever: at each interval in bounded batches until a short one.
 pub(crate) async fn purge_inbox(endpoint: Arc<Endpoint>, config: InboxConfig, stop: Stop) {
-    endpoint.counters.purged_at.store((endpoint.clock)().0, Ordering::Relaxed);
+    endpoint.counters.purged_at.store(sprag_clock::now().0, Ordering::Relaxed);
     let mut wait = first_pause(config.cleanup_interval);
     while stop.pause(wait).await == Wait::Passed {
         wait = spread(config.cleanup_interval);
@@ -76,7 +75,7 @@ pub(crate) async fn purge_inbox(endpoint: Arc<Endpoint>, config: InboxConfig, st
             let deleted = purge_expired(&endpoint, config.retention).await?;
             endpoint.counters.purged.fetch_add(deleted.into(), Ordering::Relaxed);
             if deleted < PURGE_BATCH {
-                endpoint.counters.purged_at.store((endpoint.clock)().0, Ordering::Relaxed);
+                endpoint.counters.purged_at.store(sprag_clock::now().0, Ordering::Relaxed);
             }
             Ok(deleted)
         };
@@ -166,19 +165,19 @@ fn spread(interval: Duration) -> Duration {
 }
 
 /// Deletes what tracking has kept for long enough.
-pub(crate) async fn purge_tracking(store: Named<dyn Store>, keep: Keep, clock: fn() -> Timestamp, stop: Stop) {
+pub(crate) async fn purge_tracking(store: Named<dyn Store>, keep: Keep, stop: Stop) {
     let mut wait = first_pause(PURGE_TRACKING);
     while stop.pause(wait).await == Wait::Passed {
         wait = spread(PURGE_TRACKING);
-        if let Err(error) = catch_up(&stop, || purge_old(&*store, keep, clock)).await {
+        if let Err(error) = catch_up(&stop, || purge_old(&*store, keep)).await {
             warn!(%error, "tracking could not be purged; retrying within an hour");
         }
     }
 }
 
 /// One batch. Hosts date these rows, so the earlier of the two clocks decides: skew can delay a purge but not hasten it.
-async fn purge_old(store: &dyn Store, keep: Keep, clock: fn() -> Timestamp) -> Result<u32, sprag_store::Error> {
-    let now = store.now().await?.min(clock());
+async fn purge_old(store: &dyn Store, keep: Keep) -> Result<u32, sprag_store::Error> {
+    let now = store.now().await?.min(sprag_clock::now());
     let keep = Retention { now, bodies: keep.bodies, outcomes: keep.history, audit: keep.audit };
     store.purge_tracking(&keep, PURGE_BATCH).await
 }
@@ -200,7 +199,7 @@ mod tests {
         let store = Arc::new(FaultyStore::in_memory());
         let (_running, stop) = Stop::new();
         let named = Named::new("main", Arc::clone(&store) as _);
-        let purging = tokio::spawn(purge_tracking(named, Keep::default(), sprag_clock::now, stop));
+        let purging = tokio::spawn(purge_tracking(named, Keep::default(), stop));
         tokio::time::sleep(FIRST_PURGE + Duration::from_secs(1)).await;
         assert_eq!(store.faults().calls(Call::Purge), 1);
         tokio::time::sleep(PURGE_TRACKING).await;
@@ -210,15 +209,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_store_whose_clock_is_ahead_purges_nothing_early() {
+        use sprag_core::time::Timestamp;
         use sprag_store::{Queries as _, memory::MemoryStore, query::AuditEntry};
 
-        let store = MemoryStore::with_clock(|| Timestamp(600_000));
+        let at = |millis| sprag_clock::VirtualClock::stopped(Timestamp(millis), 0).inject();
+        let _for_the_store = at(600_000);
+        let store = MemoryStore::new();
         let (by, verb, target) = ("operator".to_owned(), "send".to_owned(), "work".to_owned());
         let entry = AuditEntry { at: Timestamp(0), by, verb, endpoint: None, target, reason: None, count: 1 };
         store.add_audit(entry).await.unwrap();
         let keep = Keep { audit: Duration::from_secs(300), ..Keep::default() };
-        assert_eq!(purge_old(&store, keep, || Timestamp(1_000)).await.unwrap(), 0);
-        assert_eq!(purge_old(&store, keep, || Timestamp(301_000)).await.unwrap(), 1);
+        let _for_the_host = at(1_000);
+        assert_eq!(purge_old(&store, keep).await.unwrap(), 0);
+        let _for_the_host = at(301_000);
+        assert_eq!(purge_old(&store, keep).await.unwrap(), 1);
     }
 
     #[tokio::test(start_paused = true)]

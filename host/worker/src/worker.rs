@@ -52,8 +52,6 @@ pub struct WorkerConfig {
     pub purges: bool,
     pub signals: Signals,
     pub counters: Arc<CountersByEndpoint>,
-    /// Wall time, for what is stored.
-    pub clock: fn() -> Timestamp,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -102,18 +100,17 @@ pub struct Worker {
     purges: bool,
     sinks: Sinks,
     stop: Stop,
-    clock: fn() -> Timestamp,
 }
 
 impl Worker {
     /// Gets ready: notes the runs that ended with the last process, and looks at every source.
     pub async fn build(config: WorkerConfig, stop: Stop) -> Result<Self, Error> {
-        let WorkerConfig { endpoints, handlers, flight, seal, keep, purges, signals, counters, clock } = config;
+        let WorkerConfig { endpoints, handlers, flight, seal, keep, purges, signals, counters } = config;
         let (recorder, ended) =
             FlightRecorder::open(&flight).map_err(|error| Error::Flight { path: flight.clone(), error })?;
         for run in &ended {
             if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.name == run.endpoint) {
-                note_ended(&*endpoint.store, run, endpoint.transport.clock_skew().apply(clock())).await;
+                note_ended(&*endpoint.store, run, endpoint.transport.clock_skew().apply(sprag_clock::now())).await;
             }
         }
         let recorder = Arc::new(recorder);
@@ -170,11 +167,10 @@ impl Worker {
                     parks_in: config.transport.parks_in(&config.source),
                 },
                 stop: stop.clone(),
-                clock,
                 config,
             }));
         }
-        Ok(Self { endpoints: built, in_flight, counters, keep, purges, sinks: Sinks::new(), stop, clock })
+        Ok(Self { endpoints: built, in_flight, counters, keep, purges, sinks: Sinks::new(), stop })
     }
 
     /// Sends messages for these destinations to their sinks instead of the endpoint's transport.
@@ -205,7 +201,7 @@ impl Worker {
             let theirs = self.endpoints.iter().filter(|endpoint| endpoint.config.records.name == store.name);
             upkeep.spawn(upkeep::measure_outbox(store.clone(), theirs.cloned().collect(), self.stop.clone()));
             if self.purges {
-                upkeep.spawn(upkeep::purge_tracking(store, self.keep, self.clock, self.stop.clone()));
+                upkeep.spawn(upkeep::purge_tracking(store, self.keep, self.stop.clone()));
             }
         }
         let mut relays = JoinSet::new();
@@ -256,7 +252,6 @@ impl Worker {
                     nudge: outbox.subscribe(),
                     counters: Arc::clone(&self.counters),
                     signals: endpoint.signals.clone(),
-                    clock: self.clock,
                     told: Told::default(),
                 }),
             }

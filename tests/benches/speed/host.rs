@@ -6,7 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use sprag_core::{
@@ -15,7 +15,6 @@ use sprag_core::{
     message::{Body, Message, Value},
     outcome::Outcome,
     seal::Seal,
-    time::Timestamp,
 };
 use sprag_embedded::{Engine, EntitySpec, Options};
 use sprag_runtime::{Anywhere, HandlerConfig, Registry, Runtime, RuntimeConfig, registry::EndpointHandlers};
@@ -64,11 +63,6 @@ struct Host {
     running: JoinHandle<()>,
     /// What the handler says it takes.
     event_type: String,
-}
-
-fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
 fn endpoint() -> EndpointName {
@@ -148,7 +142,6 @@ impl Host {
                 purges: true,
                 signals: signals.clone(),
                 counters: Arc::clone(&counters),
-                clock: now,
             },
             stopped,
         )
@@ -278,17 +271,17 @@ fn completed(n: usize) -> StoreWrite {
             attempts: 1,
             handler: Some("noop".into()),
             digest: None,
-            enqueued_at: now(),
-            at: now(),
+            enqueued_at: sprag_clock::now(),
+            at: sprag_clock::now(),
             keep: None,
         }),
         history: Some(HistoryLine {
             outcome: Some(Outcome::Completed),
             attempt: 1,
-            started_at: Some(now()),
+            started_at: Some(sprag_clock::now()),
             took: Some(Duration::from_micros(20)),
             handler: Some("noop".into()),
-            ..HistoryLine::new(event_id, HistoryKind::Run, now())
+            ..HistoryLine::new(event_id, HistoryKind::Run, sprag_clock::now())
         }),
         ..StoreWrite::default()
     }

@@ -26,7 +26,7 @@ pub fn moment(text: &str) -> Result<Moment, String> {
 pub fn ago(text: &str) -> Result<Time, String> {
     Ok(Time(match moment(text)? {
         Moment::Absolute(time) => time,
-        Moment::Relative(age) => Timestamp(jiff::Timestamp::now().as_millisecond()).before(age),
+        Moment::Relative(age) => sprag_clock::now().before(age),
     }))
 }
 

@@ -285,7 +285,6 @@ pub(crate) struct Tokens {
     own: Hash,
     operator: String,
     file: Option<PathBuf>,
-    clock: fn() -> Timestamp,
     entries: Mutex<Vec<Entry>>,
     tickets: Mutex<Vec<Ticket>>,
     browsers: Mutex<Vec<Browser>>,
@@ -308,12 +307,7 @@ pub(crate) enum Error {
 
 impl Tokens {
     /// Reads those that are kept. A file that cannot be understood is an error: to go on without it would lock its holders out without a word.
-    pub(crate) fn open(
-        own: &str,
-        operator: &str,
-        file: Option<PathBuf>,
-        clock: fn() -> Timestamp,
-    ) -> Result<Self, (PathBuf, String)> {
+    pub(crate) fn open(own: &str, operator: &str, file: Option<PathBuf>) -> Result<Self, (PathBuf, String)> {
         let entries = match &file {
             Some(path) => read(path).map_err(|why| (path.clone(), why))?,
             None => Vec::new(),
@@ -322,7 +316,6 @@ impl Tokens {
             own: Hash::of(own),
             operator: operator.to_owned(),
             file,
-            clock,
             entries: Mutex::new(entries),
             tickets: Mutex::default(),
             browsers: Mutex::default(),
@@ -376,7 +369,7 @@ impl Tokens {
 
     /// Whether an access that was right once still is.
     pub(crate) fn holds(&self, access: &Access) -> bool {
-        let now = (self.clock)();
+        let now = sprag_clock::now();
         access.expires_at.is_none_or(|until| now < until.0)
             && match access.ground {
                 Ground::Host | Ground::Provider => true,
@@ -401,7 +394,7 @@ impl Tokens {
             return Err(Error::Name(name.to_owned()));
         }
         let token = random(if role == Role::App { APP_PREFIX } else { "sprag-" });
-        let now = (self.clock)();
+        let now = sprag_clock::now();
         let line = TokenLine {
             name: name.to_owned(),
             role,
@@ -446,7 +439,7 @@ impl Tokens {
     /// What a one-time link of this maker carries, and the name of the link: the start of the ticket's hash, which says nothing about it.
     pub(crate) fn ticket(&self, maker: &Access) -> (String, String) {
         let ticket = random("");
-        let (hash, now) = (Hash::of(&ticket), (self.clock)());
+        let (hash, now) = (Hash::of(&ticket), sprag_clock::now());
         let link = hex(&hash.0[..4]);
         let mut tickets = self.tickets.lock();
         tickets.retain(|ticket| now < ticket.until);
@@ -461,7 +454,7 @@ impl Tokens {
     /// The token of a browser that came by a link, which works this once, and what it may do.
     pub(crate) fn exchange(&self, ticket: &str) -> Option<(String, Access)> {
         let shown = Hash::of(ticket);
-        let now = (self.clock)();
+        let now = sprag_clock::now();
         let ticket = {
             let mut tickets = self.tickets.lock();
             let at = tickets.iter().position(|ticket| ticket.hash == shown && now < ticket.until)?;
@@ -548,25 +541,17 @@ fn unhex(text: &str) -> Option<[u8; 32]> {
 mod tests {
     use super::*;
 
-    fn noon() -> Timestamp {
-        Timestamp(1_800_000_000_000)
-    }
-
-    fn much_later() -> Timestamp {
-        Timestamp(1_900_000_000_000)
-    }
-
     fn grant(role: Role, endpoint: Option<EndpointName>) -> Grant {
         Grant { role, endpoint, entities: Vec::new(), rate: None }
     }
 
-    fn tokens(file: Option<PathBuf>, clock: fn() -> Timestamp) -> Tokens {
-        Tokens::open("own", "root", file, clock).expect("a file that can be read")
+    fn tokens(file: Option<PathBuf>) -> Tokens {
+        Tokens::open("own", "root", file).expect("a file that can be read")
     }
 
     #[test]
     fn the_hosts_own_token_is_an_owners_and_nothing_near_it_is() {
-        let tokens = tokens(None, noon);
+        let tokens = tokens(None);
         assert_eq!(tokens.whose("own").map(|access| (access.role, access.is_local())), Some((Role::Owner, true)));
         for other in ["", "ow", "own ", "Own"] {
             assert_eq!(tokens.whose(other), None, "{other:?}");
@@ -577,20 +562,20 @@ mod tests {
     fn tokens_outlive_the_process_and_only_their_hashes_are_kept() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("data/tokens.json");
-        let first = tokens(Some(path.clone()), noon);
+        let first = tokens(Some(path.clone()));
         let (token, line) =
             first.create("ann", grant(Role::Operator, Some("billing".into())), None, "root").expect("a new token");
         let text = std::fs::read_to_string(&path).expect("written");
         assert!(!text.contains(&token) && !text.contains(token.trim_start_matches("sprag-")), "{text}");
         assert_eq!(std::fs::metadata(&path).expect("a file").permissions().mode() & 0o777, 0o600);
-        let second = tokens(Some(path.clone()), noon);
+        let second = tokens(Some(path.clone()));
         let access = second.whose(&token).expect("known");
         assert_eq!((access.name.as_str(), access.role, access.is_local()), ("ann", Role::Operator, false));
         assert_eq!(second.list(), [line]);
         assert_eq!(second.revoke("ann").expect("written"), Some(Vec::new()));
         assert_eq!(second.revoke("ann").expect("nothing to write"), None);
         assert_eq!(second.whose(&token), None);
-        assert_eq!(tokens(Some(path), noon).list(), []);
+        assert_eq!(tokens(Some(path)).list(), []);
     }
 
     /// Release 0.2.0 knows only these fields and three roles, and looks a token up by its plain SHA-256.
@@ -598,7 +583,7 @@ mod tests {
     fn the_stored_form_keeps_entities_and_rates_in_released_fields() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("tokens.json");
-        let first = tokens(Some(path.clone()), noon);
+        let first = tokens(Some(path.clone()));
         let app = Grant { entities: vec!["orders".into()], ..grant(Role::App, None) };
         let (secret, _) = first.create("shop", app, None, "root").unwrap();
         first.create("ci", Grant { rate: NonZeroU32::new(5), ..grant(Role::Owner, None) }, None, "root").unwrap();
@@ -610,14 +595,14 @@ mod tests {
             assert_eq!(record["role"], role);
             assert_ne!(record["sha256"], hex(&Sha256::digest(&secret)));
         }
-        let second = tokens(Some(path), noon);
+        let second = tokens(Some(path));
         assert_eq!(second.list(), first.list());
         assert_eq!(second.whose(&secret).map(|access| (access.role, access.rate)), Some((Role::App, None)));
     }
 
     #[test]
     fn names_are_unique_and_plain() {
-        let tokens = tokens(None, noon);
+        let tokens = tokens(None);
         tokens.create("ann", grant(Role::Reader, None), None, "root").expect("a new token");
         assert!(matches!(tokens.create("ann", grant(Role::Owner, None), None, "root"), Err(Error::Exists(_))));
         for name in ["", "a b", "a\n", "é", &"a".repeat(65)] {
@@ -632,16 +617,17 @@ mod tests {
     fn a_token_ends_when_its_time_is_over() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("tokens.json");
-        let (token, _) = tokens(Some(path.clone()), noon)
+        let (token, _) = tokens(Some(path.clone()))
             .create("ann", grant(Role::Reader, None), Some(Duration::from_secs(60)), "root")
             .expect("a new token");
-        assert!(tokens(Some(path.clone()), noon).whose(&token).is_some());
-        assert_eq!(tokens(Some(path), much_later).whose(&token), None);
+        assert!(tokens(Some(path.clone())).whose(&token).is_some());
+        let _much_later = sprag_clock::VirtualClock::stopped(Timestamp(i64::MAX), 0).inject();
+        assert_eq!(tokens(Some(path)).whose(&token), None);
     }
 
     #[test]
     fn a_link_works_once() {
-        let tokens = tokens(None, noon);
+        let tokens = tokens(None);
         let (ticket, link) = tokens.ticket(&tokens.own());
         assert_eq!(tokens.exchange("another"), None);
         let (token, access) = tokens.exchange(&ticket).expect("the first time");
@@ -657,7 +643,7 @@ mod tests {
     /// The audit found an owner who had lost her token and went on as the host itself.
     #[test]
     fn what_comes_of_a_link_is_its_makers_and_ends_with_their_token() {
-        let tokens = tokens(None, noon);
+        let tokens = tokens(None);
         let (ann, _) =
             tokens.create("ann", grant(Role::Owner, Some("billing".into())), None, "root").expect("a new token");
         let ann = tokens.whose(&ann).expect("known");
@@ -676,9 +662,10 @@ mod tests {
 
     #[test]
     fn what_comes_of_a_link_ends_no_later_than_its_makers_token() {
-        let tokens = tokens(None, noon);
+        let _clock = sprag_clock::VirtualClock::stopped(sprag_clock::now(), 0).inject();
+        let tokens = tokens(None);
         let ends = |maker: &Access| tokens.exchange(&tokens.ticket(maker).0).expect("not used").1.expires_at;
-        let hours = |hours: u64| Some(Time(noon().after(Duration::from_secs(hours * 3_600))));
+        let hours = |hours: u64| Some(Time(sprag_clock::now().after(Duration::from_secs(hours * 3_600))));
         // A person's of an identity provider, for an hour; one that lives long; one that ends with its revocation alone.
         for (makers, expected) in [(hours(1), hours(1)), (hours(24 * 90), hours(12)), (None, hours(12))] {
             let maker = Access { expires_at: makers, ground: Ground::Provider, ..tokens.own() };
@@ -691,12 +678,12 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("tokens.json");
         std::fs::write(&path, "[{\"sha256\": \"12\"}]").expect("written");
-        assert!(Tokens::open("own", "root", Some(path), noon).is_err());
+        assert!(Tokens::open("own", "root", Some(path)).is_err());
     }
 
     #[test]
     fn a_token_for_one_endpoint_sees_no_other() {
-        let own = tokens(None, noon).own();
+        let own = tokens(None).own();
         let access = Access { name: "ann".to_owned(), role: Role::Operator, endpoint: Some("a".into()), ..own };
         assert_eq!(access.only(None).expect("its own"), Some("a".into()));
         assert_eq!(access.only(Some("a".into())).expect("its own"), Some("a".into()));

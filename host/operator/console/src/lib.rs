@@ -35,7 +35,6 @@ pub use access::{Access, NewToken, Revoked, Role, TokenLine};
 use access::{Tokens, shared::TokenStore};
 pub use sprag_api::duration;
 use sprag_api::{Operations, shared::SharedState};
-use sprag_core::time::Timestamp;
 use tokio::{net::TcpListener, sync::watch};
 
 pub use metrics::Metrics;
@@ -63,7 +62,6 @@ pub struct Config {
     pub tokens: Option<PathBuf>,
     /// How the message ids of webhooks and schedules begin.
     pub reserved_id_prefixes: Vec<String>,
-    pub clock: fn() -> Timestamp,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -162,7 +160,7 @@ impl Console {
         let (listener, address) = open_socket(config.listen, bound.map(|previous| &previous.socket)).await?;
         let tokens = match previous.filter(|it| it.config.tokens == config.tokens && it.config.token == config.token) {
             Some(previous) => Arc::clone(&previous.tokens),
-            None => Tokens::open(&config.token, &config.operator, config.tokens.clone(), config.clock)
+            None => Tokens::open(&config.token, &config.operator, config.tokens.clone())
                 .map(Arc::new)
                 .map_err(|(path, why)| Error::Tokens(path, why))?,
         };

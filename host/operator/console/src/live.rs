@@ -78,8 +78,6 @@ impl Stream {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
-
     use async_trait::async_trait;
     use sprag_core::time::Timestamp;
 
@@ -95,12 +93,12 @@ mod tests {
         }
     }
 
-    static NOW: AtomicI64 = AtomicI64::new(0);
-
     /// `tests/tests/tokens.rs` has the same where events come.
     #[tokio::test(start_paused = true)]
     async fn a_quiet_stream_ends_with_its_token() {
-        let tokens = Tokens::open("own", "root", None, || Timestamp(NOW.load(SeqCst))).expect("there is no file");
+        let clock = sprag_clock::VirtualClock::stopped(Timestamp(0), 0);
+        let _injected = clock.clone().inject();
+        let tokens = Tokens::open("own", "root", None).expect("there is no file");
         let tokens = Arc::new(tokens);
         let (_stop, stopped) = watch::channel(false);
         let listen = |name: &str, lasts: Option<Duration>| {
@@ -121,7 +119,7 @@ mod tests {
         assert!(tokens.revoke("ann").expect("in memory").is_some());
         let began = Instant::now();
         assert_eq!(ann.next().await, None, "revoked");
-        NOW.store(60_000, SeqCst);
+        clock.set(Timestamp(60_000));
         assert_eq!(bob.next().await, None, "its time is over");
         assert!(began.elapsed() <= KEPT_ALIVE * 2, "{:?}", began.elapsed());
     }

@@ -74,7 +74,6 @@ pub(crate) struct Shared {
     pub reserved_id_prefixes: Vec<String>,
     pub answers: Answers,
     readiness: Readiness,
-    clock: fn() -> Timestamp,
     stopped: watch::Receiver<bool>,
 }
 
@@ -98,13 +97,12 @@ impl Shared {
             reserved_id_prefixes: config.reserved_id_prefixes.clone(),
             answers: Answers::default(),
             readiness: Readiness::default(),
-            clock: config.clock,
             stopped,
         })
     }
 
     pub(crate) fn now(&self) -> Timestamp {
-        (self.clock)()
+        sprag_clock::now()
     }
 
     /// True when the host stops.

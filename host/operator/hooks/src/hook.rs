@@ -47,7 +47,6 @@ pub(crate) struct Hook {
     /// For an entity: who reads it.
     readers: Option<BTreeSet<EndpointName>>,
     queue: mpsc::Sender<Waiting>,
-    clock: fn() -> Timestamp,
     trouble: Mutex<Option<Trouble>>,
     told: AtomicU64,
     dropped: AtomicU64,
@@ -75,7 +74,7 @@ impl Observer for Sorter {
 }
 
 impl Hook {
-    pub(crate) fn new(config: Config, clock: fn() -> Timestamp) -> (Arc<Self>, mpsc::Receiver<Waiting>) {
+    pub(crate) fn new(config: Config) -> (Arc<Self>, mpsc::Receiver<Waiting>) {
         let (queue, waiting) = mpsc::channel(config.capacity);
         let hook = Self {
             name: config.name,
@@ -88,7 +87,6 @@ impl Hook {
                 To::Entity { readers, .. } => Some(readers),
             },
             queue,
-            clock,
             trouble: Mutex::default(),
             told: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
@@ -108,7 +106,7 @@ impl Hook {
 
     fn take(&self, signal: &Signal) {
         self.waiting.fetch_add(1, Relaxed);
-        if self.queue.try_send(Waiting(signal.clone(), (self.clock)())).is_err() {
+        if self.queue.try_send(Waiting(signal.clone(), sprag_clock::now())).is_err() {
             self.drops(1, "the queue is full; fix the receiver or raise `capacity`");
         }
     }
@@ -130,7 +128,7 @@ impl Hook {
             Some(trouble) => trouble.text.clone_from(&fault.text),
             None => {
                 warn!(webhook = self.name, "webhook delivery failed; retrying: {}", fault.text);
-                *trouble = Some(Trouble { since: (self.clock)(), text: fault.text.clone() });
+                *trouble = Some(Trouble { since: sprag_clock::now(), text: fault.text.clone() });
             }
         }
     }
@@ -203,7 +201,7 @@ impl Way {
     async fn send(&self, told: &Arc<[Told]>, hook: &Hook) -> Result<(), Fault> {
         match self {
             Self::Web(post) => {
-                let (post, told, at) = (Arc::clone(&post.lock()), Arc::clone(told), (hook.clock)());
+                let (post, told, at) = (Arc::clone(&post.lock()), Arc::clone(told), sprag_clock::now());
                 let posted = move || told.iter().try_for_each(|told| post.run(told, at));
                 tokio::task::spawn_blocking(posted)
                     .await
@@ -262,7 +260,7 @@ pub(crate) async fn run(
 /// Whoever missed some is told how many, now that it listens.
 async fn tell_of_dropped(hook: &Hook, way: &Way, closing: &mut watch::Receiver<bool>) {
     let count = hook.untold.load(Relaxed);
-    if count > 0 && tell(hook, way, [Told::missed(count, (hook.clock)())].into(), closing).await {
+    if count > 0 && tell(hook, way, [Told::missed(count, sprag_clock::now())].into(), closing).await {
         hook.untold.fetch_sub(count, Relaxed);
         info!(webhook = hook.name, dropped = count, "reported the number of dropped signals to the receiver");
     }

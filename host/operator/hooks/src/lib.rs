@@ -22,10 +22,7 @@ use std::{
 };
 
 use sprag_api::view;
-use sprag_core::{
-    ids::{EndpointName, EntityName},
-    time::Timestamp,
-};
+use sprag_core::ids::{EndpointName, EntityName};
 use sprag_transport::Transport;
 use sprag_worker::signal::{Attention, Lifecycle, Signals};
 use tokio::{sync::watch, task::JoinSet, time::Instant};
@@ -133,7 +130,7 @@ impl Reloader {
 
 impl Hooks {
     /// Tells from now on.
-    pub fn start(configs: Vec<Config>, signals: &Signals, clock: fn() -> Timestamp) -> Result<Self, Error> {
+    pub fn start(configs: Vec<Config>, signals: &Signals) -> Result<Self, Error> {
         let closing = watch::Sender::new(false);
         let mut ways = JoinSet::new();
         let mut hooks = Vec::with_capacity(configs.len());
@@ -144,7 +141,7 @@ impl Hooks {
             if let Way::Web(post) = &way {
                 reloader.0.insert(config.name.clone(), Arc::clone(post));
             }
-            let (hook, waiting) = Hook::new(config, clock);
+            let (hook, waiting) = Hook::new(config);
             ways.spawn(hook::run(Arc::clone(&hook), waiting, way, closing.subscribe()));
             hooks.push(hook);
         }

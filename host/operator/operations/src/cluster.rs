@@ -21,7 +21,6 @@ use sprag_api::{
 use sprag_core::{
     ids::{EndpointName, EntityName, SessionId},
     session_state::SessionState,
-    time::Timestamp,
 };
 use sprag_worker::EndpointConfig;
 use tokio::{sync::broadcast, time::Instant};
@@ -66,7 +65,6 @@ pub struct Cluster {
     endpoints: Vec<EndpointConfig>,
     entities: BTreeSet<EntityName>,
     rates: Arc<Rates>,
-    clock: fn() -> Timestamp,
     remote_events: broadcast::Sender<LiveEvent>,
     peers: Mutex<Peers>,
     intake_changes: Mutex<BTreeMap<EndpointName, u64>>,
@@ -86,7 +84,7 @@ impl Cluster {
     /// Call this before the worker starts, and [`Cluster::run`] afterwards.
     pub async fn join(state: SharedState, config: &HostConfig, entities: BTreeSet<EntityName>) -> Result<Arc<Self>> {
         let published = Published {
-            feed: Feed::new(&config.signals, config.clock),
+            feed: Feed::new(&config.signals),
             status: HostStatus::default(),
             minutes: Minutes::new(),
             next_heartbeat: Instant::now(),
@@ -97,7 +95,6 @@ impl Cluster {
             endpoints: config.endpoints.clone(),
             entities,
             rates: Arc::clone(&config.rates),
-            clock: config.clock,
             remote_events: broadcast::Sender::new(4_096),
             peers: Mutex::default(),
             intake_changes: Mutex::default(),
@@ -145,7 +142,7 @@ impl Cluster {
             self.state.set(&format!("{HOSTS}{}", self.id), &status, STATUS_TTL).await?;
             (published.status, published.next_heartbeat) = (status, Instant::now() + HEARTBEAT);
         }
-        let minutes = self.rates.busy_minutes((self.clock)());
+        let minutes = self.rates.busy_minutes(sprag_clock::now());
         if minutes != published.minutes {
             self.state.set(&format!("{RATES}{}", self.id), &minutes, RATES_TTL).await?;
             published.minutes = minutes;

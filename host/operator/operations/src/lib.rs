@@ -79,7 +79,6 @@ pub struct HostConfig {
     pub rates: Arc<Rates>,
     /// How other parts of the host are, which are not known here.
     pub beside: Arc<dyn Fn() -> Vec<view::HealthCheck> + Send + Sync>,
-    pub clock: fn() -> Timestamp,
 }
 
 /// What is known of handlers: the runtime's business, so it comes from outside.
@@ -146,12 +145,12 @@ impl Host {
 
     /// The time on the clock of the host's engine.
     fn now(&self) -> Timestamp {
-        self.engine_skew().apply((self.config.clock)())
+        self.engine_skew().apply(sprag_clock::now())
     }
 
     /// The time on the clock that dates the endpoint's messages and events.
     fn now_at(&self, endpoint: &EndpointConfig) -> Timestamp {
-        endpoint.transport.clock_skew().apply((self.config.clock)())
+        endpoint.transport.clock_skew().apply(sprag_clock::now())
     }
 
     fn endpoint(&self, name: &EndpointName) -> Result<&EndpointConfig> {

@@ -12,12 +12,11 @@ pub(super) struct Listener {
     /// The events of other hosts.
     remote: Option<Receiver<LiveEvent>>,
     _attention: Attention,
-    clock: fn() -> Timestamp,
 }
 
 impl Listener {
-    pub(super) fn new(signals: &Signals, remote: Option<Receiver<LiveEvent>>, clock: fn() -> Timestamp) -> Self {
-        Self { signals: signals.subscribe(), remote, _attention: signals.attention(), clock }
+    pub(super) fn new(signals: &Signals, remote: Option<Receiver<LiveEvent>>) -> Self {
+        Self { signals: signals.subscribe(), remote, _attention: signals.attention() }
     }
 }
 
@@ -25,13 +24,13 @@ impl Listener {
 impl Live for Listener {
     async fn next(&mut self) -> Option<LiveEvent> {
         let received = tokio::select! {
-            signal = self.signals.recv() => signal.map(|signal| event(signal, (self.clock)())),
+            signal = self.signals.recv() => signal.map(|signal| event(signal, sprag_clock::now())),
             Some(event) = async { Some(self.remote.as_mut()?.recv().await) } => event,
         };
         match received {
             Ok(event) => Some(event),
             // A listener that is too slow is told so; it never holds up the loops.
-            Err(RecvError::Lagged(count)) => Some(missed(count, (self.clock)())),
+            Err(RecvError::Lagged(count)) => Some(missed(count, sprag_clock::now())),
             Err(RecvError::Closed) => None,
         }
     }

@@ -17,11 +17,11 @@ const CHECK: Duration = Duration::from_secs(5);
 impl Monitoring for Host {
     fn live(&self) -> Box<dyn Live> {
         let remote = self.cluster.as_deref().map(Cluster::subscribe);
-        Box::new(live::Listener::new(&self.config.signals, remote, self.config.clock))
+        Box::new(live::Listener::new(&self.config.signals, remote))
     }
 
     async fn overview(&self, endpoint: Option<&EndpointName>) -> Result<view::Overview> {
-        let (rates, now) = (&self.config.rates, (self.config.clock)());
+        let (rates, now) = (&self.config.rates, sprag_clock::now());
         Ok(match &self.cluster {
             Some(cluster) => rates.combined_overview(cluster.remote_minutes().await?, endpoint, now),
             None => rates.overview(endpoint, now),
@@ -97,7 +97,7 @@ fn purge_check(host: &Host, endpoint: &EndpointConfig) -> Option<view::HealthChe
     let counters = host.config.rates.counters(&endpoint.name);
     let done_at = Some(counters.purged_at.load(Relaxed)).filter(|at| *at != 0).map(Timestamp)?;
     // A purge may take a minute. One that is also a whole interval late has failed or hangs.
-    let is_late = (host.config.clock)() > done_at.after(2 * interval + Duration::from_secs(60));
+    let is_late = sprag_clock::now() > done_at.after(2 * interval + Duration::from_secs(60));
     let reason = is_late.then(|| {
         let failed = counters.purge_errors.load(Relaxed);
         format!("expired records were last purged at {done_at}; {failed} purges failed, see the log")

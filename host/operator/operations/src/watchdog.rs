@@ -15,7 +15,7 @@ use std::{
 
 use parking_lot::Mutex;
 use sprag_api::view::{HealthCheck, Stall, StallKind};
-use sprag_core::time::{Skew, Timestamp};
+use sprag_core::time::Skew;
 use sprag_store::{Store, query};
 use sprag_worker::{Named, Running};
 use tokio::time::{Instant, sleep, timeout};
@@ -104,7 +104,7 @@ impl Watchdog {
     async fn compare_clock(&mut self, index: usize, store: &Named<dyn Store>) -> Option<HealthCheck> {
         let last = &mut self.clocks[index];
         if last.is_none_or(|(at, _)| at.elapsed() >= self.stall_after / 2)
-            && let Some(skew) = query(measure_skew(&**store, self.host.config.clock)).await
+            && let Some(skew) = query(measure_skew(&**store)).await
         {
             *last = Some((Instant::now(), skew));
         }
@@ -197,10 +197,10 @@ async fn query<T, E: std::fmt::Display>(request: impl Future<Output = Result<T, 
 }
 
 /// Compares the store's clock with `clock`. Latency makes the result smaller, never larger.
-pub async fn measure_skew(store: &dyn Store, clock: fn() -> Timestamp) -> Result<Skew, sprag_store::Error> {
+pub async fn measure_skew(store: &dyn Store) -> Result<Skew, sprag_store::Error> {
     let began = Instant::now();
     let remote = store.now().await?;
-    Ok(Skew::default().adjusted(remote, clock(), began.elapsed()))
+    Ok(Skew::default().adjusted(remote, sprag_clock::now(), began.elapsed()))
 }
 
 /// The warning for a database's skew, if it is large enough for one.

@@ -25,7 +25,7 @@ use std::{
 
 use prometheus_client::{encoding::prometheus_text, registry::Registry};
 use sprag_api::Operations;
-use sprag_core::{ids::EntityName, time::Timestamp};
+use sprag_core::ids::EntityName;
 use sprag_worker::signal::{CountersByEndpoint, Signals};
 use tracing::warn;
 
@@ -117,7 +117,6 @@ pub struct Sources {
     pub throttled: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Messages that matched no subscription, by topic.
     pub unmatched: Arc<dyn Fn() -> Vec<(EntityName, u64)> + Send + Sync>,
-    pub clock: fn() -> Timestamp,
     pub version: &'static str,
 }
 
@@ -140,7 +139,7 @@ impl Telemetry {
     /// Counts from now on.
     pub fn start(sources: Sources) -> Self {
         let mut registry = Registry::default();
-        let meters = Arc::new(Meters::new(&mut registry, sources.clock));
+        let meters = Arc::new(Meters::new(&mut registry));
         sources.signals.observe(Arc::clone(&meters) as _);
         let looking = Arc::new(Looking::new(sources, meters));
         registry.register_collector(Box::new(Arc::clone(&looking)));

@@ -83,12 +83,8 @@ const PLACES: [(&str, CountOf); 4] = [
 
 impl Looking {
     pub(crate) fn new(sources: Sources, meters: Arc<Meters>) -> Self {
-        let started_at = (sources.clock)();
+        let started_at = sprag_clock::now();
         Self { sources, meters, started_at, look: Mutex::default(), scrapes_incomplete: AtomicU64::new(0) }
-    }
-
-    pub(crate) fn clock(&self) -> fn() -> Timestamp {
-        self.sources.clock
     }
 
     pub(crate) fn put(&self, look: Look) {
@@ -167,7 +163,7 @@ impl Looking {
         match counters.purged_at.load(Relaxed) {
             0 => Ok(()),
             at => {
-                let lag = (self.sources.clock)().since(Timestamp(at));
+                let lag = sprag_clock::now().since(Timestamp(at));
                 add(&[("endpoint", endpoint.as_str())], lag.as_secs_f64())
             }
         }
@@ -190,7 +186,7 @@ impl Looking {
         let help = "How long the oldest parked message has been parked";
         page.gauges("sprag_parked_oldest_age", help, Some(Unit::Seconds), |add| {
             let skew = |it: &view::Endpoint| Skew(self.sources.counters.of(&it.endpoint).clock_skew.load(Relaxed));
-            let now = (self.sources.clock)();
+            let now = sprag_clock::now();
             let mut ages = endpoints.iter().filter_map(|it| match (it.parked?, it.oldest_parked_at) {
                 (0, _) => Some((it, 0.0)),
                 (_, at) => Some((it, skew(it).apply(now).since(at?.0).as_secs_f64())),

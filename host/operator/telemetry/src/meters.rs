@@ -77,7 +77,6 @@ pub(crate) struct Meters {
     event_types: RwLock<HashSet<EventType>>,
     /// Signals that were counted as [`OTHER`].
     pub(crate) folded: AtomicU64,
-    clock: fn() -> Timestamp,
 }
 
 impl fmt::Debug for Meters {
@@ -87,7 +86,7 @@ impl fmt::Debug for Meters {
 }
 
 impl Meters {
-    pub(crate) fn new(registry: &mut Registry, clock: fn() -> Timestamp) -> Self {
+    pub(crate) fn new(registry: &mut Registry) -> Self {
         let meters = Self {
             processed: Family::default(),
             run: Family::new_with_constructor(|| Histogram::new(RUN)),
@@ -96,7 +95,6 @@ impl Meters {
             critical_time: Family::new_with_constructor(|| Histogram::new(WAIT)),
             event_types: RwLock::default(),
             folded: AtomicU64::new(0),
-            clock,
         };
         registry.register(
             "sprag_messages_processed",
@@ -176,7 +174,7 @@ impl Observer for Meters {
         }
         let Some(enqueued_at) = enqueued_at else { return };
         let here = Labels { outcome: None, event_type: None, ..labels };
-        let age: Duration = (self.clock)().since(enqueued_at);
+        let age: Duration = sprag_clock::now().since(enqueued_at);
         if let Some(took) = signal.took {
             self.queue_time.get_or_create(&here).observe(age.saturating_sub(took).as_secs_f64());
         }

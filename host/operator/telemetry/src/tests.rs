@@ -30,7 +30,6 @@ fn telemetry(counters: &Arc<CountersByEndpoint>) -> Telemetry {
         ingress: Arc::new(Vec::new),
         throttled: Arc::new(|| 780),
         unmatched: Arc::new(Vec::new),
-        clock: || NOW,
         version: "0",
     })
 }
@@ -42,6 +41,7 @@ fn holds(text: &str, series: &str, value: impl std::fmt::Display) {
 
 #[test]
 fn every_counter_is_under_its_own_name() {
+    let _clock = sprag_clock::VirtualClock::stopped(NOW, 0).inject();
     let counters = Arc::<CountersByEndpoint>::default();
     let it = counters.of(&"work".into());
     let named: [(&str, &AtomicU64); 20] = [

@@ -4,11 +4,7 @@
 //! block by design. A regular file can block too, for example on a stalled network mount, so a handler with granted
 //! folders runs on threads of its own and starts no more of them while too many are stuck.
 
-use std::{
-    sync::Arc,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, thread, time::Duration};
 
 use sprag_core::{outcome::kind, run::End};
 use tokio::{runtime::Handle, sync::oneshot};
@@ -74,7 +70,7 @@ impl Drop for RunThread<'_> {
 
 impl Handler {
     pub(super) async fn execute_on_thread(&self, input: Arc<RunInput>) -> RunOutput {
-        let started = Instant::now();
+        let started = sprag_clock::real::instant();
         self.try_on_thread(input).await.unwrap_or_else(|end| RunOutput::empty(end, started.elapsed(), true))
     }
 

@@ -1,9 +1,6 @@
 //! Creates instances from a snapshot, returns used ones to it, and takes new snapshots.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use wasmtime::{
     ResourceLimiter as _, Result, Store, bail,
@@ -68,7 +65,7 @@ impl Handler {
     }
 
     async fn snapshot_after_describe(&self, component: &[u8]) -> Result<Vec<u8>> {
-        let mut store = self.store(Arc::new(nothing()), Instant::now() + self.config().limits.time)?;
+        let mut store = self.store(Arc::new(nothing()), sprag_clock::real::instant() + self.config().limits.time)?;
         let errors = match self.instantiate(&mut store).await?.call_describe(&mut store).await {
             Ok(info) => info.event_types,
             Err(error) => store.data().sink.last_words().into_iter().chain([error.root_cause().to_string()]).collect(),

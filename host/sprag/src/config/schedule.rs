@@ -88,7 +88,7 @@ impl ScheduleSection {
             format!("{:?} is not an IANA time zone; {advice}", self.timezone)
         });
         let timetable = Timetable { zone: node.get("timezone").check(BAD_VALUE, zone)?, expression: expression? };
-        if timetable.next_after(crate::cli::now()).is_none() {
+        if timetable.next_after(sprag_clock::now()).is_none() {
             reject(node, "cron", format!("{:?} never fires: no time in {} matches it", self.cron, self.timezone));
         }
         Some(timetable)

@@ -212,7 +212,7 @@ pub(crate) async fn inspect(
         let Opened::Store(store) = connect(config, name, database, warn).await? else { return Ok(None) };
         store
     };
-    let skew = sprag_operations::measure_skew(&*store, crate::cli::now).await;
+    let skew = sprag_operations::measure_skew(&*store).await;
     skew.map(Some).map_err(|error| Problem::Away(error.to_string()))
 }
 

@@ -67,7 +67,7 @@ impl Board {
             match event {
                 HandlerEvent::Compiling { name, .. } => notes.entry(name.clone()).or_default().state = Some("loading"),
                 HandlerEvent::Loaded { name, .. } | HandlerEvent::Replaced { name, .. } => {
-                    notes.insert(name.clone(), Note { loaded_at: Some(crate::cli::now()), ..Note::default() });
+                    notes.insert(name.clone(), Note { loaded_at: Some(sprag_clock::now()), ..Note::default() });
                 }
                 HandlerEvent::Refused { name, error, .. } => {
                     let note = notes.entry(name.clone()).or_default();

@@ -35,7 +35,7 @@ pub(super) fn start(config: &Config, parts: &Parts, signals: &Signals) -> Result
             },
         },
     });
-    Hooks::start(hooks.collect(), signals, crate::cli::now)
+    Hooks::start(hooks.collect(), signals)
         .map_err(|error| Failure::new(Exit::Configuration, format!("[[webhook]]: {error}")).code("SPR0104"))
 }
 

@@ -2,10 +2,7 @@
 
 mod status;
 
-use std::{
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::{path::PathBuf, time::Duration};
 
 use sprag_databases::{postgres::PostgresStore, sqlserver::SqlServerStore};
 use sprag_embedded::Engine;
@@ -95,13 +92,13 @@ impl Target {
         engine: Option<&Engine>,
         lock_wait: Duration,
     ) -> Result<usize, Failure> {
-        let (mut count, mut first_attempt) = (0, Instant::now());
+        let (mut count, mut first_attempt) = (0, sprag_clock::real::instant());
         loop {
             match self.apply_next(config, engine).await? {
                 Ok(pending) => {
                     let Some(&index) = pending.first() else { return Ok(count) };
                     self.print(&format!("{GOOD}applied{GOOD:#}"), &self.migrations[index]);
-                    (count, first_attempt) = (count + 1, Instant::now());
+                    (count, first_attempt) = (count + 1, sprag_clock::real::instant());
                 }
                 Err(error @ MigrationError::Blocked { .. }) if first_attempt.elapsed() < lock_wait => {
                     print_wait(&format!("{error}; retrying in {} s", RETRY_DELAY.as_secs()));

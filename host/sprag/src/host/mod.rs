@@ -32,7 +32,7 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use sprag_api::{Operations, view::HealthCheck};
@@ -173,7 +173,7 @@ async fn run(
     persistent: &mut Persistent,
     dev: Option<&mut DevLoop>,
 ) -> Result<Option<HostSettings>, Failure> {
-    let began = Instant::now();
+    let began = sprag_clock::real::instant();
     if plan.show.is_none() {
         service::wait_for_orphans()?;
     }
@@ -332,12 +332,12 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let lifecycle = Signals::default();
     let following = say::follow(&lifecycle, plan.show);
     let counters = Arc::new(CountersByEndpoint::default());
-    let rates = Arc::new(Rates::new(Arc::clone(&counters), crate::cli::now()));
+    let rates = Arc::new(Rates::new(Arc::clone(&counters), sprag_clock::now()));
     mark_minutes(Arc::clone(&rates), stopped.clone());
     let hooks = hooks::start(&plan.config, &parts, &lifecycle)?;
     // The board is told once, and this is it.
     let _ = board.tells.set(lifecycle.clone());
-    let ingresses = Ingresses::new(&plan.config.ingresses, crate::cli::now);
+    let ingresses = Ingresses::new(&plan.config.ingresses);
     let telemetry = telemetry::start(
         &plan.config,
         &lifecycle,
@@ -362,7 +362,6 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         purges: plan.config.host.purge,
         signals: lifecycle.clone(),
         counters,
-        clock: crate::cli::now,
     };
     let worker = Worker::build(worker, stopped.clone())
         .await
@@ -415,7 +414,6 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
                 .concat()
             })
         },
-        clock: crate::cli::now,
     };
     let cluster = match state {
         Some(state) => Some(Cluster::join(state, &operations, entities.names()).await.map_err(shared::unavailable)?),
@@ -496,7 +494,7 @@ fn mark_minutes(rates: Arc<Rates>, stopped: Stop) {
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         loop {
             tokio::select! {
-                _ = ticks.tick() => rates.mark(crate::cli::now()),
+                _ = ticks.tick() => rates.mark(sprag_clock::now()),
                 () = stopped.wait() => return,
             }
         }
@@ -513,7 +511,6 @@ async fn bind(config: &Config, token: String, previous: Option<&Handover>) -> Re
         token,
         operator: operator(),
         tokens: config.host.engine.is_none().then(|| config.host.data.join("tokens.json")),
-        clock: crate::cli::now,
     };
     let failure = |error: sprag_console::Error| {
         let code = if matches!(error, sprag_console::Error::PortTaken(_)) { "SPR0402" } else { "SPR0104" };

@@ -17,7 +17,6 @@ pub(super) fn scheduler(config: &Config, engine: &HostEngine) -> Arc<Scheduler> 
         SharedState(engine.store()),
         engine.transport(),
         config.endpoints.iter().map(|endpoint| endpoint.name.clone()).collect(),
-        crate::cli::now,
     ))
 }
 

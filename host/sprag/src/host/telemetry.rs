@@ -74,7 +74,6 @@ pub(super) fn start(
         }),
         throttled: Arc::new(move || observed.get().into_iter().flatten().map(|transport| transport.throttled()).sum()),
         unmatched: Arc::new(move || routers.get().into_iter().flatten().flat_map(|it| it.unmatched()).collect()),
-        clock: crate::cli::now,
         version: env!("CARGO_PKG_VERSION"),
     });
     Ok(Telling { telemetry: Arc::new(telemetry), otlp, transports })

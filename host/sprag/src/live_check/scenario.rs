@@ -25,7 +25,7 @@ use super::{
     probe::{Absent, FAILED_ATTEMPTS, FAILING, Probe},
     sandbox::Sandbox,
 };
-use crate::{cli::now, hostfile};
+use crate::hostfile;
 
 /// Long enough for a broker that activates scheduled messages late.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
@@ -88,7 +88,6 @@ impl Scenario {
             purges: false,
             signals: Default::default(),
             counters: Arc::default(),
-            clock: now,
         };
         let operations = Host::new(HostConfig {
             endpoints: config.endpoints.clone(),
@@ -99,9 +98,8 @@ impl Scenario {
             masks: Default::default(),
             backup: Arc::new(Absent),
             signals: config.signals.clone(),
-            rates: Arc::new(Rates::new(Arc::clone(&config.counters), now())),
+            rates: Arc::new(Rates::new(Arc::clone(&config.counters), sprag_clock::now())),
             beside: Arc::new(Vec::new),
-            clock: now,
         });
         let (stop, stopped) = Stop::new();
         let worker = tokio::spawn(Worker::build(config, stopped).await?.run(SHUTDOWN_GRACE));

@@ -128,7 +128,7 @@ pub(crate) fn purge_inbox(args: &PurgeInboxArgs) -> Outcome {
 
 fn deadline(follow: &FollowArgs) -> Instant {
     // An `Instant` overflows on very long timeouts; 136 years is as good as no limit.
-    Instant::now() + follow.timeout.min(Duration::from_secs(u32::MAX.into()))
+    sprag_clock::real::instant() + follow.timeout.min(Duration::from_secs(u32::MAX.into()))
 }
 
 fn on_event(client: &Client, event: &str, verb: &str, request: &EventActionRequest, follow: &FollowArgs) -> Outcome {
@@ -180,7 +180,7 @@ fn told(action: &Action, as_json: bool) -> Outcome {
 /// The action when it has ended or the time is over.
 fn wait(client: &Client, id: ActionId, deadline: Instant) -> Result<Action, Failure> {
     loop {
-        let left = deadline.saturating_duration_since(Instant::now()).min(Duration::from_secs(20));
+        let left = deadline.saturating_duration_since(sprag_clock::real::instant()).min(Duration::from_secs(20));
         let request = Wait { wait: Some(format!("{}ms", left.as_millis())) };
         let action: Action = client.fetch(&format!("actions/{id}"), &request)?;
         if !action.is_open() || left.is_zero() {

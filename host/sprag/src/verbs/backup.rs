@@ -112,7 +112,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
         }
     };
     let present = if args.replace { Present::SetAside(&BESIDE) } else { Present::Kept };
-    let replaced = sprag_embedded::restore(from, &args.file, &data, present, crate::cli::now(), |beside| {
+    let replaced = sprag_embedded::restore(from, &args.file, &data, present, sprag_clock::now(), |beside| {
         write_beside(&data, beside)
     })
     .map_err(|error| {

@@ -5,7 +5,7 @@ use std::{
     io::Write as _,
     net::{SocketAddr, TcpListener},
     path::Path,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde::Serialize;
@@ -179,7 +179,7 @@ fn fsync(folder: &Path) -> Finding {
         let mut times = Vec::with_capacity(ROUNDS);
         for _ in 0..ROUNDS {
             file.write_all(&[0; 4_096])?;
-            let began = Instant::now();
+            let began = sprag_clock::real::instant();
             file.sync_data()?;
             times.push(began.elapsed());
         }

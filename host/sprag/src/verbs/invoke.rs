@@ -10,7 +10,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use clap::Args;
@@ -28,7 +28,7 @@ use sprag_runtime::{Compile, Destinations, Environment, HandlerConfig, LoadError
 
 use super::send;
 use crate::{
-    cli::{self, id},
+    cli::id,
     config::{self, Config, Endpoint},
     failure::{Exit, Failure, Outcome},
     host::parts,
@@ -211,7 +211,7 @@ fn run_input(args: &InvokeArgs, endpoint: &Endpoint, config: &Config) -> Result<
         event_id: decoded.event_id.clone().unwrap_or_else(|| message.event_id(|| args.id.as_str().into())),
         event_type: decoded.event_types.first().cloned().unwrap_or_else(|| message.event_type()),
         session: message.session_id.clone(),
-        enqueued_at: cli::now(),
+        enqueued_at: sprag_clock::now(),
         attempt: args.attempt,
         destinations: Arc::new(PublishList(endpoint.publish.clone())),
         state: Arc::new(args.state.as_deref().map(state_file::read).transpose()?.unwrap_or_default()),
@@ -266,7 +266,7 @@ impl LocalEnvironment {
 
 impl Environment for LocalEnvironment {
     fn now(&self) -> Duration {
-        SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+        sprag_clock::since_epoch()
     }
 
     fn seed(&self) -> [u8; 32] {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use clap::Args;
@@ -634,7 +634,7 @@ pub(crate) fn tail(args: &TailArgs) -> Outcome {
     // Nothing is ever sent: a receive with a bound is the wait between two looks.
     let (_never, tick) = std::sync::mpsc::channel::<()>();
     loop {
-        let started = Instant::now();
+        let started = sprag_clock::real::instant();
         let filter = EventFilter { since: Some(Time(cursor.since)), ..args.filter.clone() };
         let (mut query, mut events) = (Paged { filter, page: Page { limit: Page::MAX, after: None } }, Vec::new());
         loop {
@@ -655,7 +655,7 @@ pub(crate) fn tail(args: &TailArgs) -> Outcome {
                 output::line(&event_line(event))?;
             }
         }
-        cursor.advance(started..Instant::now(), events.iter().map(|event| event.updated_at.0).max());
+        cursor.advance(started..sprag_clock::real::instant(), events.iter().map(|event| event.updated_at.0).max());
         seen.retain(|(_, _, at, _)| *at >= Time(cursor.since));
         // A timeout is what we wait for.
         let _ = tick.recv_timeout(TAIL);

@@ -25,7 +25,7 @@ use sprag_core::input::text;
 
 use self::wait::{Tracked, Waiter};
 use crate::{
-    cli::{self, Moment, SendArgs},
+    cli::{Moment, SendArgs},
     client::Client,
     failure::{Exit, Failure, Outcome},
     hostfile,
@@ -80,7 +80,7 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
     };
     let sent = match post(&message) {
         // Hosts up to 0.2.0 accept only `at`.
-        Err(failure) if failure.text.contains("unknown field `delay_ms`") => post(&message.sent_at(cli::now())),
+        Err(failure) if failure.text.contains("unknown field `delay_ms`") => post(&message.sent_at(sprag_clock::now())),
         result => result,
     };
     let sent = sent.map_err(|failure| {
@@ -331,13 +331,13 @@ impl Progress {
             None => ProgressBar::new_spinner(),
         };
         bar.set_draw_target(if terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() });
-        Self { bar, told: Instant::now(), terminal }
+        Self { bar, told: sprag_clock::real::instant(), terminal }
     }
 
     fn sent(&mut self, sent: u64) {
         self.bar.set_message(format!("{sent} sent"));
         if !self.terminal && self.told.elapsed() >= TELL {
-            self.told = Instant::now();
+            self.told = sprag_clock::real::instant();
             anstream::eprintln!("{sent} sent");
         }
     }

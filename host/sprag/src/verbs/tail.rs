@@ -43,7 +43,7 @@ impl Cursor {
 
 /// The present time on the clock that dates events.
 pub(super) fn engine_time(client: &Client) -> Result<Timestamp, Failure> {
-    let now = crate::cli::now();
+    let now = sprag_clock::now();
     Ok(Skew(client.get::<Health>("health", &[])?.clock_skew_ms).apply(now))
 }
 
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn the_cursor_waits_for_late_commits_and_catches_up_when_idle() {
-        let (start, mut cursor) = (Instant::now(), Cursor::new(Timestamp(0)));
+        let (start, mut cursor) = (sprag_clock::real::instant(), Cursor::new(Timestamp(0)));
         for (second, newest, since) in [(0, 10, 0), (2, 20, 0), (3, 20, 10), (5, 20, 20)] {
             let at = start + Duration::from_secs(second);
             cursor.advance(at..at, Some(Timestamp(newest)));

@@ -1,12 +1,9 @@
 //! Counts and logs the messages that a topic discards because they match none of its subscriptions.
 
-use std::{
-    collections::HashMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use sprag_clock::Instant;
 use sprag_core::{
     format::{self, FormatConfig, nimbus},
     ids::EntityName,

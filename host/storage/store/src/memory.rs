@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use sprag_clock::VirtualClock;
 use sprag_core::{
     action::Action,
     effect::{HistoryLine, OutcomeWrite, StoreWrite},
@@ -34,7 +35,8 @@ use tables::Tables;
 #[derive(Debug)]
 pub struct MemoryStore {
     tables: Mutex<Tables>,
-    now: fn() -> Timestamp,
+    /// Like a database server, the store keeps its own time when a test gives the host another clock.
+    clock: Option<VirtualClock>,
 }
 
 impl Default for MemoryStore {
@@ -46,22 +48,17 @@ impl Default for MemoryStore {
 /// An independent copy of the contents.
 impl Clone for MemoryStore {
     fn clone(&self) -> Self {
-        Self { tables: Mutex::new(self.tables.lock().clone()), now: self.now }
+        Self { tables: Mutex::new(self.tables.lock().clone()), clock: self.clock.clone() }
     }
 }
 
 impl MemoryStore {
-    /// Follows tokio's clock: see [`clock`].
     pub fn new() -> Self {
-        Self::with_clock(sprag_clock::now)
-    }
-
-    pub fn with_clock(now: fn() -> Timestamp) -> Self {
-        Self { tables: Mutex::default(), now }
+        Self { tables: Mutex::default(), clock: VirtualClock::current() }
     }
 
     fn call<T>(&self, work: impl FnOnce(&mut Tables, Timestamp) -> T) -> Result<T, Error> {
-        Ok(work(&mut self.tables.lock(), (self.now)()))
+        Ok(work(&mut self.tables.lock(), self.clock.as_ref().map_or_else(sprag_clock::now, VirtualClock::now)))
     }
 }
 

@@ -1,11 +1,9 @@
 //! What is different when the broker is somewhere else and other hosts share the work.
 
-use std::{
-    sync::atomic::{AtomicI64, Ordering::SeqCst},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use sprag_api::{Page, SessionFilter, Sessions as _};
+use sprag_clock::VirtualClock;
 use sprag_core::{
     action::ActionKind,
     ids::EntityName,
@@ -64,15 +62,12 @@ async fn a_broker_that_is_not_near() {
 }
 
 /// A15: locks are kept by the time that passes and not by the clock, which may be wrong and be put right while a handler runs.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_clock_that_is_wrong() {
-    static WRONG_BY: AtomicI64 = AtomicI64::new(0);
-    fn clock() -> Timestamp {
-        Timestamp(sprag_clock::now().0 + WRONG_BY.load(SeqCst))
-    }
     for wrong_by in [90_000, -90_000] {
-        WRONG_BY.store(wrong_by, SeqCst);
-        let (gate, setup, began) = (Gate::new(), Setup { clock, ..renewing() }, Instant::now());
+        let clock = VirtualClock::running(Timestamp(sprag_clock::now().0 + wrong_by), 0);
+        let _injected = clock.clone().inject();
+        let (gate, setup, began) = (Gate::new(), renewing(), Instant::now());
         let world = World::start_with(Bench::ServiceBus, setup, {
             let gate = gate.clone();
             move |_, _| {
@@ -88,7 +83,7 @@ async fn a_clock_that_is_wrong() {
         world.until_began("E1", 1).await;
         for step in [300_000, -600_000] {
             until_renewed(&world, 2).await;
-            WRONG_BY.fetch_add(step, SeqCst);
+            clock.set(Timestamp(clock.now().0 + step));
         }
         gate.open();
         world.until_outcome("E1", Outcome::Completed).await;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use sprag_api::{Monitoring as _, view};
+use sprag_clock::VirtualClock;
 use sprag_core::{
     action::{ActionKind, ActionState},
     effect::{OutcomeWrite, StoreWrite},
     outcome::Outcome,
     run::End,
-    time::Timestamp,
 };
 use sprag_store::Error;
 use sprag_testkit::faulty_store::Call;
@@ -77,16 +77,16 @@ async fn health_shows_a_purge_that_fails() {
 /// host's.
 #[tokio::test(start_paused = true)]
 async fn a_host_that_is_ahead_purges_nothing_young() {
-    fn ahead() -> Timestamp {
-        sprag_clock::now().after(Duration::from_secs(400 * 86_400))
-    }
+    let store_clock = VirtualClock::running(sprag_clock::now(), 0);
+    let _for_the_store = store_clock.clone().inject();
     let remembers = InboxConfig { retention: 180 * MINUTE, ..short().remembers };
-    let setup = Setup { clock: ahead, remembers, ..Setup::default() };
+    let setup = Setup { remembers, ..Setup::default() };
     let world = World::start(Bench::Memory, setup, |_, _| End::Done).await;
+    let _for_the_host = VirtualClock::running(store_clock.now().after(400 * 24 * 60 * MINUTE), 0).inject();
     world.send_events("s", &["E"]).await;
     world.until_outcome("E", Outcome::Completed).await;
     let own = world.row("E").await.expect("it is there").outcome;
-    let others = OutcomeWrite { event_id: "F".into(), at: sprag_clock::now(), ..own };
+    let others = OutcomeWrite { event_id: "F".into(), at: store_clock.now(), ..own };
     let write = StoreWrite { outcome: Some(others), ..StoreWrite::default() };
     world.store.write(&ENDPOINT.into(), write).await.expect("it is written");
     sleep(150 * MINUTE).await;

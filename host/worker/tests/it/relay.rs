@@ -9,11 +9,11 @@ use std::{
     time::Duration,
 };
 
+use sprag_clock::VirtualClock;
 use sprag_core::{
     effect::StoreWrite,
     message::Message,
     run::{End, Outgoing, UnitOfWork},
-    time::Timestamp,
 };
 use sprag_store::{
     Try,
@@ -171,10 +171,9 @@ async fn what_is_refused_for_good_becomes_poison() {
 /// P33: when a message is tried again is reckoned by the store's clock, whatever the time is at the host.
 #[tokio::test(start_paused = true)]
 async fn a_host_that_is_ahead_tries_again_in_time() {
-    fn ahead() -> Timestamp {
-        sprag_clock::now().after(Duration::from_secs(86_400))
-    }
-    let world = World::start(Bench::Memory, Setup { clock: ahead, ..Setup::default() }, |_, _| End::Done).await;
+    let _for_the_store = VirtualClock::running(sprag_clock::now(), 0).inject();
+    let world = World::start(Bench::Memory, Setup::default(), |_, _| End::Done).await;
+    let _for_the_host = VirtualClock::running(sprag_clock::now().after(Duration::from_secs(86_400)), 0).inject();
     world.memory().transport.faults().fail(Call::Send, 1, Error::Unavailable("planned".to_owned()));
     leave(&world, &[("s", "1"), ("s", "2")]).await;
     until("both have arrived", async || sent(&world).await == ["1", "2"]).await;

@@ -26,7 +26,6 @@ use sprag_core::{
     run::{End, UnitOfWork},
     seal::Seal,
     session_state::SessionState,
-    time::Timestamp,
 };
 use sprag_embedded::Engine;
 use sprag_operations::{Host, HostConfig, Rates};
@@ -67,8 +66,6 @@ pub(crate) struct Setup {
     pub(crate) reported_lock: Option<Duration>,
     /// How long whatever is said between host and broker takes, each way. On Service Bus only.
     pub(crate) distance: Duration,
-    /// What the host takes for the time.
-    pub(crate) clock: fn() -> Timestamp,
     pub(crate) deliveries: u32,
     pub(crate) concurrency: usize,
     pub(crate) retry: Option<RetryPolicy>,
@@ -98,7 +95,6 @@ impl Default for Setup {
             lock: Duration::from_secs(if is_time_virtual() { 30 } else { 300 }),
             reported_lock: None,
             distance: Duration::ZERO,
-            clock: sprag_clock::now,
             deliveries: 10,
             concurrency: 8,
             retry: None,
@@ -175,7 +171,6 @@ pub(crate) struct World {
     pub(crate) sinks: sprag_worker::Sinks,
     purges: bool,
     flight: PathBuf,
-    clock: fn() -> Timestamp,
     running: Mutex<Option<Running>>,
     _dir: tempfile::TempDir,
 }
@@ -283,7 +278,6 @@ impl World {
             signals: Signals::default(),
             rates: Arc::new(Rates::new(Arc::clone(&counters), sprag_clock::now())),
             beside: Arc::new(Vec::new),
-            clock: setup.clock,
         });
         Self {
             transport,
@@ -303,7 +297,6 @@ impl World {
             operations,
             endpoint,
             flight: dir.path().join("flight"),
-            clock: setup.clock,
             running: Mutex::default(),
             _dir: dir,
         }
@@ -341,7 +334,6 @@ impl World {
             purges: self.purges,
             signals: Signals::default(),
             counters: Arc::clone(&self.counters),
-            clock: self.clock,
         };
         let worker = Worker::build(config, stop).await.map_err(|error| error.to_string())?;
         let task = tokio::spawn(worker.with_sinks(self.sinks.clone()).run(self.grace));

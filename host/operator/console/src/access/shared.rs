@@ -95,7 +95,6 @@ impl TokenStore {
                 own: self.local.own,
                 operator: self.local.operator.clone(),
                 file: None,
-                clock: self.local.clock,
                 entries: Mutex::new(before.entries.clone()),
                 tickets: Mutex::new(before.tickets.clone()),
                 browsers: Mutex::new(before.browsers.clone()),

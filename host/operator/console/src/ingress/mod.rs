@@ -23,7 +23,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use serde_json::json;
 use sprag_api::{Caller, Error, Operations};
-use sprag_core::{ids::EntityName, time::Timestamp};
+use sprag_core::ids::EntityName;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::{
@@ -66,18 +66,17 @@ pub struct Settings {
 /// The ingresses of a host.
 pub struct Ingresses {
     by_name: BTreeMap<String, Ingress>,
-    clock: fn() -> Timestamp,
 }
 
 impl Ingresses {
-    pub fn new(settings: &[Settings], clock: fn() -> Timestamp) -> Arc<Self> {
+    pub fn new(settings: &[Settings]) -> Arc<Self> {
         let entry = |settings: &Settings| {
             let statistics = Statistics::new(&settings.name);
             let unverified = Semaphore::new(UNVERIFIED_BYTES.max(4 * settings.max_body_bytes));
             let ingress = Ingress { settings: RwLock::new(Arc::new(settings.clone())), statistics, unverified };
             (settings.name.clone(), ingress)
         };
-        Arc::new(Self { by_name: settings.iter().map(entry).collect(), clock })
+        Arc::new(Self { by_name: settings.iter().map(entry).collect() })
     }
 
     /// Applies reloaded secrets to later requests.
@@ -108,7 +107,7 @@ async fn receive(
     request: Request,
 ) -> Response {
     let response = match name.ok().and_then(|Path(name)| ingresses.by_name.get(&name)) {
-        Some(ingress) => ingress.receive(request, &*operations, ingresses.clock).await.into_response(),
+        Some(ingress) => ingress.receive(request, &*operations).await.into_response(),
         None => {
             Problem::new(NO_SUCH_PLACE, format!("no ingress is configured at {}", request.uri().path())).into_response()
         }
@@ -124,21 +123,16 @@ struct Ingress {
 }
 
 impl Ingress {
-    async fn receive(
-        &self,
-        request: Request,
-        operations: &dyn Operations,
-        clock: fn() -> Timestamp,
-    ) -> Result<Response, Problem> {
+    async fn receive(&self, request: Request, operations: &dyn Operations) -> Result<Response, Problem> {
         let settings = Arc::clone(&self.settings.read());
         let (parts, body) = request.into_parts();
         let body = self.read_body(&settings, &parts.headers, body).await?;
-        settings.scheme.verify(&settings.keys, &parts.headers, &body, clock()).map_err(
-            |rejection| match rejection {
+        settings.scheme.verify(&settings.keys, &parts.headers, &body, sprag_clock::now()).map_err(|rejection| {
+            match rejection {
                 Rejection::Signature(cause) => self.refuse(Outcome::BadSignature, Problem::new(UNVERIFIED, cause)),
                 Rejection::Timestamp(cause) => self.refuse(Outcome::BadTimestamp, Problem::new(UNVERIFIED, cause)),
-            },
-        )?;
+            }
+        })?;
 
         let delivery = Delivery::new(&parts.headers, body);
         if let Some(challenge) = delivery.select(&settings.challenge_from) {

@@ -1,8 +1,9 @@
 //! Counts an ingress's requests and throttles its warnings.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use sprag_clock::Instant;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -16,10 +16,6 @@ use crate::Hooks;
 
 const BOUND: Duration = Duration::from_secs(3_600);
 
-fn clock() -> Timestamp {
-    Timestamp(1_796_000_461_007)
-}
-
 fn transport() -> Arc<MemoryTransport> {
     Arc::new(MemoryTransport::new([EntityConfig::sessions("operations")]))
 }
@@ -70,7 +66,7 @@ impl Desk {
         let transport = transport();
         let mut config = config(&transport);
         change(&mut config);
-        let hooks = Hooks::start(vec![config], &Signals::default(), clock).expect("nothing can fail");
+        let hooks = Hooks::start(vec![config], &Signals::default()).expect("nothing can fail");
         Self { transport, hooks }
     }
 
@@ -112,6 +108,7 @@ fn body(message: &Message) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn a_signal_is_a_message_that_any_endpoint_can_take() {
+    let _clock = sprag_clock::VirtualClock::stopped(Timestamp(1_796_000_461_007), 0).inject();
     let desk = Desk::new(|_| {});
     desk.happens(&failed("billing", "order-1"));
     let told = desk.told(1).await.remove(0);

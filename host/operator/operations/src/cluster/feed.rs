@@ -39,12 +39,11 @@ struct Pending {
 
 struct Recorder {
     pending: Mutex<Pending>,
-    clock: fn() -> Timestamp,
 }
 
 impl Observer for Recorder {
     fn signal(&self, signal: &Signal, _: Option<Timestamp>) {
-        let entry = (signal.clone(), (self.clock)());
+        let entry = (signal.clone(), sprag_clock::now());
         let mut pending = self.pending.lock();
         if pending.signals.len() == MAX_BATCH {
             pending.signals.pop_front();
@@ -69,8 +68,8 @@ fn batch_key(host: &str, end: u64) -> String {
 }
 
 impl Feed {
-    pub(super) fn new(signals: &Signals, clock: fn() -> Timestamp) -> Self {
-        let recorder = Arc::new(Recorder { pending: Mutex::default(), clock });
+    pub(super) fn new(signals: &Signals) -> Self {
+        let recorder = Arc::new(Recorder { pending: Mutex::default() });
         signals.observe(recorder.clone());
         let (written, cursors) = Default::default();
         Self { signals: signals.clone(), recorder, _attention: None, next_event: 0, written, cursors }
@@ -80,7 +79,7 @@ impl Feed {
     pub(super) async fn publish(&mut self, state: &SharedState, host: &str, is_wanted: bool) -> Result<u64> {
         self._attention = is_wanted.then(|| self.signals.attention());
         if !is_wanted {
-            let oldest = (self.recorder.clock)().before(BACKLOG);
+            let oldest = sprag_clock::now().before(BACKLOG);
             let mut pending = self.recorder.pending.lock();
             pending.signals.retain(|(_, at)| *at >= oldest);
             pending.dropped = 0;
@@ -119,7 +118,7 @@ impl Feed {
             }
             for (_, batch) in state.list::<Batch>(&format!("live/{host}/"), Some(batch_key(host, *cursor))).await? {
                 let missed = batch.end.saturating_sub(*cursor + batch.events.len() as u64);
-                let gap = (missed > 0).then(|| live::missed(missed, (self.recorder.clock)()));
+                let gap = (missed > 0).then(|| live::missed(missed, sprag_clock::now()));
                 // Sending fails only if the last listener has just left.
                 gap.into_iter().chain(batch.events).for_each(|event| _ = listeners.send(event));
                 *cursor = batch.end;
@@ -139,9 +138,10 @@ mod tests {
 
     #[tokio::test]
     async fn every_event_is_forwarded_once_or_counted_as_missed() {
+        let _clock = sprag_clock::VirtualClock::stopped(Timestamp(0), 0).inject();
         let (state, signals) = (SharedState(Arc::new(MemoryStore::new())), Signals::default());
-        let mut writer = Feed::new(&signals, || Timestamp(0));
-        let mut reader = Feed::new(&Signals::default(), || Timestamp(0));
+        let mut writer = Feed::new(&signals);
+        let mut reader = Feed::new(&Signals::default());
         let (listeners, mut listener) = broadcast::channel(2 * MAX_BATCH);
         for (batches, size, missed) in [(2, 3, 0), (1, MAX_BATCH + 7, 7), (KEPT_BATCHES + 2, 2, 4), (1, 0, 0)] {
             let mut status = HostStatus::default();

@@ -85,7 +85,6 @@ pub struct Scheduler {
     engine: Arc<dyn ScheduleEngine>,
     transport: Arc<dyn Transport>,
     endpoints: Vec<EndpointName>,
-    clock: fn() -> Timestamp,
     statuses: Mutex<BTreeMap<String, Status>>,
 }
 
@@ -97,9 +96,8 @@ impl Scheduler {
         state: SharedState,
         transport: Arc<dyn Transport>,
         endpoints: Vec<EndpointName>,
-        clock: fn() -> Timestamp,
     ) -> Self {
-        Self { schedules, state, engine, transport, endpoints, clock, statuses: Mutex::default() }
+        Self { schedules, state, engine, transport, endpoints, statuses: Mutex::default() }
     }
 
     /// Stopping can interrupt a transaction, which is as safe as a crash.
@@ -228,7 +226,7 @@ impl Scheduler {
 
     /// Waits until `delay` has passed on the monotonic clock or on the engine's.
     async fn wait(&self, delay: Duration) {
-        let engine_time = || self.transport.clock_skew().apply((self.clock)());
+        let engine_time = || self.transport.clock_skew().apply(sprag_clock::now());
         let (deadline, due) = (Instant::now() + delay, engine_time().after(delay));
         while Instant::now() < deadline && engine_time() < due {
             tokio::time::sleep_until(deadline.min(Instant::now() + CLOCK_CHECK)).await;

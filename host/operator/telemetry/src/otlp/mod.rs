@@ -167,7 +167,7 @@ impl Otlp {
     async fn push_metrics(&self, telemetry: &Telemetry, operations: &dyn Operations) {
         let Some(target) = &self.metrics else { return };
         let text = telemetry.scrape(operations).await;
-        let now = (telemetry.looking.clock())();
+        let now = sprag_clock::now();
         let request = metrics::request(&text, &self.resource, telemetry.looking.started_at, now, &self.settings);
         let (client, to) = (Arc::clone(&self.client), target.clone());
         // Lost is lost: the next push has the same figures and newer ones.

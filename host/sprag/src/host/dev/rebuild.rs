@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
     sync::mpsc::{self, Receiver, RecvTimeoutError},
     thread,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 use sprag_build::{Components, Discovery, Error, Progress, Project, Toolbox, default_tools_folder};
@@ -80,7 +80,7 @@ impl SourceWatcher {
     fn run(mut self, stopped: &Receiver<()>) {
         let wait = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         loop {
-            let started = Instant::now();
+            let started = sprag_clock::real::instant();
             let mut notices = BTreeSet::new();
             let changed = self.poll(&mut notices).unwrap_or_else(|error| {
                 notices.insert(not_built(&self.args.dir.display().to_string(), &error));

@@ -1,6 +1,6 @@
 //! `send --wait`: follows sent messages to their outcomes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
 use sprag_api::view::{Endpoint, Event, EventDetail, Listing, PeekedMessage, Sent};
@@ -13,7 +13,7 @@ use sprag_core::{
 };
 
 use crate::{
-    cli::{self, SendArgs},
+    cli::SendArgs,
     client::{Client, encode},
     failure::{Exit, Failure},
     output::{self, FAINT},
@@ -73,7 +73,7 @@ impl<'a> Waiter<'a> {
 
     /// Call this before sending the message, which must have an id.
     pub(super) fn track(&self, message: &sprag_console::wire::NewMessage) -> Result<Tracked, Failure> {
-        let message = message.clone().sent_at(cli::now()).into_message().map_err(Failure::usage)?;
+        let message = message.clone().sent_at(sprag_clock::now()).into_message().map_err(Failure::usage)?;
         let envelope_id = format::decode(&message, &FormatConfig::default()).event_id;
         let envelope_id = envelope_id.or_else(|| message.text_property(property::EVENT_ID).map(EventId::from));
         let id = message.message_id.ok_or_else(|| Failure::usage("--wait needs a message id"))?;
@@ -86,7 +86,7 @@ impl<'a> Waiter<'a> {
 
     /// Prints every message's outcomes. A failure takes precedence over an unfinished message in the exit code.
     pub(super) fn wait(&self, messages: &[(Tracked, Sent)]) -> Result<Exit, Failure> {
-        let (started, sent_at) = (Instant::now(), cli::now());
+        let (started, sent_at) = (sprag_clock::real::instant(), sprag_clock::now());
         let mut exits = Vec::new();
         for (message, sent) in messages {
             let routed_at = message.due.unwrap_or(sent_at).max(sent_at).after(ROUTING_TIME);
@@ -94,7 +94,7 @@ impl<'a> Waiter<'a> {
                 if sent.unmatched {
                     break (Vec::new(), Some(unmatched(&message.id)));
                 }
-                let (is_routed, is_late) = (cli::now() >= routed_at, started.elapsed() >= self.args.timeout);
+                let (is_routed, is_late) = (sprag_clock::now() >= routed_at, started.elapsed() >= self.args.timeout);
                 let (events, waiting) = self.poll(message)?;
                 if waiting.is_empty() && (is_routed || events.iter().any(|it| !it.duplicate || message.due.is_none())) {
                     let problem = events.is_empty().then(|| not_received(&message.id));

@@ -104,7 +104,10 @@ impl World {
         Self {
             atomic,
             broker: Broker::default(),
-            store: Rc::new(MemoryStore::with_clock(|| NOW)),
+            store: Rc::new({
+                let _clock = sprag_clock::VirtualClock::stopped(NOW, 0).inject();
+                MemoryStore::new()
+            }),
             ids: BTreeSet::new(),
             actions: vec![],
             late: None,
