@@ -13,6 +13,6 @@ impl CallSupport for Engine {
     }
 
     fn callers(&self) -> &Callers {
-        &self.shared.callers
+        &self.inner.callers
     }
 }

@@ -1,6 +1,7 @@
 //! Failures of writes and reads, and their conversion to the errors of each interface.
 
 use rusqlite::ErrorCode;
+use sprag_core::ids::{EntityName, SequenceNumber};
 use sprag_transport::CommitError;
 
 /// Why a command did not happen. Nothing of it was written.
@@ -9,6 +10,9 @@ pub(crate) enum Stop {
     Store(sprag_store::Error),
     Transport(sprag_transport::Error),
     Commit(CommitError),
+    /// The entity's status forbids receiving.
+    Disabled(EntityName),
+    NotDeferred(SequenceNumber),
     /// No room.
     Full(String),
     /// SQLite failed.
@@ -56,6 +60,10 @@ impl std::fmt::Display for Stop {
             Self::Store(error) => error.fmt(f),
             Self::Transport(error) => error.fmt(f),
             Self::Commit(error) => error.fmt(f),
+            Self::Disabled(name) => {
+                write!(f, "nothing can be received from {name} while its status disables receiving")
+            }
+            Self::NotDeferred(sequence) => write!(f, "message {sequence} is not deferred"),
             Self::Full(text) | Self::Unavailable(text) | Self::Closed(text) => f.write_str(text),
             Self::Sql(failure) => f.write_str(&failure.text),
         }
@@ -76,6 +84,7 @@ impl From<Stop> for sprag_transport::Error {
     fn from(stop: Stop) -> Self {
         match stop {
             Stop::Transport(error) => error,
+            Stop::Disabled(_) | Stop::NotDeferred(_) => Self::Refused(stop.to_string()),
             Stop::Full(text) | Stop::Closed(text) => Self::Full(text),
             other => Self::Unavailable(other.to_string()),
         }

@@ -1,47 +1,37 @@
-//! The embedded engine: a durable broker, the inbox, handler state, outbox and tracking in one SQLite file, so that a step of the worker is
-//! one transaction.
+//! The embedded engine: a durable broker, the inbox, handler state, outbox and tracking in one SQLite file, so that a
+//! step of the worker is one transaction.
 //!
-//! Start reading at [`Engine`]. It is three things at once: a [`sprag_transport::Transport`] (`broker`, `session`), what network clients need beyond that (`client`, `admin`), a [`sprag_store::Store`]
-//! (`store`, `tracking`, `listings`) and a [`sprag_engine::Engine`] for each endpoint (`claim`, `commit`).
-//! Under them: one `writer` thread that commits what waits together, the `index` in memory that knows who is next, and the rows (`messages`,
-//! `schema`).
+//! | Layer | Modules |
+//! |---|---|
+//! | Interfaces of [`Engine`] | `broker` (worker), `client` (gateway), `admin`, `store` and its tables, `sql` |
+//! | Life cycle and group commit | `engine` |
+//! | Receiving | `receiver`, `peek` |
+//! | Access to the writer, the readers and the index | `shared` |
+//! | Commands | `messages`, on `writer` |
+//! | State in memory | `memory`, `index` |
 //!
-//! *Invariant:* what somebody was told is done is in the file; the index knows only what is in the file; nobody but the writer writes.
+//! Only the writer writes. A caller gets a result, and the index learns of a message, only after the commit.
 
 mod actions;
 mod admin;
-mod backup;
 mod broker;
-mod cache;
 mod calls;
-mod capacity;
-mod claim;
 pub mod client;
 mod codes;
-mod commit;
-mod counters;
 mod engine;
 mod error;
-mod guarded_send;
-mod idle;
 mod index;
-mod ingress;
-mod inventory;
-mod known;
 mod leases;
 mod listings;
-mod lock;
+mod memory;
 mod messages;
 mod meter;
-mod migrations;
 mod options;
 mod outbox;
 mod peek;
-mod posts;
 mod purge;
-mod route;
+mod receiver;
 mod schema;
-mod session;
 mod shared;
 mod sql;
 mod state;
@@ -55,11 +45,11 @@ use sprag_entities as entity;
 // The rows' bytes are the same in every store that keeps them.
 use sprag_store::{codec, decision};
 
-pub use admin::{EntityCounts, EntityView, RuleView};
-pub use backup::{Beside, Present, RestoreError, restore};
-pub use capacity::{Capacity, Usage};
+pub use admin::backup::{Beside, Present, RestoreError, restore};
+pub use admin::entities::{EntityCounts, EntityView, RuleView};
+pub use admin::inventory::read_inventory;
 pub use engine::{Engine, FILE};
-pub use inventory::read_inventory;
+pub use memory::capacity::{Capacity, Usage};
 pub use meter::{Meter, Operation, OperationCount, Throttled};
 pub use options::{OpenError, Options};
 pub use schema::VERSION as SCHEMA_VERSION;

@@ -3,46 +3,45 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use sprag_core::ids::SessionId;
-use sprag_transport::PAGE_BYTES;
+use sprag_transport::{Error, PAGE_BYTES};
 
 use crate::{
-    error::ReadFailure,
-    index::Index,
+    index::{Index, Place, Slot},
     messages::{self, MessageRow},
     shared::Shared,
 };
 
-/// Returns up to `max` messages from sequence number `from` on, each with the details that `select` gave it. The page
-/// ends with the message that reaches [`PAGE_BYTES`].
+/// Returns up to `max` messages from sequence number `from` on. The page ends with the message that reaches
+/// [`PAGE_BYTES`]. Delivery counts are current in the slots, but not in the rows.
 ///
 /// `select(index, from, max)` lists at most `max` candidates, or all of them. A candidate can be settled before its row
 /// is read. Later ones then take its place, because callers take an empty page for the end of the queue.
-pub(crate) async fn read_page<T: Send + 'static>(
+pub(crate) async fn read_page(
     shared: &Arc<Shared>,
     session: Option<&SessionId>,
     mut from: i64,
     max: usize,
-    select: impl Fn(&Index, i64, usize) -> Vec<(i64, T)>,
-) -> Result<Vec<(i64, T, MessageRow)>, ReadFailure> {
+    select: impl Fn(&Index, i64, usize) -> Vec<(Slot, Place)>,
+) -> Result<Vec<(Slot, Place, MessageRow)>, Error> {
     let (mut page, mut bytes) = (Vec::new(), 0);
     while page.len() < max && bytes < PAGE_BYTES {
         let wanted = max - page.len();
-        let candidates = shared.with_index(|index| select(index, from, wanted));
-        let cut_after = candidates.iter().map(|(seq, _)| *seq).max().filter(|_| candidates.len() == wanted);
+        let candidates = select(&shared.index.lock(), from, wanted);
+        let cut_after = candidates.iter().map(|(slot, _)| slot.seq).max().filter(|_| candidates.len() == wanted);
         let session = session.cloned();
         let read = shared.read_long(move |connection| {
             // Parked messages are listed in parking order, but a page must not skip a sequence number.
             let mut candidates: Vec<_> = candidates.into_iter().enumerate().collect();
-            candidates.sort_by_key(|(_, (seq, _))| *seq);
+            candidates.sort_by_key(|(_, (slot, _))| slot.seq);
             let mut rows = BTreeMap::new();
-            for (position, (seq, details)) in candidates {
+            for (position, (slot, place)) in candidates {
                 if rows.len() == wanted || bytes >= PAGE_BYTES {
                     break;
                 }
-                let row = messages::read_row(connection, seq)?;
+                let row = messages::read_row(connection, slot.seq)?;
                 if let Some(row) = row.filter(|row| session.is_none() || row.message.session_id == session) {
                     bytes += row.size as usize;
-                    rows.insert(position, (seq, details, row));
+                    rows.insert(position, (slot, place, row));
                 }
             }
             page.extend(rows.into_values());

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         OnceLock,
-        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -39,7 +39,6 @@ pub(crate) struct Counters {
     largest_group: AtomicU64,
     last_group: AtomicU64,
     last_commit: AtomicU64,
-    log_pages: AtomicU32,
     checkpoints: AtomicU64,
     longest_checkpoint: AtomicU64,
     /// Where the system tells how much time the writer's thread has used.
@@ -65,10 +64,6 @@ impl Counters {
         self.largest_group.fetch_max(commands as u64, Relaxed);
         self.last_group.store(nanos(took), Relaxed);
         self.last_commit.store(nanos(commit), Relaxed);
-    }
-
-    pub(crate) fn log_pages(&self, pages: u32) {
-        self.log_pages.store(pages, Relaxed);
     }
 
     pub(crate) fn checkpoint(&self, took: Duration) {

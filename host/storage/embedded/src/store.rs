@@ -146,7 +146,7 @@ impl Records for Engine {
             tracking::write(tx, &endpoint, &prepared, standing, false)
         };
         Ok(match transaction {
-            Some(id) => self.shared.finish_run(id, None, bytes, apply).await?.written,
+            Some(id) => self.inner.transactions.commit(id, None, bytes, apply).await?.written,
             None => self.shared.write(bytes, apply).await?.written,
         })
     }
@@ -174,7 +174,7 @@ impl Records for Engine {
     }
 
     async fn snapshot(&self, endpoint: &EndpointName, deadline: Instant) -> Result<Option<Box<dyn Snapshot>>, Error> {
-        crate::sql::ReadSnapshot::open(&self.shared, endpoint, deadline).await
+        crate::sql::snapshot::ReadSnapshot::open(&self.shared, endpoint, deadline).await
     }
 
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {

@@ -4,9 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 use sprag_core::message::Value;
+use sprag_entities::{MAX_MESSAGE_SIZE, Prepared};
 use sprag_transport::Error;
-
-use crate::{EntitySpec, MAX_MESSAGE_SIZE, messages::Prepared, shared::Shared};
 
 /// In UTF-16 code units, because the service measures .NET strings.
 const MAX_ID: usize = 128;
@@ -43,7 +42,7 @@ impl Tier {
         (self == Self::Standard).then_some(1_000)
     }
 
-    fn check_message(self, prepared: &Prepared) -> Result<(), Error> {
+    pub(crate) fn check_message(self, prepared: &Prepared) -> Result<(), Error> {
         let message = &prepared.message;
         let ids = [
             ("message id", message.message_id.as_ref().map(|id| id.as_str())),
@@ -90,16 +89,4 @@ fn check_size(subject: std::fmt::Arguments<'_>, size: usize, limit: usize) -> Re
         return Err(Error::TooLarge(format!("{subject} has {size} bytes; Service Bus allows {limit}")));
     }
     Ok(())
-}
-
-impl Shared {
-    /// Checks a newly sent message against the limits of the emulated tier and of its destination.
-    ///
-    /// Retries and forwarded copies are exempt from the tier's limits, so enabling emulation strands no stored message.
-    pub(crate) fn check_sent(&self, destination: &EntitySpec, prepared: &Prepared) -> Result<(), Error> {
-        if let Some(tier) = self.options.emulate {
-            tier.check_message(prepared)?;
-        }
-        destination.accepts(&prepared.message, prepared.size.into())
-    }
 }

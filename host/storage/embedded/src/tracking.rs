@@ -16,7 +16,7 @@ use sprag_store::{Versioned, rules};
 use sprag_transport::CommitError;
 
 use crate::{
-    capacity, codes, decision,
+    codes, decision,
     entity::{EntityIndex, EntityKind},
     error::Stop,
     leases,
@@ -397,7 +397,7 @@ pub(crate) fn leave(
     if let Some(at) = local
         && tx.topology.entities[at].spec.status.sends()
         && tx.shared.check_sent(&tx.topology.entities[at].spec, message).is_ok()
-        && capacity::check_room(tx, at, message.size.into()).is_ok()
+        && tx.admit(at, message.size.into()).is_ok()
         && !waits_in_outbox(tx, entity, message.message.session_id.as_ref())?
     {
         messages::send(tx, at, message)?;

@@ -1,36 +1,40 @@
-//! Where messages are received from.
+//! Receiving for network clients.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
-use sprag_clock::Instant;
+use bytes::Bytes;
 use sprag_core::{
     ids::{EntityName, SequenceNumber, SessionId},
     message::LockToken,
     time::Timestamp,
 };
+use sprag_entities::{Address, Entity, EntityKind};
 
-use super::{ClientMessage, ClientSession, Error, LONGEST_WAIT, MessageState, Mode, Settle, delete, state_of};
+use super::{
+    error::Error,
+    message::{ClientMessage, Mode, deliver},
+};
 use crate::{
     Engine,
-    broker::look_until,
-    entity::{Address, Entity, EntityKind},
-    error::Stop,
-    index::{Accept, Handed, Index, NEVER},
-    messages,
-    shared::Shared,
+    index::{Demand, Index, NEVER, Slot},
+    messages::Settle,
+    peek,
+    receiver::{Receiver, Role},
 };
 
-/// A queue, a subscription, or the dead letters of one. Cheap to clone; it stays of use when the entity's settings change, and says so when
-/// the entity has gone.
+/// A queue, a subscription, or the dead letters of one. It follows changes of the entity's settings.
 #[derive(Clone)]
 pub struct Source {
-    pub(super) engine: Engine,
-    pub(super) at: Address,
-    pub(super) name: EntityName,
+    engine: Engine,
+    at: Address,
+    name: EntityName,
 }
-
-/// How long a session is waited for whose holder has given it back and still writes: it is free, and only not yet.
-const LAST_WRITES: Duration = Duration::from_secs(5);
 
 /// Which sessions of an entity are listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,23 +58,21 @@ impl Engine {
         Ok(source)
     }
 
-    /// The same, and a topic too: nothing is received from one, but what is scheduled there can be looked at, as on Azure (its issue
-    /// `azure-service-bus#352`: by design, for nothing else shows it).
+    /// A source for peeking. It can be a topic, because, as on Azure, nothing else shows a topic's scheduled messages.
     pub fn looked_at(&self, name: &EntityName) -> Result<Source, Error> {
         let topology = self.shared.topology();
         let at = topology.address(name)?;
-        let spec = &topology.entities[at.entity].spec;
-        Ok(Source { engine: self.clone(), at, name: spec.name.clone() })
+        Ok(Source { engine: self.clone(), at, name: topology.entities[at.entity].spec.name.clone() })
     }
 }
 
 impl Source {
-    /// Of the entity, as it was declared; also for its dead letters.
+    /// The entity's declared name, also for its dead letters.
     pub fn name(&self) -> &EntityName {
         &self.name
     }
 
-    /// The topic of a subscription, else the queue: what limits on an entity are for. In small letters.
+    /// The lower-case name that per-entity limits apply to: a subscription's topic, or the queue.
     pub fn top_level(&self) -> String {
         let entity = self.entity();
         entity.spec.topic_name().unwrap_or(entity.spec.name.as_str()).to_lowercase()
@@ -89,245 +91,204 @@ impl Source {
         self.entity().spec.lock_duration
     }
 
-    /// Whether something could be received now.
+    /// Fails if receiving is not allowed now.
     pub fn check(&self) -> Result<(), Error> {
-        self.shared().with_index(|index| index.open(self.at)).map_err(|shut| Error::shut(shut, &self.name))
-    }
-
-    pub(super) fn shared(&self) -> &Arc<Shared> {
-        &self.engine.shared
+        Ok(self.engine.shared.index.lock().check_open(self.at)?)
     }
 
     fn entity(&self) -> Arc<Entity> {
-        Arc::clone(&self.shared().topology().entities[self.at.entity])
+        Arc::clone(&self.engine.shared.topology().entities[self.at.entity])
     }
 
-    pub(super) fn touch(&self) {
-        self.entity().touch(sprag_clock::now());
+    fn receiver(&self) -> Receiver {
+        Receiver::new(&self.engine.shared, self.at, Role::Client)
     }
 
-    fn plain(&self) -> Result<(), Error> {
-        match self.requires_session() {
-            true => Err(Error::SessionRequired(self.name.clone())),
-            false => Ok(()),
+    fn check_sessions(&self, expected: bool) -> Result<(), Error> {
+        match (self.requires_session(), expected) {
+            (true, false) => Err(Error::SessionRequired(self.name.clone())),
+            (false, true) => Err(Error::NoSessions(self.name.clone())),
+            _ => Ok(()),
         }
     }
 
-    fn with_sessions(&self) -> Result<(), Error> {
-        match self.requires_session() {
-            true => Ok(()),
-            false => Err(Error::NoSessions(self.name.clone())),
-        }
-    }
-
-    /// Up to `max` messages, as soon as there is one; none after `wait`.
+    /// Up to `max` messages, as soon as there is one. Returns none after `wait`.
     pub async fn receive(&self, max: usize, wait: Duration, mode: Mode) -> Result<Vec<ClientMessage>, Error> {
-        self.plain()?;
-        let (shared, at) = (self.shared(), self.at);
-        let _in_use = shared.using(at.entity);
-        let wake = shared.with_index(|index| Arc::clone(&index.plain(at).wake));
-        let found = look_until(&wake, wait.min(LONGEST_WAIT), || {
-            shared.refuse_when_closed()?;
-            let wall = sprag_clock::now().0;
-            let handed = shared.with_index(|index| {
-                index.open(at).map_err(|shut| Error::shut(shut, &self.name))?;
-                Ok::<_, Error>(index.take_plain(at, max.max(1), Instant::now(), wall))
-            })?;
-            Ok::<_, Error>((!handed.is_empty()).then_some(handed))
-        });
-        let handed = found.await?.unwrap_or_default();
-        self.hand_over(handed, MessageState::Active, mode).await
+        self.check_sessions(false)?;
+        let receiver = self.receiver();
+        Ok(deliver(&receiver, &receiver.lock(Demand::Credit(max), wait).await?, mode).await?)
     }
 
-    /// Deferred messages by their numbers, all or none of them.
-    pub async fn receive_deferred(
-        &self,
-        sequences: &[SequenceNumber],
-        mode: Mode,
-    ) -> Result<Vec<ClientMessage>, Error> {
-        self.plain()?;
-        let seqs: Vec<i64> = sequences.iter().map(|sequence| sequence.0).collect();
-        let handed = self.shared().with_index(|index| {
-            index.open(self.at).map_err(|shut| Error::shut(shut, &self.name))?;
-            let taken = index.take_deferred_plain(self.at, &seqs, Instant::now());
-            taken.map_err(|missing| Error::MessageNotFound(SequenceNumber(missing)))
-        })?;
-        self.hand_over(handed, MessageState::Deferred, mode).await
+    /// All of these deferred messages, or none.
+    pub async fn receive_deferred(&self, numbers: &[SequenceNumber], mode: Mode) -> Result<Vec<ClientMessage>, Error> {
+        self.check_sessions(false)?;
+        let receiver = self.receiver();
+        Ok(deliver(&receiver, &receiver.lock_deferred(numbers)?, mode).await?)
     }
 
-    async fn hand_over(
-        &self,
-        handed: Vec<Handed>,
-        state: MessageState,
-        mode: Mode,
-    ) -> Result<Vec<ClientMessage>, Error> {
-        let (mut messages, mut failed) = (Vec::with_capacity(handed.len()), None);
-        let mut snapshot = self.shared().snapshot();
-        for handed in handed {
-            let until = self.shared().with_index(|index| index.plain_until(self.at, handed.lock));
-            let until = until.map_or(sprag_clock::now(), |until| self.shared().wall_of(until));
-            match self.shared().client_message(&mut snapshot, handed, state, Some(until)) {
-                Ok(message) => messages.push(message),
-                Err(error) => {
-                    // It may be readable later; nothing else is held up by it.
-                    let given_back = self.light(LockToken(handed.lock), true).is_ok();
-                    tracing::error!(entity = %self.name, sequence = handed.slot.seq, %error, given_back, "a message cannot be read");
-                    failed = Some(error);
-                }
-            }
-        }
-        drop(snapshot);
-        if mode == Mode::Delete {
-            messages = delete(messages, |lock| self.begin(lock, Settle::Complete)).await?;
-        }
-        match failed {
-            Some(error) if messages.is_empty() => Err(error),
-            _ => Ok(messages),
-        }
-    }
-
-    /// Settles a message of this source, received or deferred. [`Error::LockLost`] when its lock has lapsed or was never here.
     pub async fn settle(&self, lock: LockToken, how: Settle) -> Result<(), Error> {
-        if how.is_light() {
-            let counts = how != Settle::Release;
-            self.light(lock, counts)?;
-            if counts {
-                // The count is in the file before anybody is told that it counts.
-                self.shared().flush().await?;
-            }
-            return Ok(());
-        }
-        Ok(self.begin(lock, how)?.await?)
+        Ok(self.receiver().settle(lock, how).await?)
     }
 
-    /// Gives a message back. What is to be written is with the writer then, in order.
-    fn light(&self, lock: LockToken, counts: bool) -> Result<(), Error> {
-        let now = Instant::now();
-        let result = self.shared().with_index(|index| index.unhand_plain(self.at, lock.0, counts, now));
-        Ok(result?)
-    }
-
-    fn begin(&self, lock: LockToken, how: Settle) -> Result<impl Future<Output = Result<(), Stop>> + use<'_>, Error> {
-        let (shared, at) = (self.shared(), self.at);
-        Ok(shared.settle(shared.with_index(|index| index.pin_plain(at, lock.0, Instant::now()))?, how))
-    }
-
-    /// Extends locks, each on its own merits. Answers until when they hold then.
+    /// Extends each lock independently, and returns its new end.
     pub fn renew(&self, locks: &[LockToken]) -> Vec<Result<Timestamp, Error>> {
-        let now = Instant::now();
-        let renewed: Vec<_> = self
-            .shared()
-            .with_index(|index| locks.iter().map(|lock| index.renew_plain(self.at, lock.0, now)).collect());
-        let wall = sprag_clock::now();
-        self.touch();
-        renewed.into_iter().map(|lock| Ok(wall.after(lock?))).collect()
+        let (receiver, now) = (self.receiver(), sprag_clock::now());
+        self.entity().touch(now);
+        locks.iter().map(|lock| Ok(now.after(receiver.renew(*lock)?))).collect()
     }
 
-    /// Those of these locks that have lapsed, or were never here.
+    /// Those of `locks` that have expired or never existed.
     pub fn lapsed(&self, locks: impl IntoIterator<Item = LockToken>) -> Vec<LockToken> {
-        self.shared()
-            .with_index(|index| locks.into_iter().filter(|lock| index.plain_until(self.at, lock.0).is_none()).collect())
+        let mut index = self.engine.shared.index.lock();
+        locks.into_iter().filter(|lock| !index.queue(self.at).is_locked(lock.0)).collect()
     }
 
-    /// Looks at messages from a number on, in the order of their numbers, whatever their state; of one session, or all. Locks nothing.
+    /// Lists messages of any state in sequence order, without locking them.
     pub async fn peek(
         &self,
         from: SequenceNumber,
         max: usize,
         session: Option<&SessionId>,
     ) -> Result<Vec<ClientMessage>, Error> {
-        self.touch();
-        let gone = self.entity().is_gone();
-        if gone {
+        let (entity, at) = (self.entity(), self.at);
+        entity.touch(sprag_clock::now());
+        if entity.is_gone() {
             return Err(Error::NoSuchEntity(self.name.clone()));
         }
-        let select = |index: &Index, from, max| {
-            let found = index.look(self.at, session, from, max);
-            found.into_iter().map(|(seq, deliveries, seen)| (seq, (deliveries, seen))).collect()
-        };
-        let page = crate::peek::read_page(self.shared(), session, from.0, max, select).await?;
-        let peeked = page.into_iter().map(|(seq, (deliveries, seen), mut row)| {
-            messages::name_the_reason(&mut row.message, row.reason.as_deref(), row.description.as_deref());
-            ClientMessage {
-                sequence: SequenceNumber(seq),
-                enqueue_sequence: SequenceNumber(row.enqueue_seq.unwrap_or(seq)),
-                state: state_of(seen),
-                lock: None,
-                // The file may be behind: counts are written when a message is given back.
-                delivery_count: deliveries,
-                enqueued_at: row.enqueued_at,
-                expires_at: row.expires_at.filter(|at| at.0 != NEVER),
-                id_assigned: row.id_assigned,
-                message: Arc::new(row.message),
-            }
+        let select = |index: &Index, from, max| index.browse(at.entity, session, from, max, |it| it.part() == at.part);
+        let page = peek::read_page(&self.engine.shared, session, from.0, max, select).await?;
+        let peeked = page.into_iter().map(|(slot, place, row)| {
+            // The index does not know when a scheduled message will expire.
+            let slot = Slot { expires_at: row.expires_at.unwrap_or(NEVER), ..slot };
+            ClientMessage::new(slot, place, None, row.into())
         });
         Ok(peeked.collect())
     }
 
-    /// The named session, whether or not it has messages. [`Error::SessionHeld`] when another receiver still holds it after `wait`; one that
-    /// has given it back and still writes is waited for a little longer.
+    /// The named session, whether or not it has messages. Fails if another receiver still holds it after `wait`.
     pub async fn accept(&self, session: &SessionId, wait: Duration) -> Result<ClientSession, Error> {
-        self.with_sessions()?;
-        crate::entity::check_session(session).map_err(Error::Refused)?;
-        let (shared, began) = (self.shared(), Instant::now());
-        let wait = wait.min(LONGEST_WAIT);
-        loop {
-            let accept = || {
-                shared.refuse_when_closed()?;
-                shared.with_index(|index| {
-                    index.open(self.at).map_err(|shut| Error::shut(shut, &self.name))?;
-                    Ok::<_, Error>(index.accept(self.at.entity, session, Instant::now()))
-                })
-            };
-            let (waiters, ends) = match accept()? {
-                Accept::Got { token, wake } => return Ok(ClientSession::new(self, session.clone(), token, wake)),
-                Accept::Held { waiters, ends } => (waiters, ends),
-            };
-            let woken = waiters.notified();
-            tokio::pin!(woken);
-            woken.as_mut().enable();
-            if let Accept::Got { token, wake } = accept()? {
-                return Ok(ClientSession::new(self, session.clone(), token, wake));
-            }
-            let wait = if ends { wait.max(LAST_WRITES) } else { wait };
-            if tokio::time::timeout_at(began + wait, woken).await.is_err() {
-                return Err(Error::SessionHeld(session.clone()));
-            }
-        }
+        self.check_sessions(true)?;
+        Ok(self.hold(self.receiver().accept(session, wait).await?))
     }
 
-    /// The session that has waited longest and has active messages. None after `wait`.
+    /// The session with active messages that has waited longest. Returns `None` after `wait`.
     pub async fn accept_next(&self, wait: Duration) -> Result<Option<ClientSession>, Error> {
-        self.with_sessions()?;
-        let (shared, at) = (self.shared(), self.at);
-        let _in_use = shared.using(at.entity);
-        let wake = shared.with_index(|index| Arc::clone(&index.entities[at.entity].wake));
-        let found = look_until(&wake, wait.min(LONGEST_WAIT), || {
-            shared.refuse_when_closed()?;
-            let accepted = shared.with_index(|index| {
-                index.open(at).map_err(|shut| Error::shut(shut, &self.name))?;
-                Ok::<_, Error>(index.accept_next(at.entity, Instant::now()))
-            })?;
-            // From here on, whoever drops it gives it back.
-            Ok::<_, Error>(accepted.map(|(session, token, wake)| ClientSession::new(self, session, token, wake)))
-        });
-        found.await
+        self.check_sessions(true)?;
+        Ok(self.receiver().accept_next(1, wait).await?.pop().map(|receiver| self.hold(receiver)))
+    }
+
+    fn hold(&self, receiver: Receiver) -> ClientSession {
+        ClientSession { source: self.clone(), receiver, is_released: AtomicBool::new(false) }
     }
 
     /// Sessions in the order of their ids.
     pub fn sessions(&self, which: Sessions, skip: usize, max: usize) -> Result<Vec<SessionId>, Error> {
-        self.with_sessions()?;
-        self.shared().with_index(|index| {
-            index.open(self.at).map_err(|shut| Error::shut(shut, &self.name))?;
-            let sessions = index.entities[self.at.entity].sessions.iter();
-            let wanted = sessions.filter(|(_, sess)| match which {
-                Sessions::All => sess.state.is_some() || sess.message_count() > 0,
-                Sessions::WithMessages => sess.active_count() > 0,
-                Sessions::UpdatedSince(time) => sess.state.is_some() && sess.state_at > time.0,
-            });
-            let mut ids: Vec<&SessionId> = wanted.map(|(id, _)| id).collect();
-            ids.sort_unstable();
-            Ok(ids.into_iter().skip(skip).take(max).cloned().collect())
-        })
+        self.check_sessions(true)?;
+        let index = self.engine.shared.index.lock();
+        index.check_open(self.at)?;
+        let wanted = index.entities[self.at.entity].sessions.iter().filter(|(_, session)| match which {
+            Sessions::All => session.state.is_some() || session.has_messages(),
+            Sessions::WithMessages => session.all_active().next().is_some(),
+            Sessions::UpdatedSince(time) => session.state.is_some() && session.state_at > time.0,
+        });
+        let mut ids: Vec<_> = wanted.map(|(id, _)| id).collect();
+        ids.sort_unstable();
+        Ok(ids.into_iter().skip(skip).take(max).cloned().collect())
+    }
+}
+
+/// A session that a client holds. Unlike a worker's, it is released when it is dropped, because its connection is gone.
+///
+/// Messages arrive in order and stay locked as long as the session. An abandoned message returns to its position.
+pub struct ClientSession {
+    source: Source,
+    receiver: Receiver,
+    is_released: AtomicBool,
+}
+
+impl Drop for ClientSession {
+    fn drop(&mut self) {
+        // This fails only if the lock has already ended.
+        let _ = self.receiver.release(Duration::ZERO);
+    }
+}
+
+impl ClientSession {
+    pub fn id(&self) -> &SessionId {
+        self.receiver.session().0
+    }
+
+    pub fn source(&self) -> &Source {
+        &self.source
+    }
+
+    /// The index reports one error for a lost message, a lost session and a removed entity.
+    fn explain(&self, error: impl Into<Error>) -> Error {
+        match error.into() {
+            Error::LockLost if self.is_held() => Error::LockLost,
+            Error::LockLost if self.source.entity().is_gone() => Error::NoSuchEntity(self.source.name.clone()),
+            Error::LockLost => Error::SessionLockLost(self.id().clone()),
+            other => other,
+        }
+    }
+
+    pub fn is_held(&self) -> bool {
+        !self.remaining().is_zero()
+    }
+
+    /// When the lock expires unless it is renewed, or now if it is lost.
+    pub fn locked_until(&self) -> Timestamp {
+        sprag_clock::now().after(self.remaining())
+    }
+
+    /// Zero if the lock is lost.
+    pub fn remaining(&self) -> Duration {
+        self.receiver.remaining()
+    }
+
+    /// Extends the lock, and returns its new end.
+    pub fn renew(&self) -> Result<Timestamp, Error> {
+        let duration = self.receiver.renew(self.receiver.session().1).map_err(|error| self.explain(error))?;
+        Ok(sprag_clock::now().after(duration))
+    }
+
+    pub fn state(&self) -> Result<Option<Bytes>, Error> {
+        self.receiver.state().map_err(|error| self.explain(error))
+    }
+
+    pub async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {
+        if let (Some(tier), Some(state)) = (self.source.engine.tier(), &state) {
+            let (size, limit) = (state.len() as u64, tier.max_message_size());
+            if size > limit {
+                let problem = format!("the session state has {size} bytes; Service Bus {tier:?} allows {limit}");
+                return Err(Error::TooLarge(problem));
+            }
+        }
+        self.receiver.set_state(state).await.map_err(|error| self.explain(error))
+    }
+
+    /// Up to `max` messages in order, as soon as there is one. Returns none after `wait`.
+    pub async fn receive(&self, max: usize, wait: Duration, mode: Mode) -> Result<Vec<ClientMessage>, Error> {
+        let locked = self.receiver.lock(Demand::Credit(max), wait).await.map_err(|error| self.explain(error))?;
+        deliver(&self.receiver, &locked, mode).await.map_err(|error| self.explain(error))
+    }
+
+    /// All of these deferred messages, or none.
+    pub async fn receive_deferred(&self, numbers: &[SequenceNumber], mode: Mode) -> Result<Vec<ClientMessage>, Error> {
+        let locked = self.receiver.lock_deferred(numbers).map_err(|error| self.explain(error))?;
+        deliver(&self.receiver, &locked, mode).await.map_err(|error| self.explain(error))
+    }
+
+    /// Fails with [`Error::LockLost`] if the session is held but the message is not locked.
+    pub async fn settle(&self, lock: LockToken, how: Settle) -> Result<(), Error> {
+        self.receiver.settle(lock, how).await.map_err(|error| self.explain(error))
+    }
+
+    /// Unsettled messages are available to the next holder at once, and their deliveries do not count.
+    pub async fn release(&self) -> Result<(), Error> {
+        if self.is_released.swap(true, Relaxed) {
+            return Ok(());
+        }
+        self.receiver.release(Duration::ZERO).map_err(|error| self.explain(error))
     }
 }

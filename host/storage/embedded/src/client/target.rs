@@ -7,12 +7,11 @@ use sprag_core::{
     message::Message,
 };
 
-use super::Error;
+use super::error::Error;
 use crate::{
-    Engine, Tier, capacity,
+    Engine, Tier,
     entity::{Entity, EntityIndex, EntityKind},
-    error::Stop,
-    messages::{self, Prepared},
+    messages,
 };
 
 /// A queue or a topic. Cheap to clone; it stays of use when the entity's settings change, and says so when the entity has gone.
@@ -76,24 +75,12 @@ impl Target {
     /// Sends all or none; those with `scheduled_for` become visible then. Answers their numbers once they are on the disk.
     pub async fn send(&self, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
         self.check()?;
-        let (entity, shared, at) = (self.entity(), &self.engine.shared, self.at);
-        let mut prepared = Vec::with_capacity(messages.len());
-        for message in messages {
-            let message = Prepared::new(message)?;
-            shared.check_sent(&entity.spec, &message)?;
-            prepared.push(message);
-        }
+        let (shared, batch) = (&self.engine.shared, self.engine.prepare(self.at, messages)?);
         // Service Bus charges a credit for each filter that a message is evaluated against.
         let topology = shared.topology();
-        let filters: usize = entity.subscriptions.iter().map(|at| topology.entities[*at].rules.len()).sum();
-        shared.meter.spend((filters * prepared.len()) as u64);
-        entity.touch(sprag_clock::now());
-        let bytes = prepared.iter().map(Prepared::bytes).sum();
-        let sent = shared.write(bytes, move |tx| {
-            capacity::check_room(tx, at, prepared.iter().map(|message| u64::from(message.size)).sum())?;
-            prepared.iter().map(|message| messages::send(tx, at, message)).collect::<Result<Vec<_>, Stop>>()
-        });
-        Ok(sent.await?)
+        let filters: usize = self.entity().subscriptions.iter().map(|at| topology.entities[*at].rules.len()).sum();
+        self.engine.meter().spend((filters * batch.len()) as u64);
+        Ok(self.engine.send_prepared(self.at, batch).await?.iter().map(|receipt| receipt.sequence).collect())
     }
 
     /// Takes scheduled messages back. Those that are there are taken back even where another one is not.

@@ -16,6 +16,7 @@ use rusqlite::{
     hooks::{AuthAction, AuthContext, Authorization},
 };
 
+use super::results::REFUSED;
 use crate::schema;
 
 /// Virtual machine instructions between two looks at the clock: well under a millisecond.
@@ -26,17 +27,6 @@ const STEPS: std::ffi::c_int = 10_000;
 pub(crate) struct Guard {
     watches: Arc<AtomicBool>,
     until: Arc<Mutex<Option<Instant>>>,
-}
-
-thread_local! {
-    /// Why the last statement that this thread prepared was refused. SQLite says only that it was.
-    static REFUSED: Mutex<Option<String>> = const { Mutex::new(None) };
-}
-
-/// Why the statement that was just prepared here was refused.
-pub(super) fn refusal() -> String {
-    let text = REFUSED.with(|refused| refused.lock().take());
-    text.unwrap_or_else(|| "the statement is not allowed in handlers".to_owned())
 }
 
 impl Guard {

@@ -14,11 +14,8 @@ use sprag_core::{
 use sprag_store::{Error, Versioned, snapshot::Snapshot};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Guard, statement};
+use super::{guard::Guard, statement};
 use crate::{error::ReadFailure, shared::Shared, state, tracking};
-
-/// Each snapshot can occupy a connection and a blocking thread, also after its query has been cancelled.
-pub(super) const MAX_SNAPSHOTS: usize = 64;
 
 pub(crate) struct ReadSnapshot(Arc<Mutex<ReadTransaction>>);
 
@@ -38,7 +35,7 @@ impl ReadSnapshot {
         endpoint: &EndpointName,
         deadline: Instant,
     ) -> Result<Option<Box<dyn Snapshot>>, Error> {
-        let permit = Arc::clone(&shared.transactions.snapshots).acquire_owned();
+        let permit = Arc::clone(&shared.snapshots).acquire_owned();
         let Ok(Ok(permit)) = tokio::time::timeout_at(deadline.into(), permit).await else { return Ok(None) };
         Ok(Some(Box::new(Self(Arc::new(Mutex::new(ReadTransaction::begin(shared, endpoint, permit)?))))))
     }
@@ -75,9 +72,7 @@ impl ReadTransaction {
 
 impl Drop for ReadTransaction {
     fn drop(&mut self) {
-        let Some(connection) = self.connection.take() else { return };
-        // If this fails, closing the connection ends the transaction.
-        if connection.prepare_cached("COMMIT").and_then(|mut end| end.execute([])).is_ok() {
+        if let Some(connection) = self.connection.take() {
             self.shared.return_reader(connection);
         }
     }

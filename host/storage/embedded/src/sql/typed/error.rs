@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use sprag_core::{outcome::clip, sql::StatementError};
 
-use crate::sql::statement;
+use crate::sql::results;
 
 pub(super) type Result<T> = std::result::Result<T, StatementError>;
 
@@ -34,7 +34,7 @@ pub(super) fn to_sqlite(error: StatementError) -> rusqlite::Error {
 }
 
 pub(super) fn from_sqlite(error: rusqlite::Error) -> StatementError {
-    let error = statement::failed(error);
+    let error = results::failed(error);
     let StatementError::Failed { code, constraint, text } = error else { return error };
     match text.strip_prefix(MARKER).and_then(|rest| rest.split_once(':')) {
         Some((REFUSED, text)) => return StatementError::Refused(text.to_owned()),

@@ -37,7 +37,7 @@ use self::{
     translator::Translator,
     types::Kind,
 };
-use super::statement;
+use super::results;
 
 /// Bounds the depth of the syntax tree, which is dropped recursively. Lists of values do not count.
 const MAX_WORDS_AND_OPERATORS: usize = 10_000;
@@ -117,7 +117,7 @@ fn execute(connection: &Connection, statement: &Statement, tree: &ast::Statement
     let names = translated.columns.iter().map(|column| column.name.clone()).collect();
     let convert =
         |index: usize, stored: rusqlite::types::ValueRef<'_>| convert::to_result(stored, translated.columns[index].ty);
-    let rows = statement::collect(&mut prepared, statement, names, convert, from_sqlite)?;
+    let rows = results::collect(&mut prepared, statement, names, convert, from_sqlite)?;
     // Unlike the connection's total, this count leaves out the rows that foreign keys changed.
     Ok(if prepared.readonly() { rows } else { Rows { affected: connection.changes(), ..rows } })
 }

@@ -1,0 +1,9 @@
+//! The traits of `sprag_transport` and `sprag_engine`, through which the host uses the broker.
+
+mod browse;
+mod claim;
+mod commit;
+mod guarded_send;
+mod ingress;
+mod receive;
+mod send;

@@ -1,0 +1,140 @@
+//! Opens the file and builds the index from it.
+
+use std::{
+    collections::HashMap,
+    fmt::Display,
+    io,
+    path::Path,
+    sync::{Arc, OnceLock},
+};
+
+use rusqlite::{Connection, OpenFlags};
+use sprag_clock::Instant;
+use sprag_core::ids::SessionId;
+use sprag_entities::Topology;
+
+use super::{
+    Engine, FILE, Inner,
+    group_commit::Writer,
+    lock::{self, FolderLock},
+    tasks::Tasks,
+};
+use crate::{
+    admin::{backup, entities},
+    index::{Change, Index, NEVER, Slot},
+    leases,
+    memory::Memory,
+    messages,
+    meter::Meter,
+    options::{OpenError, Options},
+    schema,
+    shared::Shared,
+    sql::transaction::Transactions,
+};
+
+impl Engine {
+    /// Opens or creates the engine in a directory. Blocks while it indexes the waiting messages.
+    ///
+    /// The timer runs on the current Tokio runtime, which must outlive the engine, or else on the writer's thread.
+    pub fn open(options: Options) -> Result<Self, OpenError> {
+        let (dir, file) = (options.dir.clone(), options.dir.join(FILE));
+        let bad_folder = |source| OpenError::Folder { dir: dir.clone(), source };
+        let bad_file = |error: &dyn Display| OpenError::File { file: file.clone(), problem: error.to_string() };
+        let failed = |error: rusqlite::Error| bad_file(&error);
+
+        std::fs::create_dir_all(&dir).map_err(bad_folder)?;
+        let lock = FolderLock::take(&dir, sprag_clock::now()).map_err(|error| match error {
+            lock::Error::Held { holder } => OpenError::Held { dir: dir.clone(), holder },
+            lock::Error::Io { source, .. } => bad_folder(source),
+        })?;
+        backup::tidy(&dir).map_err(bad_folder)?;
+        if options.inline && !file.exists() {
+            copy_template(&file, &options).map_err(bad_folder)?;
+        }
+        let mut connection = connect(&file, &options).map_err(failed)?;
+        schema::migrate(&mut connection).map_err(|error| match error {
+            schema::Error::Newer { found } => OpenError::Newer { file: file.clone(), found, known: schema::VERSION },
+            schema::Error::Sql(error) => failed(error),
+        })?;
+        leases::void(&connection).map_err(failed)?;
+
+        let topology = Arc::new(entities::load(&connection).map_err(|error| bad_file(&error))?);
+        let mut index = load_index(&connection, &topology).map_err(failed)?;
+        index.expires_sessions = options.emulate.is_some();
+        let meter = Meter::new(options.credits_per_second.or_else(|| options.emulate?.credits_per_second()));
+        let shared = Arc::new(Shared::new(Memory::new(options, topology, index), file.clone()));
+        // An inline engine does without the filter, which takes a thread and half a megabyte.
+        if !shared.options.inline {
+            shared.known.start(&connection).map_err(failed)?;
+        }
+        let transactions = Arc::new(Transactions::new(Arc::clone(&shared), &mut connection).map_err(failed)?);
+        let writer = Writer::new(connection, Arc::clone(&shared)).map_err(failed)?;
+        let tasks = Tasks::start(&shared, Arc::clone(&transactions), writer, lock).map_err(bad_folder)?;
+        // Messages may have come due or expired while the engine was closed.
+        shared.with_index(Index::tick);
+        let (callers, feeds, declaring) = Default::default();
+        Ok(Self { shared, inner: Arc::new(Inner { transactions, callers, feeds, declaring, meter, tasks }) })
+    }
+}
+
+/// Opens the writer's connection.
+fn connect(file: &Path, options: &Options) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Connection::open_with_flags(file, flags)?;
+    connection.set_prepared_statement_cache_capacity(128);
+    connection.busy_timeout(options.busy_timeout)?;
+    connection.pragma_update(None, "journal_mode", "WAL")?;
+    connection.pragma_update(None, "synchronous", options.synchronous())?;
+    connection.pragma_update(None, "wal_autocheckpoint", 0)?;
+    connection.pragma_update(None, "cache_size", -i64::try_from(options.page_cache / 1_024).unwrap_or(i64::MAX))?;
+    connection.pragma_update(None, "mmap_size", 0)?;
+    connection.pragma_update(None, "temp_store", "MEMORY")?;
+    // This reads the file, and so fails if it is not a database.
+    connection.pragma_query_value(None, "schema_version", |row| row.get::<_, i64>(0))?;
+    Ok(connection)
+}
+
+/// Creates `file` as a copy of the first empty database that this process migrated, which is faster than migrating.
+fn copy_template(file: &Path, options: &Options) -> io::Result<()> {
+    static TEMPLATE: OnceLock<Vec<u8>> = OnceLock::new();
+    if let Some(template) = TEMPLATE.get() {
+        return std::fs::write(file, template);
+    }
+    schema::migrate(&mut connect(file, options).map_err(io::Error::other)?).map_err(io::Error::other)?;
+    let template = std::fs::read(file)?;
+    TEMPLATE.get_or_init(|| template);
+    Ok(())
+}
+
+fn load_index(connection: &Connection, topology: &Arc<Topology>) -> rusqlite::Result<Index> {
+    let mut index = Index::new(Instant::now(), sprag_clock::now().0);
+    index.apply(Change::Declared { topology: Arc::clone(topology) });
+    let by_id: HashMap<i64, _> = topology.entities.iter().enumerate().map(|(at, entity)| (entity.id, at)).collect();
+
+    let mut statement = connection.prepare("SELECT entity, session, state, updated_at FROM session")?;
+    let mut rows = statement.query([])?;
+    while let Some(row) = rows.next()? {
+        let Some(&entity) = by_id.get(&row.get(0)?) else { continue };
+        let (session, state) = (row.get::<_, String>(1)?.into(), Some(row.get::<_, Vec<u8>>(2)?.into()));
+        index.apply(Change::State { entity, session, state, at: row.get(3)? });
+    }
+
+    let mut statement = connection.prepare(
+        "SELECT seq, entity, state, session, expires_at, due, deliveries, parked_as, size FROM message \
+         WHERE seq NOT IN settled ORDER BY seq",
+    )?;
+    let mut rows = statement.query([])?;
+    // Interned, so that a session's messages share one string.
+    let mut sessions: HashMap<String, SessionId> = HashMap::new();
+    while let Some(row) = rows.next()? {
+        let Some(&entity) = by_id.get(&row.get(1)?) else { continue };
+        let session = row.get_ref(3)?.as_str_or_null()?.map(|id| {
+            sessions.get(id).cloned().unwrap_or_else(|| sessions.entry(id.to_owned()).or_insert(id.into()).clone())
+        });
+        let expires_at = row.get::<_, Option<i64>>(4)?.unwrap_or(NEVER);
+        let slot = Slot { seq: row.get(0)?, expires_at, deliveries: row.get(6)?, size: row.get(8)? };
+        let place = messages::place_of(row.get(2)?, row.get(5)?, row.get(7)?);
+        index.apply(Change::Insert { entity, session, slot, place });
+    }
+    Ok(index)
+}

@@ -1,0 +1,243 @@
+//! The index's data, and the rules that decide where a message goes.
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    sync::Arc,
+};
+
+use sprag_clock::Instant;
+use sprag_core::ids::SessionId;
+use sprag_entities::{Address, Entity, EntityIndex, Letters};
+use tokio::sync::Notify;
+
+use super::{
+    model::{Detached, Maintenance, NEVER, Place, Scope, Slot, Unsettled},
+    session::Session,
+};
+
+#[derive(Debug)]
+pub(crate) struct Index {
+    pub(crate) entities: Vec<EntityState>,
+    /// An expired message expires its whole session, as on Service Bus.
+    pub(crate) expires_sessions: bool,
+    pub(crate) maintenance: Vec<Maintenance>,
+    /// The index reads no clock: these are set whenever it is locked.
+    pub(crate) now: Instant,
+    pub(crate) wall: i64,
+    /// By due time and sequence number.
+    pub(super) scheduled: BTreeMap<(i64, i64), Scheduled>,
+    pub(super) due_of: HashMap<i64, i64>,
+    /// The ends of locks and pauses, by time and token.
+    pub(super) deadlines: BTreeMap<(Instant, u64), Deadline>,
+    /// Messages with a time to live, by its end and their sequence number.
+    pub(super) expiry: BTreeMap<(i64, i64), (EntityIndex, Option<SessionId>)>,
+    next_token: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Scheduled {
+    pub(super) entity: EntityIndex,
+    pub(super) session: Option<SessionId>,
+    pub(super) size: u32,
+}
+
+#[derive(Debug)]
+pub(super) enum Deadline {
+    Lock(Scope),
+    Pause(EntityIndex, SessionId),
+}
+
+#[derive(Debug)]
+pub(crate) struct EntityState {
+    pub(super) entity: Arc<Entity>,
+    /// The removal has been committed. The entity's position stays empty.
+    pub(super) is_gone: bool,
+    /// An endpoint enforces the delivery limit itself.
+    pub(crate) keeps_exhausted: bool,
+    pub(crate) counts: Counts,
+    pub(crate) sessions: HashMap<SessionId, Session>,
+    /// Free sessions with active messages, longest waiting first.
+    pub(super) ready: VecDeque<SessionId>,
+    /// Wakes receivers that wait for any session.
+    pub(crate) session_ready: Arc<Notify>,
+    /// Indexed by [`Letters`].
+    pub(super) queues: [Queue; 3],
+}
+
+/// Messages without sessions, or dead letters. Each has its own lock.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    pub(super) available: BTreeMap<i64, Slot>,
+    pub(super) deferred: BTreeMap<i64, Slot>,
+    /// By token, with the end of the lock.
+    pub(super) locked: HashMap<u64, (Instant, Unsettled)>,
+    /// Wakes receivers that wait for a message.
+    pub(crate) wake: Arc<Notify>,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Counts {
+    pub(crate) active: u64,
+    pub(crate) scheduled: u64,
+    pub(crate) parked: u64,
+    pub(crate) deferred: u64,
+    pub(crate) dead: u64,
+    pub(crate) transfer: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Counts {
+    pub(super) fn of(&mut self, place: Place) -> &mut u64 {
+        match place {
+            Place::Active => &mut self.active,
+            Place::Scheduled(_) => &mut self.scheduled,
+            Place::Parked(_) => &mut self.parked,
+            Place::Deferred => &mut self.deferred,
+            Place::Dead | Place::DeadDeferred => &mut self.dead,
+            Place::Transfer | Place::TransferDeferred => &mut self.transfer,
+        }
+    }
+}
+
+impl Queue {
+    pub(crate) fn is_locked(&self, lock: u64) -> bool {
+        self.locked.contains_key(&lock)
+    }
+
+    /// Removes a message that is neither locked nor deferred.
+    pub(crate) fn take(&mut self, seq: i64) -> Option<Slot> {
+        self.available.remove(&seq)
+    }
+}
+
+impl EntityState {
+    pub(super) fn new(entity: Arc<Entity>) -> Self {
+        let (counts, sessions, ready, session_ready, queues) = Default::default();
+        Self { entity, is_gone: false, keeps_exhausted: false, counts, sessions, ready, session_ready, queues }
+    }
+
+    /// Whether messages in `place` go on to another entity.
+    pub(super) fn forwards(&self, place: Place) -> bool {
+        match place {
+            Place::Active => self.entity.spec.forward_to.is_some(),
+            Place::Dead => self.entity.spec.forward_dead_letters_to.is_some(),
+            _ => false,
+        }
+    }
+}
+
+impl Index {
+    pub(crate) fn new(now: Instant, wall: i64) -> Self {
+        // Tokens start from the wall time, so that a token of an earlier process names no lock of this one.
+        let next_token = u64::try_from(wall).unwrap_or(0) << 20;
+        let (entities, expires_sessions, maintenance, scheduled, due_of, deadlines, expiry) = Default::default();
+        Self { entities, expires_sessions, maintenance, now, wall, scheduled, due_of, deadlines, expiry, next_token }
+    }
+
+    pub(super) fn token(&mut self) -> u64 {
+        self.next_token += 1;
+        self.next_token
+    }
+
+    pub(crate) fn queue(&mut self, at: Address) -> &mut Queue {
+        &mut self.entities[at.entity].queues[at.part as usize]
+    }
+
+    /// Adds a message to `place`, or has it forwarded. The caller counts its bytes.
+    pub(super) fn insert(&mut self, entity: EntityIndex, session: Option<SessionId>, slot: Slot, place: Place) {
+        let state = &mut self.entities[entity];
+        *state.counts.of(place) += 1;
+        if state.forwards(place) {
+            return self.forward(Detached { entity, session, slot, place });
+        }
+        if let Place::Scheduled(due) = place {
+            self.due_of.insert(slot.seq, due);
+            self.scheduled.insert((due, slot.seq), Scheduled { entity, session, size: slot.size });
+            return;
+        }
+        if slot.expires_at != NEVER && place.part() == Letters::Own {
+            self.expiry.insert((slot.expires_at, slot.seq), (entity, session.clone()));
+        }
+        // An entity without sessions accepts messages with session ids and ignores those.
+        let is_ordered = place.is_parked() || (state.entity.spec.requires_session && place.part() == Letters::Own);
+        let session = session.filter(|_| is_ordered);
+        self.put(entity, session.as_ref(), slot, place);
+        if let (Some(session), Place::Active) = (session, place) {
+            self.offer(entity, &session);
+        }
+    }
+
+    /// Puts a counted message into its session or queue.
+    pub(super) fn put(&mut self, entity: EntityIndex, session: Option<&SessionId>, slot: Slot, place: Place) {
+        if let Some(session) = session {
+            return self.entities[entity].sessions.entry(session.clone()).or_default().put(slot, place);
+        }
+        let queue = self.queue(Address { entity, part: place.part() });
+        if place == Place::deferred(place.part()) {
+            queue.deferred.insert(slot.seq, slot);
+        } else {
+            queue.available.insert(slot.seq, slot);
+            queue.wake.notify_one();
+        }
+    }
+
+    /// Adds the session to the ready list if it belongs there, and forgets it if it is idle.
+    pub(super) fn offer(&mut self, entity: EntityIndex, id: &SessionId) {
+        let state = &mut self.entities[entity];
+        let Some(session) = state.sessions.get_mut(id) else { return };
+        let is_paused = session.pause.is_some_and(|(until, _)| until > self.now);
+        if session.is_idle() {
+            state.sessions.remove(id);
+        } else if !(session.active.is_empty() || session.holder.is_some() || session.is_offered || is_paused) {
+            session.is_offered = true;
+            state.ready.push_back(id.clone());
+            state.session_ready.notify_one();
+        }
+    }
+
+    pub(super) fn forget_expiry(&mut self, slot: Slot) {
+        if slot.expires_at != NEVER {
+            self.expiry.remove(&(slot.expires_at, slot.seq));
+        }
+    }
+
+    pub(super) fn forward(&mut self, message: Detached) {
+        self.forget_expiry(message.slot);
+        self.maintenance.push(Maintenance::Forward { message });
+    }
+
+    fn discard(&mut self, message: Detached, dead_letter: bool, reason: &'static str, description: String) {
+        self.forget_expiry(message.slot);
+        self.maintenance.push(Maintenance::Discard { message, dead_letter, reason, description });
+    }
+
+    /// Dead-letters a message that has used all its deliveries, and returns whether it did. Parked messages and dead
+    /// letters have no limit (P19).
+    pub(super) fn discard_if_exhausted(&mut self, scope: &Scope, slot: Slot, place: Place) -> bool {
+        let entity = scope.at.entity;
+        let state = &self.entities[entity];
+        let max = state.entity.spec.max_delivery_count;
+        if slot.deliveries < max || state.keeps_exhausted || !matches!(place, Place::Active | Place::Deferred) {
+            return false;
+        }
+        let message = Detached { entity, session: scope.session_id().cloned(), slot, place };
+        let description = format!("delivered {} times; the entity allows {max}", slot.deliveries);
+        self.discard(message, true, "MaxDeliveryCountExceeded", description);
+        true
+    }
+
+    /// Discards a message whose time to live has ended. A parked message is always dead-lettered (P24).
+    pub(super) fn discard_expired(&mut self, message: Detached) {
+        const REASON: &str = "TTLExpiredException";
+        let state = &mut self.entities[message.entity];
+        let dead_letter = state.entity.spec.dead_letter_on_expiry || message.place.is_parked();
+        // See "Message expiration" on Microsoft's page "Message sessions". Scheduled and locked messages stay.
+        let session = message.session.as_ref().filter(|_| self.expires_sessions && message.place == Place::Active);
+        let others = session.and_then(|id| state.sessions.get_mut(id)).map(|it| std::mem::take(&mut it.active));
+        self.discard(message.clone(), dead_letter, REASON, "the message's time to live has expired".to_owned());
+        for slot in others.unwrap_or_default() {
+            let description = "the time to live of another message in its session has expired".to_owned();
+            self.discard(Detached { slot, ..message.clone() }, dead_letter, REASON, description);
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Applies migrations of handlers' tables to the engine's file.
+
+use std::{fmt::Display, path::Path, sync::Arc};
+
+use parking_lot::Mutex;
+use rusqlite::{
+    Batch, Connection, Error, OpenFlags, OptionalExtension as _, TransactionBehavior,
+    fallible_iterator::FallibleIterator as _,
+    hooks::{AuthAction, AuthContext, Authorization},
+};
+use sprag_store::{
+    Sql,
+    migrations::{History, Migration, MigrationError, pending},
+};
+
+use super::{guard::why_not, migration_hint::migration_hint};
+use crate::{Engine, FILE, shared::Shared};
+
+const HISTORY: &str = "CREATE TABLE IF NOT EXISTS sprag_migration \
+    (name TEXT PRIMARY KEY, checksum TEXT NOT NULL, applied_at INTEGER NOT NULL)";
+const FOREIGN_KEY_PRAGMAS: [&str; 3] = ["foreign_keys", "defer_foreign_keys", "foreign_key_check"];
+
+/// Applies the restrictions of handlers' SQL to the statement that is running.
+#[derive(Default)]
+struct Authorizer {
+    is_active: bool,
+    alters_table: bool,
+    refusal: Option<String>,
+}
+
+impl Authorizer {
+    fn check(&mut self, action: &AuthAction<'_>) -> Authorization {
+        // Prisma puts these around a table rebuild. Every migration already runs as they ask.
+        if let AuthAction::Pragma { pragma_name, .. } = action
+            && self.is_active
+            && FOREIGN_KEY_PRAGMAS.iter().any(|pragma| pragma_name.eq_ignore_ascii_case(pragma))
+        {
+            return Authorization::Ignore;
+        }
+        self.alters_table |= matches!(action, AuthAction::AlterTable { .. } | AuthAction::DropTable { .. });
+        // SQLite implements those two statements with these.
+        let is_internal = matches!(
+            action,
+            AuthAction::Pragma { pragma_name: "quick_check", .. }
+                | AuthAction::Update { table_name: "sqlite_sequence", .. }
+                | AuthAction::Delete { table_name: "sqlite_sequence" }
+        );
+        if self.is_active
+            && !(self.alters_table && is_internal)
+            && let Some(refusal) = why_not(action)
+        {
+            self.refusal = Some(refusal);
+            return Authorization::Deny;
+        }
+        Authorization::Allow
+    }
+}
+
+impl Engine {
+    /// Returns the pending migrations of the engine in `directory`, whether or not a host has it open.
+    pub fn pending_migrations(directory: &Path, migrations: &[Migration]) -> Result<Vec<usize>, MigrationError> {
+        let file = directory.join(FILE);
+        if !file.try_exists().map_err(unavailable)? {
+            return pending(migrations, &History::new());
+        }
+        // A read-only connection could not remove the log files that it creates.
+        let has_log = directory.join(format!("{FILE}-wal")).exists();
+        let flags = if has_log { OpenFlags::SQLITE_OPEN_READ_ONLY } else { OpenFlags::SQLITE_OPEN_READ_WRITE };
+        let connection = Connection::open_with_flags(file, flags).map_err(unavailable)?;
+        pending(migrations, &history(&connection).map_err(unavailable)?)
+    }
+
+    /// Applies the first pending migration and returns those that were pending.
+    pub async fn migrate_next(&self, migrations: &[Migration]) -> Result<Vec<usize>, MigrationError> {
+        // Holding the only handler transaction keeps a run from reading before the migration and writing after it.
+        let turn = Sql::begin(self, &"migrations".into()).await.map_err(unavailable)?;
+        let (engine, migrations) = (self.clone(), migrations.to_vec());
+        let task = tokio::task::spawn_blocking(move || {
+            let result = apply(&engine.shared, &migrations);
+            Sql::roll_back(&engine, turn);
+            result
+        });
+        task.await.map_err(unavailable)?
+    }
+}
+
+fn unavailable(error: impl Display) -> MigrationError {
+    MigrationError::Unavailable(error.to_string())
+}
+
+fn apply(shared: &Shared, migrations: &[Migration]) -> Result<Vec<usize>, MigrationError> {
+    let authorizer = Arc::<Mutex<Authorizer>>::default();
+    let mut connection = connect(shared, Arc::clone(&authorizer)).map_err(unavailable)?;
+    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(unavailable)?;
+    let pending = pending(migrations, &history(&transaction).map_err(unavailable)?)?;
+    let Some(migration) = pending.first().map(|index| &migrations[*index]) else {
+        return Ok(pending);
+    };
+
+    transaction.execute_batch(HISTORY).map_err(unavailable)?;
+    let sql = &migration.script()?.sql;
+    let executed = execute(&transaction, sql, &authorizer);
+    if let Some(refusal) = std::mem::take(&mut *authorizer.lock()).refusal {
+        return Err(migration.failed(None, format!("migrations have the same restrictions as handlers: {refusal}")));
+    }
+    executed.map_err(|error| describe(migration, sql, error))?;
+    let orphan = transaction.query_row("PRAGMA foreign_key_check", [], |row| row.get::<_, String>(0)).optional();
+    if let Some(table) = orphan.map_err(|error| migration.failed(None, error))? {
+        return Err(migration.failed(None, format!("a row of {table} violates a foreign key")));
+    }
+    let row = (&migration.name, migration.checksum(), sprag_clock::now().0);
+    transaction.execute("INSERT OR REPLACE INTO sprag_migration VALUES (?1, ?2, ?3)", row).map_err(unavailable)?;
+    transaction.commit().map_err(unavailable)?;
+    Ok(pending)
+}
+
+/// SQLite changes a column by rebuilding its table, and dropping the old one must not cascade. Foreign keys are
+/// therefore checked at the end, which needs a connection other than the writer's.
+fn connect(shared: &Shared, authorizer: Arc<Mutex<Authorizer>>) -> rusqlite::Result<Connection> {
+    let mut connection = Connection::open(&shared.file)?;
+    connection.busy_timeout(shared.options.busy_timeout)?;
+    connection.pragma_update(None, "foreign_keys", false)?;
+    connection.pragma_update(None, "synchronous", shared.options.synchronous())?;
+    connection.authorizer(Some(move |context: AuthContext<'_>| authorizer.lock().check(&context.action)))?;
+    Ok(connection)
+}
+
+fn history(connection: &Connection) -> rusqlite::Result<History> {
+    if !connection.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'sprag_migration'")?.exists([])? {
+        return Ok(History::new());
+    }
+    let mut statement = connection.prepare("SELECT name, checksum FROM sprag_migration")?;
+    statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
+}
+
+fn execute(connection: &Connection, sql: &str, authorizer: &Mutex<Authorizer>) -> rusqlite::Result<()> {
+    let mut statements = Batch::new(connection, sql);
+    loop {
+        *authorizer.lock() = Authorizer { is_active: true, ..Authorizer::default() };
+        let Some(mut statement) = statements.next()? else { return Ok(()) };
+        let mut rows = statement.query([])?;
+        while rows.next()?.is_some() {}
+    }
+}
+
+fn describe(migration: &Migration, script: &str, error: Error) -> MigrationError {
+    match error {
+        // `sql` is the rest of the file from the failed statement on.
+        Error::SqlInputError { msg, sql, offset, .. } => {
+            let end = script.len().saturating_sub(sql.len()) + usize::try_from(offset).unwrap_or(0);
+            let Some((before, after)) = script.split_at_checked(end) else { return migration.failed(None, msg) };
+            let is_syntax = msg.ends_with("syntax error") || msg.starts_with("unrecognized token");
+            let cause = if is_syntax { format!("{msg}; {}", migration_hint(before, after)) } else { msg };
+            migration.failed(Some(before.split('\n').count()), cause)
+        }
+        error => migration.failed(None, error),
+    }
+}
