@@ -20,6 +20,7 @@ repeated_tests='
 service_tests="(
   binary(gateway) + binary(servicebus) + binary(sqlserver) + binary(cosmos)
   + binary(worker) & test(/::(service_bus|postgres|sql_server)::|^(far|size|crash_table)::|over_amqp|a_slow_store/)
+  + binary(embedded) & test(/_conformance::threaded::/)
   + binary(cli) & test(/^manual::/)
   + binary(process) & test(/^(azure|bank|deploy|deploys|entra|failover|hosts|interop|live_check|nimbus|otlp)::/)
   + binary(process) & test(/^(outage|payment_inbox|poolers|rabbitmq|repair|scenarios|strange_state|topology)::/)

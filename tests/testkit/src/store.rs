@@ -147,12 +147,11 @@ macro_rules! store_conformance {
     };
     (@rules $make:path, $options:tt, $($module:ident :: $rule:ident)*) => {
         $(
-            #[tokio::test $options]
-            async fn $rule() {
+            $crate::async_test! { $rule $options {
                 let (store, _keep) = $make().await;
                 let store: ::std::sync::Arc<dyn ::sprag_store::Store> = store;
                 $crate::store::$module::$rule(&store).await;
-            }
+            } }
         )*
     };
 }
@@ -220,12 +219,11 @@ macro_rules! inbox_conformance {
     };
     (@rules $make:path, $options:tt, $($rule:ident)*) => {
         $(
-            #[tokio::test $options]
-            async fn $rule() {
+            $crate::async_test! { $rule $options {
                 let (inbox, _keep) = $make().await;
                 let inbox: ::std::sync::Arc<dyn ::sprag_store::inbox::Inbox> = inbox;
                 $crate::store::inbox::$rule(&inbox).await;
-            }
+            } }
         )*
     };
 }

@@ -99,7 +99,7 @@ pub fn entities() -> &'static [EntitySpec] {
 /// crate::transport_conformance!(bench);
 /// ```
 ///
-/// Options after the function go to `#[tokio::test(..)]`. For a transport that cannot keep every rule, `each = some_macro!` before them names
+/// Options after the function go to [`async_test!`](crate::async_test). For a transport that cannot keep every rule, `each = some_macro!` before them names
 /// a macro that makes each test itself, from `rule_name (attributes) { body }`: it can ignore one by name and with the reason.
 #[macro_export]
 macro_rules! transport_conformance {
@@ -180,12 +180,27 @@ macro_rules! transport_conformance {
     };
     (@rules $suite:ident [] $make:path, $options:tt, $($module:ident :: $rule:ident)*) => {
         $(
-            #[tokio::test $options]
-            async fn $rule() {
+            $crate::async_test! { $rule $options {
                 let bench: $crate::transport::Bench = $make($crate::transport::entities()).await;
                 $crate::$suite::$module::$rule(&bench).await;
-            }
+            } }
         )*
+    };
+}
+
+/// Defines one test of a conformance suite. The option `simulate = SEED` runs it on virtual time. Other options go to
+/// `#[tokio::test(..)]`.
+#[macro_export]
+macro_rules! async_test {
+    ($name:ident (simulate = $seed:expr) $body:block) => {
+        #[test]
+        fn $name() {
+            ::sprag_clock::simulate($seed, async { $body });
+        }
+    };
+    ($name:ident $options:tt $body:block) => {
+        #[tokio::test $options]
+        async fn $name() $body
     };
 }
 

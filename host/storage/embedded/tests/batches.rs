@@ -13,7 +13,7 @@ use sprag_engine::CommitError;
 use sprag_store::{Queries as _, Records as _};
 use sprag_transport::{EntityMonitor as _, MessageSender as _};
 
-use crate::support::{EVENTUALLY, claim, decided, engine, in_session, shorten_locks};
+use crate::support::{EVENTUALLY, claim, decided, engine, in_session, shorten_locks, timed};
 
 fn queue() -> EntitySpec {
     EntitySpec::queue("q").with_sessions()
@@ -56,9 +56,9 @@ async fn a_batch_is_one_transaction_and_repeats_no_event() {
     assert_eq!(engine.describe(&"q".into()).await.unwrap().active, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_expired_claim_counts_only_its_oldest_message() {
-    let (engine, _dir) = engine(vec![queue()]).await;
+    let (engine, _dir, _clock) = timed(vec![queue()]).await;
     engine.send(&"q".into(), messages(3)).await.unwrap();
     for expected in [[1, 1, 1], [2, 1, 1]] {
         let (claim, deliveries) = claim(&engine, "q").await;

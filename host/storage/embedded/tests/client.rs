@@ -200,11 +200,11 @@ async fn properties_are_modified_when_settled() {
 }
 
 /// A lock that lapses again and again uses the deliveries up; the message ends among the dead letters.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lapsed_locks_end_in_the_dead_letters() {
     let short = |spec: EntitySpec| EntitySpec { max_delivery_count: 2, ..spec };
-    let (engine, _dir) =
-        engine(vec![short(EntitySpec::queue("q")), short(EntitySpec::queue("s").with_sessions())]).await;
+    let (engine, _dir, _clock) =
+        timed(vec![short(EntitySpec::queue("q")), short(EntitySpec::queue("s").with_sessions())]).await;
     engine.target(&"q".into()).unwrap().send(vec![message("m")]).await.unwrap();
     engine.target(&"s".into()).unwrap().send(vec![in_session("a", "m")]).await.unwrap();
     let (source, sessions) = (engine.source(&"q".into()).unwrap(), engine.source(&"s".into()).unwrap());

@@ -23,7 +23,7 @@ async fn commit(engine: &Engine, id: TransactionId, message: &str) -> Result<Wri
 /// Handlers make their tables themselves here.
 async fn fresh() -> (Arc<Engine>, TempDir) {
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let engine = Engine::open(Options::new(dir.path())).expect("an empty folder opens");
+    let engine = crate::support::open_for_test(dir.path());
     let id = engine.begin(&sample::endpoint()).await.expect("a transaction begins");
     for text in [
         "CREATE TABLE account (name text PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0))",
@@ -38,7 +38,14 @@ async fn fresh() -> (Arc<Engine>, TempDir) {
     (Arc::new(engine), dir)
 }
 
-sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
+sprag_testkit::sql_conformance!(fresh, simulate = 1);
+
+/// On real time, with the writer on its own thread.
+mod threaded {
+    use super::fresh;
+
+    sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
+}
 
 /// P37: what SQLite has beside tables.
 #[tokio::test(flavor = "multi_thread")]

@@ -8,12 +8,20 @@ use tempfile::TempDir;
 
 async fn fresh() -> (Arc<Engine>, TempDir) {
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let engine = Engine::open(Options::new(dir.path())).expect("an empty folder opens");
+    let engine = crate::support::open_for_test(dir.path());
     (Arc::new(engine), dir)
 }
 
-sprag_testkit::store_conformance!(fresh);
-sprag_testkit::lease_conformance!(fresh);
+sprag_testkit::store_conformance!(fresh, simulate = 1);
+sprag_testkit::lease_conformance!(fresh, simulate = 1);
+
+/// On real time, with the writer on its own thread.
+mod threaded {
+    use super::fresh;
+
+    sprag_testkit::store_conformance!(fresh);
+    sprag_testkit::lease_conformance!(fresh);
+}
 
 mod as_an_inbox {
     use super::*;
@@ -23,7 +31,7 @@ mod as_an_inbox {
         (Arc::new(InboxOf::new(engine)), dir)
     }
 
-    sprag_testkit::inbox_conformance!(fresh);
+    sprag_testkit::inbox_conformance!(fresh, simulate = 1);
 }
 
 /// P1: the engine keeps what is to be recorded in the other place with the decision, in the file.

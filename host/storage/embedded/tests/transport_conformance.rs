@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use sprag_embedded::{Engine, EntitySpec, Options};
+use sprag_embedded::EntitySpec;
 use sprag_testkit::{transport as conformance, transport::Bench};
+
+use crate::support::open_for_test;
 
 async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let engine = Engine::open(Options::new(dir.path())).expect("an empty folder opens");
+    let engine = open_for_test(dir.path());
     let specs = entities.iter().map(|it| EntitySpec {
         requires_session: it.requires_session,
         lock_duration: it.lock_duration,
@@ -25,12 +27,20 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     }
 }
 
-sprag_testkit::transport_conformance!(bench);
+sprag_testkit::transport_conformance!(bench, simulate = 1);
+
+/// On real time, with the writer on its own thread.
+mod threaded {
+    use super::bench;
+
+    sprag_testkit::transport_conformance!(bench);
+    sprag_testkit::engine_conformance!(bench);
+}
 
 mod engine {
     use super::bench;
 
-    sprag_testkit::engine_conformance!(bench);
+    sprag_testkit::engine_conformance!(bench, simulate = 1);
 }
 
 /// The engine with the inbox elsewhere (P34): the store's write, the records, and then the rest.
@@ -54,8 +64,7 @@ mod inbox_beside {
         // A record that is there already is found by the check here, not by the commit (P35, docs/cosmos.md).
         (a_recorded_delivery_is_settled_and_changes_nothing_more $($test:tt)*) => {};
         ($rule:ident $attributes:tt $body:block) => {
-            #[tokio::test]
-            async fn $rule() $body
+            sprag_testkit::async_test! { $rule (simulate = 1) $body }
         };
     }
 

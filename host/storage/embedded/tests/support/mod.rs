@@ -69,6 +69,11 @@ pub(crate) async fn timed(specs: Vec<EntitySpec>) -> (Engine, TempDir, WallClock
     (engine, dir, clock)
 }
 
+/// Opens an engine that is inline if the test runs on a virtual clock, and threaded otherwise.
+pub(crate) fn open_for_test(dir: &Path) -> Engine {
+    Engine::open(Options { inline: VirtualClock::current().is_some(), ..Options::new(dir) }).unwrap()
+}
+
 pub(crate) fn open_inline(dir: &Path) -> Engine {
     Engine::open(Options { inline: true, ..Options::new(dir) }).unwrap()
 }
