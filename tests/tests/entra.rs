@@ -28,8 +28,8 @@ use sprag_tests::{
 use tokio::runtime::Runtime;
 
 const TOKEN: &str = "header.claims.signature";
-const CERTIFICATE: &str = include_str!("../../host/storage/databases/tests/tls/node.pem");
-const KEY: &str = include_str!("../../host/storage/databases/tests/tls/server-key.pem");
+const CERTIFICATE: &str = include_str!("../tls/node.pem");
+const KEY: &str = include_str!("../tls/server-key.pem");
 const CONFIG: &str = r#"
 host = { console = "127.0.0.1:0" }
 queue = [{ name = "work", requires_session = true }]

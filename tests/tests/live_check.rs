@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use sprag_databases::cosmos::{CosmosInbox, Options};
+use sprag_cosmos::{CosmosInbox, Options};
 use sprag_servicebus::{
     ConnectionString,
     administration::{Administration, Config},

@@ -10,7 +10,7 @@ use sprag_tests::{
 };
 use tokio::runtime::Runtime;
 
-/// The advisory lock under which a host claims rows (`host/storage/databases/src/postgres/outbox.rs`): who holds it keeps all relays waiting.
+/// The advisory lock under which a host claims rows (`host/storage/postgres/src/outbox.rs`): who holds it keeps all relays waiting.
 const CLAIM_LOCK: i64 = 0x73_70_72_61_67_00_00_02;
 /// A lock of the test's own, for a trigger.
 const MARK_LOCK: i64 = 77;

@@ -6,7 +6,7 @@ use sprag_testkit::databases::{Server, Setup};
 use sprag_tests::{flow, host::Ended};
 
 fn file(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../host/storage/databases/tests/tls").join(name)
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tls").join(name)
 }
 
 fn start_server(certificate: &str) -> Server {

@@ -17,7 +17,7 @@ use sprag_tests::{
 
 const EMBEDDED: &str = "[embedded]\nlisten = 'off'\nadministration = 'off'";
 const POSTGRES: &str = "engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'";
-const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/storage/databases/tests/tls");
+const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tls");
 const PREFETCH: usize = 8;
 const MAX_BACKLOG: usize = 10;
 

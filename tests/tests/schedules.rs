@@ -13,7 +13,7 @@ use sprag_core::{
     run::{StateWrite, UnitOfWork},
     time::Timestamp,
 };
-use sprag_databases::postgres::{Options, PostgresStore};
+use sprag_postgres::{Options, PostgresStore};
 use sprag_store::Records;
 use sprag_testkit::databases::migrated_database;
 use sprag_tests::{

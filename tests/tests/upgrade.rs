@@ -64,7 +64,7 @@ fn an_administrator_makes_the_tables_and_brings_them_forward() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let first = concat!(
-        include_str!("../../host/storage/databases/src/postgres/schema_v1.sql"),
+        include_str!("../../host/storage/postgres/src/schema_v1.sql"),
         "CREATE TABLE sprag_schema (one boolean PRIMARY KEY DEFAULT true CHECK (one), version integer NOT NULL); \
          INSERT INTO sprag_schema (version) VALUES (1);"
     );

@@ -220,7 +220,7 @@ mod tests {
 
     /// Certificates of an authority that nobody knows, for `localhost`.
     fn certificate(name: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../storage/databases/tests/tls").join(name)
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/tls").join(name)
     }
 
     fn place(host: &str, port: u16, secure: bool) -> Place {

@@ -28,8 +28,8 @@ use std::{
 
 use async_trait::async_trait;
 use sprag_core::ids::EndpointName;
-use sprag_databases::postgres::scratch::ScratchTables;
 use sprag_embedded::{Engine, Tier};
+use sprag_postgres::scratch::ScratchTables;
 use sprag_runtime::Registry;
 use sprag_worker::EndpointConfig;
 

@@ -14,8 +14,8 @@ use sprag_core::{
     run::End,
     sql::{Rows, Statement, StatementError},
 };
-use sprag_databases::postgres::scratch::ScratchTables;
 use sprag_engine::{Claim, CommitError, Committed, Decided, Written};
+use sprag_postgres::scratch::ScratchTables;
 use sprag_runtime::{
     RunInput, RunOutput, RunSql,
     query::{READ_ONLY, forbidden},

@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use serde_json::json;
-use sprag_databases::postgres::{Options, PostgresStore};
+use sprag_postgres::{Options, PostgresStore};
 use sprag_store::Store;
 use sprag_testkit::databases::{Server, Setup};
 
@@ -16,7 +16,7 @@ use crate::{
 /// What it should reach: with the inbox, so much of without.
 const GOAL: f64 = 0.8;
 
-/// As in `host/storage/databases/benches/inbox`: commits are durable, and the server has production-sized buffers.
+/// As in `host/storage/postgres/benches/inbox`: commits are durable, and the server has production-sized buffers.
 const SETTINGS: [(&str, &str); 5] = [
     ("fsync", "on"),
     ("synchronous_commit", "on"),

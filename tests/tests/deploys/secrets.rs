@@ -7,11 +7,9 @@ use std::{
 };
 
 use serde_json::Value;
-use sprag_databases::{
-    UrlSource,
-    cosmos::{self, CosmosInbox},
-    sqlserver::{self, SqlServerStore},
-};
+use sprag_cosmos::{self as cosmos, CosmosInbox};
+use sprag_sql::UrlSource;
+use sprag_sqlserver::{self as sqlserver, SqlServerStore};
 use sprag_testkit::{
     databases as test_server,
     databases::{COSMOS_KEY, PASSWORD, Server, Setup, USER, tds},

@@ -9,11 +9,9 @@ use sprag_core::{
     message::Message as QueueMessage,
     sql::Value,
 };
-use sprag_databases::{
-    SqlStore,
-    postgres::{Options, PostgresEngine, PostgresStore},
-};
 use sprag_engine::Decided;
+use sprag_postgres::{Options, PostgresEngine, PostgresStore};
+use sprag_sql::SqlStore;
 use sprag_store::{Outbox as _, Records as _, Try, Written};
 use sprag_testkit::{
     databases::{Client, Database, connect, migrated_database},

@@ -4,10 +4,8 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use sprag_databases::{
-    SqlStore,
-    postgres::{OpenError, Options, PostgresEngine, PostgresStore, check_pooler},
-};
+use sprag_postgres::{OpenError, Options, PostgresEngine, PostgresStore, check_pooler};
+use sprag_sql::SqlStore;
 use sprag_store::{Error, Records as _, Written};
 use sprag_testkit::{
     databases::{PASSWORD, Server, Setup, USER, until_blocking},

@@ -3,7 +3,7 @@
 use std::{fs, process::Command, time::Duration};
 
 use sprag_core::sql::{Statement, Value};
-use sprag_databases::postgres::{Options, PostgresStore};
+use sprag_postgres::{Options, PostgresStore};
 use sprag_store::{Outbox as _, Records as _};
 use sprag_testkit::databases::{Client, Database, fresh_database, until_blocking};
 use sprag_tests::host::{Ended, PATIENCE, Place, until};
@@ -103,7 +103,7 @@ fn each_file_runs_once_whatever_the_search_path_does() {
 fn sprags_own_tables_are_upgraded_where_they_are() {
     let fixture = Fixture::new();
     fixture.execute(concat!(
-        include_str!("../../../host/storage/databases/src/postgres/schema_v1.sql"),
+        include_str!("../../../host/storage/postgres/src/schema_v1.sql"),
         "CREATE TABLE sprag_schema (one boolean PRIMARY KEY DEFAULT true CHECK (one), version integer NOT NULL); \
          INSERT INTO sprag_schema (version) VALUES (1); CREATE SCHEMA AUTHORIZATION CURRENT_USER"
     ));

@@ -30,7 +30,7 @@ const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// Certificates of an authority that nobody knows, for `localhost`.
 fn certificate(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../storage/databases/tests/tls").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/tls").join(name)
 }
 
 /// A server that keeps what it was sent. It ends with the test's runtime.

@@ -4,12 +4,10 @@ mod entra;
 
 use std::sync::Arc;
 
-use sprag_databases::{
-    SchemaSteps, TokenError, Tokens, UrlSource,
-    cosmos::{self, Account, CosmosInbox},
-    postgres::{self, PostgresEngine, PostgresStore},
-    sqlserver::{self, SqlServerStore},
-};
+use sprag_cosmos::{self as cosmos, Account, CosmosInbox};
+use sprag_postgres::{self as postgres, PostgresEngine, PostgresStore};
+use sprag_sql::{SchemaSteps, TokenError, Tokens, UrlSource};
+use sprag_sqlserver::{self as sqlserver, SqlServerStore};
 use sprag_store::{Store, inbox::Inbox};
 
 use crate::{

@@ -11,9 +11,9 @@ use std::{
 
 use sprag_api::shared::SharedState;
 use sprag_core::ids::EntityName;
-use sprag_databases::postgres::PostgresEngine;
 use sprag_embedded::{DeclareError, Engine};
 use sprag_engine::Ingress;
+use sprag_postgres::PostgresEngine;
 use sprag_store::Store;
 use sprag_transport::ReceivingTransport;
 

@@ -8,9 +8,9 @@ use sprag_api::{
     entities::{Entity, EntityOrigin},
 };
 use sprag_core::ids::EntityName;
-use sprag_databases::postgres::PostgresEngine;
 use sprag_embedded::{DeclareError, StoredEntity};
 use sprag_operations::entities::{Declared, EntityStore};
+use sprag_postgres::PostgresEngine;
 
 use super::{databases, engine::HostEngine, entities, shared};
 use crate::{cli::id, config::Config, failure::Failure};

@@ -4,8 +4,9 @@ mod status;
 
 use std::{path::PathBuf, time::Duration};
 
-use sprag_databases::{postgres::PostgresStore, sqlserver::SqlServerStore};
 use sprag_embedded::Engine;
+use sprag_postgres::PostgresStore;
+use sprag_sqlserver::SqlServerStore;
 use sprag_store::migrations::{self, Dialect, Migration, MigrationError};
 
 pub(crate) use status::{Status, warnings};

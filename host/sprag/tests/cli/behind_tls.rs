@@ -20,7 +20,7 @@ use crate::support::{self, Host, refused};
 
 /// Certificates of an authority that nobody knows, for `localhost`.
 fn file(name: &str) -> String {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../storage/databases/tests/tls").join(name).display().to_string()
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/tls").join(name).display().to_string()
 }
 
 /// Takes TLS off what comes and passes it on. It ends with the runtime.

@@ -2,16 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_databases::{
-    postgres::{self, PostgresEngine, PostgresStore},
-    sqlserver::{self, SqlServerStore},
-};
 use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options, Tier};
 use sprag_gateway::{
     access::Access,
     amqp::{Config as GatewayConfig, Gateway},
 };
+use sprag_postgres::{self as postgres, PostgresEngine, PostgresStore};
 use sprag_servicebus::{ConnectionString, EntitySettings, ServiceBus, topology::MOST_DELIVERIES};
+use sprag_sqlserver::{self as sqlserver, SqlServerStore};
 use sprag_store::{
     Store,
     inbox::{InboxBeside, InboxOf},

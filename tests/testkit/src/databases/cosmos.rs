@@ -9,7 +9,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use sprag_databases::cosmos::{Account, Options, drop_database};
+use sprag_cosmos::{Account, Options, drop_database};
 
 use crate::wait::HANG_GUARD;
 

@@ -9,7 +9,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use sprag_databases::postgres::{Options, PostgresStore, schema_sql};
+use sprag_postgres::{Options, PostgresStore, schema_sql};
 use tokio_postgres::{Client, NoTls};
 
 use super::server::{Shared, url};

@@ -3,8 +3,8 @@
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
-use sprag_databases::{TokenError, Tokens};
 use sprag_servicebus::Identity;
+use sprag_sql::{TokenError, Tokens};
 
 use crate::config::Database;
 

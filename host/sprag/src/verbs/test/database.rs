@@ -3,11 +3,11 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use sprag_databases::postgres::{
+use sprag_embedded::{Engine, Tier};
+use sprag_postgres::{
     Options,
     scratch::{Layout, Scratch, ScratchError, ScratchTables},
 };
-use sprag_embedded::{Engine, Tier};
 use sprag_runtime::Registry;
 use sprag_scenarios::Project;
 use sprag_store::migrations::{Dialect, Migration, Reach, Scope};

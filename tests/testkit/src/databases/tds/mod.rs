@@ -32,7 +32,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_databases::sqlserver::{Options, SqlServerStore, schema_sql};
+use sprag_sqlserver::{Options, SqlServerStore, schema_sql};
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_rustls::rustls::{
     ServerConfig,

@@ -1,0 +1,287 @@
+//! The statements of the write transaction, in two pipelined round trips: [`lock`] begins it and [`commit`] ends it.
+//! Each statement covers all writes of the batch.
+
+use std::collections::HashSet;
+
+use sprag_core::{effect::OutcomeGuard, time::Timestamp};
+use sprag_sql::common::{
+    plan::{self, Locked, Plan},
+    row::keys,
+    write::{ActionEnd, Event, IdRow, Key, Line, OutgoingRow, Prepared, finals},
+};
+use sprag_store::Error;
+use tokio_postgres::{
+    error::{DbError, SqlState},
+    types::ToSql,
+};
+
+use crate::{
+    connections::{Around, Connection, Step, Value, borrowed, column},
+    driver::{Bind as _, ReadColumn as _, convert, now},
+    engine::change,
+    fault::{Fault, PostgresFault as _},
+    fences, leases, state,
+};
+
+const CLAIM: &str = concat!(
+    "WITH decided AS (INSERT INTO sprag_decision (hash, endpoint, message_id, outcome, rest, at) SELECT d.hash, d.endpoint, d.id, d.outcome, d.rest, ",
+    now!(once),
+    " FROM unnest($1::bytea[], $2::text[], $3::text[], $4::text[], $5::bytea[]) AS d(hash, endpoint, id, outcome, rest) \
+     ORDER BY d.hash ON CONFLICT (hash) DO NOTHING RETURNING hash), \
+     recorded AS (INSERT INTO sprag_inbox (hash, endpoint, message_id, recorded_at) SELECT r.hash, r.endpoint, r.id, ",
+    now!(once),
+    " FROM unnest($6::bytea[], $7::text[], $8::text[], $9::bytea[]) AS r(hash, endpoint, id, decision) \
+     WHERE r.decision IS NULL OR r.decision IN (SELECT hash FROM decided) \
+     ORDER BY r.hash ON CONFLICT (hash) DO NOTHING RETURNING hash), \
+     finals AS (INSERT INTO sprag_final (hash, endpoint, message_id, at) SELECT f.hash, f.endpoint, f.id, ",
+    now!(once),
+    " FROM unnest($10::bytea[], $11::text[], $12::text[], $13::bytea[]) AS f(hash, endpoint, id, decision) \
+     WHERE f.decision IS NULL OR f.decision IN (SELECT hash FROM decided) \
+     ORDER BY f.hash ON CONFLICT (hash) DO NOTHING) \
+     SELECT true, hash FROM decided UNION ALL SELECT false, hash FROM recorded",
+);
+
+/// The ids to record, in the order of their keys.
+macro_rules! record {
+    ($conflict:expr) => {
+        concat!(
+            "INSERT INTO sprag_inbox (hash, endpoint, message_id, recorded_at) SELECT r.hash, r.endpoint, r.id, ",
+            now!(once),
+            " FROM unnest($1::bytea[], $2::text[], $3::text[]) AS r(hash, endpoint, id)",
+            $conflict
+        )
+    };
+}
+const RECORD_NEW: &str = record!("");
+/// Answers those that were new.
+const RECORD: &str = record!(" ON CONFLICT (hash) DO NOTHING RETURNING hash");
+
+/// What the new outcome leaves unsaid stays.
+///
+/// `$21` lists the events that are claimed. COMMIT is pipelined behind this statement, so a lost claim has to abort the
+/// transaction on the server. Plain SQL cannot raise an error, hence the division by zero.
+macro_rules! put_events {
+    ($guard:expr) => {
+        concat!(
+            "INSERT INTO sprag_event AS e (hash, endpoint, event_id, message_id, source_id, session, event_type, outcome, reason, error_kind, \
+             error_text, attempts, handler, digest, enqueued_at, at, kept_session, kept_header, kept_body, recording) \
+             SELECT * FROM unnest($1::bytea[], $2::text[], $3::text[], $4::text[], $5::text[], $6::text[], $7::text[], $8::text[], $9::text[], \
+             $10::text[], $11::text[], $12::bigint[], $13::text[], $14::bytea[], $15::bigint[], $16::bigint[], $17::text[], $18::bytea[], $19::bytea[], $20::bytea[]) \
+             AS v(hash) ORDER BY v.hash \
+             ON CONFLICT (hash) DO UPDATE SET message_id = coalesce(EXCLUDED.message_id, e.message_id), \
+             source_id = coalesce(EXCLUDED.source_id, e.source_id), session = coalesce(EXCLUDED.session, e.session), \
+             event_type = CASE WHEN EXCLUDED.event_type = '' THEN e.event_type ELSE EXCLUDED.event_type END, \
+             outcome = EXCLUDED.outcome, reason = EXCLUDED.reason, error_kind = EXCLUDED.error_kind, error_text = EXCLUDED.error_text, \
+             attempts = EXCLUDED.attempts, handler = coalesce(EXCLUDED.handler, e.handler), digest = coalesce(EXCLUDED.digest, e.digest), \
+             enqueued_at = CASE WHEN EXCLUDED.enqueued_at = 0 THEN e.enqueued_at ELSE EXCLUDED.enqueued_at END, at = EXCLUDED.at, \
+             kept_session = CASE WHEN EXCLUDED.kept_header IS NULL THEN e.kept_session ELSE EXCLUDED.kept_session END, \
+             kept_header = coalesce(EXCLUDED.kept_header, e.kept_header), kept_body = coalesce(EXCLUDED.kept_body, e.kept_body), \
+             recording = coalesce(EXCLUDED.recording, e.recording) \
+             WHERE CASE WHEN e.hash = ANY($21::bytea[]) AND e.source_id IS NOT NULL \
+             AND (e.source_id, e.session) IS DISTINCT FROM (EXCLUDED.source_id, EXCLUDED.session) \
+             THEN e.attempts / 0 = 0 ELSE e.outcome IS NULL",
+            $guard,
+            " END"
+        )
+    };
+}
+
+/// [`sprag_store::rules::may_replace`] in SQL.
+const PUT_EVENTS: [(OutcomeGuard, &str); 3] = [
+    (
+        OutcomeGuard::Newer,
+        put_events!(concat!(" OR (e.attempts <= EXCLUDED.attempts AND e.outcome NOT IN ", finals!(), ")")),
+    ),
+    (OutcomeGuard::IfAbsent, put_events!("")),
+    (OutcomeGuard::Resubmitted, put_events!(" OR true")),
+];
+
+/// The rows that history needs where no outcome was ever written.
+const PUT_STUBS: &str = "INSERT INTO sprag_event AS e (hash, endpoint, event_id, event_type, attempts, enqueued_at, at) \
+     SELECT s.hash, s.endpoint, s.id, '', 0, 0, s.at FROM unnest($1::bytea[], $2::text[], $3::text[], $4::bigint[]) AS s(hash, endpoint, id, at) \
+     ORDER BY s.hash ON CONFLICT (hash) DO UPDATE SET at = greatest(e.at, EXCLUDED.at) WHERE e.outcome IS NULL";
+
+const ADD_LINES: &str = "INSERT INTO sprag_history (event, kind, at, message_id, outcome, attempt, started_at, took, handler, digest, reason, \
+     error_kind, error_text, by_whom, queued, cause, published, retry_at) SELECT * FROM unnest($1::bytea[], $2::text[], $3::bigint[], $4::text[], $5::text[], \
+     $6::bigint[], $7::bigint[], $8::bigint[], $9::text[], $10::bytea[], $11::text[], $12::text[], $13::text[], $14::text[], $15::bigint[], $16::text[], \
+     $17::text[], $18::bigint[])";
+
+const SEND: &str = concat!(
+    "INSERT INTO sprag_outbox (endpoint, entity, session, lane, message_id, event_id, header, body, created_at) \
+     SELECT o.endpoint, o.entity, o.session, o.lane, o.id, o.event, o.header, o.body, ",
+    now!(once),
+    " FROM unnest($1::text[], $2::text[], $3::text[], $4::bytea[], $5::text[], $6::text[], $7::bytea[], $8::bytea[]) \
+     WITH ORDINALITY AS o(endpoint, entity, session, lane, id, event, header, body, n) ORDER BY o.n",
+);
+
+/// Does not wait for the disk. Losing this delete has the same effect as a host crash just before it.
+pub(crate) const FORGET_DECISIONS: &str = "DELETE FROM sprag_decision WHERE ctid = ANY (ARRAY(SELECT d.ctid \
+     FROM unnest($1::bytea[]) AS q(hash), LATERAL (SELECT ctid FROM sprag_decision WHERE hash = q.hash LIMIT 1) d)) \
+     AND (SELECT set_config('synchronous_commit', 'off', true)) = 'off'";
+
+const END_ACTION: &str =
+    "UPDATE sprag_action SET state = $2, text = $3, ended_at = $4 WHERE id = $1 AND state = 'open'";
+
+/// The columns of the rows, in the order of the statement's places.
+macro_rules! columns {
+    ($rows:expr, $($name:ident),+ $(,)?) => { vec![$(column($rows, |row| row.$name.bind())),+] };
+}
+
+/// Commits a batch that only records ids. They were checked before their runs, so a plain insert usually succeeds.
+pub(crate) async fn record(connection: Connection<'_>, batch: &[&Prepared]) -> Result<Locked, Fault> {
+    let mut rows: Vec<&IdRow> = batch.iter().flat_map(|write| &write.records).collect();
+    rows.sort_unstable_by_key(|row| &row.hash);
+    let values = columns!(&rows, hash, endpoint, message_id);
+    let new = match connection.execute(RECORD_NEW, &borrowed(&values)).await {
+        Ok(_) => rows.iter().map(|row| row.hash.clone()).collect(),
+        Err(fault) if fault.has_state(&SqlState::UNIQUE_VIOLATION) => {
+            keys(&convert(connection.rows(RECORD, &borrowed(&values)).await?)?)?
+        }
+        Err(fault) => return Err(fault),
+    };
+    Ok(Locked { records: HashSet::from_iter(new), ..Locked::default() })
+}
+
+fn send<'a>(outgoing: &[&'a OutgoingRow]) -> Step<'a> {
+    let values = columns!(outgoing, endpoint, entity, session, lane, message_id, event_id, header, body);
+    Step { sql: SEND, values }
+}
+
+/// Leaves messages in the outbox, in the transaction that is open.
+pub(crate) async fn leave(connection: Connection<'_>, outgoing: &[&OutgoingRow]) -> Result<(), Fault> {
+    if outgoing.is_empty() {
+        return Ok(());
+    }
+    connection.together(Around::Nothing, &[send(outgoing)]).await.map(drop)
+}
+
+/// Takes the batch's locks and keys. A transaction that holds one of them makes this wait until it has ended.
+pub(crate) async fn lock(connection: Connection<'_>, batch: &[&Prepared], begin: bool) -> Result<Locked, Fault> {
+    let (fences, ends) = (plan::fences(batch), Vec::from_iter(batch.iter().flat_map(|write| &write.lease)));
+    let locks = [
+        (!fences.is_empty()).then(|| Step { sql: fences::HOLD, values: vec![Box::new(fences)] }),
+        (!ends.is_empty()).then(|| Step { sql: leases::HOLD, values: columns!(&ends, hash, owner) }),
+        claim(batch),
+        state::lock(batch),
+    ];
+    let are_sent = locks.each_ref().map(Option::is_some);
+    let steps: Vec<_> = locks.into_iter().flatten().chain(state::reread(batch)).collect();
+    let mut answers = connection.together(if begin { Around::Begin } else { Around::Nothing }, &steps).await?;
+    let [fences, leases, claimed, _] = are_sent.map(|is_sent| if is_sent { answers.remove(0) } else { Vec::new() });
+    let mut locked = Locked { fences: convert(fences)?, state: convert(answers.concat())?, ..Locked::default() };
+    locked.leases.extend(keys(&convert(leases)?)?);
+    for row in claimed {
+        let set = if row.read(0)? { &mut locked.decisions } else { &mut locked.records };
+        set.insert(row.read(1)?);
+    }
+    Ok(locked)
+}
+
+pub(crate) async fn commit(connection: Connection<'_>, plan: &Plan<'_>) -> Result<(), Fault> {
+    match connection.together(Around::Commit, &steps(plan)).await {
+        Err(fault) if fault.db_error().is_some_and(is_lost_claim) => Err(Error::EventTaken.into()),
+        other => other.map(|results| change::report_unmatched(&change::of(plan), &results)),
+    }
+}
+
+/// The statements of the write phase. No result is needed, so COMMIT can be pipelined behind them.
+pub(super) fn steps<'a>(plan: &'a Plan<'a>) -> Vec<Step<'a>> {
+    let Plan { events, lines, outgoing, actions, .. } = plan;
+    let mut steps = Vec::from_iter(Step::allow_upload(plan.bytes));
+    steps.extend(state::apply(plan));
+    for (sql, keys) in [(leases::OVER, &plan.leases_over), (leases::HANDED_OFF, &plan.leases_handed_off)] {
+        steps.extend((!keys.is_empty()).then(|| Step { sql, values: vec![Box::new(keys)] }));
+    }
+    for (guard, sql) in PUT_EVENTS {
+        let some: Vec<&Event> = events.iter().copied().filter(|event| event.guard == guard).collect();
+        if !some.is_empty() {
+            let claims: Vec<&Event> = some.iter().copied().filter(|event| event.is_claim).collect();
+            let mut values = event_columns(&some);
+            values.extend(columns!(&claims, hash));
+            steps.push(Step { sql, values });
+        }
+    }
+    let written: HashSet<&Key> = events.iter().map(|event| &event.hash).collect();
+    let stubs: Vec<&Line> = lines.iter().copied().filter(|line| !written.contains(&line.event)).collect();
+    if !stubs.is_empty() {
+        steps.push(Step { sql: PUT_STUBS, values: columns!(&stubs, event, endpoint, event_id, at) });
+    }
+    if !lines.is_empty() {
+        steps.push(Step { sql: ADD_LINES, values: line_columns(lines) });
+    }
+    if !outgoing.is_empty() {
+        steps.push(send(outgoing));
+    }
+    for ActionEnd { id, state, text, at } in actions {
+        steps.push(Step {
+            sql: END_ACTION,
+            values: vec![Box::new(id), Box::new(state), Box::new(text.bind()), Box::new(at)],
+        });
+    }
+    steps.extend(change::steps(&change::of(plan)));
+    steps
+}
+
+/// A handler's deferred trigger can divide by zero at COMMIT too, but its error has a call stack.
+fn is_lost_claim(error: &DbError) -> bool {
+    *error.code() == SqlState::DIVISION_BY_ZERO && error.where_().is_none()
+}
+
+fn claim<'a>(batch: &[&'a Prepared]) -> Option<Step<'a>> {
+    let decisions: Vec<_> = batch.iter().filter_map(|write| write.decision.as_ref()).collect();
+    let records: Vec<_> = batch.iter().flat_map(|write| &write.records).collect();
+    let finals: Vec<_> = batch.iter().flat_map(|write| &write.finals).collect();
+    let mut values = columns!(&decisions, hash, endpoint, message_id, outcome, rest);
+    values.extend(columns!(&records, hash, endpoint, message_id, decision));
+    values.extend(columns!(&finals, hash, endpoint, message_id, decision));
+    (decisions.len() + records.len() + finals.len() > 0).then_some(Step { sql: CLAIM, values })
+}
+
+fn event_columns<'a>(events: &[&'a Event]) -> Vec<Value<'a>> {
+    columns!(
+        events,
+        hash,
+        endpoint,
+        event_id,
+        message_id,
+        source_id,
+        session,
+        event_type,
+        outcome,
+        reason,
+        error_kind,
+        error_text,
+        attempts,
+        handler,
+        digest,
+        enqueued_at,
+        at,
+        kept_session,
+        kept_header,
+        kept_body,
+        recording,
+    )
+}
+
+fn line_columns<'a>(lines: &[&'a Line]) -> Vec<Value<'a>> {
+    columns!(
+        lines, event, kind, at, message_id, outcome, attempt, started_at, took, handler, digest, reason, error_kind,
+        error_text, by, queued, cause, published, retry_at,
+    )
+}
+
+/// One statement, so that a concurrent write to the row comes wholly before or after it.
+const SKIP_RECORD: &str = "WITH skipped AS (UPDATE sprag_event SET outcome = 'skipped', reason = $4, error_kind = NULL, error_text = NULL, at = $5 \
+     WHERE hash = $1 AND outcome = 'deferred' AND at = $2 AND attempts = $3 RETURNING hash) \
+     INSERT INTO sprag_history (event, kind, at, outcome, attempt, reason, by_whom) SELECT hash, $6, $5, 'skipped', $3, $4, $7 FROM skipped";
+
+pub(crate) async fn skip_record(
+    connection: Connection<'_>,
+    at: Timestamp,
+    attempts: i64,
+    line: &Line,
+) -> Result<bool, Fault> {
+    let values: [&(dyn ToSql + Sync); 7] =
+        [&line.event, &at.0, &attempts, &line.reason.bind(), &line.at, &line.kind, &line.by.bind()];
+    Ok(connection.execute(SKIP_RECORD, &values).await? == 1)
+}

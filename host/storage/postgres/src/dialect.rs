@@ -1,0 +1,84 @@
+//! Connects the PostgreSQL modules to the store's interface.
+
+use std::fmt;
+
+use sprag_sql::{
+    pool::Lender,
+    sql_store::{
+        dialect::{Connection, Dialect, types::*},
+        link::{Link, LinkSource},
+    },
+};
+use sprag_store::Error;
+
+use crate::{
+    actions, batch, check,
+    connections::{Connections, Lease},
+    driver, fences, leases, listings, outbox, purge, state,
+};
+
+sprag_sql::dialect_items!(implement_dialect);
+
+const DIALECT: Dialect = Dialect {
+    statements: STATEMENTS,
+    hashes_lease_owners: false,
+    lost_race_is_error: false,
+    event_keys_descend: false,
+    inbox_ticks_per_millisecond: 1,
+};
+
+#[async_trait]
+impl Connection for Lease {
+    fn dialect(&self) -> &'static Dialect {
+        &DIALECT
+    }
+
+    async fn rows(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<Vec<Row>, Fault> {
+        driver::rows(self.connection(), text, parameters).await
+    }
+
+    async fn execute(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<u64, Fault> {
+        driver::execute(self.connection(), text, parameters).await
+    }
+
+    async fn record(&mut self, writes: &[&Prepared]) -> Result<Option<Locked>, Fault> {
+        batch::record(self.connection(), writes).await.map(Some)
+    }
+
+    async fn commit_transaction(&mut self) -> Result<(), Fault> {
+        self.connection().batch("COMMIT").await
+    }
+
+    async fn roll_back(&mut self) -> Result<(), Fault> {
+        self.connection().batch("ROLLBACK").await
+    }
+
+    fn recycle(mut self: Box<Self>) {
+        self.ended_well = true;
+    }
+}
+
+#[async_trait]
+impl LinkSource for Connections {
+    async fn link(&self) -> Result<Link, Error> {
+        Ok(Box::new(self.lend().await?))
+    }
+}
+
+impl fmt::Debug for Connections {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.peer().fmt(f)
+    }
+}
+
+impl Lender for Connections {
+    type Lease = Lease;
+
+    async fn lend(&self) -> Result<Lease, Error> {
+        Self::lend(self).await
+    }
+
+    fn recycle(mut lease: Lease) {
+        lease.ended_well = true;
+    }
+}

@@ -1,0 +1,164 @@
+//! Fetching, renewing and releasing. Concurrent calls of one kind share a round trip.
+
+use std::collections::HashMap;
+
+use async_trait::async_trait;
+use sprag_sql::{
+    common::fault::Fault,
+    sql_store::calls::{Call, Results},
+};
+use tokio_postgres::Row;
+
+use super::lane::Lane;
+use crate::{
+    connections::{Around, Connections, Lease, Step, borrowed, column},
+    driver::{ReadColumn as _, now},
+};
+
+/// Changes to leases do not wait for the disk. If the server loses one, a token no longer matches or a lease expires.
+pub(super) fn without_flush() -> Step<'static> {
+    Step { sql: "SELECT set_config('synchronous_commit', 'off', true)", values: Vec::new() }
+}
+
+macro_rules! delivery_columns {
+    () => {
+        concat!(
+            "seq, deliveries, enqueued_at, parked_as, id_assigned, session, header, body, coalesce(expires_at <= ",
+            now!(once),
+            ", false)"
+        )
+    };
+}
+
+/// Takes no locks, because the server may have to wait for the host to read the bodies. A lane's messages end with
+/// the one that reaches 512 KiB.
+const FETCH: &str = concat!(
+    "SELECT ",
+    delivery_columns!(),
+    ", q.n FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::bigint[])) \
+     WITH ORDINALITY AS q(lane, head, most, n), \
+     LATERAL (SELECT *, sum(size::int) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) - size AS before \
+     FROM sprag_message WHERE lane = q.lane AND part = 0 AND seq >= q.head ORDER BY seq LIMIT q.most) m \
+     WHERE before < 524288"
+);
+
+pub(super) const FETCH_PARKED: &str = concat!(
+    "SELECT ",
+    delivery_columns!(),
+    " FROM sprag_message WHERE lane = $1 AND part = 2 ORDER BY parked_as, seq LIMIT 1"
+);
+
+pub(super) struct Fetch {
+    pub(super) lane: Lane,
+    pub(super) head: i64,
+    pub(super) limit: usize,
+}
+
+#[async_trait]
+impl Call for Fetch {
+    type Pool = Connections;
+    type Output = Vec<Row>;
+
+    fn weight(&self) -> usize {
+        4
+    }
+
+    async fn run(lease: &mut Lease, calls: &[Self]) -> Results<Vec<Row>> {
+        let calls = Vec::from_iter(calls);
+        let limit = |it: &Self| i64::try_from(it.limit).unwrap_or(i64::MAX);
+        let values = [column(&calls, |it| &it.lane.0), column(&calls, |it| it.head), column(&calls, limit)];
+        let mut found: HashMap<i64, Vec<Row>> = HashMap::new();
+        for row in lease.connection().rows(FETCH, &borrowed(&values)).await? {
+            found.entry(row.read(9)?).or_default().push(row);
+        }
+        Ok((1..).take(calls.len()).map(|n| Ok(found.remove(&n).unwrap_or_default())).collect())
+    }
+}
+
+/// The parameters of a statement that updates a held lane.
+#[derive(Clone)]
+pub(super) struct Update {
+    pub(super) lane: Lane,
+    pub(super) token: i64,
+    pub(super) millis: i64,
+}
+
+/// A statement of its own, so that the next one sees what senders committed while it waited.
+const LOCK: &str = "SELECT count(*) FROM unnest((SELECT $1::bytea[])) AS q(lane), \
+     LATERAL (SELECT 1 FROM sprag_lane WHERE lane = q.lane LIMIT 1 FOR UPDATE) l";
+
+/// The lanes that still have their token. Rows are then found by position, whatever the table's statistics say.
+macro_rules! held {
+    ($more:literal) => {
+        concat!(
+            "WITH held AS MATERIALIZED (SELECT l.ctid AS place, q.*, \
+             (SELECT seq FROM sprag_message WHERE lane = q.lane AND part = 0 AND seq >= l.head ORDER BY seq LIMIT 1) AS next",
+            $more,
+            " FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::bigint[])) \
+             AS q(lane, token, millis), \
+             LATERAL (SELECT ctid, token, head, state FROM sprag_lane WHERE lane = q.lane LIMIT 1) l WHERE l.token = q.token)"
+        )
+    };
+}
+
+const RENEW: &str = concat!(
+    held!(""),
+    " UPDATE sprag_lane l SET head = coalesce(h.next, l.head), ready_at = h.millis + ",
+    now!(once),
+    " FROM held h WHERE l.ctid = h.place RETURNING h.lane, h.token, true"
+);
+
+/// A negative delay puts the lane first in line.
+const RELEASE: &str = concat!(
+    held!(
+        ", q.millis > 0 OR l.state IS NOT NULL OR (SELECT seq FROM sprag_message WHERE lane = q.lane AND part = 2 \
+         ORDER BY parked_as, seq LIMIT 1) IS NOT NULL AS stays"
+    ),
+    ", removed AS (DELETE FROM sprag_lane WHERE ctid = ANY (ARRAY(SELECT place FROM held WHERE next IS NULL AND NOT stays))), \
+     freed AS (UPDATE sprag_lane l SET token = NULL, head = coalesce(h.next, l.head), \
+     ready_at = CASE WHEN h.next IS NULL AND h.millis <= 0 THEN NULL WHEN h.millis < 0 THEN 0 ELSE h.millis + ",
+    now!(once),
+    " END FROM held h WHERE l.ctid = h.place AND (h.next IS NOT NULL OR h.stays)) \
+     SELECT lane, token, next IS NOT NULL FROM held"
+);
+
+async fn update(lease: &mut Lease, sql: &'static str, calls: Vec<&Update>) -> Results<bool> {
+    let mut lanes: Vec<_> = calls.iter().map(|it| &it.lane.0).collect();
+    lanes.sort_unstable();
+    let values = vec![column(&calls, |it| &it.lane.0), column(&calls, |it| it.token), column(&calls, |it| it.millis)];
+    let steps = [without_flush(), Step { sql: LOCK, values: vec![Box::new(lanes)] }, Step { sql, values }];
+    let rows = lease.connection().together(Around::Both, &steps).await?.remove(2);
+    let held = rows.iter().map(|row| Ok(((row.read(0)?, row.read(1)?), row.read(2)?)));
+    let held = held.collect::<Result<HashMap<(&[u8], i64), bool>, Fault>>()?;
+    Ok(calls
+        .iter()
+        .map(|it| held.get(&(&it.lane.0[..], it.token)).copied().ok_or(sprag_store::Error::Fenced))
+        .collect())
+}
+
+pub(super) struct Renew(pub(super) Update);
+
+#[async_trait]
+impl Call for Renew {
+    type Pool = Connections;
+    type Output = bool;
+    const CAN_FAIL_ALONE: bool = true;
+
+    async fn run(lease: &mut Lease, calls: &[Self]) -> Results<bool> {
+        update(lease, RENEW, calls.iter().map(|it| &it.0).collect()).await
+    }
+}
+
+/// Returns whether the lane has active messages.
+pub(super) struct Release(pub(super) Update);
+
+#[async_trait]
+impl Call for Release {
+    type Pool = Connections;
+    type Output = bool;
+    const CAN_FAIL_ALONE: bool = true;
+
+    async fn run(lease: &mut Lease, calls: &[Self]) -> Results<bool> {
+        update(lease, RELEASE, calls.iter().map(|it| &it.0).collect()).await
+    }
+}

@@ -1,0 +1,201 @@
+//! The worker's [`Engine`]. All effects of a decision are one transaction, so no decision is kept for a redelivery.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use sprag_core::{
+    effect::Effect,
+    ids::{EndpointName, SessionId},
+    message::Delivery,
+};
+use sprag_engine::{
+    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Parked, Provenance, Rejection, Written,
+};
+use sprag_sql::common::write::{Prepared, message_key};
+use sprag_transport::{EntityMonitor as _, MessageReceiver as _, Settlement};
+
+use super::{
+    change::{Change, Target},
+    claim::{Avoided, Claimer},
+    lease::Lease,
+    send,
+};
+
+pub(super) struct Endpoint {
+    pub(super) name: EndpointName,
+    pub(super) claimer: Claimer,
+}
+
+#[async_trait]
+impl Engine for Endpoint {
+    async fn settings(&self) -> Result<EntitySettings, Error> {
+        self.claimer.engine.settings(&self.claimer.source).await
+    }
+
+    fn keep_exhausted(&self) {
+        self.claimer.engine.keep_exhausted(&self.claimer.source);
+    }
+
+    async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        let claim = |lease: Lease| {
+            let (endpoint, avoided) = (self.name.clone(), Arc::clone(&self.claimer.avoided));
+            Arc::new(LaneClaim { endpoint, lease: Arc::new(lease.refundable()), had_conflict: Arc::default(), avoided })
+                as _
+        };
+        Ok(self.claimer.claim(max, wait).await?.into_iter().map(claim).collect())
+    }
+
+    async fn suspend(&self) {
+        self.claimer.suspend().await;
+    }
+
+    fn is_shared(&self) -> bool {
+        true
+    }
+}
+
+#[derive(Clone)]
+struct LaneClaim {
+    endpoint: EndpointName,
+    lease: Arc<Lease>,
+    /// The cause may have been an outdated route, so routes are verified from then on.
+    had_conflict: Arc<AtomicBool>,
+    avoided: Arc<Avoided>,
+}
+
+#[async_trait]
+impl Claim for LaneClaim {
+    fn session(&self) -> Option<&SessionId> {
+        self.lease.session.as_ref()
+    }
+
+    async fn state(&self) -> Result<Option<Bytes>, Error> {
+        self.lease.state()
+    }
+
+    async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {
+        self.lease.set_state(state).await
+    }
+
+    async fn fetch(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.lease.fetch(limit).await
+    }
+
+    async fn fetch_parked(&self) -> Result<Parked, Error> {
+        self.lease.fetch_parked().await
+    }
+
+    async fn next_fetch_size(&self, origin: sprag_core::message::Origin) -> Result<u64, Error> {
+        super::browse::next_fetch_size(&self.lease.engine, &self.lease.lane, self.lease.head(), origin).await
+    }
+
+    fn provenance(&self, delivery: &Delivery) -> Provenance {
+        Provenance { key: delivery.sequence, counted_deliveries: Some(delivery.delivery_count - 1), crashed_claims: 0 }
+    }
+
+    async fn renew(&self) -> Result<Duration, Error> {
+        self.lease.renew().await
+    }
+
+    async fn commit(&self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
+        let is_batch = batch.len() > 1;
+        match tokio::spawn(self.clone().write(batch)).await {
+            Ok(Err(CommitError::Refused(_))) if is_batch => Err(CommitError::StateConflict),
+            Ok(result) => result,
+            Err(error) => Err(CommitError::Unavailable(format!("the commit was aborted: {error}"))),
+        }
+    }
+
+    fn leave_to_other_hosts(&self, _: Duration) -> Duration {
+        self.avoided.add(self.lease.lane.clone());
+        Duration::ZERO
+    }
+
+    async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error> {
+        let settlement = if counts_as_delivery { Settlement::Abandon } else { Settlement::Release };
+        self.lease.settle(delivery.lock, settlement).await?;
+        if self.lease.session.is_none() { self.lease.release(Duration::ZERO).await } else { Ok(()) }
+    }
+
+    async fn release(&self, delay: Duration) -> Result<(), Error> {
+        match self.lease.release(delay).await {
+            // Putting the message back has already ended the lease.
+            Err(Error::LockLost) if self.lease.session.is_none() => Ok(()),
+            result => result,
+        }
+    }
+}
+
+impl LaneClaim {
+    async fn write(self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
+        let Self { endpoint, lease, had_conflict, .. } = &self;
+        let (mut change, mut writes, mut transaction) = (Change::default(), Vec::new(), None);
+        let (is_batch, mut outboxed) = (batch.len() > 1, Vec::new());
+        for Decided { delivery, mut message_id, commit } in batch {
+            let (delivery, mut target) = (lease.unsettled(delivery.lock).map_err(refused)?, None);
+            for effect in commit.effects {
+                match effect {
+                    Effect::Store(mut write) => {
+                        message_id.take_if(|_| write.decision.is_some());
+                        (write.decision, transaction) = (None, write.unit.transaction);
+                        // A message must not overtake one that this batch leaves in the outbox.
+                        let (mut outbox, rest): (Vec<_>, Vec<_>) =
+                            write.unit.outgoing.drain(..).partition(|it| outboxed.contains(&it.entity));
+                        if !rest.is_empty() {
+                            let (direct, indirect) = lease
+                                .engine
+                                .route_published(rest, had_conflict.load(Relaxed))
+                                .await
+                                .map_err(refused)?;
+                            change.published.extend(direct);
+                            outboxed.extend(indirect.iter().map(|it| it.entity.clone()));
+                            outbox.extend(indirect);
+                        }
+                        write.unit.outgoing = outbox;
+                        let write = Prepared::new(endpoint, *write).map_err(sprag_engine::commit_error)?;
+                        writes.push(Prepared { must_be_new: is_batch, ..write });
+                    }
+                    Effect::Enqueue(message) => {
+                        change.sends.push(lease.engine.catalog().route_own(&lease.entity, *message).map_err(refused)?);
+                    }
+                    Effect::CancelScheduled(id) => change.cancels.push(send::id_hash(lease.entity.id, &id)),
+                    Effect::SetState(state) => change.state = Some(state.to_bytes().map(Bytes::from)),
+                    Effect::Park { sequence, .. } => target = Some(Target::Parked(sequence)),
+                    Effect::Complete => target = target.or(Some(Target::Removed)),
+                    Effect::DeadLetter { reason, description } => {
+                        target = Some(Target::Dead(Rejection { reason, description }));
+                    }
+                }
+            }
+            change.decisions.extend(message_id.map(|id| message_key(endpoint, &id)));
+            if let Some(target) = target {
+                lease.plan(&mut change, &delivery, target);
+            }
+        }
+        let sent = change.published.len() as u64;
+        let result = lease.commit(change, writes, transaction).await;
+        had_conflict.fetch_or(matches!(result, Err(sprag_store::Error::StateConflict)), Relaxed);
+        match result {
+            Ok(written) => Ok(Committed { written, sent: if written == Written::Done { sent } else { 0 } }),
+            Err(sprag_store::Error::EventTaken) if is_batch => Err(CommitError::StateConflict),
+            Err(error) => Err(sprag_engine::commit_error(error)),
+        }
+    }
+}
+
+fn refused(error: Error) -> CommitError {
+    match error {
+        Error::LockLost => CommitError::LockLost,
+        Error::Refused(text) => CommitError::Refused(text),
+        Error::TooLarge(text) => CommitError::TooLarge(text),
+        Error::NoSuchEntity(_) => CommitError::Refused(error.to_string()),
+        other => CommitError::Unavailable(other.to_string()),
+    }
+}

@@ -1,0 +1,393 @@
+//! A claimed lane: reads its messages and settles them.
+//!
+//! Fetching writes nothing. A delivery is counted when it is abandoned or its lease expires. A worker that outlives its
+//! lease takes that count back, so that an outage uses up no deliveries.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use sprag_clock::Backoff;
+use sprag_core::{
+    effect::StoreWrite,
+    ids::{SequenceNumber, SessionId},
+    message::{Delivery, LockToken, Origin},
+    sql::TransactionId,
+    time::Timestamp,
+};
+use sprag_engine::Rejection;
+use sprag_sql::{
+    common::{
+        fault::Fault,
+        write::{Prepared, millis},
+    },
+    sql_store::calls::Call as _,
+};
+use sprag_store::{Written, codec};
+use sprag_transport::{Error, Parked, Settlement};
+use tokio::time::{Instant, sleep};
+use tokio_postgres::Row;
+
+use super::{
+    PostgresEngine,
+    calls::{FETCH_PARKED, Fetch, Release, Renew, Update},
+    catalog::Entity,
+    change::{Change, EXHAUSTED, EXPIRED, Move, Target},
+    claim::REFUND,
+    lane::{Lane, part, unique},
+    transport_error,
+};
+use crate::driver::{ReadColumn as _, Text};
+
+/// Dropping a lease releases it, unless a message is unsettled: then it expires, as after a crash.
+pub(super) struct Lease {
+    pub(super) engine: PostgresEngine,
+    pub(super) entity: Arc<Entity>,
+    pub(super) session: Option<SessionId>,
+    pub(super) lane: Lane,
+    token: i64,
+    single_until: i64,
+    held: Mutex<Held>,
+}
+
+struct Held {
+    /// Never later than the end of the lease on the database's clock. `None` once released or lost.
+    deadline: Option<Instant>,
+    /// A write may or may not have committed, so what is known of the lane cannot be trusted.
+    in_doubt: bool,
+    /// Releasing the lease after it has expired takes back the delivery that the expiry counted.
+    is_refundable: bool,
+    state: Option<Bytes>,
+    /// No active message has a lower number.
+    head: i64,
+    last_fetched: i64,
+    prefetched: Option<Result<Vec<Delivery>, Error>>,
+    unsettled: Vec<Delivery>,
+}
+
+impl Lease {
+    pub(super) fn new(
+        engine: &PostgresEngine,
+        entity: &Arc<Entity>,
+        token: i64,
+        began: Instant,
+        row: &Row,
+    ) -> Result<Self, Fault> {
+        let (lane, head) = (Lane(row.read(0)?), row.read(1)?);
+        Ok(Self {
+            engine: engine.clone(),
+            entity: Arc::clone(entity),
+            session: lane.session_id(),
+            lane,
+            token,
+            single_until: row.read(2)?,
+            held: Mutex::new(Held {
+                deadline: Some(began + entity.spec.lock_duration),
+                in_doubt: false,
+                is_refundable: false,
+                state: row.read::<Option<Vec<u8>>>(3)?.map(Bytes::from),
+                head,
+                last_fetched: head - 1,
+                prefetched: None,
+                unsettled: Vec::new(),
+            }),
+        })
+    }
+
+    pub(super) fn refundable(mut self) -> Self {
+        self.held.get_mut().is_refundable = true;
+        self
+    }
+
+    pub(super) fn head(&self) -> i64 {
+        self.held.lock().head
+    }
+
+    pub(super) fn remaining(&self) -> Duration {
+        self.held.lock().deadline.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
+    }
+
+    fn held(&self) -> Result<MutexGuard<'_, Held>, Error> {
+        let held = self.held.lock();
+        let is_valid = !held.in_doubt && held.deadline.is_some_and(|at| at > Instant::now());
+        is_valid.then_some(held).ok_or(Error::LockLost)
+    }
+
+    pub(super) fn state(&self) -> Result<Option<Bytes>, Error> {
+        Ok(self.held()?.state.clone())
+    }
+
+    pub(super) async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {
+        self.apply(Change { state: Some(state), ..Change::default() }).await
+    }
+
+    /// Reads the next message for [`Self::fetch`]. False if there is none.
+    pub(super) async fn prefetch(&self) -> bool {
+        let found = self.read(Origin::Main, 1).await;
+        !self.held.lock().prefetched.insert(found).as_ref().is_ok_and(Vec::is_empty)
+    }
+
+    /// The next messages, or none while earlier ones are unsettled. Cancelling the call loses nothing.
+    pub(super) async fn fetch(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        let is_busy = |held: &Held| held.unsettled.iter().any(|it| it.origin == Origin::Main);
+        if is_busy(&*self.held()?) {
+            return Ok(Vec::new());
+        }
+        let prefetched = self.held()?.prefetched.take();
+        let deliveries = match prefetched {
+            Some(found) => found?,
+            None => self.read(Origin::Main, limit).await?,
+        };
+        let mut held = self.held()?;
+        if is_busy(&held) {
+            return Ok(Vec::new());
+        }
+        held.unsettled.extend_from_slice(&deliveries);
+        Ok(deliveries)
+    }
+
+    pub(super) async fn fetch_parked(&self) -> Result<Parked, Error> {
+        if self.held()?.unsettled.iter().any(|it| it.origin == Origin::Parked) {
+            return Ok(Parked::Busy);
+        }
+        let oldest = self.read(Origin::Parked, 1).await?.pop();
+        self.held()?.unsettled.extend(oldest.clone());
+        Ok(oldest.map_or(Parked::Empty { certain: true }, Parked::Copy))
+    }
+
+    /// Disposes of expired, exhausted and unreadable messages on the way.
+    async fn read(&self, origin: Origin, limit: usize) -> Result<Vec<Delivery>, Error> {
+        loop {
+            let rows = self.rows(origin, limit).await.map_err(transport_error)?;
+            let (mut change, mut deliveries) = (Change::default(), Vec::new());
+            for row in &rows {
+                match self.delivery(origin, row) {
+                    Ok((delivery, None)) => deliveries.push(delivery),
+                    Ok((delivery, Some(target))) => self.plan(&mut change, &delivery, target),
+                    Err(fault) => {
+                        change.moves.push(self.moved(origin, row.get(0), dead("InvalidMessage", fault.to_string())))
+                    }
+                }
+            }
+            if !change.moves.is_empty() {
+                self.apply(change).await?;
+                continue;
+            }
+            deliveries.sort_by_key(|it| it.sequence);
+            if origin == Origin::Main {
+                let mut held = self.held()?;
+                held.head = deliveries.first().map_or(held.last_fetched + 1, |it| it.sequence.0);
+                held.last_fetched = deliveries.last().map_or(held.last_fetched, |it| it.sequence.0);
+            }
+            return Ok(deliveries);
+        }
+    }
+
+    async fn rows(&self, origin: Origin, limit: usize) -> Result<Vec<Row>, sprag_store::Error> {
+        let lane = self.lane.clone();
+        if origin == Origin::Parked {
+            return self.engine.call(|it| Box::pin(async move { it.rows(FETCH_PARKED, &[&lane.0]).await })).await;
+        }
+        let limit = if self.held.lock().last_fetched < self.single_until { 1 } else { limit };
+        Fetch { lane, head: self.head(), limit }.submit(&self.engine.0.fetches, &self.engine.0.pool).await
+    }
+
+    /// With the place where it goes if it must not be delivered.
+    fn delivery(&self, origin: Origin, row: &Row) -> Result<(Delivery, Option<Target>), Fault> {
+        let count = |number: i64| u32::try_from(number).unwrap_or(u32::MAX);
+        let (spec, session) = (&self.entity.spec, row.read::<Option<Text<String>>>(5)?);
+        let earlier = count(row.read(1)?);
+        let delivery = Delivery {
+            sequence: SequenceNumber(row.read(0)?),
+            origin,
+            lock: LockToken(unique().cast_unsigned()),
+            delivery_count: earlier.saturating_add(1),
+            max_delivery_count: spec.max_delivery_count,
+            enqueued_at: Timestamp(row.read(2)?),
+            parked_as: row.read::<Option<i64>>(3)?.map(count),
+            id_assigned: row.read(4)?,
+            message: codec::decode(row.read(6)?, row.read(7)?, session.as_ref().map(|it| &*it.0))?.into(),
+        };
+        let disposal = match row.read(8)? {
+            true if origin == Origin::Main && !spec.dead_letter_on_expiry => Some(Target::Removed),
+            true => Some(dead(EXPIRED, "the message's time to live has expired".to_owned())),
+            false => self.exhausted(earlier).filter(|_| origin == Origin::Main),
+        };
+        Ok((delivery, disposal))
+    }
+
+    fn exhausted(&self, deliveries: u32) -> Option<Target> {
+        let max = self.entity.spec.max_delivery_count;
+        let is_exhausted = deliveries >= max && !self.engine.0.keeps_exhausted.read().contains(&self.entity.id);
+        is_exhausted.then(|| dead(EXHAUSTED, format!("delivered {deliveries} times; the limit is {max}")))
+    }
+
+    /// The unsettled delivery that has this lock.
+    pub(super) fn unsettled(&self, lock: LockToken) -> Result<Delivery, Error> {
+        self.held()?.unsettled.iter().find(|it| it.lock == lock).cloned().ok_or(Error::LockLost)
+    }
+
+    /// Adds the move of a delivery to a change.
+    pub(super) fn plan(&self, change: &mut Change, delivery: &Delivery, mut to: Target) {
+        if let Target::Dead(rejection) = &to
+            && let Some(forwarded) = self.engine.catalog().route_dead(&self.entity, delivery, rejection)
+        {
+            change.sends.push(forwarded);
+            to = Target::Removed;
+        }
+        change.moves.push(self.moved(delivery.origin, delivery.sequence.0, to));
+    }
+
+    fn moved(&self, origin: Origin, seq: i64, to: Target) -> Move {
+        let part = if origin == Origin::Parked { part::PARKED } else { part::ACTIVE };
+        Move { entity: self.entity.id, part, seq, to }
+    }
+
+    pub(super) async fn settle(&self, lock: LockToken, settlement: Settlement) -> Result<(), Error> {
+        let (delivery, mut change) = (self.unsettled(lock)?, Change::default());
+        let target = match settlement {
+            Settlement::Complete => Some(Target::Removed),
+            Settlement::DeadLetter { reason, description } => Some(dead(&reason, description)),
+            Settlement::Abandon if delivery.origin == Origin::Main => {
+                let exhausted = self.exhausted(delivery.delivery_count);
+                self.plan(&mut change, &delivery, Target::Abandoned);
+                exhausted
+            }
+            Settlement::Abandon | Settlement::Release => {
+                self.held()?.unsettled.retain(|it| it.lock != lock);
+                return Ok(());
+            }
+        };
+        if let Some(target) = target {
+            self.plan(&mut change, &delivery, target);
+        }
+        self.apply(change).await
+    }
+
+    /// Commits a change under this lease.
+    pub(super) async fn apply(&self, change: Change) -> Result<(), Error> {
+        self.commit(change, Vec::new(), None).await.map(drop).map_err(transport_error)
+    }
+
+    /// Commits a change together with store writes and the handler's open transaction.
+    pub(super) async fn commit(
+        &self,
+        mut change: Change,
+        mut writes: Vec<Prepared>,
+        transaction: Option<TransactionId>,
+    ) -> Result<Written, sprag_store::Error> {
+        let stored = self.state().map_err(|_| sprag_store::Error::Fenced)?;
+        change.hold = Some((self.lane.clone(), self.token));
+        let state = change.state.take().map(|state| state.filter(|bytes| !bytes.is_empty()));
+        let state = state.filter(|state| self.session.is_some() && *state != stored);
+        change.state.clone_from(&state);
+        let (moved, destinations) = (Vec::from_iter(change.moves.iter().map(|it| it.seq)), change.destinations());
+        if writes.is_empty() {
+            writes.push(Prepared::new(&"".into(), StoreWrite::default())?);
+        }
+        writes[0].queues = Some(Box::new(change));
+        let result = self.engine.0.store.commit_with(writes, transaction).await;
+        let mut held = self.held.lock();
+        match &result {
+            Ok(_) => {
+                held.unsettled.retain(|it| !moved.contains(&it.sequence.0));
+                if let Some(state) = state {
+                    held.state = state;
+                }
+                self.engine.0.wake.notify(destinations);
+            }
+            Err(sprag_store::Error::Fenced) => held.deadline = None,
+            // A feed's lane has no messages or state to be in doubt about, and a repeated batch is only a redelivery.
+            Err(sprag_store::Error::Unavailable(_)) => held.in_doubt = self.lane.entity() == self.entity.id,
+            Err(_) => {}
+        }
+        result
+    }
+
+    fn update(&self, millis: i64) -> Update {
+        Update { lane: self.lane.clone(), token: self.token, millis }
+    }
+
+    pub(super) async fn renew(&self) -> Result<Duration, Error> {
+        if self.remaining().is_zero() {
+            return Err(Error::LockLost);
+        }
+        let (inner, duration, began) = (&self.engine.0, self.entity.spec.lock_duration, Instant::now());
+        Renew(self.update(millis(duration))).submit(&inner.renewals, &inner.pool).await.map_err(transport_error)?;
+        *self.held.lock().deadline.as_mut().ok_or(Error::LockLost)? = began + duration;
+        Ok(self.remaining())
+    }
+
+    /// Ends the lease. Unsettled messages return without counting a delivery.
+    pub(super) fn release(&self, delay: Duration) -> impl Future<Output = Result<(), Error>> + use<> {
+        let (is_held, is_refundable) = {
+            let mut held = self.held.lock();
+            (held.deadline.take().is_some_and(|at| at > Instant::now()), std::mem::take(&mut held.is_refundable))
+        };
+        // A session goes behind the others; a single message returns to its place at the front.
+        let millis = if delay.is_zero() { -i64::from(self.session.is_none()) } else { millis(delay) };
+        let (engine, update) = (self.engine.clone(), self.update(millis));
+        async move {
+            if !is_held && !is_refundable {
+                return Err(Error::LockLost);
+            }
+            let result = engine.release_lane(&update, delay, is_refundable).await;
+            if matches!(result, Err(Error::Unavailable(_))) {
+                // Otherwise an outage would stall the lane until its lease expires, and count a delivery.
+                let engine = Arc::downgrade(&engine.0);
+                tokio::spawn(async move {
+                    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+                    while let Some(engine) = engine.upgrade().map(PostgresEngine)
+                        && let Err(Error::Unavailable(_)) = engine.release_lane(&update, delay, is_refundable).await
+                    {
+                        drop(engine);
+                        sleep(backoff.next_delay()).await;
+                    }
+                });
+            }
+            if is_held { result } else { Err(Error::LockLost) }
+        }
+    }
+
+    /// Releases a lease that nothing waits for.
+    pub(super) fn abandon(&self) -> impl Future<Output = ()> + use<> {
+        let released = self.release(Duration::ZERO);
+        async move {
+            if let Err(error) = released.await {
+                tracing::debug!(%error, "cannot release an unused lease; it will expire");
+            }
+        }
+    }
+}
+
+impl PostgresEngine {
+    async fn release_lane(&self, update: &Update, delay: Duration, is_refundable: bool) -> Result<(), Error> {
+        let result = Release(update.clone()).submit(&self.0.releases, &self.0.pool).await;
+        match result {
+            Ok(true) => self.0.wake.notify_after(update.lane.entity(), delay),
+            Err(sprag_store::Error::Fenced) if is_refundable => {
+                let lane = update.lane.clone();
+                let refund = self.call(|it| Box::pin(async move { it.execute(REFUND, &[&lane.0]).await }));
+                refund.await.map_err(transport_error)?;
+            }
+            _ => {}
+        }
+        result.map(drop).map_err(transport_error)
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let held = self.held.get_mut();
+        if held.deadline.is_some()
+            && held.unsettled.is_empty()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(self.abandon());
+        }
+    }
+}
+
+fn dead(reason: &str, description: String) -> Target {
+    Target::Dead(Rejection { reason: reason.to_owned(), description })
+}

@@ -1,0 +1,306 @@
+//! Collects the router's copies, and inserts those of many messages with one statement.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use sprag_core::{
+    ids::{Digest, MessageId, SequenceNumber},
+    message::{Delivery, Message},
+    outcome::clip,
+    time::Timestamp,
+};
+use sprag_engine::Rejection;
+use sprag_entities::{EntityIndex, Placement, Prepared, Router, Sink, Unmatched, UnmatchedLog, check_session};
+use sprag_sql::common::{
+    fault::Fault,
+    write::{Key, millis},
+};
+use sprag_transport::{Error, Receipt};
+use tokio_postgres::Row;
+
+use crate::{
+    connections::{Step, column},
+    driver::{ReadColumn as _, Text, now},
+    engine::{
+        catalog::{Catalog, Entity},
+        lane::{Lane, part},
+        upkeep,
+    },
+};
+
+/// One sent message with all of its copies. The number of the first entry is the message's.
+#[derive(Debug, Default)]
+pub(crate) struct Routed {
+    pub(super) entries: Vec<Entry>,
+    /// The transaction fails with a conflict if the catalog is newer than this.
+    version: Option<i64>,
+    /// The same if this lane of the outbox has rows.
+    pub(super) outbox_lane: Option<Key>,
+}
+
+/// A copy, a duplicate check, or only a number for a message without copies.
+#[derive(Debug, Default)]
+pub(super) struct Entry {
+    row: Option<NewRow>,
+    id_hash: Option<Key>,
+    /// For a duplicate check, which covers the next `span` entries.
+    window: Option<i64>,
+    span: i64,
+    /// The copy is dropped if a message with its `id_hash` is waiting.
+    is_unique: bool,
+    /// Reported after the commit, unless the message turns out to be a duplicate.
+    unmatched: Option<(Unmatched, Arc<UnmatchedLog>)>,
+}
+
+#[derive(Debug)]
+struct NewRow {
+    lane: Lane,
+    part: i16,
+    message: Prepared,
+    due: Option<Timestamp>,
+    ttl: Option<Duration>,
+    rejection: Option<Rejection>,
+}
+
+impl Routed {
+    fn rows(&self) -> impl Iterator<Item = &NewRow> {
+        self.entries.iter().filter_map(|entry| entry.row.as_ref())
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.rows().map(|row| row.message.bytes()).sum()
+    }
+
+    pub(in super::super) fn has_unmatched(&self) -> bool {
+        self.entries.iter().any(|entry| entry.unmatched.is_some())
+    }
+
+    /// The lanes that may get an active message.
+    pub(in super::super) fn lanes(&self) -> Vec<&Lane> {
+        self.rows().filter(|row| row.part == part::ACTIVE).map(|row| &row.lane).collect()
+    }
+}
+
+pub(crate) fn id_hash(entity: i32, id: &MessageId) -> Key {
+    Digest::of(&[&entity.to_be_bytes(), id.as_str().as_bytes()].concat()).0.to_vec()
+}
+
+pub(crate) struct Collector<'a> {
+    catalog: &'a Catalog,
+    entries: Vec<Entry>,
+}
+
+impl Collector<'_> {
+    fn row(&self, entity: EntityIndex, message: &Prepared) -> NewRow {
+        let Entity { id, spec } = &*self.catalog.all()[entity];
+        let session =
+            message.message.session_id.as_ref().filter(|it| spec.requires_session && check_session(it).is_ok());
+        let lane = session.map_or_else(|| Lane::single(*id), |session| Lane::session(*id, session));
+        NewRow { lane, part: part::ACTIVE, message: message.clone(), due: None, ttl: None, rejection: None }
+    }
+
+    /// The active successor of a scheduled message. It keeps the expiry, and can still be found by id.
+    pub(crate) fn activate(&mut self, entity: EntityIndex, message: &Prepared, expires_at: Option<Timestamp>) {
+        let due = message.message.scheduled_for;
+        let row =
+            NewRow { due, ttl: expires_at.zip(due).map(|(end, due)| end.since(due)), ..self.row(entity, message) };
+        let id_hash = Some(id_hash(row.lane.entity(), message.id()));
+        self.entries.push(Entry { row: Some(row), id_hash, ..Entry::default() });
+    }
+}
+
+impl Sink for Collector<'_> {
+    /// The database assigns the numbers later.
+    type Number = ();
+    type Error = Error;
+
+    fn store(&mut self, entity: EntityIndex, message: &Prepared, placement: Placement<'_>) -> Result<(), Error> {
+        let (mut row, mut entry) = (self.row(entity, message), Entry::default());
+        match placement {
+            Placement::Queued { due, ttl, is_own } => {
+                (row.due, row.ttl, entry.is_unique) = (due, ttl, is_own);
+                entry.id_hash = (is_own || due.is_some()).then(|| id_hash(row.lane.entity(), message.id()));
+                if let Some(due) = due {
+                    row.part = part::SCHEDULED;
+                    let observed = &self.catalog.observed;
+                    if due < observed.now().after(2 * upkeep::IDLE_POLL) {
+                        observed.due_soon.notify_one();
+                    }
+                }
+            }
+            Placement::Dead { is_transfer, reason, description } => {
+                row.part = if is_transfer { part::TRANSFER } else { part::DEAD };
+                row.rejection = Some(Rejection { reason: reason.into(), description: clip(description) });
+            }
+        }
+        self.entries.push(Entry { row: Some(row), ..entry });
+        Ok(())
+    }
+
+    fn discard(&mut self, message: Unmatched) {
+        let log = Arc::clone(&self.catalog.unmatched);
+        self.entries.push(Entry { unmatched: Some((message, log)), ..Entry::default() });
+    }
+
+    fn deduplicate(
+        &mut self,
+        entity: EntityIndex,
+        message: &Prepared,
+        window: Duration,
+        route: &dyn Fn(&mut Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let (check, id_hash) = (self.entries.len(), Some(id_hash(self.catalog.all()[entity].id, message.id())));
+        self.entries.push(Entry { id_hash, window: Some(millis(window)), ..Entry::default() });
+        route(self)?;
+        self.entries[check].span = (self.entries.len() - check - 1) as i64;
+        Ok(())
+    }
+
+    fn check_room(&self, entity: EntityIndex, bytes: u64) -> Result<(), String> {
+        self.catalog.check_room(entity, bytes)
+    }
+}
+
+impl Catalog {
+    /// Collects what `route` stores.
+    pub(crate) fn route(
+        &self,
+        route: impl FnOnce(Router<'_>, &mut Collector<'_>) -> Result<(), Error>,
+    ) -> Result<Routed, Error> {
+        let mut collector = Collector { catalog: self, entries: Vec::with_capacity(1) };
+        route(Router::new(&self.topology, self.observed.now()), &mut collector)?;
+        Ok(Routed { entries: collector.entries, version: Some(self.version), outbox_lane: None })
+    }
+
+    /// Routes one of the host's own messages. It carries what its original did, so its size is not checked. A
+    /// concurrent declaration does not fail the settlement that it belongs to.
+    pub(in super::super) fn route_own(&self, entity: &Entity, message: Message) -> Result<Routed, Error> {
+        let message = Prepared::new(message)?;
+        entity.spec.accepts(&message.message, 0)?;
+        Ok(Routed { version: None, ..self.route(|router, sink| router.send_own(sink, entity.index(), &message))? })
+    }
+
+    /// Routes a new dead letter to `forward_dead_letters_to`. `None`: it stays with its entity.
+    pub(in super::super) fn route_dead(
+        &self,
+        entity: &Entity,
+        delivery: &Delivery,
+        rejection: &Rejection,
+    ) -> Option<Routed> {
+        self.forward_dead(entity, &delivery.message, delivery.id_assigned, rejection)
+    }
+
+    pub(in super::super) fn forward_dead(
+        &self,
+        entity: &Entity,
+        message: &Message,
+        id_assigned: bool,
+        rejection: &Rejection,
+    ) -> Option<Routed> {
+        let (reason, description) = (Some(rejection.reason.as_str()), Some(rejection.description.as_str()));
+        self.route(|router, sink| {
+            router.forward_dead(sink, entity.index(), message, id_assigned, reason, description).map(drop)
+        })
+        .inspect_err(|error| tracing::warn!(entity = %entity.spec.name, %error, "cannot forward a dead letter"))
+        .ok()
+        .filter(|routed| !routed.entries.is_empty())
+        .map(|routed| Routed { version: None, ..routed })
+    }
+
+    /// Uses the last observed sizes, so concurrent sends can together exceed a limit.
+    pub(crate) fn check_room(&self, entity: EntityIndex, bytes: u64) -> Result<(), String> {
+        for &index in [entity].iter().chain(&self.topology.entities[entity].subscriptions) {
+            let Entity { id, spec } = &*self.all()[index];
+            let Some(limit) = spec.max_size else { continue };
+            let used = self.observed.bytes(*id);
+            if used + bytes > limit {
+                return Err(format!("{} is full: {used} of {limit} bytes are in use", spec.name));
+            }
+        }
+        Ok(())
+    }
+}
+
+const INSERT: &str = concat!(
+    "WITH drawn AS MATERIALIZED (SELECT sprag_number($3, $4, $5) AS numbers, ",
+    now!(),
+    " AS now FROM sprag_check_routes($1, $2), sprag_check_sequence($9::int[], $14::bytea[])), \
+     inserted AS (INSERT INTO sprag_message (entity, part, id_assigned, seq, enqueued_at, size, due_at, expires_at, \
+     moved_at, lane, id_hash, session, reason, description, header, body) \
+     SELECT entity, part, id_assigned, numbers[n], now, length(header) + length(body), CASE WHEN part = 1 THEN due END, \
+     least(coalesce(due, now), 1::bigint << 62) + ttl, CASE WHEN part > 2 THEN now END, lane, \
+     id_hash, session, reason, description, header, body \
+     FROM drawn, unnest((SELECT $6::bigint[]), (SELECT $7::bytea[]), (SELECT $8::bool[]), (SELECT $9::int[]), \
+     (SELECT $10::smallint[]), (SELECT $11::bool[]), (SELECT $12::bigint[]), (SELECT $13::bigint[]), \
+     (SELECT $14::bytea[]), (SELECT $15::text[]), (SELECT $16::text[]), (SELECT $17::text[]), (SELECT $18::bytea[]), \
+     (SELECT $19::bytea[])) \
+     AS q(n, id_hash, is_unique, entity, part, id_assigned, due, ttl, lane, session, reason, description, header, body) \
+     WHERE numbers[n] > 0 AND (NOT is_unique \
+     OR (SELECT 1 FROM sprag_message WHERE id_hash = q.id_hash AND part + 0 <= 2 LIMIT 1) IS NULL)) \
+     SELECT numbers FROM drawn"
+);
+
+/// Requires the locks of [`Routed::lanes`]. The last statement returns one array with a number for each entry.
+pub(crate) fn steps<'a>(sent: &[&'a Routed]) -> Vec<Step<'a>> {
+    let entries: Vec<&'a Entry> = sent.iter().flat_map(|it| &it.entries).collect();
+    // The statement does not see its own rows.
+    let mut unique = HashSet::new();
+    let (stored, rows): (Vec<(i64, &'a Entry)>, Vec<&'a NewRow>) = (1..)
+        .zip(entries.iter().copied())
+        .filter(|&(_, entry)| !entry.is_unique || unique.insert(&entry.id_hash))
+        .filter_map(|(n, entry)| Some(((n, entry), entry.row.as_ref()?)))
+        .unzip();
+    vec![Step {
+        sql: INSERT,
+        values: vec![
+            Box::new(sent.iter().filter_map(|it| it.version).min()),
+            Box::new(Vec::from_iter(sent.iter().copied().filter_map(|it| it.outbox_lane.as_ref()))),
+            column(&entries, |it| &it.id_hash),
+            column(&entries, |it| it.window),
+            column(&entries, |it| it.span),
+            column(&stored, |(n, _)| n),
+            column(&stored, |(_, it)| &it.id_hash),
+            column(&stored, |(_, it)| it.is_unique),
+            column(&rows, |it| it.lane.entity()),
+            column(&rows, |it| it.part),
+            column(&rows, |it| it.message.id_assigned),
+            column(&rows, |it| it.due.map(|at| at.0)),
+            column(&rows, |it| it.ttl.map(millis)),
+            column(&rows, |it| &it.lane.0),
+            column(&rows, |it| it.message.message.session_id.as_ref().map(Text)),
+            column(&rows, |it| it.rejection.as_ref().map(|it| Text(&it.reason))),
+            column(&rows, |it| it.rejection.as_ref().map(|it| Text(&it.description))),
+            column(&rows, |it| it.message.parts().0),
+            column(&rows, |it| it.message.parts().1),
+        ],
+    }]
+}
+
+/// Reads the result of committed [`steps`], which is the last of `results`, and reports the unmatched messages.
+pub(crate) fn receipts<'a>(
+    sent: impl Iterator<Item = &'a Routed>,
+    results: &[Vec<Row>],
+) -> Result<Vec<Receipt>, Fault> {
+    let missing = || Fault::Unreadable("the numbers of sent messages are missing".into());
+    let numbers: Vec<i64> = results.last().and_then(|rows| rows.first()).ok_or_else(missing)?.read(0)?;
+    let (mut rest, mut receipts) = (&numbers[..], Vec::new());
+    for routed in sent {
+        let numbers = rest.split_off(..routed.entries.len()).ok_or_else(missing)?;
+        let (mut has_copy, mut was_discarded) = (false, false);
+        for (entry, _) in routed.entries.iter().zip(numbers).filter(|(_, number)| **number > 0) {
+            has_copy |= entry.row.is_some();
+            if let Some((message, log)) = &entry.unmatched {
+                was_discarded = true;
+                log.record(message);
+            }
+        }
+        let sequence = SequenceNumber(*numbers.first().ok_or_else(missing)?);
+        receipts.push(Receipt { sequence, is_unmatched: was_discarded && !has_copy });
+    }
+    Ok(receipts)
+}
+
+/// Precedes the locks of a transaction that renumbers messages of these lanes. See `sequences.sql`.
+pub(in super::super) fn check_sequence<'a>(entities: Vec<i32>, lanes: &'a [Lane]) -> Step<'a> {
+    let lanes = column(&Vec::from_iter(lanes), |lane| &lane.0);
+    Step { sql: "SELECT FROM sprag_check_sequence($1, $2)", values: vec![Box::new(entities), lanes] }
+}

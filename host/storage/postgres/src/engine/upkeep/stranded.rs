@@ -1,0 +1,68 @@
+//! Makes stranded messages deliverable again.
+//!
+//! A host of release 0.2.0 draws numbers even from a sequence that is behind the data. Such a message lies below its
+//! lane's head, where no fetch looks, and a release may then delete the lane as empty.
+
+use sprag_sql::common::fault::Fault;
+use sprag_store::Error;
+
+use crate::{
+    PostgresEngine,
+    connections::{Around, Step, column},
+    driver::ReadColumn as _,
+    engine::{change, lane::Lane, send},
+    schema,
+};
+
+const LANES_PER_TRANSACTION: usize = 100;
+
+/// An entity has active messages, but no lane that is ready or held. Unlike [`FIND`], this reads no backlog.
+const SUSPECT: &str = "SELECT FROM sprag_depth d WHERE part = 0 GROUP BY entity HAVING sum(messages) > 0 \
+     AND (SELECT 1 FROM sprag_lane WHERE entity = d.entity AND token IS NULL AND ready_at IS NOT NULL LIMIT 1) IS NULL \
+     AND (SELECT 1 FROM sprag_lane WHERE entity = d.entity AND token IS NOT NULL LIMIT 1) IS NULL";
+
+const FIND: &str = "SELECT lane FROM (SELECT lane, min(seq) AS lowest FROM sprag_message WHERE part = 0 GROUP BY lane) m \
+     LEFT JOIN sprag_lane l USING (lane) WHERE l.head IS NULL OR l.head > m.lowest ORDER BY lane";
+
+/// Renumbers all active messages of each lane in the order of their arrival, because a stranded message may be newer
+/// than some of the others and older than the rest. The lane's holder knows the old numbers, so its lease is revoked.
+const RENUMBER: &str = "WITH revoked AS (UPDATE sprag_lane l SET token = NULL, ready_at = 0 WHERE lane = ANY ($1::bytea[]) \
+     AND head > (SELECT seq FROM sprag_message WHERE lane = l.lane AND part = 0 ORDER BY seq LIMIT 1) RETURNING lane), \
+     drawn AS MATERIALIZED (SELECT place, nextval('sprag_sequence') AS number FROM (SELECT ctid AS place FROM sprag_message \
+     WHERE lane = ANY (ARRAY(SELECT lane FROM revoked)) AND part = 0 ORDER BY enqueued_at, seq) m), \
+     renumbered AS (UPDATE sprag_message m SET seq = d.number FROM drawn d WHERE m.ctid = d.place) \
+     SELECT lane FROM revoked";
+
+pub(super) async fn is_suspected(engine: &PostgresEngine) -> Result<bool, Error> {
+    Ok(engine.call(|connection| Box::pin(async move { connection.row(SUSPECT, &[]).await })).await?.is_some())
+}
+
+pub(crate) async fn rescue_stranded(engine: &PostgresEngine) -> Result<(), Error> {
+    let found = engine.call(|connection| {
+        Box::pin(async move {
+            let rows = schema::scan(connection, FIND).await?;
+            rows.iter().map(|row| Ok(Lane(row.read(0)?))).collect::<Result<Vec<_>, Fault>>()
+        })
+    });
+    let (mut lanes, catalog) = (found.await?, engine.catalog());
+    lanes.retain(|lane| catalog.by_id(lane.entity()).is_ok_and(|entity| !entity.is_deleted()));
+    let mut rescued = 0;
+    for batch in lanes.chunks(LANES_PER_TRANSACTION).map(<[Lane]>::to_vec) {
+        let entities = Vec::from_iter(batch.iter().map(Lane::entity));
+        let checked = entities.clone();
+        let renumbered = engine.call(move |connection| {
+            Box::pin(async move {
+                let mut steps = vec![send::check_sequence(checked, &batch)];
+                steps.extend(change::lock(&batch));
+                steps.push(Step { sql: RENUMBER, values: vec![column(&Vec::from_iter(&batch), |lane| &lane.0)] });
+                Ok(connection.together(Around::Both, &steps).await?.last().map_or(0, Vec::len))
+            })
+        });
+        rescued += renumbered.await?;
+        engine.0.wake.notify(entities);
+    }
+    if rescued > 0 {
+        tracing::warn!(sessions = rescued, "found messages that a reset sequence had stranded; they will be delivered");
+    }
+    Ok(())
+}

@@ -1,0 +1,160 @@
+//! Hints that an entity has work, within this host and through `NOTIFY sprag, 'ID'`. Waiters also poll.
+//! `NOTIFY sprag, 'call KEY'` wakes the callers of one call, and `'call *'` all of them.
+//!
+//! A transaction with `NOTIFY` holds a server-wide lock while it flushes, which would serialise all commits. Hints are
+//! therefore sent afterwards, several at a time, on the connection that listens.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use sprag_clock::Backoff;
+use sprag_transport::Callers;
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+
+use crate::{connections::Connections, driver::ReadColumn as _, fault::Fault, login::Session};
+
+/// The shortest time between two notifications of one host.
+const SPACING: Duration = Duration::from_millis(10);
+/// How often an idle listener checks that its connection still works.
+const HEARTBEAT: Duration = Duration::from_secs(10);
+
+pub(super) struct Wake {
+    hints: Arc<Hints>,
+    listener: JoinHandle<()>,
+}
+
+#[derive(Default)]
+struct Hints {
+    waiters: Mutex<HashMap<i32, watch::Sender<()>>>,
+    unsent: Mutex<BTreeSet<i32>>,
+    callers: Callers,
+    /// `None` without a connection. Nothing is collected then, because reconnecting wakes all callers.
+    unsent_calls: Mutex<Option<BTreeSet<u64>>>,
+    has_unsent: Notify,
+}
+
+impl Wake {
+    pub(super) fn start(connections: Connections) -> Self {
+        let hints = Arc::new(Hints::default());
+        Self { listener: tokio::spawn(Arc::clone(&hints).run(connections)), hints }
+    }
+
+    /// Changes with each later hint. Subscribe before looking for work.
+    pub(super) fn subscribe(&self, id: i32) -> watch::Receiver<()> {
+        self.hints.waiters.lock().entry(id).or_default().subscribe()
+    }
+
+    /// Wakes the waiters on all hosts.
+    pub(super) fn notify(&self, ids: impl IntoIterator<Item = i32>) {
+        ids.into_iter().for_each(|id| self.hints.notify(id));
+    }
+
+    pub(super) fn callers(&self) -> &Callers {
+        &self.hints.callers
+    }
+
+    pub(super) fn notify_callers(&self, key: u64) {
+        self.hints.callers.wake(key);
+        if let Some(unsent) = &mut *self.hints.unsent_calls.lock() {
+            unsent.insert(key);
+            self.hints.has_unsent.notify_one();
+        }
+    }
+
+    pub(super) fn notify_after(&self, id: i32, delay: Duration) {
+        if delay.is_zero() {
+            return self.hints.notify(id);
+        }
+        let hints = Arc::clone(&self.hints);
+        tokio::spawn(async move {
+            sleep(delay).await;
+            hints.notify(id);
+        });
+    }
+}
+
+impl Drop for Wake {
+    fn drop(&mut self) {
+        self.listener.abort();
+    }
+}
+
+impl Hints {
+    fn notify(&self, id: i32) {
+        self.wake(id);
+        self.unsent.lock().insert(id);
+        self.has_unsent.notify_one();
+    }
+
+    fn wake(&self, id: i32) {
+        if let Some(waiters) = self.waiters.lock().get(&id) {
+            waiters.send_replace(());
+        }
+    }
+
+    fn receive(&self, payload: &str) {
+        match payload.strip_prefix("call ") {
+            Some("*") => self.callers.wake_all(),
+            Some(key) => key.parse().into_iter().for_each(|key| self.callers.wake(key)),
+            None => payload.parse().into_iter().for_each(|id| self.wake(id)),
+        }
+    }
+
+    async fn run(self: Arc<Self>, connections: Connections) {
+        let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
+        loop {
+            if let Err(error) = self.listen(&connections, &mut backoff).await {
+                tracing::debug!(%error, "cannot listen for notifications; polling until reconnected");
+            }
+            *self.unsent_calls.lock() = None;
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    async fn listen(&self, connections: &Connections, backoff: &mut Backoff) -> Result<(), String> {
+        let listening = connections.dedicated("SET synchronous_commit = off; LISTEN sprag").await;
+        let Session { client, mut notifications } = listening.map_err(|error| error.to_string())?;
+        let connection = connections.wrap(&client);
+        let own = std::sync::OnceLock::new();
+        let receive = async {
+            while let Some(hint) = notifications.recv().await {
+                if own.get() != Some(&hint.process_id()) {
+                    self.receive(hint.payload());
+                }
+            }
+            Ok(())
+        };
+        let send = async {
+            let pid: i32 = connection.row("SELECT pg_backend_pid()", &[]).await?.ok_or(Fault::NoAnswer)?.read(0)?;
+            own.get_or_init(|| pid);
+            backoff.reset();
+            // Without a connection, notifications were lost in both directions.
+            *self.unsent_calls.lock() = Some(BTreeSet::new());
+            self.callers.wake_all();
+            connection.batch("NOTIFY sprag, 'call *'").await?;
+            loop {
+                // After a timeout the request is empty, and serves as a heartbeat.
+                _ = timeout(HEARTBEAT, self.has_unsent.notified()).await;
+                let ids = std::mem::take(&mut *self.unsent.lock());
+                let calls = self.unsent_calls.lock().replace(BTreeSet::new()).unwrap_or_default();
+                let payloads = ids.iter().map(i32::to_string).chain(calls.iter().map(|key| format!("call {key}")));
+                let statements: String = payloads.map(|payload| format!("NOTIFY sprag, '{payload}';")).collect();
+                connection.batch(&statements).await?;
+                sleep(SPACING).await;
+            }
+        };
+        let result: Result<(), Fault> = tokio::select! {
+            result = receive => result,
+            result = send => result,
+        };
+        result.map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,396 @@
+//! Statements for operators' listings. `sql_store` decodes their rows and cuts them into pages.
+
+use sprag_core::{ids::EndpointName, outcome::Outcome, time::Timestamp};
+use sprag_sql::common::{
+    row::{Position, Row, text},
+    write::{Key, message_key},
+};
+use sprag_store::query::{AuditFilter, EVENTS_READ, EventFilter, InboxFilter, Page};
+use tokio_postgres::types::ToSql;
+
+use crate::{
+    connections::{Connection, Value, borrowed},
+    driver::{ReadColumn as _, Text, convert},
+    fault::Fault,
+};
+
+/// Conditions with their values, joined by AND.
+#[derive(Default)]
+struct Conditions {
+    text: String,
+    values: Vec<Value<'static>>,
+}
+
+impl Conditions {
+    /// The value's place in the statement.
+    fn value(&mut self, value: impl ToSql + Sync + Send + 'static) -> usize {
+        self.values.push(Box::new(value));
+        self.values.len()
+    }
+
+    /// `?` in the condition stands for the value.
+    fn add(&mut self, condition: &str, value: impl ToSql + Sync + Send + 'static) {
+        let place = self.value(value);
+        self.text.push_str(" AND ");
+        self.text.push_str(&condition.replace('?', &format!("${place}")));
+    }
+
+    /// Everything of the filter that SQL decides, but the outcomes.
+    fn of(filter: &EventFilter) -> Self {
+        let mut conditions = Self::default();
+        if let Some(endpoint) = &filter.endpoint {
+            conditions.add("e.endpoint = ?", Text(endpoint.clone()));
+        }
+        if let Some(session) = &filter.session {
+            conditions.add("e.session = ?", Text(session.clone()));
+        }
+        if let Some(event_type) = &filter.event_type {
+            conditions.add("e.event_type = ?", Text(event_type.clone()));
+        }
+        if let Some(since) = filter.since {
+            conditions.add("e.at >= ?", since.0);
+        }
+        if let Some(until) = filter.until {
+            conditions.add("e.at < ?", until.0);
+        }
+        if let Some(prefix) = &filter.id_prefix {
+            conditions.add("starts_with(e.event_id, ?)", Text(prefix.clone()));
+        }
+        conditions
+    }
+
+    async fn rows(&self, connection: Connection<'_>, sql: &str) -> Result<Vec<Row>, Fault> {
+        convert(connection.rows(sql, &borrowed(&self.values)).await?)
+    }
+}
+
+/// An event's columns.
+macro_rules! columns {
+    () => {
+        "e.hash, e.endpoint, e.event_id, e.message_id, e.source_id, e.session, e.event_type, e.outcome, e.reason, e.error_kind, e.error_text, \
+         e.attempts, e.handler, e.digest, e.enqueued_at, e.at, e.kept_header IS NOT NULL, \
+         (SELECT count(*) FROM sprag_history h WHERE h.event = e.hash AND h.kind = 'duplicate'), \
+         (SELECT a.id FROM sprag_action a WHERE a.target = e.hash AND a.state = 'open'), \
+         (SELECT min(h.n) FROM sprag_history h WHERE h.event = e.hash)"
+    };
+}
+
+/// Whether `sprag_event_session` leads to the session's events of this outcome.
+fn is_by_session(filter: &EventFilter, outcome: Outcome) -> bool {
+    filter.session.is_some() && outcome != Outcome::Completed
+}
+
+fn names(outcomes: impl IntoIterator<Item = Outcome>) -> Vec<String> {
+    outcomes.into_iter().map(|outcome| outcome.name().to_owned()).collect()
+}
+
+const REACH: &str = "SELECT max(r.at) FROM unnest($1::text[]) AS o(name) CROSS JOIN LATERAL \
+     (SELECT min(w.at) AS at, count(*) AS events FROM (SELECT e.at FROM sprag_event e \
+     WHERE e.outcome = o.name AND e.at <= $2 AND e.at >= $3 ORDER BY e.at DESC LIMIT $4) w) r WHERE r.events = $4";
+
+/// The time down to which one part reads. None: to the end. Pending events do not count: they are in hand.
+pub(crate) async fn reach(
+    connection: Connection<'_>,
+    filter: &EventFilter,
+    after: Option<&Position>,
+) -> Result<Option<Timestamp>, Fault> {
+    let is_walked = |outcome: &Outcome| *outcome != Outcome::Pending && !is_by_session(filter, *outcome);
+    let walked = names(filter.possible_outcomes().into_iter().filter(is_walked));
+    if filter.is_of_time_alone() || walked.is_empty() {
+        return Ok(None);
+    }
+    let until = filter.until.map_or(i64::MAX, |until| until.0.saturating_sub(1));
+    let from = after.map_or(until, |(at, _)| until.min(*at));
+    let since = filter.since.map_or(i64::MIN, |since| since.0);
+    let row = connection.row(REACH, &[&walked, &from, &since, &i64::from(EVENTS_READ)]).await?;
+    Ok(row.map(|row| row.read::<Option<i64>>(0)).transpose()?.flatten().map(Timestamp))
+}
+
+pub(crate) async fn newest_first(
+    connection: Connection<'_>,
+    filter: &EventFilter,
+    after: Option<&Position>,
+    batch: i64,
+) -> Result<Vec<Row>, Fault> {
+    let (sql, conditions) = newest_first_statement(filter, after, batch);
+    conditions.rows(connection, &sql).await
+}
+
+/// One walk per outcome along `sprag_event_outcome`, each no longer than the batch, then the newest of all of them. A session's events are found by
+/// `sprag_event_session`, but for completed and pending ones, which are not in it.
+fn newest_first_statement(filter: &EventFilter, after: Option<&Position>, batch: i64) -> (String, Conditions) {
+    let mut conditions = Conditions::of(filter);
+    if let Some((at, key)) = after {
+        let (at, key) = (conditions.value(*at), conditions.value(key.clone()));
+        // The first part is for the index.
+        conditions.text.push_str(&format!(" AND e.at <= ${at} AND (e.at < ${at} OR e.hash > ${key})"));
+    }
+    let (pending, decided): (Vec<Outcome>, Vec<Outcome>) =
+        filter.possible_outcomes().into_iter().partition(|outcome| *outcome == Outcome::Pending);
+    let (of_session, walked): (Vec<Outcome>, Vec<Outcome>) =
+        decided.into_iter().partition(|outcome| is_by_session(filter, *outcome));
+    let text = conditions.text.clone();
+    let batch = conditions.value(batch);
+    let order = format!("ORDER BY e.at DESC, e.hash LIMIT ${batch}");
+    let mut parts = Vec::new();
+    if !walked.is_empty() {
+        let walked = conditions.value(names(walked));
+        parts.push(format!(
+            "(SELECT w.* FROM unnest(${walked}::text[]) AS o(name) CROSS JOIN LATERAL \
+             (SELECT * FROM sprag_event e WHERE e.outcome = o.name{text} {order}) w)"
+        ));
+    }
+    if !of_session.is_empty() {
+        let of_session = conditions.value(names(of_session));
+        parts.push(format!(
+            "(SELECT * FROM sprag_event e WHERE e.outcome <> 'completed' AND e.outcome = ANY(${of_session}::text[]){text} {order})"
+        ));
+    }
+    if !pending.is_empty() {
+        // In the index's own order: that all of these outcomes are one, it does not know.
+        let order = order.replace("ORDER BY", "ORDER BY e.outcome DESC,");
+        parts.push(format!("(SELECT * FROM sprag_event e WHERE e.outcome IS NULL{text} {order})"));
+    }
+    let sql = format!("SELECT {} FROM ({}) e {order}", columns!(), parts.join(" UNION ALL "));
+    (sql, conditions)
+}
+
+const FIND_EVENTS: &str = concat!(
+    "SELECT ",
+    columns!(),
+    " FROM sprag_event e WHERE e.event_id = $1 \
+     OR (e.message_id = $1 AND e.message_id <> e.event_id) OR (e.source_id = $1 AND e.source_id <> e.event_id)",
+);
+
+pub(crate) async fn find_events(connection: Connection<'_>, id: &str) -> Result<Vec<Row>, Fault> {
+    convert(connection.rows(FIND_EVENTS, &[&Text(id)]).await?)
+}
+
+pub(crate) const HISTORY: &str = "SELECT kind, at, message_id, outcome, attempt, started_at, took, handler, digest, reason, error_kind, error_text, by_whom, queued, cause, \
+     published, retry_at FROM sprag_history WHERE event = $1 ORDER BY n";
+
+pub(crate) const KEPT: &str =
+    "SELECT kept_session, kept_header, kept_body FROM sprag_event WHERE hash = $1 AND kept_header IS NOT NULL";
+pub(crate) const RECORDING: &str = "SELECT recording FROM sprag_event WHERE hash = $1 \
+     AND kept_header IS NOT NULL AND recording IS NOT NULL";
+pub(crate) const ORIGINAL: &str = "SELECT original_session, original_header, original_body FROM sprag_event WHERE hash = $1 AND original_header IS NOT NULL";
+
+pub(crate) async fn alike(
+    connection: Connection<'_>,
+    filter: &EventFilter,
+    outcomes: &[Outcome],
+) -> Result<Vec<Row>, Fault> {
+    // Alike as far as SQL can tell; what is left is put together by the caller. Where the whole text is asked about, it must be whole.
+    let what = if filter.error_text.is_some() { "e.error_text" } else { "split_part(e.error_text, E'\\n', 1)" };
+    let mut conditions = Conditions::of(filter);
+    conditions.add("e.outcome = ANY(?::text[])", names(outcomes.iter().copied()));
+    let sql = format!(
+        "SELECT e.endpoint, e.event_type, e.error_kind, coalesce({what}, ''), count(*), min(e.at), max(e.at), e.digest \
+         FROM sprag_event e WHERE (e.error_kind IS NOT NULL OR e.outcome = 'unsupported'){} GROUP BY 1, 2, 3, 4, e.digest",
+        conditions.text
+    );
+    conditions.rows(connection, &sql).await
+}
+
+/// Along `sprag_event_outcome`: what costs is how many events are not resolved, not how many there are.
+pub(crate) const BLOCKED: &str = "SELECT endpoint, count(DISTINCT session) FROM sprag_event WHERE outcome IN ('failed', 'handoff') AND session IS NOT NULL \
+     GROUP BY endpoint";
+
+/// The endpoints that have records, by hops along `sprag_inbox_age`, then one walk for each, no longer than the page.
+const INBOX: &str = "WITH RECURSIVE names AS ((SELECT min(endpoint) AS name FROM sprag_inbox) \
+     UNION ALL SELECT (SELECT min(i.endpoint) FROM sprag_inbox i WHERE i.endpoint > n.name) FROM names n WHERE n.name IS NOT NULL) \
+     SELECT r.hash, r.endpoint, r.message_id, r.recorded_at FROM names n CROSS JOIN LATERAL \
+     (SELECT * FROM sprag_inbox i WHERE i.endpoint = n.name AND i.recorded_at <= $1 AND (i.recorded_at < $1 OR i.hash > $2) \
+     ORDER BY i.recorded_at DESC, i.hash LIMIT $3) r \
+     WHERE n.name IS NOT NULL ORDER BY r.recorded_at DESC, r.hash LIMIT $3";
+const INBOX_OF_ENDPOINT: &str = "SELECT hash, endpoint, message_id, recorded_at FROM sprag_inbox WHERE endpoint = $4 \
+     AND recorded_at <= $1 AND (recorded_at < $1 OR hash > $2) ORDER BY recorded_at DESC, hash LIMIT $3";
+const INBOX_NAMES: &str = "WITH RECURSIVE names AS ((SELECT min(endpoint) AS name FROM sprag_inbox) \
+     UNION ALL SELECT (SELECT min(i.endpoint) FROM sprag_inbox i WHERE i.endpoint > n.name) FROM names n WHERE n.name IS NOT NULL) \
+     SELECT name FROM names WHERE name IS NOT NULL";
+const INBOX_OF_IDS: &str = "SELECT hash, endpoint, message_id, recorded_at FROM sprag_inbox WHERE hash = ANY($4::bytea[]) \
+     AND recorded_at <= $1 AND (recorded_at < $1 OR hash > $2) ORDER BY recorded_at DESC, hash LIMIT $3";
+
+/// Leases are few: those of running messages, handoffs and crashed hosts.
+const LEASES: &str = "SELECT hash, endpoint, message_id, taken_at, owner, expires_at FROM sprag_lease WHERE ($4::text IS NULL OR endpoint = $4) \
+     AND ($5::text IS NULL OR message_id = $5) AND taken_at <= $1 AND (taken_at < $1 OR hash > $2) ORDER BY taken_at DESC, hash LIMIT $3";
+
+/// Returns leases and records.
+pub(crate) async fn inbox(
+    connection: Connection<'_>,
+    filter: &InboxFilter,
+    page: &Page,
+    (at, key): Position,
+) -> Result<(Vec<Row>, Vec<Row>), Fault> {
+    let part = i64::from(page.limit) + 1;
+    let (endpoint, id) = (filter.endpoint.clone().map(Text), filter.message_id.clone().map(Text));
+    // Leases first: what ends between the two statements is shown twice, not lost.
+    let leases = connection.rows(LEASES, &[&at, &key, &part, &endpoint, &id]).await?;
+    let rows = match &filter.message_id {
+        Some(id) => {
+            let endpoints: Vec<EndpointName> = match filter.endpoint.clone() {
+                Some(endpoint) => vec![endpoint],
+                None => {
+                    let names = convert(connection.rows(INBOX_NAMES, &[]).await?)?;
+                    names.iter().map(|row| Ok(text(row, 0)?.into())).collect::<Result<_, Fault>>()?
+                }
+            };
+            let keys: Vec<Key> = endpoints.iter().map(|endpoint| message_key(endpoint, id)).collect();
+            connection.rows(INBOX_OF_IDS, &[&at, &key, &part, &keys]).await?
+        }
+        None => match filter.endpoint.clone() {
+            Some(endpoint) => connection.rows(INBOX_OF_ENDPOINT, &[&at, &key, &part, &Text(endpoint)]).await?,
+            None => connection.rows(INBOX, &[&at, &key, &part]).await?,
+        },
+    };
+    Ok((convert(leases)?, convert(rows)?))
+}
+
+/// As many records of an endpoint are counted one by one; where there are more, what the planner expects is near enough and costs nothing.
+const COUNTED: i64 = 10_000;
+const INBOX_COUNT: &str =
+    "SELECT count(*) FROM (SELECT 1 FROM sprag_inbox WHERE endpoint = $1 ORDER BY recorded_at LIMIT $2) AS part";
+const INBOX_ESTIMATE: &str = "EXPLAIN SELECT 1 FROM sprag_inbox WHERE endpoint = $1";
+
+pub(crate) async fn inbox_size(connection: Connection<'_>, endpoint: EndpointName) -> Result<u64, Fault> {
+    let endpoint = Text(endpoint);
+    let counted = connection.row(INBOX_COUNT, &[&endpoint, &COUNTED]).await?;
+    let counted: i64 = counted.map(|row| row.read(0)).transpose()?.unwrap_or_default();
+    let counted = u64::try_from(counted).unwrap_or_default();
+    if counted < COUNTED.unsigned_abs() {
+        return Ok(counted);
+    }
+    let plan = connection.row(INBOX_ESTIMATE, &[&endpoint]).await?;
+    let plan: String = plan.map(|row| row.read(0)).transpose()?.unwrap_or_default();
+    Ok(expected_rows(&plan).unwrap_or_default().max(counted))
+}
+
+/// `Seq Scan on sprag_inbox  (cost=0.00..1.00 rows=123 width=4)`.
+fn expected_rows(plan: &str) -> Option<u64> {
+    let (_, rest) = plan.split_once(" rows=")?;
+    rest.split(' ').next()?.parse().ok()
+}
+
+pub(crate) async fn audit(
+    connection: Connection<'_>,
+    filter: AuditFilter,
+    below: i64,
+    limit: i64,
+) -> Result<Vec<Row>, Fault> {
+    let mut conditions = Conditions::default();
+    let below = conditions.value(below);
+    if let Some(endpoint) = filter.endpoint {
+        conditions.add("endpoint = ?", Text(endpoint));
+    }
+    if let Some(by) = filter.by {
+        conditions.add("by_whom = ?", Text(by));
+    }
+    if let Some(verb) = filter.verb {
+        conditions.add("verb = ?", Text(verb));
+    }
+    if let Some(start) = filter.target {
+        conditions.add("starts_with(target, ?)", Text(start));
+    }
+    if let Some(since) = filter.since {
+        conditions.add("at >= ?", since.0);
+    }
+    if let Some(until) = filter.until {
+        conditions.add("at < ?", until.0);
+    }
+    let part = conditions.value(limit);
+    let sql = format!(
+        "SELECT id, at, by_whom, verb, endpoint, target, reason, count FROM sprag_audit WHERE id < ${below}{} ORDER BY id DESC LIMIT ${part}",
+        conditions.text
+    );
+    conditions.rows(connection, &sql).await
+}
+
+pub(crate) const OUTBOX: &str = "SELECT id, endpoint, entity, message_id, session, created_at, tries, error, again_at IS NULL, event_id \
+     FROM sprag_outbox WHERE id > $2 ORDER BY id LIMIT $1";
+
+/// What waits among the oldest rows, and the poison among those that were tried most often, along `sprag_outbox_tries`: it was tried until it was given up.
+pub(crate) const OUTBOX_SIZE: &str = "SELECT endpoint, count(*), 0 FROM (SELECT endpoint, again_at FROM sprag_outbox ORDER BY id LIMIT $1) o \
+     WHERE again_at IS NOT NULL GROUP BY endpoint UNION ALL \
+     SELECT endpoint, 0, count(*) FROM (SELECT endpoint, again_at FROM sprag_outbox ORDER BY tries DESC, id DESC LIMIT $2) o \
+     WHERE again_at IS NULL GROUP BY endpoint";
+
+#[cfg(test)]
+mod tests {
+    use sprag_store::Purge as _;
+    use sprag_testkit::{databases::migrated_database, store::listings};
+
+    use super::*;
+    use crate::{Options, PostgresStore};
+
+    /// No listing reads the whole table.
+    #[tokio::test]
+    async fn listings_go_by_their_indexes() {
+        let database = migrated_database().await;
+        let client = database.client().await;
+        let fill = "INSERT INTO sprag_event (hash, endpoint, event_id, message_id, source_id, session, event_type, outcome, attempts, enqueued_at, at) \
+             SELECT sha256(n::text::bytea), 'e', n::text, 'm' || n, 's' || n, (n % 5000)::text, 't', \
+             CASE n % 3 WHEN 0 THEN 'completed' WHEN 1 THEN 'failed' ELSE 'skipped' END, 1, 0, n FROM generate_series(1, 30000) n; ANALYZE sprag_event";
+        client.batch_execute(fill).await.unwrap();
+        let of_session = EventFilter {
+            session: Some("7".into()),
+            outcomes: vec![Outcome::Failed, Outcome::Deferred],
+            ..EventFilter::default()
+        };
+        let of_group = EventFilter { group: Some("0123456789abcdef".to_owned()), ..EventFilter::default() };
+        let by_start =
+            EventFilter { id_prefix: Some("29".to_owned()), since: Some(Timestamp(25_000)), ..EventFilter::default() };
+        let after = (20_000, vec![0; 32]);
+        let (all, all_values) = newest_first_statement(&EventFilter::default(), Some(&after), 101);
+        let (session, session_values) = newest_first_statement(&of_session, None, 101);
+        let (group, group_values) = newest_first_statement(&of_group, None, 1_000);
+        let (start, start_values) = newest_first_statement(&by_start, None, 101);
+        let far: Vec<Value<'static>> = vec![
+            Box::new(names([Outcome::Completed, Outcome::Failed])),
+            Box::new(i64::MAX),
+            Box::new(i64::MIN),
+            Box::new(1_000_i64),
+        ];
+        let find = Conditions { text: String::new(), values: vec![Box::new("m7")] };
+        for (sql, values, indexes) in [
+            (all.as_str(), all_values, &["sprag_event_outcome"][..]),
+            (&session, session_values, &["sprag_event_session"]),
+            (&group, group_values, &["sprag_event_outcome"]),
+            (&start, start_values, &["sprag_event_outcome"]),
+            (REACH, Conditions { text: String::new(), values: far }, &["sprag_event_outcome"]),
+            (FIND_EVENTS, find, &["sprag_event_id", "sprag_event_message", "sprag_event_source"]),
+        ] {
+            let rows = client.query(&format!("EXPLAIN {sql}"), &borrowed(&values.values)).await.unwrap();
+            let plan = rows.iter().map(|row| row.get(0)).collect::<Vec<String>>().join("\n");
+            assert!(!plan.contains("Seq Scan on sprag_event"), "{plan}");
+            assert!(indexes.iter().all(|index| plan.contains(index)), "{plan}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_search_goes_on_in_parts() {
+        let database = migrated_database().await;
+        let store = PostgresStore::open(Options::new(database.url())).await.unwrap();
+        let fill = format!(
+            "INSERT INTO sprag_event (hash, endpoint, event_id, event_type, outcome, error_kind, error_text, attempts, enqueued_at, at) \
+             SELECT sha256(n::text::bytea), 'shop', 'e-' || n, 't', CASE n WHEN 7 THEN 'failed' ELSE 'completed' END, \
+             CASE n WHEN 7 THEN 'trap' END, CASE n WHEN 7 THEN 'boom' END, 1, 0, n FROM generate_series(1, {}) n; ANALYZE sprag_event",
+            3 * EVENTS_READ
+        );
+        database.client().await.batch_execute(&fill).await.unwrap();
+        listings::a_search_goes_on_in_parts(&store).await;
+    }
+
+    /// A few are counted, though nobody has ever looked at the table; of many the planner knows about how many there are.
+    #[tokio::test]
+    async fn a_large_inbox_is_estimated() {
+        let database = migrated_database().await;
+        let store = PostgresStore::open(Options::new(database.url())).await.unwrap();
+        let client = database.client().await;
+        let fill = "INSERT INTO sprag_inbox SELECT sha256(n::text::bytea), CASE WHEN n % 50 = 0 THEN 'few' ELSE 'many' END, n::text, n \
+             FROM generate_series(1, 50000) n; ANALYZE sprag_inbox";
+        client.batch_execute(fill).await.unwrap();
+        assert_eq!(store.inbox_size(&"few".into()).await.unwrap(), 1_000);
+        let many = store.inbox_size(&"many".into()).await.unwrap();
+        assert!((45_000..53_000).contains(&many), "49,000 are taken for {many}");
+    }
+}

@@ -1,0 +1,255 @@
+//! Opens an authenticated connection to the primary, with a password or an Entra ID token.
+//!
+//! The driver's own loop over hosts limits only the TCP handshake, so this module gives it one address at a time.
+
+use std::{error::Error as _, future::poll_fn, io, sync::Arc, time::Duration};
+
+use deadpool::managed::{Manager, Metrics, RecycleError, RecycleResult};
+use deadpool_postgres::ClientWrapper;
+use futures_util::FutureExt as _;
+use sprag_sql::{
+    TokenError, entra,
+    rotation::{Rotating, impl_connector},
+};
+use tokio::{
+    net::lookup_host,
+    sync::mpsc,
+    time::{Instant, timeout},
+};
+use tokio_postgres::{
+    AsyncMessage, Notification, SimpleQueryMessage,
+    config::{Host, LoadBalanceHosts, SslNegotiation},
+    error::SqlState,
+};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use crate::{
+    address::{Address, Target, TlsMode},
+    failover::{Failover, OpenConnection},
+    fault::Peer,
+    options::{OpenError, Options},
+    tls,
+};
+
+/// `transaction_read_only` is also on for a standby.
+const IDENTIFY: &str =
+    "SELECT current_setting('transaction_read_only'), extract(epoch FROM pg_postmaster_start_time())";
+
+/// Dropping the client closes the connection.
+pub(super) struct Session {
+    pub(super) client: ClientWrapper,
+    pub(super) notifications: mpsc::Receiver<Notification>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+pub(super) struct LoginError {
+    pub(super) error: OpenError,
+    /// The server or its pooler has no free connection.
+    pub(super) is_full: bool,
+}
+
+impl From<OpenError> for LoginError {
+    fn from(error: OpenError) -> Self {
+        Self { error, is_full: false }
+    }
+}
+
+pub(super) struct Login {
+    options: Options,
+    address: Address,
+    tls: MakeRustlsConnect,
+    failover: Arc<Failover>,
+}
+
+impl Login {
+    pub(super) fn new(options: Options) -> Result<Self, OpenError> {
+        let address = Address::read(&options)?;
+        let failover = Failover::shared(format!("{:?}/{}", address.hosts(), address.database()));
+        Ok(Self { tls: tls::connector(&address)?, address, options, failover })
+    }
+
+    pub(super) fn peer(&self) -> Peer {
+        let address = &self.address;
+        Peer {
+            at: address.at(),
+            user: address.user(),
+            database: address.database(),
+            encrypted: address.mode != TlsMode::Disable,
+        }
+    }
+
+    /// The limit for one DNS lookup, and for the login at one address.
+    pub(super) fn timeout(&self) -> Duration {
+        self.address.config.get_connect_timeout().copied().unwrap_or(self.options.connect_timeout)
+    }
+
+    pub(super) async fn token(&self) -> Result<Option<String>, TokenError> {
+        let Some(tokens) = &self.options.tokens else { return Ok(None) };
+        let scope = format!("https://ossrdbms-aad.{}/.default", entra::cloud_domain(&self.address.at()));
+        tokens.token(&scope).await.map(Some)
+    }
+
+    /// Tries each address until one accepts writes, and runs the statements in `setup` there.
+    pub(super) async fn connect(&self, token: Option<&str>, setup: &str) -> Result<Session, LoginError> {
+        let mut failures = Vec::new();
+        for host in self.ordered(self.address.hosts()) {
+            let targets = self.resolve(&host).await.unwrap_or_else(|error| {
+                failures.push(error.into());
+                Vec::new()
+            });
+            for target in self.ordered(targets) {
+                match self.connect_to(&target, token, setup).boxed().await {
+                    Ok(session) => return Ok(session),
+                    Err(failure) => failures.push(failure),
+                }
+            }
+        }
+        Err(summarize(failures))
+    }
+
+    fn ordered(&self, mut targets: Vec<Target>) -> Vec<Target> {
+        if self.address.config.get_load_balance_hosts() == LoadBalanceHosts::Random {
+            targets.sort_by_cached_key(|_| getrandom::u32().expect("the system provides random numbers"));
+        }
+        self.failover.sort(&mut targets);
+        targets
+    }
+
+    async fn resolve(&self, host: &Target) -> Result<Vec<Target>, OpenError> {
+        let Target { host: Host::Tcp(name), ip: None, port } = host else { return Ok(vec![host.clone()]) };
+        let problem = match timeout(self.timeout(), lookup_host((name.as_str(), *port))).await {
+            Ok(Ok(found)) => return Ok(found.map(|it| Target { ip: Some(it.ip()), ..host.clone() }).collect()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the DNS lookup timed out".to_owned(),
+        };
+        Err(OpenError::Unreachable { at: host.to_string(), problem })
+    }
+
+    async fn connect_to(&self, target: &Target, token: Option<&str>, setup: &str) -> Result<Session, LoginError> {
+        let (began, mut config) = (Instant::now(), self.address.config_for(target));
+        if let Some(token) = token {
+            // Azure takes the token as the password.
+            config.password(token);
+        }
+        let unreachable = |problem: &str| OpenError::Unreachable { at: target.to_string(), problem: problem.into() };
+        let Ok(connected) = timeout(self.timeout(), config.connect(self.tls.clone())).await else {
+            self.failover.record_silent(target);
+            return Err(unreachable("the connection timed out").into());
+        };
+        let (client, mut connection) = connected.map_err(|error| self.failure(target, &error))?;
+        let (sender, notifications) = mpsc::channel(64);
+        let task = tokio::spawn(async move {
+            while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
+                match message {
+                    // Only the listener keeps the receiver.
+                    Ok(AsyncMessage::Notification(notification)) => drop(sender.send(notification).await),
+                    Ok(_) => {}
+                    Err(error) => return tracing::debug!(%error, "a database connection ended"),
+                }
+            }
+        });
+        let driver = task.abort_handle();
+        let client = ClientWrapper::new(client, task);
+
+        let (left, sql) = (self.timeout().saturating_sub(began.elapsed()), format!("{setup}; {IDENTIFY}"));
+        let Ok(messages) = timeout(left, client.simple_query(&sql)).await else {
+            // PgBouncer completes the login itself, and queues the first statement until a server connection is free.
+            let error = unreachable("the first statement timed out; a connection pooler may have no free connection");
+            return Err(LoginError { error, is_full: true });
+        };
+        let messages = messages.map_err(|error| self.failure(target, &error))?;
+        let identity = messages.iter().rev().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => row.try_get(0).ok()?.zip(row.try_get(1).ok()?),
+            _ => None,
+        });
+        let (read_only, server) = identity.ok_or_else(|| unreachable("cannot read the server's response"))?;
+        if read_only == "on" {
+            self.failover.record_read_only(target, server);
+            let text = format!("the server {target} is a standby or is read-only, and Sprag needs the primary");
+            return Err(OpenError::Unavailable(text).into());
+        }
+        self.failover.record_login(OpenConnection { target: target.clone(), server: server.to_owned(), driver });
+        Ok(Session { client, notifications })
+    }
+
+    /// Explains the driver's error, and records an address that the network cannot reach.
+    fn failure(&self, target: &Target, cause: &tokio_postgres::Error) -> LoginError {
+        use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+        let kind = cause.source().and_then(|source| source.downcast_ref::<io::Error>()).map(io::Error::kind);
+        if matches!(kind, Some(HostUnreachable | NetworkUnreachable | TimedOut)) {
+            self.failover.record_silent(target);
+        }
+        let mut error = Peer { at: target.to_string(), ..self.peer() }.refused(cause);
+        if let OpenError::Tls { problem, .. } | OpenError::Unreachable { problem, .. } = &mut error {
+            if problem.contains("UnknownIssuer") {
+                problem.push_str(": name a file with the issuer's certificate in `sslrootcert`");
+            } else if self.address.config.get_ssl_negotiation() == SslNegotiation::Direct
+                && problem.contains("TLS handshake")
+                && !problem.contains("certificate")
+            {
+                problem.push_str(": `sslnegotiation=direct` needs PostgreSQL 17 or later");
+            }
+        }
+        LoginError { error, is_full: cause.code() == Some(&SqlState::TOO_MANY_CONNECTIONS) }
+    }
+}
+
+impl_connector!(Login);
+
+/// Reports the failure of every address, unless one needs the operator's attention, as a wrong password does.
+fn summarize(mut failures: Vec<LoginError>) -> LoginError {
+    let is_full = failures.iter().any(|failure| failure.is_full);
+    let is_temporary = |it: &LoginError| matches!(it.error, OpenError::Unreachable { .. } | OpenError::Unavailable(_));
+    match failures.iter().position(|failure| !is_temporary(failure)) {
+        Some(index) if !is_full => failures.swap_remove(index),
+        _ if failures.len() == 1 => failures.swap_remove(0),
+        _ => {
+            let texts: Vec<String> = failures.iter().map(ToString::to_string).collect();
+            LoginError { error: OpenError::Unavailable(texts.join("; ")), is_full }
+        }
+    }
+}
+
+/// Connects for the pool, with the current credentials.
+pub(super) struct PoolLogin {
+    pub(super) login: Rotating<Login>,
+    /// The statements that prepare a pooled connection.
+    pub(super) settings: String,
+}
+
+impl PoolLogin {
+    /// The first token can take longer than a connection may.
+    pub(super) async fn prefetch_token(&self) -> Result<(), TokenError> {
+        self.login.current().connector.token().await.map(drop)
+    }
+
+    pub(super) async fn connect(&self, setup: &str) -> Result<Session, LoginError> {
+        let current = self.login.current();
+        let token = timeout(current.connector.options.connect_timeout, current.connector.token()).await;
+        let token = token.map_err(|_| OpenError::Unavailable("the request for an Entra ID token timed out".into()))?;
+        let token = token.map_err(OpenError::Token)?;
+        let token = token.as_deref();
+        let rotated = self.login.try_changed(&current, |new| async move {
+            new.connector.connect(token, setup).await.map_err(|error| error.to_string())
+        });
+        match rotated.await {
+            Some(session) => Ok(session),
+            None => current.connector.connect(token, setup).await,
+        }
+    }
+}
+
+impl Manager for PoolLogin {
+    type Type = ClientWrapper;
+    type Error = LoginError;
+
+    async fn create(&self) -> Result<ClientWrapper, LoginError> {
+        // Boxing keeps the login's large future out of every call that takes a connection.
+        Ok(self.connect(&self.settings).boxed().await?.client)
+    }
+
+    async fn recycle(&self, client: &mut ClientWrapper, _: &Metrics) -> RecycleResult<LoginError> {
+        if client.is_closed() { Err(RecycleError::message("the connection is closed")) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,79 @@
+//! Stores on fresh databases.
+
+use std::sync::Arc;
+
+use sprag_core::{
+    effect::{Decision, StoreWrite},
+    ids::{EndpointName, EventId, MessageId},
+    outcome::Outcome,
+};
+use sprag_postgres::{Options, PostgresStore};
+use sprag_sql::SqlStore;
+use sprag_store::{Answer, Error, Question, Records as _};
+use sprag_testkit::databases::{Client, Database, migrated_database};
+use sprag_testkit::store::sample;
+pub(crate) use sprag_testkit::{
+    databases::until_blocking,
+    wait::{ENDLESS, HANG_GUARD, until},
+};
+
+pub(crate) fn options(url: &str) -> Options {
+    Options {
+        pool_size: 8,
+        statement_timeout: HANG_GUARD,
+        connect_timeout: HANG_GUARD,
+        idle_limit: Some(ENDLESS),
+        ..Options::new(url)
+    }
+}
+
+pub(crate) async fn open(url: &str) -> SqlStore {
+    PostgresStore::open(options(url)).await.expect("the store opens")
+}
+
+pub(crate) async fn fresh() -> (Arc<SqlStore>, Database) {
+    let database = migrated_database().await;
+    (Arc::new(open(database.url()).await), database)
+}
+
+pub(crate) fn shop() -> EndpointName {
+    sample::endpoint()
+}
+
+/// A success with all that belongs to it: decision, record, outcome, an outgoing message.
+pub(crate) fn success(id: &str) -> StoreWrite {
+    StoreWrite {
+        decision: Some(Decision { rest: vec![], ..sample::decision(id, Outcome::Completed) }),
+        outcome: Some(sample::outcome(id, Outcome::Completed)),
+        unit: sample::sends(&[("payments", None, &format!("out-{id}"))]).unit,
+        ..sample::record(&[id])
+    }
+}
+
+pub(crate) async fn ask(store: &SqlStore, id: &str) -> Result<Answer, Error> {
+    let (endpoint, id, event_id) = (shop(), MessageId::from(id), EventId::from(id));
+    let question = Question {
+        endpoint: &endpoint,
+        message_id: Some(&id),
+        source_id: None,
+        event_id: &event_id,
+        inbox: true,
+        outcome: true,
+    };
+    store.check(question).await
+}
+
+/// Waits until a statement waits for a lock of `client`, and ends it with the error of a statement timeout (57014).
+pub(crate) async fn cancel_blocked(client: &Client) {
+    let blocked = until_blocking(client).await;
+    client.execute("SELECT pg_cancel_backend($1)", &[&blocked]).await.expect("the statement is cancelled");
+}
+
+/// The server's `statement_timeout` during a write of the store.
+pub(crate) async fn statement_timeout(store: &SqlStore, client: &Client) -> String {
+    let add = "ALTER TABLE sprag_inbox ADD timeout text DEFAULT current_setting('statement_timeout')";
+    client.batch_execute(add).await.expect("the column is added");
+    store.write(&shop(), sample::record(&["probe"])).await.expect("it is written");
+    let read = "SELECT timeout FROM sprag_inbox WHERE message_id = 'probe'";
+    client.query_one(read, &[]).await.expect("the row is there").get(0)
+}

@@ -1,0 +1,197 @@
+//! The interface between [`crate::SqlStore`] and a kind of server.
+//!
+//! [`dialect_items`] lists the statements and functions that every dialect defines. To add one, add a line there and
+//! define it under the same path in `sprag-postgres` and `sprag-sqlserver`. Statements of the same name take the same
+//! parameters and return the same columns.
+
+use types::*;
+
+/// The types that the interface names. A dialect imports them where it calls [`implement_dialect`].
+pub mod types {
+    pub use std::time::Duration;
+
+    pub use async_trait::async_trait;
+    pub use sprag_core::{
+        ids::{EndpointName, LeaseOwner, MessageId},
+        outcome::Outcome,
+        time::Timestamp,
+    };
+    pub use sprag_store::{
+        Answer, ClaimFilter, EventPurge, NewAction, Retention, Try,
+        lease::Leased,
+        query::{AuditFilter, EventFilter, InboxFilter, Page},
+    };
+
+    pub use crate::common::{
+        check::Asked,
+        fault::Fault,
+        plan::{KeyRead, Locked, Plan},
+        row::{Parameter, Position, Row},
+        write::{Key, Line, OutgoingRow, Prepared},
+    };
+}
+
+/// Passes the interface to the macro `$apply`. Each entry is `name in the store = path in the dialect`.
+#[macro_export]
+macro_rules! dialect_items {
+    ($apply:ident) => {
+        $crate::$apply! {
+            statements {
+                now = driver::NOW;
+                forget_decisions = batch::FORGET_DECISIONS;
+                renew_lease = leases::RENEW;
+                release_lease = leases::RELEASE;
+                outbox_sent = outbox::SENT;
+                outbox_release = outbox::RELEASE;
+                outbox_failed = outbox::FAILED;
+                outbox_retry = outbox::LET_GO;
+                outbox_discard = outbox::DROP;
+                find_action = actions::FIND;
+                newest_action = actions::NEWEST;
+                action_of_key = actions::OF_KEY;
+                actions_of_audit = actions::OF_AUDIT;
+                actions_after = actions::ACCEPTED_AFTER;
+                open_action = actions::OPEN;
+                open_in_session = actions::OPEN_IN_SESSION;
+                open_in_snapshot = actions::OPEN_IN_SNAPSHOT;
+                event_exists = actions::EVENT;
+                keep_original = actions::KEEP_ORIGINAL;
+                add_audit = actions::AUDIT;
+                history = listings::HISTORY;
+                kept_message = listings::KEPT;
+                original_message = listings::ORIGINAL;
+                recording = listings::RECORDING;
+                blocked_sessions = listings::BLOCKED;
+                list_outbox = listings::OUTBOX;
+                outbox_size = listings::OUTBOX_SIZE;
+            }
+            /// The statements on the path of a message.
+            trait MessagePath {
+                check = check::check(asked: &[&Asked]) -> Vec<Result<Answer, Fault>>;
+                take_fences = fences::take(keys: &[&Key]) -> Vec<Row>;
+                close_claims = fences::close(keys: &[&Key]) -> ();
+                acquire_lease = leases::acquire(
+                    endpoint: EndpointName, id: MessageId, owner: LeaseOwner, time: Duration
+                ) -> Leased;
+                get_state = state::get(reads: &[KeyRead<'_>]) -> Vec<Row>;
+                scan_state = state::scan(
+                    endpoint: &EndpointName, prefix: &str, after: Option<&str>, limit: u32
+                ) -> Vec<Row>;
+                lock = batch::lock(writes: &[&Prepared], begin: bool) -> Locked;
+                commit = batch::commit(plan: &Plan<'_>) -> ();
+                claim_outbox = outbox::claim(
+                    endpoints: &[EndpointName], which: Try, max: u32, lease: Duration, filter: &ClaimFilter
+                ) -> Vec<Row>;
+            }
+            /// Operators' actions, and purges.
+            trait Maintenance {
+                begin_actions = actions::begin() -> ();
+                insert_action = actions::insert(request: &NewAction, target: &Key, at: Timestamp, audit: i64) -> i64;
+                add_to_outbox = batch::leave(outgoing: &[&OutgoingRow]) -> ();
+                skip_record = batch::skip_record(at: Timestamp, attempts: i64, line: &Line) -> bool;
+                purge_inbox = purge::inbox(endpoint: EndpointName, before: Timestamp, limit: u32) -> u32;
+                purge_tracking = purge::tracking(keep: Retention, limit: u32) -> u32;
+                purge_events = purge::selected(request: EventPurge, limit: u32) -> u32;
+            }
+            /// Operators' listings.
+            trait Listings {
+                reach = listings::reach(filter: &EventFilter, after: Option<&Position>) -> Option<Timestamp>;
+                newest_events = listings::newest_first(
+                    filter: &EventFilter, after: Option<&Position>, limit: i64
+                ) -> Vec<Row>;
+                find_events = listings::find_events(id: &str) -> Vec<Row>;
+                failure_groups = listings::alike(filter: &EventFilter, outcomes: &[Outcome]) -> Vec<Row>;
+                list_inbox = listings::inbox(
+                    filter: &InboxFilter, page: &Page, after: Position
+                ) -> (Vec<Row>, Vec<Row>);
+                inbox_size = listings::inbox_size(endpoint: EndpointName) -> u64;
+                list_audit = listings::audit(filter: AuditFilter, below: i64, limit: i64) -> Vec<Row>;
+            }
+        }
+    };
+}
+
+/// Declares [`Statements`] and the traits.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! declare_items {
+    (
+        statements { $($statement:ident = $_module:ident::$_constant:ident;)* }
+        $($(#[$doc:meta])* trait $trait:ident {
+            $($method:ident = $_in:ident::$_function:ident($($argument:ident: $type:ty),*) -> $ok:ty;)*
+        })*
+    ) => {
+        /// The statements that need no code of their own in a dialect.
+        pub struct Statements {
+            $(pub $statement: &'static str,)*
+        }
+
+        $($(#[$doc])*
+        #[async_trait]
+        pub trait $trait {
+            $(async fn $method(&mut self, $($argument: $type),*) -> Result<$ok, Fault>;)*
+        })*
+    };
+}
+dialect_items!(declare_items);
+
+/// Defines `STATEMENTS`, and implements the traits for the caller's `Lease` by passing `lease.connection()` to each
+/// function. Call it as `dialect_items!(implement_dialect)`.
+#[macro_export]
+macro_rules! implement_dialect {
+    (
+        statements { $($statement:ident = $module:ident::$constant:ident;)* }
+        $($(#[$doc:meta])* trait $trait:ident {
+            $($method:ident = $in:ident::$function:ident($($argument:ident: $type:ty),*) -> $ok:ty;)*
+        })*
+    ) => {
+        const STATEMENTS: $crate::sql_store::dialect::Statements =
+            $crate::sql_store::dialect::Statements { $($statement: $module::$constant,)* };
+
+        $(#[async_trait]
+        impl $crate::sql_store::dialect::$trait for Lease {
+            $(async fn $method(&mut self, $($argument: $type),*) -> Result<$ok, Fault> {
+                $in::$function(self.connection(), $($argument),*).await
+            })*
+        })*
+    };
+}
+
+/// The longest id prefix, in bytes, that every dialect can filter by. SQL Server searches for 4,000 characters at most.
+pub const LONGEST_PREFIX: usize = 1_000;
+
+/// A dialect's statements, and the differences that the store has to know.
+pub struct Dialect {
+    pub statements: Statements,
+    /// Lease owners are compared by hash, because the server's text comparison ignores trailing spaces.
+    pub hashes_lease_owners: bool,
+    /// The server reports a lost race for a decision as an error that may be retried.
+    pub lost_race_is_error: bool,
+    /// Within a millisecond, events are listed by descending key.
+    pub event_keys_descend: bool,
+    /// The resolution of the inbox table's time column.
+    pub inbox_ticks_per_millisecond: i64,
+}
+
+/// A pooled connection. Dropping it without [`Self::recycle`] closes it.
+#[async_trait]
+pub trait Connection: MessagePath + Maintenance + Listings + Send {
+    fn dialect(&self) -> &'static Dialect;
+
+    async fn rows(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<Vec<Row>, Fault>;
+
+    /// Returns the number of changed rows.
+    async fn execute(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<u64, Fault>;
+
+    /// Commits writes that only record ids. `None`: the dialect has no faster way than a transaction, and did nothing.
+    async fn record(&mut self, _writes: &[&Prepared]) -> Result<Option<Locked>, Fault> {
+        Ok(None)
+    }
+
+    async fn commit_transaction(&mut self) -> Result<(), Fault>;
+
+    async fn roll_back(&mut self) -> Result<(), Fault>;
+
+    /// Returns the connection to its pool.
+    fn recycle(self: Box<Self>);
+}

@@ -1,0 +1,240 @@
+//! Listings of events and of the inbox. A cursor is the position of the previous page's last row.
+
+use std::collections::BTreeMap;
+
+use sprag_core::{
+    effect::{HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, Published},
+    ids::{ActionId, Digest, EndpointName, EventId},
+    message::Message,
+    outcome::{Failure, Outcome},
+    time::Timestamp,
+};
+use sprag_store::{
+    codec, decision,
+    query::{EventFilter, EventRow, FailureGroup, InboxFilter, InboxRow, LeaseRow, Listing, Page},
+};
+
+use super::{
+    dialect::LONGEST_PREFIX,
+    link::{Link, sql},
+};
+use crate::common::{
+    fault::Fault,
+    row::{
+        Position, Row, bytes, count, named, number, optional_bytes, optional_number, optional_outcome, optional_text,
+        text,
+    },
+    write::event_key,
+};
+
+/// How many rows are read at a time where only part of the filter can be asked of the database.
+const BATCH: i64 = 1_000;
+
+fn parse_cursor(cursor: &str) -> Option<Position> {
+    let (at, key) = cursor.split_once(':').filter(|(_, key)| key.len() == 64)?;
+    let key = (0..64).step_by(2).map(|n| u8::from_str_radix(key.get(n..n + 2)?, 16).ok());
+    Some((at.parse().ok()?, key.collect::<Option<_>>()?))
+}
+
+fn cursor((at, key): &Position) -> String {
+    key.iter().fold(format!("{at}:"), |text, byte| format!("{text}{byte:02x}"))
+}
+
+fn failure(row: &Row, first: usize) -> Result<Option<Failure>, Fault> {
+    let (kind, text) = (optional_text(row, first)?, optional_text(row, first + 1)?);
+    Ok(kind.map(|kind| Failure { kind, text: text.unwrap_or_default() }))
+}
+
+fn digest(row: &Row, column: usize) -> Result<Option<Digest>, Fault> {
+    let read =
+        |bytes: &[u8]| bytes.try_into().map_err(|_| Fault::Unreadable("a digest is not 32 bytes long".to_owned()));
+    Ok(optional_bytes(row, column)?.map(read).transpose()?.map(Digest))
+}
+
+fn read_event(row: &Row) -> Result<EventRow, Fault> {
+    let outcome = OutcomeWrite {
+        event_id: text(row, 2)?.into(),
+        message_id: optional_text(row, 3)?.map(Into::into),
+        source_id: optional_text(row, 4)?.map(Into::into),
+        session: optional_text(row, 5)?.map(Into::into),
+        event_type: text(row, 6)?.into(),
+        outcome: optional_outcome(row, 7)?.unwrap_or(Outcome::Pending),
+        guard: OutcomeGuard::default(),
+        reason: optional_text(row, 8)?,
+        error: failure(row, 9)?,
+        attempts: count(row, 11)?,
+        handler: optional_text(row, 12)?.map(Into::into),
+        digest: digest(row, 13)?,
+        enqueued_at: Timestamp(number(row, 14)?),
+        at: Timestamp(number(row, 15)?),
+        keep: None,
+    };
+    Ok(EventRow {
+        endpoint: text(row, 1)?.into(),
+        outcome,
+        duplicates: count(row, 17)?,
+        ordinal: optional_number(row, 19)?.unwrap_or(0),
+        has_message: number(row, 16)? == 1,
+        open_action: optional_number(row, 18)?.map(ActionId),
+    })
+}
+
+pub(super) async fn events(link: &mut Link, filter: EventFilter, page: Page) -> Result<Listing<EventRow>, Fault> {
+    let limit = page.size()?;
+    let mut after = page.cursor(parse_cursor)?;
+    if filter.possible_outcomes().is_empty() {
+        return Ok(Listing { items: Vec::new(), next: None });
+    }
+    let reach = link.reach(&filter, after.as_ref()).await?;
+    let filter = EventFilter { since: filter.since.max(reach), ..filter };
+    let long = filter.id_prefix.as_ref().is_some_and(|prefix| prefix.len() > LONGEST_PREFIX);
+    let all_in_sql = filter.error_text.is_none() && filter.group.is_none() && filter.digest.is_none() && !long;
+    let batch = if all_in_sql { i64::from(page.limit) + 1 } else { BATCH };
+    let mut found: Vec<(Position, EventRow)> = Vec::new();
+    loop {
+        let rows = link.newest_events(&filter, after.as_ref(), batch).await?;
+        for row in &rows {
+            let place: Position = (number(row, 15)?, bytes(row, 0)?.to_vec());
+            let event = read_event(row)?;
+            after = Some(place.clone());
+            if filter.takes(&event) {
+                found.push((place, event));
+            }
+        }
+        if found.len() > limit || (rows.len() as i64) < batch {
+            break;
+        }
+    }
+    let Listing { items, next } = page.cut(found, |(place, _)| cursor(place))?;
+    let first_key = if link.dialect().event_keys_descend { u8::MAX } else { 0 };
+    let below = |reach: Timestamp| cursor(&(reach.0 - 1, vec![first_key; 32]));
+    Ok(Listing { items: items.into_iter().map(|(_, row)| row).collect(), next: next.or(reach.map(below)) })
+}
+
+pub(super) async fn find_events(link: &mut Link, id: &str) -> Result<Vec<EventRow>, Fault> {
+    let mut found = link.find_events(id).await?.iter().map(read_event).collect::<Result<Vec<_>, _>>()?;
+    found.sort_by(|a, b| (&a.endpoint, &a.outcome.event_id).cmp(&(&b.endpoint, &b.outcome.event_id)));
+    Ok(found)
+}
+
+pub(super) async fn history(
+    link: &mut Link,
+    endpoint: &EndpointName,
+    event_id: &EventId,
+) -> Result<Vec<HistoryLine>, Fault> {
+    let read = |row: &Row| {
+        Ok(HistoryLine {
+            event_id: event_id.clone(),
+            kind: named(row, 0, HistoryKind::from_name)?,
+            at: Timestamp(number(row, 1)?),
+            message_id: optional_text(row, 2)?.map(Into::into),
+            outcome: optional_outcome(row, 3)?,
+            attempt: count(row, 4)?,
+            started_at: optional_number(row, 5)?.map(Timestamp),
+            took: optional_number(row, 6)?.map(decision::from_nanos),
+            handler: optional_text(row, 7)?.map(Into::into),
+            digest: digest(row, 8)?,
+            reason: optional_text(row, 9)?,
+            error: failure(row, 10)?,
+            by: optional_text(row, 12)?,
+            queued: optional_number(row, 13)?.map(decision::from_nanos),
+            cause: optional_text(row, 14)?.map(Into::into),
+            published: optional_text(row, 15)?.as_deref().and_then(Published::from_text),
+            retry_at: optional_number(row, 16)?.map(Timestamp),
+        })
+    };
+    sql!(link.rows(history, event_key(endpoint, event_id)))?.iter().map(read).collect()
+}
+
+pub(super) fn message(rows: &[Row]) -> Result<Option<Message>, Fault> {
+    let Some(row) = rows.first() else { return Ok(None) };
+    Ok(Some(codec::decode(bytes(row, 1)?, bytes(row, 2)?, optional_text(row, 0)?.as_deref())?))
+}
+
+pub(super) async fn failure_groups(link: &mut Link, filter: EventFilter) -> Result<Vec<FailureGroup>, Fault> {
+    let outcomes = FailureGroup::outcomes_of(&filter);
+    if outcomes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut groups: BTreeMap<String, FailureGroup> = BTreeMap::new();
+    for row in link.failure_groups(&filter, &outcomes).await? {
+        let (endpoint, event_type) = (text(&row, 0)?, text(&row, 1)?);
+        let (kind, error) = match optional_text(&row, 2)? {
+            Some(kind) => (kind, text(&row, 3)?),
+            None => (FailureGroup::UNSUPPORTED.0.to_owned(), FailureGroup::UNSUPPORTED.1.to_owned()),
+        };
+        let key = FailureGroup::key_of(&endpoint, &event_type, &kind, &error);
+        let has_text = |part: &String| error.to_lowercase().contains(&part.to_lowercase());
+        let version = digest(&row, 7)?;
+        if filter.group.as_ref().is_some_and(|wanted| *wanted != key)
+            || !filter.takes_version(version.as_ref())
+            || !filter.error_text.as_ref().is_none_or(has_text)
+        {
+            continue;
+        }
+        let events = u64::try_from(number(&row, 4)?).unwrap_or(0);
+        let (oldest, newest) = (Timestamp(number(&row, 5)?), Timestamp(number(&row, 6)?));
+        let group = groups.entry(key.clone()).or_insert_with(|| FailureGroup {
+            key,
+            endpoint: endpoint.into(),
+            event_type: event_type.into(),
+            first_line: FailureGroup::first_line_of(&error),
+            kind,
+            count: 0,
+            oldest,
+            newest,
+            digests: Default::default(),
+        });
+        group.digests.extend(version);
+        group.count += events;
+        group.oldest = group.oldest.min(oldest);
+        group.newest = group.newest.max(newest);
+    }
+    let mut groups: Vec<_> = groups.into_values().collect();
+    groups.sort_by_key(|group| std::cmp::Reverse((group.newest, group.count)));
+    Ok(groups)
+}
+
+pub(super) async fn blocked_sessions(link: &mut Link) -> Result<Vec<(EndpointName, u64)>, Fault> {
+    sql!(link.rows(blocked_sessions))?.iter().map(|row| Ok((text(row, 0)?.into(), count(row, 1)?.into()))).collect()
+}
+
+pub(super) async fn inbox(link: &mut Link, filter: InboxFilter, page: Page) -> Result<Listing<InboxRow>, Fault> {
+    page.size()?;
+    // Positions have the resolution of the inbox table's time column.
+    let per_millisecond = link.dialect().inbox_ticks_per_millisecond;
+    let last = filter.until.map_or(i64::MAX, |until| until.0.saturating_mul(per_millisecond).saturating_sub(1));
+    let after = page.cursor(parse_cursor)?.unwrap_or((last, vec![0; 32]));
+    let (leases, records) = link.list_inbox(&filter, &page, after).await?;
+    let read = |row: &Row, at: i64, lease| {
+        let (endpoint, message_id) = (text(row, 1)?.into(), text(row, 2)?.into());
+        let recorded_at = Timestamp(at.div_euclid(per_millisecond));
+        Ok(((at, bytes(row, 0)?.to_vec()), InboxRow { endpoint, message_id, recorded_at, lease }))
+    };
+    let lease = |row: &Row| {
+        let lease = LeaseRow { owner: text(row, 4)?.into(), expires_at: optional_number(row, 5)?.map(Timestamp) };
+        read(row, number(row, 3)?.saturating_mul(per_millisecond), Some(lease))
+    };
+    let records = records.iter().map(|row| read(row, number(row, 3)?, None));
+    let mut found = leases.iter().map(lease).chain(records).collect::<Result<Vec<_>, Fault>>()?;
+    found.retain(|(_, row)| filter.since.is_none_or(|since| row.recorded_at >= since));
+    found.sort_by(|((at, hash), _), ((other, other_hash), _)| other.cmp(at).then_with(|| hash.cmp(other_hash)));
+    let Listing { items, next } = page.cut(found, |(place, _)| cursor(place))?;
+    Ok(Listing { items: items.into_iter().map(|(_, row)| row).collect(), next })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursors_come_back_and_others_are_refused() {
+        let at = (-5, (0..32).collect());
+        let whole = cursor(&at);
+        assert_eq!(parse_cursor(&whole), Some(at));
+        let (short, odd, long) = (&whole[..whole.len() - 1], format!("{whole}0"), format!("{whole}00"));
+        for invalid in ["", ":", "1:", "x:00", "1:0", short, &odd, &long, "1:é"] {
+            assert_eq!(parse_cursor(invalid), None, "{invalid:?}");
+        }
+    }
+}

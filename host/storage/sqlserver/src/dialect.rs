@@ -1,0 +1,67 @@
+//! Connects the SQL Server modules to the store's interface.
+
+use std::fmt;
+
+use sprag_sql::sql_store::{
+    dialect::{Connection, Dialect, types::*},
+    link::{Link, LinkSource},
+};
+use sprag_store::Error;
+
+use crate::{
+    actions, batch, check,
+    connections::{Connections, Lease},
+    driver, fences, leases, listings, outbox, purge,
+    script::TICKS_A_MILLISECOND,
+    state,
+};
+
+sprag_sql::dialect_items!(implement_dialect);
+
+const DIALECT: Dialect = Dialect {
+    statements: STATEMENTS,
+    hashes_lease_owners: true,
+    lost_race_is_error: true,
+    event_keys_descend: true,
+    inbox_ticks_per_millisecond: TICKS_A_MILLISECOND,
+};
+
+#[async_trait]
+impl Connection for Lease {
+    fn dialect(&self) -> &'static Dialect {
+        &DIALECT
+    }
+
+    async fn rows(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<Vec<Row>, Fault> {
+        driver::rows(self.connection(), text, parameters).await
+    }
+
+    async fn execute(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<u64, Fault> {
+        driver::execute(self.connection(), text, parameters).await
+    }
+
+    async fn commit_transaction(&mut self) -> Result<(), Fault> {
+        self.connection().end(Ok(())).await
+    }
+
+    async fn roll_back(&mut self) -> Result<(), Fault> {
+        self.connection().roll_back().await
+    }
+
+    fn recycle(mut self: Box<Self>) {
+        self.ended_well = true;
+    }
+}
+
+#[async_trait]
+impl LinkSource for Connections {
+    async fn link(&self) -> Result<Link, Error> {
+        Ok(Box::new(self.lend().await?.for_a_call()))
+    }
+}
+
+impl fmt::Debug for Connections {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.peer().fmt(f)
+    }
+}

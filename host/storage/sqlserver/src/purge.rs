@@ -1,0 +1,284 @@
+//! What is old goes, in batches (spec 4, P38).
+//!
+//! Each batch is a transaction of its own, takes its rows by an index, and passes over rows that somebody else is at (A48 to A50): several hosts
+//! may purge at once, and no insert waits for one. `READPAST` goes together with `READCOMMITTEDLOCK`, since alone it fails where the database
+//! reads snapshots (nimbus-barewire.md 1.15).
+
+use sprag_core::{ids::EndpointName, time::Timestamp};
+use sprag_sql::common::{
+    retention::Age,
+    write::{Key, digest_key},
+};
+use sprag_store::{EventPurge, Retention};
+
+use super::{
+    connections::Connection,
+    fault::Fault,
+    script::{Names, Script, Value, bytes, number, owned, rows_together, ticks_of, time},
+};
+
+macro_rules! passing {
+    () => {
+        " WITH (READPAST, READCOMMITTEDLOCK) "
+    };
+}
+pub(crate) use passing;
+
+/// Most rows of one statement, so that it takes locks of rows and not one of the table.
+const MOST: u32 = 2_000;
+
+/// SQL Server does not see spaces at the end of a text when it compares, so the lengths are compared as well.
+const INBOX: &str = concat!(
+    "DELETE FROM #inbox",
+    passing!(),
+    "WHERE CreatedAtUtc < ? AND IdentityHash IN (SELECT TOP (?) IdentityHash FROM #inbox",
+    passing!(),
+    "WHERE EndpointId = ? AND DATALENGTH(EndpointId) = DATALENGTH(?) AND CreatedAtUtc < ? ORDER BY CreatedAtUtc)"
+);
+
+/// A lease lapses after it was taken, so the index gives the few that may be old. Somebody may have taken it over since it was found.
+const LEASES: &str = concat!(
+    "DELETE FROM #lease",
+    passing!(),
+    "WHERE expires_at < ? AND hash IN (SELECT TOP (?) hash FROM #lease",
+    passing!(),
+    "WHERE endpoint_key = CAST(? AS binary(32)) AND taken_at < ? AND expires_at < ? ORDER BY taken_at)"
+);
+
+/// What is old of a table, in the order of an index that has condition and time: nothing else of the table is read.
+#[derive(Debug, Clone, Copy)]
+struct Old {
+    verb: &'static str,
+    table: &'static str,
+    /// Behind the table: what is changed or given back.
+    then: &'static str,
+    key: &'static str,
+    condition: &'static str,
+    time: &'static str,
+}
+
+impl Old {
+    /// Condition and time stand in the outer statement as well: the inner one keeps no lock on what it has found, and a row that was changed or made anew since
+    /// then is not old.
+    fn sql(&self) -> String {
+        let Self { verb, table, then, key, condition, time } = self;
+        let passing = passing!();
+        format!(
+            "{verb} {table}{passing}{then}WHERE {condition}{time} < ? AND {key} IN \
+             (SELECT TOP (?) {key} FROM {table}{passing}WHERE {condition}{time} < ? ORDER BY {time})"
+        )
+    }
+}
+
+const fn rows(table: &'static str) -> Old {
+    Old { verb: "DELETE FROM", table, then: "", key: "hash", condition: "", time: "noted_at" }
+}
+
+/// Events of one outcome: the oldest of several would have to be sorted out for every batch.
+const fn events(condition: &'static str) -> Old {
+    Old { then: "OUTPUT deleted.hash ", condition, ..rows("#event") }
+}
+
+const BODIES: Old = Old {
+    verb: "UPDATE",
+    then: "SET kept_session = NULL, kept_header = NULL, kept_body = NULL, kept_at = NULL, \
+           original_session = NULL, original_header = NULL, original_body = NULL, recording = NULL ",
+    // Earlier versions set `kept_at` for unsupported events too.
+    condition: "outcome <> 'unsupported' AND ",
+    time: "kept_at",
+    ..rows("#event")
+};
+const AUDIT: Old = Old { then: "OUTPUT deleted.id ", key: "id", ..rows("#audit") };
+
+/// What goes with the rows.
+#[derive(Debug, Clone, Copy)]
+enum With {
+    Nothing,
+    History,
+    /// The actions that an entry accepted and that have ended.
+    Actions,
+}
+
+const TRACKING: [(Old, With, Age); 10] = [
+    (Old { time: "expires_at", ..rows("#state") }, With::Nothing, Age::Expired),
+    (rows("#fence"), With::Nothing, Age::Fences),
+    (events("outcome = 'completed' AND "), With::History, Age::Outcomes),
+    (events("outcome = 'skipped' AND "), With::History, Age::Outcomes),
+    (events("outcome = 'dead-lettered' AND "), With::History, Age::Outcomes),
+    // Of these only history is known.
+    (events("outcome IS NULL AND "), With::History, Age::Outcomes),
+    (BODIES, With::Nothing, Age::Bodies),
+    (rows("#final"), With::Nothing, Age::Outcomes),
+    // Decisions that nobody came back for.
+    (rows("#decision"), With::Nothing, Age::Outcomes),
+    (AUDIT, With::Actions, Age::Audit),
+];
+
+pub(crate) async fn inbox(
+    connection: &mut Connection,
+    endpoint: EndpointName,
+    before: Timestamp,
+    limit: u32,
+) -> Result<u32, Fault> {
+    let names = connection.names();
+    let mut room = limit;
+    while room > 0 {
+        let most = room.min(MOST);
+        let (endpoint, before) = (|| owned(endpoint.as_str()), || time(ticks_of(before.0)));
+        let values = vec![before(), i64::from(most).into(), endpoint(), endpoint(), before()];
+        let gone = small(connection.execute(Script::of(&names, INBOX, values)).await?);
+        room = room.saturating_sub(gone);
+        if gone < most {
+            break;
+        }
+    }
+    while room > 0 {
+        let most = room.min(MOST);
+        let (before, key) = (before.0, digest_key(endpoint.as_str()));
+        let values = vec![before.into(), i64::from(most).into(), key.into(), before.into(), before.into()];
+        let gone = small(connection.execute(Script::of(&names, LEASES, values)).await?);
+        room = room.saturating_sub(gone);
+        if gone < most {
+            break;
+        }
+    }
+    Ok(limit - room)
+}
+
+fn small(count: u64) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+pub(crate) async fn tracking(connection: &mut Connection, keep: Retention, limit: u32) -> Result<u32, Fault> {
+    let names = connection.names();
+    let mut room = limit;
+    for (old, with, age) in TRACKING {
+        let before = age.cutoff(&keep);
+        while room > 0 {
+            let most = room.min(MOST);
+            let values = vec![before.0.into(), i64::from(most).into(), before.0.into()];
+            let gone = purge(connection, &names, Script::of(&names, &old.sql(), values), with).await?;
+            room = room.saturating_sub(gone);
+            if gone < most {
+                break;
+            }
+        }
+    }
+    Ok(limit - room)
+}
+
+pub(crate) async fn selected(connection: &mut Connection, request: EventPurge, limit: u32) -> Result<u32, Fault> {
+    const SELECTED: &str = "endpoint = ? AND DATALENGTH(endpoint) = DATALENGTH(?) AND outcome = ? AND ";
+    let (old, with) = match request.history {
+        true => (events(SELECTED), With::History),
+        false => (Old { condition: SELECTED, ..BODIES }, With::Nothing),
+    };
+    let names = connection.names();
+    let endpoint = || owned(request.endpoint.as_str());
+    let condition = || [endpoint(), endpoint(), owned(request.outcome.name()), request.before.0.into()];
+    let values = condition().into_iter().chain([i64::from(limit.min(MOST)).into()]).chain(condition()).collect();
+    // An operator's purge has no next round, so it waits for locked rows instead of skipping them.
+    let sql = old.sql().replace(passing!(), " ");
+    purge(connection, &names, Script::of(&names, &sql, values), with).await
+}
+
+async fn purge(connection: &mut Connection, names: &Names, script: Script<'_>, with: With) -> Result<u32, Fault> {
+    if let With::Nothing = with {
+        return Ok(small(connection.execute(script).await?));
+    }
+    connection.begin().await?;
+    let result = async {
+        let gone = connection.rows(script).await?;
+        if let With::Actions = with {
+            let entries = gone.iter().map(|row| number(row, 0)).collect::<Result<Vec<_>, Fault>>()?;
+            ended_actions(connection, names, &entries).await?;
+        } else {
+            let events: Vec<Key> = gone.iter().map(|row| Ok(bytes(row, 0)?.to_vec())).collect::<Result<_, Fault>>()?;
+            delete_history(connection, names, &events).await?;
+        }
+        Ok(gone.len())
+    }
+    .await;
+    connection.end(result).await.map(|gone| small(gone as u64))
+}
+
+/// An event has any number of history rows, and a statement that takes 5,000 locks may lock the whole table.
+async fn delete_history(connection: &mut Connection, names: &Names, events: &[Key]) -> Result<(), Fault> {
+    for part in events.chunks(rows_together(1)) {
+        loop {
+            let mut script = Script::new(names);
+            let rows = format!("FROM #history WHERE event IN {}", script.hashes(part.iter().map(Value::from)));
+            script.add(&format!("DELETE {rows} AND n IN (SELECT TOP ({MOST}) n {rows} ORDER BY event, n)"), vec![]);
+            if connection.execute(script).await? < MOST.into() {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn ended_actions(connection: &mut Connection, names: &Names, entries: &[i64]) -> Result<(), Fault> {
+    for part in entries.chunks(rows_together(1)) {
+        let mut script = Script::new(names);
+        let list = script.list(part.iter().map(|id| (*id).into()));
+        script.add(
+            &format!(
+                "DELETE FROM #action_key WHERE action_id IN (SELECT id FROM #action WHERE state <> 'open' AND audit IN {list}); \
+                 DELETE FROM #action WHERE state <> 'open' AND audit IN {list};"
+            ),
+            vec![],
+        );
+        connection.execute(script).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use sprag_core::outcome::Outcome;
+    use sprag_testkit::databases::tds::Fake;
+
+    use super::*;
+    use crate::Options;
+
+    #[test]
+    fn every_resolved_outcome_is_purged() {
+        for outcome in Outcome::ALL {
+            let condition = format!("outcome = '{}'", outcome.name());
+            let purged = TRACKING.iter().any(|(old, ..)| old.condition.contains(&condition));
+            assert_eq!(purged, outcome.is_final() && outcome != Outcome::Unsupported, "{condition}");
+        }
+    }
+
+    /// A50: an index gives each batch in its order, and nothing else of the table is read. The plans are those of the fake's database: they show that there is such an index.
+    #[tokio::test]
+    async fn a_purge_reads_its_batch_by_an_index() {
+        let fake = Fake::start_migrated().await;
+        // The older half has lost its messages already, but for those that failed.
+        let fill = "INSERT INTO sprag.event (hash, endpoint, event_id, event_type, outcome, attempts, enqueued_at, noted_at, id_key, kept_header, kept_at) \
+             SELECT sha256(n::text::bytea), 'e', n::text, 't', o, 1, 0, n, sha256(n::text::bytea), h, CASE WHEN o NOT IN ('failed', 'unsupported') AND h IS NOT NULL THEN n END \
+             FROM generate_series(1, 30000) n, \
+             LATERAL (SELECT (ARRAY['completed', 'skipped', 'dead-lettered', 'unsupported', 'failed', NULL])[n % 6 + 1], \
+             CASE WHEN n > 15000 OR n % 6 = 4 THEN '\\x01'::bytea END) AS v(o, h); \
+             INSERT INTO sprag.final SELECT sha256(n::text::bytea), 'e', n::text, n FROM generate_series(1, 30000) n; \
+             INSERT INTO sprag.decision SELECT sha256(n::text::bytea), 'e', n::text, 'failed', '', n FROM generate_series(1, 30000) n; \
+             INSERT INTO sprag.audit (noted_at, by_whom, verb, target, events) SELECT n, 'ada', 'skip', 'e', 1 FROM generate_series(1, 30000) n; \
+             INSERT INTO sprag.fence SELECT hash, 1, noted_at FROM sprag.final; \
+             INSERT INTO sprag.state (hash, endpoint_key, key_start, state_key, content, expires_at) SELECT hash, hash, '', '', '', noted_at FROM sprag.final; \
+             ANALYZE";
+        fake.database().client().await.batch_execute(fill).await.unwrap();
+        let names = Names::new(&Options::new("")).unwrap();
+        for (old, ..) in TRACKING {
+            // SQL Server looks for what is null by an index as for any value, and PostgreSQL sorts behind it.
+            if old.condition.contains("IS NULL") {
+                continue;
+            }
+            let sql = names.fill(&old.sql()).replace("TOP (?)", "TOP (100)").replace('?', "25000");
+            let (_, inner) = sql.split_once(" IN (").expect("there is an inner SELECT");
+            let plan = fake.explain(inner.trim_end_matches(')')).await;
+            let shown = plan.join("\n");
+            assert!(!["Seq Scan", "Sort", "Removed by Filter"].iter().any(|part| shown.contains(part)), "{shown}");
+            assert!(plan.iter().any(|line| line.contains("Index") && line.contains("rows=100 loops=1")), "{shown}");
+        }
+    }
+}
