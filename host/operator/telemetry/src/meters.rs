@@ -1,122 +1,117 @@
-//! What is counted signal by signal: outcomes, and how long messages waited and runs took.
+//! The metrics that are recorded for each message: outcomes, queue times and durations.
 
 use std::{
-    collections::HashSet,
-    fmt,
+    collections::{HashMap, HashSet},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
-use parking_lot::RwLock;
-use prometheus_client::{
-    encoding::{EncodeLabel as _, EncodeLabelSet, LabelSetEncoder},
-    metrics::{counter::Counter, family::Family, histogram::Histogram},
-    registry::{Registry, Unit},
-};
+use parking_lot::{Mutex, RwLock};
 use sprag_core::{
     ids::{EndpointName, EventType},
     time::Timestamp,
 };
 use sprag_worker::signal::{Observer, Signal, SignalKind};
 
-use crate::{LONGEST_EVENT_TYPE, MOST_EVENT_TYPES, OTHER};
+use crate::snapshot::{Histogram, Labels, Metric, Series, Snapshot};
 
-/// Seconds. The conventions' buckets for `messaging.process.duration`, and finer ones below, where most handlers of a native host are.
-const RUN: [f64; 16] =
-    [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-/// Seconds, up to a day: a message may wait for an operator.
-const WAIT: [f64; 14] = [0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 1_800.0, 7_200.0, 86_400.0];
+/// The most event types that get their own series, over all endpoints. Later ones are counted as [`OTHER`].
+const MOST_EVENT_TYPES: usize = 100;
+/// The longest event type that gets its own series, in bytes.
+const LONGEST_EVENT_TYPE: usize = 128;
+/// The label value for event types beyond these limits.
+const OTHER: &str = "other";
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Labels {
-    endpoint: EndpointName,
-    event_type: Option<EventType>,
-    outcome: Option<&'static str>,
+/// Seconds. The conventions' buckets for `messaging.process.duration`, and finer ones below, where most handlers are.
+const RUN: &[f64] =
+    &[0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+/// Seconds, up to a day, because a message may wait for an operator.
+const WAIT: &[f64] = &[0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 1_800.0, 7_200.0, 86_400.0];
+
+/// The labels of a series, in a form that is built without allocating.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Key {
+    Endpoint(EndpointName),
+    Message { endpoint: EndpointName, event_type: EventType, outcome: &'static str },
+    Operation { endpoint: EndpointName, name: &'static str, error: Option<&'static str> },
 }
 
-impl EncodeLabelSet for Labels {
-    fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> fmt::Result {
-        ("endpoint", self.endpoint.as_str()).encode(encoder.encode_label())?;
-        if let Some(event_type) = &self.event_type {
-            ("event_type", event_type.as_str()).encode(encoder.encode_label())?;
-        }
-        if let Some(outcome) = self.outcome {
-            ("outcome", outcome).encode(encoder.encode_label())?;
-        }
-        Ok(())
+impl Key {
+    fn labels(&self) -> Labels {
+        let (endpoint, others) = match self {
+            Self::Endpoint(endpoint) => (endpoint, [None, None]),
+            Self::Message { endpoint, event_type, outcome } => {
+                (endpoint, [Some(("event_type", event_type.as_str())), Some(("outcome", *outcome))])
+            }
+            Self::Operation { endpoint, name, error } => {
+                (endpoint, [Some(("operation", *name)), error.map(|error| ("error", error))])
+            }
+        };
+        let labels = [("endpoint", endpoint.as_str())].into_iter().chain(others.into_iter().flatten());
+        labels.map(|(key, value)| (key, value.to_owned())).collect()
     }
 }
 
-/// Something that was asked of a transport. `error`: one of a few names.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Operation {
-    endpoint: EndpointName,
-    name: &'static str,
-    error: Option<&'static str>,
-}
+/// The series of one metric. `prometheus_client`'s families can be read only as text.
+struct Family<V>(RwLock<HashMap<Key, V>>);
 
-impl EncodeLabelSet for Operation {
-    fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> fmt::Result {
-        ("endpoint", self.endpoint.as_str()).encode(encoder.encode_label())?;
-        ("operation", self.name).encode(encoder.encode_label())?;
-        if let Some(error) = self.error {
-            ("error", error).encode(encoder.encode_label())?;
-        }
-        Ok(())
+impl<V> Default for Family<V> {
+    fn default() -> Self {
+        Self(RwLock::default())
     }
 }
 
-type Histograms<L = Labels> = Family<L, Histogram, fn() -> Histogram>;
+impl<V> Family<V> {
+    fn update<T>(&self, key: &Key, create: impl FnOnce() -> V, update: impl FnOnce(&V) -> T) -> T {
+        if let Some(value) = self.0.read().get(key) {
+            return update(value);
+        }
+        update(self.0.write().entry(key.clone()).or_insert_with(create))
+    }
 
+    /// Returns `None` if nothing has been recorded.
+    fn read<T>(&self, read: impl Fn(&V) -> T) -> Option<Vec<(Labels, T)>> {
+        let mut series: Vec<_> = self.0.read().iter().map(|(key, value)| (key.labels(), read(value))).collect();
+        series.sort_by(|a, b| a.0.cmp(&b.0));
+        (!series.is_empty()).then_some(series)
+    }
+}
+
+impl Family<Mutex<Histogram>> {
+    fn observe(&self, key: &Key, bounds: &'static [f64], time: Duration) {
+        self.update(key, || Mutex::new(Histogram::new(bounds)), |it| it.lock().observe(time.as_secs_f64()));
+    }
+}
+
+#[derive(Default)]
 pub(crate) struct Meters {
-    processed: Family<Labels, Counter>,
-    run: Histograms,
-    operations: Histograms<Operation>,
-    queue_time: Histograms,
-    critical_time: Histograms,
+    processed: Family<AtomicU64>,
+    run: Family<Mutex<Histogram>>,
+    operations: Family<Mutex<Histogram>>,
+    queue_time: Family<Mutex<Histogram>>,
+    critical_time: Family<Mutex<Histogram>>,
     event_types: RwLock<HashSet<EventType>>,
     /// Signals that were counted as [`OTHER`].
     pub(crate) folded: AtomicU64,
 }
 
-impl fmt::Debug for Meters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Meters").field("event_types", &self.event_types.read().len()).finish_non_exhaustive()
-    }
-}
-
 impl Meters {
-    pub(crate) fn new(registry: &mut Registry) -> Self {
-        let meters = Self {
-            processed: Family::default(),
-            run: Family::new_with_constructor(|| Histogram::new(RUN)),
-            operations: Family::new_with_constructor(|| Histogram::new(RUN)),
-            queue_time: Family::new_with_constructor(|| Histogram::new(WAIT)),
-            critical_time: Family::new_with_constructor(|| Histogram::new(WAIT)),
-            event_types: RwLock::default(),
-            folded: AtomicU64::new(0),
-        };
-        registry.register(
-            "sprag_messages_processed",
-            "Processed messages, by committed outcome",
-            meters.processed.clone(),
-        );
-        registry.register_with_unit(
-            "messaging_client_operation_duration",
-            "Duration of transport operations",
-            Unit::Seconds,
-            meters.operations.clone(),
-        );
-        let mut histogram = |name: &str, help: &str, histogram: &Histograms| {
-            registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
-        };
-        histogram("messaging_process_duration", "Duration of handler runs", &meters.run);
-        histogram("sprag_queue_time", "Latency from enqueueing to the start of the run", &meters.queue_time);
-        histogram("sprag_critical_time", "Latency from enqueueing to the final commit", &meters.critical_time);
-        meters
+    pub(crate) fn collect(&self, out: &mut Snapshot) {
+        if let Some(series) = self.processed.read(|count| count.load(Relaxed)) {
+            out.counters("sprag_messages_processed_total", "Processed messages, by committed outcome.", series);
+        }
+        for (name, help, family) in [
+            ("messaging_client_operation_duration_seconds", "Duration of transport operations.", &self.operations),
+            ("messaging_process_duration_seconds", "Duration of handler runs.", &self.run),
+            ("sprag_queue_time_seconds", "Latency from enqueueing to the start of the run.", &self.queue_time),
+            ("sprag_critical_time_seconds", "Latency from enqueueing to the final commit.", &self.critical_time),
+        ] {
+            let series = family.read(|histogram| histogram.lock().clone());
+            out.0.extend(series.map(|series| Metric { name, help, series: Series::Histogram(series) }));
+        }
     }
 
-    /// The type itself while it is one of the first; [`OTHER`] then. A sender chooses the type, so it must not be able to make series without end.
+    /// The label for an event type. Senders choose event types, so the number of labels must be bounded.
     fn capped(&self, event_type: &EventType) -> EventType {
         if self.event_types.read().contains(event_type) {
             return event_type.clone();
@@ -151,35 +146,33 @@ fn escape_controls(event_type: &EventType) -> EventType {
 
 impl Observer for Meters {
     fn operation(&self, endpoint: &EndpointName, name: &'static str, took: Duration, error: Option<&'static str>) {
-        let labels = Operation { endpoint: endpoint.clone(), name, error };
-        self.operations.get_or_create(&labels).observe(took.as_secs_f64());
+        self.operations.observe(&Key::Operation { endpoint: endpoint.clone(), name, error }, RUN, took);
     }
 
     fn signal(&self, signal: &Signal, enqueued_at: Option<Timestamp>) {
-        let (word, is_final) = match &signal.kind {
+        let (outcome, is_final) = match &signal.kind {
             SignalKind::Outcome { outcome, .. } => (outcome.name(), outcome.is_final()),
             SignalKind::DuplicateDetected => ("duplicate", false),
             SignalKind::PutBack { .. } => ("put-back", false),
-            // These are no end of a message; each has a counter of its own.
+            // These do not end a delivery, and have their own counters.
             SignalKind::Received
             | SignalKind::SessionBlocked { .. }
             | SignalKind::CircuitChanged { .. }
             | SignalKind::HandlerReloaded { .. } => return,
         };
-        let event_type = Some(self.capped(&signal.event_type));
-        let labels = Labels { endpoint: signal.endpoint.clone(), event_type, outcome: Some(word) };
-        self.processed.get_or_create(&labels).inc();
+        let event_type = self.capped(&signal.event_type);
+        let key = Key::Message { endpoint: signal.endpoint.clone(), event_type, outcome };
+        self.processed.update(&key, AtomicU64::default, |count| count.fetch_add(1, Relaxed));
         if let Some(took) = signal.took {
-            self.run.get_or_create(&labels).observe(took.as_secs_f64());
+            self.run.observe(&key, RUN, took);
         }
         let Some(enqueued_at) = enqueued_at else { return };
-        let here = Labels { outcome: None, event_type: None, ..labels };
-        let age: Duration = sprag_clock::now().since(enqueued_at);
+        let (key, age) = (Key::Endpoint(signal.endpoint.clone()), sprag_clock::now().since(enqueued_at));
         if let Some(took) = signal.took {
-            self.queue_time.get_or_create(&here).observe(age.saturating_sub(took).as_secs_f64());
+            self.queue_time.observe(&key, WAIT, age.saturating_sub(took));
         }
         if is_final {
-            self.critical_time.get_or_create(&here).observe(age.as_secs_f64());
+            self.critical_time.observe(&key, WAIT, age);
         }
     }
 }

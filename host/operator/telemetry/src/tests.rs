@@ -6,10 +6,11 @@ use std::sync::{
 };
 
 use serde_json::json;
+use sprag_clock::VirtualClock;
 use sprag_core::time::Timestamp;
 use sprag_worker::signal::{CountersByEndpoint, Observer as _, Signals};
 
-use crate::{BrokerOperation, Changes, Engine, Sources, Telemetry, look::Look, otlp::Exports};
+use crate::{BrokerOperation, Changes, Engine, Sources, Telemetry, collect::Status, otlp::Exports};
 
 const NOW: Timestamp = Timestamp(100_000);
 
@@ -34,6 +35,11 @@ fn telemetry(counters: &Arc<CountersByEndpoint>) -> Telemetry {
     })
 }
 
+fn scrape(telemetry: &Telemetry, status: &Status) -> String {
+    let _clock = VirtualClock::stopped(NOW, 0).inject();
+    telemetry.snapshot(status).into_prometheus_text()
+}
+
 fn holds(text: &str, series: &str, value: impl std::fmt::Display) {
     let line = format!("{series} {value}");
     assert!(text.lines().any(|other| other == line), "no {line} in {text}");
@@ -41,7 +47,6 @@ fn holds(text: &str, series: &str, value: impl std::fmt::Display) {
 
 #[test]
 fn every_counter_is_under_its_own_name() {
-    let _clock = sprag_clock::VirtualClock::stopped(NOW, 0).inject();
     let counters = Arc::<CountersByEndpoint>::default();
     let it = counters.of(&"work".into());
     let named: [(&str, &AtomicU64); 20] = [
@@ -74,7 +79,7 @@ fn every_counter_is_under_its_own_name() {
     it.outbox_waiting.store(778, Relaxed);
     it.outbox_poison.store(779, Relaxed);
     it.purged_at.store(40_000, Relaxed);
-    let text = telemetry(&counters).text();
+    let text = scrape(&telemetry(&counters), &Status::default());
     for (value, (series, _)) in (1..).zip(&named) {
         holds(&text, &series.replace('{', "{endpoint=\"work\""), value);
     }
@@ -100,9 +105,8 @@ fn queues_are_told_apart() {
         serde_json::from_value(endpoint).expect("an endpoint")
     };
     let endpoints = vec![endpoint("work", 13, Some("1970-01-01T00:00:30Z")), endpoint("idle", 0, None)];
-    let blocked = vec![("work".into(), 15), ("idle".into(), 0)];
-    telemetry.looking.put(Look { endpoints: Some(endpoints), blocked, health: None });
-    let text = telemetry.text();
+    let blocked = vec![("work".into(), Some(15)), ("idle".into(), Some(0))];
+    let text = scrape(&telemetry, &Status { endpoints, blocked, checks: Vec::new() });
     holds(&text, "sprag_sessions_blocked{endpoint=\"work\"}", "15.0");
     holds(&text, "sprag_sessions_blocked{endpoint=\"idle\"}", "0.0");
     for (place, count) in [("active", 11), ("scheduled", 12), ("parked", 13), ("dead-letters", 14)] {
@@ -116,9 +120,9 @@ fn queues_are_told_apart() {
 fn operations_are_timed_by_how_they_ended() {
     let telemetry = telemetry(&Arc::default());
     for (name, error) in [("complete", None), ("complete", None), ("complete", Some("lock-lost")), ("abandon", None)] {
-        telemetry.looking.meters.operation(&"work".into(), name, std::time::Duration::from_millis(3), error);
+        telemetry.meters.operation(&"work".into(), name, std::time::Duration::from_millis(3), error);
     }
-    let text = telemetry.text();
+    let text = scrape(&telemetry, &Status::default());
     let count = "messaging_client_operation_duration_seconds_count{endpoint=\"work\",operation=";
     holds(&text, &format!("{count}\"complete\"}}"), 2);
     holds(&text, &format!("{count}\"complete\",error=\"lock-lost\"}}"), 1);

@@ -8,7 +8,7 @@ use ureq::{
     http::{HeaderMap, StatusCode},
 };
 
-use super::{Wrong, settings::Target};
+use super::settings::{Target, Wrong};
 
 /// An answer says at most how many it has not taken, and why.
 const MOST_BYTES: u64 = 1 << 20;

@@ -1,6 +1,4 @@
-//! The metrics as OTLP writes them, read from what a scraper would get at the same moment: one place counts, and both ways say the same.
-
-use std::collections::BTreeMap;
+//! Encodes a snapshot as an OTLP request.
 
 use opentelemetry_proto::tonic::{
     collector::metrics::v1::ExportMetricsServiceRequest,
@@ -9,19 +7,17 @@ use opentelemetry_proto::tonic::{
         AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics,
         ScopeMetrics, Sum, metric::Data, number_data_point::Value,
     },
-    resource::v1::Resource as WrittenResource,
+    resource::v1::Resource as ProtoResource,
 };
 use opentelemetry_proto::transform::common::tonic::ResourceAttributesWithSchema;
 use opentelemetry_sdk::Resource;
 use prost::Message as _;
 use sprag_core::time::Timestamp;
 
-use super::{
-    nanos,
-    settings::{Broker, Settings, destination},
-};
+use super::settings::{Broker, Settings, destination};
+use crate::snapshot::{self, Labels, Series, Snapshot};
 
-/// Prometheus' name, OpenTelemetry's, and its unit (UCUM). `tests/tests/otlp.rs` holds `docs/telemetry.md` to it.
+/// The Prometheus name, the OpenTelemetry name and the UCUM unit. `tests/tests/otlp.rs` checks them against the docs.
 const NAMES: [(&str, &str, &str); 65] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
@@ -90,7 +86,7 @@ const NAMES: [(&str, &str, &str); 65] = [
     ("sprag_telemetry_failures_total", "sprag.telemetry.failures", "{request}"),
 ];
 
-/// Labels whose name is another one in OpenTelemetry, where spans have them, too.
+/// Labels that are renamed to match the attributes of spans.
 const LABELS: [(&str, &str); 5] = [
     ("endpoint", "sprag.endpoint"),
     ("event_type", "sprag.event.type"),
@@ -99,231 +95,134 @@ const LABELS: [(&str, &str); 5] = [
     ("error", "error.type"),
 ];
 
-/// A line of a scrape.
-#[derive(Debug, PartialEq)]
-struct Sample {
-    name: String,
-    labels: Vec<(String, String)>,
-    value: f64,
-}
-
-/// A metric of a scrape, with its lines.
-#[derive(Debug, Default)]
-struct Family {
-    name: String,
-    help: String,
-    kind: String,
-    samples: Vec<Sample>,
-}
-
-/// The bytes of a request with all metrics of a scrape.
-pub(super) fn request(
-    scrape: &str,
-    resource: &Resource,
-    started_at: Timestamp,
-    now: Timestamp,
-    settings: &Settings,
-) -> Vec<u8> {
-    let writing = Writing { start: nanos(started_at), now: nanos(now), settings };
-    let metrics = families(scrape).into_iter().map(|family| writing.metric(family)).collect();
+/// Returns the request's body. Metrics without a series are omitted.
+pub(super) fn request(snapshot: Snapshot, resource: &Resource, started_at: Timestamp, settings: &Settings) -> Vec<u8> {
+    let nanos = |time: Timestamp| u64::try_from(time.0).unwrap_or(0).saturating_mul(1_000_000);
+    let encoder = Encoder { start: nanos(started_at), now: nanos(sprag_clock::now()), settings };
+    let metrics = snapshot.0.into_iter().filter_map(|metric| encoder.metric(metric)).collect();
     let scope = InstrumentationScope { name: "sprag".to_owned(), ..Default::default() };
-    let written = ResourceAttributesWithSchema::from(resource);
+    let resource = ResourceAttributesWithSchema::from(resource);
     let resource_metrics = ResourceMetrics {
-        resource: Some(WrittenResource { attributes: written.attributes.0, ..Default::default() }),
+        resource: Some(ProtoResource { attributes: resource.attributes.0, ..Default::default() }),
         scope_metrics: vec![ScopeMetrics { scope: Some(scope), metrics, schema_url: String::new() }],
-        schema_url: written.schema_url.unwrap_or_default(),
+        schema_url: resource.schema_url.unwrap_or_default(),
     };
     ExportMetricsServiceRequest { resource_metrics: vec![resource_metrics] }.encode_to_vec()
 }
 
-struct Writing<'a> {
+struct Encoder<'a> {
     start: u64,
     now: u64,
     settings: &'a Settings,
 }
 
-impl Writing<'_> {
-    fn metric(&self, family: Family) -> Metric {
-        let Family { name, help, kind, samples } = family;
-        let known = NAMES.iter().find(|(prometheus, ..)| *prometheus == name);
-        let (name, unit) = known.map_or_else(
-            || (name.trim_end_matches("_total").replace('_', "."), String::new()),
-            |(_, name, unit)| ((*name).to_owned(), (*unit).to_owned()),
-        );
-        let cumulative = AggregationTemporality::Cumulative.into();
-        let data = match kind.as_str() {
-            "histogram" => Data::Histogram(Histogram {
-                data_points: self.histograms(&name, samples),
-                aggregation_temporality: cumulative,
-            }),
-            "counter" => Data::Sum(Sum {
-                data_points: self.numbers(&name, samples),
-                aggregation_temporality: cumulative,
-                is_monotonic: true,
-            }),
-            _ => Data::Gauge(Gauge { data_points: self.numbers(&name, samples) }),
+impl Encoder<'_> {
+    fn metric(&self, metric: snapshot::Metric) -> Option<Metric> {
+        let names = NAMES.into_iter().find(|names| names.0 == metric.name);
+        let (name, unit) = names.map_or((metric.name, ""), |(_, name, unit)| (name, unit));
+        let aggregation_temporality = AggregationTemporality::Cumulative.into();
+        let data = match metric.series {
+            Series::Counter(all) if !all.is_empty() => {
+                let data_points = all.iter().map(|(labels, count)| self.number(name, labels, *count as f64)).collect();
+                Data::Sum(Sum { data_points, aggregation_temporality, is_monotonic: true })
+            }
+            Series::Gauge(all) if !all.is_empty() => {
+                let data_points = all.iter().map(|(labels, value)| self.number(name, labels, *value)).collect();
+                Data::Gauge(Gauge { data_points })
+            }
+            Series::Histogram(all) if !all.is_empty() => {
+                let data_points = all.into_iter().map(|(labels, it)| self.histogram(name, &labels, it)).collect();
+                Data::Histogram(Histogram { data_points, aggregation_temporality })
+            }
+            _ => return None,
         };
-        Metric { name, description: help, unit, metadata: Vec::new(), data: Some(data) }
+        let (name, description, unit) = (name.to_owned(), metric.help.to_owned(), unit.to_owned());
+        Some(Metric { name, description, unit, metadata: Vec::new(), data: Some(data) })
     }
 
-    fn numbers(&self, metric: &str, samples: Vec<Sample>) -> Vec<NumberDataPoint> {
-        let point = |Sample { labels, value, .. }: Sample| NumberDataPoint {
+    fn number(&self, metric: &str, labels: &Labels, value: f64) -> NumberDataPoint {
+        let is_integer = value.fract() == 0.0 && value.abs() < 9e15;
+        NumberDataPoint {
             attributes: self.attributes(metric, labels),
             start_time_unix_nano: self.start,
             time_unix_nano: self.now,
-            value: Some(match value {
-                // Whole numbers are written as such: that is what was counted.
-                whole if whole.fract() == 0.0 && whole.abs() < 9e15 => Value::AsInt(whole as i64),
-                other => Value::AsDouble(other),
-            }),
+            value: Some(if is_integer { Value::AsInt(value as i64) } else { Value::AsDouble(value) }),
             ..Default::default()
-        };
-        samples.into_iter().map(point).collect()
+        }
     }
 
-    /// Buckets count what is up to their bound there, and what is between two bounds here.
-    fn histograms(&self, metric: &str, samples: Vec<Sample>) -> Vec<HistogramDataPoint> {
-        let mut points: BTreeMap<Vec<(String, String)>, HistogramDataPoint> = BTreeMap::new();
-        for Sample { name, mut labels, value } in samples {
-            let bound = labels.iter().position(|(key, _)| key == "le").map(|at| labels.remove(at).1);
-            let point = points.entry(labels).or_default();
-            match bound.as_deref().map(number) {
-                Some(bound) => {
-                    let below: u64 = point.bucket_counts.iter().sum();
-                    point.bucket_counts.push((value as u64).saturating_sub(below));
-                    point.explicit_bounds.extend(bound.filter(|bound| bound.is_finite()));
-                }
-                None if name.ends_with("_sum") => point.sum = Some(value),
-                None => point.count = value as u64,
-            }
-        }
-        let finished = |(labels, point)| HistogramDataPoint {
+    fn histogram(&self, metric: &str, labels: &Labels, histogram: snapshot::Histogram) -> HistogramDataPoint {
+        HistogramDataPoint {
             attributes: self.attributes(metric, labels),
             start_time_unix_nano: self.start,
             time_unix_nano: self.now,
-            ..point
-        };
-        points.into_iter().map(finished).collect()
+            count: histogram.counts.iter().sum(),
+            sum: Some(histogram.sum),
+            bucket_counts: histogram.counts,
+            explicit_bounds: histogram.bounds.to_vec(),
+            ..Default::default()
+        }
     }
 
-    fn attributes(&self, metric: &str, labels: Vec<(String, String)>) -> Vec<KeyValue> {
-        let attribute = |key: &str, value: String| KeyValue {
-            key: key.to_owned(),
-            value: Some(AnyValue { value: Some(any_value::Value::StringValue(value)) }),
-            ..Default::default()
-        };
-        let mut attributes = Vec::with_capacity(labels.len() + 6);
-        // What the conventions want of their own metrics.
-        if metric.starts_with("messaging.") {
-            let endpoint = labels.iter().find(|(key, _)| key == "endpoint").map_or("", |(_, value)| value);
-            let Broker { system, server } = self.settings.broker(endpoint);
-            attributes.push(attribute("messaging.system", system.to_owned()));
-            if let Some(server) = server {
-                attributes.push(attribute("server.address", server.address.clone()));
-                let port = any_value::Value::IntValue(server.port.into());
-                let value = Some(AnyValue { value: Some(port) });
-                attributes.push(KeyValue { key: "server.port".to_owned(), value, ..Default::default() });
-            }
-            // What is sent goes to many places, of which the metrics tell nothing.
-            let is_sent = metric == "messaging.client.sent.messages"
-                || labels.iter().any(|(key, value)| key == "operation" && value == "send");
-            if let Some(source) = self.settings.sources.get(endpoint).filter(|_| !is_sent) {
-                let (name, subscription) = destination(source);
-                attributes.push(attribute("messaging.destination.name", name.to_owned()));
-                let subscription = subscription.map(str::to_owned);
-                attributes.extend(subscription.map(|it| attribute("messaging.destination.subscription.name", it)));
-            }
-        }
+    fn attributes(&self, metric: &str, labels: &Labels) -> Vec<KeyValue> {
+        let label = |name: &str| labels.iter().find(|(key, _)| *key == name).map(|(_, value)| value.as_str());
         let operation = match metric {
             "messaging.process.duration" => Some("process"),
             "messaging.client.consumed.messages" => Some("receive"),
             "messaging.client.sent.messages" => Some("send"),
             _ => None,
         };
-        attributes.extend(operation.map(|name| attribute("messaging.operation.name", name.to_owned())));
-        attributes.extend(labels.into_iter().map(|(key, value)| {
-            let name = LABELS.iter().find(|(label, _)| *label == key).map_or(key.as_str(), |(_, name)| name);
-            attribute(name, value)
+        let mut attributes = Vec::new();
+        // The conventions require these attributes on their own metrics.
+        if metric.starts_with("messaging.") {
+            let endpoint = label("endpoint").unwrap_or_default();
+            let Broker { system, server } = self.settings.broker(endpoint);
+            attributes.push(attribute("messaging.system", system));
+            if let Some(server) = server {
+                attributes.push(attribute("server.address", &server.address));
+                let value = Some(AnyValue { value: Some(any_value::Value::IntValue(server.port.into())) });
+                attributes.push(KeyValue { value, ..attribute("server.port", "") });
+            }
+            // Sends have many destinations, which are not counted separately.
+            let is_send = operation.or(label("operation")) == Some("send");
+            if let Some(source) = self.settings.sources.get(endpoint).filter(|_| !is_send) {
+                let (name, subscription) = destination(source);
+                attributes.push(attribute("messaging.destination.name", name));
+                attributes.extend(subscription.map(|it| attribute("messaging.destination.subscription.name", it)));
+            }
+        }
+        attributes.extend(operation.map(|name| attribute("messaging.operation.name", name)));
+        attributes.extend(labels.iter().map(|(key, value)| {
+            attribute(LABELS.iter().find(|(label, _)| label == key).map_or(key, |(_, renamed)| renamed), value)
         }));
         attributes
     }
 }
 
-/// Reads what `prometheus-client` writes: each metric's help and type stand before its lines.
-fn families(scrape: &str) -> Vec<Family> {
-    let mut families: Vec<Family> = Vec::new();
-    for line in scrape.lines() {
-        if let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
-            families.push(Family { name: name.to_owned(), help: help.to_owned(), ..Family::default() });
-        } else if let Some((_, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
-            if let Some(family) = families.last_mut() {
-                family.kind = kind.to_owned();
-            }
-        } else if let (Some(family), Some(sample)) = (families.last_mut(), sample(line)) {
-            family.samples.push(sample);
-        }
-    }
-    families.retain(|family| !family.samples.is_empty());
-    families
-}
-
-/// `name{key="value",…} number`.
-fn sample(line: &str) -> Option<Sample> {
-    let (series, value) = line.rsplit_once(' ')?;
-    let value = number(value)?;
-    let (name, mut rest) = series.split_once('{').unwrap_or((series, ""));
-    let mut labels = Vec::new();
-    while let Some((key, after)) = rest.split_once("=\"") {
-        let mut text = String::new();
-        let mut characters = after.char_indices();
-        let end = loop {
-            match characters.next()? {
-                (at, '"') => break at + 1,
-                (_, '\\') => text.push(match characters.next()?.1 {
-                    'n' => '\n',
-                    other => other,
-                }),
-                (_, other) => text.push(other),
-            }
-        };
-        labels.push((key.trim_start_matches(',').to_owned(), text));
-        rest = &after[end..];
-    }
-    Some(Sample { name: name.to_owned(), labels, value })
-}
-
-fn number(text: &str) -> Option<f64> {
-    match text {
-        "+Inf" => Some(f64::INFINITY),
-        text => text.parse().ok(),
-    }
+fn attribute(key: &str, value: &str) -> KeyValue {
+    let value = Some(AnyValue { value: Some(any_value::Value::StringValue(value.to_owned())) });
+    KeyValue { key: key.to_owned(), value, ..Default::default() }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use sprag_clock::VirtualClock;
 
-    const SCRAPE: &str = r#"# HELP sprag_runs_total Runs of handlers
-# TYPE sprag_runs_total counter
-sprag_runs_total{endpoint="a \"b\", c=\\\n{}"} 3
-# HELP sprag_queue_time_seconds Wait
-# TYPE sprag_queue_time_seconds histogram
-sprag_queue_time_seconds_sum{endpoint="a"} 1.5
-sprag_queue_time_seconds_count{endpoint="a"} 6
-sprag_queue_time_seconds_bucket{le="0.1",endpoint="a"} 1
-sprag_queue_time_seconds_bucket{le="1.0",endpoint="a"} 4
-sprag_queue_time_seconds_bucket{le="+Inf",endpoint="a"} 6
-# HELP sprag_engine_closed Closed
-# TYPE sprag_engine_closed gauge
-sprag_engine_closed 0.5
-# HELP sprag_health_check Nothing to say
-# TYPE sprag_health_check gauge
-"#;
+    use super::*;
+    use crate::snapshot::series;
 
     #[test]
-    fn a_scrape_is_written_in_the_other_form() {
-        let resource = Resource::builder_empty().build();
-        let bytes = request(SCRAPE, &resource, Timestamp(1_000), Timestamp(2_000), &Settings::default());
+    fn a_snapshot_is_encoded_with_otlp_names() {
+        let _clock = VirtualClock::stopped(Timestamp(2_000), 0).inject();
+        let mut snapshot = Snapshot::default();
+        snapshot.counters("sprag_runs_total", "Runs", [series(&[("endpoint", "a \"b\", c=\\\n{}")], 3)]);
+        let mut histogram = snapshot::Histogram::new(&[0.125, 1.0]);
+        [0.125, 0.25, 0.5, 1.0, 2.0, 4.0].into_iter().for_each(|value| histogram.observe(value));
+        let series = Series::Histogram(vec![series(&[("endpoint", "a")], histogram)]);
+        snapshot.0.push(snapshot::Metric { name: "sprag_queue_time_seconds", help: "Wait", series });
+        snapshot.gauge("sprag_engine_closed", "Closed", 0.5);
+        snapshot.gauges("sprag_health_check", "No series", []);
+        let bytes = request(snapshot, &Resource::builder_empty().build(), Timestamp(1_000), &Settings::default());
         let read = ExportMetricsServiceRequest::decode(&*bytes).expect("it is protobuf");
         let metrics = &read.resource_metrics[0].scope_metrics[0].metrics;
         let names: Vec<_> = metrics.iter().map(|it| (it.name.as_str(), it.unit.as_str())).collect();
@@ -339,32 +238,30 @@ sprag_engine_closed 0.5
         assert_eq!(attribute.value.as_ref().and_then(|it| it.value.clone()), Some(text));
         let Some(Data::Histogram(histogram)) = &metrics[1].data else { panic!("{:?}", metrics[1]) };
         let point = &histogram.data_points[0];
-        assert_eq!((&*point.explicit_bounds, &*point.bucket_counts), (&[0.1, 1.0][..], &[1, 3, 2][..]));
-        assert_eq!((point.count, point.sum), (6, Some(1.5)));
+        assert_eq!((&*point.explicit_bounds, &*point.bucket_counts), (&[0.125, 1.0][..], &[1, 3, 2][..]));
+        assert_eq!((point.count, point.sum), (6, Some(7.875)));
         let Some(Data::Gauge(gauge)) = &metrics[2].data else { panic!("{:?}", metrics[2]) };
         assert_eq!(gauge.data_points[0].value, Some(Value::AsDouble(0.5)));
     }
 
-    /// The conventions require it where it has few values: here it is the endpoint's source.
     #[test]
-    fn metrics_of_messaging_say_where_messages_come_from() {
+    fn messaging_metrics_name_the_endpoints_source() {
         let sources = [("a".into(), "shop/bills".into()), ("b".into(), "orders".into())].into();
         let settings = Settings { sources, ..Settings::default() };
-        let writing = Writing { start: 0, now: 0, settings: &settings };
-        let said = |metric: &str, labels: &[(&str, &str)]| -> Vec<String> {
-            let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-            let attributes = writing.attributes(metric, labels).into_iter();
+        let encoder = Encoder { start: 0, now: 0, settings: &settings };
+        let destinations = |metric: &str, labels: &[(&'static str, &str)]| -> Vec<String> {
+            let attributes = encoder.attributes(metric, &series(labels, ()).0).into_iter();
             let text = |value: Option<AnyValue>| match value.and_then(|value| value.value) {
                 Some(any_value::Value::StringValue(text)) => text,
                 other => panic!("{other:?}"),
             };
             attributes.filter(|it| it.key.contains("destination")).map(|it| text(it.value)).collect()
         };
-        assert_eq!(said("messaging.process.duration", &[("endpoint", "a")]), ["shop", "bills"]);
+        assert_eq!(destinations("messaging.process.duration", &[("endpoint", "a")]), ["shop", "bills"]);
         let duration = "messaging.client.operation.duration";
-        assert_eq!(said(duration, &[("endpoint", "b"), ("operation", "complete")]), ["orders"]);
-        assert!(said(duration, &[("endpoint", "b"), ("operation", "send")]).is_empty());
-        assert!(said("messaging.client.sent.messages", &[("endpoint", "b")]).is_empty());
-        assert!(said("sprag.runs", &[("endpoint", "b")]).is_empty());
+        assert_eq!(destinations(duration, &[("endpoint", "b"), ("operation", "complete")]), ["orders"]);
+        assert!(destinations(duration, &[("endpoint", "b"), ("operation", "send")]).is_empty());
+        assert!(destinations("messaging.client.sent.messages", &[("endpoint", "b")]).is_empty());
+        assert!(destinations("sprag.runs", &[("endpoint", "b")]).is_empty());
     }
 }

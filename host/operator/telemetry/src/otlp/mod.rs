@@ -1,7 +1,7 @@
 //! What a host pushes to a collector: spans and metrics, by OTLP over HTTP (protobuf).
 //!
 //! Start reading at [`Otlp`]. `settings` finds out where to and what; `spans` makes spans of what the worker says, and `span` describes one; `queue`
-//! keeps them for the thread that sends them; `metrics` reads a scrape and writes it in the other form, so that both say the same; `client` is one
+//! keeps them for the thread that sends them; `metrics` encodes a snapshot; `client` is one
 //! request.
 //!
 //! Messages and their batches are OpenTelemetry's own (`opentelemetry-proto`, `opentelemetry_sdk`). Its exporter is not used: it lets the environment
@@ -16,18 +16,10 @@ mod settings;
 mod span;
 mod spans;
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use opentelemetry_sdk::Resource;
-use parking_lot::Mutex;
 use sprag_api::Operations;
-use sprag_core::time::Timestamp;
 use sprag_worker::trace::Tracer;
 use tokio::{
     sync::oneshot,
@@ -36,51 +28,15 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::Telemetry;
+pub use crate::exports::Exports;
+use crate::telemetry::Telemetry;
 use client::Client;
-pub use settings::{Collector, Server, Settings, check_header, check_url};
+pub use settings::{Collector, Server, Settings, Wrong, check_header, check_url};
 use settings::{Found, Target};
 use spans::Spans;
 
 /// Longest that a stop waits until what is left has been sent.
 const LAST: Duration = Duration::from_secs(5);
-/// At most one line about the same trouble in this time.
-const SAY_EVERY: Duration = Duration::from_secs(60);
-
-/// What became of what was to be sent.
-#[derive(Debug, Default)]
-pub struct Exports {
-    pub spans_sent: AtomicU64,
-    /// No room, or the collector did not take them.
-    pub spans_dropped: AtomicU64,
-    /// Batches of spans and pushes of metrics that the collector did not take.
-    pub failures: AtomicU64,
-    /// Since when nothing has been said of a failure.
-    said: Mutex<Option<Instant>>,
-}
-
-impl Exports {
-    fn failed(&self, what: &'static str, target: &Target, why: &str) {
-        self.failures.fetch_add(1, Relaxed);
-        let mut said = self.said.lock();
-        if said.is_none_or(|at| at.elapsed() >= SAY_EVERY) {
-            *said = Some(Instant::now());
-            let dropped = self.spans_dropped.load(Relaxed);
-            warn!(collector = %target, spans_dropped = dropped, "the {what} could not be pushed: {why}");
-        }
-    }
-
-    fn worked(&self, target: &Target) {
-        if self.said.lock().take().is_some() {
-            info!(collector = %target, "telemetry export recovered");
-        }
-    }
-}
-
-/// Why nothing can be pushed as it is configured.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("{0}")]
-pub struct Wrong(pub(crate) String);
 
 /// A collector that is pushed to.
 pub struct Otlp {
@@ -166,9 +122,8 @@ impl Otlp {
 
     async fn push_metrics(&self, telemetry: &Telemetry, operations: &dyn Operations) {
         let Some(target) = &self.metrics else { return };
-        let text = telemetry.scrape(operations).await;
-        let now = sprag_clock::now();
-        let request = metrics::request(&text, &self.resource, telemetry.looking.started_at, now, &self.settings);
+        let snapshot = telemetry.snapshot(&telemetry.query(operations).await);
+        let request = metrics::request(snapshot, &self.resource, telemetry.started_at, &self.settings);
         let (client, to) = (Arc::clone(&self.client), target.clone());
         // Lost is lost: the next push has the same figures and newer ones.
         match spawn_blocking(move || client.post(&to, &request)).await {
@@ -195,9 +150,4 @@ impl Pushing {
             warn!(%error, "the telemetry exporter did not stop cleanly");
         }
     }
-}
-
-/// Nanoseconds since 1970, as OTLP writes times.
-fn nanos(time: Timestamp) -> u64 {
-    u64::try_from(time.0).unwrap_or(0).saturating_mul(1_000_000)
 }

@@ -20,7 +20,8 @@ use opentelemetry_sdk::{
 };
 use prost::Message as _;
 
-use super::{Exports, client::Client, settings::Target};
+use super::{client::Client, settings::Target};
+use crate::exports::Exports;
 
 /// Spans that may wait. Some 10 MB at most.
 const MOST: usize = 8_192;

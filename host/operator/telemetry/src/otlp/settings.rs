@@ -8,7 +8,10 @@ use percent_encoding::percent_decode_str;
 use sprag_core::ids::{EndpointName, EntityName};
 use ureq::http::{HeaderName, HeaderValue, Uri};
 
-use super::Wrong;
+/// An invalid export setting.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
+pub struct Wrong(pub(crate) String);
 
 /// The collector that the configuration names.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

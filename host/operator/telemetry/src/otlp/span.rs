@@ -19,6 +19,10 @@ use super::settings::{Broker, destination};
 /// Characters of an error's text on a span; the event's history has all of it.
 const LONGEST_TEXT: usize = 1_000;
 
+pub(super) fn now() -> SystemTime {
+    SystemTime::UNIX_EPOCH + sprag_clock::since_epoch()
+}
+
 /// A span that has no end yet.
 pub(super) struct Begun {
     pub(super) context: SpanContext,
@@ -65,7 +69,7 @@ impl Begun {
             kind,
             name: format!("{} {destination}", operation.0).into(),
             operation: operation.1,
-            at: SystemTime::now(),
+            at: now(),
             exception: None,
             status: Status::Unset,
         }
@@ -97,7 +101,7 @@ impl Begun {
         let about =
             vec![KeyValue::new("exception.type", kind.to_owned()), KeyValue::new("exception.message", text.clone())];
         let name = format!("messaging.{}.exception", self.operation);
-        self.exception = Some(Event::new(name, SystemTime::now(), about, 0));
+        self.exception = Some(Event::new(name, now(), about, 0));
         self.status = Status::error(text);
     }
 
@@ -122,7 +126,7 @@ impl Begun {
             span_kind: kind,
             name,
             start_time: at,
-            end_time: SystemTime::now().max(at),
+            end_time: now().max(at),
             attributes,
             dropped_attributes_count: 0,
             events,

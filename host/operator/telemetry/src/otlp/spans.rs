@@ -31,7 +31,7 @@ use sprag_worker::{
 use super::{
     queue::Queue,
     settings::{Broker, Settings},
-    span::{Begun, carried_by, read, to_carry, valid},
+    span::{Begun, carried_by, now, read, to_carry, valid},
 };
 
 pub(super) struct Spans(Arc<Inner>);
@@ -68,7 +68,7 @@ impl Inner {
         }
         let of = Arc::clone(self);
         Some(Box::new(move |took, failure| {
-            let at = SystemTime::now() - took;
+            let at = now() - took;
             for mut span in begun {
                 if let Some(Stopped { kind, text }) = failure {
                     span.fails(kind, text);
