@@ -19,7 +19,7 @@ repeated_tests='
 # Tests that need a remote broker, another server than PostgreSQL, a fake database, a sample or root, and long ones.
 service_tests="(
   binary(gateway) + binary(servicebus) + binary(sqlserver) + binary(cosmos)
-  + binary(worker) & test(/::(service_bus|postgres|sql_server)::|^(far|size|crash_table)::|over_amqp|a_slow_store/)
+  + binary(worker) & test(/::(threaded_service_bus|postgres|sql_server)::|^crash_table::|a_slow_store/)
   + binary(embedded) & test(/_conformance::threaded::/)
   + binary(cli) & test(/^manual::/)
   + binary(process) & test(/^(azure|bank|deploy|deploys|entra|failover|hosts|interop|live_check|nimbus|otlp)::/)
@@ -33,6 +33,6 @@ core_tests="all() - ($build_tests) - ($repeated_tests) - ($service_tests)"
 # Besides the repetitions, the tests that do more when SPRAG_SOAK is set.
 soak_tests="($repeated_tests)
   + binary(process) & test(/^(bank|crash_limit|failover|hosts|outage|reload|repair|walk)::/) + package(sprag-amqp)
-  + test(/^(accounting|azure|batching|counts|crash|order|scale|engine::hosts)::/)
+  + test(/^(accounting|azure|batching|counts|crash|order|scale|simulation|engine::hosts)::/)
   + test(/^intl::/)
   + test(/resident_memory_is_flat|output_limit_by_count|cut_again_and_again|a_counter_that_all|skipping_a_session/)"

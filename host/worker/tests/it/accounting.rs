@@ -300,7 +300,7 @@ fn holds_on(bench: Bench, cases: u32) {
     };
     let scenario = (any::<bool>(), vec((step(), any::<bool>()), 4..30));
     let result = TestRunner::new(config).run(&scenario, |(has_retries, steps)| {
-        tokio::runtime::Runtime::new().expect("a runtime").block_on(play(bench, has_retries, steps));
+        bench.run(play(bench, has_retries, steps));
         Ok(())
     });
     assert!(result.is_ok(), "{result:?}");

@@ -17,7 +17,12 @@ use sprag_core::{
 use sprag_testkit::memory_transport::Call;
 use sprag_transport::{Part, Peeked};
 
-use crate::world::{Bench, SOURCE, Setup, World, event, fails, on_every_bench, operator, until};
+use crate::world::{Bench, SOURCE, Setup, World, event, fails, on_every_bench, operator, simulated, until};
+
+simulated! {
+    a_broker_that_fails_in_the_middle_of_a_group_gets_the_rest_later
+    an_action_that_the_broker_refuses_ends
+}
 
 on_every_bench! {
     what_was_accepted_is_carried_out_by_the_next_host
@@ -71,7 +76,6 @@ async fn what_was_accepted_is_carried_out_by_the_next_host(bench: Bench) {
 }
 
 /// A39: the others were accepted, too.
-#[tokio::test(start_paused = true)]
 async fn a_broker_that_fails_in_the_middle_of_a_group_gets_the_rest_later() {
     let (world, events) = failed(Bench::Memory).await;
     for nth in 3..6 {
@@ -84,7 +88,6 @@ async fn a_broker_that_fails_in_the_middle_of_a_group_gets_the_rest_later() {
 }
 
 /// A41: the event stays as it is, its message too, and the operator reads why.
-#[tokio::test(start_paused = true)]
 async fn an_action_that_the_broker_refuses_ends() {
     let end = |_: &_, number| if number == 1 { fails("not yet") } else { End::Done };
     let world = World::start(Bench::Memory, Setup::default(), end).await;

@@ -18,7 +18,13 @@ use sprag_core::{
 use sprag_testkit::faulty_store::Call;
 use sprag_transport::Part;
 
-use crate::world::{Bench, ENDPOINT, SOURCE, Setup, World, event, event_of, fails, on_every_bench, operator, until};
+use crate::world::{
+    Bench, ENDPOINT, SOURCE, Setup, World, event, event_of, fails, on_every_bench, operator, simulated, until,
+};
+
+simulated! {
+    a_send_reports_a_failed_audit_write
+}
 
 on_every_bench! {
     the_audit_knows_who_did_what_and_why
@@ -121,7 +127,6 @@ async fn what_was_done_without_its_audit_line_says_so(bench: Bench) {
 }
 
 /// On virtual time, because a send waits only a second for its audit write.
-#[tokio::test(start_paused = true)]
 async fn a_send_reports_a_failed_audit_write() {
     let world =
         World::build(Bench::Memory, Setup::default(), |_, _| async { (End::Done, UnitOfWork::default()) }).await;

@@ -23,6 +23,9 @@ on_every_store! {
     batches_read_and_write_like_serial_runs
     a_conflict_repeats_the_batch_without_losing_an_update
 }
+on_threads! {
+    batches_read_and_write_like_serial_runs
+}
 
 mod transports {
     use super::*;

@@ -2,13 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options, Tier};
-use sprag_gateway::{
-    access::Access,
-    amqp::{Config as GatewayConfig, Gateway},
-};
+use futures_util::FutureExt as _;
+use sprag_embedded::Engine;
+use sprag_gateway::amqp::{Config as GatewayConfig, Gateway};
 use sprag_postgres::{self as postgres, PostgresEngine, PostgresStore};
-use sprag_servicebus::{ConnectionString, EntitySettings, ServiceBus, topology::MOST_DELIVERIES};
+use sprag_servicebus::ServiceBus;
 use sprag_sqlserver::{self as sqlserver, SqlServerStore};
 use sprag_store::{
     Store,
@@ -17,17 +15,15 @@ use sprag_store::{
 use sprag_testkit::databases::{Client, Database, migrated_database, tds::Fake};
 use sprag_testkit::faulty_store::FaultyStore;
 use sprag_testkit::memory_transport::{EntityConfig, MemoryTransport};
+use sprag_testkit::network::Network;
 use sprag_transport::ReceivingTransport;
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use crate::{
-    way::Way,
+    assembly,
+    waiting::{is_time_virtual, on_real_time, on_virtual_time},
     world::{ENDPOINT, HANG_GUARD, OUT, SOURCE, Setup},
 };
-
-const TOPIC: &str = "shop";
-/// Of the topic, what would feed the source on Service Bus.
-pub(crate) const INGRESS: &str = "shop/in";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bench {
@@ -46,6 +42,13 @@ pub(crate) enum Bench {
 }
 
 impl Bench {
+    pub(crate) fn run<T>(self, scenario: impl Future<Output = T>) -> T {
+        match self {
+            Self::Memory | Self::Embedded | Self::ServiceBus => on_virtual_time(scenario),
+            Self::Postgres | Self::SqlServer | Self::PostgresEngine => on_real_time(scenario),
+        }
+    }
+
     /// The database that handlers' SQL is for.
     pub(crate) fn sql(self) -> Option<&'static str> {
         match self {
@@ -56,25 +59,55 @@ impl Bench {
     }
 }
 
+/// Declares a test for each scenario. A back end with a database server runs on real time, and the others on virtual.
 macro_rules! on_bench {
-    ($module:ident Memory: $($name:ident)*) => {
-        $crate::bench::on_bench! { #[tokio::test(start_paused = true)] $module Memory: $($name)* }
-    };
     ($module:ident $bench:ident: $($name:ident)*) => {
-        $crate::bench::on_bench! { #[tokio::test(flavor = "multi_thread", worker_threads = 2)] $module $bench: $($name)* }
-    };
-    (#[$test:meta] $module:ident $bench:ident: $($name:ident)*) => {
         mod $module {
             $(
-                #[$test]
-                async fn $name() {
-                    super::$name($crate::world::Bench::$bench).await;
+                #[test]
+                fn $name() {
+                    let bench = $crate::world::Bench::$bench;
+                    bench.run(super::$name(bench));
+                }
+            )*
+        }
+    };
+    (threaded $module:ident $bench:ident: $($name:ident)*) => {
+        mod $module {
+            $(
+                #[test]
+                fn $name() {
+                    $crate::waiting::on_real_time(super::$name($crate::world::Bench::$bench));
                 }
             )*
         }
     };
 }
 pub(crate) use on_bench;
+
+/// Repeats scenarios on real time, with the embedded engine's threads and group commits, and with AMQP over TCP.
+macro_rules! on_threads {
+    ($($name:ident)*) => {
+        $crate::bench::on_bench! { threaded threaded_embedded Embedded: $($name)* }
+        $crate::bench::on_bench! { threaded threaded_service_bus ServiceBus: $($name)* }
+    };
+}
+pub(crate) use on_threads;
+
+/// Declares a test on virtual time for each scenario that chooses its own back end.
+macro_rules! simulated {
+    ($($name:ident)*) => {
+        mod simulated {
+            $(
+                #[test]
+                fn $name() {
+                    $crate::waiting::on_virtual_time(super::$name());
+                }
+            )*
+        }
+    };
+}
+pub(crate) use simulated;
 
 /// Runs each scenario in memory, on the embedded and PostgreSQL engines, and on Service Bus.
 macro_rules! on_every_bench {
@@ -173,11 +206,36 @@ fn postgres_options(database: &Database, role: &str) -> postgres::Options {
     }
 }
 
-/// A gateway that runs, and the way to it if that is long.
-pub(crate) struct Served {
-    _way: Option<Way>,
-    pub(crate) stop: oneshot::Sender<()>,
-    pub(crate) task: JoinHandle<()>,
+/// The gateway in front of the broker.
+pub(crate) enum Served {
+    InMemory(Network),
+    OnLoopback { stop: oneshot::Sender<()>, task: JoinHandle<()> },
+}
+
+impl Served {
+    /// Also returns the settings of a client that reaches it.
+    async fn start(broker: &Engine, setup: &Setup) -> (Self, sprag_servicebus::Config) {
+        if is_time_virtual() {
+            let network = assembly::network(&assembly::server(broker), setup);
+            return (Self::InMemory(network.clone()), assembly::client_over(network, setup));
+        }
+        let config = GatewayConfig { listen: Some(([127, 0, 0, 1], 0).into()), ..assembly::gateway_config() };
+        let gateway = Gateway::build(config, broker.clone()).await.expect("there is a free port");
+        let address = gateway.handle().address().expect("it listens");
+        let (stop, stopped) = oneshot::channel::<()>();
+        let task = tokio::spawn(gateway.run(stopped.map(drop)));
+        (Self::OnLoopback { stop, task }, assembly::client_config(&address.to_string(), setup))
+    }
+
+    pub(crate) async fn stop(self) {
+        match self {
+            Self::InMemory(network) => network.cut(),
+            Self::OnLoopback { stop, task } => {
+                drop(stop);
+                task.await.expect("the gateway does not panic");
+            }
+        }
+    }
 }
 
 pub(crate) struct Parts {
@@ -214,7 +272,7 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             Parts { transport, store, atomic: None, memory: Some(memory), engine: None, gateway: None, behind }
         }
         Bench::Embedded => {
-            let engine = engine(None, setup, dir, vec![]).await;
+            let engine = assembly::embedded_engine(setup, dir).await;
             let shared = Arc::new(engine.clone());
             Parts {
                 transport: Arc::clone(&shared) as Arc<dyn ReceivingTransport>,
@@ -233,7 +291,7 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             let idle_limit = Some(HANG_GUARD);
             let options = postgres::Options { pool_size: 4, idle_limit, ..postgres_options(&database, &role) };
             let engine = PostgresEngine::open(options).await.expect("the database opens");
-            engine.declare(entities(setup)).await.expect("the entities are valid");
+            engine.declare(assembly::entities(setup)).await.expect("the entities are valid");
             Parts {
                 store: Arc::new(engine.store()),
                 atomic: Some(engine.endpoint(ENDPOINT.into(), SOURCE.into())),
@@ -245,56 +303,12 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
             }
         }
         Bench::ServiceBus => {
-            let parked = EntitySpec {
-                requires_session: true,
-                lock_duration: setup.lock,
-                max_delivery_count: MOST_DELIVERIES,
-                max_message_size: setup.max_message_size,
-                ..EntitySpec::queue(format!("{SOURCE}.deferred").as_str())
-            };
-            let ingress = [EntitySpec::topic(TOPIC), EntitySpec::subscription(&TOPIC.into(), "in", FilterSpec::All)];
-            let engine = engine(
-                Some(Tier::Standard),
-                setup,
-                dir,
-                setup.sessions.then_some(parked).into_iter().chain(ingress).collect(),
-            )
-            .await;
-            let listen = Some(([127, 0, 0, 1], 0).into());
-            let gateway = GatewayConfig { listen, access: Access::emulator(), ..GatewayConfig::default() };
-            let gateway = Gateway::build(gateway, engine.clone()).await.expect("there is a free port");
-            let address = gateway.handle().address().expect("it listens");
-            let way = match setup.distance {
-                Duration::ZERO => None,
-                distance => Some(Way::far(address, distance).await),
-            };
-            let address = way.as_ref().map_or(address, |way| way.address);
-            let (stop, stopped) = oneshot::channel::<()>();
-            let task = tokio::spawn(async move {
-                gateway
-                    .run(async {
-                        let _either_way = stopped.await;
-                    })
-                    .await;
-            });
-            let connection = format!(
-                "Endpoint=sb://{address};SharedAccessKeyName={};SharedAccessKey={};UseDevelopmentEmulator=true",
-                Access::EMULATOR_NAME,
-                Access::EMULATOR_KEY
-            );
-            let source = EntitySettings {
-                name: SOURCE.into(),
-                requires_session: setup.sessions,
-                lock_duration: setup.lock,
-                max_delivery_count: setup.deliveries,
-            };
+            let engine = assembly::remote_broker(setup, dir).await;
+            let (gateway, config) = Served::start(&engine, setup).await;
             let config = sprag_servicebus::Config {
-                entities: vec![source, EntitySettings::plain(OUT)],
-                ingress: vec![(SOURCE.into(), INGRESS.into())],
-                peek_rate: std::num::NonZeroU32::MAX,
                 dead_letter_interval: Duration::from_millis(250),
                 operation_timeout: HANG_GUARD,
-                ..sprag_servicebus::Config::new(ConnectionString::parse(&connection).expect("it is one"))
+                ..config
             };
             let transport: Arc<dyn ReceivingTransport> = Arc::new(ServiceBus::new(config).expect("it needs nothing"));
             let store: Arc<dyn Store> = Arc::new(FaultyStore::in_memory());
@@ -304,30 +318,9 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
                 atomic: None,
                 memory: None,
                 engine: Some(engine),
-                gateway: Some(Served { _way: way, stop, task }),
+                gateway: Some(gateway),
                 behind: None,
             }
         }
     }
-}
-
-async fn engine(tier: Option<Tier>, setup: &Setup, dir: &std::path::Path, more: Vec<EntitySpec>) -> Engine {
-    let mut options = Options::new(dir.join("engine"));
-    // Scenarios poll the broker constantly, which would exhaust its credits.
-    (options.emulate, options.credits_per_second) = (tier, Some(u32::MAX));
-    options.clock = Arc::new(sprag_clock::now);
-    let engine = Engine::open(options).expect("an empty folder opens");
-    engine.declare([entities(setup), more].concat()).await.expect("the entities are taken");
-    engine
-}
-
-fn entities(setup: &Setup) -> Vec<EntitySpec> {
-    let source = EntitySpec {
-        requires_session: setup.sessions,
-        lock_duration: setup.lock,
-        max_delivery_count: setup.deliveries,
-        max_message_size: setup.max_message_size,
-        ..EntitySpec::queue(SOURCE)
-    };
-    vec![source, EntitySpec::queue(OUT)]
 }

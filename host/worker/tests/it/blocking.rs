@@ -8,7 +8,7 @@ use sprag_core::{
 };
 use sprag_transport::Part;
 
-use crate::world::{Bench, Gate, Setup, World, event_of, fails, on_every_store, soak_size, until};
+use crate::world::{Bench, Gate, Setup, World, event_of, fails, on_every_store, on_threads, soak_size, until};
 
 on_every_store! {
     a_failure_blocks_and_later_ones_wait
@@ -18,6 +18,9 @@ on_every_store! {
     skipping_a_session_skips_what_waits_in_it
     a_parked_one_that_fails_blocks_again
     one_parked_event_is_skipped_alone
+}
+on_threads! {
+    a_skip_drains_in_order_and_what_comes_meanwhile_runs_after
 }
 
 fn fails_on(event: &'static str) -> impl Fn(&sprag_runtime::RunInput, u32) -> End + Send + Sync + 'static {

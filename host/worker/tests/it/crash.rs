@@ -18,7 +18,17 @@ use sprag_runtime::RunInput;
 use sprag_transport::Part;
 use tokio::time::{Instant, sleep};
 
-use crate::world::{Bench, ENDPOINT, OUT, Setup, World, fails, retries};
+use crate::world::{Bench, ENDPOINT, OUT, Setup, World, fails, retries, simulated};
+
+simulated! {
+    a_retry_that_succeeds
+    a_skip
+    a_resubmission
+    a_parked_message_that_fails_and_is_retried
+    a_handoff_that_is_completed
+    a_session_that_is_skipped
+    ends_that_block_nothing
+}
 
 /// What happens to three events of one session.
 #[derive(Clone, Copy)]
@@ -173,26 +183,22 @@ fn e1_fails(event: &str, _: u32) -> End {
     if event == "E1" { fails("no") } else { End::Done }
 }
 
-#[tokio::test(start_paused = true)]
 async fn a_retry_that_succeeds() {
     let flow = Flow { end: fails_once, retries: 5, act: None, outcomes: DONE, certain: true };
     flow.survives_every_crash().await;
 }
 
-#[tokio::test(start_paused = true)]
 async fn a_skip() {
     let outcomes = [Outcome::Skipped, Outcome::Completed, Outcome::Completed];
     let act = Some((Outcome::Failed, Act::On(ActionKind::Skip)));
     Flow { end: e1_fails, retries: 1, act, outcomes, certain: true }.survives_every_crash().await;
 }
 
-#[tokio::test(start_paused = true)]
 async fn a_resubmission() {
     let act = Some((Outcome::Failed, Act::On(ActionKind::Resubmit)));
     Flow { end: fails_once, retries: 1, act, outcomes: DONE, certain: true }.survives_every_crash().await;
 }
 
-#[tokio::test(start_paused = true)]
 async fn a_parked_message_that_fails_and_is_retried() {
     fn end(event: &str, number: u32) -> End {
         if event != "E3" && number == 1 { fails("no") } else { End::Done }
@@ -200,7 +206,6 @@ async fn a_parked_message_that_fails_and_is_retried() {
     Flow { end, retries: 5, act: None, outcomes: DONE, certain: true }.survives_every_crash().await;
 }
 
-#[tokio::test(start_paused = true)]
 async fn a_handoff_that_is_completed() {
     fn end(event: &str, _: u32) -> End {
         if event == "E1" {
@@ -213,7 +218,6 @@ async fn a_handoff_that_is_completed() {
     Flow { end, retries: 1, act, outcomes: DONE, certain: true }.survives_every_crash().await;
 }
 
-#[tokio::test(start_paused = true)]
 async fn a_session_that_is_skipped() {
     let act = Some((Outcome::Failed, Act::SkipSession));
     Flow { end: e1_fails, retries: 1, act, outcomes: [Outcome::Skipped; 3], certain: true }
@@ -221,7 +225,6 @@ async fn a_session_that_is_skipped() {
         .await;
 }
 
-#[tokio::test(start_paused = true)]
 async fn ends_that_block_nothing() {
     fn end(event: &str, _: u32) -> End {
         match event {

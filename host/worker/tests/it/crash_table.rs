@@ -12,7 +12,6 @@ use sprag_core::{
 };
 use sprag_runtime::RunInput;
 use sprag_transport::Part;
-use tokio::runtime::Builder;
 
 use crate::{
     waiting::poll,
@@ -208,15 +207,7 @@ fn the_page_tells_what_happens() {
         "\n| Mode, result | Crash point | Redelivery | Handler ran | Writes applied | Outcome |\n|---|---|---|---|---|---|\n",
     );
     for mode in [Mode::Record, Mode::Transaction, Mode::Lease] {
-        let tables = mode.benches().iter().map(|bench| {
-            // A database's answers take time that no clock of ours can leave out.
-            let runtime = match bench {
-                Bench::Memory => Builder::new_current_thread().enable_all().start_paused(true).build(),
-                _ => Builder::new_multi_thread().enable_all().worker_threads(2).build(),
-            };
-            runtime.expect("a runtime").block_on(lines(mode, *bench))
-        });
-        let tables: Vec<String> = tables.collect();
+        let tables: Vec<String> = mode.benches().iter().map(|bench| bench.run(lines(mode, *bench))).collect();
         assert!(tables.iter().all(|one| *one == tables[0]), "databases differ: {tables:#?}");
         table += &tables[0];
     }

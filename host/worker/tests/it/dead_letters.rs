@@ -10,7 +10,11 @@ use sprag_core::{
 use sprag_testkit::memory_transport::Call;
 use sprag_transport::{Error, Part, Settlement};
 
-use crate::world::{Bench, HANG_GUARD, SOURCE, Setup, World, event, fails, on_every_bench, operator, until};
+use crate::world::{Bench, HANG_GUARD, SOURCE, Setup, World, event, fails, on_every_bench, operator, simulated, until};
+
+simulated! {
+    a_replay_that_is_cut_short_runs_its_event_once
+}
 
 on_every_bench! {
     what_a_handler_gave_up_runs_again_when_it_is_replayed
@@ -168,7 +172,6 @@ async fn a_slow_store_does_not_postpone_the_next_scan() {
 }
 
 /// The event is accepted, and then its letter cannot be removed: nothing is lost, and a second replay runs nothing twice.
-#[tokio::test(start_paused = true)]
 async fn a_replay_that_is_cut_short_runs_its_event_once() {
     let world =
         World::start(Bench::Memory, plain(), |_, number| if number == 1 { fails("not yet") } else { End::Done }).await;

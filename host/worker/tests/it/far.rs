@@ -1,6 +1,6 @@
 //! What is different when the broker is somewhere else and other hosts share the work.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use sprag_api::{Page, SessionFilter, Sessions as _};
 use sprag_clock::VirtualClock;
@@ -15,11 +15,28 @@ use sprag_core::{
 };
 use sprag_embedded::Operation;
 use sprag_transport::{Error, MessageReceiver as _, MessageSender as _, Part, Settlement};
+use tokio::time::Instant;
 
 use crate::{
-    bench::INGRESS,
-    world::{Bench, Gate, HANG_GUARD, SOURCE, Setup, World, event, fails, retries, until},
+    assembly::INGRESS,
+    world::{Bench, Gate, HANG_GUARD, SOURCE, Setup, World, event, fails, retries, simulated, until},
 };
+
+simulated! {
+    a_broker_that_is_not_near
+    a_clock_that_is_wrong
+    runs_that_ended_with_another_host_count
+    deliveries_that_are_accounted_for_do_not_count
+    parked_messages_in_another_hand_are_waited_for
+    what_is_not_signed_is_not_believed
+    a_parked_message_that_the_broker_gave_up_is_seen
+    each_place_of_dead_letters_is_looked_at_for_itself
+    no_run_outlives_its_locks
+    a_trigger_at_its_last_delivery_still_drains
+    a_session_in_another_hand_is_listed_with_what_blocks_it
+    a_dead_letter_with_a_lower_sequence_number_is_found
+    sessions_that_take_turns_receive_each_message_once
+}
 
 const RENEW_EVERY: Duration = Duration::from_millis(100);
 
@@ -37,9 +54,8 @@ async fn until_renewed(world: &World, count: u64) -> u64 {
 }
 
 /// Loopback answers sooner than anything else does. From afar, too, every message comes in its place, and a session is held until nothing is left in it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_is_not_near() {
-    let setup = Setup { distance: Duration::from_millis(25), retry: retries(2), ..Setup::default() };
+    let setup = Setup { latency: Duration::from_millis(25), retry: retries(2), ..Setup::default() };
     let world = World::start(Bench::ServiceBus, setup, |input, _| match input.event_id.as_str() {
         "E1" => fails("no"),
         _ => End::Done,
@@ -62,7 +78,6 @@ async fn a_broker_that_is_not_near() {
 }
 
 /// A15: locks are kept by the time that passes and not by the clock, which may be wrong and be put right while a handler runs.
-#[tokio::test]
 async fn a_clock_that_is_wrong() {
     for wrong_by in [90_000, -90_000] {
         let clock = VirtualClock::running(Timestamp(sprag_clock::now().0 + wrong_by), 0);
@@ -96,7 +111,6 @@ async fn a_clock_that_is_wrong() {
 
 /// P23: deliveries that another host took and that came to nothing, with the locks that lapsed, are counted by the broker: that host's flight
 /// recorder is not here.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn runs_that_ended_with_another_host_count() {
     let world = World::build(Bench::ServiceBus, Setup::default(), |input, run| async move {
         if input.event_id.as_str() == "E1" && run == 1 {
@@ -129,7 +143,6 @@ async fn runs_that_ended_with_another_host_count() {
 }
 
 /// P23: a delivery that came to nothing for a reason that was noted is no run that ended with its host.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deliveries_that_are_accounted_for_do_not_count() {
     let world = World::start(Bench::ServiceBus, Setup::default(), |input, number| {
         if input.event_id.as_str() == "E1" && number < 6 { End::transient("not now") } else { End::Done }
@@ -142,7 +155,6 @@ async fn deliveries_that_are_accounted_for_do_not_count() {
 }
 
 /// P17: who holds the parked messages of a session keeps them from nobody's sight but from everybody's hands: nothing newer runs meanwhile.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parked_messages_in_another_hand_are_waited_for() {
     let world = World::start(Bench::ServiceBus, Setup::default(), |input, _| {
         if input.event_id.as_str() == "E1" { fails("no") } else { End::Done }
@@ -170,7 +182,6 @@ async fn parked_messages_in_another_hand_are_waited_for() {
 
 /// P31: who may send to the endpoint's entities, and does not have the hosts' key, is not believed: neither that an event is done under another id,
 /// nor that a message is a retry.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_not_signed_is_not_believed() {
     let world = World::start(Bench::ServiceBus, Setup::default(), |_, _| End::Done).await;
     world.send_events("s", &["E1"]).await;
@@ -191,7 +202,6 @@ async fn what_is_not_signed_is_not_believed() {
 }
 
 /// P24: what is given up beside the endpoint's queue, among the parked messages, is seen.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_parked_message_that_the_broker_gave_up_is_seen() {
     let world = World::start(Bench::ServiceBus, Setup::default(), |_, _| fails("no")).await;
     world.send_events("s", &["E1", "E2"]).await;
@@ -210,7 +220,6 @@ async fn a_parked_message_that_the_broker_gave_up_is_seen() {
 
 /// P24: wherever a message of the endpoint dies, and whatever died elsewhere before it: among the parked ones, on the queue, or on the subscription
 /// that was to feed it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_place_of_dead_letters_is_looked_at_for_itself() {
     let world = World::start(Bench::ServiceBus, Setup::default(), |_, _| fails("no")).await;
     world.send_events("s", &["E1", "E2"]).await;
@@ -239,7 +248,6 @@ async fn each_place_of_dead_letters_is_looked_at_for_itself() {
 }
 
 /// A06, P17, P18: locks are renewed during a run: one for a message from the queue, two for a parked message.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_run_outlives_its_locks() {
     let (queued, parked) = (Gate::new(), Gate::new());
     let gates = (queued.clone(), parked.clone());
@@ -280,7 +288,6 @@ async fn no_run_outlives_its_locks() {
 }
 
 /// P20: a drain whose trigger the broker would give up next is not lost with it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trigger_at_its_last_delivery_still_drains() {
     let setup = Setup { deliveries: 2, ..Setup::default() };
     let world =
@@ -316,7 +323,6 @@ async fn a_trigger_at_its_last_delivery_still_drains() {
 }
 
 /// The state of a session is a secret of who holds it. What blocks it is said all the same, from the records, and never that nothing does.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_in_another_hand_is_listed_with_what_blocks_it() {
     let world = World::start(Bench::ServiceBus, Setup::default(), |_, _| fails("no")).await;
     world.send_events("s", &["E1"]).await;
@@ -344,7 +350,6 @@ async fn a_session_in_another_hand_is_listed_with_what_blocks_it() {
 }
 
 /// A dead letter keeps its sequence number, so a new one can appear before those that are already known.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_letter_with_a_lower_sequence_number_is_found() {
     let world = World::start(Bench::ServiceBus, Setup { ready: false, ..Setup::default() }, |_, _| End::Done).await;
     world.send(vec![event("E1", "E1"), event("E2", "E2")]).await;
@@ -360,7 +365,6 @@ async fn a_dead_letter_with_a_lower_sequence_number_is_found() {
 }
 
 /// Each receive costs a credit, so a session finishes its prefetched messages before it yields its slot.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_that_take_turns_receive_each_message_once() {
     let setup = Setup { concurrency: 1, runs_ahead: true, ..Setup::default() };
     let mut world = World::build(Bench::ServiceBus, setup, |_, _| async {

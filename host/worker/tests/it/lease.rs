@@ -28,7 +28,15 @@ use sprag_testkit::faulty_store::Call;
 use sprag_transport::Part;
 use tokio::time::{Instant, sleep};
 
-use crate::world::{Bench, ENDPOINT, Gate, SOURCE, Setup, World, event, fails, on_every_store, retries, until};
+use crate::world::{
+    Bench, ENDPOINT, Gate, SOURCE, Setup, World, event, fails, on_every_store, retries, simulated, until,
+};
+
+simulated! {
+    a_source_with_sessions_is_refused
+    without_a_lease_nothing_runs
+    a_crash_anywhere_leaves_no_lease
+}
 
 on_every_store! {
     of_two_copies_at_once_one_runs
@@ -337,7 +345,6 @@ async fn a_handoff_that_failed_or_expired_is_free(bench: Bench) {
 }
 
 /// Spec 4: leases are for sources without sessions, and a host does not start with them on another.
-#[tokio::test(start_paused = true)]
 async fn a_source_with_sessions_is_refused() {
     let setup = Setup { sessions: true, ..leased(LONG) };
     let world = World::build(Bench::Memory, setup, |_, _| async { (End::Done, UnitOfWork::default()) }).await;
@@ -346,7 +353,6 @@ async fn a_source_with_sessions_is_refused() {
 }
 
 /// A store's failure is never an answer: what cannot be leased does not run, and an answer that was lost locks nobody out.
-#[tokio::test(start_paused = true)]
 async fn without_a_lease_nothing_runs() {
     let world = World::build(Bench::Memory, leased(LONG), |_, _| async { (End::Done, UnitOfWork::default()) }).await;
     let faults = world.memory().store.faults();
@@ -365,7 +371,6 @@ async fn without_a_lease_nothing_runs() {
 
 /// The process dies after every single effect of a success, a failure with its retry, and a handoff with its settlement: each event comes to its one
 /// end, its work is done once, and no lease is left (P1, P5, P26).
-#[tokio::test(start_paused = true)]
 async fn a_crash_anywhere_leaves_no_lease() {
     let mut effects = 0;
     while survives(effects).await {

@@ -4,12 +4,14 @@
 //! applied one after another, and on the embedded and PostgreSQL engines, where a commit is one transaction. Those in
 //! an `on_every_store!` list also run with separate PostgreSQL and SQL Server stores.
 //!
-//! Tests in memory run on Tokio's paused clock. The others must pass however slowly they run: they wait for conditions,
-//! and their locks and leases last until the test expires them.
+//! Back ends without a database server run on virtual time, and `on_threads!` repeats some scenarios on real time. Tests
+//! on real time must pass however slowly they run: they wait for conditions, and their locks and leases last until the
+//! test expires them. [`simulation`] runs generated scenarios under faults.
 
 mod accounting;
 mod actions;
 mod asking;
+mod assembly;
 mod batching;
 mod bench;
 mod blocking;
@@ -41,6 +43,7 @@ mod resubmission;
 mod retries;
 mod scale;
 mod script;
+mod session_ends;
 mod session_expiry;
 mod size;
 mod sql;
@@ -51,7 +54,4 @@ mod tracking;
 mod unreadable;
 mod upkeep;
 mod waiting;
-#[allow(dead_code, unreachable_pub, reason = "only how long it is matters here")]
-#[path = "../../../azure/servicebus/tests/support/way.rs"]
-mod way;
 mod world;

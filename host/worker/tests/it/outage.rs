@@ -18,7 +18,17 @@ use sprag_testkit::faulty_store::{Call, FaultyStore};
 use tokio::time::sleep;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-use crate::world::{Bench, Gate, STORE_FAILED, Setup, World, event, until};
+use crate::world::{Bench, Gate, STORE_FAILED, Setup, World, event, simulated, until};
+
+simulated! {
+    without_a_check_nothing_runs
+    an_inbox_elsewhere_that_is_down_stops_the_intake
+    a_commit_that_the_store_refuses_is_run_again
+    an_outage_burns_no_deliveries
+    a_read_that_fails_within_a_run_burns_no_deliveries
+    any_single_failed_call_of_the_store_is_survived
+    a_transport_that_fails_is_asked_again
+}
 
 fn down() -> Option<sprag_store::Error> {
     Some(sprag_store::Error::Unavailable("the store is down".into()))
@@ -51,7 +61,6 @@ impl Subscriber for Lines {
 
 /// 5, 6, A52: while the store cannot be asked nothing runs and nothing is skipped; a minute of it with 20 busy sessions leaves at most a few
 /// lines a second; when it is back everything runs once, in order.
-#[tokio::test(start_paused = true)]
 async fn without_a_check_nothing_runs() {
     let lines = Arc::new(AtomicU64::new(0));
     let _counted = tracing::subscriber::set_default(Lines(Arc::clone(&lines)));
@@ -79,7 +88,6 @@ async fn without_a_check_nothing_runs() {
 }
 
 /// P22: an inbox in another store that is down stops the intake like the endpoint's own: what is in hand waits, and nothing more is taken.
-#[tokio::test(start_paused = true)]
 async fn an_inbox_elsewhere_that_is_down_stops_the_intake() {
     let inbox = Arc::new(FaultyStore::in_memory());
     let setup = Setup { inbox_in: Some(Arc::clone(&inbox)), concurrency: 32, ..Setup::default() };
@@ -103,7 +111,6 @@ async fn an_inbox_elsewhere_that_is_down_stops_the_intake() {
 }
 
 /// 6, P1: the store goes down in the middle of a run: its commit changes nothing, the message is not overtaken, and it runs again.
-#[tokio::test(start_paused = true)]
 async fn a_commit_that_the_store_refuses_is_run_again() {
     let gate = Gate::new();
     let at = gate.clone();
@@ -134,7 +141,6 @@ async fn a_commit_that_the_store_refuses_is_run_again() {
 }
 
 /// P22: an outage longer than the delivery limit would bear does not use deliveries up.
-#[tokio::test(start_paused = true)]
 async fn an_outage_burns_no_deliveries() {
     let setup = Setup { deliveries: 3, ..Setup::default() };
     let world = World::start(Bench::Memory, setup, |_, _| End::Done).await;
@@ -158,7 +164,6 @@ async fn an_outage_burns_no_deliveries() {
 }
 
 /// P22: an outage that falls into runs, between the check and the commit, uses no deliveries up either; the handler's own transient ends do.
-#[tokio::test(start_paused = true)]
 async fn a_read_that_fails_within_a_run_burns_no_deliveries() {
     let setup = Setup { deliveries: 3, ..Setup::default() };
     let world = World::start(Bench::Memory, setup, |input, number| match input.event_id.as_str() {
@@ -175,7 +180,6 @@ async fn a_read_that_fails_within_a_run_burns_no_deliveries() {
 }
 
 /// A single write that fails, at each place: never a second outcome, never a lost message.
-#[tokio::test(start_paused = true)]
 async fn any_single_failed_call_of_the_store_is_survived() {
     for call in [Call::Check, Call::Write, Call::DecisionDone] {
         for nth in 1..=4 {
@@ -201,7 +205,6 @@ async fn any_single_failed_call_of_the_store_is_survived() {
 }
 
 /// A07: a transport that fails is asked again after a growing pause; what it held comes when it is back.
-#[tokio::test(start_paused = true)]
 async fn a_transport_that_fails_is_asked_again() {
     let lines = Arc::new(AtomicU64::new(0));
     let _counted = tracing::subscriber::set_default(Lines(Arc::clone(&lines)));

@@ -15,7 +15,9 @@ use sprag_runtime::RunInput;
 use sprag_transport::Part;
 use tokio::sync::Barrier;
 
-use crate::world::{Bench, ENDPOINT, OUT, Setup, World, event, fails, on_every_store, retries, soak_size, until};
+use crate::world::{
+    Bench, ENDPOINT, OUT, Setup, World, event, fails, on_every_store, on_threads, retries, soak_size, until,
+};
 
 on_every_store! {
     messages_of_a_run_arrive_once_under_derived_ids
@@ -24,6 +26,9 @@ on_every_store! {
     a_message_to_nowhere_fails_its_run
     a_counter_that_all_sessions_share_counts_all
     outcomes_are_told_to_the_resolver
+}
+on_threads! {
+    a_counter_that_all_sessions_share_counts_all
 }
 
 /// What a run of this event sends, under the id that the runtime would give it.

@@ -9,7 +9,14 @@ use sprag_core::{
 };
 use sprag_testkit::memory_transport::{Look, MemoryTransport};
 
-use crate::world::{Bench, Setup, World, fails};
+use crate::world::{Bench, Setup, World, fails, simulated};
+
+simulated! {
+    busy_is_not_empty
+    one_uncertain_empty_look_is_no_proof
+    empty_looks_count_only_in_a_row
+    a_count_too_high_is_cleared_after_two_looks
+}
 
 /// E1 has failed; E2 and E3 are parked; E4 comes after the looks that are planned.
 async fn drained_with(certain: bool, looks: &[Look]) -> World {
@@ -35,21 +42,18 @@ async fn in_order(world: World) {
 }
 
 /// P17: busy is not empty: nothing newer runs, and it is tried again until they can be had.
-#[tokio::test(start_paused = true)]
 async fn busy_is_not_empty() {
     in_order(drained_with(true, &[Look::Busy; 5]).await).await;
     in_order(drained_with(false, &[Look::Busy; 12]).await).await;
 }
 
 /// P17: one uncertain empty look is no proof.
-#[tokio::test(start_paused = true)]
 async fn one_uncertain_empty_look_is_no_proof() {
     in_order(drained_with(false, &[Look::Empty]).await).await;
     in_order(drained_with(false, &[Look::Empty, Look::Busy]).await).await;
 }
 
 /// P17: an empty look counts only together with one right before it: a copy found between two wrong looks shows that they were wrong.
-#[tokio::test(start_paused = true)]
 async fn empty_looks_count_only_in_a_row() {
     let transport: Arc<OnceLock<Arc<MemoryTransport>>> = Arc::default();
     let wrong = Arc::clone(&transport);
@@ -82,7 +86,6 @@ async fn empty_looks_count_only_in_a_row() {
 }
 
 /// P16, P17: a count that is too high (a crash between the state and the copy) is cleared after two empty looks, and the session goes on.
-#[tokio::test(start_paused = true)]
 async fn a_count_too_high_is_cleared_after_two_looks() {
     let world = World::start(Bench::Memory, Setup::default(), |input, _| {
         if input.event_id.as_str() == "E1" { fails("no") } else { End::Done }

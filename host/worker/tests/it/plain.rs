@@ -11,7 +11,7 @@ use sprag_core::{
 use sprag_transport::Part;
 use tokio::sync::Barrier;
 
-use crate::world::{Bench, Setup, World, event, fails, on_every_bench, retries, until};
+use crate::world::{Bench, Setup, World, event, fails, on_every_bench, on_threads, retries, until};
 
 on_every_bench! {
     messages_run_side_by_side
@@ -19,6 +19,9 @@ on_every_bench! {
     a_failure_without_a_policy_is_buried_at_once
     a_handoff_is_settled_by_an_action
     a_transient_end_is_delivered_again
+}
+on_threads! {
+    messages_run_side_by_side
 }
 
 fn plain() -> Setup {

@@ -15,7 +15,14 @@ use sprag_testkit::faulty_store::Call;
 use sprag_worker::InboxConfig;
 use tokio::time::sleep;
 
-use crate::world::{Bench, ENDPOINT, Setup, World, fails, until};
+use crate::world::{Bench, ENDPOINT, Setup, World, fails, simulated, until};
+
+simulated! {
+    an_original_comes_after_a_late_resubmission
+    health_shows_a_purge_that_fails
+    a_host_that_is_ahead_purges_nothing_young
+    a_host_that_does_not_purge
+}
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -27,7 +34,6 @@ fn short() -> Setup {
 
 /// A62: the operator comes back after three times the retention. The resubmission's record counts from when it succeeded: until that is forgotten the
 /// original is a duplicate, afterwards it runs once more.
-#[tokio::test(start_paused = true)]
 async fn an_original_comes_after_a_late_resubmission() {
     let world =
         World::start(Bench::Memory, short(), |_, number| if number == 1 { fails("no") } else { End::Done }).await;
@@ -57,7 +63,6 @@ async fn purge_check(world: &World) -> Option<view::HealthCheck> {
 }
 
 /// A53: health says that old records stay, and says no more once they have gone.
-#[tokio::test(start_paused = true)]
 async fn health_shows_a_purge_that_fails() {
     let world = World::start(Bench::Memory, short(), |_, _| End::Done).await;
     until("purges have begun", async || purge_check(&world).await.is_some_and(|check| check.ok)).await;
@@ -75,7 +80,6 @@ async fn health_shows_a_purge_that_fails() {
 
 /// P33: a host whose clock is ahead by more than anything is kept deletes nothing that is young by the store's clock: no record, and no event of another
 /// host's.
-#[tokio::test(start_paused = true)]
 async fn a_host_that_is_ahead_purges_nothing_young() {
     let store_clock = VirtualClock::running(sprag_clock::now(), 0);
     let _for_the_store = store_clock.clone().inject();
@@ -99,7 +103,6 @@ async fn a_host_that_is_ahead_purges_nothing_young() {
 }
 
 /// A49: one host can leave purging to the others.
-#[tokio::test(start_paused = true)]
 async fn a_host_that_does_not_purge() {
     let world = World::start(Bench::Memory, Setup { purges: false, ..short() }, |_, _| End::Done).await;
     world.send_events("s", &["E"]).await;

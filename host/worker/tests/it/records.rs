@@ -16,7 +16,11 @@ use sprag_core::{
 use sprag_store::query;
 use sprag_testkit::memory_transport::Call;
 
-use crate::world::{Bench, ENDPOINT, Setup, World, event, fails, on_every_store, operator, until};
+use crate::world::{Bench, ENDPOINT, Setup, World, event, fails, on_every_store, operator, simulated, until};
+
+simulated! {
+    what_was_not_looked_at_to_its_end_is_unknown
+}
 
 on_every_store! {
     a_message_that_waits_is_found
@@ -146,7 +150,6 @@ async fn a_message_that_comes_after_all_is_shown_as_it_ended(bench: Bench) {
 }
 
 /// An error and a scan that is not whole are no proof of absence.
-#[tokio::test(start_paused = true)]
 async fn what_was_not_looked_at_to_its_end_is_unknown() {
     let world = World::build(Bench::Memory, Setup::default(), |_, _| async { (End::Done, Default::default()) }).await;
     lost(&world, "old", UNCHANGED_FOR * 2).await;

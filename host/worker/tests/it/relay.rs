@@ -26,8 +26,21 @@ use tokio::time::sleep;
 
 use crate::{
     outage::Lines,
-    world::{Bench, ENDPOINT, OUT, Setup, World, until, until_within},
+    world::{Bench, ENDPOINT, OUT, Setup, World, simulated, until, until_within},
 };
+
+simulated! {
+    a_session_waits_for_its_message_that_failed
+    a_claim_that_lapsed_is_not_used
+    sent_messages_are_marked_together
+    an_outage_makes_nothing_poison
+    what_is_refused_for_good_becomes_poison
+    a_host_that_is_ahead_tries_again_in_time
+    each_session_costs_one_send_and_so_do_all_messages_without_one
+    a_refused_batch_blames_only_its_poison_row
+    a_destination_that_refuses_batches_gets_only_one
+    rows_for_an_unreachable_transport_are_left_to_other_hosts
+}
 
 /// Longer than any pause between two tries.
 const WITH_PAUSES: Duration = Duration::from_secs(60);
@@ -77,7 +90,6 @@ async fn sent(world: &World) -> Vec<String> {
 }
 
 /// A failed send keeps the later messages of its session back, and no other's.
-#[tokio::test(start_paused = true)]
 async fn a_session_waits_for_its_message_that_failed() {
     let world = world().await;
     let transport = &world.memory().transport;
@@ -90,7 +102,6 @@ async fn a_session_waits_for_its_message_that_failed() {
 
 /// Sessions are sent side by side, 32 of them at most, each in its order. What was claimed longer ago than claims last may be another host's, and is not
 /// begun.
-#[tokio::test(start_paused = true)]
 async fn a_claim_that_lapsed_is_not_used() {
     let world = world().await;
     world.memory().transport.freeze();
@@ -113,7 +124,6 @@ async fn a_claim_that_lapsed_is_not_used() {
 }
 
 /// What was sent is marked in groups: a hundred messages do not cost a hundred calls.
-#[tokio::test(start_paused = true)]
 async fn sent_messages_are_marked_together() {
     let world = world().await;
     let calls = || world.memory().store.faults().calls(sprag_testkit::faulty_store::Call::Outbox);
@@ -127,7 +137,6 @@ async fn sent_messages_are_marked_together() {
 }
 
 /// However long a broker is down or full, no message becomes poison: all leave when it is back, each session's in order, and the log was told now and then.
-#[tokio::test(start_paused = true)]
 async fn an_outage_makes_nothing_poison() {
     let lines = Arc::new(AtomicU64::new(0));
     let _counted = tracing::subscriber::set_default(Lines(Arc::clone(&lines)));
@@ -157,7 +166,6 @@ async fn an_outage_makes_nothing_poison() {
 }
 
 /// What the broker refuses for good waits for an operator after ten tries.
-#[tokio::test(start_paused = true)]
 async fn what_is_refused_for_good_becomes_poison() {
     let world = world().await;
     let outgoing = Outgoing { entity: "nowhere".into(), message: Message::default() };
@@ -169,7 +177,6 @@ async fn what_is_refused_for_good_becomes_poison() {
 }
 
 /// P33: when a message is tried again is reckoned by the store's clock, whatever the time is at the host.
-#[tokio::test(start_paused = true)]
 async fn a_host_that_is_ahead_tries_again_in_time() {
     let _for_the_store = VirtualClock::running(sprag_clock::now(), 0).inject();
     let world = World::start(Bench::Memory, Setup::default(), |_, _| End::Done).await;
@@ -180,7 +187,6 @@ async fn a_host_that_is_ahead_tries_again_in_time() {
     world.end().await;
 }
 
-#[tokio::test(start_paused = true)]
 async fn each_session_costs_one_send_and_so_do_all_messages_without_one() {
     let world = world().await;
     let ids: Vec<_> = (0..90).map(|n| n.to_string()).collect();
@@ -193,7 +199,6 @@ async fn each_session_costs_one_send_and_so_do_all_messages_without_one() {
     world.end().await;
 }
 
-#[tokio::test(start_paused = true)]
 async fn a_refused_batch_blames_only_its_poison_row() {
     for (session, arrived, tries) in [("s", &["1"][..], &[1, 0][..]), ("", &["1", "3"], &[1])] {
         let world = world().await;
@@ -211,7 +216,6 @@ async fn a_refused_batch_blames_only_its_poison_row() {
     }
 }
 
-#[tokio::test(start_paused = true)]
 async fn a_destination_that_refuses_batches_gets_only_one() {
     let world = world().await;
     let faults = world.memory().transport.faults();
@@ -242,7 +246,6 @@ impl Sink for CountingSink {
 }
 
 /// The test's own claims stand for another host.
-#[tokio::test(start_paused = true)]
 async fn rows_for_an_unreachable_transport_are_left_to_other_hosts() {
     for is_silent in [false, true] {
         let handle = |_, _| async { (End::Done, UnitOfWork::default()) };

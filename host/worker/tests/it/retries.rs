@@ -13,7 +13,7 @@ use sprag_core::{
 };
 use sprag_transport::Part;
 
-use crate::world::{Bench, ENDPOINT, Setup, World, event, fails, on_every_store, retries, until};
+use crate::world::{Bench, ENDPOINT, Setup, World, event, fails, on_every_store, on_threads, retries, until};
 
 on_every_store! {
     a_retry_that_succeeds_unblocks_and_drains
@@ -21,6 +21,9 @@ on_every_store! {
     a_stale_retry_does_nothing
     a_skip_takes_the_scheduled_retry_back
     a_retry_after_hint_is_kept
+}
+on_threads! {
+    a_retry_that_succeeds_unblocks_and_drains
 }
 
 fn retry_id(event: &str, attempt: u32) -> MessageId {

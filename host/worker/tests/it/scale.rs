@@ -8,11 +8,14 @@ use std::sync::{
 use sprag_core::run::{End, UnitOfWork};
 use tokio::{sync::Barrier, task::yield_now};
 
-use crate::world::{Bench, Setup, World, event, fails, on_every_bench, retries, soak_size};
+use crate::world::{Bench, Setup, World, event, fails, on_every_bench, on_threads, retries, soak_size};
 
 on_every_bench! {
     two_thousand_messages_four_at_a_time
     a_thousand_sessions_that_were_blocked_cost_nothing_afterwards
+}
+on_threads! {
+    two_thousand_messages_four_at_a_time
 }
 
 /// A26: the limit on what runs at once is kept and never closes for good.

@@ -20,6 +20,8 @@ use sprag_runtime::{RunInput, RunOutput};
 use sprag_worker::handlers::{Handler, Handlers, Resolved};
 use tokio::sync::watch;
 
+use crate::world::Setup;
+
 pub(crate) type Run = Pin<Box<dyn Future<Output = (End, UnitOfWork)> + Send>>;
 type Handle = Arc<dyn Fn(RunInput, u32) -> Run + Send + Sync>;
 
@@ -123,6 +125,24 @@ impl Handlers for Scripts {
 }
 
 impl Script {
+    /// `handle` gets the number of the event's run, from 1.
+    pub(crate) fn new<F>(setup: &Setup, handle: impl Fn(RunInput, u32) -> F + Send + Sync + 'static) -> Arc<Self>
+    where
+        F: Future<Output = (End, UnitOfWork)> + Send + 'static,
+    {
+        Arc::new(Self {
+            name: "h".into(),
+            runs_ahead: setup.runs_ahead,
+            handle: Arc::new(move |input, number| Box::pin(handle(input, number))),
+            runs: Mutex::default(),
+            log: Mutex::default(),
+            unclaimed: Mutex::default(),
+            ready: AtomicBool::new(setup.ready),
+            refusals: AtomicU64::new(0),
+            changes: watch::Sender::new(0),
+        })
+    }
+
     pub(crate) fn set_ready(&self, ready: bool) {
         self.ready.store(ready, Ordering::SeqCst);
         self.changes.send_modify(|changes| *changes += 1);

@@ -11,7 +11,13 @@ use sprag_core::{
 use sprag_embedded::EntitySpec;
 use sprag_transport::Part;
 
-use crate::world::{Bench, Gate, HOUR, SOURCE, Setup, World, event, fails, retries, until};
+use crate::world::{Bench, Gate, HOUR, SOURCE, Setup, World, event, fails, retries, simulated, until};
+
+simulated! {
+    an_expired_retry_is_sent_again_over_amqp
+    an_expired_drain_trigger_is_sent_again_over_amqp
+    an_expired_action_is_sent_again_over_amqp
+}
 
 fn expiring(session: &str, id: &str, time_to_live: Duration) -> Message {
     Message { time_to_live: Some(time_to_live), ..event(session, id) }
@@ -70,17 +76,14 @@ async fn recovers_without(kind: MessageType, second_run: End) {
     world.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_retry_is_sent_again_over_amqp() {
     recovers_without(MessageType::Retry, fails("no")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_drain_trigger_is_sent_again_over_amqp() {
     recovers_without(MessageType::DrainTrigger, End::Done).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_action_is_sent_again_over_amqp() {
     for (action, kind) in [(ActionKind::Skip, MessageType::Skip), (ActionKind::Resubmit, MessageType::Resubmission)] {
         let world = World::start(Bench::ServiceBus, Setup::default(), |input, run| {

@@ -9,7 +9,12 @@ use sprag_core::{
 };
 use sprag_transport::{Error, Part};
 
-use crate::world::{Bench, SOURCE, Setup, World, event, fails, operator, retries};
+use crate::world::{Bench, SOURCE, Setup, World, event, fails, operator, retries, simulated};
+
+simulated! {
+    what_cannot_be_parked_is_given_up_and_said_so
+    what_cannot_be_retried_waits_for_an_operator
+}
 
 fn narrow() -> Setup {
     Setup { max_message_size: 8_192, ..Setup::default() }
@@ -32,7 +37,6 @@ async fn send_largest(world: &World, session: &str) -> String {
 }
 
 /// It can neither wait behind the block nor hold up what resolves it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_cannot_be_parked_is_given_up_and_said_so() {
     let world = World::start(Bench::ServiceBus, narrow(), |input, _| {
         if input.event_id.as_str() == "E1" { fails("no") } else { End::Done }
@@ -78,7 +82,6 @@ async fn what_cannot_be_parked_is_given_up_and_said_so() {
 }
 
 /// A failure stays one, and waits for an operator as if there were no retries; without a session nothing waits, and it is buried.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_cannot_be_retried_waits_for_an_operator() {
     for sessions in [true, false] {
         let setup = Setup { sessions, retry: retries(3), ..narrow() };

@@ -15,7 +15,8 @@ use crate::{
     world::{Bench, ENDPOINT, HANG_GUARD, Setup, World, fails, until},
 };
 
-on_bench! { embedded Embedded:
+// The time limits of handler SQL are real.
+on_bench! { threaded embedded Embedded:
     only_the_run_that_is_done_takes_effect
     a_resolver_that_is_gone_costs_the_run_nothing
 }

@@ -9,11 +9,24 @@ use sprag_core::{
     run::{End, StateWrite, UnitOfWork},
 };
 
-use crate::world::{Bench, ENDPOINT, Gate, HOUR, SOURCE, Setup, World, event, fails, on_every_bench, retries, until};
+use crate::world::{
+    Bench, ENDPOINT, Gate, HOUR, SOURCE, Setup, World, event, fails, on_every_bench, on_threads, retries, simulated,
+    until,
+};
+
+simulated! {
+    a_run_whose_session_was_lost_changes_nothing
+    a_run_whose_message_was_lost_changes_nothing
+    a_success_that_comes_after_its_session_was_lost_is_not_run_again
+}
 
 on_every_bench! {
     a_stop_lets_what_runs_finish
     what_takes_longer_than_the_grace_period_is_named
+    a_kill_in_the_middle_of_a_run_runs_it_again
+}
+on_threads! {
+    a_stop_lets_what_runs_finish
     a_kill_in_the_middle_of_a_run_runs_it_again
 }
 
@@ -104,7 +117,6 @@ async fn a_kill_in_the_middle_of_a_run_runs_it_again(bench: Bench) {
 
 /// A07, A13: the session is taken away in the middle of a run, which nobody tells the host, and served again. The first run's end comes late:
 /// its work is dropped, the second one's stays, and nothing goes on under the lost lock.
-#[tokio::test(start_paused = true)]
 async fn a_run_whose_session_was_lost_changes_nothing() {
     let (world, gate) = gated(Bench::Memory, Setup::default(), 1).await;
     world.send_events("s", &["E1", "E2"]).await;
@@ -122,7 +134,6 @@ async fn a_run_whose_session_was_lost_changes_nothing() {
 }
 
 /// The same where there is no session.
-#[tokio::test(start_paused = true)]
 async fn a_run_whose_message_was_lost_changes_nothing() {
     let setup = Setup { sessions: false, ..Setup::default() };
     let (world, gate) = gated(Bench::Memory, setup, 1).await;
@@ -142,7 +153,6 @@ async fn a_run_whose_message_was_lost_changes_nothing() {
 
 /// P5, P9: the second holder saw the event fail and waits for its retry; then the first one's success comes late. The retry does not run what is
 /// recorded; it lets the session go on.
-#[tokio::test(start_paused = true)]
 async fn a_success_that_comes_after_its_session_was_lost_is_not_run_again() {
     let gate = Gate::new();
     let at = gate.clone();

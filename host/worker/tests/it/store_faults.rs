@@ -16,8 +16,13 @@ use tokio::sync::watch;
 
 use crate::{
     bench::on_bench,
-    world::{Bench, HANG_GUARD, SOURCE, STORE_FAILED, Setup, World, event, on_every_bench, until},
+    world::{Bench, HANG_GUARD, SOURCE, STORE_FAILED, Setup, World, event, on_every_bench, simulated, until},
 };
+
+simulated! {
+    a_store_that_only_reads_fails_no_event
+    a_message_that_brings_the_store_down_each_time_fails
+}
 
 on_every_bench! {
     a_repeated_store_error_fails_the_event_which_can_be_skipped
@@ -80,7 +85,6 @@ async fn an_exhausted_message_blocks_its_session(bench: Bench) {
     world.end().await;
 }
 
-#[tokio::test(start_paused = true)]
 async fn a_store_that_only_reads_fails_no_event() {
     let setup = Setup { deliveries: 2, ..Setup::default() };
     let world = World::start(Bench::Memory, setup, |_, _| End::Done).await;
@@ -92,7 +96,6 @@ async fn a_store_that_only_reads_fails_no_event() {
     world.end().await;
 }
 
-#[tokio::test(start_paused = true)]
 async fn a_message_that_brings_the_store_down_each_time_fails() {
     let store = std::sync::Arc::new(std::sync::OnceLock::new());
     let crashed = std::sync::Arc::clone(&store);

@@ -12,11 +12,15 @@ use sprag_core::{
 use sprag_worker::InboxConfig;
 use tokio::time::sleep;
 
-use crate::world::{Bench, ENDPOINT, Setup, World, operator};
+use crate::world::{Bench, ENDPOINT, Setup, World, operator, simulated};
+
+simulated! {
+    an_inbox_is_measured_and_purged
+    poison_shows_for_as_long_as_it_is_there
+}
 
 /// What a scraper is told of an inbox: how much is in it, how much was deleted, and since when nothing expired is left. Time itself is what this is
 /// about; it passes at once.
-#[tokio::test(start_paused = true)]
 async fn an_inbox_is_measured_and_purged() {
     let handle = |_, _| async { (End::Done, UnitOfWork::default()) };
     let mut world = World::build(Bench::Memory, Setup::default(), handle).await;
@@ -37,7 +41,6 @@ async fn an_inbox_is_measured_and_purged() {
 }
 
 /// A message that was refused for good is tried no more, so no counter rises any more. It shows until an operator acts.
-#[tokio::test(start_paused = true)]
 async fn poison_shows_for_as_long_as_it_is_there() {
     let world = World::start(Bench::Memory, Setup::default(), |_, _| End::Done).await;
     let counters = world.counters.of(&ENDPOINT.into());

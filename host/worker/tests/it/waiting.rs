@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::{
-    runtime::{Handle, RuntimeFlavor},
+    runtime::{Builder, Handle, RuntimeFlavor},
     time::{Instant, sleep, timeout},
 };
 
@@ -12,6 +12,14 @@ pub(crate) const HANG_GUARD: Duration = Duration::from_secs(60);
 /// Shorter than the worker's 30 s fallbacks, so that a missed wake-up fails the test.
 const VIRTUAL_LIMIT: Duration = Duration::from_secs(20);
 pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
+
+pub(crate) fn on_virtual_time<T>(scenario: impl Future<Output = T>) -> T {
+    sprag_clock::simulate(sprag_testkit::seed().unwrap_or(1), Box::pin(scenario))
+}
+
+pub(crate) fn on_real_time<T>(scenario: impl Future<Output = T>) -> T {
+    Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime").block_on(scenario)
+}
 
 /// In this crate, every single-threaded runtime has a paused clock and no other does.
 pub(crate) fn is_time_virtual() -> bool {

@@ -3,10 +3,7 @@
 use std::{
     future::Future,
     path::PathBuf,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, AtomicU64},
-    },
+    sync::{Arc, Weak, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -28,25 +25,25 @@ use sprag_core::{
     session_state::SessionState,
 };
 use sprag_embedded::Engine;
-use sprag_operations::{Host, HostConfig, Rates};
-use sprag_runtime::{Anywhere, RunInput};
+use sprag_operations::Host;
+use sprag_runtime::RunInput;
 use sprag_split::SplitEngine;
-use sprag_store::{Store, inbox::InboxOf, query};
+use sprag_store::{Store, query};
 use sprag_testkit::{crash::CrashingEngine, faulty_store::FaultyStore};
 use sprag_transport::{MessageBrowser as _, Part, Peeked, ReceivingTransport, SessionInfo};
 use sprag_worker::{
-    EndpointConfig, InboxConfig, Intake, Left, Named, Stop, Worker, WorkerConfig,
-    signal::{Counters, CountersByEndpoint, Signals},
+    EndpointConfig, InboxConfig, Left, Stop, Worker, WorkerConfig,
+    signal::{Counters, CountersByEndpoint},
 };
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
-pub(crate) use crate::bench::{Bench, on_every_bench, on_every_database, on_every_store};
+pub(crate) use crate::bench::{Bench, on_every_bench, on_every_database, on_every_store, on_threads, simulated};
 pub(crate) use crate::events::{event, event_of, fails};
 pub(crate) use crate::script::*;
 pub(crate) use crate::waiting::{HANG_GUARD, HOUR, soak_size, until, until_within};
 use crate::{
+    assembly,
     bench::{Behind, Memory, Parts, Served, parts},
-    no_host::NoHost,
     observed::ObservedEngine,
     waiting::{is_time_virtual, poll, wait_limit},
 };
@@ -64,8 +61,8 @@ pub(crate) struct Setup {
     pub(crate) lock: Duration,
     /// The lock duration that the worker is told, if not the real one. It renews locks after a third of it.
     pub(crate) reported_lock: Option<Duration>,
-    /// How long whatever is said between host and broker takes, each way. On Service Bus only.
-    pub(crate) distance: Duration,
+    /// The one-way latency of the in-memory network to Service Bus.
+    pub(crate) latency: Duration,
     pub(crate) deliveries: u32,
     pub(crate) concurrency: usize,
     pub(crate) retry: Option<RetryPolicy>,
@@ -94,7 +91,7 @@ impl Default for Setup {
             // On real time, no lock may expire during a test.
             lock: Duration::from_secs(if is_time_virtual() { 30 } else { 300 }),
             reported_lock: None,
-            distance: Duration::ZERO,
+            latency: Duration::ZERO,
             deliveries: 10,
             concurrency: 8,
             retry: None,
@@ -215,18 +212,7 @@ impl World {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let Parts { transport, store, atomic, memory, engine, gateway, behind } =
             parts(bench, &setup, dir.path()).await;
-        let script = Arc::new(Script {
-            name: "h".into(),
-            runs_ahead: setup.runs_ahead,
-            handle: Arc::new(move |input, number| Box::pin(handle(input, number))),
-            runs: Mutex::default(),
-            log: Mutex::default(),
-            unclaimed: Mutex::default(),
-            ready: AtomicBool::new(setup.ready),
-            refusals: AtomicU64::new(0),
-            changes: watch::Sender::new(0),
-        });
-        let seal = Seal::new(b"the hosts' key");
+        let script = Script::new(&setup, handle);
         let inner = match atomic {
             Some(engine) => engine,
             None => Arc::new(SplitEngine::new(sprag_split::Parts {
@@ -241,44 +227,11 @@ impl World {
         let observed = Arc::new(ObservedEngine::new(inner, bench, &setup));
         let commits = CrashingEngine::new(Arc::clone(&observed) as _);
         let endpoint = EndpointConfig {
-            name: ENDPOINT.into(),
-            source: SOURCE.into(),
             sql: bench.sql().map(Into::into),
-            transport: Arc::clone(&transport) as _,
-            store: Arc::clone(&store),
-            records: Named::new("main", Arc::clone(&store)),
-            inbox_at: Named::new("main", Arc::new(InboxOf::new(Arc::clone(&store)))),
-            engine: Arc::new(commits.clone()),
-            max_batch: 64,
-            concurrency: setup.concurrency,
-            inbox: setup.inbox.then(|| InboxConfig { lease: setup.lease, ..setup.remembers.clone() }),
-            retry: setup.retry.clone(),
-            formats: Default::default(),
-            host_ended_limit: 3,
-            queries: Default::default(),
-            keep_bodies: false,
-            resolver: setup.resolver.map(Into::into),
-            nimbus: Default::default(),
-            destinations: Arc::new(Anywhere),
-            max_body: 1 << 20,
-            back_off: Duration::from_millis(20),
-            intake: Intake::new(setup.circuit.clone()),
-            unreadable: Arc::default(),
-            outbox: watch::Sender::default(),
+            ..assembly::endpoint(&setup, Arc::clone(&transport) as _, Arc::clone(&store), Arc::new(commits.clone()))
         };
         let counters: Arc<CountersByEndpoint> = Arc::default();
-        let operations = Host::new(HostConfig {
-            endpoints: vec![endpoint.clone()],
-            transports: vec![Arc::clone(&transport) as _],
-            handlers: Arc::new(Scripts(Arc::clone(&script))),
-            listing: Arc::new(NoHost),
-            seal: seal.clone(),
-            masks: setup.masks.clone(),
-            backup: Arc::new(NoHost),
-            signals: Signals::default(),
-            rates: Arc::new(Rates::new(Arc::clone(&counters), sprag_clock::now())),
-            beside: Arc::new(Vec::new),
-        });
+        let operations = assembly::operations(&setup, &endpoint, &script, &counters);
         Self {
             transport,
             store,
@@ -289,7 +242,7 @@ impl World {
             script,
             counters,
             purges: setup.purges,
-            seal,
+            seal: assembly::seal(),
             memory,
             engine,
             gateway,
@@ -326,14 +279,8 @@ impl World {
         let handlers = Arc::new(Scripts(Arc::clone(&self.script)));
         let alive = Arc::downgrade(&handlers);
         let config = WorkerConfig {
-            endpoints: vec![self.endpoint.clone()],
-            handlers,
-            flight: self.flight.clone(),
-            seal: self.seal.clone(),
-            keep: sprag_worker::Keep::default(),
             purges: self.purges,
-            signals: Signals::default(),
-            counters: Arc::clone(&self.counters),
+            ..assembly::worker_config(self.endpoint.clone(), handlers, self.flight.clone(), Arc::clone(&self.counters))
         };
         let worker = Worker::build(config, stop).await.map_err(|error| error.to_string())?;
         let task = tokio::spawn(worker.with_sinks(self.sinks.clone()).run(self.grace));
@@ -644,8 +591,7 @@ impl World {
             assert!(self.stop().await.is_empty(), "nothing is left running");
         }
         if let Some(gateway) = self.gateway {
-            drop(gateway.stop);
-            gateway.task.await.expect("the gateway does not panic");
+            gateway.stop().await;
         }
         if let Some(engine) = &self.engine {
             engine.close().await;
