@@ -38,14 +38,47 @@ pub enum Call {
     Listing,
 }
 
+/// Runs around every call of a [`FaultyStore`], so that it can delay or fail the call on either side of its effect.
+#[async_trait::async_trait]
+pub trait Interceptor: Send + Sync {
+    /// An error fails the call without an effect.
+    async fn before(&self, call: Call) -> Result<Reply, Error>;
+
+    async fn after(&self);
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reply {
+    Deliver,
+    /// The call takes effect, and its caller gets an error.
+    Lose,
+}
+
+impl dyn Interceptor {
+    pub async fn intercept<T>(&self, call: Call, work: impl Future<Output = T>) -> Result<T, Error> {
+        let reply = self.before(call).await?;
+        let result = work.await;
+        self.after().await;
+        match reply {
+            Reply::Deliver => Ok(result),
+            Reply::Lose => Err(Error::Unavailable("the reply was lost".to_owned())),
+        }
+    }
+}
+
 pub struct FaultyStore {
     inner: Arc<dyn Store>,
     faults: Faults<Call, Error>,
+    interceptor: Option<Arc<dyn Interceptor>>,
 }
 
 impl FaultyStore {
     pub fn new(inner: Arc<dyn Store>) -> Self {
-        Self { inner, faults: Faults::default() }
+        Self { inner, faults: Faults::default(), interceptor: None }
+    }
+
+    pub fn with_interceptor(self, interceptor: Arc<dyn Interceptor>) -> Self {
+        Self { interceptor: Some(interceptor), ..self }
     }
 
     pub fn in_memory() -> Self {
@@ -73,7 +106,11 @@ macro_rules! delegate {
             $($extra)*
             $(async fn $name(&self, $($arg: $type),*) -> Result<$ok, Error> {
                 self.faults.enter(Call::$call)?;
-                self.$target().$name($($arg),*).await
+                let work = self.$target().$name($($arg),*);
+                match &self.interceptor {
+                    Some(interceptor) => interceptor.intercept(Call::$call, work).await?,
+                    None => work.await,
+                }
             })*
         }
     };

@@ -45,6 +45,7 @@ mod scale;
 mod script;
 mod session_ends;
 mod session_expiry;
+mod simulation;
 mod size;
 mod sql;
 mod stopping;

@@ -1,0 +1,217 @@
+//! Compares the end state with the simulation's own record: progress, loss, single effects and order.
+//!
+//! The runs that committed are found from their effects in the state, not from the product's outcomes or history.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use sprag_core::{
+    action::ActionKind, ids::SequenceNumber, message::Body, outcome::Outcome, session_state::SessionState,
+};
+use sprag_store::query::{EventFilter, Page};
+use sprag_transport::{EntityMonitor as _, MessageBrowser as _, Part};
+
+use super::{
+    cluster::Storage,
+    handler::{effect_key, publication},
+    plan::{Event, Plan, RunResult, Topology},
+    record::{EventRecord, Record, Step},
+};
+use crate::world::{ENDPOINT, OUT, SOURCE};
+
+pub(super) const OCCURRENCES: [&str; 6] =
+    ["duplicate", "interrupted run", "success that did not commit", "resubmit", "skip", "handoff-complete"];
+
+/// More than a plan can produce of anything.
+const ALL: u32 = 10_000;
+const READABLE: &str = "the storage has no faults here";
+
+/// Describes the first unfinished work that it finds.
+pub(super) async fn backlog(Storage { broker, store }: &Storage) -> Option<String> {
+    let source = broker.describe(&SOURCE.into()).await.expect(READABLE);
+    if source.active + source.scheduled + source.parked > 0 {
+        return Some(format!("{} active, {} scheduled and {} parked", source.active, source.scheduled, source.parked));
+    }
+    if let Ok(parking) = broker.describe(&format!("{SOURCE}.deferred").into()).await
+        && parking.active > 0
+    {
+        return Some(format!("{} parked", parking.active));
+    }
+    for session in broker.sessions(&SOURCE.into(), None, 100).await.expect(READABLE) {
+        let state = SessionState::from_bytes(session.state.as_deref()).expect("the state is valid");
+        if state.block.is_some() {
+            return Some(format!("a block on session {}: {state:?}", session.session));
+        }
+    }
+    let outbox = store.outbox_size().await.expect(READABLE);
+    let unsent: u64 = outbox.iter().map(|(_, size)| size.waiting + size.poison).sum();
+    (unsent > 0).then(|| format!("{unsent} in the outbox"))
+}
+
+/// An event at the end of a simulation.
+struct Final<'a> {
+    event: &'a Event,
+    record: EventRecord,
+    /// The numbers of the runs whose state write is in the store.
+    committed: Vec<usize>,
+    /// What the product reports to operators.
+    outcome: Option<Outcome>,
+}
+
+pub(super) async fn violations(plan: &Plan, record: &Record, Storage { broker, store }: &Storage) -> Vec<String> {
+    let state = store.state_scan(&ENDPOINT.into(), "", None, ALL).await.expect(READABLE);
+    let state: BTreeMap<_, _> = state.into_iter().map(|(key, it)| (key, text(&it.value))).collect();
+    let rows = store.events(&EventFilter::default(), &Page::default()).await.expect(READABLE).items;
+    let conclude = |event| {
+        let event: &Event = event;
+        let record = record.event(&event.id);
+        Final {
+            event,
+            committed: (1..=record.runs.len()).filter(|run| state.contains_key(&effect_key(event, *run))).collect(),
+            outcome: rows.iter().find(|row| row.outcome.event_id.as_str() == event.id).map(|row| row.outcome.outcome),
+            record,
+        }
+    };
+    let events: Vec<_> = plan.events.iter().map(conclude).collect();
+    let mut published = Vec::new();
+    for peeked in broker.peek(&OUT.into(), Part::Active, None, SequenceNumber(0), ALL as usize).await.expect(READABLE) {
+        let Body::Data(body) = &peeked.message.body else { panic!("the handler publishes only data") };
+        let id = peeked.message.message_id.as_ref().map(ToString::to_string);
+        let session = peeked.message.session_id.as_ref().map(ToString::to_string).unwrap_or_default();
+        published.push(Published { session, body: text(body), id });
+    }
+
+    let mut violations: Vec<_> = events.iter().filter_map(|event| event.check().err()).collect();
+    for session in events.iter().map(|it| &it.event.session).collect::<BTreeSet<_>>() {
+        let events: Vec<_> = events.iter().filter(|it| it.event.session == *session).collect();
+        let published: Vec<_> = published.iter().filter(|it| it.session == *session).collect();
+        violations.extend(check_order(&events).err());
+        violations.extend(check_publications(plan.topology, &events, &published).err());
+    }
+    violations.extend(check_lists(&events, &state).err());
+    let dead_letters = broker.describe(&SOURCE.into()).await.expect(READABLE).dead_letters;
+    violations.extend((dead_letters > 0).then(|| format!("loss: {dead_letters} messages were dead-lettered")));
+    events.iter().for_each(|event| event.count_occurrences(record));
+    violations
+}
+
+impl Final<'_> {
+    fn committed_result(&self) -> Option<RunResult> {
+        self.record.runs[self.committed.first()? - 1].result
+    }
+
+    /// One successful run has committed, unless the operator skipped the event, and the outcome says so.
+    fn check(&self) -> Result<(), String> {
+        let (id, outcome) = (&self.event.id, self.outcome);
+        let was_requested = |kind| self.record.requested(&[kind]).is_some();
+        let is_skipped = outcome == Some(Outcome::Skipped) && was_requested(ActionKind::Skip);
+        let is_completed = outcome == Some(Outcome::Completed);
+        match (&self.committed[..], self.committed_result()) {
+            ([], _) if is_skipped => Ok(()),
+            ([], _) => Err(format!("loss: {id} was accepted and has no effect; its outcome is {outcome:?}")),
+            ([_], Some(RunResult::Done)) if is_completed => Ok(()),
+            ([_], Some(RunResult::Handoff)) if is_completed && was_requested(ActionKind::HandoffComplete) => Ok(()),
+            ([_], Some(RunResult::Handoff)) if is_skipped => Ok(()),
+            ([run], result) => {
+                Err(format!("effects: run {run} of {id} returned {result:?} and committed; its outcome is {outcome:?}"))
+            }
+            (runs, _) => Err(format!("effects: the runs {runs:?} of {id} all committed")),
+        }
+    }
+
+    /// The earliest step at which the session can have moved on.
+    fn resolved_at(&self) -> Option<Step> {
+        match self.committed_result() {
+            Some(RunResult::Done) => Some(self.record.runs[self.committed[0] - 1].began),
+            _ => self.record.requested(&[ActionKind::Skip, ActionKind::HandoffComplete]),
+        }
+    }
+
+    fn count_occurrences(&self, record: &Record) {
+        let EventRecord { accepted, runs, .. } = &self.record;
+        let is_dropped = |run: usize| runs[run - 1].result == Some(RunResult::Done) && !self.committed.contains(&run);
+        let resubmitted = self.record.requested(&[ActionKind::Resubmit]);
+        let is_completed = self.outcome == Some(Outcome::Completed);
+        let occurred = [
+            *accepted > 1,
+            runs.iter().any(|run| run.result.is_none()),
+            (1..=runs.len()).any(is_dropped),
+            resubmitted.is_some() && resubmitted < self.resolved_at(),
+            self.outcome == Some(Outcome::Skipped),
+            is_completed && self.committed_result() == Some(RunResult::Handoff),
+        ];
+        OCCURRENCES
+            .into_iter()
+            .zip(occurred)
+            .filter(|(_, occurred)| *occurred)
+            .for_each(|(kind, _)| record.count(kind));
+    }
+}
+
+/// No committed run began before all earlier events of its session were resolved.
+fn check_order(session: &[&Final<'_>]) -> Result<(), String> {
+    for (position, later) in session.iter().enumerate() {
+        let Some(run) = later.committed.first() else { continue };
+        let began = later.record.runs[run - 1].began;
+        if let Some(earlier) = session[..position].iter().find(|it| it.resolved_at().is_none_or(|step| step > began)) {
+            return Err(format!("order: run {run} of {} overtook {}", later.event.id, earlier.event.id));
+        }
+    }
+    Ok(())
+}
+
+/// Each list names exactly the committed events that appended to it, with each session's in order.
+fn check_lists(events: &[Final<'_>], state: &BTreeMap<String, String>) -> Result<(), String> {
+    for key in events.iter().filter_map(|it| it.event.list_key()).collect::<BTreeSet<_>>() {
+        let appended =
+            events.iter().filter(|it| !it.committed.is_empty() && it.event.list_key().as_ref() == Some(&key));
+        let mut expected: Vec<_> = appended.map(|it| it.event.id.as_str()).collect();
+        let mut found: Vec<_> = state.get(&key).map_or("", String::as_str).split_whitespace().collect();
+        // An id starts with its session, and the sort is stable.
+        expected.sort_by_key(|id| &id[..1]);
+        found.sort_by_key(|id| &id[..1]);
+        if found != expected {
+            return Err(format!("effects: {key} holds {found:?} instead of {expected:?}"));
+        }
+    }
+    Ok(())
+}
+
+struct Published {
+    session: String,
+    body: String,
+    id: Option<String>,
+}
+
+/// The messages of the committed runs arrived in order. Only the outbox may repeat one, and then under the same id.
+fn check_publications(topology: Topology, session: &[&Final<'_>], published: &[&Published]) -> Result<(), String> {
+    let mut expected = Vec::new();
+    for Final { event, committed, .. } in session {
+        for run in committed {
+            expected.extend((0..event.publications).map(|ordinal| publication(event, *run, ordinal)));
+        }
+    }
+    let mut ids = HashMap::new();
+    let mut is_repeat = |it: &Published| ids.insert(it.body.clone(), it.id.clone()).is_some_and(|id| id == it.id);
+    let found: Vec<_> = published
+        .iter()
+        .filter(|it| topology == Topology::Embedded || !is_repeat(it))
+        .map(|it| it.body.clone())
+        .collect();
+    if found == expected { Ok(()) } else { Err(format!("publications: {found:?} arrived instead of {expected:?}")) }
+}
+
+/// Adds the product's view to the trace of a failure.
+pub(super) async fn log_histories(plan: &Plan, record: &Record, storage: &Storage) {
+    for event in &plan.events {
+        let history = storage.store.history(&ENDPOINT.into(), &event.id.as_str().into()).await.expect(READABLE);
+        let lines = history.iter().map(|line| {
+            let outcome = line.outcome.map_or("", Outcome::name);
+            format!("{:.3} {:?} {outcome}", record.seconds_at(line.at), line.kind)
+        });
+        record.log("history", format_args!("{}: {}", event.id, lines.collect::<Vec<_>>().join(", ")));
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

@@ -1,0 +1,86 @@
+//! The embedded engine commits without calling a `Store`, so this wrapper gives its commits a store's faults.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use sprag_core::{
+    ids::SessionId,
+    message::{Delivery, Origin},
+};
+use sprag_engine::{Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Parked, Provenance};
+use sprag_testkit::faulty_store::{Call, Interceptor};
+
+pub(super) struct Faulty<T: ?Sized> {
+    pub(super) inner: Arc<T>,
+    pub(super) faults: Arc<dyn Interceptor>,
+}
+
+#[async_trait]
+impl Engine for Faulty<dyn Engine> {
+    async fn settings(&self) -> Result<EntitySettings, Error> {
+        self.inner.settings().await
+    }
+
+    fn keep_exhausted(&self) {
+        self.inner.keep_exhausted();
+    }
+
+    async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        let claims = self.inner.claim(max, wait).await?;
+        Ok(claims.into_iter().map(|inner| Arc::new(Faulty { inner, faults: Arc::clone(&self.faults) }) as _).collect())
+    }
+
+    async fn suspend(&self) {
+        self.inner.suspend().await;
+    }
+}
+
+#[async_trait]
+impl Claim for Faulty<dyn Claim> {
+    fn session(&self) -> Option<&SessionId> {
+        self.inner.session()
+    }
+
+    async fn state(&self) -> Result<Option<Bytes>, Error> {
+        self.inner.state().await
+    }
+
+    async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {
+        self.inner.set_state(state).await
+    }
+
+    async fn fetch(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.inner.fetch(limit).await
+    }
+
+    async fn fetch_parked(&self) -> Result<Parked, Error> {
+        self.inner.fetch_parked().await
+    }
+
+    async fn next_fetch_size(&self, origin: Origin) -> Result<u64, Error> {
+        self.inner.next_fetch_size(origin).await
+    }
+
+    fn provenance(&self, delivery: &Delivery) -> Provenance {
+        self.inner.provenance(delivery)
+    }
+
+    /// Fails during an outage, so that a long one costs the lock.
+    async fn renew(&self) -> Result<Duration, Error> {
+        let renewed = self.faults.intercept(Call::Renew, self.inner.renew()).await;
+        renewed.map_err(|error| Error::Unavailable(error.to_string()))?
+    }
+
+    async fn commit(&self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
+        self.faults.intercept(Call::Write, self.inner.commit(batch)).await.map_err(sprag_engine::commit_error)?
+    }
+
+    async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error> {
+        self.inner.put_back(delivery, counts_as_delivery).await
+    }
+
+    async fn release(&self, delay: Duration) -> Result<(), Error> {
+        self.inner.release(delay).await
+    }
+}
