@@ -9,13 +9,12 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::{Serialize, de::DeserializeOwned};
-use sprag_core::time::Timestamp;
 use sprag_sql::rotation::{Connector, Rotating};
 use tokio::{
     sync::Semaphore,
@@ -345,7 +344,8 @@ impl Client {
 
     async fn signed(&self, account: &Account, request: &Request) -> Result<Sent, Fault> {
         let (kind, link, path) = self.named(&request.on);
-        let date = signature::date(now());
+        // The service rejects a request whose date is far from its own.
+        let date = signature::date(sprag_clock::now());
         let authorization = match &account.credential {
             Credential::Key(key) => signature::with_key(key, request.method.as_str(), kind, &link, &date),
             Credential::Tokens(tokens) => {
@@ -395,9 +395,4 @@ fn hint(received: &Received) -> Duration {
     let millis = received.headers.get(HINT).and_then(|it| it.to_str().ok()?.trim().parse::<f64>().ok());
     let millis = millis.filter(|it| it.is_finite() && (0.0..=3_600_000.0).contains(it));
     millis.map_or(PAUSE_WITHOUT_A_HINT, |it| Duration::from_secs_f64(it / 1_000.0))
-}
-
-/// The wall time now: the service takes no request whose date is far from its own.
-pub(crate) fn now() -> Timestamp {
-    Timestamp::default().after(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO))
 }

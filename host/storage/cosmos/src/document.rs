@@ -49,7 +49,7 @@ impl Document {
             id: Key::of(endpoint, message_id).0,
             endpoint_id: endpoint.as_str().to_owned(),
             message_id: message_id.as_str().to_owned(),
-            created_at_utc: written(super::client::now()),
+            created_at_utc: written(sprag_clock::now()),
         }
     }
 }

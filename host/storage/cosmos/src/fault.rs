@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use sprag_store::Error;
 
-use super::client::Place;
-
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Fault {
     /// The request is wrong.
@@ -49,21 +47,6 @@ impl From<Fault> for Error {
         match fault {
             Fault::Invalid(text) => Self::Invalid(text),
             other => Self::Unavailable(other.to_string()),
-        }
-    }
-}
-
-impl Fault {
-    /// While the inbox is opened.
-    pub(crate) fn at_opening(self, place: &Place) -> super::OpenError {
-        use super::OpenError;
-        let at = place.at.clone();
-        match self {
-            Self::Refused { status: status @ (401 | 403), substatus } if !is_failover(status, substatus) => {
-                OpenError::Refused { at, status }
-            }
-            Self::NoToken(problem) => OpenError::Token(problem),
-            other => OpenError::Unavailable(format!("{other} ({at})")),
         }
     }
 }

@@ -103,7 +103,7 @@ impl CosmosInbox {
 impl Inbox for CosmosInbox {
     /// Records are dated by the hosts, whose clocks the service compares with its own: it takes no request whose date is far from that.
     async fn now(&self) -> Result<Timestamp, Error> {
-        Ok(client::now())
+        Ok(sprag_clock::now())
     }
 
     async fn recorded(&self, asked: &[(EndpointName, MessageId)]) -> Result<Vec<bool>, Error> {

@@ -5,7 +5,8 @@ use serde_json::json;
 use tracing::warn;
 
 use super::{
-    client::{Client, On, Request},
+    client::{Client, On, Place, Request},
+    fault::{Fault, is_failover},
     options::{OpenError, Options},
 };
 
@@ -59,11 +60,11 @@ pub(crate) async fn prepare(client: &Client, options: &Options) -> Result<(), Op
 /// account that does not say it is refused like one below Strong.
 async fn check_consistency(client: &Client, options: &Options) -> Result<(), OpenError> {
     let place = client.place();
-    let answer = client.call(Request::get(On::Account)).await.map_err(|fault| fault.at_opening(place))?;
+    let answer = client.call(Request::get(On::Account)).await.map_err(|fault| open_error(fault, place))?;
     if answer.status != 200 {
-        return Err(answer.refused().at_opening(place));
+        return Err(open_error(answer.refused(), place));
     }
-    let said: AccountSaid = answer.json().map_err(|fault| fault.at_opening(place))?;
+    let said: AccountSaid = answer.json().map_err(|fault| open_error(fault, place))?;
     let found = said.user_consistency_policy.map_or_else(|| "unknown".to_owned(), |it| it.default_consistency_level);
     match (found.as_str(), options.allow_relaxed_consistency) {
         ("Strong", _) => Ok(()),
@@ -78,13 +79,13 @@ async fn check_consistency(client: &Client, options: &Options) -> Result<(), Ope
 /// Whether the container is there, and as it must be.
 async fn find_container(client: &Client) -> Result<bool, OpenError> {
     let place = client.place();
-    let answer = client.call(Request::get(On::Container)).await.map_err(|fault| fault.at_opening(place))?;
+    let answer = client.call(Request::get(On::Container)).await.map_err(|fault| open_error(fault, place))?;
     match answer.status {
         200 => {}
         404 => return Ok(false),
-        _ => return Err(answer.refused().at_opening(place)),
+        _ => return Err(open_error(answer.refused(), place)),
     }
-    let said: ContainerSaid = answer.json().map_err(|fault| fault.at_opening(place))?;
+    let said: ContainerSaid = answer.json().map_err(|fault| open_error(fault, place))?;
     let container = place.container.clone();
     let paths = said.partition_key.map(|it| it.paths).unwrap_or_default();
     if paths != ["/id"] {
@@ -101,8 +102,8 @@ async fn find_container(client: &Client) -> Result<bool, OpenError> {
 /// That another host was faster is as good.
 async fn create(client: &Client, on: On, what: serde_json::Value) -> Result<(), OpenError> {
     let place = client.place();
-    let request = Request::post(on, &what).map_err(|fault| fault.at_opening(place))?;
-    let answer = client.call(request).await.map_err(|fault| fault.at_opening(place))?;
+    let request = Request::post(on, &what).map_err(|fault| open_error(fault, place))?;
+    let answer = client.call(request).await.map_err(|fault| open_error(fault, place))?;
     match answer.status {
         200 | 201 | 409 => Ok(()),
         status @ (401 | 403) => {
@@ -110,7 +111,18 @@ async fn create(client: &Client, on: On, what: serde_json::Value) -> Result<(), 
             let _ = answer.refused();
             Err(OpenError::Rights { container: place.container.clone(), status })
         }
-        _ => Err(answer.refused().at_opening(place)),
+        _ => Err(open_error(answer.refused(), place)),
+    }
+}
+
+fn open_error(fault: Fault, place: &Place) -> OpenError {
+    let at = place.at.clone();
+    match fault {
+        Fault::Refused { status: status @ (401 | 403), substatus } if !is_failover(status, substatus) => {
+            OpenError::Refused { at, status }
+        }
+        Fault::NoToken(problem) => OpenError::Token(problem),
+        other => OpenError::Unavailable(format!("{other} ({at})")),
     }
 }
 
@@ -118,9 +130,9 @@ async fn create(client: &Client, on: On, what: serde_json::Value) -> Result<(), 
 #[cfg(feature = "test-server")]
 pub async fn drop_database(options: &Options) -> Result<(), OpenError> {
     let client = Client::new(options)?;
-    let answer = client.call(Request::drop_database()).await.map_err(|fault| fault.at_opening(client.place()))?;
+    let answer = client.call(Request::drop_database()).await.map_err(|fault| open_error(fault, client.place()))?;
     match answer.status {
         200 | 204 | 404 => Ok(()),
-        _ => Err(answer.refused().at_opening(client.place())),
+        _ => Err(open_error(answer.refused(), client.place())),
     }
 }

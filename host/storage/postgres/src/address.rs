@@ -8,6 +8,7 @@ mod npgsql;
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
+use libpq::Settings;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 
@@ -39,9 +40,6 @@ impl TlsMode {
         ("verify-full", Self::VerifyFull),
     ];
 }
-
-/// Keywords and values, under libpq's names.
-type Settings = Vec<(String, String)>;
 
 const EXPECTED: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE with special characters percent-encoded, \
     `host=HOST user=USER ...` or `Host=HOST;Username=USER;...`";
@@ -79,6 +77,14 @@ impl fmt::Display for Target {
             #[cfg(unix)]
             (Host::Unix(path), _) => write!(f, "{}:{}", path.display(), self.port),
         }
+    }
+}
+
+impl Options {
+    /// The server and database, without credentials. `None` if the URL is malformed.
+    pub fn target(&self) -> Option<String> {
+        let address = Address::read(self).ok()?;
+        Some(format!("{}/{}", address.at(), address.database()))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use sprag_sql::{
-    pool::Lender,
+    pool::Lender as _,
     sql_store::{
         dialect::{Connection, Dialect, types::*},
         link::{Link, LinkSource},
@@ -12,9 +12,9 @@ use sprag_sql::{
 use sprag_store::Error;
 
 use crate::{
-    actions, batch, check,
-    connections::{Connections, Lease},
-    driver, fences, leases, listings, outbox, purge, state,
+    actions, batch, check, driver, fences, leases, listings, outbox,
+    pool::{Connections, Lease},
+    purge, state,
 };
 
 sprag_sql::dialect_items!(implement_dialect);
@@ -54,7 +54,7 @@ impl Connection for Lease {
     }
 
     fn recycle(mut self: Box<Self>) {
-        self.ended_well = true;
+        self.set_clean(true);
     }
 }
 
@@ -68,17 +68,5 @@ impl LinkSource for Connections {
 impl fmt::Debug for Connections {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.peer().fmt(f)
-    }
-}
-
-impl Lender for Connections {
-    type Lease = Lease;
-
-    async fn lend(&self) -> Result<Lease, Error> {
-        Self::lend(self).await
-    }
-
-    fn recycle(mut lease: Lease) {
-        lease.ended_well = true;
     }
 }

@@ -121,3 +121,8 @@ pub(crate) async fn execute(connection: Connection<'_>, sql: &str, values: Vec<P
     let values: Vec<_> = values.into_iter().map(bind).collect();
     connection.execute(sql, &borrowed(&values)).await
 }
+
+/// Quotes an identifier.
+pub(crate) fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}

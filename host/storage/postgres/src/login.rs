@@ -8,7 +8,7 @@ use deadpool::managed::{Manager, Metrics, RecycleError, RecycleResult};
 use deadpool_postgres::ClientWrapper;
 use futures_util::FutureExt as _;
 use sprag_sql::{
-    TokenError, entra,
+    TokenError, entra, pool,
     rotation::{Rotating, impl_connector},
 };
 use tokio::{
@@ -110,7 +110,7 @@ impl Login {
 
     fn ordered(&self, mut targets: Vec<Target>) -> Vec<Target> {
         if self.address.config.get_load_balance_hosts() == LoadBalanceHosts::Random {
-            targets.sort_by_cached_key(|_| getrandom::u32().expect("the system provides random numbers"));
+            targets.sort_by_cached_key(|_| sprag_clock::random().to_bits());
         }
         self.failover.sort(&mut targets);
         targets
@@ -211,7 +211,8 @@ fn summarize(mut failures: Vec<LoginError>) -> LoginError {
     }
 }
 
-/// Connects for the pool, with the current credentials.
+/// Connects for the pool, with the current credentials. Each step of a login has its own time limit, because a limit on
+/// the whole would let one silent address use up the others' time.
 pub(super) struct PoolLogin {
     pub(super) login: Rotating<Login>,
     /// The statements that prepare a pooled connection.
@@ -230,13 +231,17 @@ impl PoolLogin {
         let token = token.map_err(|_| OpenError::Unavailable("the request for an Entra ID token timed out".into()))?;
         let token = token.map_err(OpenError::Token)?;
         let token = token.as_deref();
-        let rotated = self.login.try_changed(&current, |new| async move {
-            new.connector.connect(token, setup).await.map_err(|error| error.to_string())
-        });
-        match rotated.await {
-            Some(session) => Ok(session),
-            None => current.connector.connect(token, setup).await,
-        }
+        self.login.connect(|version| async move { version.connector.connect(token, setup).await }).await
+    }
+}
+
+impl pool::Manager for PoolLogin {
+    fn is_full(error: &LoginError, _: bool) -> bool {
+        error.is_full
+    }
+
+    fn unavailable(text: String) -> LoginError {
+        OpenError::Unavailable(text).into()
     }
 }
 

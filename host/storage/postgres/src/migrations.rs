@@ -1,21 +1,28 @@
 //! Applies migrations of handlers' tables as the store's user, and grants the handlers' role access to new tables.
 
 mod blockers;
+mod failure;
 mod history;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use failure::{Failure, rejection};
 use history::HistoryTable;
-use sprag_sql::MIGRATION_TIMEOUT;
+use sprag_clock::Instant;
+use sprag_sql::{MIGRATION_TIMEOUT, pool::Lender as _};
 use sprag_store::migrations::{LOCK_TIMEOUT, Migration, MigrationError, Script, Step, StepKind, pending};
 use tokio_postgres::error::{DbError, ErrorPosition, SqlState};
 
 use crate::{
-    OpenError, Options, PostgresStore,
-    connections::{Connection, Connections, OpenFault},
-    fault::{Fault, PostgresFault as _},
+    connections::{Connection, OpenFault},
+    driver::quoted,
+    fault::Fault,
     locks::AdvisoryLock,
-    search_path, sql,
+    options::{OpenError, Options},
+    pool::Connections,
+    search_path,
+    sql::role,
+    store::PostgresStore,
 };
 
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,29 +46,6 @@ const GRANTS: &str = "SELECT format('GRANT %s %s TO %I;', \
 const INVALID_INDEXES: &str = "SELECT c.oid, relname::text, format('%s.%I', relnamespace::regnamespace, relname) \
     FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid WHERE NOT indisvalid AND relkind = 'i' \
     AND c.oid NOT IN (SELECT index_relid FROM pg_stat_progress_create_index WHERE index_relid IS NOT NULL)";
-
-/// Converts the errors of statements other than the file's own.
-struct Failure(MigrationError);
-
-impl From<MigrationError> for Failure {
-    fn from(error: MigrationError) -> Self {
-        Self(error)
-    }
-}
-
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Self {
-        Self(match rejection(&fault) {
-            Some(error) => MigrationError::History(format!("cannot update the migration history: {}", error.message())),
-            None => MigrationError::Unavailable(fault.into_error().to_string()),
-        })
-    }
-}
-
-/// The server's error, unless it ends the connection.
-fn rejection(fault: &Fault) -> Option<&DbError> {
-    fault.db_error().filter(|error| !["08", "57P", "25P03"].iter().any(|code| error.code().code().starts_with(code)))
-}
 
 impl PostgresStore {
     /// Returns the pending migrations. Changes nothing, and does not wait for a running migration.
@@ -106,7 +90,7 @@ async fn connect(options: &Options) -> Result<Connections, OpenError> {
     let checked = connections.open(move |connection| {
         Box::pin(async move {
             match role {
-                Some(role) => sql::check_role(connection, &role).await,
+                Some(role) => role::check(connection, &role).await,
                 None => Ok(()),
             }
         })
@@ -321,7 +305,7 @@ impl Run<'_> {
             let grants = connection.rows(GRANTS, &[&existing, &role, &!in_transaction]).await?;
             connection.batch(&grants.iter().map(|row| row.get::<_, &str>(0)).collect::<String>()).await?;
             // After a GRANT ON ALL TABLES, no host would start.
-            match sql::check_role(connection, role).await {
+            match role::check(connection, role).await {
                 Err(OpenFault::Open(error)) if in_transaction => return Err(self.migration.failed(None, error).into()),
                 Err(OpenFault::Open(error)) => return Err(self.migration.incomplete(None, error, "").into()),
                 Err(OpenFault::Fault(fault)) => return Err(fault.into()),
@@ -344,7 +328,7 @@ fn is_cleanup(step: &Step) -> bool {
 
 /// Whether the step has this name as a word.
 fn names(step: &Step, name: &str) -> bool {
-    let quoted = sql::quoted(name);
+    let quoted = quoted(name);
     step.sql.contains(&quoted) || step.sql.split([' ', '\n', '\t', '.']).any(|word| word.eq_ignore_ascii_case(name))
 }
 

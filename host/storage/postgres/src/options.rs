@@ -4,6 +4,9 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 pub use sprag_sql::url::Url;
 
+/// The server ends a transaction whose host is silent for this long, so that a frozen host keeps no locks.
+pub(crate) const IDLE_LIMIT: Duration = Duration::from_secs(2);
+
 /// How to reach the database and how to use it.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -36,12 +39,6 @@ pub struct Options {
 }
 
 impl Options {
-    /// The server and database, without credentials. `None` if the URL is malformed.
-    pub fn target(&self) -> Option<String> {
-        let address = super::address::Address::read(self).ok()?;
-        Some(format!("{}/{}", address.at(), address.database()))
-    }
-
     pub fn new(url: impl Into<String>) -> Self {
         Self {
             url: Url::new(url),

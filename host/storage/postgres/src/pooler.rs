@@ -5,7 +5,10 @@
 use tokio::time::timeout;
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
-use super::{OpenError, Options, login::Login};
+use crate::{
+    login::Login,
+    options::{OpenError, Options},
+};
 
 /// Fails if the store cannot work through the pooler. Returns a warning if it loses only its session settings.
 pub async fn check_pooler(options: &Options) -> Result<Option<String>, OpenError> {

@@ -4,6 +4,7 @@
 //!
 //! *Invariant:* contains no SQL, depends on no driver, and shows no secret.
 
+pub mod ado;
 pub mod common;
 pub mod entra;
 pub mod pool;

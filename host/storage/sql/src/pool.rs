@@ -1,18 +1,70 @@
-//! Policies that the PostgreSQL and SQL Server connection pools share.
+//! The connection pool of every SQL store: `deadpool`, with a policy for outages, full servers and idle connections.
+//!
+//! A connection returns to the pool only if its user says that it is clean. Otherwise a response may still be in
+//! flight or a transaction open, so it is closed. A call runs in its own task, and finishes if its caller is dropped.
 
-use std::time::{Duration, Instant};
+use std::{
+    fmt::Display,
+    ops::{Deref, DerefMut},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
+use deadpool::{
+    Runtime,
+    managed::{self, Object, PoolError, QueueMode},
+};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use sprag_clock::{Backoff, Instant};
 use sprag_store::Error;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use crate::common::fault::Fault;
 
 /// Idle connections are closed after this time, before a firewall drops them or another host runs short.
-pub const IDLE: Duration = Duration::from_secs(4);
-pub const MIN_BACKOFF: Duration = Duration::from_millis(50);
-const DELAYS: sprag_clock::Backoff = sprag_clock::Backoff::new(MIN_BACKOFF, Duration::from_secs(1));
+const IDLE: Duration = Duration::from_secs(4);
+/// The delays between connection attempts during an outage.
+const OUTAGE_DELAYS: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// A server that has no connection left is asked for one this often, by all callers together.
+const FULL_PAUSE: Duration = Duration::from_millis(200);
+/// The same, while the pool has a connection to work with. A refused attempt is slow and holds up a whole batch.
+const GROWTH_PAUSE: Duration = Duration::from_secs(2);
+
+const BUSY: &str = "no connection to the database became free in time";
+
+/// Opens connections. It limits the time of each attempt itself.
+pub trait Manager: managed::Manager<Error: Display> + 'static {
+    /// Whether callers should wait for a connection instead of failing with `error`. `has_reusable`: one of the pool's
+    /// connections is idle, or will be after a call.
+    fn is_full(error: &Self::Error, has_reusable: bool) -> bool;
+
+    /// The error for a failure of the pool itself.
+    fn unavailable(text: String) -> Self::Error;
+}
+
+pub struct ConnectionPool<M: Manager> {
+    pool: managed::Pool<M>,
+    /// The longest wait for a connection.
+    wait: Duration,
+    outage: Mutex<Option<Outage>>,
+    /// When the server was last asked for a connection, if it has none left.
+    full: Mutex<Option<Instant>>,
+    /// A connection has been returned or closed.
+    freed: Notify,
+    /// The number of connections that are [pinned](Pooled::pin).
+    pinned: AtomicUsize,
+}
+
+/// The last of a series of failed connection attempts.
+struct Outage {
+    failed_at: Instant,
+    earlier_failures: u32,
+    error: Error,
+}
 
 pub fn check_limits(size: usize, timeouts: [Duration; 2]) -> Result<(), String> {
     if size == 0 || size > Semaphore::MAX_PERMITS {
@@ -24,10 +76,163 @@ pub fn check_limits(size: usize, timeouts: [Duration; 2]) -> Result<(), String> 
     Ok(())
 }
 
-/// Runs a call in its own task, so that cancelling the caller cannot interrupt a statement.
-pub async fn detach<T: Send + 'static>(call: BoxFuture<'static, Result<T, Error>>) -> Result<T, Error> {
-    let aborted = |error| Err(Error::Unavailable(format!("the database call was aborted: {error}")));
-    tokio::spawn(call).await.unwrap_or_else(aborted)
+impl<M: Manager> ConnectionPool<M> {
+    /// `size` and `wait` must have passed [`check_limits`].
+    pub fn new(manager: M, size: usize, wait: Duration) -> Arc<Self> {
+        let pool = managed::Pool::builder(manager)
+            .max_size(size)
+            // The same few connections are reused, so the others can become idle.
+            .queue_mode(QueueMode::Lifo)
+            .runtime(Runtime::Tokio1)
+            .wait_timeout(Some(wait))
+            .build()
+            .expect("building fails only without a runtime");
+        let (outage, full, freed, pinned) = Default::default();
+        let pool = Arc::new(Self { pool, wait, outage, full, freed, pinned });
+        tokio::spawn(Self::close_idle(Arc::downgrade(&pool)));
+        pool
+    }
+
+    pub fn manager(&self) -> &M {
+        self.pool.manager()
+    }
+
+    /// A connection for startup, where the caller needs the cause of a failure.
+    pub async fn first(self: &Arc<Self>) -> Result<Pooled<M>, M::Error> {
+        self.get().await.map_err(|error| match error {
+            PoolError::Backend(error) => error,
+            _ => M::unavailable(BUSY.to_owned()),
+        })
+    }
+
+    /// During an outage, repeats the last error until the next connection attempt is due.
+    pub async fn lend(self: &Arc<Self>) -> Result<Pooled<M>, Error> {
+        if let Some(error) = self.pending_error()
+            && !self.has_reusable()
+        {
+            return Err(error);
+        }
+        match self.get().await {
+            Ok(pooled) => {
+                *self.outage.lock() = None;
+                Ok(pooled)
+            }
+            Err(PoolError::Backend(error)) => {
+                let (error, mut outage) = (Error::Unavailable(error.to_string()), self.outage.lock());
+                let earlier_failures = outage.as_ref().map_or(0, |last| last.earlier_failures.saturating_add(1));
+                *outage = Some(Outage { failed_at: Instant::now(), earlier_failures, error: error.clone() });
+                Err(error)
+            }
+            // The pool has no hooks and is never closed, so only the wait can have failed.
+            Err(_) => Err(Error::Unavailable(BUSY.to_owned())),
+        }
+    }
+
+    fn pending_error(&self) -> Option<Error> {
+        let is_recent = |last: &&Outage| last.failed_at.elapsed() < OUTAGE_DELAYS.delay(last.earlier_failures);
+        self.outage.lock().as_ref().filter(is_recent).map(|last| last.error.clone())
+    }
+
+    fn has_reusable(&self) -> bool {
+        self.pool.status().size > self.pinned.load(Relaxed)
+    }
+
+    /// A full server is no outage: this waits until a connection is returned, here or by another host.
+    async fn get(self: &Arc<Self>) -> Result<Pooled<M>, PoolError<M::Error>> {
+        let deadline = Instant::now() + self.wait;
+        loop {
+            let (is_last, status) = (Instant::now() >= deadline, self.pool.status());
+            if is_last || status.available > 0 || self.may_grow(status.size) {
+                let attempt = self.pool.get().await;
+                match &attempt {
+                    Err(PoolError::Backend(error)) if !is_last && M::is_full(error, self.has_reusable()) => {
+                        *self.full.lock() = Some(Instant::now());
+                        // A connection may have been returned during the attempt.
+                        continue;
+                    }
+                    Ok(object) if Object::metrics(object).recycle_count > 0 => {}
+                    _ => *self.full.lock() = None,
+                }
+                return Ok(Pooled {
+                    object: Some(attempt?),
+                    pool: Arc::clone(self),
+                    is_clean: false,
+                    is_pinned: false,
+                });
+            }
+            tokio::select! {
+                () = self.freed.notified() => {}
+                () = tokio::time::sleep(FULL_PAUSE) => {}
+            }
+        }
+    }
+
+    /// While the server is full, one caller per pause tries to connect.
+    fn may_grow(&self, size: usize) -> bool {
+        let pause = if size == 0 { FULL_PAUSE } else { GROWTH_PAUSE.min(self.wait / 4) };
+        match &mut *self.full.lock() {
+            Some(asked) if asked.elapsed() < pause => return false,
+            Some(asked) => *asked = Instant::now(),
+            None => {}
+        }
+        true
+    }
+
+    async fn close_idle(pool: Weak<Self>) {
+        loop {
+            tokio::time::sleep(IDLE / 4).await;
+            let Some(pool) = pool.upgrade() else { return };
+            pool.pool.retain(|_, metrics| metrics.last_used() < IDLE);
+        }
+    }
+}
+
+/// A lent connection. Dropping it closes the connection, unless it was marked as clean.
+pub struct Pooled<M: Manager> {
+    object: Option<Object<M>>,
+    pool: Arc<ConnectionPool<M>>,
+    is_clean: bool,
+    is_pinned: bool,
+}
+
+impl<M: Manager> Pooled<M> {
+    /// Clean means that no response is outstanding and no transaction is open.
+    pub fn set_clean(&mut self, is_clean: bool) {
+        self.is_clean = is_clean;
+    }
+
+    /// Marks the connection as held for longer than a call, so that nobody counts on its return.
+    pub fn pin(&mut self) {
+        let was_pinned = std::mem::replace(&mut self.is_pinned, true);
+        self.pool.pinned.fetch_add(usize::from(!was_pinned), Relaxed);
+    }
+}
+
+impl<M: Manager> Deref for Pooled<M> {
+    type Target = M::Type;
+
+    fn deref(&self) -> &M::Type {
+        self.object.as_ref().expect("only `drop` takes the object")
+    }
+}
+
+impl<M: Manager> DerefMut for Pooled<M> {
+    fn deref_mut(&mut self) -> &mut M::Type {
+        self.object.as_mut().expect("only `drop` takes the object")
+    }
+}
+
+impl<M: Manager> Drop for Pooled<M> {
+    fn drop(&mut self) {
+        match self.object.take() {
+            Some(object) if !self.is_clean => drop(Object::take(object)),
+            returned => drop(returned),
+        }
+        if self.is_pinned {
+            self.pool.pinned.fetch_sub(1, Relaxed);
+        }
+        self.pool.freed.notify_one();
+    }
 }
 
 /// Lends connections for one call at a time.
@@ -62,31 +267,8 @@ pub trait Lender: Clone + Send + Sync + 'static {
     }
 }
 
-/// Spaces out connection attempts during an outage.
-#[derive(Default)]
-pub struct Backoff(Mutex<Option<FailedAttempt>>);
-
-struct FailedAttempt {
-    at: Instant,
-    earlier: u32,
-    error: Error,
-}
-
-impl Backoff {
-    /// The last attempt's error, until the next attempt is due.
-    pub fn pending_error(&self) -> Option<Error> {
-        self.0
-            .lock()
-            .as_ref()
-            .filter(|last| last.at.elapsed() < DELAYS.delay(last.earlier))
-            .map(|last| last.error.clone())
-    }
-
-    pub fn record<T>(&self, attempt: Result<T, impl ToString>) -> Result<T, Error> {
-        let attempt = attempt.map_err(|error| Error::Unavailable(error.to_string()));
-        let mut last = self.0.lock();
-        let earlier = last.as_ref().map_or(0, |last| last.earlier.saturating_add(1));
-        *last = attempt.as_ref().err().map(|error| FailedAttempt { at: Instant::now(), earlier, error: error.clone() });
-        attempt
-    }
+/// Runs a call in its own task, so that cancelling the caller cannot interrupt a statement.
+pub async fn detach<T: Send + 'static>(call: BoxFuture<'static, Result<T, Error>>) -> Result<T, Error> {
+    let aborted = |error| Err(Error::Unavailable(format!("the database call was aborted: {error}")));
+    tokio::spawn(call).await.unwrap_or_else(aborted)
 }

@@ -5,6 +5,7 @@
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
+use futures_util::TryFutureExt as _;
 use parking_lot::Mutex;
 
 /// A file system that hangs must not stop new connections.
@@ -80,6 +81,18 @@ impl<T: Connector> Rotating<T> {
 
     pub fn current(&self) -> Arc<Version<T>> {
         Arc::clone(&self.current.lock())
+    }
+
+    /// Runs `attempt` with changed settings if there are any, and with the current ones if that does not succeed.
+    pub async fn connect<R, E: ToString, F: Future<Output = Result<R, E>>>(
+        &self,
+        attempt: impl Fn(Arc<Version<T>>) -> F,
+    ) -> Result<R, E> {
+        let current = self.current();
+        match self.try_changed(&current, |new| attempt(new).map_err(|error| error.to_string())).await {
+            Some(connection) => Ok(connection),
+            None => attempt(current).await,
+        }
     }
 
     /// If the files differ from `known`, runs `attempt` with their content and adopts it on success.

@@ -6,6 +6,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use percent_encoding::percent_decode_str;
+use sprag_sql::ado;
 
 use super::options::{OpenError, Options};
 
@@ -59,6 +60,14 @@ pub(crate) struct Address {
 
 fn wrong(text: &str) -> OpenError {
     OpenError::Options(text.to_owned())
+}
+
+impl Options {
+    /// The server and database, without credentials. `None` if the URL is malformed.
+    pub fn target(&self) -> Option<String> {
+        let address = Address::read(self).ok()?;
+        Some(format!("{}/{}", address.at(), address.database.as_deref().unwrap_or_default()))
+    }
 }
 
 impl Address {
@@ -237,50 +246,10 @@ fn of_url(rest: &str) -> Result<Pairs, OpenError> {
     Ok(pairs)
 }
 
-/// `key=value` with `;` between. A value that holds a `;`, or spaces at its ends, is in single or double quotes, and a quote of its own is
-/// written twice; or it is in braces.
 fn of_connection_string(text: &str) -> Result<Pairs, OpenError> {
-    let mut pairs = Vec::new();
-    let mut rest = text.trim_start();
-    while !rest.is_empty() {
-        if let Some(more) = rest.strip_prefix(';') {
-            rest = more.trim_start();
-            continue;
-        }
-        let (name, after) = rest.split_once('=').ok_or_else(|| wrong(SHAPE))?;
-        if name.contains(';') {
-            return Err(wrong(SHAPE));
-        }
-        let (value, more) = value(after.trim_start())?;
-        pairs.push((key(name), value));
-        rest = more.trim_start();
-        if !rest.is_empty() && !rest.starts_with(';') {
-            return Err(wrong(SHAPE));
-        }
-    }
-    Ok(pairs)
-}
-
-/// A value and what comes after it.
-fn value(text: &str) -> Result<(String, &str), OpenError> {
-    let Some(quote) = text.chars().next().filter(|c| matches!(c, '\'' | '"' | '{')) else {
-        let end = text.find(';').unwrap_or(text.len());
-        return Ok((text[..end].trim_end().to_owned(), &text[end..]));
-    };
-    let quote = if quote == '{' { '}' } else { quote };
-    let mut value = String::new();
-    let mut rest = &text[1..];
-    loop {
-        let (before, after) = rest.split_once(quote).ok_or_else(|| wrong(SHAPE))?;
-        value.push_str(before);
-        match after.strip_prefix(quote) {
-            Some(more) => {
-                value.push(quote);
-                rest = more;
-            }
-            None => return Ok((value, after)),
-        }
-    }
+    let pairs = ado::split(text, ado::Braces::Quote).map_err(|_| wrong(SHAPE))?;
+    let pair = |(name, value): (&str, _)| if name.contains(';') { Err(wrong(SHAPE)) } else { Ok((key(name), value)) };
+    pairs.into_iter().map(pair).collect()
 }
 
 #[cfg(test)]

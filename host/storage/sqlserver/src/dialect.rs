@@ -9,9 +9,9 @@ use sprag_sql::sql_store::{
 use sprag_store::Error;
 
 use crate::{
-    actions, batch, check,
-    connections::{Connections, Lease},
-    driver, fences, leases, listings, outbox, purge,
+    actions, batch, check, driver, fences, leases, listings, outbox,
+    pool::{Connections, Lease},
+    purge,
     script::TICKS_A_MILLISECOND,
     state,
 };
@@ -49,14 +49,14 @@ impl Connection for Lease {
     }
 
     fn recycle(mut self: Box<Self>) {
-        self.ended_well = true;
+        self.set_clean(true);
     }
 }
 
 #[async_trait]
 impl LinkSource for Connections {
     async fn link(&self) -> Result<Link, Error> {
-        Ok(Box::new(self.lend().await?.for_a_call()))
+        Ok(Box::new(self.lend_for_call().await?))
     }
 }
 

@@ -17,7 +17,7 @@ use super::{
 const MAX_HOPS: usize = 3;
 
 pub(super) struct Login {
-    options: Options,
+    pub(super) options: Options,
     pub(super) address: Address,
     tls: Tls,
 }

@@ -5,11 +5,13 @@ use std::time::Duration;
 use sprag_store::migrations::{History, LOCK_TIMEOUT, Migration, MigrationError, Step, StepKind, pending};
 
 use crate::{
-    OpenError, Options, SqlServerStore,
-    connections::{Connection, Connections},
+    connections::Connection,
     fault::{Fault, NO_NUMBER, SqlServerFault as _},
+    options::{OpenError, Options},
+    pool::Connections,
     schema,
     script::{Script, now, number, optional_number, optional_text, text},
+    store::SqlServerStore,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -204,7 +206,7 @@ async fn find_blocker(connections: &Connections, session: i64) -> Result<Option<
     let mut lease = connections.lend().await?;
     let names = lease.connection().names();
     let row = lease.connection().row(Script::of(&names, BLOCKER, vec![session.into()])).await?;
-    lease.ended_well = true;
+    lease.set_clean(true);
     let Some(row) = row else { return Ok(None) };
     let (login, program) = (optional_text(&row, 1)?.unwrap_or_default(), optional_text(&row, 2)?.unwrap_or_default());
     Ok(optional_number(&row, 0)?.map(|id| format!("session {id} (login {login:?}, program {program:?})")))

@@ -37,12 +37,6 @@ pub struct Options {
 }
 
 impl Options {
-    /// The server and database, without credentials. `None` if the URL is malformed.
-    pub fn target(&self) -> Option<String> {
-        let address = super::address::Address::read(self).ok()?;
-        Some(format!("{}/{}", address.at(), address.database.as_deref().unwrap_or_default()))
-    }
-
     pub fn new(url: impl Into<String>) -> Self {
         Self {
             url: Url::new(url),

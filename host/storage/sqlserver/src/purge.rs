@@ -121,22 +121,26 @@ pub(crate) async fn inbox(
     limit: u32,
 ) -> Result<u32, Fault> {
     let names = connection.names();
+    let (name, ticks) = (|| owned(endpoint.as_str()), || time(ticks_of(before.0)));
+    let records = |most| Script::of(&names, INBOX, vec![ticks(), most, name(), name(), ticks()]);
+    let purged = in_batches(connection, &names, limit, With::Nothing, records).await?;
+    let (key, at) = (digest_key(endpoint.as_str()), || Value::from(before.0));
+    let leases = |most| Script::of(&names, LEASES, vec![at(), most, key.clone().into(), at(), at()]);
+    Ok(purged + in_batches(connection, &names, limit - purged, With::Nothing, leases).await?)
+}
+
+/// Purges up to `limit` rows, and returns their number. `script` is given the size of a batch.
+async fn in_batches<'a>(
+    connection: &mut Connection,
+    names: &Names,
+    limit: u32,
+    with: With,
+    script: impl Fn(Value<'a>) -> Script<'a>,
+) -> Result<u32, Fault> {
     let mut room = limit;
     while room > 0 {
         let most = room.min(MOST);
-        let (endpoint, before) = (|| owned(endpoint.as_str()), || time(ticks_of(before.0)));
-        let values = vec![before(), i64::from(most).into(), endpoint(), endpoint(), before()];
-        let gone = small(connection.execute(Script::of(&names, INBOX, values)).await?);
-        room = room.saturating_sub(gone);
-        if gone < most {
-            break;
-        }
-    }
-    while room > 0 {
-        let most = room.min(MOST);
-        let (before, key) = (before.0, digest_key(endpoint.as_str()));
-        let values = vec![before.into(), i64::from(most).into(), key.into(), before.into(), before.into()];
-        let gone = small(connection.execute(Script::of(&names, LEASES, values)).await?);
+        let gone = purge(connection, names, script(i64::from(most).into()), with).await?;
         room = room.saturating_sub(gone);
         if gone < most {
             break;
@@ -153,16 +157,9 @@ pub(crate) async fn tracking(connection: &mut Connection, keep: Retention, limit
     let names = connection.names();
     let mut room = limit;
     for (old, with, age) in TRACKING {
-        let before = age.cutoff(&keep);
-        while room > 0 {
-            let most = room.min(MOST);
-            let values = vec![before.0.into(), i64::from(most).into(), before.0.into()];
-            let gone = purge(connection, &names, Script::of(&names, &old.sql(), values), with).await?;
-            room = room.saturating_sub(gone);
-            if gone < most {
-                break;
-            }
-        }
+        let before = || Value::from(age.cutoff(&keep).0);
+        let script = |most| Script::of(&names, &old.sql(), vec![before(), most, before()]);
+        room -= in_batches(connection, &names, room, with, script).await?;
     }
     Ok(limit - room)
 }

@@ -17,7 +17,7 @@ use sprag_sql::{
 use crate::{
     connections::{Connection, OpenFault},
     fault::{DUPLICATE_OBJECT, Fault, SqlServerFault as _},
-    options::OpenError,
+    options::{OpenError, Options},
     script::{Names, Script, Value, binary, number, optional_number, optional_text, text},
 };
 
@@ -87,7 +87,7 @@ fn has_type(found: &Column, kind: &str) -> bool {
 
 /// The statements that take the tables from a version to [`VERSION`], for an administrator who runs them beforehand with `sqlcmd -b`. Version 0 is an empty
 /// database. Schemas and the inbox's table have the names that the options give them.
-pub fn schema_sql(options: &super::Options, from: i32) -> Result<String, OpenError> {
+pub fn schema_sql(options: &Options, from: i32) -> Result<String, OpenError> {
     let names = Names::new(options)?;
     if !(0..=VERSION).contains(&from) {
         return Err(OpenError::Newer { found: from, known: VERSION });
@@ -143,7 +143,7 @@ fn missing(names: &Names, found: i32) -> Vec<String> {
 }
 
 /// The statements that remove the tables and their schemas, if they exist.
-pub fn removal_sql(options: &super::Options) -> Result<Vec<String>, OpenError> {
+pub fn removal_sql(options: &Options) -> Result<Vec<String>, OpenError> {
     let names = Names::new(options)?;
     let tables = tables(&names).map(|table| drop_sql(&table));
     let schemas = schemas(&names).map(|schema| format!("IF SCHEMA_ID('{schema}') IS NOT NULL DROP SCHEMA [{schema}]"));
@@ -465,7 +465,6 @@ async fn missing_keys(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Options;
 
     /// The check asks for what the statements make: one of them without the other would be found here, not at a customer's.
     #[test]

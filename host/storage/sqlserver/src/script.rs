@@ -32,7 +32,7 @@ pub(crate) const BEGINS: &str = "SET XACT_ABORT ON; BEGIN TRANSACTION; ";
 pub(crate) const ENDS: &str = " COMMIT TRANSACTION;";
 
 /// `DATETIME2` counts days from the year 1 and parts of a day in 100 ns.
-const DAYS_TO_1970: i64 = 719_162;
+pub(crate) const DAYS_TO_1970: i64 = 719_162;
 const LAST_DAY: i64 = 3_652_058;
 const TICKS_A_DAY: i64 = 864_000_000_000;
 pub(crate) const TICKS_A_MILLISECOND: i64 = 10_000;
@@ -100,7 +100,7 @@ impl Names {
 
 /// A value for a place of a statement.
 #[derive(Debug, Clone)]
-pub(crate) struct Value<'a>(ColumnData<'a>);
+pub(crate) struct Value<'a>(pub(crate) ColumnData<'a>);
 
 impl<'a> IntoSql<'a> for Value<'a> {
     fn into_sql(self) -> ColumnData<'a> {
@@ -406,11 +406,15 @@ pub(crate) fn convert(row: tiberius::Row) -> Row {
     row.into_iter().map(cell).collect()
 }
 
-fn ticks(found: DateTime2) -> i64 {
-    let time = found.time();
+/// Units of 100 ns since 1970.
+pub(crate) fn ticks(found: DateTime2) -> i64 {
+    (i64::from(found.date().days()) - DAYS_TO_1970) * TICKS_A_DAY + ticks_of_day(found.time())
+}
+
+/// Units of 100 ns, whatever the column's scale.
+pub(crate) fn ticks_of_day(time: Time) -> i64 {
     let unit = 10_i64.pow(7_u32.saturating_sub(time.scale().into()));
-    let part = i64::try_from(time.increments()).unwrap_or(i64::MAX).saturating_mul(unit);
-    (i64::from(found.date().days()) - DAYS_TO_1970) * TICKS_A_DAY + part
+    i64::try_from(time.increments()).unwrap_or(i64::MAX).saturating_mul(unit)
 }
 
 #[cfg(test)]

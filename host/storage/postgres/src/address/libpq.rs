@@ -1,8 +1,9 @@
 //! libpq's connection strings: `host=db user=app password='a b'`.
 
-use super::Settings;
+/// Keywords and values, under libpq's names.
+pub(super) type Settings = Vec<(String, String)>;
 
-/// Keywords that the driver or [`super::Address`] applies.
+/// Keywords that the driver or `Address` applies.
 const SUPPORTED: &str = "host hostaddr port dbname user password options application_name sslmode sslrootcert \
     sslnegotiation channel_binding target_session_attrs load_balance_hosts connect_timeout tcp_user_timeout keepalives \
     keepalives_idle keepalives_interval keepalives_retries";

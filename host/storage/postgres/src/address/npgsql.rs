@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::Settings;
+use sprag_sql::ado;
+
+use super::libpq::Settings;
 
 /// Keywords that tune Npgsql's own pool, buffers, timeouts and logging.
 const IGNORED: &str = "pooling minimumpoolsize minpoolsize maximumpoolsize maxpoolsize connectionidlelifetime \
@@ -19,7 +21,7 @@ const UNSUPPORTED: &str = "passfile sslcertificate sslkey sslpassword checkcerti
 
 pub(super) fn parse(text: &str) -> Result<Settings, String> {
     let mut settings = BTreeMap::new();
-    for (index, (written, value)) in split(text)?.into_iter().enumerate() {
+    for (index, (written, value)) in ado::split(text, ado::Braces::Literal)?.into_iter().enumerate() {
         let key = written.replace(' ', "").to_ascii_lowercase();
         let is_in = |names: &str| names.split(' ').any(|name| name == key);
         let choice = value.to_ascii_lowercase().replace('-', "");
@@ -68,32 +70,4 @@ fn split_port<'a>(host: &'a str, default_port: &'a str) -> (&'a str, &'a str) {
     let own_port = host.rsplit_once(':').filter(|(name, _)| name.ends_with(']') || !name.contains(':'));
     let (name, port) = own_port.unwrap_or((host, default_port));
     (name.trim_matches(['[', ']']), port)
-}
-
-/// ADO.NET syntax: a value may be in single or double quotes, and a doubled quote stands for itself.
-fn split(mut rest: &str) -> Result<Vec<(&str, String)>, String> {
-    let mut pairs = Vec::new();
-    loop {
-        rest = rest.trim_start_matches(|c: char| c == ';' || c.is_whitespace());
-        if rest.is_empty() {
-            return Ok(pairs);
-        }
-        let invalid = |cause: &str| format!("setting {} {cause}", pairs.len() + 1);
-        let (key, after) =
-            rest.split_once('=').ok_or_else(|| invalid("has no `=`; put values with a `;` in quotes"))?;
-        rest = after.trim_start();
-        let quote = if rest.starts_with('"') { "\"" } else { "'" };
-        let mut quoted = Vec::new();
-        while let Some(inner) = rest.strip_prefix(quote) {
-            let (part, after) = inner.split_once(quote).ok_or_else(|| invalid("has no closing quote"))?;
-            quoted.push(part);
-            rest = after;
-        }
-        let (plain, after) = rest.split_once(';').unwrap_or((rest, ""));
-        if !quoted.is_empty() && !plain.trim().is_empty() {
-            return Err(invalid("has text after its closing quote"));
-        }
-        pairs.push((key.trim(), quoted.join(quote) + plain.trim()));
-        rest = after;
-    }
 }

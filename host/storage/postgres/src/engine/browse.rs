@@ -19,14 +19,14 @@ use sprag_transport::{EntityInfo, Error, Part, Peeked, SessionInfo};
 use tokio_postgres::Row;
 
 use super::{
-    PostgresEngine,
     catalog::Entity,
     change,
     lane::{Lane, part},
-    send, transport_error,
+    queues::{Queues, transport_error},
+    routing,
 };
 use crate::{
-    connections::{Around, Connection, Step, Value, borrowed},
+    connections::{Around, Connection, Step, Value},
     driver::{ReadColumn as _, Text, now},
 };
 
@@ -118,9 +118,8 @@ const REPLAY: &str = concat!(
     " AS now) clock WHERE entity = $1 AND part = $2 AND seq = $3 RETURNING 1"
 );
 
-async fn query(engine: &PostgresEngine, sql: &'static str, values: Vec<Value<'static>>) -> Result<Vec<Row>, Error> {
-    let rows = engine.call(move |connection| Box::pin(async move { connection.rows(sql, &borrowed(&values)).await }));
-    rows.await.map_err(transport_error)
+async fn query(queues: &Queues, sql: &'static str, values: Vec<Value<'static>>) -> Result<Vec<Row>, Error> {
+    queues.rows(sql, values).await.map_err(transport_error)
 }
 
 fn read_all<T, C: FromIterator<T>>(rows: &[Row], read: impl Fn(&Row) -> Result<T, Fault>) -> Result<C, Error> {
@@ -167,14 +166,14 @@ fn read_message(row: &Row, part: Part) -> Result<Peeked, Fault> {
 }
 
 pub(super) async fn peek(
-    engine: &PostgresEngine,
+    queues: &Queues,
     name: &EntityName,
     part: Part,
     session: Option<&SessionId>,
     from: SequenceNumber,
     max: usize,
 ) -> Result<Vec<Peeked>, Error> {
-    let (entity, letters) = engine.catalog().address(name)?;
+    let (entity, letters) = queues.catalog().address(name)?;
     let (part, stored) = match part {
         Part::Active if letters == Letters::Own => (part, part::ACTIVE),
         Part::Scheduled => (part, part::SCHEDULED),
@@ -197,25 +196,20 @@ pub(super) async fn peek(
             ],
         ),
     };
-    read_all(&query(engine, sql, values).await?, |row| read_message(row, part))
+    read_all(&query(queues, sql, values).await?, |row| read_message(row, part))
 }
 
-pub(super) async fn next_fetch_size(
-    engine: &PostgresEngine,
-    lane: &Lane,
-    head: i64,
-    origin: Origin,
-) -> Result<u64, Error> {
+pub(super) async fn next_fetch_size(queues: &Queues, lane: &Lane, head: i64, origin: Origin) -> Result<u64, Error> {
     let rows = match origin {
-        Origin::Main => query(engine, ACTIVE_SIZE, vec![Box::new(lane.0.clone()), Box::new(head)]).await?,
-        Origin::Parked => query(engine, PARKED_SIZE, vec![Box::new(lane.0.clone())]).await?,
+        Origin::Main => query(queues, ACTIVE_SIZE, vec![Box::new(lane.0.clone()), Box::new(head)]).await?,
+        Origin::Parked => query(queues, PARKED_SIZE, vec![Box::new(lane.0.clone())]).await?,
     };
     Ok(read_all::<_, Vec<_>>(&rows, |row| Ok(count(row.read(0)?)))?.into_iter().sum())
 }
 
-pub(super) async fn describe(engine: &PostgresEngine, entities: &[Arc<Entity>]) -> Result<Vec<EntityInfo>, Error> {
+pub(super) async fn describe(queues: &Queues, entities: &[Arc<Entity>]) -> Result<Vec<EntityInfo>, Error> {
     let ids: Vec<_> = entities.iter().map(|entity| entity.id).collect();
-    let rows = query(engine, DEPTH, vec![Box::new(ids)]).await?;
+    let rows = query(queues, DEPTH, vec![Box::new(ids)]).await?;
     let depths: HashMap<(i32, i16), u64> =
         read_all(&rows, |row| Ok(((row.read(0)?, row.read(1)?), count(row.read(2)?))))?;
     let info = |entity: &Arc<Entity>| {
@@ -234,12 +228,8 @@ pub(super) async fn describe(engine: &PostgresEngine, entities: &[Arc<Entity>]) 
     Ok(entities.iter().map(info).collect())
 }
 
-pub(super) async fn sessions(
-    engine: &PostgresEngine,
-    lanes: Range<Vec<u8>>,
-    max: usize,
-) -> Result<Vec<SessionInfo>, Error> {
-    let rows = query(engine, SESSIONS, vec![Box::new(lanes.start), Box::new(lanes.end), limit(max)]).await?;
+pub(super) async fn sessions(queues: &Queues, lanes: Range<Vec<u8>>, max: usize) -> Result<Vec<SessionInfo>, Error> {
+    let rows = query(queues, SESSIONS, vec![Box::new(lanes.start), Box::new(lanes.end), limit(max)]).await?;
     read_all(&rows, |row| {
         let session = Lane(row.read(0)?).session_id();
         Ok(SessionInfo {
@@ -254,41 +244,33 @@ pub(super) async fn sessions(
     })
 }
 
-pub(super) async fn cancel(engine: &PostgresEngine, entity: i32, sequence: SequenceNumber) -> Result<bool, Error> {
-    Ok(!query(engine, CANCEL, vec![Box::new(entity), Box::new(sequence.0)]).await?.is_empty())
+pub(super) async fn cancel(queues: &Queues, entity: i32, sequence: SequenceNumber) -> Result<bool, Error> {
+    Ok(!query(queues, CANCEL, vec![Box::new(entity), Box::new(sequence.0)]).await?.is_empty())
 }
 
-pub(super) async fn cancel_by_id(engine: &PostgresEngine, entity: i32, id: &MessageId) -> Result<bool, Error> {
-    Ok(!query(engine, CANCEL_BY_ID, vec![Box::new(entity), Box::new(send::id_hash(entity, id))]).await?.is_empty())
+pub(super) async fn cancel_by_id(queues: &Queues, entity: i32, id: &MessageId) -> Result<bool, Error> {
+    Ok(!query(queues, CANCEL_BY_ID, vec![Box::new(entity), Box::new(routing::id_hash(entity, id))]).await?.is_empty())
 }
 
-pub(super) async fn remove(
-    engine: &PostgresEngine,
-    name: &EntityName,
-    sequences: &[SequenceNumber],
-) -> Result<u64, Error> {
-    let (entity, letters) = engine.catalog().address(name)?;
+pub(super) async fn remove(queues: &Queues, name: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+    let (entity, letters) = queues.catalog().address(name)?;
     let sequences: Vec<_> = sequences.iter().map(|it| it.0).collect();
-    let removed = query(engine, REMOVE, vec![Box::new(entity.id), Box::new(dead_part(letters)), Box::new(sequences)]);
+    let removed = query(queues, REMOVE, vec![Box::new(entity.id), Box::new(dead_part(letters)), Box::new(sequences)]);
     Ok(removed.await?.len() as u64)
 }
 
 /// Appends dead letters to their entity in their original order. One that lacks a required session id could never be
 /// received, so it stays and is not counted.
-pub(super) async fn replay(
-    engine: &PostgresEngine,
-    name: &EntityName,
-    sequences: &[SequenceNumber],
-) -> Result<u64, Error> {
-    let (entity, letters) = engine.catalog().address(name)?;
+pub(super) async fn replay(queues: &Queues, name: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
+    let (entity, letters) = queues.catalog().address(name)?;
     let sequences = Vec::from_iter(BTreeSet::from_iter(sequences.iter().map(|it| it.0)));
     let mut replayed = 0;
     for batch in sequences.chunks(REPLAY_BATCH) {
         let (target, batch) = (Arc::clone(&entity), batch.to_vec());
         let moved =
-            engine.call(move |connection| Box::pin(replay_batch(connection, target, dead_part(letters), batch)));
+            queues.call(move |connection| Box::pin(replay_batch(connection, target, dead_part(letters), batch)));
         replayed += moved.await.map_err(transport_error)?;
-        engine.0.wake.notify([entity.id]);
+        queues.0.wake.notify([entity.id]);
     }
     Ok(replayed)
 }
@@ -325,7 +307,7 @@ async fn replay_batch(
             ],
         });
     }
-    let checked = [send::check_sequence(vec![*id], &lanes)];
+    let checked = [routing::check_sequence(vec![*id], &lanes)];
     let steps: Vec<_> = checked.into_iter().chain(change::lock(&lanes)).chain(moves).collect();
     Ok(connection.together(Around::Both, &steps).await?[1..].iter().flatten().count() as u64)
 }

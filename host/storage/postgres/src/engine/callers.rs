@@ -4,21 +4,21 @@ use async_trait::async_trait;
 use sprag_core::{ids::EntityName, message::Message};
 use sprag_transport::{CallSupport, Callers, Destination, Error};
 
-use super::PostgresEngine;
+use super::handle::PostgresEngine;
 
 #[async_trait]
 impl CallSupport for PostgresEngine {
     async fn destinations(&self, entity: &EntityName, message: Option<&Message>) -> Result<Vec<Destination>, Error> {
         // Reloads the catalog if another host has declared the entity since.
-        self.entity(entity).await?;
-        self.catalog().topology.destinations(entity, message)
+        self.queues.entity(entity).await?;
+        self.queues.catalog().topology.destinations(entity, message)
     }
 
     fn callers(&self) -> &Callers {
-        self.0.wake.callers()
+        self.queues.0.wake.callers()
     }
 
     fn notify_callers(&self, key: u64) {
-        self.0.wake.notify_callers(key);
+        self.queues.0.wake.notify_callers(key);
     }
 }

@@ -1,18 +1,27 @@
-//! Fetching, renewing and releasing. Concurrent calls of one kind share a round trip.
+//! Sending, fetching, renewing and releasing. Concurrent calls of one kind share a round trip.
 
 use std::collections::HashMap;
 
 use async_trait::async_trait;
 use sprag_sql::{
-    common::fault::Fault,
+    common::{
+        fault::{Fault, TRIES},
+        write::QueueChange as _,
+    },
     sql_store::calls::{Call, Results},
 };
+use sprag_transport::Receipt;
 use tokio_postgres::Row;
 
-use super::lane::Lane;
+use super::{
+    change::{self, Change},
+    lane::Lane,
+    routing::receipts,
+};
 use crate::{
-    connections::{Around, Connections, Lease, Step, borrowed, column},
+    connections::{Around, Step, borrowed, column},
     driver::{ReadColumn as _, now},
+    pool::{Connections, Lease},
 };
 
 /// Changes to leases do not wait for the disk. If the server loses one, a token no longer matches or a lease expires.
@@ -160,5 +169,32 @@ impl Call for Release {
 
     async fn run(lease: &mut Lease, calls: &[Self]) -> Results<bool> {
         update(lease, RELEASE, calls.iter().map(|it| &it.0).collect()).await
+    }
+}
+
+pub(super) struct Insert(pub(super) Change);
+
+#[async_trait]
+impl Call for Insert {
+    type Pool = Connections;
+    type Output = Vec<Receipt>;
+    const CAN_FAIL_ALONE: bool = true;
+
+    /// Limits a transaction to about 4 MiB.
+    fn weight(&self) -> usize {
+        self.0.bytes().div_ceil(8 << 10)
+    }
+
+    async fn run(lease: &mut Lease, calls: &[Self]) -> Results<Vec<Receipt>> {
+        let steps = change::steps(&Vec::from_iter(calls.iter().map(|call| (&call.0, true))));
+        let mut tries = 1;
+        let results = loop {
+            match lease.connection().together(Around::Both, &steps).await {
+                Err(fault) if fault.may_be_repeated() && tries < TRIES => tries += 1,
+                result => break result?,
+            }
+        };
+        let mut receipts = receipts(calls.iter().flat_map(|call| &call.0.sends), &results)?.into_iter();
+        Ok(calls.iter().map(|call| Ok(receipts.by_ref().take(call.0.sends.len()).collect())).collect())
     }
 }

@@ -16,7 +16,7 @@ use tokio_postgres::Row;
 
 use super::{
     lane::{Lane, part},
-    send::{self, Routed},
+    routing::{self, Routed},
 };
 use crate::{
     connections::{Step, column},
@@ -124,13 +124,13 @@ fn sent<'a>(changes: &[(&'a Change, bool)]) -> impl Iterator<Item = &'a Routed> 
 /// Follows the commit of [`steps`]. `results` ends with the rows of their last statement.
 pub(crate) fn report_unmatched(changes: &[(&Change, bool)], results: &[Vec<Row>]) {
     if sent(changes).any(Routed::has_unmatched)
-        && let Err(error) = send::receipts(sent(changes), results)
+        && let Err(error) = routing::receipts(sent(changes), results)
     {
         tracing::warn!(%error, "cannot report the messages that matched no subscription");
     }
 }
 
-/// Each change comes with whether its store write is new. The statements of [`send::steps`] are the last.
+/// Each change comes with whether its store write is new. The statements of [`routing::steps`] are the last.
 pub(crate) fn steps<'a>(changes: &[(&'a Change, bool)]) -> Vec<Step<'a>> {
     let all = || changes.iter().map(|(change, _)| *change);
     let sent: Vec<&Routed> = sent(changes).collect();
@@ -159,7 +159,7 @@ pub(crate) fn steps<'a>(changes: &[(&'a Change, bool)]) -> Vec<Step<'a>> {
             ],
         }),
     ];
-    let sends = if sent.is_empty() { Vec::new() } else { send::steps(&sent) };
+    let sends = if sent.is_empty() { Vec::new() } else { routing::steps(&sent) };
     steps.into_iter().flatten().chain(moved.into_iter().map(move_step)).chain(sends).collect()
 }
 

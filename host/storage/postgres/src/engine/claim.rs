@@ -13,12 +13,11 @@ use tokio::{
 };
 
 use super::{
-    PostgresEngine,
     calls::without_flush,
     catalog::Entity,
     lane::{Lane, unique},
     lease::Lease,
-    transport_error,
+    queues::{Queues, transport_error},
 };
 use crate::{
     connections::{Around, Step, Value},
@@ -41,13 +40,6 @@ const RECLAIM: &str = concat!(
      LATERAL ((SELECT ctid FROM sprag_message WHERE lane = e.lane AND part = 0 AND seq >= e.head ORDER BY seq LIMIT 1) \
      UNION ALL (SELECT ctid FROM sprag_message WHERE lane = e.lane AND part = 2 ORDER BY parked_as, seq LIMIT 1)) m))"
 );
-
-/// Takes back the deliveries that [`RECLAIM`] counted, for a holder that has turned out to be alive.
-pub(super) const REFUND: &str = "WITH l AS (SELECT lane, head FROM sprag_lane WHERE lane = $1 FOR UPDATE) \
-     UPDATE sprag_message SET deliveries = deliveries - 1 WHERE deliveries > 0 AND ctid = ANY (ARRAY(SELECT m.ctid \
-     FROM l, LATERAL ((SELECT ctid FROM sprag_message WHERE lane = l.lane AND part = 0 AND seq >= l.head \
-     ORDER BY seq LIMIT 1) UNION ALL (SELECT ctid FROM sprag_message WHERE lane = l.lane AND part = 2 \
-     ORDER BY parked_as, seq LIMIT 1)) m))";
 
 macro_rules! claim_ready {
     ($condition:literal) => {
@@ -93,29 +85,15 @@ const CLAIM_NAMED: &str = concat!(
     " WHERE l.token IS NULL RETURNING lane, head, single_until, state"
 );
 
-impl PostgresEngine {
+impl Queues {
     /// Takes the lane for the entity's lock duration, whether or not it has messages. `None`: it is held.
     pub(super) async fn acquire(&self, entity: &Arc<Entity>, lane: Lane) -> Result<Option<Lease>, Error> {
         self.reclaim(lane.entity()).await?;
         Ok(self.take(entity, CLAIM_NAMED, lane.entity(), vec![Box::new(lane.0)]).await?.pop())
     }
 
-    /// The entity, if it can be received from.
-    pub(super) fn source(&self, name: &EntityName) -> Result<Arc<Entity>, Error> {
-        let entity = self.catalog().get(name)?;
-        let problem = match &entity.spec {
-            spec if spec.kind == sprag_entities::EntityKind::Topic => "it is a topic; use one of its subscriptions",
-            spec if spec.forward_to.is_some() => "its messages are forwarded",
-            spec if !spec.status.receives() => "its status disables receiving",
-            _ => return Ok(entity),
-        };
-        Err(Error::Refused(format!("cannot receive from {name}: {problem}")))
-    }
-
     async fn reclaim(&self, entity: i32) -> Result<(), Error> {
-        let result =
-            self.call(move |connection| Box::pin(async move { connection.execute(RECLAIM, &[&entity]).await }));
-        result.await.map(drop).map_err(transport_error)
+        self.rows(RECLAIM, vec![Box::new(entity)]).await.map(drop).map_err(transport_error)
     }
 
     async fn take(
@@ -125,7 +103,7 @@ impl PostgresEngine {
         id: i32,
         which: Vec<Value<'static>>,
     ) -> Result<Vec<Lease>, Error> {
-        let (engine, entity) = (self.clone(), Arc::clone(entity));
+        let (queues, entity) = (self.clone(), Arc::clone(entity));
         let leases = self.call(move |connection| {
             Box::pin(async move {
                 let (token, began) = (unique(), Instant::now());
@@ -133,7 +111,7 @@ impl PostgresEngine {
                 let mut claim = Step { sql, values: vec![Box::new(id), Box::new(token), Box::new(duration)] };
                 claim.values.extend(which);
                 let rows = connection.together(Around::Both, &[without_flush(), claim]).await?.remove(1);
-                rows.iter().map(|row| Lease::new(&engine, &entity, token, began, row)).collect()
+                rows.iter().map(|row| Lease::new(&queues, &entity, token, began, row)).collect()
             })
         });
         leases.await.map_err(transport_error)
@@ -175,7 +153,7 @@ impl PostgresEngine {
 
 /// Claims the ready lanes of one source. Dropping it releases what a cancelled call has claimed.
 pub(super) struct Claimer {
-    pub(super) engine: PostgresEngine,
+    pub(super) queues: Queues,
     pub(super) source: EntityName,
     pub(super) avoided: Arc<Avoided>,
     progress: Mutex<Progress>,
@@ -189,8 +167,8 @@ struct Progress {
 }
 
 impl Claimer {
-    pub(super) fn new(engine: PostgresEngine, source: EntityName) -> Self {
-        Self { engine, source, avoided: Arc::default(), progress: Mutex::default() }
+    pub(super) fn new(queues: Queues, source: EntityName) -> Self {
+        Self { queues, source, avoided: Arc::default(), progress: Mutex::default() }
     }
 
     /// Up to `max` leases, or none after `wait`. A session may turn out to have no messages.
@@ -198,15 +176,15 @@ impl Claimer {
         let began = Instant::now();
         let Progress { request, reclaimed_at } = &mut *self.progress.lock().await;
         loop {
-            let entity = self.engine.source(&self.source)?;
-            let mut woken = self.engine.0.wake.subscribe(entity.id);
+            let entity = self.queues.catalog().source(&self.source)?;
+            let mut woken = self.queues.0.wake.subscribe(entity.id);
             let is_resumed = request.is_some();
             let running = request.get_or_insert_with(|| {
                 let reclaim = reclaimed_at.is_none_or(|at| at.elapsed() >= POLL);
                 if reclaim {
                     *reclaimed_at = Some(Instant::now());
                 }
-                tokio::spawn(self.engine.clone().claim_ready(entity, max, reclaim, Arc::clone(&self.avoided)))
+                tokio::spawn(self.queues.clone().claim_ready(entity, max, reclaim, Arc::clone(&self.avoided)))
             });
             let result = running.await;
             *request = None;

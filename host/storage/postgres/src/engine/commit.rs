@@ -19,13 +19,13 @@ use sprag_engine::{
     Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Parked, Provenance, Rejection, Written,
 };
 use sprag_sql::common::write::{Prepared, message_key};
-use sprag_transport::{EntityMonitor as _, MessageReceiver as _, Settlement};
+use sprag_transport::Settlement;
 
 use super::{
     change::{Change, Target},
     claim::{Avoided, Claimer},
     lease::Lease,
-    send,
+    routing,
 };
 
 pub(super) struct Endpoint {
@@ -36,11 +36,11 @@ pub(super) struct Endpoint {
 #[async_trait]
 impl Engine for Endpoint {
     async fn settings(&self) -> Result<EntitySettings, Error> {
-        self.claimer.engine.settings(&self.claimer.source).await
+        self.claimer.queues.catalog().settings(&self.claimer.source)
     }
 
     fn keep_exhausted(&self) {
-        self.claimer.engine.keep_exhausted(&self.claimer.source);
+        self.claimer.queues.keep_exhausted(&self.claimer.source);
     }
 
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
@@ -93,7 +93,7 @@ impl Claim for LaneClaim {
     }
 
     async fn next_fetch_size(&self, origin: sprag_core::message::Origin) -> Result<u64, Error> {
-        super::browse::next_fetch_size(&self.lease.engine, &self.lease.lane, self.lease.head(), origin).await
+        super::browse::next_fetch_size(&self.lease.queues, &self.lease.lane, self.lease.head(), origin).await
     }
 
     fn provenance(&self, delivery: &Delivery) -> Provenance {
@@ -150,7 +150,7 @@ impl LaneClaim {
                             write.unit.outgoing.drain(..).partition(|it| outboxed.contains(&it.entity));
                         if !rest.is_empty() {
                             let (direct, indirect) = lease
-                                .engine
+                                .queues
                                 .route_published(rest, had_conflict.load(Relaxed))
                                 .await
                                 .map_err(refused)?;
@@ -163,9 +163,9 @@ impl LaneClaim {
                         writes.push(Prepared { must_be_new: is_batch, ..write });
                     }
                     Effect::Enqueue(message) => {
-                        change.sends.push(lease.engine.catalog().route_own(&lease.entity, *message).map_err(refused)?);
+                        change.sends.push(lease.queues.catalog().route_own(&lease.entity, *message).map_err(refused)?);
                     }
-                    Effect::CancelScheduled(id) => change.cancels.push(send::id_hash(lease.entity.id, &id)),
+                    Effect::CancelScheduled(id) => change.cancels.push(routing::id_hash(lease.entity.id, &id)),
                     Effect::SetState(state) => change.state = Some(state.to_bytes().map(Bytes::from)),
                     Effect::Park { sequence, .. } => target = Some(Target::Parked(sequence)),
                     Effect::Complete => target = target.or(Some(Target::Removed)),

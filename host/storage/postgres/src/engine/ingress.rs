@@ -4,16 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_core::ids::EntityName;
-use sprag_engine::{Error, Feed, Inbound, Ingress, Rejection};
+use sprag_engine::{Error, Feed, Inbound, Ingress};
 use sprag_entities::Prepared;
 
 use super::{
-    PostgresEngine,
     catalog::{Catalog, Entity},
+    handle::PostgresEngine,
     lane::{Lane, part},
     lease::Lease,
-    send::Routed,
-    transport_error,
+    queues::transport_error,
 };
 
 struct QueueFeed(Lease);
@@ -21,21 +20,9 @@ struct QueueFeed(Lease);
 #[async_trait]
 impl Ingress for PostgresEngine {
     async fn acquire(&self, queue: &EntityName) -> Result<Option<Arc<dyn Feed>>, Error> {
-        let queue = self.entity(queue).await?;
-        let lease = self.acquire(&queue, Lane::session(0, &format!("feed:{}", queue.id).into())).await?;
+        let queue = self.queues.entity(queue).await?;
+        let lease = self.queues.acquire(&queue, Lane::session(0, &format!("feed:{}", queue.id).into())).await?;
         Ok(lease.map(|lease| Arc::new(QueueFeed(lease)) as _))
-    }
-}
-
-impl Catalog {
-    pub(super) fn route_inbound(
-        &self,
-        entity: &Entity,
-        message: &Prepared,
-        rejection: Option<&Rejection>,
-    ) -> Result<Routed, Error> {
-        let rejection = rejection.map(|it| (it.reason.as_str(), it.description.as_str()));
-        self.route(|router, sink| router.ingest(sink, entity.index(), message, rejection))
     }
 }
 
@@ -51,11 +38,11 @@ impl Feed for QueueFeed {
             batch.iter().map(|(message, rejection)| catalog.route_inbound(queue, message, rejection.as_ref())).collect()
         };
         let commit = |change| self.0.commit(change, Vec::new(), None);
-        self.0.engine.route_and_commit(&self.0.entity.spec.name, &route, commit).await.map(drop)
+        self.0.queues.route_and_commit(&self.0.entity.spec.name, &route, commit).await.map(drop)
     }
 
     async fn backlog(&self) -> Result<u64, Error> {
-        self.0.engine.count_through(self.0.entity.id, part::ACTIVE).await.map_err(transport_error)
+        self.0.queues.count_through(self.0.entity.id, part::ACTIVE).await.map_err(transport_error)
     }
 
     async fn renew(&self) -> Result<Duration, Error> {

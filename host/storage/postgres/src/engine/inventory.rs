@@ -3,11 +3,12 @@
 use sprag_entities::{EntitySpec, StoredEntity};
 use sprag_sql::common::fault::Fault;
 
-use super::{PostgresEngine, catalog::is_tombstone};
+use super::{catalog::is_tombstone, handle::PostgresEngine};
 use crate::{
-    OpenError, Options,
-    connections::{Connection, Connections},
+    connections::Connection,
     driver::ReadColumn as _,
+    options::{OpenError, Options},
+    pool::Connections,
 };
 
 /// Works on schema 6 too, so that `sprag check` can run before an upgrade.
@@ -16,10 +17,17 @@ const INVENTORY: &str = "SELECT name, spec, d.* FROM sprag_entity e, LATERAL (SE
      sum(messages) FILTER (WHERE part = 2)::bigint, sum(messages) FILTER (WHERE part > 2)::bigint \
      FROM sprag_depth WHERE entity = e.id) d ORDER BY id";
 
+const COUNT_FAILED: &str = "SELECT count(*) FROM sprag_staged WHERE retry_at IS NOT NULL";
+
 impl PostgresEngine {
+    /// The number of rows in `sprag_staged` that wait for a retry or are too large to route.
+    pub async fn count_failed_staged(&self) -> Result<u64, sprag_store::Error> {
+        self.queues.count(COUNT_FAILED, Vec::new()).await
+    }
+
     /// In the order of creation.
     pub async fn inventory(&self) -> Result<Vec<StoredEntity>, sprag_store::Error> {
-        self.call(|connection| Box::pin(read(connection))).await
+        self.queues.call(|connection| Box::pin(read(connection))).await
     }
 
     /// The same without changing the database. Empty if it has no queue tables yet.

@@ -29,19 +29,24 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::Row;
 
 use super::{
-    PostgresEngine,
     calls::{FETCH_PARKED, Fetch, Release, Renew, Update},
     catalog::Entity,
     change::{Change, EXHAUSTED, EXPIRED, Move, Target},
-    claim::REFUND,
     lane::{Lane, part, unique},
-    transport_error,
+    queues::{Queues, transport_error},
 };
 use crate::driver::{ReadColumn as _, Text};
 
+/// Takes back the deliveries that the expiry of a lease counted, for a holder that has turned out to be alive.
+const REFUND: &str = "WITH l AS (SELECT lane, head FROM sprag_lane WHERE lane = $1 FOR UPDATE) \
+     UPDATE sprag_message SET deliveries = deliveries - 1 WHERE deliveries > 0 AND ctid = ANY (ARRAY(SELECT m.ctid \
+     FROM l, LATERAL ((SELECT ctid FROM sprag_message WHERE lane = l.lane AND part = 0 AND seq >= l.head \
+     ORDER BY seq LIMIT 1) UNION ALL (SELECT ctid FROM sprag_message WHERE lane = l.lane AND part = 2 \
+     ORDER BY parked_as, seq LIMIT 1)) m))";
+
 /// Dropping a lease releases it, unless a message is unsettled: then it expires, as after a crash.
 pub(super) struct Lease {
-    pub(super) engine: PostgresEngine,
+    pub(super) queues: Queues,
     pub(super) entity: Arc<Entity>,
     pub(super) session: Option<SessionId>,
     pub(super) lane: Lane,
@@ -67,7 +72,7 @@ struct Held {
 
 impl Lease {
     pub(super) fn new(
-        engine: &PostgresEngine,
+        queues: &Queues,
         entity: &Arc<Entity>,
         token: i64,
         began: Instant,
@@ -75,7 +80,7 @@ impl Lease {
     ) -> Result<Self, Fault> {
         let (lane, head) = (Lane(row.read(0)?), row.read(1)?);
         Ok(Self {
-            engine: engine.clone(),
+            queues: queues.clone(),
             entity: Arc::clone(entity),
             session: lane.session_id(),
             lane,
@@ -186,10 +191,10 @@ impl Lease {
     async fn rows(&self, origin: Origin, limit: usize) -> Result<Vec<Row>, sprag_store::Error> {
         let lane = self.lane.clone();
         if origin == Origin::Parked {
-            return self.engine.call(|it| Box::pin(async move { it.rows(FETCH_PARKED, &[&lane.0]).await })).await;
+            return self.queues.call(|it| Box::pin(async move { it.rows(FETCH_PARKED, &[&lane.0]).await })).await;
         }
         let limit = if self.held.lock().last_fetched < self.single_until { 1 } else { limit };
-        Fetch { lane, head: self.head(), limit }.submit(&self.engine.0.fetches, &self.engine.0.pool).await
+        Fetch { lane, head: self.head(), limit }.submit(&self.queues.0.fetches, &self.queues.0.pool).await
     }
 
     /// With the place where it goes if it must not be delivered.
@@ -218,7 +223,7 @@ impl Lease {
 
     fn exhausted(&self, deliveries: u32) -> Option<Target> {
         let max = self.entity.spec.max_delivery_count;
-        let is_exhausted = deliveries >= max && !self.engine.0.keeps_exhausted.read().contains(&self.entity.id);
+        let is_exhausted = deliveries >= max && !self.queues.0.keeps_exhausted.read().contains(&self.entity.id);
         is_exhausted.then(|| dead(EXHAUSTED, format!("delivered {deliveries} times; the limit is {max}")))
     }
 
@@ -230,7 +235,7 @@ impl Lease {
     /// Adds the move of a delivery to a change.
     pub(super) fn plan(&self, change: &mut Change, delivery: &Delivery, mut to: Target) {
         if let Target::Dead(rejection) = &to
-            && let Some(forwarded) = self.engine.catalog().route_dead(&self.entity, delivery, rejection)
+            && let Some(forwarded) = self.queues.catalog().route_dead(&self.entity, delivery, rejection)
         {
             change.sends.push(forwarded);
             to = Target::Removed;
@@ -286,7 +291,7 @@ impl Lease {
             writes.push(Prepared::new(&"".into(), StoreWrite::default())?);
         }
         writes[0].queues = Some(Box::new(change));
-        let result = self.engine.0.store.commit_with(writes, transaction).await;
+        let result = self.queues.0.store.commit_with(writes, transaction).await;
         let mut held = self.held.lock();
         match &result {
             Ok(_) => {
@@ -294,7 +299,7 @@ impl Lease {
                 if let Some(state) = state {
                     held.state = state;
                 }
-                self.engine.0.wake.notify(destinations);
+                self.queues.0.wake.notify(destinations);
             }
             Err(sprag_store::Error::Fenced) => held.deadline = None,
             // A feed's lane has no messages or state to be in doubt about, and a repeated batch is only a redelivery.
@@ -312,7 +317,7 @@ impl Lease {
         if self.remaining().is_zero() {
             return Err(Error::LockLost);
         }
-        let (inner, duration, began) = (&self.engine.0, self.entity.spec.lock_duration, Instant::now());
+        let (inner, duration, began) = (&self.queues.0, self.entity.spec.lock_duration, Instant::now());
         Renew(self.update(millis(duration))).submit(&inner.renewals, &inner.pool).await.map_err(transport_error)?;
         *self.held.lock().deadline.as_mut().ok_or(Error::LockLost)? = began + duration;
         Ok(self.remaining())
@@ -326,21 +331,21 @@ impl Lease {
         };
         // A session goes behind the others; a single message returns to its place at the front.
         let millis = if delay.is_zero() { -i64::from(self.session.is_none()) } else { millis(delay) };
-        let (engine, update) = (self.engine.clone(), self.update(millis));
+        let (queues, update) = (self.queues.clone(), self.update(millis));
         async move {
             if !is_held && !is_refundable {
                 return Err(Error::LockLost);
             }
-            let result = engine.release_lane(&update, delay, is_refundable).await;
+            let result = queues.release_lane(&update, delay, is_refundable).await;
             if matches!(result, Err(Error::Unavailable(_))) {
                 // Otherwise an outage would stall the lane until its lease expires, and count a delivery.
-                let engine = Arc::downgrade(&engine.0);
+                let queues = Arc::downgrade(&queues.0);
                 tokio::spawn(async move {
                     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-                    while let Some(engine) = engine.upgrade().map(PostgresEngine)
-                        && let Err(Error::Unavailable(_)) = engine.release_lane(&update, delay, is_refundable).await
+                    while let Some(queues) = queues.upgrade().map(Queues)
+                        && let Err(Error::Unavailable(_)) = queues.release_lane(&update, delay, is_refundable).await
                     {
-                        drop(engine);
+                        drop(queues);
                         sleep(backoff.next_delay()).await;
                     }
                 });
@@ -360,15 +365,13 @@ impl Lease {
     }
 }
 
-impl PostgresEngine {
+impl Queues {
     async fn release_lane(&self, update: &Update, delay: Duration, is_refundable: bool) -> Result<(), Error> {
         let result = Release(update.clone()).submit(&self.0.releases, &self.0.pool).await;
         match result {
             Ok(true) => self.0.wake.notify_after(update.lane.entity(), delay),
             Err(sprag_store::Error::Fenced) if is_refundable => {
-                let lane = update.lane.clone();
-                let refund = self.call(|it| Box::pin(async move { it.execute(REFUND, &[&lane.0]).await }));
-                refund.await.map_err(transport_error)?;
+                self.rows(REFUND, vec![Box::new(update.lane.0.clone())]).await.map_err(transport_error)?;
             }
             _ => {}
         }

@@ -1,14 +1,16 @@
 //! Queries for the stall check. Each reads a bounded number of index entries, whatever the backlog, and locks nothing.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::Mutex;
 use sprag_core::ids::{EntityName, SequenceNumber};
 use sprag_sql::common::fault::Fault;
 use sprag_transport::{Error, Head, HeadState, Upkeep};
 use tokio_postgres::Row;
 
-use super::{PostgresEngine, lane::Lane, transport_error};
+use super::{
+    lane::Lane,
+    queues::{Queues, transport_error},
+};
 use crate::driver::{ReadColumn as _, now};
 
 /// Longer than the pause between two rounds of upkeep, and than one turn of its lease.
@@ -43,29 +45,11 @@ const PENDING: &str = concat!(
     " ORDER BY due_at, seq LIMIT 1)"
 );
 
-/// The latest error of this host's upkeep.
-#[derive(Default)]
-pub(super) struct UpkeepError(Mutex<Option<(Instant, String)>>);
-
-impl UpkeepError {
-    pub(super) fn set(&self, error: &sprag_store::Error) {
-        *self.0.lock() = Some((Instant::now(), error.to_string()));
-    }
-
-    pub(super) fn clear(&self) {
-        *self.0.lock() = None;
-    }
-}
-
-pub(super) async fn heads(engine: &PostgresEngine, source: &EntityName) -> Result<Vec<Head>, Error> {
-    let entity = engine.catalog().get(source)?.id;
+pub(super) async fn heads(queues: &Queues, source: &EntityName) -> Result<Vec<Head>, Error> {
+    let entity = queues.catalog().get(source)?.id;
     let (taken, ready) = (Head::MAX_TAKEN as i64, Head::MAX_READY as i64);
-    let heads = engine.call(move |connection| {
-        Box::pin(
-            async move { connection.rows(HEADS, &[&entity, &taken, &ready]).await?.iter().map(read_head).collect() },
-        )
-    });
-    heads.await.map_err(transport_error)
+    let rows = queues.rows(HEADS, vec![Box::new(entity), Box::new(taken), Box::new(ready)]).await;
+    rows.and_then(|rows| Ok(rows.iter().map(read_head).collect::<Result<_, _>>()?)).map_err(transport_error)
 }
 
 fn read_head(row: &Row) -> Result<Head, Fault> {
@@ -84,21 +68,18 @@ fn read_head(row: &Row) -> Result<Head, Fault> {
     })
 }
 
-pub(super) async fn upkeep(engine: &PostgresEngine) -> Result<Upkeep, Error> {
-    let pending = engine.call(|connection| {
-        Box::pin(async move {
-            let read = |row: &Row| Ok((row.read(0)?, row.read(1)?, row.read(2)?, row.read(3)?));
-            let rows = connection.rows(PENDING, &[]).await?;
-            rows.iter().map(read).collect::<Result<Vec<(bool, i32, i64, Option<String>)>, Fault>>()
-        })
-    });
-    let (pending, catalog) = (pending.await.map_err(transport_error)?, engine.catalog());
+pub(super) async fn upkeep(queues: &Queues) -> Result<Upkeep, Error> {
+    let read =
+        |row: &Row| -> Result<_, sprag_store::Error> { Ok((row.read(0)?, row.read(1)?, row.read(2)?, row.read(3)?)) };
+    let (rows, catalog) = (queues.rows(PENDING, Vec::new()).await.map_err(transport_error)?, queues.catalog());
+    let pending: Vec<(bool, i32, i64, Option<String>)> =
+        rows.iter().map(read).collect::<Result<_, _>>().map_err(transport_error)?;
     let first = |is_staged| {
         let &(_, entity, position, _) = pending.iter().find(|row| row.0 == is_staged)?;
         let name = catalog.by_id(entity).map_or_else(|_| format!("entity {entity}").into(), |it| it.spec.name.clone());
         Some((name, position))
     };
-    let (failed_at, error) = engine.0.upkeep_error.0.lock().clone().unzip();
+    let (failed_at, error) = queues.0.upkeep_error.lock().clone().unzip();
     let is_failing = failed_at.is_some_and(|at| at.elapsed() < RECENT);
     let error = pending.iter().find_map(|row| row.3.clone()).or(error);
     Ok(Upkeep { staged: first(true), overdue: first(false), error, is_failing })

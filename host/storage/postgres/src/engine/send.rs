@@ -3,96 +3,32 @@
 //! Routing uses the cached catalog, so a send is one round trip. The insert verifies the cache and fails with a
 //! conflict if it was stale. Only a route with a size limit is preceded by a read.
 
-mod guarded;
-mod rows;
-mod status;
+use std::{collections::HashSet, time::Duration};
 
-use std::{
-    collections::{BTreeSet, HashSet},
-    time::{Duration, Instant},
-};
-
-use async_trait::async_trait;
-use parking_lot::{Mutex, RwLock};
-pub(super) use rows::{Routed, check_sequence, id_hash, receipts, steps};
+use sprag_clock::Instant;
 use sprag_core::{ids::EntityName, message::Message, run::Outgoing};
 use sprag_entities::Prepared;
 use sprag_sql::{
-    common::{
-        fault::TRIES,
-        write::{self, Key, QueueChange as _},
-    },
-    sql_store::calls::{Call, Results},
-    together::Together,
+    common::write::{self, Key},
+    sql_store::calls::Call as _,
 };
 use sprag_transport::{Error, Receipt};
-pub(super) use status::{Observed, Status};
 
 use super::{
-    PostgresEngine,
+    calls::Insert,
     catalog::{Catalog, Entity},
-    change::{self, Change},
-    transport_error,
+    change::Change,
+    queues::{Queues, transport_error},
+    routing::Routed,
 };
-use crate::connections::{Around, Connections, Lease};
 
 /// For this long after a message for a local entity went to the outbox, publishing reads the outbox first. That is
 /// cheaper than a conflict, which runs the handler again.
 const VERIFY_FOR: Duration = Duration::from_secs(300);
 
-pub(super) struct State {
-    inserts: Together<Insert>,
-    statuses: Together<status::ReadStatus>,
-    external: RwLock<BTreeSet<EntityName>>,
-    last_outboxed: Mutex<Option<Instant>>,
-}
-
-impl Default for State {
-    fn default() -> Self {
-        Self {
-            inserts: Together::new(2),
-            statuses: Together::new(1),
-            external: RwLock::default(),
-            last_outboxed: Mutex::default(),
-        }
-    }
-}
-
-struct Insert(Change);
-
-#[async_trait]
-impl Call for Insert {
-    type Pool = Connections;
-    type Output = Vec<Receipt>;
-    const CAN_FAIL_ALONE: bool = true;
-
-    /// Limits a transaction to about 4 MiB.
-    fn weight(&self) -> usize {
-        self.0.bytes().div_ceil(8 << 10)
-    }
-
-    async fn run(lease: &mut Lease, calls: &[Self]) -> Results<Vec<Receipt>> {
-        let steps = change::steps(&Vec::from_iter(calls.iter().map(|call| (&call.0, true))));
-        let mut tries = 1;
-        let results = loop {
-            match lease.connection().together(Around::Both, &steps).await {
-                Err(fault) if fault.may_be_repeated() && tries < TRIES => tries += 1,
-                result => break result?,
-            }
-        };
-        let mut receipts = receipts(calls.iter().flat_map(|call| &call.0.sends), &results)?.into_iter();
-        Ok(calls.iter().map(|call| Ok(receipts.by_ref().take(call.0.sends.len()).collect())).collect())
-    }
-}
-
 type Route<'a> = &'a (dyn Fn(&Catalog, &Entity) -> Result<Vec<Routed>, Error> + Sync);
 
-impl PostgresEngine {
-    /// Names the destinations on other brokers. Messages published to them always go to the outbox.
-    pub fn set_external(&self, destinations: BTreeSet<EntityName>) {
-        *self.0.routing.external.write() = destinations;
-    }
-
+impl Queues {
     pub(super) async fn send_messages(&self, name: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
         let messages = messages.into_iter().map(Prepared::new).collect::<Result<Vec<_>, _>>()?;
         self.route_and_commit(name, &|catalog, entity| catalog.route_sent(entity, &messages), |it| self.insert(it))
@@ -110,7 +46,7 @@ impl PostgresEngine {
             return Ok(Vec::new());
         }
         let destinations = change.destinations();
-        let receipts = Insert(change).submit(&self.0.routing.inserts, &self.0.pool).await?;
+        let receipts = Insert(change).submit(&self.0.inserts, &self.0.pool).await?;
         self.0.wake.notify(destinations);
         Ok(receipts)
     }
@@ -147,7 +83,7 @@ impl PostgresEngine {
         outgoing: Vec<Outgoing>,
         verify: bool,
     ) -> Result<(Vec<Routed>, Vec<Outgoing>), Error> {
-        let (state, catalog) = (&self.0.routing, self.catalog());
+        let (state, catalog) = (&self.0, self.catalog());
         // A timer stays in the engine even if its source has the name of an external destination.
         let is_external = |it: &Outgoing| state.external.read().contains(&it.entity) && !it.message.is_timer();
         let (mut outbox, local): (Vec<_>, Vec<_>) = outgoing.into_iter().partition(is_external);
@@ -185,28 +121,4 @@ impl PostgresEngine {
 /// The outbox rows that the message must not overtake.
 fn outbox_lane(Outgoing { entity, message }: &Outgoing) -> Option<Key> {
     message.session_id.as_ref().filter(|_| !message.is_timer()).map(|session| write::lane(entity, session))
-}
-
-impl Catalog {
-    fn needs_sizes(&self, name: &EntityName) -> bool {
-        self.topology.position(name).is_some_and(|index| self.is_limited(index))
-    }
-
-    fn route_sent(&self, entity: &Entity, messages: &[Prepared]) -> Result<Vec<Routed>, Error> {
-        entity.spec.check_destination()?;
-        messages.iter().try_for_each(|it| entity.spec.accepts(&it.message, it.size.into()))?;
-        self.check_room(entity.index(), messages.iter().map(|it| u64::from(it.size)).sum()).map_err(Error::Full)?;
-        messages.iter().map(|it| self.route(|router, sink| router.send(sink, entity.index(), it))).collect()
-    }
-
-    /// `None` if the destination refuses the message. The relay then retries it from the outbox and reports why.
-    fn route_outgoing(&self, Outgoing { entity: name, message }: &Outgoing) -> Result<Option<Routed>, Error> {
-        match self.get(name) {
-            Ok(entity) if message.is_timer() => Ok(self.route_own(&entity, message.clone()).ok()),
-            Ok(entity) if entity.spec.topic_name().is_none() => {
-                Ok(self.route_sent(&entity, &[Prepared::new(message.clone())?]).ok().and_then(|mut one| one.pop()))
-            }
-            _ => Err(Error::Refused(format!("there is no queue or topic {name:?} to send to"))),
-        }
-    }
 }

@@ -1,7 +1,6 @@
 //! [`Transport`] on the engine: for senders, operators, and endpoints whose store is in another database.
 
 use std::{
-    collections::HashMap,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -13,7 +12,7 @@ use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message},
 };
-use sprag_entities::{EntitySpec, TRANSFER_DEAD_LETTER_SUFFIX, check_session};
+use sprag_entities::{TRANSFER_DEAD_LETTER_SUFFIX, check_session};
 use sprag_transport::{
     EntityInfo, EntityMonitor, EntitySettings, Error, MessageBrowser, MessageReceiver, MessageSender, Parked, Part,
     Peeked, Place, Receipt, Session, SessionInfo, Settlement,
@@ -21,21 +20,15 @@ use sprag_transport::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    PostgresEngine, browse,
+    browse,
     catalog::Entity,
     change::{Change, Target},
     claim::{Claimer, POLL},
+    handle::{PostgresEngine, Receivers},
     lane::{Lane, unique},
     lease::Lease,
+    queues::Queues,
 };
-
-#[derive(Default)]
-pub(super) struct State {
-    /// The leases of unsettled messages without sessions. Each keeps the engine alive until it is settled or expires.
-    received: Mutex<HashMap<LockToken, Arc<Lease>>>,
-    /// Of the receivers that wait on an entity, one at a time polls the database.
-    turns: Mutex<HashMap<i32, Arc<tokio::sync::Mutex<()>>>>,
-}
 
 /// The entity, if it is of the kind that the caller expects.
 fn expect_sessions(entity: Arc<Entity>, expected: bool) -> Result<Arc<Entity>, Error> {
@@ -51,49 +44,51 @@ fn transfer_name(entity: &EntityName) -> EntityName {
     format!("{entity}{TRANSFER_DEAD_LETTER_SUFFIX}").into()
 }
 
-async fn forget_when_expired(lease: Weak<Lease>, lock: LockToken) {
+async fn forget_when_expired(receivers: Arc<Receivers>, lease: Weak<Lease>, lock: LockToken) {
     while let Some(remaining) = lease.upgrade().map(|it| it.remaining()).filter(|it| !it.is_zero()) {
         // Short sleeps, so that the tasks of settled messages do not pile up for a whole lock duration.
         sleep(remaining.min(Duration::from_secs(1))).await;
     }
-    if let Some(lease) = lease.upgrade() {
-        lease.engine.0.transport.received.lock().remove(&lock);
+    if lease.strong_count() > 0 {
+        receivers.received.lock().remove(&lock);
+    }
+}
+
+/// Repeats `attempt` after each hint for the entity, until it finds something or `wait` has passed.
+async fn poll_until<T, F: Future<Output = Result<Option<T>, Error>>>(
+    queues: &Queues,
+    entity: &Entity,
+    wait: Duration,
+    attempt: impl Fn() -> F,
+) -> Result<Option<T>, Error> {
+    let (began, mut hints) = (Instant::now(), queues.0.wake.subscribe(entity.id));
+    loop {
+        let found = attempt().await?;
+        let left = wait.saturating_sub(began.elapsed());
+        if found.is_some() || left.is_zero() {
+            return Ok(found);
+        }
+        tokio::select! {
+            _ = hints.changed() => {}
+            () = sleep(left.min(POLL)) => {}
+        }
     }
 }
 
 impl PostgresEngine {
     async fn claim_in_turn(&self, entity: &Entity, max: usize, wait: Duration) -> Result<Vec<Lease>, Error> {
         let began = Instant::now();
-        let turn = Arc::clone(self.0.transport.turns.lock().entry(entity.id).or_default());
+        let turn = Arc::clone(self.receivers.turns.lock().entry(entity.id).or_default());
         // A receiver whose turn does not come in time still makes one attempt.
         let _turn = timeout(wait, turn.lock()).await;
-        Claimer::new(self.clone(), entity.spec.name.clone()).claim(max, wait.saturating_sub(began.elapsed())).await
-    }
-
-    /// Repeats `attempt` after each hint for the entity, until it finds something or `wait` has passed.
-    async fn poll_until<T, F: Future<Output = Result<Option<T>, Error>>>(
-        &self,
-        entity: &Entity,
-        wait: Duration,
-        attempt: impl Fn() -> F,
-    ) -> Result<Option<T>, Error> {
-        let (began, mut hints) = (Instant::now(), self.0.wake.subscribe(entity.id));
-        loop {
-            let found = attempt().await?;
-            let left = wait.saturating_sub(began.elapsed());
-            if found.is_some() || left.is_zero() {
-                return Ok(found);
-            }
-            tokio::select! {
-                _ = hints.changed() => {}
-                () = sleep(left.min(POLL)) => {}
-            }
-        }
+        Claimer::new(self.queues.clone(), entity.spec.name.clone())
+            .claim(max, wait.saturating_sub(began.elapsed()))
+            .await
     }
 
     fn received(&self, source: &EntityName, lock: LockToken) -> Result<Arc<Lease>, Error> {
-        let entity = expect_sessions(self.catalog().get(source)?, false)?;
-        let lease = self.0.transport.received.lock().get(&lock).cloned();
+        let entity = expect_sessions(self.queues.catalog().get(source)?, false)?;
+        let lease = self.receivers.received.lock().get(&lock).cloned();
         lease.filter(|it| it.entity.id == entity.id).ok_or(Error::LockLost)
     }
 }
@@ -101,12 +96,11 @@ impl PostgresEngine {
 #[async_trait]
 impl MessageReceiver for PostgresEngine {
     fn keep_exhausted(&self, source: &EntityName) {
-        // Receiving from an unknown source reports the error.
-        self.0.keeps_exhausted.write().extend(self.catalog().get(source).map(|entity| entity.id));
+        self.queues.keep_exhausted(source);
     }
 
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
-        let entity = expect_sessions(self.source(source)?, true)?;
+        let entity = expect_sessions(self.queues.catalog().source(source)?, true)?;
         self.claim_in_turn(&entity, 1, wait).await?.pop().map(HeldSession::open).transpose()
     }
 
@@ -116,20 +110,26 @@ impl MessageReceiver for PostgresEngine {
         session: &SessionId,
         wait: Duration,
     ) -> Result<Arc<dyn Session>, Error> {
-        let entity = expect_sessions(self.source(source)?, true)?;
+        let entity = expect_sessions(self.queues.catalog().source(source)?, true)?;
         check_session(session).map_err(Error::Refused)?;
-        let lease = self.poll_until(&entity, wait, || self.acquire(&entity, Lane::session(entity.id, session))).await?;
+        let lease =
+            poll_until(&self.queues, &entity, wait, || self.queues.acquire(&entity, Lane::session(entity.id, session)))
+                .await?;
         HeldSession::open(lease.ok_or_else(|| Error::SessionHeld(session.clone()))?)
     }
 
     async fn receive(&self, source: &EntityName, max: usize, wait: Duration) -> Result<Vec<Delivery>, Error> {
-        let entity = expect_sessions(self.source(source)?, false)?;
+        let entity = expect_sessions(self.queues.catalog().source(source)?, false)?;
         let (mut deliveries, mut failure) = (Vec::new(), None);
         for lease in self.claim_in_turn(&entity, max.max(1), wait).await?.into_iter().map(Arc::new) {
             match lease.fetch(1).await.map(|mut fetched| fetched.pop()) {
                 Ok(Some(delivery)) => {
-                    self.0.transport.received.lock().insert(delivery.lock, Arc::clone(&lease));
-                    tokio::spawn(forget_when_expired(Arc::downgrade(&lease), delivery.lock));
+                    self.receivers.received.lock().insert(delivery.lock, Arc::clone(&lease));
+                    tokio::spawn(forget_when_expired(
+                        Arc::clone(&self.receivers),
+                        Arc::downgrade(&lease),
+                        delivery.lock,
+                    ));
                     deliveries.push(delivery);
                 }
                 Ok(None) => {}
@@ -149,7 +149,7 @@ impl MessageReceiver for PostgresEngine {
     async fn settle(&self, source: &EntityName, lock: LockToken, settlement: Settlement) -> Result<(), Error> {
         let lease = self.received(source, lock)?;
         lease.settle(lock, settlement).await?;
-        self.0.transport.received.lock().remove(&lock);
+        self.receivers.received.lock().remove(&lock);
         lease.abandon().await;
         Ok(())
     }
@@ -158,11 +158,11 @@ impl MessageReceiver for PostgresEngine {
 #[async_trait]
 impl MessageSender for PostgresEngine {
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
-        Ok(self.send_messages(entity, messages).await?.iter().map(|receipt| receipt.sequence).collect())
+        Ok(self.queues.send_messages(entity, messages).await?.iter().map(|receipt| receipt.sequence).collect())
     }
 
     async fn send_with_receipts(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
-        self.send_messages(entity, messages).await
+        self.queues.send_messages(entity, messages).await
     }
 
     fn call_support(&self) -> Option<&dyn sprag_transport::CallSupport> {
@@ -170,32 +170,32 @@ impl MessageSender for PostgresEngine {
     }
 
     async fn enqueue(&self, source: &EntityName, message: Message) -> Result<(), Error> {
-        self.send_own(source, message).await
+        self.queues.send_own(source, message).await
     }
 
     async fn cancel_scheduled(&self, entity: &EntityName, sequence: SequenceNumber) -> Result<(), Error> {
-        let existed = browse::cancel(self, self.catalog().get(entity)?.id, sequence).await?;
+        let existed = browse::cancel(&self.queues, self.queues.catalog().get(entity)?.id, sequence).await?;
         existed.then_some(()).ok_or_else(|| Error::NoSuchScheduled(sequence, entity.clone()))
     }
 
     async fn cancel_scheduled_id(&self, source: &EntityName, id: &MessageId) -> Result<bool, Error> {
-        browse::cancel_by_id(self, self.catalog().get(source)?.id, id).await
+        browse::cancel_by_id(&self.queues, self.queues.catalog().get(source)?.id, id).await
     }
 
     fn max_message_size(&self, entity: &EntityName) -> Option<u64> {
-        self.catalog().get(entity).ok().map(|entity| entity.spec.max_message_size)
+        self.queues.catalog().get(entity).ok().map(|entity| entity.spec.max_message_size)
     }
 
     async fn replay_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        browse::replay(self, entity, sequences).await
+        browse::replay(&self.queues, entity, sequences).await
     }
 
     async fn remove_dead_letters(&self, entity: &EntityName, sequences: &[SequenceNumber]) -> Result<u64, Error> {
-        browse::remove(self, entity, sequences).await
+        browse::remove(&self.queues, entity, sequences).await
     }
 
     fn clock_skew(&self) -> sprag_core::time::Skew {
-        self.0.catalog.read().observed.skew()
+        self.queues.catalog().observed.skew()
     }
 }
 
@@ -209,7 +209,7 @@ impl MessageBrowser for PostgresEngine {
         from: SequenceNumber,
         max: usize,
     ) -> Result<Vec<Peeked>, Error> {
-        browse::peek(self, entity, part, session, from, max).await
+        browse::peek(&self.queues, entity, part, session, from, max).await
     }
 
     fn places(&self, source: &EntityName) -> Vec<Place> {
@@ -220,11 +220,11 @@ impl MessageBrowser for PostgresEngine {
 
     /// Any entity may have some from a time when it forwarded, and only a query could tell.
     fn transfer_dead_letters(&self, entity: &EntityName) -> Option<EntityName> {
-        self.catalog().get(entity).is_ok().then(|| transfer_name(entity))
+        self.queues.catalog().get(entity).is_ok().then(|| transfer_name(entity))
     }
 
     async fn heads(&self, source: &EntityName) -> Result<Option<Vec<sprag_transport::Head>>, Error> {
-        super::monitor::heads(self, source).await.map(Some)
+        super::monitor::heads(&self.queues, source).await.map(Some)
     }
 
     async fn sessions(
@@ -233,48 +233,46 @@ impl MessageBrowser for PostgresEngine {
         after: Option<&SessionId>,
         max: usize,
     ) -> Result<Vec<SessionInfo>, Error> {
-        let id = expect_sessions(self.catalog().get(entity)?, true)?.id;
+        let id = expect_sessions(self.queues.catalog().get(entity)?, true)?.id;
         let prefix = id.to_be_bytes().to_vec();
         let end = [&prefix[..], &[255]].concat();
         let start = after.map_or(prefix, |after| key_after(&Lane::session(id, after)));
-        browse::sessions(self, start..end, max).await
+        browse::sessions(&self.queues, start..end, max).await
     }
 
     async fn session(&self, entity: &EntityName, session: &SessionId) -> Result<Option<SessionInfo>, Error> {
-        let lane = Lane::session(expect_sessions(self.catalog().get(entity)?, true)?.id, session);
+        let lane = Lane::session(expect_sessions(self.queues.catalog().get(entity)?, true)?.id, session);
         let end = key_after(&lane);
-        Ok(browse::sessions(self, lane.0..end, 1).await?.pop())
+        Ok(browse::sessions(&self.queues, lane.0..end, 1).await?.pop())
     }
 }
 
 #[async_trait]
 impl EntityMonitor for PostgresEngine {
     fn unmatched(&self) -> Vec<(EntityName, u64)> {
-        let catalog = self.catalog();
+        let catalog = self.queues.catalog();
         catalog.unmatched.totals(&catalog.topology)
     }
 
     async fn settings(&self, entity: &EntityName) -> Result<EntitySettings, Error> {
-        let (entity, _) = self.catalog().address(entity)?;
-        let EntitySpec { requires_session, lock_duration, max_delivery_count, .. } = entity.spec;
-        Ok(EntitySettings { requires_session, lock_duration, max_delivery_count })
+        self.queues.catalog().settings(entity)
     }
 
     async fn upkeep(&self) -> Result<Option<sprag_transport::Upkeep>, Error> {
-        super::monitor::upkeep(self).await.map(Some)
+        super::monitor::upkeep(&self.queues).await.map(Some)
     }
 
     async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
-        let (entity, _) = self.catalog().address(entity)?;
-        Ok(browse::describe(self, &[entity]).await?.remove(0))
+        let (entity, _) = self.queues.catalog().address(entity)?;
+        Ok(browse::describe(&self.queues, &[entity]).await?.remove(0))
     }
 
     async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {
-        browse::describe(self, &Vec::from_iter(self.catalog().existing().cloned())).await
+        browse::describe(&self.queues, &Vec::from_iter(self.queues.catalog().existing().cloned())).await
     }
 
     async fn names(&self) -> Result<Vec<EntityName>, Error> {
-        Ok(self.catalog().existing().map(|entity| entity.spec.name.clone()).collect())
+        Ok(self.queues.catalog().existing().map(|entity| entity.spec.name.clone()).collect())
     }
 }
 
@@ -327,7 +325,7 @@ impl Session for HeldSession {
 
     async fn receive(&self, wait: Duration) -> Result<Option<Delivery>, Error> {
         let lease = &self.lease;
-        lease.engine.poll_until(&lease.entity, wait, || async { Ok(lease.fetch(1).await?.pop()) }).await
+        poll_until(&lease.queues, &lease.entity, wait, || async { Ok(lease.fetch(1).await?.pop()) }).await
     }
 
     async fn receive_many(&self, limit: usize) -> Result<Vec<Delivery>, Error> {

@@ -3,30 +3,32 @@
 //! A job reads a batch without locks, routes it, and commits only if its rows are still there. A short lease keeps
 //! hosts from doing the same work, but correctness does not depend on it.
 
-mod deleted;
+pub(super) mod deleted;
 mod staged;
-mod stranded;
+pub(super) mod stranded;
 mod sweep;
 
 use std::{
     sync::{Arc, Weak},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-pub(super) use deleted::purge_deleted;
-use sprag_clock::Backoff;
+use sprag_clock::{Backoff, Instant};
 use sprag_entities::EntitySpec;
 use sprag_store::Error;
-pub(super) use stranded::rescue_stranded;
 use sweep::Sweep;
 use tokio::time::sleep;
 
-use super::{Inner, PostgresEngine, catalog::Entity, lane::Lane, send::Status};
+use super::{
+    catalog::Entity,
+    lane::Lane,
+    queues::{Inner, Queues, store_error},
+    status::{IDLE_POLL, Status},
+};
 use crate::driver::now;
 
 /// The wake hint for a changed catalog.
 pub(super) const HINT: i32 = 0;
-pub(super) const IDLE_POLL: Duration = Duration::from_millis(250);
 const BUSY_POLL: Duration = Duration::from_millis(10);
 const LEASE: Duration = Duration::from_secs(1);
 const CLEAN_EVERY: Duration = Duration::from_secs(30);
@@ -47,15 +49,15 @@ const FOLD_DEPTH: &str = "WITH ended AS (DELETE FROM sprag_depth WHERE ctid = AN
 
 pub(super) async fn run(inner: Weak<Inner>) {
     let (mut upkeep, mut backoff, mut is_failing) = (Upkeep::default(), Backoff::new(BUSY_POLL, IDLE_POLL), false);
-    while let Some(engine) = inner.upgrade().map(PostgresEngine) {
-        let (mut declared, observed) = (engine.0.wake.subscribe(HINT), Arc::clone(&engine.catalog().observed));
-        let result = upkeep.round(&engine).await;
+    while let Some(queues) = inner.upgrade().map(Queues) {
+        let (mut declared, observed) = (queues.0.wake.subscribe(HINT), Arc::clone(&queues.catalog().observed));
+        let result = upkeep.round(&queues).await;
         match &result {
-            Ok(Round::Worked) => engine.0.upkeep_error.clear(),
+            Ok(Round::Worked) => *queues.0.upkeep_error.lock() = None,
             Ok(Round::Idle { .. }) => {}
-            Err(error) => engine.0.upkeep_error.set(error),
+            Err(error) => *queues.0.upkeep_error.lock() = Some((Instant::now(), error.to_string())),
         }
-        drop(engine);
+        drop(queues);
         let was_failing = std::mem::replace(&mut is_failing, result.is_err());
         let delay = match result {
             Ok(Round::Worked) => {
@@ -95,18 +97,18 @@ struct Upkeep {
 }
 
 impl Upkeep {
-    async fn round(&mut self, engine: &PostgresEngine) -> Result<Round, Error> {
-        let status = engine.observe(Vec::new()).await?;
-        let sweeps = self.plan(engine, &status);
-        let moved = (status.has_staged || !sweeps.is_empty()) && self.work(engine, status.has_staged, sweeps).await?;
-        if self.clean(engine).await? || moved {
+    async fn round(&mut self, queues: &Queues) -> Result<Round, Error> {
+        let status = queues.observe(Vec::new()).await?;
+        let sweeps = self.plan(queues, &status);
+        let moved = (status.has_staged || !sweeps.is_empty()) && self.work(queues, status.has_staged, sweeps).await?;
+        if self.clean(queues).await? || moved {
             return Ok(Round::Worked);
         }
         Ok(Round::Idle { next_due: status.next_due.filter(|due| *due > status.now).map(|due| due.since(status.now)) })
     }
 
-    fn plan(&mut self, engine: &PostgresEngine, status: &Status) -> Vec<Sweep> {
-        let catalog = engine.catalog();
+    fn plan(&mut self, queues: &Queues, status: &Status) -> Vec<Sweep> {
+        let catalog = queues.catalog();
         if std::mem::replace(&mut self.catalog_version, catalog.version) != catalog.version {
             let forwarding = catalog.all().iter().filter(|it| it.spec.forward_dead_letters_to.is_some());
             self.dead_letters = forwarding.map(|it| (it.id, 0)).collect();
@@ -123,14 +125,14 @@ impl Upkeep {
     }
 
     /// Runs one batch of each job, even if another fails. Returns whether any made progress.
-    async fn work(&mut self, engine: &PostgresEngine, has_staged: bool, sweeps: Vec<Sweep>) -> Result<bool, Error> {
+    async fn work(&mut self, queues: &Queues, has_staged: bool, sweeps: Vec<Sweep>) -> Result<bool, Error> {
         let entity =
             Arc::new(Entity { id: 0, spec: EntitySpec { lock_duration: LEASE, ..EntitySpec::queue("upkeep") } });
-        let lease = engine.acquire(&entity, Lane::session(0, &"upkeep".into())).await.map_err(store_error)?;
+        let lease = queues.acquire(&entity, Lane::session(0, &"upkeep".into())).await.map_err(store_error)?;
         let Some(lease) = lease else { return Ok(false) };
         let mut results = Vec::new();
         for sweep in sweeps {
-            let last = sweep.run(engine).await;
+            let last = sweep.run(queues).await;
             match (sweep, &last) {
                 (Sweep::DeadLetters { entity, .. }, Ok(last)) => {
                     self.dead_letters.pop();
@@ -142,7 +144,7 @@ impl Upkeep {
             results.push(last.map(|last| last.is_some()));
         }
         if has_staged {
-            results.push(staged::route(engine).await);
+            results.push(staged::route(queues).await);
         }
         lease.abandon().await;
         results.into_iter().try_fold(false, |any, result| match result {
@@ -153,26 +155,22 @@ impl Upkeep {
     }
 
     /// Returns whether more is left to clean.
-    async fn clean(&mut self, engine: &PostgresEngine) -> Result<bool, Error> {
+    async fn clean(&mut self, queues: &Queues) -> Result<bool, Error> {
         if self.cleaned_at.is_some_and(|at| at.elapsed() < CLEAN_EVERY) {
             return Ok(false);
         }
         self.cleaned_at = Some(Instant::now());
-        let purged = engine.call(|connection| {
+        let purged = queues.call(|connection| {
             Box::pin(async move {
                 connection.execute(FOLD_DEPTH, &[]).await?;
                 connection.execute(PURGE_SEEN, &[&PURGE_BATCH]).await
             })
         });
-        let has_more = purged.await? == PURGE_BATCH.unsigned_abs() || purge_deleted(engine).await?;
-        if !has_more && stranded::is_suspected(engine).await? {
-            rescue_stranded(engine).await?;
+        let has_more = purged.await? == PURGE_BATCH.unsigned_abs() || deleted::purge_deleted(queues).await?;
+        if !has_more && stranded::is_suspected(queues).await? {
+            stranded::rescue_stranded(queues).await?;
         }
         self.cleaned_at.take_if(|_| has_more);
         Ok(has_more)
     }
-}
-
-fn store_error(error: sprag_transport::Error) -> Error {
-    Error::Unavailable(error.to_string())
 }

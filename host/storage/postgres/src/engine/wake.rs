@@ -19,7 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{connections::Connections, driver::ReadColumn as _, fault::Fault, login::Session};
+use crate::{driver::ReadColumn as _, fault::Fault, login::Session, pool::Connections};
 
 /// The shortest time between two notifications of one host.
 const SPACING: Duration = Duration::from_millis(10);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{connections::Connections, fault::Fault};
+use sprag_sql::pool::Lender as _;
+
+use crate::{fault::Fault, pool::Connections};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -33,7 +35,7 @@ async fn poll(connections: &Connections, pid: i32, on_blocked: &mut impl FnMut(S
         tokio::time::sleep(POLL_INTERVAL).await;
         let mut lease = connections.lend().await?;
         let row = lease.connection().row(BLOCKERS, &[&pid]).await?;
-        lease.ended_well = true;
+        lease.set_clean(true);
         row.and_then(|row| row.get::<_, Option<String>>(0)).into_iter().for_each(&mut *on_blocked);
     }
 }

@@ -6,8 +6,13 @@
 
 use sprag_store::migrations::{History, Migration, MigrationError};
 
-use super::{super::connections::Connection, Failure};
-use crate::{Options, driver::ReadColumn as _, fault::Fault, sql::quoted};
+use super::failure::Failure;
+use crate::{
+    connections::Connection,
+    driver::{ReadColumn as _, quoted},
+    fault::Fault,
+    options::Options,
+};
 
 const FOR_DEFAULT_PATH: &str = "Sprag: migrations applied with the default search path";
 const FOR_URL_PATH: &str = "Sprag: migrations applied with a search path in the URL";

@@ -2,12 +2,10 @@
 //!
 //! Migrations run without a history or a lock, so a deployment that shares the database never notices them.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use sprag_clock::Instant;
 use sprag_core::sql::{Rows, Statement, StatementError};
 use sprag_sql::{
     common::fault::Fault,
@@ -18,16 +16,17 @@ use sprag_sql::{
 };
 use sprag_store::{
     Error,
-    migrations::{Migration, Reach},
+    migrations::{Migration, Reach, Scope},
     snapshot::Snapshot,
 };
 
-use super::{EmptyScratch, ScratchError, refusal};
+use super::reservation::{EmptyScratch, ScratchError};
 use crate::{
-    connections::Connections,
+    driver::quoted,
     login::Session,
     migrations::{EXECUTE, describe, line_of},
-    sql::{Role, Snapshots, quoted},
+    pool::Connections,
+    sql::{snapshot::Snapshots, transaction::Role},
 };
 
 /// The relations of the kind `$1` in the schema `$2`, or in all schemas: a name for SQL, and one for reports.
@@ -183,7 +182,8 @@ impl ScratchTables {
         self.scratch.admit(&statement)?;
         let unavailable = StatementError::Unavailable;
         // The previous snapshot has been dropped, so this waits only for its rollback.
-        let opened = self.snapshots.open(&"scenario".into(), Instant::now() + Duration::from_secs(3600), None).await;
+        let deadline = (Instant::now() + Duration::from_secs(3600)).into_std();
+        let opened = self.snapshots.open(&"scenario".into(), deadline, None).await;
         let snapshot: Option<Box<dyn Snapshot>> = opened.map_err(|error| unavailable(error.to_string()))?;
         snapshot.ok_or_else(|| unavailable("no connection became free".to_owned()))?.statement(statement).await
     }
@@ -241,5 +241,19 @@ impl PreparedCommit {
         link.commit_transaction().await.map_err(Fault::into_error)?;
         link.recycle();
         Ok(())
+    }
+}
+
+/// Why SQL that reaches this far must not run. `None` if it may.
+fn refusal(reach: &Reach, is_database: bool) -> Option<String> {
+    let words = &reach.words;
+    match reach.scope {
+        Scope::Server => Some(format!(
+            "`{words}` would change the whole server, so `sprag test` does not run it; move it to the server's setup"
+        )),
+        Scope::Database if is_database => None,
+        Scope::Database => {
+            Some(format!("`{words}` is outside the temporary schema; add --temporary-database to `sprag test`"))
+        }
     }
 }

@@ -1,15 +1,11 @@
 //! The role that handlers' statements are carried out as: it must have no way to the host's tables (P37). Looked at once, when the store is opened.
 
-use super::super::{
+use crate::{
     connections::{Connection, OpenFault},
+    driver::quoted,
     options::OpenError,
     schema,
 };
-
-/// A name as it stands in a statement.
-pub(crate) fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
 
 /// Whether the role can be taken, and cannot reach the host's tables.
 pub(crate) async fn check(connection: Connection<'_>, role: &str) -> Result<(), OpenFault> {

@@ -18,16 +18,21 @@ use sprag_sql::{
         fault::Fault,
         row::{state_key, state_value},
     },
+    pool::Lender as _,
     sql_store::transactions::{SnapshotSource, is_over},
 };
 use sprag_store::{Error, Versioned, snapshot::Snapshot};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_postgres::error::SqlState;
 
-use super::{execute, guard, switch_role, unavailable};
+use super::{
+    guard,
+    transaction::{execute, switch_role, unavailable},
+};
 use crate::{
-    connections::{Connection, Connections, Lease},
+    connections::Connection,
     options::Options,
+    pool::{Connections, Lease},
     state,
 };
 
@@ -124,7 +129,8 @@ impl ReadTransaction {
                 return;
             }
         }
-        self.lease.ended_well = self.lease.connection().batch("ROLLBACK").await.is_ok();
+        let is_clean = self.lease.connection().batch("ROLLBACK").await.is_ok();
+        self.lease.set_clean(is_clean);
     }
 
     /// Returns whether the transaction can continue.

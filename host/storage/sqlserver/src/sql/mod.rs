@@ -7,6 +7,7 @@
 //! A connection goes back to the pool only when all of that was answered: as itself, without a transaction. In every other case it is closed (A31).
 
 mod guard;
+mod lexer;
 mod reach;
 mod role;
 mod values;
@@ -18,6 +19,7 @@ use futures_util::TryStreamExt as _;
 use guard::{Checked, Piece};
 use reach::Reach;
 use role::Cookie;
+use sprag_clock::real;
 use sprag_core::sql::{Rows, Statement, StatementError, Value};
 use sprag_sql::sql_store::{
     link::Link,
@@ -27,12 +29,12 @@ use sprag_store::Error;
 use tiberius::{Column, Query, QueryItem, Row};
 use tracing::{instrument::WithSubscriber as _, subscriber::NoSubscriber};
 
-use super::{
-    connections::{Connection, Connections, Lease, OpenFault},
-    fault::{Fault, NO_NUMBER, driver_fault},
+use crate::{
+    connections::{Connection, OpenFault},
+    fault::{Fault, NO_NUMBER, SqlServerFault as _, driver_fault},
+    pool::{Connections, Lease},
     script::{convert, optional_number},
 };
-use crate::fault::SqlServerFault as _;
 
 /// What keeps handlers' statements from the host's tables.
 pub(crate) enum Guard {
@@ -94,7 +96,8 @@ impl OpenTransaction for Open {
 
     async fn roll_back(mut self: Box<Self>) {
         let connection = self.0.connection();
-        self.0.ended_well = connection.roll_back().await.is_ok() && role::give_back(connection, &self.1).await.is_ok();
+        let is_clean = connection.roll_back().await.is_ok() && role::give_back(connection, &self.1).await.is_ok();
+        self.0.set_clean(is_clean);
     }
 
     async fn leave_role(mut self: Box<Self>) -> Result<Link, Fault> {
@@ -136,7 +139,7 @@ fn query<'a>(checked: &Checked, parameters: &'a [Value]) -> Result<Query<'a>, St
     }
     text.push_str(role::AND_THEN);
     let mut query = Query::new(text);
-    bound.into_iter().for_each(|value| query.bind(values::Bound(value)));
+    bound.into_iter().for_each(|value| query.bind(crate::script::Value(value)));
     Ok(query)
 }
 
@@ -154,7 +157,8 @@ async fn behind_savepoint(
     let lock_time = time - time.div_ceil(10);
     let locks = connection.bound_of_locks(Some(lock_time));
     connection.batch(&format!("{locks}SAVE TRANSACTION run")).await.map_err(unavailable)?;
-    let started = std::time::Instant::now();
+    // The server measures its lock timeout in real time.
+    let started = real::instant();
     match tokio::time::timeout(statement.time, carry_out(connection, query, statement, cookie)).await {
         Err(_) => Err(StatementError::Over(format!(
             "a statement took more than {} ms (limits.sql_time)",
@@ -163,7 +167,9 @@ async fn behind_savepoint(
         Ok(Ok(rows)) => Ok(rows),
         // Babelfish has no error number for a lock timeout, so only its timing identifies it.
         Ok(Err(StatementError::Failed { code, .. }))
-            if code.parse() == Ok(NO_NUMBER) && !locks.is_empty() && started.elapsed().as_millis() >= lock_time =>
+            if code.parse() == Ok(NO_NUMBER)
+                && !locks.is_empty()
+                && (real::instant() - started).as_millis() >= lock_time =>
         {
             Err(StatementError::Conflict)
         }

@@ -12,7 +12,7 @@ use super::{
         options::OpenError,
         script::{Names, Script, optional_text},
     },
-    guard::Token,
+    lexer::Token,
 };
 use crate::fault::SqlServerFault as _;
 

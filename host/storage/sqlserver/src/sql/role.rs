@@ -56,7 +56,7 @@ pub(crate) async fn begin(connection: &mut Connection, role: Option<&str>) -> Re
 
 /// Becomes the user, for all that comes on this connection; `and` is the next statement of the same batch.
 async fn take(connection: &mut Connection, role: &str, and: &str) -> Result<Cookie, Fault> {
-    connection.is_somebody_else();
+    connection.set_impersonating(true);
     let role = literal(role);
     let row = connection
         .batch_row(&format!(
@@ -83,7 +83,7 @@ pub(crate) async fn give_back(connection: &mut Connection, cookie: &Cookie) -> R
         .await?;
     match row.map(|row| text(&row, 0)).transpose()? {
         Some(now) if now != *who => {
-            connection.is_itself();
+            connection.set_impersonating(false);
             Ok(())
         }
         _ => Err(Fault::Unreadable("the connection did not revert to the store's user".to_owned())),

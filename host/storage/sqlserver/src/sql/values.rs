@@ -14,19 +14,9 @@ use super::super::script;
 
 /// The most digits of a decimal.
 const MOST_DIGITS: usize = 38;
-/// From the year 1 and from 1900, in days, to 1970.
-const DAYS_FROM_1: i64 = 719_162;
+/// The days from 1900 to 1970.
 const DAYS_FROM_1900: i64 = 25_567;
 const DAY: i64 = 86_400_000_000;
-
-/// A value that is bound.
-pub(crate) struct Bound<'a>(pub(crate) ColumnData<'a>);
-
-impl<'a> IntoSql<'a> for Bound<'a> {
-    fn into_sql(self) -> ColumnData<'a> {
-        self.0
-    }
-}
 
 /// What is bound for a value. None: a null, which is written as `NULL`, because no type that could be declared for it goes into every column.
 pub(crate) fn parameter(value: &Value) -> Result<Option<ColumnData<'_>>, String> {
@@ -137,25 +127,19 @@ fn decimal(number: Numeric) -> String {
     if fraction.is_empty() { format!("{minus}{whole}") } else { format!("{minus}{whole}.{fraction}") }
 }
 
-/// In units of 100 ns, whatever its scale is.
-fn ticks(time: Time) -> i64 {
-    let unit = 10_i64.pow(7_u32.saturating_sub(time.scale().into()));
-    i64::try_from(time.increments()).unwrap_or(i64::MAX).saturating_mul(unit)
-}
-
 /// Microseconds since 1970; what is finer is cut off.
 fn moment(time: DateTime2) -> i64 {
-    (i64::from(time.date().days()) - DAYS_FROM_1) * DAY + ticks(time.time()) / 10
+    script::ticks(time).div_euclid(10)
 }
 
 fn date(days: u32) -> String {
-    let text = Value::time_text((i64::from(days) - DAYS_FROM_1) * DAY);
+    let text = Value::time_text((i64::from(days) - script::DAYS_TO_1970) * DAY);
     text.split('T').next().unwrap_or_default().to_owned()
 }
 
 /// `08:30:00.1234567`, with as many digits as the column has.
 fn time_of_day(time: Time) -> String {
-    let ticks = ticks(time);
+    let ticks = script::ticks_of_day(time);
     let (seconds, rest) = (ticks / 10_000_000, ticks % 10_000_000);
     let whole = format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60);
     match usize::from(time.scale().min(7)) {

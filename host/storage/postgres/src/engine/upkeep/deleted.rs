@@ -2,10 +2,7 @@
 
 use sprag_store::Error;
 
-use crate::{
-    PostgresEngine,
-    connections::{Around, Step},
-};
+use crate::{connections::Step, engine::queues::Queues};
 
 /// Lanes go first, which fences their holders. Skipping locked rows avoids deadlocks; a later batch gets them.
 const PURGE: [&str; 3] = [
@@ -20,12 +17,11 @@ const PURGE: [&str; 3] = [
 ];
 
 /// Purges one batch. Returns whether it found any rows.
-pub(crate) async fn purge_deleted(engine: &PostgresEngine) -> Result<bool, Error> {
-    let ids = Vec::from_iter(engine.catalog().all().iter().filter(|it| it.is_deleted()).map(|it| it.id));
+pub(in super::super) async fn purge_deleted(queues: &Queues) -> Result<bool, Error> {
+    let ids = Vec::from_iter(queues.catalog().all().iter().filter(|it| it.is_deleted()).map(|it| it.id));
     if ids.is_empty() {
         return Ok(false);
     }
     let steps = PURGE.map(|sql| Step { sql, values: vec![Box::new(ids.clone())] });
-    let purged = engine.call(|connection| Box::pin(async move { connection.together(Around::Both, &steps).await }));
-    Ok(purged.await?.iter().any(|rows| !rows.is_empty()))
+    Ok(queues.transaction(steps.into()).await?.iter().any(|rows| !rows.is_empty()))
 }

@@ -8,13 +8,10 @@
 
 mod header;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use header::Header;
-use sprag_clock::Backoff;
+use sprag_clock::{Backoff, Instant};
 use sprag_core::message::{Body, Message};
 use sprag_engine::Rejection;
 use sprag_entities::Prepared;
@@ -22,14 +19,14 @@ use sprag_sql::common::{fault::Fault, write::millis};
 use sprag_store::Error;
 use tokio_postgres::Row;
 
-use super::store_error;
 use crate::{
-    PostgresEngine,
     connections::{Around, Step},
     driver::{ReadColumn as _, Text, now},
     engine::{
         catalog::Catalog,
-        change::{self, Change},
+        change,
+        change::Change,
+        queues::{Queues, store_error},
     },
 };
 
@@ -77,8 +74,6 @@ const DEFER: &str = concat!(
     " WHERE id = $1 AND retry_at IS DISTINCT FROM 9223372036854775807"
 );
 
-const COUNT_FAILED: &str = "SELECT count(*) FROM sprag_staged WHERE retry_at IS NOT NULL";
-
 struct Staged {
     id: i64,
     tries: u32,
@@ -94,20 +89,10 @@ impl Staged {
     }
 }
 
-impl PostgresEngine {
-    /// The number of rows in `sprag_staged` that wait for a retry or are too large to route.
-    pub async fn count_failed_staged(&self) -> Result<u64, Error> {
-        let count = self.call(|connection| {
-            Box::pin(async move { Ok(connection.rows(COUNT_FAILED, &[]).await?[0].read::<i64>(0)?) })
-        });
-        Ok(count.await?.unsigned_abs())
-    }
-}
-
 /// Routes one batch. Returns false if nothing was ready.
-pub(super) async fn route(engine: &PostgresEngine) -> Result<bool, Error> {
-    let rows = engine.call(|connection| Box::pin(async move { connection.rows(READ, &[]).await })).await?;
-    let (catalog, mut batch) = (engine.catalog(), Vec::new());
+pub(super) async fn route(queues: &Queues) -> Result<bool, Error> {
+    let rows = queues.rows(READ, Vec::new()).await?;
+    let (catalog, mut batch) = (queues.catalog(), Vec::new());
     for row in rows {
         let staged = Arc::new(prepare(&catalog, &row)?);
         let is_alone = !staged.may_join_batch();
@@ -119,7 +104,7 @@ pub(super) async fn route(engine: &PostgresEngine) -> Result<bool, Error> {
         }
     }
     if batch.len() > 1 {
-        match commit(engine, batch.clone()).await {
+        match commit(queues, batch.clone()).await {
             Err(error) if !matches!(error, Error::StateConflict) => {
                 tracing::debug!(%error, "a batch of staged messages failed; routing them one by one");
             }
@@ -128,11 +113,11 @@ pub(super) async fn route(engine: &PostgresEngine) -> Result<bool, Error> {
     }
     for staged in &batch {
         let began = Instant::now();
-        match commit(engine, vec![Arc::clone(staged)]).await {
+        match commit(queues, vec![Arc::clone(staged)]).await {
             Ok(()) => {}
             Err(Error::StateConflict) => return Err(Error::StateConflict),
             // The rest may be of the same session, so it is read again.
-            Err(error) => return defer(engine, staged, &error, began.elapsed()).await.map(|()| true),
+            Err(error) => return defer(queues, staged, &error, began.elapsed()).await.map(|()| true),
         }
     }
     Ok(!batch.is_empty())
@@ -172,9 +157,9 @@ fn prepare(catalog: &Catalog, row: &Row) -> Result<Staged, Fault> {
     Ok(Staged { id, tries, change, too_large })
 }
 
-async fn commit(engine: &PostgresEngine, batch: Vec<Arc<Staged>>) -> Result<(), Error> {
-    let owned = engine.clone();
-    let committed = engine.call(move |connection| {
+async fn commit(queues: &Queues, batch: Vec<Arc<Staged>>) -> Result<(), Error> {
+    let owned = queues.clone();
+    let committed = queues.call(move |connection| {
         Box::pin(async move {
             let changes = batch.iter().map(|it| it.change.as_ref().map(|change| (change, true)).map_err(Error::clone));
             let changes = changes.collect::<Result<Vec<_>, _>>()?;
@@ -197,11 +182,11 @@ async fn commit(engine: &PostgresEngine, batch: Vec<Arc<Staged>>) -> Result<(), 
 }
 
 /// During an outage this fails too, and the row stays as it is.
-async fn defer(engine: &PostgresEngine, staged: &Staged, error: &Error, took: Duration) -> Result<(), Error> {
+async fn defer(queues: &Queues, staged: &Staged, error: &Error, took: Duration) -> Result<(), Error> {
     // A row that runs into a timeout must not take up most of the routing time.
     let delay = RETRY_DELAYS.delay(staged.tries).max(took * 10);
     let (id, text) = (staged.id, Text(error.to_string()));
-    let deferred = engine.call(move |connection| {
+    let deferred = queues.call(move |connection| {
         Box::pin(async move { connection.execute(DEFER, &[&id, &text, &millis(delay)]).await })
     });
     if deferred.await? > 0 {

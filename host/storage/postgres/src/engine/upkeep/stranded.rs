@@ -7,10 +7,9 @@ use sprag_sql::common::fault::Fault;
 use sprag_store::Error;
 
 use crate::{
-    PostgresEngine,
     connections::{Around, Step, column},
     driver::ReadColumn as _,
-    engine::{change, lane::Lane, send},
+    engine::{change, lane::Lane, queues::Queues, routing},
     schema,
 };
 
@@ -33,33 +32,33 @@ const RENUMBER: &str = "WITH revoked AS (UPDATE sprag_lane l SET token = NULL, r
      renumbered AS (UPDATE sprag_message m SET seq = d.number FROM drawn d WHERE m.ctid = d.place) \
      SELECT lane FROM revoked";
 
-pub(super) async fn is_suspected(engine: &PostgresEngine) -> Result<bool, Error> {
-    Ok(engine.call(|connection| Box::pin(async move { connection.row(SUSPECT, &[]).await })).await?.is_some())
+pub(super) async fn is_suspected(queues: &Queues) -> Result<bool, Error> {
+    Ok(!queues.rows(SUSPECT, Vec::new()).await?.is_empty())
 }
 
-pub(crate) async fn rescue_stranded(engine: &PostgresEngine) -> Result<(), Error> {
-    let found = engine.call(|connection| {
+pub(in super::super) async fn rescue_stranded(queues: &Queues) -> Result<(), Error> {
+    let found = queues.call(|connection| {
         Box::pin(async move {
             let rows = schema::scan(connection, FIND).await?;
             rows.iter().map(|row| Ok(Lane(row.read(0)?))).collect::<Result<Vec<_>, Fault>>()
         })
     });
-    let (mut lanes, catalog) = (found.await?, engine.catalog());
+    let (mut lanes, catalog) = (found.await?, queues.catalog());
     lanes.retain(|lane| catalog.by_id(lane.entity()).is_ok_and(|entity| !entity.is_deleted()));
     let mut rescued = 0;
     for batch in lanes.chunks(LANES_PER_TRANSACTION).map(<[Lane]>::to_vec) {
         let entities = Vec::from_iter(batch.iter().map(Lane::entity));
         let checked = entities.clone();
-        let renumbered = engine.call(move |connection| {
+        let renumbered = queues.call(move |connection| {
             Box::pin(async move {
-                let mut steps = vec![send::check_sequence(checked, &batch)];
+                let mut steps = vec![routing::check_sequence(checked, &batch)];
                 steps.extend(change::lock(&batch));
                 steps.push(Step { sql: RENUMBER, values: vec![column(&Vec::from_iter(&batch), |lane| &lane.0)] });
                 Ok(connection.together(Around::Both, &steps).await?.last().map_or(0, Vec::len))
             })
         });
         rescued += renumbered.await?;
-        engine.0.wake.notify(entities);
+        queues.0.wake.notify(entities);
     }
     if rescued > 0 {
         tracing::warn!(sessions = rescued, "found messages that a reset sequence had stranded; they will be delivered");

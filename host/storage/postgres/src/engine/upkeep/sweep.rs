@@ -7,16 +7,16 @@ use sprag_sql::common::fault::Fault;
 use sprag_store::{Error, codec};
 use tokio_postgres::Row;
 
-use super::store_error;
 use crate::{
-    PostgresEngine,
     connections::{Around, Connection, Step, column},
     driver::{ReadColumn as _, Text, now},
     engine::{
         catalog::Catalog,
-        change::{self, Change, EXPIRED, Move, Target},
+        change,
+        change::{Change, EXPIRED, Move, Target},
         lane::{Lane, part},
-        send::Routed,
+        queues::{Queues, store_error},
+        routing::Routed,
     },
 };
 
@@ -87,19 +87,19 @@ pub(super) enum Sweep {
 
 impl Sweep {
     /// Handles one batch, and returns the number of its last message.
-    pub(super) async fn run(self, engine: &PostgresEngine) -> Result<Option<i64>, Error> {
-        let owned = engine.clone();
-        engine.call(move |connection| Box::pin(self.run_on(owned, connection))).await
+    pub(super) async fn run(self, queues: &Queues) -> Result<Option<i64>, Error> {
+        let owned = queues.clone();
+        queues.call(move |connection| Box::pin(self.run_on(owned, connection))).await
     }
 
-    async fn run_on(self, engine: PostgresEngine, connection: Connection<'_>) -> Result<Option<i64>, Fault> {
+    async fn run_on(self, queues: Queues, connection: Connection<'_>) -> Result<Option<i64>, Fault> {
         let rows = match self {
             Self::Due => connection.rows(READ_DUE, &[]).await?,
             Self::Expired => connection.rows(READ_EXPIRED, &[]).await?,
             Self::Backlog { entity } => connection.rows(READ_BACKLOG, &[&entity]).await?,
             Self::DeadLetters { entity, after } => connection.rows(READ_DEAD, &[&entity, &after]).await?,
         };
-        let (catalog, mut change, mut sources, mut last) = (engine.catalog(), Change::default(), Vec::new(), None);
+        let (catalog, mut change, mut sources, mut last) = (queues.catalog(), Change::default(), Vec::new(), None);
         for row in rows {
             let (entity, part, seq) = (row.read(0)?, row.read(1)?, row.read(2)?);
             last = Some(seq);
@@ -114,7 +114,7 @@ impl Sweep {
         if !change.moves.is_empty() {
             let results = connection.together(Around::Both, &steps(&change, &sources)).await?;
             change::report_unmatched(&[(&change, true)], &results[..results.len() - TIDY_LANES.len()]);
-            engine.0.wake.notify(change.destinations());
+            queues.0.wake.notify(change.destinations());
         }
         Ok(last)
     }

@@ -3,24 +3,26 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use parking_lot::RwLock;
+use sprag_clock::Instant;
 use sprag_core::time::{Skew, Timestamp};
 use sprag_sql::{
     common::write::Key,
     sql_store::calls::{Call, Results},
 };
-use sprag_store::Error;
 use tokio::sync::Notify;
 
 use crate::{
-    PostgresEngine,
-    connections::{Connections, Lease},
     driver::{ReadColumn as _, now},
+    pool::{Connections, Lease},
 };
+
+/// How often an idle host reads the status.
+pub(super) const IDLE_POLL: Duration = Duration::from_millis(250);
 
 /// Avoids `min()`, whose plan reads all rows if it was cached while the table was empty.
 const STATUS: &str = concat!(
@@ -41,39 +43,48 @@ const STATUS: &str = concat!(
      WHERE id > 0 AND (forwards OR max_size IS NOT NULL)"
 );
 
-pub(crate) struct Status {
-    pub(crate) now: Timestamp,
+pub(super) struct Status {
+    pub(super) now: Timestamp,
     received: Instant,
     /// The same moment on this machine's wall clock.
     received_at: Timestamp,
     round_trip: Duration,
-    version: i64,
-    pub(crate) next_due: Option<Timestamp>,
-    pub(crate) next_expiry: Option<Timestamp>,
-    pub(crate) has_staged: bool,
+    pub(super) version: i64,
+    pub(super) next_due: Option<Timestamp>,
+    pub(super) next_expiry: Option<Timestamp>,
+    pub(super) has_staged: bool,
     /// The requested outbox lanes that have rows.
     pub(super) outboxed: HashSet<Key>,
     /// Entities that forward, but hold active messages.
-    pub(crate) unforwarded: Vec<i32>,
+    pub(super) unforwarded: Vec<i32>,
     bytes: HashMap<i32, i64>,
 }
 
 /// The latest [`Status`], shared by all versions of the catalog. There is one from the time the engine is open.
 #[derive(Default)]
-pub(crate) struct Observed {
+pub(super) struct Observed {
     latest: RwLock<Option<Arc<Status>>>,
     skew: RwLock<Skew>,
     /// This host is scheduling a message that may be due before the next poll.
-    pub(crate) due_soon: Notify,
+    pub(super) due_soon: Notify,
 }
 
 impl Observed {
+    pub(super) fn update(&self, status: &Arc<Status>) {
+        let mut latest = self.latest.write();
+        if latest.as_ref().is_none_or(|latest| latest.received < status.received) {
+            *latest = Some(Arc::clone(status));
+            let mut skew = self.skew.write();
+            *skew = skew.adjusted(status.now, status.received_at, status.round_trip);
+        }
+    }
+
     /// The database's clock. The estimate lags by a reply's latency, so no message becomes active early.
     pub(super) fn now(&self) -> Timestamp {
         self.latest.read().as_ref().map_or(Timestamp(0), |status| status.now.after(status.received.elapsed()))
     }
 
-    pub(crate) fn skew(&self) -> Skew {
+    pub(super) fn skew(&self) -> Skew {
         *self.skew.read()
     }
 
@@ -83,7 +94,7 @@ impl Observed {
     }
 }
 
-pub(super) struct ReadStatus(Vec<Key>);
+pub(super) struct ReadStatus(pub(super) Vec<Key>);
 
 #[async_trait]
 impl Call for ReadStatus {
@@ -97,7 +108,7 @@ impl Call for ReadStatus {
         let status = Arc::new(Status {
             now: Timestamp(row.read(0)?),
             received: Instant::now(),
-            received_at: Timestamp(0).after(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
+            received_at: sprag_clock::now(),
             round_trip: began.elapsed(),
             version: row.read(1)?,
             next_due: row.read::<Option<i64>>(2)?.map(Timestamp),
@@ -108,25 +119,5 @@ impl Call for ReadStatus {
             bytes: row.read::<Vec<i32>>(7)?.into_iter().zip(row.read::<Vec<i64>>(8)?).collect(),
         });
         Ok(vec![Ok(status); calls.len()])
-    }
-}
-
-impl PostgresEngine {
-    /// Reads the status, and updates the clock, the sizes and the catalog from it.
-    pub(crate) async fn observe(&self, outbox_lanes: Vec<Key>) -> Result<Arc<Status>, Error> {
-        let status = ReadStatus(outbox_lanes).submit(&self.0.routing.statuses, &self.0.pool).await?;
-        let catalog = self.catalog();
-        {
-            let mut latest = catalog.observed.latest.write();
-            if latest.as_ref().is_none_or(|latest| latest.received < status.received) {
-                *latest = Some(Arc::clone(&status));
-                let mut skew = catalog.observed.skew.write();
-                *skew = skew.adjusted(status.now, status.received_at, status.round_trip);
-            }
-        }
-        if status.version > catalog.version {
-            self.read_catalog().await?;
-        }
-        Ok(status)
     }
 }

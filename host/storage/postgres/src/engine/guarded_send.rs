@@ -12,7 +12,7 @@ use sprag_sql::common::write;
 use sprag_store::Records as _;
 use sprag_transport::Error;
 
-use super::{Change, PostgresEngine};
+use super::{change::Change, handle::PostgresEngine};
 
 impl PostgresEngine {
     /// Sends `messages` and sets `key` in one transaction. Returns false, and does neither, unless `key` has `version`.
@@ -30,7 +30,7 @@ impl PostgresEngine {
             writes: vec![StateWrite { key: key.to_owned(), value: Some(value), ttl: None }],
             ..UnitOfWork::default()
         };
-        let (store, namespace, unit) = (&self.0.store, &namespace, &unit);
+        let (store, namespace, unit) = (&self.queues.0.store, &namespace, &unit);
         let commit = |change: Change| async move {
             let destinations = change.destinations();
             let mut write =
@@ -38,7 +38,7 @@ impl PostgresEngine {
             write.queues = Some(Box::new(change));
             match store.commit_with(vec![write], None).await {
                 Ok(_) => {
-                    self.0.wake.notify(destinations);
+                    self.queues.0.wake.notify(destinations);
                     Ok(true)
                 }
                 // A stale route is a conflict too. It leaves the key unchanged, and is repeated with a fresh catalog.
@@ -49,6 +49,6 @@ impl PostgresEngine {
                 Err(error) => Err(error),
             }
         };
-        self.route_and_commit(entity, &|catalog, entity| catalog.route_sent(entity, &messages), commit).await
+        self.queues.route_and_commit(entity, &|catalog, entity| catalog.route_sent(entity, &messages), commit).await
     }
 }

@@ -1,11 +1,12 @@
-//! Collects the router's copies, and inserts those of many messages with one statement.
+//! Routes messages with the cached catalog, and inserts the copies of many messages with one statement.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use sprag_core::{
-    ids::{Digest, MessageId, SequenceNumber},
+    ids::{Digest, EntityName, MessageId, SequenceNumber},
     message::{Delivery, Message},
     outcome::clip,
+    run::Outgoing,
     time::Timestamp,
 };
 use sprag_engine::Rejection;
@@ -17,19 +18,19 @@ use sprag_sql::common::{
 use sprag_transport::{Error, Receipt};
 use tokio_postgres::Row;
 
+use super::{
+    catalog::{Catalog, Entity},
+    lane::{Lane, part},
+    status::IDLE_POLL,
+};
 use crate::{
     connections::{Step, column},
     driver::{ReadColumn as _, Text, now},
-    engine::{
-        catalog::{Catalog, Entity},
-        lane::{Lane, part},
-        upkeep,
-    },
 };
 
 /// One sent message with all of its copies. The number of the first entry is the message's.
 #[derive(Debug, Default)]
-pub(crate) struct Routed {
+pub(super) struct Routed {
     pub(super) entries: Vec<Entry>,
     /// The transaction fails with a conflict if the catalog is newer than this.
     version: Option<i64>,
@@ -66,25 +67,25 @@ impl Routed {
         self.entries.iter().filter_map(|entry| entry.row.as_ref())
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.rows().map(|row| row.message.bytes()).sum()
     }
 
-    pub(in super::super) fn has_unmatched(&self) -> bool {
+    pub(super) fn has_unmatched(&self) -> bool {
         self.entries.iter().any(|entry| entry.unmatched.is_some())
     }
 
     /// The lanes that may get an active message.
-    pub(in super::super) fn lanes(&self) -> Vec<&Lane> {
+    pub(super) fn lanes(&self) -> Vec<&Lane> {
         self.rows().filter(|row| row.part == part::ACTIVE).map(|row| &row.lane).collect()
     }
 }
 
-pub(crate) fn id_hash(entity: i32, id: &MessageId) -> Key {
+pub(super) fn id_hash(entity: i32, id: &MessageId) -> Key {
     Digest::of(&[&entity.to_be_bytes(), id.as_str().as_bytes()].concat()).0.to_vec()
 }
 
-pub(crate) struct Collector<'a> {
+pub(super) struct Collector<'a> {
     catalog: &'a Catalog,
     entries: Vec<Entry>,
 }
@@ -99,7 +100,7 @@ impl Collector<'_> {
     }
 
     /// The active successor of a scheduled message. It keeps the expiry, and can still be found by id.
-    pub(crate) fn activate(&mut self, entity: EntityIndex, message: &Prepared, expires_at: Option<Timestamp>) {
+    pub(super) fn activate(&mut self, entity: EntityIndex, message: &Prepared, expires_at: Option<Timestamp>) {
         let due = message.message.scheduled_for;
         let row =
             NewRow { due, ttl: expires_at.zip(due).map(|(end, due)| end.since(due)), ..self.row(entity, message) };
@@ -122,7 +123,7 @@ impl Sink for Collector<'_> {
                 if let Some(due) = due {
                     row.part = part::SCHEDULED;
                     let observed = &self.catalog.observed;
-                    if due < observed.now().after(2 * upkeep::IDLE_POLL) {
+                    if due < observed.now().after(2 * IDLE_POLL) {
                         observed.due_soon.notify_one();
                     }
                 }
@@ -162,7 +163,7 @@ impl Sink for Collector<'_> {
 
 impl Catalog {
     /// Collects what `route` stores.
-    pub(crate) fn route(
+    pub(super) fn route(
         &self,
         route: impl FnOnce(Router<'_>, &mut Collector<'_>) -> Result<(), Error>,
     ) -> Result<Routed, Error> {
@@ -171,25 +172,55 @@ impl Catalog {
         Ok(Routed { entries: collector.entries, version: Some(self.version), outbox_lane: None })
     }
 
+    pub(super) fn needs_sizes(&self, name: &EntityName) -> bool {
+        self.topology.position(name).is_some_and(|index| self.is_limited(index))
+    }
+
+    pub(super) fn route_sent(&self, entity: &Entity, messages: &[Prepared]) -> Result<Vec<Routed>, Error> {
+        entity.spec.check_destination()?;
+        messages.iter().try_for_each(|it| entity.spec.accepts(&it.message, it.size.into()))?;
+        self.check_room(entity.index(), messages.iter().map(|it| u64::from(it.size)).sum()).map_err(Error::Full)?;
+        messages.iter().map(|it| self.route(|router, sink| router.send(sink, entity.index(), it))).collect()
+    }
+
+    /// `None` if the destination refuses the message. The relay then retries it from the outbox and reports why.
+    pub(super) fn route_outgoing(
+        &self,
+        Outgoing { entity: name, message }: &Outgoing,
+    ) -> Result<Option<Routed>, Error> {
+        match self.get(name) {
+            Ok(entity) if message.is_timer() => Ok(self.route_own(&entity, message.clone()).ok()),
+            Ok(entity) if entity.spec.topic_name().is_none() => {
+                Ok(self.route_sent(&entity, &[Prepared::new(message.clone())?]).ok().and_then(|mut one| one.pop()))
+            }
+            _ => Err(Error::Refused(format!("there is no queue or topic {name:?} to send to"))),
+        }
+    }
+
+    pub(super) fn route_inbound(
+        &self,
+        entity: &Entity,
+        message: &Prepared,
+        rejection: Option<&Rejection>,
+    ) -> Result<Routed, Error> {
+        let rejection = rejection.map(|it| (it.reason.as_str(), it.description.as_str()));
+        self.route(|router, sink| router.ingest(sink, entity.index(), message, rejection))
+    }
+
     /// Routes one of the host's own messages. It carries what its original did, so its size is not checked. A
     /// concurrent declaration does not fail the settlement that it belongs to.
-    pub(in super::super) fn route_own(&self, entity: &Entity, message: Message) -> Result<Routed, Error> {
+    pub(super) fn route_own(&self, entity: &Entity, message: Message) -> Result<Routed, Error> {
         let message = Prepared::new(message)?;
         entity.spec.accepts(&message.message, 0)?;
         Ok(Routed { version: None, ..self.route(|router, sink| router.send_own(sink, entity.index(), &message))? })
     }
 
     /// Routes a new dead letter to `forward_dead_letters_to`. `None`: it stays with its entity.
-    pub(in super::super) fn route_dead(
-        &self,
-        entity: &Entity,
-        delivery: &Delivery,
-        rejection: &Rejection,
-    ) -> Option<Routed> {
+    pub(super) fn route_dead(&self, entity: &Entity, delivery: &Delivery, rejection: &Rejection) -> Option<Routed> {
         self.forward_dead(entity, &delivery.message, delivery.id_assigned, rejection)
     }
 
-    pub(in super::super) fn forward_dead(
+    pub(super) fn forward_dead(
         &self,
         entity: &Entity,
         message: &Message,
@@ -207,7 +238,7 @@ impl Catalog {
     }
 
     /// Uses the last observed sizes, so concurrent sends can together exceed a limit.
-    pub(crate) fn check_room(&self, entity: EntityIndex, bytes: u64) -> Result<(), String> {
+    pub(super) fn check_room(&self, entity: EntityIndex, bytes: u64) -> Result<(), String> {
         for &index in [entity].iter().chain(&self.topology.entities[entity].subscriptions) {
             let Entity { id, spec } = &*self.all()[index];
             let Some(limit) = spec.max_size else { continue };
@@ -240,7 +271,7 @@ const INSERT: &str = concat!(
 );
 
 /// Requires the locks of [`Routed::lanes`]. The last statement returns one array with a number for each entry.
-pub(crate) fn steps<'a>(sent: &[&'a Routed]) -> Vec<Step<'a>> {
+pub(super) fn steps<'a>(sent: &[&'a Routed]) -> Vec<Step<'a>> {
     let entries: Vec<&'a Entry> = sent.iter().flat_map(|it| &it.entries).collect();
     // The statement does not see its own rows.
     let mut unique = HashSet::new();
@@ -276,7 +307,7 @@ pub(crate) fn steps<'a>(sent: &[&'a Routed]) -> Vec<Step<'a>> {
 }
 
 /// Reads the result of committed [`steps`], which is the last of `results`, and reports the unmatched messages.
-pub(crate) fn receipts<'a>(
+pub(super) fn receipts<'a>(
     sent: impl Iterator<Item = &'a Routed>,
     results: &[Vec<Row>],
 ) -> Result<Vec<Receipt>, Fault> {
@@ -300,7 +331,7 @@ pub(crate) fn receipts<'a>(
 }
 
 /// Precedes the locks of a transaction that renumbers messages of these lanes. See `sequences.sql`.
-pub(in super::super) fn check_sequence<'a>(entities: Vec<i32>, lanes: &'a [Lane]) -> Step<'a> {
+pub(super) fn check_sequence<'a>(entities: Vec<i32>, lanes: &'a [Lane]) -> Step<'a> {
     let lanes = column(&Vec::from_iter(lanes), |lane| &lane.0);
     Step { sql: "SELECT FROM sprag_check_sequence($1, $2)", values: vec![Box::new(entities), lanes] }
 }

@@ -1,0 +1,64 @@
+//! The engine's public handle.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use sprag_core::{
+    ids::{EndpointName, EntityName},
+    message::LockToken,
+};
+use sprag_sql::SqlStore;
+
+use super::{claim::Claimer, commit::Endpoint, lease::Lease, queues::Queues, upkeep};
+use crate::{
+    options::{IDLE_LIMIT, OpenError, Options},
+    pool::Connections,
+    store::PostgresStore,
+};
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct PostgresEngine {
+    pub(super) queues: Queues,
+    pub(super) receivers: Arc<Receivers>,
+}
+
+/// The state of those who receive through the transport traits.
+#[derive(Default)]
+pub(super) struct Receivers {
+    /// The leases of unsettled messages without sessions.
+    pub(super) received: Mutex<HashMap<LockToken, Arc<Lease>>>,
+    /// Of the receivers that wait on an entity, one at a time polls the database.
+    pub(super) turns: Mutex<HashMap<i32, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+impl PostgresEngine {
+    /// Connects, prepares the tables and starts the background tasks, which end with the last clone.
+    pub async fn open(options: Options) -> Result<Self, OpenError> {
+        let options = Options { idle_limit: options.idle_limit.or(Some(IDLE_LIMIT)), ..options };
+        let connections = Connections::new(&options)?;
+        let queues = Queues::new(PostgresStore::open_on(connections.clone(), options).await?, connections);
+        let unavailable = |error: sprag_store::Error| OpenError::Unavailable(error.to_string());
+        queues.load_catalog().await.map_err(unavailable)?;
+        upkeep::stranded::rescue_stranded(&queues).await.map_err(unavailable)?;
+        tokio::spawn(upkeep::run(Arc::downgrade(&queues.0)));
+        Ok(Self { queues, receivers: Arc::default() })
+    }
+
+    pub fn store(&self) -> SqlStore {
+        self.queues.0.store.clone()
+    }
+
+    /// The engine of an endpoint whose records and inbox are in [`Self::store`].
+    pub fn endpoint(&self, name: EndpointName, source: EntityName) -> Arc<dyn sprag_engine::Engine> {
+        Arc::new(Endpoint { name, claimer: Claimer::new(self.queues.clone(), source) })
+    }
+
+    /// Names the destinations on other brokers. Messages published to them always go to the outbox.
+    pub fn set_external(&self, destinations: BTreeSet<EntityName>) {
+        *self.queues.0.external.write() = destinations;
+    }
+}

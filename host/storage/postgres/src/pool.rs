@@ -1,0 +1,198 @@
+//! The pool of a store or engine: the settings of its connections, and the search for stalled ones.
+
+use std::{sync::Arc, time::Duration};
+
+use deadpool::managed::Manager as _;
+use deadpool_postgres::ClientWrapper;
+use futures_util::future::BoxFuture;
+use sprag_sql::{
+    pool::{ConnectionPool, Lender, Pooled, check_limits},
+    rotation::Rotating,
+};
+use sprag_store::Error;
+use tokio_postgres::error::SqlState;
+
+use crate::{
+    abandoned,
+    connections::{Connection, OpenFault, Probe},
+    driver::quoted,
+    fault::{Peer, PostgresFault as _},
+    login::{Login, LoginError, PoolLogin, Session},
+    options::{OpenError, Options},
+};
+
+/// The shortest time between two probes.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub(crate) struct Connections(Arc<Inner>);
+
+struct Inner {
+    pool: Arc<ConnectionPool<PoolLogin>>,
+    peer: Peer,
+    /// The longest wait for the response to one statement. The server's own timeout comes first.
+    patience: Duration,
+    /// How long a transaction may wait for this host.
+    idle_limit: Duration,
+    probe_delay: Duration,
+    probing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Connections {
+    pub(crate) fn new(options: &Options) -> Result<Self, OpenError> {
+        let Options { pool_size, statement_timeout, connect_timeout, .. } = *options;
+        check_limits(pool_size, [statement_timeout, connect_timeout]).map_err(OpenError::Options)?;
+        let login = Login::new(options.clone())?;
+        let (peer, probe_delay) = (login.peer(), login.timeout().min(statement_timeout) / 2);
+        let idle_limit = options.idle_limit.unwrap_or(statement_timeout * 2);
+        let login = Rotating::new(login, Some(options.url.reveal()), options.url_source.clone());
+        let manager = PoolLogin { login, settings: settings(options, idle_limit) };
+        let pool = ConnectionPool::new(manager, pool_size, statement_timeout);
+        let patience = statement_timeout + connect_timeout;
+        Ok(Self(Arc::new(Inner { pool, peer, patience, idle_limit, probe_delay, probing: Arc::default() })))
+    }
+
+    pub(crate) fn peer(&self) -> &Peer {
+        &self.0.peer
+    }
+
+    /// Runs administrative work in the caller's own task.
+    pub(crate) async fn open<T>(
+        &self,
+        work: impl for<'c> FnOnce(Connection<'c>) -> BoxFuture<'c, Result<T, OpenFault>> + Send,
+    ) -> Result<T, OpenError> {
+        self.0.pool.manager().prefetch_token().await?;
+        let mut client = self.0.pool.first().await.map_err(|failure| failure.error)?;
+        let result = work(self.wrap(&client)).await;
+        client.set_clean(result.is_ok());
+        result.map_err(|fault| match fault {
+            OpenFault::Open(error) => error,
+            OpenFault::Fault(fault) => match fault.postgres() {
+                Some(error) => self.0.peer.refused(error),
+                None => OpenError::Unavailable(fault.into_error().to_string()),
+            },
+        })
+    }
+
+    /// A connection outside the pool, without the pool's settings, on which `setup` has run.
+    pub(crate) async fn dedicated(&self, setup: &str) -> Result<Session, LoginError> {
+        self.0.pool.manager().connect(&format!("{}; {setup}", abandoned::KEEPALIVES)).await
+    }
+
+    pub(crate) fn wrap<'c>(&'c self, client: &'c ClientWrapper) -> Connection<'c> {
+        Connection::new(client, self, self.0.patience)
+    }
+
+    /// Ends other hosts' [abandoned] transactions until the pool is dropped.
+    pub(crate) fn watch_for_abandoned_transactions(&self) {
+        let (inner, interval) = (Arc::downgrade(&self.0), self.0.idle_limit / 2);
+        tokio::spawn(async move {
+            let mut was_denied = false;
+            loop {
+                tokio::time::sleep(interval).await;
+                let Some(connections) = inner.upgrade().map(Self) else { return };
+                // The pool's other users report an outage.
+                let Ok(mut lease) = connections.lend().await else { continue };
+                let result = abandoned::terminate(lease.connection()).await;
+                lease.set_clean(result.is_ok());
+                let is_denied = matches!(&result, Err(fault) if fault.has_state(&SqlState::INSUFFICIENT_PRIVILEGE));
+                if !std::mem::replace(&mut was_denied, is_denied) && is_denied {
+                    tracing::warn!(
+                        "the database user may not end the transactions of unresponsive hosts; give all hosts the same \
+                         user, or grant pg_signal_backend"
+                    );
+                } else if let Err(error) = result {
+                    tracing::debug!(%error, "cannot look for abandoned transactions");
+                }
+            }
+        });
+    }
+}
+
+impl Lender for Connections {
+    type Lease = Lease;
+
+    async fn lend(&self) -> Result<Lease, Error> {
+        Ok(Lease { client: self.0.pool.lend().await?, connections: self.clone() })
+    }
+
+    fn recycle(mut lease: Lease) {
+        lease.set_clean(true);
+    }
+}
+
+impl Probe for Connections {
+    fn delay(&self) -> Duration {
+        self.0.probe_delay
+    }
+
+    /// The probe's login closes the connections to a former primary. It then ends abandoned transactions, whose waiters
+    /// may occupy the whole pool.
+    fn start(&self) {
+        let Ok(running) = Arc::clone(&self.0.probing).try_lock_owned() else { return };
+        let connections = self.clone();
+        tokio::spawn(async move {
+            let result = match connections.0.pool.manager().create().await {
+                Ok(client) => abandoned::terminate(connections.wrap(&client)).await.map_err(|it| it.to_string()),
+                Err(error) => Err(error.to_string()),
+            };
+            if let Err(error) = result {
+                tracing::debug!(%error, "probing the database failed");
+            }
+            drop(connections);
+            tokio::time::sleep(PROBE_PAUSE).await;
+            drop(running);
+        });
+    }
+}
+
+/// A lent connection. Dropping it closes the connection, unless it was marked as clean.
+pub(crate) struct Lease {
+    client: Pooled<PoolLogin>,
+    connections: Connections,
+}
+
+impl Lease {
+    pub(crate) fn connection(&self) -> Connection<'_> {
+        self.connections.wrap(&self.client)
+    }
+
+    pub(crate) fn set_clean(&mut self, is_clean: bool) {
+        self.client.set_clean(is_clean);
+    }
+}
+
+/// Plans are cached. One made while a table is nearly empty, as the decisions and the outbox usually are, would scan
+/// the table once per key all through the next burst. JIT is off because the penalty on a scan would trigger it.
+pub(crate) const STORE_PLANNER: &str = "SET enable_seqscan = off; SET jit = off";
+/// For users' SQL, inside a transaction.
+pub(crate) const DEFAULT_PLANNER: &str = "SET LOCAL enable_seqscan TO DEFAULT; SET LOCAL jit TO DEFAULT";
+
+/// The statements that prepare a pooled connection.
+fn settings(options: &Options, idle_limit: Duration) -> String {
+    let timeout = options.statement_timeout.as_millis();
+    let search_path =
+        options.schema.as_deref().map(|name| format!("SET search_path = {}; ", quoted(name))).unwrap_or_default();
+    // No other timeout ends a server process that is blocked sending rows to a frozen host.
+    let send_limit =
+        options.idle_limit.map(|limit| format!("SET tcp_user_timeout = {}; ", limit.as_millis())).unwrap_or_default();
+    // Between statements a host may be uploading the next one. Migrations have no `idle_limit`, and may idle on purpose.
+    let between_statements = options.idle_limit.map(|limit| limit.max(options.statement_timeout));
+    let (keepalives, limits) = (abandoned::KEEPALIVES, abandoned::publish_limits(idle_limit, between_statements));
+    // A commit is reported only once it is on disk, whatever the server's default; stronger settings stay. A temporary
+    // table, which a handler can create with a SELECT, must not shadow the host's table of that name.
+    format!(
+        "{search_path}{send_limit}{keepalives}; {limits}; SET statement_timeout = {timeout}; SET {}; {STORE_PLANNER}; \
+         SET default_transaction_isolation = 'read committed'; SET client_min_messages = 'warning'; SET standard_conforming_strings = on; \
+         SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'; \
+         SELECT set_config('search_path', current_setting('search_path') || ', pg_temp', false) WHERE current_schema() IS NOT NULL",
+        end_of_idle(Some(idle_limit), options.statement_timeout, Duration::ZERO)
+    )
+}
+
+/// The setting that ends an idle transaction, so that a frozen host does not keep its locks. `may_idle` is how long the
+/// transaction is expected to be idle.
+pub(crate) fn end_of_idle(limit: Option<Duration>, statement_timeout: Duration, may_idle: Duration) -> String {
+    let time = limit.unwrap_or(may_idle + statement_timeout * 2);
+    format!("idle_in_transaction_session_timeout = {}", time.as_millis().min(i32::MAX as u128))
+}

@@ -1,0 +1,82 @@
+//! Opens a store, and administers its schema.
+
+use std::sync::Arc;
+
+use sprag_sql::{SchemaSteps, SqlStore};
+
+use crate::{
+    driver::quoted,
+    options::{IDLE_LIMIT, OpenError, Options},
+    pool::Connections,
+    pooler::check_pooler,
+    schema,
+    sql::{role, snapshot::Snapshots, transaction::Role},
+};
+
+/// Opens and administers stores on this kind of server.
+pub enum PostgresStore {}
+
+impl PostgresStore {
+    /// Connects, and creates or checks the tables.
+    pub async fn open(options: Options) -> Result<SqlStore, OpenError> {
+        let idle_limit = options.idle_limit.unwrap_or(options.statement_timeout.max(IDLE_LIMIT));
+        let options = Options { idle_limit: Some(idle_limit), ..options };
+        Self::open_on(Connections::new(&options)?, options).await
+    }
+
+    /// Like [`Self::open`], but advances no sequence and ends no abandoned transaction.
+    pub async fn inspect(options: Options) -> Result<SqlStore, OpenError> {
+        Self::prepare(Connections::new(&options)?, options, false).await
+    }
+
+    pub(crate) async fn open_on(connections: Connections, options: Options) -> Result<SqlStore, OpenError> {
+        Self::prepare(connections, options, true).await
+    }
+
+    async fn prepare(connections: Connections, options: Options, will_write: bool) -> Result<SqlStore, OpenError> {
+        let auto_create = options.auto_create_table;
+        let role = options.sql_role.clone();
+        connections
+            .open(move |connection| {
+                Box::pin(async move {
+                    schema::prepare(connection, auto_create).await?;
+                    if will_write {
+                        schema::advance_sequences(connection).await?;
+                    }
+                    match &role {
+                        Some(role) => role::check(connection, role).await,
+                        None => Ok(()),
+                    }
+                })
+            })
+            .await?;
+        if will_write {
+            connections.watch_for_abandoned_transactions();
+        }
+        let snapshots = Snapshots::new(connections.clone(), &options);
+        let (timeout, idle_limit) = (options.statement_timeout, options.idle_limit);
+        let role = options
+            .sql_role
+            .map(|role| Arc::new(Role { connections: connections.clone(), role, timeout, idle_limit }) as _);
+        Ok(SqlStore::new(Arc::new(connections), options.pool_size, role).with_snapshots(snapshots))
+    }
+
+    /// The SQL that an administrator has to run. Changes nothing.
+    pub async fn schema_steps(options: &Options) -> Result<SchemaSteps, OpenError> {
+        Connections::new(options)?.open(|connection| Box::pin(schema::steps(connection))).await
+    }
+
+    pub async fn create_schema(options: &Options, schema: &str) -> Result<(), OpenError> {
+        Self::execute(options, format!("CREATE SCHEMA {}", quoted(schema))).await
+    }
+
+    /// Drops a schema with everything in it, if it exists.
+    pub async fn drop_schema(options: &Options, schema: &str) -> Result<(), OpenError> {
+        Self::execute(options, format!("DROP SCHEMA IF EXISTS {} CASCADE", quoted(schema))).await
+    }
+
+    async fn execute(options: &Options, sql: String) -> Result<(), OpenError> {
+        check_pooler(options).await?;
+        Connections::new(options)?.open(|connection| Box::pin(async move { Ok(connection.batch(&sql).await?) })).await
+    }
+}
