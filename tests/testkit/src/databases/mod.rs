@@ -21,6 +21,7 @@ mod ports;
 mod programs;
 pub mod rabbitmq;
 mod server;
+pub mod suite;
 pub mod tds;
 
 pub use cosmos::{Cosmos, KEY as COSMOS_KEY, cosmos};

@@ -4,30 +4,21 @@ use std::{sync::Arc, time::Duration};
 
 use sprag_postgres::{Options, PostgresStore};
 use sprag_store::{Error, Records as _, Written};
-use sprag_testkit::databases::{Client, Server, Setup};
-use sprag_testkit::store::sample::record;
-
-use crate::support::{
-    ENDLESS, HANG_GUARD, ask, cancel_blocked, fresh, options, shop, statement_timeout, until, until_blocking,
+use sprag_testkit::{
+    databases::{Client, Server, Setup, suite},
+    store::sample::record,
 };
+
+use crate::support::{ENDLESS, HANG_GUARD, ask, cancel_blocked, fresh, options, shop, statement_timeout, until};
 
 /// The trait's rule, and P5: what has begun ends, here while it waits for another transaction.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_whose_caller_goes_away_is_done() {
     let (store, database) = fresh().await;
-    let client = database.client().await;
-    // Another host has recorded the same and not committed: the write waits for it.
     store.write(&shop(), record(&["other"])).await.unwrap();
+    let client = database.client().await;
     client.batch_execute("BEGIN; LOCK TABLE sprag_inbox IN EXCLUSIVE MODE").await.unwrap();
-    let caller = tokio::spawn({
-        let store = store.clone();
-        async move { store.write(&shop(), record(&["m"])).await }
-    });
-    until_blocking(&client).await;
-    caller.abort();
-    assert!(caller.await.unwrap_err().is_cancelled());
-    client.batch_execute("ROLLBACK").await.unwrap();
-    until("it is recorded", async || ask(&store, "m").await.unwrap().own_recorded).await;
+    suite::a_cancelled_write_finishes(&store, &client).await;
 }
 
 /// The server ends what takes too long, and says so.
@@ -98,19 +89,7 @@ async fn waiting_callers_that_go_away_cost_no_connection() {
     let before = served_by(&client).await;
     assert_eq!(before.len(), 1);
     client.batch_execute("BEGIN; LOCK TABLE sprag_state").await.unwrap();
-    let calls: Vec<_> = (0..4)
-        .map(|n| {
-            let store = Arc::clone(&store);
-            tokio::spawn(async move { store.state_get(&shop(), &format!("m-{n}")).await })
-        })
-        .collect();
-    until_blocking(&client).await;
-    for call in calls {
-        call.abort();
-        assert!(call.await.unwrap_err().is_cancelled());
-    }
-    client.batch_execute("ROLLBACK").await.unwrap();
-    assert!(!ask(&store, "m").await.unwrap().own_recorded);
+    suite::cancel_waiting_reads(&store, &client).await;
     assert_eq!(served_by(&client).await, before, "the one connection serves them all");
 }
 

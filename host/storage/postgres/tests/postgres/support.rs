@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use sprag_core::{
-    effect::{Decision, StoreWrite},
-    ids::{EndpointName, EventId, MessageId},
-    outcome::Outcome,
-};
 use sprag_postgres::{Options, PostgresStore};
 use sprag_sql::SqlStore;
-use sprag_store::{Answer, Error, Question, Records as _};
-use sprag_testkit::databases::{Client, Database, migrated_database};
-use sprag_testkit::store::sample;
+use sprag_store::Records as _;
+use sprag_testkit::{
+    databases::{Client, Database, migrated_database},
+    store::sample,
+};
 pub(crate) use sprag_testkit::{
-    databases::until_blocking,
+    databases::{
+        suite::{ask, shop, success},
+        until_blocking,
+    },
     wait::{ENDLESS, HANG_GUARD, until},
 };
 
@@ -34,33 +34,6 @@ pub(crate) async fn open(url: &str) -> SqlStore {
 pub(crate) async fn fresh() -> (Arc<SqlStore>, Database) {
     let database = migrated_database().await;
     (Arc::new(open(database.url()).await), database)
-}
-
-pub(crate) fn shop() -> EndpointName {
-    sample::endpoint()
-}
-
-/// A success with all that belongs to it: decision, record, outcome, an outgoing message.
-pub(crate) fn success(id: &str) -> StoreWrite {
-    StoreWrite {
-        decision: Some(Decision { rest: vec![], ..sample::decision(id, Outcome::Completed) }),
-        outcome: Some(sample::outcome(id, Outcome::Completed)),
-        unit: sample::sends(&[("payments", None, &format!("out-{id}"))]).unit,
-        ..sample::record(&[id])
-    }
-}
-
-pub(crate) async fn ask(store: &SqlStore, id: &str) -> Result<Answer, Error> {
-    let (endpoint, id, event_id) = (shop(), MessageId::from(id), EventId::from(id));
-    let question = Question {
-        endpoint: &endpoint,
-        message_id: Some(&id),
-        source_id: None,
-        event_id: &event_id,
-        inbox: true,
-        outcome: true,
-    };
-    store.check(question).await
 }
 
 /// Waits until a statement waits for a lock of `client`, and ends it with the error of a statement timeout (57014).

@@ -2,17 +2,14 @@
 
 use futures_util::future::join_all;
 use sprag_core::{
-    effect::{Fence, OutcomeWrite, StoreWrite},
+    effect::{Fence, StoreWrite},
     ids::SessionId,
-    outcome::Outcome,
 };
-use sprag_store::{
-    Error, Queries as _, Records as _, Written,
-    query::{EventFilter, Page},
+use sprag_store::{Error, Queries as _, Records as _, Written, query::Page};
+use sprag_testkit::{
+    databases::{Server, Setup, suite},
+    store::{batches::stateful, sample::record},
 };
-use sprag_testkit::databases::{Server, Setup};
-use sprag_testkit::store::batches::stateful;
-use sprag_testkit::store::sample::{failed, only, outcome, put, record};
 
 use crate::support::{ask, fresh, open, shop, success, until_blocking};
 
@@ -167,44 +164,14 @@ async fn a_write_that_cannot_be_held_fails_alone() {
     }
 }
 
-/// Every character comes back, U+0000 too, in ids, texts and keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_character_is_kept() {
     let (store, _database) = fresh().await;
-    for odd in ["a\0b", "\0", "a\u{10FFFF}b", "a\u{10FFFF}0b"] {
-        assert!(!ask(&store, odd).await.unwrap().own_recorded, "{odd:?}");
-        let event = OutcomeWrite { reason: Some(odd.into()), ..failed(odd, odd, odd) };
-        store.write(&shop(), only(event.clone())).await.unwrap();
-        store.write(&shop(), record(&[odd])).await.unwrap();
-        store.write(&shop(), sprag_testkit::store::sample::changes(vec![put(odd, odd)], vec![])).await.unwrap();
-        assert!(ask(&store, odd).await.unwrap().own_recorded);
-        let rows = store.find_events(odd).await.unwrap();
-        assert_eq!(rows.len(), 1, "{odd:?}");
-        assert_eq!(rows[0].outcome, event);
-        let found = store.state_get(&shop(), odd).await.unwrap().unwrap();
-        assert_eq!(&found.value[..], odd.as_bytes());
-    }
-    let filter = EventFilter { id_prefix: Some("a\0".into()), ..EventFilter::default() };
-    assert_eq!(store.events(&filter, &Page::default()).await.unwrap().items.len(), 1);
+    suite::every_character_is_kept(&store).await;
 }
 
-/// Ids, sessions and texts longer than an index or a page takes.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_texts_are_kept() {
     let (store, _database) = fresh().await;
-    // Not compressible, for otherwise it would fit after all.
-    let long: String =
-        (0..9_000u32).map(|n| char::from_u32(0x4e00 + n.wrapping_mul(2_654_435_761) % 0x5000).unwrap()).collect();
-    let event = OutcomeWrite {
-        session: Some(long.as_str().into()),
-        message_id: Some(format!("m{long}").into()),
-        source_id: Some(format!("s{long}").into()),
-        ..outcome(&long, Outcome::Deferred)
-    };
-    store.write(&shop(), only(event.clone())).await.unwrap();
-    for id in [long.clone(), format!("m{long}"), format!("s{long}")] {
-        assert_eq!(store.find_events(&id).await.unwrap()[0].outcome, event);
-    }
-    let filter = EventFilter { session: event.session.clone(), ..EventFilter::default() };
-    assert_eq!(store.events(&filter, &Page::default()).await.unwrap().items.len(), 1);
+    suite::long_texts_are_kept(&store).await;
 }

@@ -3,102 +3,34 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_core::{
-    effect::{LeaseEnd, LeaseEnding, OutcomeWrite, StoreWrite},
+    effect::{OutcomeWrite, StoreWrite},
     outcome::Outcome,
-    run::Version,
     time::Timestamp,
 };
-use sprag_store::{
-    Error, Outbox as _, Purge as _, Queries as _, Records as _, Retention, Try, Written, lease::Leased, query::Page,
+use sprag_store::{Outbox as _, Purge as _, Queries as _, Records as _, Retention, Try};
+use sprag_testkit::{
+    databases::{suite, tds::Trouble},
+    store::{sample, sample::record},
 };
-use sprag_testkit::databases::tds::Trouble;
-use sprag_testkit::store::sample::{self, changes, put, record, saw};
 
 use crate::support::{ask, fake, open, options, shop, success, until};
 
-/// P1, A23: of two hosts that decide the same delivery at the same moment one decides it, and neither fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hosts_race_on_one_decision() {
     let (one, fake) = fake().await;
-    let hosts = [one, Arc::new(open(options(&fake.url())).await)];
-    for round in 0..30 {
-        let id = format!("m-{round}");
-        let calls: Vec<_> = (0..6)
-            .map(|n| {
-                let (store, write) = (Arc::clone(&hosts[n % 2]), success(&id));
-                tokio::spawn(async move { store.write(&shop(), write).await })
-            })
-            .collect();
-        let mut done = 0;
-        for call in calls {
-            done += usize::from(call.await.unwrap().expect("no write fails") == Written::Done);
-        }
-        assert_eq!(done, 1, "{id}");
-    }
-    let outbox = hosts[0].outbox(&Page::default()).await.unwrap().items;
-    assert_eq!(outbox.len(), 30, "each message is sent once");
+    suite::two_hosts_race_on_one_decision([one, Arc::new(open(options(&fake.url())).await)]).await;
 }
 
-/// Writes that name the same ids in another order do not fail by waiting for each other.
 #[tokio::test(flavor = "multi_thread")]
 async fn records_in_another_order_do_not_fail() {
     let (one, fake) = fake().await;
-    let hosts = [one, Arc::new(open(options(&fake.url())).await)];
-    for round in 0..30 {
-        let ids: Vec<String> = (0..4).map(|n| format!("{round}-{n}")).collect();
-        let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
-        let backwards: Vec<&str> = ids.iter().rev().copied().collect();
-        let calls: Vec<_> = [record(&ids), record(&backwards)]
-            .into_iter()
-            .zip(&hosts)
-            .map(|(write, store)| {
-                let (store, write) = (Arc::clone(store), StoreWrite { finals: write.record.clone(), ..write });
-                tokio::spawn(async move { store.write(&shop(), write).await })
-            })
-            .collect();
-        for call in calls {
-            call.await.unwrap().expect("no write fails");
-        }
-    }
+    suite::records_in_another_order_do_not_fail([one, Arc::new(open(options(&fake.url())).await)]).await;
 }
 
-/// P4 across hosts: increments that read and write are neither lost nor done twice, and other keys are not in their way.
 #[tokio::test(flavor = "multi_thread")]
 async fn counters_of_two_hosts_add_up() {
     let (one, fake) = fake().await;
-    let hosts = [one, Arc::new(open(options(&fake.url())).await)];
-    let runs: Vec<_> = (0..6)
-        .map(|n| {
-            let store = Arc::clone(&hosts[n % 2]);
-            tokio::spawn(async move {
-                let mut conflicts = 0;
-                for _ in 0..8 {
-                    loop {
-                        let found = store.state_get(&shop(), "sum").await.unwrap();
-                        let (value, version) = found.map_or((0, Version(0)), |it| (text_number(&it.value), it.version));
-                        let writes = vec![put("sum", &(value + 1).to_string()), put(&format!("own-{n}"), "x")];
-                        match store.write(&shop(), changes(writes, vec![saw("sum", version)])).await {
-                            Ok(written) => break assert_eq!(written, Written::Done),
-                            Err(Error::StateConflict) => conflicts += 1,
-                            Err(other) => panic!("{other}"),
-                        }
-                    }
-                }
-                conflicts
-            })
-        })
-        .collect();
-    let mut conflicts = 0;
-    for run in runs {
-        conflicts += run.await.unwrap();
-    }
-    assert!(conflicts > 0, "six at once get into each other's way");
-    let sum = hosts[0].state_get(&shop(), "sum").await.unwrap().unwrap();
-    assert_eq!(text_number(&sum.value), 48);
-}
-
-fn text_number(bytes: &[u8]) -> u32 {
-    std::str::from_utf8(bytes).expect("a number was written").parse().expect("a number was written")
+    suite::counters_of_two_hosts_add_up([one, Arc::new(open(options(&fake.url())).await)]).await;
 }
 
 /// P33: a host that stands still in the middle of a claim keeps no other from the outbox. Nothing at the server would end its transaction.
@@ -202,35 +134,10 @@ async fn hosts_purge_while_others_record() {
     assert!(ask(&hosts[1], "young-0-0").await.unwrap().own_recorded);
 }
 
-/// Spec 4, mode `lease`: hosts that want the same messages at the same moment share them, and the writes that end their leases go together.
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_lease_messages_to_themselves() {
     let (one, fake) = fake().await;
-    let hosts = [one, Arc::new(open(options(&fake.url())).await)];
-    let calls: Vec<_> = (0..200)
-        .map(|n| {
-            let (store, id, owner) = (Arc::clone(&hosts[n % 2]), format!("m-{}", n / 4), format!("owner-{n}"));
-            tokio::spawn(async move {
-                let leases = store.leases().unwrap();
-                let time = Duration::from_secs(60);
-                let leased = leases.acquire(&shop(), &id.as_str().into(), &owner.as_str().into(), time).await.unwrap();
-                // Whoever comes after the end of a lease finds the record.
-                if leased != Leased::Acquired || ask(&store, &id).await.unwrap().own_recorded {
-                    return 0;
-                }
-                let how = LeaseEnding::Over;
-                let lease = LeaseEnd { id: id.as_str().into(), owner: Some(owner.as_str().into()), how };
-                let written = store.write(&shop(), StoreWrite { lease: Some(lease), ..success(&id) }).await.unwrap();
-                assert_eq!(written, Written::Done, "{id}");
-                1
-            })
-        })
-        .collect();
-    let mut runs = 0;
-    for call in calls {
-        runs += call.await.unwrap();
-    }
-    assert_eq!(runs, 50, "each message once");
+    suite::hosts_lease_messages_to_themselves([one, Arc::new(open(options(&fake.url())).await)]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,8 +6,13 @@ use std::{sync::Arc, time::Duration};
 
 use sprag_sqlserver::{Options, SqlServerStore};
 use sprag_store::{Error, Records as _, Written};
-use sprag_testkit::databases::tds::{Fake, Trouble};
-use sprag_testkit::store::sample::record;
+use sprag_testkit::{
+    databases::{
+        suite,
+        tds::{Fake, Trouble},
+    },
+    store::sample::record,
+};
 
 use crate::support::{
     ENDLESS, ask, fake, open, options, shop, success, time_out, until, until_blocking, with_stopped_clock,
@@ -19,15 +24,7 @@ async fn a_write_whose_caller_goes_away_is_done() {
     let (store, fake) = fake().await;
     let client = fake.database().client().await;
     client.batch_execute(r#"BEGIN; LOCK TABLE nimbus."InboxMessages" IN EXCLUSIVE MODE"#).await.unwrap();
-    let caller = tokio::spawn({
-        let store = store.clone();
-        async move { store.write(&shop(), record(&["m"])).await }
-    });
-    until_blocking(&client).await;
-    caller.abort();
-    assert!(caller.await.unwrap_err().is_cancelled());
-    client.batch_execute("ROLLBACK").await.unwrap();
-    until("it is recorded", async || ask(&store, "m").await.unwrap().own_recorded).await;
+    suite::a_cancelled_write_finishes(&store, &client).await;
 }
 
 /// A31: a connection whose call did not end in time is not lent again, and the next call gets its own answer.
@@ -107,19 +104,7 @@ async fn waiting_callers_that_go_away_cost_no_connection() {
     let connections = fake.connections();
     let client = fake.database().client().await;
     client.batch_execute("BEGIN; LOCK TABLE sprag.state").await.unwrap();
-    let calls: Vec<_> = (0..4)
-        .map(|n| {
-            let store = Arc::clone(&store);
-            tokio::spawn(async move { store.state_get(&shop(), &format!("m-{n}")).await })
-        })
-        .collect();
-    until_blocking(&client).await;
-    for call in calls {
-        call.abort();
-        assert!(call.await.unwrap_err().is_cancelled());
-    }
-    client.batch_execute("ROLLBACK").await.unwrap();
-    assert!(!ask(&store, "m").await.unwrap().own_recorded);
+    suite::cancel_waiting_reads(&store, &client).await;
     assert_eq!(fake.connections(), connections, "the one connection serves them all");
 }
 

@@ -8,19 +8,17 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use sprag_core::{
-    effect::{Decision, StoreWrite},
-    ids::{EndpointName, EventId, MessageId},
-    outcome::Outcome,
-};
 use sprag_sql::SqlStore;
 use sprag_sqlserver::{Options, SqlServerStore, removal_sql};
-use sprag_store::{Answer, Error, Question, Records as _};
-use sprag_testkit::databases::tds::Fake;
-use sprag_testkit::store::sample;
-use sprag_testkit::wait::{HANG_GUARD, guarded, skip};
+use sprag_testkit::{
+    databases::tds::Fake,
+    wait::{HANG_GUARD, guarded, skip},
+};
 pub(crate) use sprag_testkit::{
-    databases::until_blocking,
+    databases::{
+        suite::{ask, shop, success},
+        until_blocking,
+    },
     wait::{ENDLESS, until, with_stopped_clock},
 };
 
@@ -97,33 +95,6 @@ pub(crate) async fn fresh() -> (Arc<SqlStore>, Server) {
             (store, Server::Fake { _fake: fake })
         }
     }
-}
-
-pub(crate) fn shop() -> EndpointName {
-    sample::endpoint()
-}
-
-/// A success with all that belongs to it: decision, record, outcome, an outgoing message.
-pub(crate) fn success(id: &str) -> StoreWrite {
-    StoreWrite {
-        decision: Some(Decision { rest: vec![], ..sample::decision(id, Outcome::Completed) }),
-        outcome: Some(sample::outcome(id, Outcome::Completed)),
-        unit: sample::sends(&[("payments", None, &format!("out-{id}"))]).unit,
-        ..sample::record(&[id])
-    }
-}
-
-pub(crate) async fn ask(store: &SqlStore, id: &str) -> Result<Answer, Error> {
-    let (endpoint, id, event_id) = (shop(), MessageId::from(id), EventId::from(id));
-    let question = Question {
-        endpoint: &endpoint,
-        message_id: Some(&id),
-        source_id: None,
-        event_id: &event_id,
-        inbox: true,
-        outcome: true,
-    };
-    store.check(question).await
 }
 
 /// Runs a call until the fake has received a statement with `text`, and then lets `limit` pass on Tokio's clock.

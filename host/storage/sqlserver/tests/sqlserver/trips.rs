@@ -3,11 +3,14 @@
 use sprag_core::{effect::OutcomeWrite, outcome::Outcome};
 use sprag_store::{
     Purge as _, Queries as _, Records as _, Written,
-    query::{EVENTS_READ, EventFilter, Page},
+    query::{EVENTS_READ, Page},
 };
-use sprag_testkit::store::{
-    listings,
-    sample::{changes, failed, line, only, outcome, put, record},
+use sprag_testkit::{
+    databases::suite,
+    store::{
+        listings,
+        sample::{changes, line, only, outcome, put, record},
+    },
 };
 
 use crate::support::{ask, fake, fresh, shop, success, until_blocking};
@@ -121,50 +124,16 @@ async fn texts_of_every_length_are_kept() {
     }
 }
 
-/// Every character comes back, U+0000 too, in ids, texts and keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_character_is_kept() {
     let (store, _server) = fresh().await;
-    for odd in ["a\0b", "\0", "a\u{10FFFF}b", "a\u{10FFFF}0b", "a\u{1}"] {
-        assert!(!ask(&store, odd).await.unwrap().own_recorded, "{odd:?}");
-        let event = OutcomeWrite { reason: Some(odd.into()), ..failed(odd, odd, odd) };
-        store.write(&shop(), only(event.clone())).await.unwrap();
-        store.write(&shop(), record(&[odd])).await.unwrap();
-        store.write(&shop(), changes(vec![put(odd, odd)], vec![])).await.unwrap();
-        assert!(ask(&store, odd).await.unwrap().own_recorded);
-        let rows = store.find_events(odd).await.unwrap();
-        assert_eq!(rows.len(), 1, "{odd:?}");
-        assert_eq!(rows[0].outcome, event);
-        let found = store.state_get(&shop(), odd).await.unwrap().unwrap();
-        assert_eq!(&found.value[..], odd.as_bytes());
-    }
-    let filter = EventFilter { id_prefix: Some("a\0".into()), ..EventFilter::default() };
-    assert_eq!(store.events(&filter, &Page::default()).await.unwrap().items.len(), 1);
+    suite::every_character_is_kept(&store).await;
 }
 
-/// Ids and sessions longer than an index takes, and prefixes longer than the server looks for.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_texts_are_kept() {
     let (store, _server) = fresh().await;
-    let long: String =
-        (0..9_000u32).map(|n| char::from_u32(0x4e00 + n.wrapping_mul(2_654_435_761) % 0x5000).unwrap()).collect();
-    let event = OutcomeWrite {
-        session: Some(long.as_str().into()),
-        message_id: Some(format!("m{long}").into()),
-        source_id: Some(format!("s{long}").into()),
-        ..outcome(&long, Outcome::Deferred)
-    };
-    store.write(&shop(), only(event.clone())).await.unwrap();
-    store.write(&shop(), only(outcome("another", Outcome::Failed))).await.unwrap();
-    for id in [long.clone(), format!("m{long}"), format!("s{long}")] {
-        assert_eq!(store.find_events(&id).await.unwrap()[0].outcome, event);
-    }
-    for filter in [
-        EventFilter { session: event.session.clone(), ..EventFilter::default() },
-        EventFilter { id_prefix: Some(long.clone()), ..EventFilter::default() },
-    ] {
-        assert_eq!(store.events(&filter, &Page::default()).await.unwrap().items.len(), 1);
-    }
+    suite::long_texts_are_kept(&store).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
