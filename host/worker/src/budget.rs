@@ -4,7 +4,7 @@ use sprag_core::message::Origin;
 use sprag_engine::{Claim, Error, SMALL_FETCH};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::endpoint::Endpoint;
+use crate::{config::EndpointConfig, stop::Stop};
 
 /// A message above the budget takes all of it.
 const BUDGET: u32 = 32 << 20;
@@ -22,8 +22,8 @@ impl Default for Budget {
 }
 
 /// Whether the endpoint's source accepts large messages. Otherwise no fetch pays for a query of their size.
-pub(crate) fn applies(endpoint: &Endpoint) -> bool {
-    endpoint.config.transport.max_message_size(&endpoint.config.source).is_some_and(|limit| limit > SMALL_FETCH)
+pub(crate) fn applies(config: &EndpointConfig) -> bool {
+    config.transport.max_message_size(&config.source).is_some_and(|limit| limit > SMALL_FETCH)
 }
 
 /// One claim's share of the budget.
@@ -37,21 +37,23 @@ impl<'a> Reservation<'a> {
     /// Returns the share of the previous fetch, and waits until the next one fits or the host stops.
     pub(crate) async fn wait(
         &mut self,
-        endpoint: &'a Endpoint,
+        budget: &'a Budget,
+        config: &EndpointConfig,
         claim: &dyn Claim,
         origin: Origin,
+        stop: &Stop,
     ) -> Result<(), Error> {
         self.parked = None;
         let (permit, budget) = match origin {
-            Origin::Main => (&mut self.fetched, &endpoint.budget.fetched),
-            Origin::Parked => (&mut self.parked, &endpoint.budget.parked),
+            Origin::Main => (&mut self.fetched, &budget.fetched),
+            Origin::Parked => (&mut self.parked, &budget.parked),
         };
         *permit = None;
-        let size = if applies(endpoint) { claim.next_fetch_size(origin).await? } else { 0 };
+        let size = if applies(config) { claim.next_fetch_size(origin).await? } else { 0 };
         if size > SMALL_FETCH {
             *permit = tokio::select! {
                 permit = budget.acquire_many(u32::try_from(size).unwrap_or(BUDGET).min(BUDGET)) => permit.ok(),
-                () = endpoint.stop.wait() => None,
+                () = stop.wait() => None,
             };
         }
         Ok(())

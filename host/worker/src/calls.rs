@@ -133,11 +133,9 @@ impl<'a> Call<'a> {
 
     /// Wakes the callers. Also for a commit that seems to have failed, because it may have taken effect.
     pub(crate) fn notify(&self) {
-        notify(self.config, &self.key);
-    }
-
-    pub(crate) fn into_key(self) -> String {
-        self.key
+        if let Some(support) = self.config.transport.call_support() {
+            support.notify_callers(call::notification_key(&self.config.name, &self.key));
+        }
     }
 
     fn new_record(&self) -> Option<Record> {
@@ -155,12 +153,6 @@ impl<'a> Call<'a> {
         // Stores lock keys in this order.
         let position = unit.writes.partition_point(|other| other.key < self.key);
         unit.writes.insert(position, change);
-    }
-}
-
-pub(crate) fn notify(config: &EndpointConfig, key: &str) {
-    if let Some(support) = config.transport.call_support() {
-        support.notify_callers(call::notification_key(&config.name, key));
     }
 }
 

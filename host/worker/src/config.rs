@@ -4,16 +4,16 @@ use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 use sprag_core::{
     format::FormatConfig,
-    ids::{EndpointName, EntityName},
+    ids::{EndpointName, EntityName, EventType},
     retry::RetryPolicy,
 };
 use sprag_engine::Engine;
 use sprag_runtime::Destinations;
 use sprag_store::{Store, inbox::Inbox};
 use sprag_transport::Transport;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
-use crate::{intake::Intake, query::QueryConfig, unreadable::Unreadable};
+use crate::{intake::Intake, unreadable::Unreadable};
 
 /// A store or an inbox under the name that configuration has for the place. Two of one name are one: endpoints that have it in common share its rows.
 pub struct Named<T: ?Sized> {
@@ -103,6 +103,30 @@ pub struct EndpointConfig {
     pub unreadable: Arc<Unreadable>,
     /// Told when something is left in an outbox. One for all endpoints of a host, and for its operators.
     pub outbox: watch::Sender<()>,
+}
+
+/// How many of an endpoint's queries may wait for a slot.
+pub(crate) const MAX_WAITING: usize = 1_000;
+
+/// The types that an endpoint accepts as queries, and its slots for running them.
+#[derive(Debug)]
+pub struct QueryConfig {
+    pub(crate) types: Vec<EventType>,
+    pub(crate) running: Semaphore,
+    pub(crate) waiting: Semaphore,
+}
+
+impl QueryConfig {
+    pub fn new(types: Vec<EventType>, concurrency: usize) -> Self {
+        Self { types, running: Semaphore::new(concurrency), waiting: Semaphore::new(MAX_WAITING) }
+    }
+}
+
+impl Default for QueryConfig {
+    /// Accepts no queries.
+    fn default() -> Self {
+        Self::new(Vec::new(), 0)
+    }
 }
 
 /// An endpoint's part in a NimBus system.

@@ -1,13 +1,18 @@
 //! What the loop of one claim carries from message to message.
 
-use std::time::Duration;
+use std::{sync::atomic::AtomicBool, time::Duration};
 
 use parking_lot::Mutex;
-use sprag_core::{effect::Commit, machine::Arrival, message::Delivery, session_state::SessionState};
+use sprag_core::{
+    effect::Commit,
+    machine::{self, Arrival, Known},
+    message::Delivery,
+    session_state::SessionState,
+};
 use sprag_engine::{Claim, CommitError, Committed, Decided};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{endpoint::Endpoint, intake::Pass};
+use crate::{endpoint::Endpoint, intake::Pass, trace::Ending};
 
 #[derive(Clone, Copy)]
 pub(crate) struct ClaimContext<'a> {
@@ -32,18 +37,23 @@ impl ClaimContext<'_> {
         arrival: &Arrival,
         commit: Commit,
     ) -> Result<Committed, CommitError> {
-        let decided = Decided { delivery: delivery.clone(), message_id: arrival.message_id.clone(), commit };
-        let committed = self.claim.commit(vec![decided]).await?;
+        let committed = self.claim.commit(vec![decided(delivery, arrival, commit)]).await?;
         // Also a postponement: the session then waits for a scheduled message, which is no stall.
         self.endpoint.counters.progress.record_commit(|| self.endpoint.subject(arrival));
         Ok(committed)
     }
 }
 
+pub(crate) fn decided(delivery: &Delivery, arrival: &Arrival, commit: Commit) -> Decided {
+    Decided { delivery: delivery.clone(), message_id: arrival.message_id.clone(), commit }
+}
+
 /// A fetched message and its decoded form.
 pub(crate) struct Incoming {
     pub(crate) delivery: Delivery,
     pub(crate) arrival: Arrival,
+    /// It has been counted as received. A message can be processed several times.
+    pub(crate) is_reported: AtomicBool,
 }
 
 /// A session's state after the last commit.
@@ -54,7 +64,14 @@ pub(crate) struct Live {
     pub(crate) changed: bool,
 }
 
-/// How far the processing of a message came.
+impl Live {
+    pub(crate) fn after(known: &Known<'_>, arrival: &Arrival, commit: &Commit) -> Self {
+        let (state, changed) = machine::after_commit(known, arrival, commit);
+        Self { state, changed }
+    }
+}
+
+/// How far the processing of a message came. `Holder::settle` in `session` acts on it.
 pub(crate) enum Step {
     Settled,
     /// Decided, and waiting in the batch.
@@ -78,5 +95,17 @@ pub(crate) enum Step {
 impl Step {
     pub(crate) fn release(delay: Duration) -> Self {
         Self::PutBack { counted: false, delay }
+    }
+}
+
+pub(crate) struct Processed {
+    pub(crate) step: Step,
+    /// Ends the span of the settlement, if the message is to be put back.
+    pub(crate) span: Option<Ending>,
+}
+
+impl From<Step> for Processed {
+    fn from(step: Step) -> Self {
+        Self { step, span: None }
     }
 }

@@ -19,11 +19,10 @@ use tracing::debug;
 use crate::{
     calls::Call,
     config::EndpointConfig,
-    endpoint::Endpoint,
+    endpoint::{Endpoint, Fault},
     identify::{self, Identified},
     resend,
     signal::{Signal, SignalKind, Signals},
-    stop::{Stop, Wait},
 };
 
 /// How often the dead letters of the embedded broker are polled.
@@ -33,7 +32,7 @@ const WHOLE_LOOKS: u32 = 50;
 const AT_ONCE: usize = 100;
 
 /// Looks for ever, in every place where a message of the endpoint can have been given up.
-pub(crate) async fn watch(endpoint: Arc<Endpoint>, stop: Stop) {
+pub(crate) async fn watch(endpoint: Arc<Endpoint>) {
     let places = endpoint.config.transport.dead_letter_places(&endpoint.config.source);
     let mut places: Vec<Watched> = places.into_iter().map(Watched::new).collect();
     let metered = endpoint.config.transport.metered();
@@ -50,10 +49,10 @@ pub(crate) async fn watch(endpoint: Arc<Endpoint>, stop: Stop) {
                 None => place.poll(&endpoint).await,
             };
             if let Err(error) = polled {
-                debug!(endpoint = %endpoint.config.name, place = %place.place.entity, error, "cannot poll dead letters");
+                debug!(endpoint = %endpoint.config.name, place = %place.place.entity, %error, "cannot poll dead letters");
             }
         }
-        if stop.pause(metered.map_or(LOOK, |metered| metered.poll_interval())).await == Wait::Stopped {
+        if !endpoint.pause(metered.map_or(LOOK, |metered| metered.poll_interval())).await {
             return;
         }
     }
@@ -87,7 +86,7 @@ impl Watched {
         self.seen.last().map_or(START, after)
     }
 
-    async fn poll(&mut self, endpoint: &Endpoint) -> Result<(), String> {
+    async fn poll(&mut self, endpoint: &Endpoint) -> Result<(), Fault> {
         let began = Instant::now();
         let is_whole = began >= self.whole_at;
         self.scan(endpoint, if is_whole { START } else { self.tail() }, usize::MAX).await?;
@@ -100,7 +99,7 @@ impl Watched {
     }
 
     /// Peeks at most once if nothing has changed. `count` is the size of the queue, if the broker reports it.
-    async fn poll_metered(&mut self, endpoint: &Endpoint, count: Option<u64>) -> Result<(), String> {
+    async fn poll_metered(&mut self, endpoint: &Endpoint, count: Option<u64>) -> Result<(), Fault> {
         let differs = |seen: &BTreeSet<_>| count.is_some_and(|count| count != seen.len() as u64);
         // An equal count can hide one removal and one addition, so the sweep never stops. Without a count it
         // alternates with reading the tail.
@@ -125,13 +124,13 @@ impl Watched {
         endpoint: &Endpoint,
         mut from: SequenceNumber,
         mut max: usize,
-    ) -> Result<SequenceNumber, String> {
+    ) -> Result<SequenceNumber, Fault> {
         let Place { entity, part, is_optional, is_transports } = &self.place;
         let Endpoint { config, rules, signals, .. } = endpoint;
         while max > 0 && !endpoint.is_stopping() {
             let mut found = match config.transport.peek(entity, *part, None, from, max.min(AT_ONCE)).await {
                 Err(Error::NoSuchEntity(_)) if *is_optional => Vec::new(),
-                found => found.map_err(|error| error.to_string())?,
+                found => found?,
             };
             if found.is_empty() {
                 drop(self.seen.split_off(&from));
@@ -145,9 +144,10 @@ impl Watched {
                     self.seen.remove(&removed);
                 }
                 if !self.seen.contains(&number) {
-                    if !resend::replace(endpoint, &dead).await? {
-                        let noted = note(config, &rules.seal, signals, endpoint.now(), dead, *is_transports).await;
-                        noted.map_err(|error| error.to_string())?;
+                    let arrival = read(config, &rules.seal, &dead);
+                    let may_resend = rules.sessions && is_replaceable(&arrival, &dead);
+                    if !(may_resend && resend::replace(config, &dead, &arrival).await?) {
+                        note(config, &rules.seal, signals, endpoint.now(), dead, *is_transports).await?;
                     }
                     self.seen.insert(number);
                 }
@@ -189,6 +189,16 @@ pub fn is_of_event(arrival: &Arrival) -> bool {
     matches!(arrival.kind, MessageType::Event | MessageType::Retry | MessageType::Resubmission)
 }
 
+fn is_replaceable(arrival: &Arrival, dead: &Peeked) -> bool {
+    let is_control = arrival.kind != MessageType::Event && arrival.origin == Origin::Main;
+    match dead.dead_letter_reason.as_deref().unwrap_or_default() {
+        "TTLExpiredException" => is_control,
+        // A retry or resubmission runs a handler, and sending it again would defeat the delivery limit.
+        "MaxDeliveryCountExceeded" => is_control && !is_of_event(arrival),
+        _ => false,
+    }
+}
+
 /// Reasons that only a transport gives. A host's own are in its tracking already.
 const REASONS: [&str; 5] = [
     "MaxDeliveryCountExceeded",
@@ -228,48 +238,29 @@ pub async fn note(
         }
     }
     let attempts = known.outcome.as_ref().map_or(0, |stored| stored.attempts);
-    let failure = Failure::new(reason.clone(), dead.dead_letter_description.unwrap_or_default());
-    let signal = Signal {
-        endpoint: config.name.clone(),
-        session: arrival.session.clone(),
-        event_id: arrival.event_id.clone(),
-        event_type: arrival.event_type.clone(),
-        attempt: attempts,
-        is_echo: dead.message.property(property::SIGNAL).is_some(),
-        ..Signal::aside(SignalKind::Outcome {
-            outcome: Outcome::DeadLettered,
-            reason: Some(reason.clone()),
-            error: Some(failure.clone()),
-            retry_in: None,
-        })
-    };
-    let source = arrival.source_id().cloned();
+    let outcome = Outcome::DeadLettered;
+    let error = Some(Failure::new(reason.clone(), dead.dead_letter_description.unwrap_or_default()));
+    let kind = SignalKind::Outcome { outcome, reason: Some(reason.clone()), error: error.clone(), retry_in: None };
+    let finals: BTreeSet<_> = arrival.source_id().into_iter().chain(&arrival.message_id).cloned().collect();
     let mut write = StoreWrite {
         claims_event,
-        finals: source.iter().chain(&arrival.message_id).cloned().collect::<BTreeSet<_>>().into_iter().collect(),
+        finals: finals.into_iter().collect(),
         outcome: Some(OutcomeWrite {
-            event_id: arrival.event_id.clone(),
-            message_id: arrival.message_id.clone(),
-            source_id: source,
-            session: arrival.session.clone(),
-            event_type: arrival.event_type.clone(),
-            outcome: Outcome::DeadLettered,
+            outcome,
             guard: OutcomeGuard::Newer,
             reason: Some(reason.clone()),
-            error: Some(failure.clone()),
+            error: error.clone(),
             attempts,
-            handler: None,
-            digest: None,
             enqueued_at: dead.enqueued_at,
-            at,
             keep: Some(Box::new(dead.message)),
+            ..arrival.undecided(at)
         }),
         history: Some(HistoryLine {
             message_id: arrival.message_id.clone(),
-            outcome: Some(Outcome::DeadLettered),
+            outcome: Some(outcome),
             attempt: attempts,
             reason: Some(format!("dead-lettered by the broker: {reason}")),
-            error: Some(failure),
+            error,
             ..HistoryLine::new(arrival.event_id.clone(), HistoryKind::Decided, at)
         }),
         ..Default::default()
@@ -279,6 +270,6 @@ pub async fn note(
     config.store.write(&config.name, write).await?;
     call.iter().for_each(Call::notify);
     config.outbox.send_replace(());
-    signals.send(|| signal);
+    signals.send(|| Signal { attempt: attempts, ..Signal::about(kind, &config.name, &arrival) });
     Ok(())
 }

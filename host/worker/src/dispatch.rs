@@ -67,7 +67,7 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
                 let mut received = vec![];
                 for claim in claims {
                     // A large message is fetched by its task, which renews the lock while it waits for room.
-                    let fetches_now = claim.session().is_none() && !crate::budget::applies(&endpoint);
+                    let fetches_now = claim.session().is_none() && !crate::budget::applies(config);
                     let message = if fetches_now { claim.fetch(1).await } else { Ok(vec![]) };
                     received.extend(message.iter().flatten().cloned());
                     tasks.spawn(session::hold(Arc::clone(&endpoint), claim, message, Arc::clone(&pass), slot().await));

@@ -1,10 +1,9 @@
 //! What the tasks of one endpoint share.
 
 use std::{
-    collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -12,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use sprag_clock::Backoff;
 use sprag_core::{
-    ids::{EndpointName, EventId, MessageId, SessionId},
+    ids::{EndpointName, EventId, MessageId},
     machine::{Arrival, Rules},
     time::Timestamp,
 };
@@ -31,6 +30,7 @@ use crate::{
     progress::Subject,
     renew::Renewals,
     rollout::Rollout,
+    running::Running,
     signal::{Counters, Signals},
     stop::{Stop, Wait},
     store_faults::StoreFaults,
@@ -41,6 +41,9 @@ use crate::{
 const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 /// At most one line per endpoint and this time about the same outage (case A52).
 const LOG_EVERY: Duration = Duration::from_secs(1);
+
+/// An error of the store or the transport, for callers that only log it and try again.
+pub(crate) type Fault = Box<dyn std::error::Error + Send + Sync>;
 
 /// An endpoint with all that its loops share.
 pub(crate) struct Endpoint {
@@ -60,7 +63,7 @@ pub(crate) struct Endpoint {
     pub(crate) reservations: Arc<Reservations>,
     /// All of `concurrency` is in use, so other sessions may be waiting.
     pub(crate) is_saturated: AtomicBool,
-    pub(crate) in_flight: Arc<InFlight>,
+    pub(crate) running: Running,
     /// How many messages the next fetch asks for. It adapts to their size, their run time and conflicts.
     pub(crate) fetch_limit: AtomicUsize,
     pub(crate) budget: crate::budget::Budget,
@@ -155,51 +158,5 @@ impl Gate {
             }
         }
         true
-    }
-}
-
-/// What runs right now, for the report of a stop that took too long.
-#[derive(Default)]
-pub(crate) struct InFlight {
-    runs: Mutex<HashMap<u64, Run>>,
-    next: AtomicU64,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct Run {
-    pub(crate) endpoint: EndpointName,
-    pub(crate) event_id: EventId,
-    pub(crate) session: Option<SessionId>,
-    pub(crate) subject: Subject,
-    pub(crate) since: Instant,
-}
-
-pub(crate) struct Shown {
-    of: Arc<InFlight>,
-    number: u64,
-}
-
-impl Drop for Shown {
-    fn drop(&mut self) {
-        self.of.runs.lock().remove(&self.number);
-    }
-}
-
-impl InFlight {
-    pub(crate) fn enter(self: &Arc<Self>, endpoint: &Endpoint, arrival: &Arrival) -> Shown {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let run = Run {
-            endpoint: endpoint.config.name.clone(),
-            subject: endpoint.subject(arrival),
-            event_id: arrival.event_id.clone(),
-            session: arrival.session.clone(),
-            since: Instant::now(),
-        };
-        self.runs.lock().insert(number, run);
-        Shown { of: Arc::clone(self), number }
-    }
-
-    pub(crate) fn list(&self) -> Vec<Run> {
-        self.runs.lock().values().cloned().collect()
     }
 }

@@ -1,22 +1,22 @@
 //! Gathers what the store and the flight recorder know about messages, before the machine decides on them.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, time::Duration};
 
 use sprag_core::{
     action::Action,
-    machine::{self, Arrival, CrashEvidence, Crashes},
+    machine::{self, Arrival, CrashEvidence, Crashes, Known},
     session_state::SessionState,
     time::Timestamp,
 };
 use sprag_engine::Provenance;
 
 use crate::{
-    context::{ClaimContext, Incoming, Step},
+    context::{ClaimContext, Incoming, Live, Step},
     endpoint::Endpoint,
     handlers::{self, Resolved},
     identify::{self, Identified},
-    lease::{Lease, Taken},
-    nimbus, observer,
+    lease::Lease,
+    nimbus,
     signal::Counters,
 };
 
@@ -33,6 +33,27 @@ impl Facts {
     pub(crate) fn arrival(&self) -> &Arrival {
         &self.identified.arrival
     }
+
+    /// The machine's input.
+    pub(crate) fn known<'a>(
+        &'a self,
+        now: Timestamp,
+        live: &'a Live,
+        handler: &Resolved,
+        too_large: Option<&'a str>,
+    ) -> Known<'a> {
+        Known {
+            now,
+            state: &live.state,
+            state_changed: live.changed,
+            answer: &self.identified.answer,
+            action: self.action.as_ref(),
+            claim: handler.claim(),
+            host_ended: self.crashes.count,
+            lease: self.lease.status.clone(),
+            too_large,
+        }
+    }
 }
 
 /// Takes the message's lease, if it needs one, and queries the store. Waits while the store is unreachable.
@@ -43,22 +64,16 @@ pub(crate) async fn gather(
 ) -> Result<Facts, Step> {
     let endpoint = context.endpoint;
     let provenance = context.claim.provenance(&incoming.delivery);
-    let stopping = Step::release(std::time::Duration::ZERO);
     let mut arrival = Cow::Borrowed(&incoming.arrival);
     loop {
-        let lease = match Lease::take(endpoint, &arrival).await {
-            Taken::Lease(lease) => lease,
-            // The other holder may fail, so this copy is neither completed nor counted.
-            Taken::InProgress { left } => return Err(observer::in_progress(endpoint, &arrival, left)),
-            Taken::Stopping => return Err(stopping),
-        };
+        let lease = Lease::take(endpoint, &arrival).await?;
         let facts = loop {
             match query(endpoint, &arrival, provenance, state).await {
                 Ok(facts) => break facts,
                 Err(error) if endpoint.wait_for_store(&error).await => {}
                 Err(_) => {
-                    lease.let_go().await;
-                    return Err(stopping);
+                    lease.release().await;
+                    return Err(Step::release(Duration::ZERO));
                 }
             }
         };
@@ -67,7 +82,7 @@ pub(crate) async fn gather(
             return Ok(Facts { lease, ..facts });
         }
         // The store knows the message by its transport id, so the lease has to be on that.
-        lease.let_go().await;
+        lease.release().await;
         arrival = Cow::Owned(facts.identified.arrival);
     }
 }
@@ -90,7 +105,7 @@ async fn query(
         true => Crashes::default(),
         false => evidence.weigh(&endpoint.rules, arrival, config.store.history(&config.name, &arrival.event_id).await?),
     };
-    Ok(Facts { identified, action, crashes, provenance, lease: Lease::Off, queried_at })
+    Ok(Facts { identified, action, crashes, provenance, lease: Lease::default(), queried_at })
 }
 
 fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance) -> CrashEvidence {
@@ -104,7 +119,7 @@ fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance
 pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming], state: &SessionState) -> Vec<Facts> {
     let ClaimContext { endpoint, claim, .. } = context;
     let config = &endpoint.config;
-    let is_eligible = |Incoming { delivery, arrival }: &&Incoming| {
+    let is_eligible = |Incoming { delivery, arrival, .. }: &&Incoming| {
         machine::may_run_ahead(arrival, state)
             && evidence(endpoint, claim.provenance(delivery)).is_empty()
             && !endpoint.store_faults.is_suspect(claim.provenance(delivery).key)
@@ -130,7 +145,7 @@ pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming]
         action: None,
         crashes: Crashes::default(),
         provenance: claim.provenance(&incoming.delivery),
-        lease: Lease::Off,
+        lease: Lease::default(),
         queried_at,
     };
     identified.into_iter().zip(waiting).map(facts).collect()

@@ -21,16 +21,16 @@ const MAGIC: u8 = 0xF1;
 
 /// A run that ended with the process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EndedRun {
-    pub endpoint: EndpointName,
-    pub event_id: EventId,
-    pub message_id: Option<MessageId>,
+pub(crate) struct EndedRun {
+    pub(crate) endpoint: EndpointName,
+    pub(crate) event_id: EventId,
+    pub(crate) message_id: Option<MessageId>,
     /// Such runs of this delivery so far.
-    pub count: u32,
+    pub(crate) count: u32,
 }
 
 /// Notes runs. Cheap: one write of a slot to begin, one byte to end.
-pub struct FlightRecorder {
+pub(crate) struct FlightRecorder {
     file: File,
     slots: Mutex<Slots>,
 }
@@ -55,24 +55,15 @@ type Key = (EndpointName, SequenceNumber);
 
 /// A run that is noted. Given back with [`FlightRecorder::decided`] or [`FlightRecorder::undecided`].
 #[derive(Debug)]
-pub struct Noted {
+pub(crate) struct Noted {
     slot: u32,
     count: u32,
     key: Key,
 }
 
-/// What a run is noted as.
-#[derive(Debug, Clone, Copy)]
-pub struct Run<'a> {
-    pub endpoint: &'a EndpointName,
-    pub sequence: SequenceNumber,
-    pub event_id: &'a EventId,
-    pub message_id: Option<&'a MessageId>,
-}
-
 impl FlightRecorder {
     /// Opens the file and answers with the runs that ended with the last process.
-    pub fn open(path: &Path) -> io::Result<(Self, Vec<EndedRun>)> {
+    pub(crate) fn open(path: &Path) -> io::Result<(Self, Vec<EndedRun>)> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
         let len = usize::try_from(file.metadata()?.len()).unwrap_or(0);
         let mut slots = Slots::default();
@@ -99,7 +90,7 @@ impl FlightRecorder {
     }
 
     /// Runs of this delivery that ended with the process.
-    pub fn ended(&self, endpoint: &EndpointName, sequence: SequenceNumber) -> u32 {
+    pub(crate) fn ended(&self, endpoint: &EndpointName, sequence: SequenceNumber) -> u32 {
         let slots = self.slots.lock();
         if slots.ended.is_empty() {
             return 0;
@@ -108,12 +99,11 @@ impl FlightRecorder {
     }
 
     /// Whether nothing but this delivery was running when the last process ended.
-    pub fn ended_alone(&self, endpoint: &EndpointName, sequence: SequenceNumber) -> bool {
+    pub(crate) fn ended_alone(&self, endpoint: &EndpointName, sequence: SequenceNumber) -> bool {
         self.slots.lock().alone == Some((endpoint.clone(), sequence))
     }
 
-    pub fn begin(&self, run: Run<'_>) -> io::Result<Noted> {
-        let key = (run.endpoint.clone(), run.sequence);
+    pub(crate) fn begin(&self, key: Key, event_id: &EventId, message_id: Option<&MessageId>) -> io::Result<Noted> {
         let (slot, count) = {
             let mut slots = self.slots.lock();
             match slots.ended.get(&key) {
@@ -127,12 +117,12 @@ impl FlightRecorder {
                 }
             }
         };
-        write_slot(&self.file, slot, true, count, &key, run.event_id, run.message_id)?;
+        write_slot(&self.file, slot, true, count, &key, event_id, message_id)?;
         Ok(Noted { slot, count, key })
     }
 
     /// The delivery is decided: nothing of it is kept.
-    pub fn decided(&self, noted: Noted) -> io::Result<()> {
+    pub(crate) fn decided(&self, noted: Noted) -> io::Result<()> {
         self.file.write_all_at(&[0], u64::from(noted.slot) * SLOT as u64)?;
         let mut slots = self.slots.lock();
         if noted.count > 0 {
@@ -143,7 +133,7 @@ impl FlightRecorder {
     }
 
     /// The run ended without a decision, and the process lives: not one that ended with it.
-    pub fn undecided(&self, noted: Noted) -> io::Result<()> {
+    pub(crate) fn undecided(&self, noted: Noted) -> io::Result<()> {
         if noted.count == 0 {
             return self.decided(noted);
         }
@@ -151,18 +141,13 @@ impl FlightRecorder {
     }
 
     /// A delivery that was decided without a run: forget its earlier ones.
-    pub fn forget(&self, endpoint: &EndpointName, sequence: SequenceNumber) -> io::Result<()> {
-        let ended = {
-            let mut slots = self.slots.lock();
-            if slots.ended.is_empty() {
-                return Ok(());
-            }
-            slots.ended.remove(&(endpoint.clone(), sequence))
-        };
-        let Some(ended) = ended else { return Ok(()) };
-        self.file.write_all_at(&[0], u64::from(ended.slot) * SLOT as u64)?;
-        self.slots.lock().free.push(ended.slot);
-        Ok(())
+    pub(crate) fn forget(&self, endpoint: &EndpointName, sequence: SequenceNumber) -> io::Result<()> {
+        if self.slots.lock().ended.is_empty() {
+            return Ok(());
+        }
+        let key = (endpoint.clone(), sequence);
+        let ended = self.slots.lock().ended.remove(&key);
+        ended.map_or(Ok(()), |Ended { slot, count }| self.decided(Noted { slot, count, key }))
     }
 }
 
@@ -222,18 +207,15 @@ mod tests {
         let path = dir.path().join("flight");
         let endpoint = EndpointName::from("billing");
         let (event, message) = (EventId::from("E1"), MessageId::from("m1"));
-        let run = |sequence| Run {
-            endpoint: &endpoint,
-            sequence: SequenceNumber(sequence),
-            event_id: &event,
-            message_id: Some(&message),
+        let begin = |recorder: &FlightRecorder, sequence| {
+            recorder.begin((endpoint.clone(), SequenceNumber(sequence)), &event, Some(&message))
         };
         for count in 1..=3 {
             let (recorder, ended) = FlightRecorder::open(&path).expect("opens");
             assert_eq!(ended.len(), usize::from(count > 1));
             assert_eq!(recorder.ended(&endpoint, SequenceNumber(7)), count - 1);
-            let _ = recorder.begin(run(7)).expect("noted");
-            let done = recorder.begin(run(8)).expect("noted");
+            let _ = begin(&recorder, 7).expect("noted");
+            let done = begin(&recorder, 8).expect("noted");
             recorder.decided(done).expect("freed");
         }
         let (recorder, ended) = FlightRecorder::open(&path).expect("opens");
@@ -246,7 +228,7 @@ mod tests {
                 count: 3
             }]
         );
-        let noted = recorder.begin(run(7)).expect("noted");
+        let noted = begin(&recorder, 7).expect("noted");
         recorder.undecided(noted).expect("kept");
         let (recorder, ended) = FlightRecorder::open(&path).expect("opens");
         assert_eq!(ended, [], "a transient end is not one that ended with the process");

@@ -1,11 +1,11 @@
-//! Leases on events in hand, where there are no sessions to keep two copies of one apart (spec 4, mode `lease`).
+//! Leases on the events in flight, which keep two copies of a message apart on a source without sessions.
 //!
-//! A lease is taken before the store is asked about the delivery, renewed at a third of its time on monotonic time while the delivery is in hand, and ends with the
-//! decision's own transaction; a renewal that comes too late aborts nothing, but the commit is refused. What ends without a decision lets it go.
+//! A lease is taken before the store is queried, renewed at a third of its duration, and ended by the decision's own
+//! transaction. Losing it aborts no run, but the store then refuses the commit.
 
 use std::{
     sync::{
-        Arc, OnceLock,
+        Arc, LazyLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -15,95 +15,76 @@ use sprag_core::{
     ids::{EndpointName, LeaseOwner, MessageId},
     machine::{self, Arrival},
 };
-use sprag_store::{Store, lease::Leased};
+use sprag_store::{
+    Error, Store,
+    lease::{Leased, Leases},
+};
 use tokio::task::JoinHandle;
 use tracing::debug;
 
-use crate::endpoint::Endpoint;
+use crate::{context::Step, endpoint::Endpoint, observer};
 
-/// How a delivery stands to the lease on its event.
-pub(crate) enum Lease {
-    Off,
-    NotTaken,
-    HandedOff,
-    Held(Held),
-}
-
-/// What came of asking for one.
-pub(crate) enum Taken {
-    Lease(Lease),
-    /// Somebody else has it for so long.
-    InProgress {
-        left: Duration,
-    },
-    /// The store cannot be reached, and the host stops.
-    Stopping,
+#[derive(Default)]
+pub(crate) struct Lease {
+    pub(crate) status: machine::Lease,
+    held: Option<(Key, JoinHandle<()>)>,
+    has_ended: AtomicBool,
 }
 
 impl Lease {
-    /// Waits while the store cannot be reached, as the check does: a failure is never an answer.
-    pub(crate) async fn take(endpoint: &Endpoint, arrival: &Arrival) -> Taken {
-        let Some(time) = endpoint.config.inbox.as_ref().and_then(|inbox| inbox.lease) else {
-            return Taken::Lease(Self::Off);
-        };
-        if arrival.unusable.is_some() {
-            return Taken::Lease(Self::Off);
-        }
-        let Some(id) = arrival.leased_as() else { return Taken::Lease(Self::NotTaken) };
-        let key = Key {
-            store: Arc::clone(&endpoint.config.store),
-            endpoint: endpoint.config.name.clone(),
-            id: id.clone(),
-            owner: new_owner(),
-        };
-        loop {
-            match key.acquire(time).await {
-                Ok(leased) => {
-                    endpoint.gate.works();
-                    return match leased {
-                        Leased::Acquired => Taken::Lease(Self::Held(Held::new(key, time))),
-                        Leased::HandedOff => Taken::Lease(Self::HandedOff),
-                        Leased::InProgress { left } => Taken::InProgress { left },
-                    };
-                }
-                Err(error) => {
-                    if !endpoint.wait_for_store(&error).await {
-                        // A try whose answer was lost may have taken it.
-                        key.release().await;
-                        return Taken::Stopping;
-                    }
+    /// Waits while the store is unreachable. An error is the step of a message that cannot be processed now.
+    pub(crate) async fn take(endpoint: &Endpoint, arrival: &Arrival) -> Result<Self, Step> {
+        let config = &endpoint.config;
+        let new = |status, held| Ok(Self { status, held, has_ended: false.into() });
+        let duration = config.inbox.as_ref().and_then(|inbox| inbox.lease).filter(|_| arrival.unusable.is_none());
+        let Some(duration) = duration else { return new(machine::Lease::Off, None) };
+        let Some(id) = arrival.leased_as().cloned() else { return new(machine::Lease::NotTaken, None) };
+        let key = Key { store: Arc::clone(&config.store), endpoint: config.name.clone(), id, owner: new_owner() };
+        let leased = loop {
+            match async { key.leases()?.acquire(&key.endpoint, &key.id, &key.owner, duration).await }.await {
+                Ok(leased) => break leased,
+                Err(error) if endpoint.wait_for_store(&error).await => {}
+                Err(_) => {
+                    // A request whose response was lost may have taken the lease.
+                    key.release().await;
+                    return Err(Step::release(Duration::ZERO));
                 }
             }
+        };
+        endpoint.gate.works();
+        match leased {
+            Leased::Acquired => {
+                let renewal = tokio::spawn(key.clone().keep_renewing(duration));
+                new(machine::Lease::Held(key.owner.clone()), Some((key, renewal)))
+            }
+            Leased::HandedOff => new(machine::Lease::HandedOff, None),
+            // The other holder may fail, so this copy is neither completed nor counted.
+            Leased::InProgress { left } => Err(observer::in_progress(endpoint, arrival, left)),
         }
     }
 
-    pub(crate) fn known(&self) -> machine::Lease {
-        match self {
-            Self::Off => machine::Lease::Off,
-            Self::NotTaken => machine::Lease::NotTaken,
-            Self::HandedOff => machine::Lease::HandedOff,
-            Self::Held(held) => machine::Lease::Held(held.key.owner.clone()),
-        }
+    /// A commit has ended the lease.
+    pub(crate) fn mark_ended(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
     }
 
-    /// A commit that ends it has taken place.
-    pub(crate) fn has_ended(&self) {
-        if let Self::Held(held) = self {
-            held.ended.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// The delivery is out of hand. Best effort where no decision has ended the lease: it lapses otherwise.
-    pub(crate) async fn let_go(self) {
-        let Self::Held(held) = self else { return };
-        held.renewal.abort();
-        if !held.ended.load(Ordering::Relaxed) {
-            held.key.release().await;
+    /// Best effort: a lease that cannot be released expires.
+    pub(crate) async fn release(&self) {
+        let Some((key, renewal)) = &self.held else { return };
+        renewal.abort();
+        if !self.has_ended.load(Ordering::Relaxed) {
+            key.release().await;
         }
     }
 }
 
-/// Which lease, and whose.
+impl Drop for Lease {
+    /// The lease of an aborted task must expire.
+    fn drop(&mut self) {
+        self.held.iter().for_each(|(_, renewal)| renewal.abort());
+    }
+}
+
 #[derive(Clone)]
 struct Key {
     store: Arc<dyn Store>,
@@ -113,91 +94,47 @@ struct Key {
 }
 
 impl Key {
-    fn leases(&self) -> Result<&dyn sprag_store::lease::Leases, sprag_store::Error> {
+    fn leases(&self) -> Result<&dyn Leases, Error> {
         // The worker does not start with a lease on a store without them.
-        self.store.leases().ok_or_else(|| sprag_store::Error::Invalid("the store has no leases".to_owned()))
-    }
-
-    async fn acquire(&self, time: Duration) -> Result<Leased, sprag_store::Error> {
-        self.leases()?.acquire(&self.endpoint, &self.id, &self.owner, time).await
-    }
-
-    async fn renew(&self, time: Duration) -> Result<bool, sprag_store::Error> {
-        self.leases()?.renew(&self.endpoint, &self.id, &self.owner, time).await
+        self.store.leases().ok_or_else(|| Error::Invalid("the store has no leases".to_owned()))
     }
 
     async fn release(&self) {
-        let released = match self.leases() {
-            Ok(leases) => leases.release(&self.endpoint, &self.id, &self.owner).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = released {
+        if let Err(error) = async { self.leases()?.release(&self.endpoint, &self.id, &self.owner).await }.await {
             debug!(endpoint = %self.endpoint, id = %self.id, %error, "cannot release a lease; it will expire");
         }
     }
-}
 
-/// A lease that this host has, renewed until it is let go or dropped.
-pub(crate) struct Held {
-    key: Key,
-    ended: AtomicBool,
-    renewal: JoinHandle<()>,
-}
-
-impl Held {
-    fn new(key: Key, time: Duration) -> Self {
-        let renewal = tokio::spawn(keep(key.clone(), time));
-        Self { key, ended: AtomicBool::new(false), renewal }
-    }
-}
-
-impl Drop for Held {
-    /// Also where the task that holds it is aborted: a lease that nobody runs under must lapse.
-    fn drop(&mut self) {
-        self.renewal.abort();
-    }
-}
-
-/// Renews for as long as it is not lost. One task for each lease, so that a store that is slow with one does not let the others lapse.
-async fn keep(key: Key, time: Duration) {
-    let third = time / 3;
-    let mut wait = third;
-    loop {
-        tokio::time::sleep(wait).await;
-        match key.renew(time).await {
-            Ok(true) => wait = third,
-            Ok(false) => {
-                // Or it has just ended with its decision: the commit knows which.
-                debug!(endpoint = %key.endpoint, id = %key.id, "a lease was lost");
-                return;
-            }
-            Err(error) => {
-                wait = third / 4;
-                debug!(endpoint = %key.endpoint, id = %key.id, %error, "cannot renew a lease; retrying");
+    /// Each lease has its own task, so that one slow renewal does not let the others expire.
+    async fn keep_renewing(self, duration: Duration) {
+        let third = duration / 3;
+        let mut wait = third;
+        loop {
+            tokio::time::sleep(wait).await;
+            match async { self.leases()?.renew(&self.endpoint, &self.id, &self.owner, duration).await }.await {
+                Ok(true) => wait = third,
+                // Or its decision has just ended it. The commit knows which.
+                Ok(false) => return debug!(endpoint = %self.endpoint, id = %self.id, "a lease was lost"),
+                Err(error) => {
+                    wait = third / 4;
+                    debug!(endpoint = %self.endpoint, id = %self.id, %error, "cannot renew a lease; retrying");
+                }
             }
         }
     }
 }
 
-/// Never used twice: the machine, the process, a number drawn at its start, and one for each acquisition. An operator reads who is at the message.
+/// Unique to each acquisition. It names the machine and the process, so that an operator can find the holder.
 fn new_owner() -> LeaseOwner {
-    static PROCESS: OnceLock<String> = OnceLock::new();
     static NEXT: AtomicU64 = AtomicU64::new(1);
-    let process = PROCESS.get_or_init(|| {
+    static PROCESS: LazyLock<String> = LazyLock::new(|| {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let host = match host.trim() {
-            "" => "host",
-            name => name,
-        };
-        let mut drawn = [0; 8];
-        if getrandom::fill(&mut drawn).is_err() {
-            // The start's time tells processes apart as well, but for those of one moment.
-            let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-            drawn = now.subsec_nanos().to_le_bytes().repeat(2).try_into().unwrap_or(drawn);
-        }
-        format!("{host}/{}/{:016x}", std::process::id(), u64::from_le_bytes(drawn))
+        let host = Some(host.trim()).filter(|name| !name.is_empty()).unwrap_or("host");
+        // Without randomness, the start time tells processes apart.
+        let nonce = getrandom::u64().unwrap_or_else(|_| sprag_clock::since_epoch().as_nanos() as u64);
+        format!("{host}/{}/{nonce:016x}", std::process::id())
     });
-    LeaseOwner::from(format!("{process}/{}", NEXT.fetch_add(1, Ordering::Relaxed)))
+    LeaseOwner::from(format!("{}/{}", *PROCESS, NEXT.fetch_add(1, Ordering::Relaxed)))
 }
 
 #[cfg(test)]

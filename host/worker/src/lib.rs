@@ -1,9 +1,8 @@
-//! The loop: one message after another through a session, many sessions side by side.
+//! Processes the messages of each session in order, and many sessions concurrently.
 //!
-//! Start reading at `delivery::process`, the path of one message. `dispatch` claims work from the engine, and `session`
-//! loops over the messages of one claim. Decisions are `sprag_core::machine`'s.
+//! Start reading at `delivery`, the path of one message. `dispatch` claims work from the engine, and `session` loops
+//! over the messages of one claim. The decisions themselves are made by `sprag_core::machine`.
 
-mod batch;
 mod budget;
 pub mod calls;
 pub mod config;
@@ -23,13 +22,14 @@ mod observer;
 mod outgoing;
 pub mod progress;
 pub mod query;
+mod registry;
 mod relay;
 mod renew;
 mod repair;
 mod resend;
 mod resolver;
 mod rollout;
-mod run;
+mod running;
 mod session;
 pub mod signal;
 mod sink;
@@ -45,9 +45,9 @@ mod upkeep;
 mod worker;
 
 pub use config::{EndpointConfig, InboxConfig, Keep, Named, NimbusConfig};
-pub use flight::FlightRecorder;
 pub use intake::Intake;
+pub use running::{Left, Running};
 pub use sink::{Sink, Sinks};
 pub use stop::{Stop, Wait};
 pub use unreadable::Unreadable;
-pub use worker::{Left, Running, Worker, WorkerConfig};
+pub use worker::{Worker, WorkerConfig};

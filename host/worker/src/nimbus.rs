@@ -15,13 +15,13 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_engine::CommitError;
-use tracing::{error, warn};
+use tracing::warn;
 
 use crate::{
     config::EndpointConfig,
     context::{ClaimContext, Live, Step},
     endpoint::Endpoint,
-    resolver::{Response, log_refusal},
+    resolver::{Response, log_refusal, log_unanswered},
 };
 
 const HEARTBEAT: &str = "NimBus.Platform.Heartbeat";
@@ -122,15 +122,13 @@ pub(crate) async fn handle(context: ClaimContext<'_>, request: Request, delivery
         Err(error) => Err(CommitError::Unavailable(error.to_string())),
     };
     if let Err(CommitError::Refused(why)) = &result {
-        error!(endpoint = %config.name, event = %arrival.event_id, "no response was sent to the resolver: {why}");
+        log_unanswered(config, arrival, why);
         result = commit(None).await;
     }
     match result {
         Ok(_) => {
             config.outbox.send_replace(());
-            let (state, changed) =
-                machine::after_commit(&known, arrival, &machine::acknowledge(rules, arrival, &known, None));
-            *live = Live { state, changed };
+            *live = Live::after(&known, arrival, &machine::acknowledge(rules, arrival, &known, None));
             Step::Settled
         }
         Err(CommitError::LockLost) => Step::LockLost,

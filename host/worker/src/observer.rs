@@ -1,37 +1,48 @@
 //! Turns the steps of a message into counters, signals, spans, log lines and history notes.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, SystemTime},
 };
 
 use sprag_core::{
-    effect::{Commit, StoreWrite},
+    effect::{Commit, Effect, HistoryKind, OutcomeWrite, StoreWrite},
+    ids::HandlerName,
     machine::{self, Arrival},
     message::{Delivery, MessageType, Trace},
+    outcome::Outcome,
     session_state::SessionState,
+    time::Timestamp,
 };
 use sprag_engine::{CommitError, Committed, Provenance, Written};
 use tracing::{debug, warn};
 
 use crate::{
-    context::Step,
+    context::{Incoming, Step},
     dead_letters,
     endpoint::Endpoint,
     handlers::Handler,
-    signal::{Counters, Signal, SignalKind, Told},
+    identify::Identified,
+    signal::{Counters, Signal, SignalKind},
     trace::{self, Ending, Stopped, Trail},
 };
 
 pub(crate) fn fetched(endpoint: &Endpoint, deliveries: &[Delivery], took: Duration) {
     endpoint.signals.operated(&endpoint.config.name, "receive", took, None);
     if let Some(tracer) = endpoint.signals.tracer() {
-        tracer.receives(&endpoint.traced, deliveries, SystemTime::now() - took);
+        tracer.receives(
+            &endpoint.traced,
+            deliveries,
+            SystemTime::UNIX_EPOCH + sprag_clock::since_epoch().saturating_sub(took),
+        );
     }
 }
 
-/// Once per delivery, when its turn has come.
-pub(crate) fn received(endpoint: &Endpoint, arrival: &Arrival) {
+/// Reports a delivery the first time that its turn comes.
+pub(crate) fn received(endpoint: &Endpoint, Incoming { arrival, is_reported, .. }: &Incoming) {
+    if is_reported.swap(true, Ordering::Relaxed) {
+        return;
+    }
     Counters::add(&endpoint.counters.received);
     endpoint.signals.received(&endpoint.config.name, arrival);
     if let Some(why) = arrival.unusable
@@ -67,84 +78,115 @@ pub(crate) fn published(endpoint: &Endpoint, count: u64, committed: Committed) {
 
 pub(crate) struct DeliveryObserver<'a> {
     endpoint: &'a Endpoint,
+    pub(crate) arrival: &'a Arrival,
+    pub(crate) provenance: Provenance,
     span: Option<Box<dyn Trail>>,
     attempt: u32,
-    run: Option<(Arc<dyn Handler>, Duration)>,
-    commit: Option<CommitSummary>,
+    run: Option<(HandlerName, Duration)>,
+    commit: Option<CommitSummary<'a>>,
 }
 
-struct CommitSummary {
-    signals: Told,
+/// What to report once a commit has taken effect. It is gathered beforehand, because the engine consumes the commit.
+struct CommitSummary<'a> {
+    /// In both arrays, the first is for the outcome and the second for a new block.
+    counters: [Option<&'a AtomicU64>; 2],
+    signals: [Option<Signal>; 2],
     settlement: &'static str,
     published: u64,
 }
 
 impl<'a> DeliveryObserver<'a> {
-    pub(crate) fn new(endpoint: &'a Endpoint, delivery: &Delivery, arrival: &Arrival, attempt: u32) -> Self {
+    pub(crate) fn new(
+        endpoint: &'a Endpoint,
+        delivery: &Delivery,
+        identified: &'a Identified,
+        provenance: Provenance,
+    ) -> Self {
+        let Identified { arrival, answer, .. } = identified;
         let span = endpoint.signals.tracer().and_then(|tracer| tracer.takes(&endpoint.traced, delivery, arrival));
-        Self { endpoint, span, attempt, run: None, commit: None }
+        let attempt = answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
+        Self { endpoint, arrival, provenance, span, attempt, run: None, commit: None }
+    }
+
+    /// Hands the span and the pending report over, for a commit that happens later.
+    pub(crate) fn take(&mut self) -> Self {
+        Self { span: self.span.take(), run: self.run.take(), commit: self.commit.take(), ..*self }
     }
 
     pub(crate) fn trace(&self) -> Option<Trace> {
         self.span.as_ref().map(|span| span.context())
     }
 
-    pub(crate) fn ran(&mut self, handler: &Arc<dyn Handler>, attempt: u32, took: Duration) {
-        if let Some(span) = &self.span {
-            span.has_run(&**handler, attempt, took);
-        }
-        (self.attempt, self.run) = (attempt, Some((Arc::clone(handler), took)));
+    pub(crate) fn ran(&mut self, handler: &dyn Handler, attempt: u32, took: Duration) {
+        self.span.iter().for_each(|span| span.has_run(handler, attempt, took));
+        (self.attempt, self.run) = (attempt, Some((handler.name().clone(), took)));
     }
 
-    fn run(&self) -> Option<(&Arc<dyn Handler>, Duration)> {
-        self.run.as_ref().map(|(handler, took)| (handler, *took))
-    }
-
-    fn signal(&self, arrival: &Arrival, kind: SignalKind) {
-        let Endpoint { signals, config, .. } = self.endpoint;
-        signals.send(|| Signal::about(kind, &config.name, arrival).after(self.attempt, self.run()));
+    fn signal(&self, kind: SignalKind) -> Signal {
+        let (handler, took) = self.run.clone().unzip();
+        Signal { handler, took, attempt: self.attempt, ..Signal::about(kind, &self.endpoint.config.name, self.arrival) }
     }
 
     /// Also gives the commit's messages their trace context.
-    pub(crate) fn committing(
-        &mut self,
-        arrival: &Arrival,
-        before: &SessionState,
-        after: &SessionState,
-        commit: &mut Commit,
-    ) {
-        let Endpoint { signals, config, traced, .. } = self.endpoint;
-        if let Some(span) = &self.span {
-            span.commits(traced, before, commit);
+    pub(crate) fn committing(&mut self, before: &SessionState, after: &SessionState, commit: &mut Commit) {
+        let Endpoint { signals, config, counters, traced, .. } = self.endpoint;
+        self.span.iter().for_each(|span| span.commits(traced, before, commit));
+        let write = commit.write();
+        let is_duplicate =
+            write.and_then(|write| write.history.as_ref()).is_some_and(|line| line.kind == HistoryKind::Duplicate);
+        let outcome = write.and_then(|write| write.outcome.as_ref());
+        let counter = match outcome.map(|outcome| outcome.outcome) {
+            _ if is_duplicate => Some(&counters.duplicates),
+            Some(Outcome::Failed | Outcome::DeadLettered) => Some(&counters.failed),
+            Some(Outcome::Deferred) => Some(&counters.parked),
+            Some(_) => Some(&counters.completed),
+            None => None,
+        };
+        let block = after.block.as_ref().filter(|block| !before.is_blocked_by(&block.event_id));
+        let mut kinds = [None, None];
+        if signals.anyone() {
+            let decided = outcome.filter(|_| !is_duplicate);
+            let (error, retry_in) = (|| decided?.error.clone(), decided.and_then(|it| retry_in(commit, it)));
+            kinds[0] = match decided {
+                Some(it) => Some(SignalKind::Outcome {
+                    outcome: it.outcome,
+                    reason: it.reason.clone(),
+                    error: error(),
+                    retry_in,
+                }),
+                None => is_duplicate.then_some(SignalKind::DuplicateDetected),
+            };
+            kinds[1] = block.map(|block| SignalKind::SessionBlocked { by: block.kind, error: error(), retry_in });
         }
-        let blocks = after.block.as_ref().filter(|block| !before.is_blocked_by(&block.event_id)).map(|it| it.kind);
-        let published = commit.write().map_or(0, |write| write.unit.outgoing.len() as u64);
+        let event_id = outcome.map_or(&self.arrival.event_id, |outcome| &outcome.event_id);
         self.commit = Some(CommitSummary {
-            signals: Told::of(signals, &config.name, arrival, commit, blocks, self.attempt, self.run()),
+            counters: [counter, block.map(|_| &counters.blocked)],
+            signals: kinds.map(|kind| kind.map(|kind| Signal { event_id: event_id.clone(), ..self.signal(kind) })),
             settlement: trace::settlement(traced, commit),
-            published: published + u64::from(config.resolver.is_some()),
+            published: write.map_or(0, |write| write.unit.outgoing.len() as u64) + u64::from(config.resolver.is_some()),
         });
     }
 
     /// Returns how many messages the commit may have published.
-    pub(crate) fn committed(
-        &mut self,
-        arrival: &Arrival,
-        result: &Result<Committed, CommitError>,
-        took: Duration,
-    ) -> u64 {
-        let Endpoint { signals, config, counters, .. } = self.endpoint;
+    pub(crate) fn committed(&mut self, result: &Result<Committed, CommitError>, took: Duration) -> u64 {
+        let (Endpoint { signals, config, counters, .. }, arrival) = (self.endpoint, self.arrival);
         let Some(summary) = self.commit.take() else { return 0 };
         if result.is_ok() {
             counters.progress.record_commit(|| self.endpoint.subject(arrival));
         }
         match result.as_ref().map(|committed| committed.written) {
-            Ok(Written::Done) => summary.signals.tell(signals, counters),
+            Ok(Written::Done) => {
+                summary.counters.into_iter().flatten().for_each(Counters::add);
+                // Observers compare it with this machine's clock.
+                let skew = counters.clock_skew.load(Ordering::Relaxed);
+                let enqueued_at = Timestamp(arrival.enqueued_at.0.saturating_sub(skew));
+                summary.signals.into_iter().flatten().for_each(|signal| signals.tell(signal, Some(enqueued_at)));
+            }
             Ok(Written::AlreadyDecided) => {
                 Counters::add(&counters.duplicates);
                 Counters::add(&counters.duplicates_at_commit);
                 self.span.iter().for_each(|span| span.was_decided());
-                self.signal(arrival, SignalKind::DuplicateDetected);
+                signals.send(|| self.signal(SignalKind::DuplicateDetected));
                 debug!(endpoint = %config.name, event = %arrival.event_id, "the message was already decided; this run's effects were discarded");
             }
             Err(_) => {}
@@ -170,21 +212,21 @@ impl<'a> DeliveryObserver<'a> {
         }
     }
 
-    pub(crate) fn put_back(&self, arrival: &Arrival, text: String, pause: Duration) {
-        self.endpoint.counters.progress.record_release(self.endpoint.subject(arrival), &text, pause);
+    pub(crate) fn put_back(&self, text: String, pause: Duration) {
+        self.endpoint.counters.progress.record_release(self.endpoint.subject(self.arrival), &text, pause);
         self.span.iter().for_each(|span| span.puts_back(&text));
-        self.signal(arrival, SignalKind::PutBack { text, pause });
+        self.endpoint.signals.send(|| self.signal(SignalKind::PutBack { text, pause }));
     }
 
     /// Reports a commit that did not happen, or not whole. The redelivery finds out which.
-    pub(crate) async fn not_committed(&self, arrival: &Arrival, provenance: Provenance, error: &CommitError) -> Step {
+    pub(crate) async fn not_committed(&self, error: &CommitError) -> Step {
         let Endpoint { config, counters, gate, rules, .. } = self.endpoint;
-        let (endpoint, event) = (&config.name, &arrival.event_id);
+        let (endpoint, arrival, event) = (&config.name, self.arrival, &self.arrival.event_id);
         if let CommitError::TooLarge(why) = error {
             warn!(%endpoint, %event, "no copy of the message can be sent to its own source: {why}");
             return Step::TooLarge(why.clone());
         }
-        if provenance.counted_deliveries.is_some() && dead_letters::is_of_event(arrival) {
+        if self.provenance.counted_deliveries.is_some() && dead_letters::is_of_event(arrival) {
             self.note(machine::uncommitted_note(arrival, self.endpoint.now(), error.to_string())).await;
         }
         match error {
@@ -204,21 +246,30 @@ impl<'a> DeliveryObserver<'a> {
             }
         }
         let delay = machine::backoff_delay(rules, arrival.delivery_count);
-        self.put_back(arrival, error.to_string(), delay);
+        self.put_back(error.to_string(), delay);
         Step::release(delay)
     }
 
     /// Reports a store error that other requests do not get.
-    pub(crate) fn failed_alone(&self, arrival: &Arrival, error: &CommitError, delay: Duration) -> Step {
+    pub(crate) fn failed_alone(&self, error: &CommitError, delay: Duration) -> Step {
         let Endpoint { config, counters, .. } = self.endpoint;
         Counters::add(&counters.store_errors);
-        warn!(endpoint = %config.name, event = %arrival.event_id, %error, "store error for one message; trying it again");
-        self.put_back(arrival, error.to_string(), delay);
+        warn!(endpoint = %config.name, event = %self.arrival.event_id, %error, "store error for one message; trying it again");
+        self.put_back(error.to_string(), delay);
         Step::release(delay)
     }
 
     /// For a message that is put back, returns the span of that settlement.
-    pub(crate) fn end(self) -> Option<Ending> {
-        self.span.and_then(|span| span.ends())
+    pub(crate) fn end(&mut self) -> Option<Ending> {
+        self.span.take().and_then(|span| span.ends())
     }
+}
+
+fn retry_in(commit: &Commit, outcome: &OutcomeWrite) -> Option<Duration> {
+    commit.effects.iter().find_map(|effect| match effect {
+        Effect::Enqueue(message) if outcome.outcome == Outcome::Failed => {
+            message.scheduled_for.map(|due| due.since(outcome.at))
+        }
+        _ => None,
+    })
 }

@@ -23,37 +23,16 @@ use sprag_runtime::{
     query::{READ_ONLY, forbidden},
 };
 use sprag_store::snapshot::Snapshot;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 
+pub use crate::config::QueryConfig;
 use crate::{
-    config::EndpointConfig,
+    config::{EndpointConfig, MAX_WAITING},
     handlers::{Handlers, Resolved},
 };
 
-/// How many of an endpoint's queries may wait for a slot, and for how long.
-const MAX_WAITING: usize = 1_000;
+/// How long a query may wait for a slot.
 const MAX_WAIT: Duration = Duration::from_secs(2);
-
-/// The types that an endpoint accepts as queries, and its slots for running them.
-#[derive(Debug)]
-pub struct QueryConfig {
-    types: Vec<EventType>,
-    running: Semaphore,
-    waiting: Semaphore,
-}
-
-impl QueryConfig {
-    pub fn new(types: Vec<EventType>, concurrency: usize) -> Self {
-        Self { types, running: Semaphore::new(concurrency), waiting: Semaphore::new(MAX_WAITING) }
-    }
-}
-
-impl Default for QueryConfig {
-    /// Accepts no queries.
-    fn default() -> Self {
-        Self::new(Vec::new(), 0)
-    }
-}
 
 /// Why a query has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -100,11 +100,8 @@ impl Told {
     fn is_news(&self, of: Option<&EntityName>) -> bool {
         let mut told = self.0.lock();
         told.retain(|_, at| at.elapsed() < TOLD_AGAIN);
-        let mut is_news = false;
-        told.entry(of.cloned()).or_insert_with(|| {
-            is_news = true;
-            Instant::now()
-        });
+        let is_news = !told.contains_key(&of.cloned());
+        told.entry(of.cloned()).or_insert_with(Instant::now);
         is_news
     }
 }
@@ -233,14 +230,16 @@ impl Relay {
         let (mut nudge, mut in_flight) = (self.nudge.clone(), InFlight::default());
         loop {
             let goes_on = self.claim_and_send(which, &mut in_flight).await;
-            let wait = tokio::select! {
+            tokio::select! {
                 biased;
                 // The end of a batch makes the later rows of its sessions available.
-                Some(()) = in_flight.join_next() => Wait::Passed,
-                () = std::future::ready(()), if goes_on => Wait::Passed,
-                wait = pause(which, &mut nudge, &stop) => wait,
-            };
-            if stop.is_set() || wait == Wait::Stopped {
+                Some(()) = in_flight.join_next() => {}
+                () = std::future::ready(()), if goes_on => {}
+                wait = stop.pause(POLL) => if wait == Wait::Stopped { break },
+                // The endpoints hold the sender for as long as there is something to relay.
+                Ok(()) = nudge.changed(), if which == Try::First => {}
+            }
+            if stop.is_set() {
                 break;
             }
         }
@@ -468,14 +467,6 @@ impl Relay {
             warn!(%endpoint, action = %id, %error, "cannot record that an action was refused; retrying");
         }
         written.is_ok()
-    }
-}
-
-async fn pause(which: Try, nudge: &mut watch::Receiver<()>, stop: &Stop) -> Wait {
-    tokio::select! {
-        wait = stop.pause(POLL) => wait,
-        // The endpoints hold the sender for as long as there is something to relay.
-        Ok(()) = nudge.changed(), if which == Try::First => Wait::Passed,
     }
 }
 

@@ -1,48 +1,28 @@
 //! Keeps locks alive while something is done under them: on monotonic time, each by its own token (cases A15, A17).
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use sprag_engine::{Claim, Error};
 use tokio::{task::JoinSet, time::Instant};
 use tracing::{debug, warn};
 
-use crate::signal::Counters;
+use crate::{
+    registry::{Registered, Registry},
+    signal::Counters,
+};
 
 /// The locks that an endpoint holds. One task renews them all; a lock that is held briefly costs an entry in a map.
 #[derive(Default)]
 pub(crate) struct Renewals {
-    held: Mutex<HashMap<u64, Entry>>,
-    next: AtomicU64,
+    held: Registry<Entry>,
     counters: Arc<Counters>,
 }
 
-struct Entry {
+pub(crate) struct Entry {
     lock: Arc<dyn Claim>,
     renewed_at: Instant,
     /// It was asked for, and the answer is not there yet.
     asked: bool,
-}
-
-/// Renewal goes on until this is dropped.
-pub(crate) struct Renewed {
-    of: Weak<Renewals>,
-    number: u64,
-}
-
-impl Drop for Renewed {
-    fn drop(&mut self) {
-        if let Some(renewals) = self.of.upgrade() {
-            renewals.held.lock().remove(&self.number);
-        }
-    }
 }
 
 impl Renewals {
@@ -50,10 +30,9 @@ impl Renewals {
         Self { counters, ..Self::default() }
     }
 
-    pub(crate) fn add(self: &Arc<Self>, claim: &Arc<dyn Claim>) -> Renewed {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.held.lock().insert(number, Entry { lock: Arc::clone(claim), renewed_at: Instant::now(), asked: false });
-        Renewed { of: Arc::downgrade(self), number }
+    /// Renews the claim until the result is dropped.
+    pub(crate) fn add(&self, claim: &Arc<dyn Claim>) -> Registered<'_, Entry> {
+        self.held.add(Entry { lock: Arc::clone(claim), renewed_at: Instant::now(), asked: false })
     }
 
     /// Renews for ever what is older than a third of the lock's duration. All at once, each lock once: one whose broker does not answer holds up
@@ -67,7 +46,7 @@ impl Renewals {
             tick.tick().await;
             while asking.try_join_next().is_some() {}
             let is_due = |entry: &Entry| !entry.asked && entry.renewed_at.elapsed() >= lock_duration / 3;
-            for (number, entry) in self.held.lock().iter_mut().filter(|(_, entry)| is_due(entry)) {
+            for (number, entry) in self.held.entries.lock().iter_mut().filter(|(_, entry)| is_due(entry)) {
                 entry.asked = true;
                 asking.spawn(Arc::clone(&self).renew(*number, entry.lock.clone()));
             }
@@ -78,7 +57,7 @@ impl Renewals {
         let began = Instant::now();
         let renewed = lock.renew().await;
         let session = lock.session().map(|id| id.as_str());
-        if let Some(entry) = self.held.lock().get_mut(&number) {
+        if let Some(entry) = self.held.entries.lock().get_mut(&number) {
             entry.asked = false;
             if renewed.is_ok() {
                 entry.renewed_at = began;
@@ -88,7 +67,7 @@ impl Renewals {
             Ok(_) => Counters::add(&self.counters.lock_renewed),
             // Its holder finds out at its commit, which then changes nothing; asking again and again would not bring it back (A07).
             Err(Error::LockLost) => {
-                if self.held.lock().remove(&number).is_some() {
+                if self.held.entries.lock().remove(&number).is_some() {
                     warn!(session, "a lock was lost; its uncommitted work will be discarded");
                 }
             }
@@ -99,7 +78,10 @@ impl Renewals {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
+    use std::{
+        future::pending,
+        sync::atomic::{AtomicU64, Ordering},
+    };
 
     use bytes::Bytes;
     use sprag_core::{ids::SessionId, message::Delivery};
@@ -161,7 +143,7 @@ mod tests {
             .map(|answers| Arc::new(Held { id: "s".into(), answers, renewals: AtomicU64::new(0) }))
             .into();
         let renewals = Arc::new(Renewals::default());
-        let held: Vec<Renewed> =
+        let held: Vec<_> =
             sessions.iter().map(|session| renewals.add(&(Arc::clone(session) as Arc<dyn Claim>))).collect();
         let keeping = tokio::spawn(Arc::clone(&renewals).keep(Duration::from_secs(30)));
         tokio::time::sleep(Duration::from_secs(61)).await;

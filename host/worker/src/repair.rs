@@ -12,20 +12,15 @@ use sprag_engine::Claim;
 use sprag_transport::Part;
 use tracing::{error, info, warn};
 
-use crate::{endpoint::Endpoint, unreadable::blocker};
+use crate::{
+    endpoint::{Endpoint, Fault},
+    unreadable::blocker,
+};
 
 /// The delay between two checks of an unreadable session, as a multiple of the endpoint's backoff.
 const BACKOFF_FACTOR: u32 = 20;
 /// Messages per peek. Their bodies are held in memory.
 const PAGE_SIZE: usize = 100;
-
-#[derive(Debug, thiserror::Error)]
-enum Fault {
-    #[error(transparent)]
-    Store(#[from] sprag_store::Error),
-    #[error(transparent)]
-    Transport(#[from] sprag_transport::Error),
-}
 
 /// Rebuilds the state if an operator has requested it. Otherwise returns the delay before the next check.
 pub(crate) async fn recover(

@@ -4,7 +4,7 @@
 //! So every request needs a response, and one that changed nothing gets the event's current outcome again. A response
 //! leaves through the outbox, in the transaction of the decision that it reports.
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 use serde_json::{Value as Json, json};
 use sprag_core::{
@@ -31,6 +31,10 @@ pub(crate) const OPERATOR: &str = "nimbus:Manager";
 pub(crate) fn log_refusal(config: &EndpointConfig, arrival: &Arrival, reason: &str) {
     let command = arrival.unsigned_control.unwrap_or(arrival.kind).name();
     warn!(endpoint = %config.name, event = %arrival.event_id, command, "NimBus command not applied: {reason}");
+}
+
+pub(crate) fn log_unanswered(config: &EndpointConfig, arrival: &Arrival, why: &dyn Display) {
+    error!(endpoint = %config.name, event = %arrival.event_id, "no response was sent to the resolver: {why}");
 }
 
 /// An outcome to report in response to a delivery.
@@ -236,7 +240,7 @@ pub(crate) async fn respond(
     if write.unit.transaction.is_some()
         && let Err(error @ sprag_engine::Error::NoSuchEntity(_)) = config.transport.settings(resolver).await
     {
-        error!(endpoint = %config.name, event = %arrival.event_id, "no response was sent to the resolver: {error}");
+        log_unanswered(config, arrival, &error);
         return Ok(None);
     }
     let run = run.map(|run| (run.end.clone(), run.took));
@@ -252,7 +256,7 @@ pub(crate) async fn after_commit(config: &EndpointConfig, arrival: &Arrival, wri
     if written == Written::AlreadyDecided
         && let Err(error) = Box::pin(answer_lost_race(config, arrival, now)).await
     {
-        error!(endpoint = %config.name, event = %arrival.event_id, "no response was sent to the resolver: {error}");
+        log_unanswered(config, arrival, &error);
     }
 }
 

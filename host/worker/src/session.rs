@@ -17,24 +17,23 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tracing::{debug, error, warn};
 
 use crate::{
-    batch::Batch,
     budget::{self, Reservation},
-    context::{ClaimContext, Incoming, Live, Step},
-    delivery,
-    endpoint::Endpoint,
-    facts::{self, Facts},
+    context::{ClaimContext, Incoming, Live, Processed, Step},
+    delivery::{self, Batch},
+    endpoint::{Endpoint, Fault},
+    facts,
     intake::Pass,
     nimbus, observer, repair,
     signal::Counters,
     trace::{self, Ending},
 };
 
-/// Pause before a session whose parked messages are not what they can be is looked at again.
-const STRANGE_PAUSE: Duration = Duration::from_secs(30);
+/// The delay before a session is claimed again after one of its parked messages could not be decided.
+const UNDECIDED_DELAY: Duration = Duration::from_secs(30);
 /// How long a receive must stay empty before counted parked messages are taken to be missing.
-const SECOND_LOOK: Duration = Duration::from_secs(5);
-/// Pause before parked messages that another receiver holds are tried again.
-const BUSY_PAUSE: Duration = Duration::from_secs(1);
+const EMPTY_WAIT: Duration = Duration::from_secs(5);
+/// The delay before parked messages that another receiver holds are tried again.
+const BUSY_DELAY: Duration = Duration::from_secs(1);
 /// How long a session keeps its slot while the endpoint has no free one.
 const TURN: Duration = Duration::from_secs(2);
 /// How often a drain checks whether an operator wants to skip some of it.
@@ -71,6 +70,17 @@ pub(crate) async fn hold(
     }
 }
 
+enum Batched {
+    /// `following` is how far the message after the `settled` ones came, if the batch ended with it.
+    Ended { settled: usize, following: Option<Processed> },
+    /// Nothing took effect, and the messages have to be processed singly.
+    Conflict,
+}
+
+impl Batched {
+    const NOTHING: Self = Self::Ended { settled: 0, following: Some(Processed { step: Step::Repeat, span: None }) };
+}
+
 struct Holder<'a> {
     context: ClaimContext<'a>,
     live: Live,
@@ -82,7 +92,7 @@ impl Holder<'_> {
     async fn serve(&mut self, mut message: Result<Vec<Delivery>, Error>) -> Flow {
         let ClaimContext { endpoint, claim, pass, .. } = self.context;
         let Some(session) = claim.session() else {
-            if budget::applies(endpoint) && message.as_ref().is_ok_and(Vec::is_empty) {
+            if budget::applies(&endpoint.config) && message.as_ref().is_ok_and(Vec::is_empty) {
                 message = Ok(self.fetch(1).await?.into_iter().map(|it| it.delivery).collect());
             }
             for delivery in message.map_err(|error| self.lost(&error))? {
@@ -91,7 +101,7 @@ impl Holder<'_> {
                     self.put_back(&delivery, false, None).await;
                     continue;
                 }
-                self.settle(&self.decode(delivery), (Step::Repeat, None), true).await?;
+                self.settle(&self.decode(delivery), Step::Repeat.into()).await?;
             }
             return Ok(());
         };
@@ -119,7 +129,8 @@ impl Holder<'_> {
     }
 
     async fn reserve(&mut self, origin: Origin) -> Flow {
-        self.memory.wait(self.context.endpoint, self.context.claim, origin).await.map_err(|error| self.lost(&error))
+        let Endpoint { config, budget, stop, .. } = self.context.endpoint;
+        self.memory.wait(budget, config, self.context.claim, origin, stop).await.map_err(|error| self.lost(&error))
     }
 
     async fn fetch(&mut self, limit: usize) -> Flow<Vec<Incoming>> {
@@ -138,121 +149,112 @@ impl Holder<'_> {
     fn decode(&self, delivery: Delivery) -> Incoming {
         let Endpoint { config, rules, .. } = self.context.endpoint;
         let arrival = Arrival::read(&config.source, &delivery, &rules.seal, &config.formats);
-        Incoming { delivery, arrival: nimbus::trust_source_id(config, arrival) }
+        Incoming { delivery, arrival: nimbus::trust_source_id(config, arrival), is_reported: false.into() }
     }
 
     /// Settles the fetched messages in order. Returns false if a batch had to be repeated.
     async fn process_all(&mut self, fetched: &[Incoming]) -> Flow<bool> {
-        let (context, fetched_at) = (self.context, Instant::now());
-        // Indexes of the first message that is unsettled, and of the first that has not been reported as received.
-        let (mut next, mut unreported) = (0, 0);
-        let mut is_new = |index| {
-            let is_new = index == unreported;
-            unreported += usize::from(is_new);
-            is_new
-        };
-        let (mut tries, mut without_conflict) = (0, true);
-        while let Some(incoming) = fetched.get(next) {
+        let fetched_at = Instant::now();
+        let (mut next, mut tries, mut without_conflict) = (0, 0, true);
+        while next < fetched.len() {
             // The handler may have slowed down since the fetch was sized, and a waiting message can expire.
             if next > 0 && (!self.may_continue() || fetched_at.elapsed() >= TURN) {
                 return Err(Duration::ZERO);
             }
             let may_batch = without_conflict && tries < BATCH_TRIES && !self.live.changed && next + 1 < fetched.len();
-            let group: Vec<Facts> = match may_batch {
-                true => facts::gather_batch(context, &fetched[next..], &self.live.state).await,
-                false => vec![],
-            };
-            tries += 1;
-            let (mut batch, mut last) = (None, (Step::Repeat, None));
-            for (position, facts) in group.into_iter().enumerate() {
-                let batch = batch.get_or_insert_with(|| Batch::new(context));
-                if is_new(next) {
-                    observer::received(context.endpoint, facts.arrival());
-                }
-                last =
-                    delivery::process(context, &mut self.live, &fetched[next].delivery, facts, Some(batch), None).await;
-                let Step::Staged = last.0 else { break };
-                (next, tries) = (next + 1, if position > 0 { 0 } else { tries });
-                if batch.is_full() || !self.may_continue() {
-                    break;
-                }
-            }
-            let Some(mut batch) = batch else {
-                self.settle(incoming, last, is_new(next)).await?;
-                next += 1;
+            let batched = if may_batch { self.process_batch(&fetched[next..]).await } else { Batched::NOTHING };
+            let Batched::Ended { settled, following } = batched else {
+                without_conflict = false;
                 continue;
             };
-            batch.commit().await;
-            match batch.failure {
-                Some((Step::Repeat, count)) => (next, without_conflict) = (next - count, false),
-                Some((step, count)) => {
-                    return self.settle(&fetched[next - count], (step, None), false).await.map(|()| false);
-                }
-                None if matches!(last.0, Step::Staged) => {}
-                None => {
-                    self.settle(&fetched[next], last, false).await?;
-                    next += 1;
-                }
+            (next, tries) = (next + settled, if settled > 1 { 0 } else { tries + 1 });
+            if let Some(processed) = following {
+                self.settle(&fetched[next], processed).await?;
+                next += 1;
             }
         }
         Ok(without_conflict)
     }
 
-    /// Continues with a message of the main queue from the step that it has reached, until it is settled or put back.
-    async fn settle(&mut self, incoming: &Incoming, mut reached: (Step, Option<Ending>), mut is_new: bool) -> Flow {
-        loop {
-            let too_large = match reached {
-                (Step::Settled | Step::Postponed | Step::Staged, _) => return Ok(()),
-                (Step::LockLost, _) => return Err(self.context.endpoint.config.back_off),
-                (Step::PutBack { counted, mut delay }, span) => {
-                    if self.context.claim.session().is_none() {
-                        // The lock is held for the delay, since the source would offer the message again at once.
-                        tokio::select! {
-                            () = self.context.claim.hold(std::mem::take(&mut delay)) => {}
-                            () = self.context.endpoint.stop.wait() => {}
-                        }
-                    }
-                    self.put_back(&incoming.delivery, counted, span).await;
-                    return Err(delay);
-                }
-                (Step::Drain, _) => {
-                    if let Err(delay) = Box::pin(self.drain()).await {
-                        self.put_back(&incoming.delivery, false, None).await;
-                        return Err(delay);
-                    }
-                    None
-                }
-                (Step::TooLarge(why), _) => Some(why),
-                (Step::Repeat, _) => None,
-            };
-            reached = self.process_alone(incoming, std::mem::take(&mut is_new), too_large).await;
+    /// Stages the leading messages for as long as they succeed, and commits them together.
+    async fn process_batch(&mut self, waiting: &[Incoming]) -> Batched {
+        let context = self.context;
+        let group = facts::gather_batch(context, waiting, &self.live.state).await;
+        if group.is_empty() {
+            return Batched::NOTHING;
+        }
+        let (mut batch, mut settled, mut following) = (Batch::new(context), 0, None);
+        for (incoming, facts) in waiting.iter().zip(&group) {
+            observer::received(context.endpoint, incoming);
+            let processed =
+                delivery::process(context, &mut self.live, &incoming.delivery, facts, Some(&mut batch), None).await;
+            match processed.step {
+                Step::Staged => settled += 1,
+                _ => following = Some(processed),
+            }
+            if following.is_some() || batch.is_full() || !self.may_continue() {
+                break;
+            }
+        }
+        batch.commit().await;
+        match batch.failure {
+            None => Batched::Ended { settled, following },
+            Some(Step::Repeat) => Batched::Conflict,
+            Some(step) => Batched::Ended { settled: 0, following: Some(step.into()) },
         }
     }
 
-    async fn process_alone(
-        &mut self,
-        incoming: &Incoming,
-        is_new: bool,
-        mut too_large: Option<String>,
-    ) -> (Step, Option<Ending>) {
-        let (context, Incoming { delivery, arrival }) = (self.context, incoming);
+    async fn process_alone(&mut self, incoming: &Incoming, too_large: Option<&str>) -> Processed {
+        let (context, Incoming { delivery, arrival, .. }) = (self.context, incoming);
         if let Some(request) = nimbus::Request::recognize(&context.endpoint.config, arrival, &self.live.state) {
-            return (Box::pin(nimbus::handle(context, request, delivery, &mut self.live)).await, None);
+            return Box::pin(nimbus::handle(context, request, delivery, &mut self.live)).await.into();
         }
-        if is_new {
-            observer::received(context.endpoint, arrival);
-        }
-        loop {
-            let facts = match facts::gather(context, incoming, &self.live.state).await {
-                Ok(facts) => facts,
-                Err(step) => return (step, None),
+        observer::received(context.endpoint, incoming);
+        let facts = match facts::gather(context, incoming, &self.live.state).await {
+            Ok(facts) => facts,
+            Err(step) => return step.into(),
+        };
+        delivery::process(context, &mut self.live, delivery, &facts, None, too_large).await
+    }
+
+    /// Continues with a message from the step that it has reached, until it is settled or put back. This serves fetched
+    /// messages, parked ones and those without a session. Returns false for a parked message that waits for its next try.
+    async fn settle(&mut self, incoming: &Incoming, mut processed: Processed) -> Flow<bool> {
+        let is_parked = incoming.delivery.origin == Origin::Parked;
+        let (counted, result) = loop {
+            let too_large = match processed.step {
+                Step::Postponed if is_parked => break (false, Ok(false)),
+                Step::Settled | Step::Staged | Step::Postponed => return Ok(true),
+                Step::LockLost => return Err(self.context.endpoint.config.back_off),
+                Step::PutBack { counted, delay } => break (counted, Err(self.hold_lock(delay).await)),
+                Step::Drain if is_parked => {
+                    error!(session = self.session(), "no decision was reached on a parked message; it stays parked");
+                    break (false, Err(UNDECIDED_DELAY));
+                }
+                Step::Drain => match Box::pin(self.drain()).await {
+                    Ok(()) => None,
+                    Err(delay) => break (false, Err(delay)),
+                },
+                Step::TooLarge(why) => Some(why),
+                Step::Repeat => None,
             };
-            match delivery::process(context, &mut self.live, delivery, facts, None, too_large.as_deref()).await {
-                (Step::TooLarge(why), _) if too_large.is_none() => too_large = Some(why),
-                (Step::TooLarge(_), span) => return (Step::release(context.endpoint.config.back_off), span),
-                reached => return reached,
-            }
+            processed = self.process_alone(incoming, too_large.as_deref()).await;
+        };
+        self.put_back(&incoming.delivery, counted, processed.span).await;
+        result
+    }
+
+    /// Without a session the lock is held for the delay, because the source would offer the message again at once.
+    /// Returns the delay that is left for the claim's release.
+    async fn hold_lock(&self, delay: Duration) -> Duration {
+        if self.context.claim.session().is_some() {
+            return delay;
         }
+        tokio::select! {
+            () = self.context.claim.hold(delay) => {}
+            () = self.context.endpoint.stop.wait() => {}
+        }
+        Duration::ZERO
     }
 
     async fn put_back(&self, delivery: &Delivery, counted: bool, span: Option<Ending>) {
@@ -275,10 +277,10 @@ impl Holder<'_> {
         let ClaimContext { endpoint, claim, .. } = self.context;
         let config = &endpoint.config;
         let since = Instant::now();
-        let (mut looked_twice, mut turn, mut check_skips_at) = (false, None, since);
+        let (mut has_waited, mut turn, mut check_skips_at) = (false, None, since);
         loop {
             self.reserve(Origin::Parked).await?;
-            if !self.may_continue() || !looked_twice && turn.is_some_and(|turn| self.must_yield(since, turn)) {
+            if !self.may_continue() || !has_waited && turn.is_some_and(|turn| self.must_yield(since, turn)) {
                 // A count of zero would end the drain before it has seen that nothing is left.
                 if self.live.changed && self.live.state.parked > 0 {
                     let saved = claim.set_state(self.live.state.to_bytes().map(Into::into)).await;
@@ -288,11 +290,11 @@ impl Holder<'_> {
             }
             let parked = match claim.fetch_parked().await.map_err(|error| self.lost(&error))? {
                 Parked::Copy(copy) => self.decode(copy),
-                Parked::Busy => return Err(BUSY_PAUSE),
+                Parked::Busy => return Err(BUSY_DELAY),
                 Parked::Empty { certain } => {
                     let missing = if certain { 0 } else { self.live.state.parked };
-                    if missing > 0 && !std::mem::replace(&mut looked_twice, true) {
-                        endpoint.pause(SECOND_LOOK).await;
+                    if missing > 0 && !std::mem::replace(&mut has_waited, true) {
+                        endpoint.pause(EMPTY_WAIT).await;
                         continue;
                     }
                     if missing > 0 {
@@ -306,7 +308,7 @@ impl Holder<'_> {
             turn.get_or_insert_with(|| TURN.max(since.elapsed() * 10));
             if Instant::now() >= check_skips_at {
                 let paused = self.pause_for_skip(&parked).await;
-                if paused != Ok(false) {
+                if !matches!(paused, Ok(false)) {
                     self.put_back(&parked.delivery, false, None).await;
                     return paused.map(drop).map_err(|error| {
                         endpoint.gate.log(&config.name, &error);
@@ -315,29 +317,16 @@ impl Holder<'_> {
                 }
                 check_skips_at = Instant::now() + SKIP_CHECK;
             }
-            let (step, span) = self.process_alone(&parked, true, None).await;
-            let result = match step {
-                Step::Settled if self.live.state.block.is_some() => return Ok(()),
-                Step::Settled => {
-                    // An empty receive before this message was wrong, so it proves nothing about the next.
-                    looked_twice = false;
-                    continue;
-                }
-                Step::LockLost => return Err(config.back_off),
-                Step::Postponed => Ok(()),
-                Step::PutBack { delay, .. } => Err(delay),
-                Step::Drain | Step::Staged | Step::Repeat | Step::TooLarge(_) => {
-                    error!(session = self.session(), "no decision was reached on a parked message; it stays parked");
-                    Err(STRANGE_PAUSE)
-                }
-            };
-            self.put_back(&parked.delivery, false, span).await;
-            return result;
+            if !self.settle(&parked, Step::Repeat.into()).await? || self.live.state.block.is_some() {
+                return Ok(());
+            }
+            // An empty receive before this message was wrong, so it proves nothing about the next.
+            has_waited = false;
         }
     }
 
     /// A skip's control message is queued behind the delivery that started the drain, so the drain has to pause for it.
-    async fn pause_for_skip(&mut self, next: &Incoming) -> Result<bool, String> {
+    async fn pause_for_skip(&mut self, next: &Incoming) -> Result<bool, Fault> {
         let ClaimContext { endpoint, claim, .. } = self.context;
         let Endpoint { config, rules, .. } = endpoint;
         let is_waiting = |action: &Action| {
@@ -347,12 +336,12 @@ impl Holder<'_> {
                 && endpoint.now().since(action.at) < SKIP_WAIT
         };
         let Some(session) = claim.session() else { return Ok(false) };
-        let open = config.store.open_actions(&config.name, session).await.map_err(|error| error.to_string())?;
+        let open = config.store.open_actions(&config.name, session).await?;
         if !open.iter().any(is_waiting) {
             return Ok(false);
         }
         let (commit, state) = machine::pause_drain(rules, &next.arrival, &self.live.state, endpoint.now());
-        self.context.commit_one(&next.delivery, &next.arrival, commit).await.map_err(|error| error.to_string())?;
+        self.context.commit_one(&next.delivery, &next.arrival, commit).await?;
         self.live = Live { state, changed: false };
         Ok(true)
     }
@@ -362,7 +351,7 @@ impl Holder<'_> {
         !endpoint.is_stopping() && endpoint.config.intake.admits(pass)
     }
 
-    /// A session that never runs dry lets the others have their turn.
+    /// A session that always has messages must still yield its slot to others.
     fn has_turn(&self) -> bool {
         self.may_continue()
             && self.since.elapsed() < self.context.endpoint.lock_duration

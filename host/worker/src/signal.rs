@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 
 use sprag_core::{
     circuit::State,
-    effect::{Commit, Effect, HistoryKind, OutcomeWrite},
     ids::{Digest, EndpointName, EventId, EventType, HandlerName, SessionId},
     machine::Arrival,
     message::property,
@@ -26,7 +25,7 @@ use sprag_core::{
 };
 use tokio::sync::broadcast;
 
-use crate::{handlers::Handler, trace::Tracer};
+use crate::trace::Tracer;
 
 /// The signals of spec 6, which have the same names in live events, webhooks and queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -117,16 +116,6 @@ impl Signal {
             attempt: 0,
             took: None,
             is_echo: arrival.message.property(property::SIGNAL).is_some(),
-        }
-    }
-
-    /// With the run that led to it.
-    pub(crate) fn after(self, attempt: u32, run: Option<(&Arc<dyn Handler>, Duration)>) -> Self {
-        Self {
-            handler: run.map(|(handler, _)| handler.name().clone()),
-            attempt,
-            took: run.map(|(_, took)| took),
-            ..self
         }
     }
 
@@ -365,7 +354,7 @@ impl Signals {
         self.tracer.get().map(Arc::as_ref)
     }
 
-    fn anyone(&self) -> bool {
+    pub(crate) fn anyone(&self) -> bool {
         self.listeners.receiver_count() > 0 || self.observers.0.get().is_some()
     }
 
@@ -385,7 +374,7 @@ impl Signals {
         }
     }
 
-    fn tell(&self, signal: Signal, enqueued_at: Option<Timestamp>) {
+    pub(crate) fn tell(&self, signal: Signal, enqueued_at: Option<Timestamp>) {
         for observer in self.observers.iter() {
             observer.signal(&signal, enqueued_at);
         }
@@ -394,106 +383,6 @@ impl Signals {
             let _ = self.listeners.send(signal);
         }
     }
-}
-
-/// What there is to tell once a commit has taken place; taken from it before it moves away.
-pub(crate) struct Told {
-    count: Option<Count>,
-    signal: Option<Signal>,
-    blocks: bool,
-    blocked: Option<Signal>,
-    enqueued_at: Timestamp,
-}
-
-#[derive(Clone, Copy)]
-enum Count {
-    Completed,
-    Failed,
-    Parked,
-    Duplicate,
-}
-
-impl Told {
-    /// `blocks`: what the session waits for once the commit has taken place, when it did not before.
-    pub(crate) fn of(
-        signals: &Signals,
-        endpoint: &EndpointName,
-        arrival: &Arrival,
-        commit: &Commit,
-        blocks: Option<BlockKind>,
-        attempt: u32,
-        run: Option<(&Arc<dyn Handler>, Duration)>,
-    ) -> Self {
-        let write = commit.write();
-        let is_duplicate =
-            write.and_then(|write| write.history.as_ref()).is_some_and(|line| line.kind == HistoryKind::Duplicate);
-        let outcome = write.and_then(|write| write.outcome.as_ref());
-        let count = match outcome {
-            _ if is_duplicate => Some(Count::Duplicate),
-            Some(outcome) => Some(match outcome.outcome {
-                Outcome::Failed | Outcome::DeadLettered => Count::Failed,
-                Outcome::Deferred => Count::Parked,
-                _ => Count::Completed,
-            }),
-            None => None,
-        };
-        let decided = outcome.filter(|_| !is_duplicate);
-        let about = |kind| {
-            let signal = Signal::about(kind, endpoint, arrival).after(attempt, run);
-            match outcome {
-                Some(outcome) => Signal { event_id: outcome.event_id.clone(), ..signal },
-                None => signal,
-            }
-        };
-        let anyone = signals.anyone();
-        let signal = (count.is_some() && anyone).then(|| {
-            about(match decided {
-                Some(outcome) => SignalKind::Outcome {
-                    outcome: outcome.outcome,
-                    reason: outcome.reason.clone(),
-                    error: outcome.error.clone(),
-                    retry_in: retry_in(commit, outcome),
-                },
-                None => SignalKind::DuplicateDetected,
-            })
-        });
-        let blocked = blocks.filter(|_| anyone).map(|by| {
-            about(SignalKind::SessionBlocked {
-                by,
-                error: decided.and_then(|outcome| outcome.error.clone()),
-                retry_in: decided.and_then(|outcome| retry_in(commit, outcome)),
-            })
-        });
-        Self { count, signal, blocks: blocks.is_some(), blocked, enqueued_at: arrival.enqueued_at }
-    }
-
-    pub(crate) fn tell(mut self, signals: &Signals, counters: &Counters) {
-        // Observers compare it with this machine's clock.
-        self.enqueued_at.0 = self.enqueued_at.0.saturating_sub(counters.clock_skew.load(Ordering::Relaxed));
-        if let Some(count) = self.count {
-            Counters::add(match count {
-                Count::Completed => &counters.completed,
-                Count::Failed => &counters.failed,
-                Count::Parked => &counters.parked,
-                Count::Duplicate => &counters.duplicates,
-            });
-        }
-        if self.blocks {
-            Counters::add(&counters.blocked);
-        }
-        for signal in self.signal.into_iter().chain(self.blocked) {
-            signals.tell(signal, Some(self.enqueued_at));
-        }
-    }
-}
-
-fn retry_in(commit: &Commit, outcome: &OutcomeWrite) -> Option<Duration> {
-    commit.effects.iter().find_map(|effect| match effect {
-        Effect::Enqueue(message) if outcome.outcome == Outcome::Failed => {
-            message.scheduled_for.map(|due| due.since(outcome.at))
-        }
-        _ => None,
-    })
 }
 
 #[cfg(test)]

@@ -26,11 +26,7 @@ impl Stop {
     }
 
     pub async fn pause(&self, time: Duration) -> Wait {
-        let mut stop = self.0.clone();
-        tokio::select! {
-            () = tokio::time::sleep(time) => Wait::Passed,
-            _ = stop.wait_for(|stop| *stop) => Wait::Stopped,
-        }
+        tokio::time::timeout(time, self.wait()).await.map_or(Wait::Passed, |()| Wait::Stopped)
     }
 
     pub async fn wait(&self) {

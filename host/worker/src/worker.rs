@@ -8,7 +8,7 @@ use std::{
 
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, StoreWrite},
-    ids::{EndpointName, EventId, SessionId},
+    ids::EndpointName,
     machine::Rules,
     outcome::{Failure, kind},
     seal::Seal,
@@ -22,13 +22,13 @@ use tracing::warn;
 use crate::{
     config::{EndpointConfig, Keep, once},
     dead_letters, dispatch,
-    endpoint::{Endpoint, InFlight},
+    endpoint::Endpoint,
     flight::{EndedRun, FlightRecorder},
     handlers::Handlers,
-    progress::Subject,
     relay::{self, Relay, Told},
     renew::Renewals,
     rollout::Rollout,
+    running::{Left, Running},
     signal::{CountersByEndpoint, Signals},
     sink::Sinks,
     state::StoreState,
@@ -64,37 +64,10 @@ pub enum Error {
     Lease { endpoint: EndpointName, why: &'static str },
 }
 
-/// A run that was not over when the grace period was.
-#[derive(Debug, Clone)]
-pub struct Left {
-    pub endpoint: EndpointName,
-    pub event_id: EventId,
-    pub session: Option<SessionId>,
-    pub subject: Subject,
-    pub running_for: Duration,
-}
-
-/// The runs of a worker. Cheap to clone; empty when the worker has ended.
-#[derive(Clone)]
-pub struct Running(Arc<InFlight>);
-
-impl Running {
-    pub fn list(&self) -> Vec<Left> {
-        let left = |run: crate::endpoint::Run| Left {
-            endpoint: run.endpoint,
-            event_id: run.event_id,
-            session: run.session,
-            subject: run.subject,
-            running_for: run.since.elapsed(),
-        };
-        self.0.list().into_iter().map(left).collect()
-    }
-}
-
 /// Serves all endpoints.
 pub struct Worker {
     endpoints: Vec<Arc<Endpoint>>,
-    in_flight: Arc<InFlight>,
+    running: Running,
     counters: Arc<CountersByEndpoint>,
     keep: Keep,
     purges: bool,
@@ -114,7 +87,7 @@ impl Worker {
             }
         }
         let recorder = Arc::new(recorder);
-        let in_flight = Arc::new(InFlight::default());
+        let running = Running::default();
         let isolation = Arc::default();
         let rollout = Rollout::new(&endpoints, Arc::clone(&handlers));
         let mut built = Vec::with_capacity(endpoints.len());
@@ -156,7 +129,7 @@ impl Worker {
                 isolation: Arc::clone(&isolation),
                 reservations: Arc::default(),
                 is_saturated: false.into(),
-                in_flight: Arc::clone(&in_flight),
+                running: running.clone(),
                 fetch_limit: 1.into(),
                 budget: Default::default(),
                 turns: Semaphore::new(config.concurrency),
@@ -170,7 +143,7 @@ impl Worker {
                 config,
             }));
         }
-        Ok(Self { endpoints: built, in_flight, counters, keep, purges, sinks: Sinks::new(), stop })
+        Ok(Self { endpoints: built, running, counters, keep, purges, sinks: Sinks::new(), stop })
     }
 
     /// Sends messages for these destinations to their sinks instead of the endpoint's transport.
@@ -189,7 +162,7 @@ impl Worker {
             loops.spawn(dispatch::serve(Arc::clone(endpoint)));
             upkeep.spawn(Arc::clone(&endpoint.renewals).keep(endpoint.lock_duration));
             upkeep.spawn(upkeep::follow_pause(Arc::clone(endpoint), self.stop.clone()));
-            upkeep.spawn(dead_letters::watch(Arc::clone(endpoint), self.stop.clone()));
+            upkeep.spawn(dead_letters::watch(Arc::clone(endpoint)));
             if let Some(inbox) = endpoint.config.inbox.clone() {
                 upkeep.spawn(upkeep::measure_inbox(Arc::clone(endpoint), self.stop.clone()));
                 if self.purges {
@@ -219,15 +192,12 @@ impl Worker {
         if relayed.is_err() {
             tracing::debug!("stopping during an outbox send; its messages are sent when their claim expires");
         }
-        if finished.is_ok() {
-            return vec![];
-        }
-        self.running().list()
+        if finished.is_ok() { vec![] } else { self.running.list() }
     }
 
     /// What runs now, for whoever cannot wait for the end of [`Worker::run`].
     pub fn running(&self) -> Running {
-        Running(Arc::clone(&self.in_flight))
+        self.running.clone()
     }
 
     /// One for each pair of a store and the transport that its messages leave through.

@@ -4,17 +4,17 @@ use std::{sync::Arc, time::Duration};
 
 use sprag_core::{
     circuit::Verdict,
-    effect::{Commit, Effect},
-    machine,
+    effect::Effect,
+    machine::{self, Concluded},
     run::UnitOfWork,
 };
 use sprag_engine::{CommitError, Decided, Written};
+use sprag_runtime::RunOutput;
 use tokio::time::Instant;
 
 use crate::{
-    calls,
+    calls::{self, Call},
     context::{ClaimContext, Step},
-    facts::Facts,
     observer::{self, DeliveryObserver},
     resolver,
     state::Overlay,
@@ -24,26 +24,24 @@ use crate::{
 const MAX_AGE: Duration = Duration::from_millis(250);
 const MAX_BYTES: usize = 256 << 10;
 /// A run that keeps a batch waiting for this long is cancelled, and repeated after the commit.
-pub(crate) const MAX_WAIT: Duration = Duration::from_secs(1);
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 
-/// What has to be reported, or stay reserved, until a staged message has committed.
-pub(crate) struct Staged<'a> {
-    pub(crate) facts: Facts,
-    pub(crate) observer: DeliveryObserver<'a>,
-    pub(crate) verdict: Verdict,
-    /// The key of its record, if the message is a call.
-    pub(crate) call: Option<String>,
+/// What has to be reported once a staged message has committed.
+pub(super) struct Staged<'a> {
+    pub(super) observer: DeliveryObserver<'a>,
+    pub(super) verdict: Verdict,
+    pub(super) call: Option<Box<Call<'a>>>,
 }
 
 pub(crate) struct Batch<'a> {
     context: ClaimContext<'a>,
-    pub(crate) state: Arc<Overlay>,
+    pub(super) state: Arc<Overlay>,
     decisions: Vec<Decided>,
     staged: Vec<Staged<'a>>,
     began: Instant,
     bytes: usize,
-    /// Why the commit failed, and how many messages it had. [`Step::Repeat`]: they have to be processed singly.
-    pub(crate) failure: Option<(Step, usize)>,
+    /// The step of the first message if the commit failed. [`Step::Repeat`]: all have to be processed singly.
+    pub(crate) failure: Option<Step>,
 }
 
 impl<'a> Batch<'a> {
@@ -52,7 +50,7 @@ impl<'a> Batch<'a> {
         Self { context, state, decisions: vec![], staged: vec![], began: Instant::now(), bytes: 0, failure: None }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.staged.is_empty()
     }
 
@@ -60,12 +58,24 @@ impl<'a> Batch<'a> {
         self.bytes >= MAX_BYTES || self.began.elapsed() >= MAX_AGE
     }
 
-    /// A large commit goes alone, so that the flight recorder names its message if it crashes the host.
-    pub(crate) fn accepts(commit: &Commit) -> bool {
-        machine::may_share_commit(commit) && commit.write().is_some_and(|write| size(&write.unit) < MAX_BYTES)
+    /// Only an ordinary success can be staged. A large one commits alone, so that the flight recorder names its message
+    /// if it crashes the host.
+    pub(super) fn accepts(concluded: &Concluded, run: Option<&RunOutput>) -> bool {
+        let Concluded::Commit(commit) = concluded else { return false };
+        run.is_some_and(|run| !run.external)
+            && machine::may_share_commit(commit)
+            && commit.write().is_some_and(|write| size(&write.unit) < MAX_BYTES)
     }
 
-    pub(crate) fn push(&mut self, mut decided: Decided, staged: Staged<'a>) {
+    /// Commits the batch ahead of a message that cannot join it. Returns false if that message has to be repeated.
+    pub(super) async fn commit_before(&mut self, next: &Concluded) -> bool {
+        // Reads of the batch's uncommitted state cannot be validated.
+        let write = if let Concluded::Commit(commit) = next { commit.write() } else { None };
+        let has_reads = write.is_some_and(|write| !write.unit.reads.iter().all(calls::is_record_read));
+        self.is_empty() || !has_reads && self.commit().await
+    }
+
+    pub(super) fn push(&mut self, mut decided: Decided, staged: Staged<'a>) {
         if let Some(Effect::Store(write)) = decided.commit.effects.first_mut() {
             self.bytes += size(&write.unit);
             // The overlay has the handler's own reads already.
@@ -84,29 +94,28 @@ impl<'a> Batch<'a> {
             return true;
         };
         (first.unit.reads, first.unit.writes) = self.state.take();
-        let (count, began) = (decisions.len(), Instant::now());
+        let began = Instant::now();
         let result = claim.commit(decisions).await;
         let took = began.elapsed();
-        staged.iter().filter_map(|member| member.call.as_ref()).for_each(|key| calls::notify(&endpoint.config, key));
-        self.failure = match &result {
-            Ok(_) => None,
+        staged.iter().filter_map(|member| member.call.as_ref()).for_each(|call| call.notify());
+        match &result {
+            Ok(_) => {}
             Err(CommitError::StateConflict | CommitError::Refused(_) | CommitError::TooLarge(_)) => {
-                self.failure = Some((Step::Repeat, count));
+                self.failure = Some(Step::Repeat);
                 return false;
             }
             Err(error) => {
-                staged.iter().for_each(|member| endpoint.store_faults.suspect(member.facts.provenance.key));
-                let Staged { facts, observer, .. } = &staged[0];
-                Some((Box::pin(observer.not_committed(facts.arrival(), facts.provenance, error)).await, count))
+                staged.iter().for_each(|member| endpoint.store_faults.suspect(member.observer.provenance.key));
+                self.failure = Some(Box::pin(staged[0].observer.not_committed(error)).await);
             }
-        };
+        }
         let mut published = 0;
-        for Staged { facts, mut observer, verdict, .. } in staged {
-            published += observer.committed(facts.arrival(), &result, took);
+        for Staged { mut observer, verdict, .. } in staged {
+            published += observer.committed(&result, took);
             observer.end();
             if let Ok(committed) = result {
                 endpoint.config.intake.record(pass, verdict);
-                resolver::after_commit(&endpoint.config, facts.arrival(), committed.written, endpoint.now()).await;
+                resolver::after_commit(&endpoint.config, observer.arrival, committed.written, endpoint.now()).await;
             }
         }
         let Ok(committed) = result else { return false };

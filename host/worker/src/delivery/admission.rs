@@ -1,0 +1,75 @@
+//! Admits a run, and notes it in the flight recorder so that a crash counts against its message.
+
+use std::time::Duration;
+
+use sprag_core::{effect::StoreWrite, machine};
+use sprag_engine::CommitError;
+use tokio::time::Instant;
+use tracing::{debug, error, warn};
+
+use crate::{
+    context::{ClaimContext, Step},
+    endpoint::Endpoint,
+    facts::Facts,
+    flight::Noted,
+    observer::DeliveryObserver,
+    registry::Registered,
+    running::Left,
+    suspects::RunPermit,
+};
+
+/// The right to run a message. A crash counts against the message for as long as this lasts.
+pub(super) struct Admission<'a> {
+    noted: Noted,
+    _permit: RunPermit<'a>,
+    _running: Registered<'a, (Left, Instant)>,
+}
+
+pub(super) async fn admit<'a>(
+    context: ClaimContext<'a>,
+    facts: &Facts,
+    observer: &DeliveryObserver<'_>,
+) -> Result<Admission<'a>, Step> {
+    let (endpoint, arrival) = (context.endpoint, facts.arrival());
+    let name = &endpoint.config.name;
+    let id = arrival.message_id.as_ref().map_or("", |id| id.as_str());
+    debug!(endpoint = %name, event = %arrival.event_id, id, asked_at = facts.queried_at.0, "no result is stored; running the handler");
+    let permit = tokio::select! {
+        biased;
+        () = endpoint.stop.wait(), if facts.crashes.count > 0 => return Err(Step::release(Duration::ZERO)),
+        permit = endpoint.isolation.admit(facts.crashes) => permit,
+        () = endpoint.stop.wait() => return Err(Step::release(Duration::ZERO)),
+    };
+    if facts.crashes.is_last_try {
+        let claims_event = machine::claims_event(arrival, &facts.identified.answer);
+        let note = StoreWrite { claims_event, ..machine::isolation_note(arrival, endpoint.now()) };
+        if let Err(error) = endpoint.config.store.write(name, note).await {
+            let error = CommitError::Unavailable(error.to_string());
+            return Err(Box::pin(observer.not_committed(&error)).await);
+        }
+    }
+    let key = (name.clone(), facts.provenance.key);
+    let noted = endpoint.recorder.begin(key, &arrival.event_id, arrival.message_id.as_ref()).map_err(|error| {
+        error!(%error, "the flight recorder cannot be written: the message waits");
+        Step::release(machine::backoff_delay(&endpoint.rules, arrival.delivery_count))
+    })?;
+    context.pass.begins_run();
+    Ok(Admission { noted, _permit: permit, _running: endpoint.running.add(name, endpoint.subject(arrival), arrival) })
+}
+
+/// Ends the admission, if there was one. A decided message also loses its count of crashes.
+pub(super) fn discharge(endpoint: &Endpoint, admission: Option<Admission<'_>>, facts: &Facts, step: &Step) {
+    let (recorder, is_decided) = (&endpoint.recorder, matches!(step, Step::Settled | Step::Postponed));
+    if is_decided || matches!(step, Step::PutBack { counted: true, .. }) {
+        endpoint.store_faults.forget(facts.provenance.key);
+    }
+    let written = match (admission, is_decided) {
+        (Some(admission), true) => recorder.decided(admission.noted),
+        (Some(admission), false) => recorder.undecided(admission.noted),
+        (None, true) => recorder.forget(&endpoint.config.name, facts.provenance.key),
+        (None, false) => Ok(()),
+    };
+    if let Err(error) = written {
+        warn!(%error, "cannot write the flight recorder; a run may be counted as interrupted by a crash");
+    }
+}

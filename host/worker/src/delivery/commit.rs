@@ -1,0 +1,117 @@
+//! Step 4: applies a decision. Nothing here watches for a shutdown, so a decided commit is never cancelled.
+
+use std::time::Duration;
+
+use sprag_core::{
+    circuit::Verdict,
+    effect::{Commit, StoreWrite},
+    machine::Concluded,
+    message::Origin,
+    run::End,
+};
+use sprag_engine::{CommitError, Committed};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::{
+    batch::{Batch, Staged},
+    context::DeliveryContext,
+    run::Run,
+};
+use crate::{
+    context::{Live, Step, decided},
+    observer, resolver,
+};
+
+/// `run` is the run that led to `concluded`, if there was one.
+pub(super) async fn commit(
+    context: &mut DeliveryContext<'_, '_>,
+    concluded: Concluded,
+    run: Option<&Run>,
+) -> Result<Step, CommitError> {
+    let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
+    let (config, output) = (&endpoint.config, run.map(|run| &run.output));
+    let verdict = output.map(|output| config.intake.verdict(&output.end));
+    if let Some(batch) = context.batch.take_if(|_| !Batch::accepts(&concluded, output))
+        && !batch.commit_before(&concluded).await
+    {
+        return Ok(Step::Repeat);
+    }
+    let mut commit = match concluded {
+        Concluded::Commit(commit) => commit,
+        Concluded::PutBack { delay, note, postpone } => {
+            return Ok(Box::pin(put_back(context, delay, *note, postpone, verdict)).await);
+        }
+    };
+    let after = Live::after(&context.known, arrival, &commit);
+    context.observer.committing(context.known.state, &after.state, &mut commit);
+    let answered = resolver::respond(config, arrival, &context.known, &commit, output, context.observer.trace()).await;
+    let answered = answered.map_err(|error| CommitError::Unavailable(error.to_string()))?;
+
+    if let (Some(batch), Some(verdict)) = (context.batch.take(), verdict) {
+        let staged = Staged { observer: context.observer.take(), verdict, call: context.call.take() };
+        batch.push(decided(context.delivery, arrival, answered.unwrap_or(commit)), staged);
+        return Ok(Step::Staged);
+    }
+
+    if output.is_some_and(|output| output.end == End::Done) {
+        context.claim.prefetch_successor();
+    }
+    let (ends_lease, began) = (commit.write().is_some_and(|write| write.lease.is_some()), Instant::now());
+    let result = submit(context, commit, answered).await;
+    context.call.iter().for_each(|call| call.notify());
+    let published = context.observer.committed(&result, began.elapsed());
+    let committed = result?;
+    if ends_lease {
+        context.facts.lease.mark_ended();
+    }
+    observer::published(endpoint, published, committed);
+    resolver::after_commit(config, arrival, committed.written, endpoint.now()).await;
+    verdict.into_iter().for_each(|verdict| config.intake.record(context.claim.pass, verdict));
+    *context.live = after;
+    Ok(Step::Settled)
+}
+
+/// `answered` is the commit with a response for NimBus's resolver. The decision matters more than the response, so a
+/// refused commit is tried again without it. A SQL transaction has only one try.
+async fn submit(
+    context: &DeliveryContext<'_, '_>,
+    commit: Commit,
+    answered: Option<Commit>,
+) -> Result<Committed, CommitError> {
+    let (claim, delivery, arrival) = (&context.claim, context.delivery, context.facts.arrival());
+    let Some(answered) = answered else { return claim.commit_one(delivery, arrival, commit).await };
+    match claim.commit_one(delivery, arrival, answered).await {
+        Err(CommitError::Refused(why)) if commit.write().is_none_or(|write| write.unit.transaction.is_none()) => {
+            let committed = claim.commit_one(delivery, arrival, commit).await?;
+            resolver::log_unanswered(&claim.endpoint.config, arrival, &why);
+            Ok(committed)
+        }
+        result => result,
+    }
+}
+
+/// A transient result decides nothing. `postpone` lets the message wait outside its session's queue.
+async fn put_back(
+    context: &mut DeliveryContext<'_, '_>,
+    delay: Duration,
+    note: StoreWrite,
+    postpone: Option<Commit>,
+    verdict: Option<Verdict>,
+) -> Step {
+    let (config, arrival) = (&context.claim.endpoint.config, context.facts.arrival());
+    let text = note.history.as_ref().and_then(|line| Some(line.error.as_ref()?.text.clone()));
+    context.observer.note(note).await;
+    context.call.iter().for_each(|call| call.notify());
+    context.observer.put_back(text.unwrap_or_default(), delay);
+    verdict.into_iter().for_each(|verdict| config.intake.record(context.claim.pass, verdict));
+    let put_back = Step::PutBack { counted: arrival.origin == Origin::Main, delay };
+    let Some(commit) = postpone else { return put_back };
+    let after = Live::after(&context.known, arrival, &commit);
+    if let Err(error) = context.claim.commit_one(context.delivery, arrival, commit).await {
+        warn!(endpoint = %config.name, event = %arrival.event_id, %error, "the retry could not be scheduled; the message will be redelivered");
+        return put_back;
+    }
+    *context.live = after;
+    Step::Postponed
+}

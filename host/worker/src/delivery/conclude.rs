@@ -1,0 +1,45 @@
+//! Step 3: turns the result of a run into a decision, or into a redelivery if the result is transient.
+
+use sprag_clock::random;
+use sprag_core::{
+    machine::{self, Concluded, Ended, Known},
+    run::{End, UnitOfWork},
+};
+use sprag_runtime::RunOutput;
+use tracing::warn;
+
+use super::{context::DeliveryContext, run::Run};
+use crate::handlers::Handler;
+
+/// Moves the run's unit of work into the result. Its recording stays, in case the run is concluded again.
+pub(super) fn conclude(
+    context: &DeliveryContext<'_, '_>,
+    run: &mut Run,
+    handler: &dyn Handler,
+    attempt: u32,
+) -> Concluded {
+    let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
+    let RunOutput { end, unit, took, .. } = &mut run.output;
+    let rest = UnitOfWork { recording: unit.recording.clone(), ..UnitOfWork::default() };
+    let ended = Ended {
+        end: end.clone(),
+        unit: std::mem::replace(unit, rest),
+        attempt,
+        handler: handler.name(),
+        digest: handler.digest(),
+        started_at: run.started_at,
+        took: *took,
+        random: if matches!(end, End::Failed { .. }) { random() } else { 0.5 },
+    };
+    let known = Known { now: endpoint.now(), ..context.known.clone() };
+    let mut concluded = machine::conclude(&endpoint.rules, arrival, &known, ended);
+    match (&context.call, &mut concluded) {
+        (Some(call), Concluded::Commit(commit)) => call.update_commit(commit, run.reply.as_ref()),
+        (Some(call), Concluded::PutBack { note, .. }) => call.update(note, None),
+        (None, _) if run.reply.is_some() => {
+            warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "the reply to $caller is dropped, because the message was not sent as a call");
+        }
+        (None, _) => {}
+    }
+    concluded
+}

@@ -1,0 +1,68 @@
+//! What the steps of one message share.
+
+use sprag_core::{
+    machine::Known,
+    message::{Delivery, MessageType},
+};
+use tracing::warn;
+
+use super::{
+    admission::{self, Admission},
+    batch::Batch,
+};
+use crate::{
+    calls::Call,
+    context::{ClaimContext, Live, Processed, Step},
+    facts::Facts,
+    handlers::Resolved,
+    observer::DeliveryObserver,
+};
+
+/// A batch can keep what lives for `'a`. `'m` ends with this message's processing.
+pub(super) struct DeliveryContext<'a, 'm> {
+    pub(super) claim: ClaimContext<'a>,
+    pub(super) delivery: &'a Delivery,
+    pub(super) facts: &'a Facts,
+    /// The machine's input, with the session's state before this message.
+    pub(super) known: Known<'m>,
+    pub(super) handler: &'m Resolved,
+    /// Receives the session's state after the commit.
+    pub(super) live: &'m mut Live,
+    /// `None` from the moment that the message is known to commit alone.
+    pub(super) batch: Option<&'m mut Batch<'a>>,
+    pub(super) call: Option<Box<Call<'a>>>,
+    pub(super) observer: DeliveryObserver<'a>,
+    /// Taken for the first run, and kept for its repeats.
+    pub(super) admission: Option<Admission<'a>>,
+    pub(super) conflicts: u32,
+}
+
+impl<'a, 'm> DeliveryContext<'a, 'm> {
+    pub(super) fn new(
+        claim: ClaimContext<'a>,
+        delivery: &'a Delivery,
+        facts: &'a Facts,
+        known: Known<'m>,
+        handler: &'m Resolved,
+        live: &'m mut Live,
+        batch: Option<&'m mut Batch<'a>>,
+    ) -> Self {
+        let (config, arrival, answer) = (&claim.endpoint.config, facts.arrival(), &facts.identified.answer);
+        if arrival.kind == MessageType::Event
+            && known.state.is_blocked_by(&arrival.event_id)
+            && answer.decision.is_none()
+        {
+            warn!(endpoint = %config.name, event = %arrival.event_id, "a copy of the message that blocks its session is completed without a run");
+        }
+        let observer = DeliveryObserver::new(claim.endpoint, delivery, &facts.identified, facts.provenance);
+        let call = Call::of(config, arrival, answer, known.state).map(Box::new);
+        Self { claim, delivery, facts, known, handler, live, batch, call, observer, admission: None, conflicts: 0 }
+    }
+
+    /// Releases what the message holds, and ends its span.
+    pub(super) async fn finish(&mut self, step: Step) -> Processed {
+        admission::discharge(self.claim.endpoint, self.admission.take(), self.facts, &step);
+        self.facts.lease.release().await;
+        Processed { step, span: self.observer.end() }
+    }
+}

@@ -1,0 +1,80 @@
+//! The path of one message, in four steps with a file each:
+//!
+//! 1. [`decide`] asks the machine whether the message needs a run.
+//! 2. [`run`] runs its handler.
+//! 3. [`conclude`] asks the machine what the run's result means.
+//! 4. [`commit`] applies the decision, or stages it in a [`Batch`].
+//!
+//! If an attempt fails before it takes effect, [`recover`] chooses between another attempt and a redelivery.
+
+mod admission;
+mod batch;
+mod commit;
+mod conclude;
+mod context;
+mod decide;
+mod recover;
+mod run;
+mod store_errors;
+
+use sprag_core::{machine::Concluded, message::Delivery};
+use sprag_engine::CommitError;
+use tokio::time::Instant;
+
+pub(crate) use self::batch::Batch;
+use self::{
+    commit::commit,
+    conclude::conclude,
+    context::DeliveryContext,
+    decide::{Decision, decide},
+    recover::{Recovery, recover},
+    run::{Ran, Run, run},
+};
+use crate::{
+    context::{ClaimContext, Live, Processed, Step},
+    facts::Facts,
+    handlers,
+};
+
+/// Takes a message as far as it can go. With a `batch`, an ordinary success is staged there instead of committed.
+/// `too_large` is the reason from an earlier [`Step::TooLarge`].
+pub(crate) async fn process<'a>(
+    claim: ClaimContext<'a>,
+    live: &mut Live,
+    delivery: &'a Delivery,
+    facts: &'a Facts,
+    batch: Option<&mut Batch<'a>>,
+    too_large: Option<&str>,
+) -> Processed {
+    let (endpoint, before) = (claim.endpoint, live.clone());
+    let handler =
+        handlers::route(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, facts.arrival());
+    let known = facts.known(endpoint.now(), &before, &handler, too_large);
+    let mut context = DeliveryContext::new(claim, delivery, facts, known, &handler, live, batch);
+    let mut last_run = None;
+    let step = loop {
+        let began = Instant::now();
+        let error = match attempt(&mut context, &mut last_run).await {
+            Ok(step) => break step,
+            Err(error) => error,
+        };
+        match Box::pin(recover(&mut context, &mut last_run, error, began.elapsed())).await {
+            Recovery::TryAgain => {}
+            Recovery::Stop(step) => break step,
+        }
+    };
+    drop(last_run);
+    context.finish(step).await
+}
+
+async fn attempt(context: &mut DeliveryContext<'_, '_>, last_run: &mut Option<Run>) -> Result<Step, CommitError> {
+    let concluded = match decide(context).await? {
+        Decision::Stop(step) => return Ok(step),
+        Decision::Commit(commit) => Concluded::Commit(commit),
+        Decision::Run { handler, attempt } => match run(context, last_run, handler, attempt).await? {
+            Ran::Stop(step) => return Ok(step),
+            Ran::Finished(run) => conclude(context, run, handler, attempt),
+        },
+    };
+    commit(context, concluded, last_run.as_ref()).await
+}

@@ -1,0 +1,59 @@
+//! What follows an attempt that took no effect: another run, another result for the same run, or a redelivery.
+
+use std::time::Duration;
+
+use sprag_clock::random;
+use sprag_core::{machine, run::End};
+use sprag_engine::CommitError;
+
+use super::{context::DeliveryContext, run::Run, store_errors};
+use crate::context::Step;
+
+pub(super) enum Recovery {
+    TryAgain,
+    Stop(Step),
+}
+
+/// A run that this leaves in `last_run` has a new result, which the next attempt concludes without running again.
+pub(super) async fn recover(
+    context: &mut DeliveryContext<'_, '_>,
+    last_run: &mut Option<Run>,
+    error: CommitError,
+    took: Duration,
+) -> Recovery {
+    match (&error, last_run.take()) {
+        (CommitError::StateConflict, Some(run)) => {
+            context.observer.conflicted();
+            context.conflicts += 1;
+            match machine::after_conflict(context.conflicts, run.had_sql_conflict()) {
+                Ok(delay) => {
+                    drop(run);
+                    tokio::time::sleep(delay.mul_f64(random())).await;
+                }
+                Err(end) => *last_run = Some(run.overruled(end)),
+            }
+        }
+        (CommitError::Refused(text), Some(run)) if !matches!(run.output.end, End::Failed { .. }) => {
+            *last_run = Some(run.refused(text.clone()));
+        }
+        (_, run) => {
+            drop(run);
+            return Recovery::Stop(report(context, &error, took).await);
+        }
+    }
+    Recovery::TryAgain
+}
+
+/// Reports the error, and finds out whether the message or an outage is its cause.
+async fn report(context: &DeliveryContext<'_, '_>, error: &CommitError, took: Duration) -> Step {
+    if matches!(error, CommitError::Unavailable(_) | CommitError::Refused(_))
+        && let Some(delay) = store_errors::record(context.claim, context.facts, error.to_string(), took).await
+    {
+        return context.observer.failed_alone(error, delay);
+    }
+    match context.observer.not_committed(error).await {
+        // The machine already knew that, so deciding again would repeat the error.
+        Step::TooLarge(_) if context.known.too_large.is_some() => Step::release(context.claim.endpoint.config.back_off),
+        step => step,
+    }
+}

@@ -1,0 +1,152 @@
+//! Step 2: runs the handler.
+
+use std::sync::Arc;
+
+use sprag_core::{
+    call::Reply,
+    identity, machine,
+    outcome::kind,
+    run::{End, UnitOfWork},
+    time::Timestamp,
+};
+use sprag_engine::CommitError;
+use sprag_runtime::{RunInput, RunOutput, RunSql};
+use tracing::warn;
+
+use super::{admission, batch, context::DeliveryContext, store_errors};
+use crate::{context::Step, handlers::Handler, outgoing, signal::Counters, sql::Transaction, timers};
+
+pub(super) enum Ran<'r> {
+    Finished(&'r mut Run),
+    /// The message cannot run now.
+    Stop(Step),
+}
+
+/// Fills `last_run`, unless an earlier attempt has left a result there.
+pub(super) async fn run<'r>(
+    context: &mut DeliveryContext<'_, '_>,
+    last_run: &'r mut Option<Run>,
+    handler: &dyn Handler,
+    attempt: u32,
+) -> Result<Ran<'r>, CommitError> {
+    if context.admission.is_none() {
+        match admission::admit(context.claim, context.facts, &context.observer).await {
+            Ok(admission) => context.admission = Some(admission),
+            Err(step) => return Ok(Ran::Stop(step)),
+        }
+    }
+    if last_run.is_none() {
+        *last_run = execute(context, handler, attempt).await;
+    }
+    let Some(run) = last_run else { return Ok(Ran::Stop(Step::Repeat)) };
+    run.store_error().map_or(Ok(Ran::Finished(run)), Err)
+}
+
+/// `None`: the run could not finish ahead of the batch's commit, and had no effect.
+async fn execute(context: &mut DeliveryContext<'_, '_>, handler: &dyn Handler, attempt: u32) -> Option<Run> {
+    let (endpoint, batch) = (context.claim.endpoint, context.batch.as_deref());
+    let (config, arrival, started_at) = (&endpoint.config, context.facts.arrival(), endpoint.now());
+    if let Some(failure) = store_errors::verdict(endpoint, context.facts.provenance.key).await {
+        let output = timers::not_run(End::Failed { failure, retry_after: None });
+        return Some(Run { output, reply: None, started_at, transaction: None });
+    }
+    endpoint.rollout.wait_until_announced().await;
+    let speculative = batch.is_some_and(|batch| !batch.is_empty());
+    if speculative && !handler.can_run_ahead() {
+        return None;
+    }
+    let begin = |database| Arc::new(Transaction::new(Arc::clone(&config.store), config.name.clone(), database));
+    let transaction = config.sql.clone().map(begin);
+    Counters::add(&endpoint.counters.runs);
+    let running = timers::run(
+        handler,
+        RunInput {
+            endpoint: config.name.clone(),
+            decoded: Arc::clone(&arrival.decoded),
+            message: Arc::clone(&arrival.message),
+            message_id: identity::usable(arrival.wire_id.as_ref()).ok().cloned(),
+            event_id: arrival.producer_id.clone(),
+            event_type: arrival.event_type.clone(),
+            session: arrival.session.clone(),
+            enqueued_at: arrival.enqueued_at,
+            attempt,
+            source: arrival.source_text().to_owned(),
+            source_entity: config.source.clone(),
+            destinations: Arc::clone(&config.destinations),
+            state: batch.map_or_else(|| Arc::clone(&endpoint.state), |batch| Arc::clone(&batch.state) as _),
+            sql: transaction.clone().map(|transaction| transaction as Arc<dyn RunSql>),
+            max_body: config.max_body,
+            trace: context.observer.trace().or_else(|| arrival.decoded.trace.clone()),
+            speculative,
+            clock_skew: config.transport.clock_skew(),
+            environment: None,
+            is_query: false,
+            record_success: machine::keeps_completed(&endpoint.rules, arrival),
+        },
+    );
+    let mut output = match speculative {
+        true => tokio::time::timeout(batch::MAX_WAIT, running).await.ok().filter(|output| !output.external)?,
+        false => running.await,
+    };
+    context.observer.ran(handler, attempt, output.took);
+    if output.log_dropped > 0 {
+        let log_dropped = output.log_dropped;
+        warn!(handler = %handler.name(), event = %arrival.event_id, log_dropped, "log lines over the handler's limit were dropped");
+    }
+    let reply = Reply::take(&mut output.unit);
+    let mut run = Run { output, reply, started_at, transaction };
+    if !matches!(run.output.end, End::Done | End::Handoff { .. }) {
+        // At once, because on the embedded engine the transaction holds the writer.
+        run.transaction.iter().for_each(|transaction| transaction.end());
+    } else if let Err(failure) = outgoing::prepare(endpoint, arrival, &mut run.output.unit.outgoing) {
+        run = run.overruled(End::Failed { failure, retry_after: None });
+    }
+    run.output.unit.transaction = run.transaction.as_ref().and_then(|transaction| transaction.id());
+    Some(run)
+}
+
+/// A finished run. Dropping it rolls back SQL that no commit has ended.
+pub(super) struct Run {
+    pub(super) output: RunOutput,
+    /// The reply to `$caller`, which is not among the outgoing messages.
+    pub(super) reply: Option<Reply>,
+    pub(super) started_at: Timestamp,
+    transaction: Option<Arc<Transaction>>,
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        // A pooled instance keeps its own reference to the transaction.
+        self.transaction.iter().for_each(|transaction| transaction.end());
+    }
+}
+
+impl Run {
+    /// The same run with another result and without its effects.
+    pub(super) fn overruled(mut self, end: End) -> Self {
+        self.transaction.take().iter().for_each(|transaction| transaction.end());
+        self.output.unit = UnitOfWork { recording: self.output.unit.recording.take(), ..UnitOfWork::default() };
+        (self.output.end, self.reply) = (end, None);
+        self
+    }
+
+    /// The result of a run whose commit was refused.
+    pub(super) fn refused(self, mut text: String) -> Self {
+        if let Some(transaction) = &self.transaction {
+            text = transaction.explain(text);
+        }
+        self.overruled(End::failed(kind::COMPONENT_ERROR, text))
+    }
+
+    pub(super) fn had_sql_conflict(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|transaction| transaction.had_conflict())
+    }
+
+    /// A failure of the store during the run is treated like a failed commit, so that an outage uses up no deliveries.
+    fn store_error(&self) -> Option<CommitError> {
+        match &self.output.end {
+            End::Transient { text, .. } if self.output.store_failed => Some(CommitError::Unavailable(text.clone())),
+            _ => self.had_sql_conflict().then_some(CommitError::StateConflict),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The runs in progress, for the stall check and for the report of a shutdown that took too long.
+
+use std::{sync::Arc, time::Duration};
+
+use sprag_core::{
+    ids::{EndpointName, EventId, SessionId},
+    machine::Arrival,
+};
+use tokio::time::Instant;
+
+use crate::{
+    progress::Subject,
+    registry::{Registered, Registry},
+};
+
+/// A run that has not ended.
+#[derive(Debug, Clone)]
+pub struct Left {
+    pub endpoint: EndpointName,
+    pub event_id: EventId,
+    pub session: Option<SessionId>,
+    pub subject: Subject,
+    pub running_for: Duration,
+}
+
+/// The runs of a worker. Cheap to clone; empty when the worker has ended.
+#[derive(Clone, Default)]
+pub struct Running(Arc<Registry<(Left, Instant)>>);
+
+impl Running {
+    pub fn list(&self) -> Vec<Left> {
+        self.0
+            .entries
+            .lock()
+            .values()
+            .map(|(run, since)| Left { running_for: since.elapsed(), ..run.clone() })
+            .collect()
+    }
+
+    pub(crate) fn add(
+        &self,
+        endpoint: &EndpointName,
+        subject: Subject,
+        arrival: &Arrival,
+    ) -> Registered<'_, (Left, Instant)> {
+        let (endpoint, event_id, session) = (endpoint.clone(), arrival.event_id.clone(), arrival.session.clone());
+        self.0.add((Left { endpoint, event_id, session, subject, running_for: Duration::ZERO }, Instant::now()))
+    }
+}
