@@ -1,8 +1,10 @@
-//! How the transport is opened.
+//! The configuration of a transport.
 
-use std::{num::NonZeroU32, sync::Arc, time::Duration};
+use std::{fmt, io, num::NonZeroU32, path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
 use sprag_core::ids::{EndpointName, EntityName};
+use sprag_http::connect::Wire;
+use ureq::ProxyProtocol;
 
 use crate::{connection_string::ConnectionString, token::TokenSource};
 
@@ -16,18 +18,18 @@ pub enum Settle {
     Link,
 }
 
-/// What is known of an entity. AMQP does not tell it: it comes from the configuration.
+/// An entity's settings. They are configured, because AMQP does not report them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntitySettings {
     pub name: EntityName,
     pub requires_session: bool,
-    /// As the entity has it: locks are counted with it from the moment of asking, on monotonic time (A15).
+    /// Must match the entity's, because the client computes each lock's expiry from it.
     pub lock_duration: Duration,
     pub max_delivery_count: u32,
 }
 
 impl EntitySettings {
-    /// As a new entity is on Azure, with sessions: locks of 30 s, 10 deliveries.
+    /// An entity with sessions, locks of 30 s and 10 deliveries.
     pub fn sessions(name: impl Into<EntityName>) -> Self {
         Self { requires_session: true, ..Self::plain(name) }
     }
@@ -47,23 +49,23 @@ impl EntitySettings {
 pub struct Config {
     pub connection: ConnectionString,
     /// Where to re-read the connection string, so that its key can be rotated. Ignored with `tokens`.
-    pub connection_source: Option<crate::ConnectionSource>,
-    /// In place of the connection string's credential.
+    pub connection_source: Option<ConnectionSource>,
+    /// Replaces the connection string's credential.
     pub tokens: Option<Arc<dyn TokenSource>>,
     /// The entities that this host serves or lists. Others can be sent to.
     pub entities: Vec<EntitySettings>,
-    /// Endpoints on NimBus's topology (P21, [`crate::topology::wanted_nimbus`]). Each receives from the subscription of its name on the topic of its
-    /// name, which `entities` calls `<endpoint>/<endpoint>`; what is sent to that goes to the topic, so that this endpoint alone gets it.
+    /// Endpoints on NimBus's topology (P21, [`crate::topology::wanted_nimbus`]). Each receives from the subscription
+    /// that `entities` calls `<endpoint>/<endpoint>`. Sends to it go through the topic and reach only that endpoint.
     pub nimbus: Vec<EndpointName>,
-    /// Entities that are fed by a subscription of a topic, each with that subscription (`topic/subscription`): what cannot be handed on stays
-    /// there among its dead letters.
+    /// Pairs of an entity and the subscription (`topic/subscription`) that forwards to it. Messages that cannot be
+    /// forwarded become that subscription's dead letters.
     pub ingress: Vec<(EntityName, EntityName)>,
     pub settle: Settle,
     /// Replaces TCP, TLS and WebSockets. The administration API is then used only if `administration_port` is set.
-    pub connector: Option<crate::Connector>,
+    pub connector: Option<Connector>,
     /// Overrides the connection string's `TransportType`.
     pub websockets: Option<bool>,
-    pub proxy: Option<crate::Proxy>,
+    pub proxy: Option<Proxy>,
     /// Port of the administration API, which provides message counts.
     pub administration_port: Option<u16>,
     /// Messages per second that listings and counts may peek. The Standard tier has 1,000 credits per second in all.
@@ -74,14 +76,14 @@ pub struct Config {
     pub throttle_delay: Duration,
     /// How long one request, send or link may take. Default 30 s.
     pub operation_timeout: Duration,
-    /// A broker that is silent for so long is gone (it is asked for a sign of life at half of it). Default 30 s.
+    /// A connection that is silent this long is dead. Heartbeats are requested twice as often. Default 30 s.
     pub idle_timeout: Duration,
     /// The size limit of the namespace's messages. It bounds how many a session prefetches.
     pub max_message_size: u64,
-    /// Between two tries to connect, at first and at most. Default 200 ms and 30 s.
+    /// The first and the longest delay between connection attempts. Default 200 ms and 30 s.
     pub backoff: (Duration, Duration),
-    /// Certificates (PEM) of authorities beside the platform's.
-    pub extra_roots: Vec<std::path::PathBuf>,
+    /// PEM files with CA certificates in addition to the system's.
+    pub extra_roots: Vec<PathBuf>,
 }
 
 impl Config {
@@ -110,6 +112,72 @@ impl Config {
             max_message_size: 256 << 10,
             backoff: (Duration::from_millis(200), Duration::from_secs(30)),
             extra_roots: Vec::new(),
+        }
+    }
+}
+
+/// Reads the current connection string. It may block, and its errors must not contain the secret.
+pub type ConnectionSource = Arc<dyn Fn() -> Result<String, String> + Send + Sync>;
+
+/// An HTTP proxy that supports `CONNECT`. Its `Debug` text omits the credentials.
+#[derive(Clone)]
+pub struct Proxy(pub(crate) ureq::Proxy);
+
+impl Proxy {
+    /// The error does not repeat the URL, which may hold a password.
+    pub fn parse(url: &str) -> Result<Self, &'static str> {
+        ureq::Proxy::new(url.trim())
+            .ok()
+            .filter(|proxy| matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https))
+            .map(Self)
+            .ok_or("the proxy must be a URL of the form http[s]://[USER:PASSWORD@]HOST:PORT")
+    }
+}
+
+impl fmt::Debug for Proxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Proxy({}:{})", self.0.host(), self.0.port())
+    }
+}
+
+type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn Wire>>> + Send>>;
+
+/// Opens the byte stream of each AMQP connection, for a broker that is not reached through a socket.
+#[derive(Clone)]
+pub struct Connector(pub(crate) Arc<dyn Fn() -> Connecting + Send + Sync>);
+
+impl Connector {
+    pub fn new<S: Wire, F>(connect: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = io::Result<S>> + Send + 'static,
+    {
+        Self(Arc::new(move || {
+            let connecting = connect();
+            Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn Wire>) })
+        }))
+    }
+}
+
+/// Why a transport cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub enum BuildError {
+    #[error("no CA certificates were found on this machine; install them to use TLS with Service Bus")]
+    NoRoots,
+    #[error("{file} cannot be used for TLS: {problem}", file = file.display())]
+    Roots { file: PathBuf, problem: String },
+    #[error("TLS cannot be set up: {0}")]
+    Tls(String),
+    #[error("{0:?} in the connection string is not a valid host name")]
+    Host(String),
+    #[error("cannot get random numbers from the system: {0}")]
+    Random(getrandom::Error),
+}
+
+impl From<sprag_http::Error> for BuildError {
+    fn from(error: sprag_http::Error) -> Self {
+        match error {
+            sprag_http::Error::File { file, problem } => Self::Roots { file, problem },
+            sprag_http::Error::Nobody => Self::NoRoots,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 use sprag_core::ids::EntityName;
 
 /// The port of AMQP in TLS, and in the clear.
-const TLS_PORT: u16 = 5671;
+pub(crate) const TLS_PORT: u16 = 5671;
 const PLAIN_PORT: u16 = 5672;
 const HTTPS_PORT: u16 = 443;
 
@@ -55,6 +55,11 @@ impl ConnectionString {
     /// Whether the two differ in nothing but their credentials.
     pub fn has_same_target(&self, other: &Self) -> bool {
         *self == Self { credential: self.credential.clone(), ..other.clone() }
+    }
+
+    /// The host, in brackets if it is an IPv6 address.
+    pub(crate) fn url_host(&self) -> String {
+        if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() }
     }
 
     pub(crate) fn has_default_port(&self) -> bool {

@@ -1,16 +1,21 @@
-//! Why something with the broker failed, and what that means to the one who asked.
+//! Failures of broker operations, and the transport errors that they map to.
+
+use std::{fmt::Display, time::Duration};
 
 use fe2o3_amqp::{
     link::{DetachError, LinkStateError, ReceiverAttachError, RecvError, SendError, SenderAttachError},
     session::BeginError,
 };
-use fe2o3_amqp_types::definitions::{self, ErrorCondition};
+use fe2o3_amqp_types::{
+    definitions::{self, ErrorCondition},
+    primitives::Symbol,
+};
 use sprag_core::ids::EntityName;
 use sprag_transport::Error;
 
 use crate::token::TokenError;
 
-/// Conditions that the broker names.
+/// The broker's error conditions.
 pub(crate) mod condition {
     pub(crate) const SERVER_BUSY: &str = "com.microsoft:server-busy";
     pub(crate) const UNAUTHORIZED: &str = "amqp:unauthorized-access";
@@ -26,36 +31,43 @@ pub(crate) mod condition {
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Fault {
-    /// The broker's own word.
+    /// The broker responded with an error.
     #[error("{text} ({condition})")]
     Broker { condition: String, text: String },
-    /// The connection, the session or the link is gone. A new one may work.
+    /// The connection, AMQP session or link has closed. A new one may work.
     #[error("the connection is gone: {0}")]
     Gone(String),
     #[error("no response within {0:?}")]
-    Timeout(std::time::Duration),
-    /// What we were to send cannot be sent.
+    Timeout(Duration),
+    /// The message or request is invalid.
     #[error("{0}")]
     Refused(String),
-    /// It is larger than the link takes.
+    /// The message exceeds the link's size limit.
     #[error("{0}")]
     TooLarge(String),
-    /// There is no right to it.
     #[error("not authorized: {0}")]
     Unauthorized(String),
 }
 
 impl Fault {
-    pub(crate) fn is(&self, named: &str) -> bool {
-        matches!(self, Self::Broker { condition, .. } if condition == named)
+    pub(crate) fn broker(condition: &str, text: impl Display) -> Self {
+        Self::Broker { condition: condition.to_owned(), text: text.to_string() }
+    }
+
+    pub(crate) fn gone(reason: impl Display) -> Self {
+        Self::Gone(reason.to_string())
+    }
+
+    pub(crate) fn is(&self, name: &str) -> bool {
+        matches!(self, Self::Broker { condition, .. } if condition == name)
     }
 
     pub(crate) fn is_lock_lost(&self) -> bool {
         self.is(condition::SESSION_LOCK_LOST) || self.is(condition::MESSAGE_LOCK_LOST)
     }
 
-    /// The same, told to who used this entity.
-    pub(crate) fn about(self, entity: &EntityName) -> Error {
+    /// The error for a caller that used `entity`.
+    pub(crate) fn for_entity(self, entity: &EntityName) -> Error {
         match &self {
             Self::Broker { condition, text } => match condition.as_str() {
                 condition::NOT_FOUND => Error::NoSuchEntity(entity.clone()),
@@ -71,7 +83,7 @@ impl Fault {
                     Error::TooLarge(text.clone())
                 }
                 "amqp:resource-limit-exceeded" | "com.microsoft:quota-exceeded" => Error::Full(text.clone()),
-                // Also what an operator has to put right: keys, an entity that is switched off. It goes on when that is done.
+                // Includes wrong keys and disabled entities, so that processing resumes once an operator fixes them.
                 _ => Error::Unavailable(self.to_string()),
             },
             Self::Refused(text) => Error::Refused(text.clone()),
@@ -81,80 +93,55 @@ impl Fault {
     }
 }
 
+pub(crate) trait ForEntity<T> {
+    /// Applies [`Fault::for_entity`].
+    fn for_entity(self, entity: &EntityName) -> Result<T, Error>;
+}
+
+impl<T> ForEntity<T> for Result<T, Fault> {
+    fn for_entity(self, entity: &EntityName) -> Result<T, Error> {
+        self.map_err(|fault| fault.for_entity(entity))
+    }
+}
+
+pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+    tokio::time::timeout(limit, work).await.unwrap_or(Err(Fault::Timeout(limit)))
+}
+
 impl From<definitions::Error> for Fault {
     fn from(error: definitions::Error) -> Self {
-        let condition = name_of(&error.condition);
-        let text = error.description.unwrap_or_else(|| condition.clone());
-        Self::Broker { condition, text }
+        let condition: Symbol = match &error.condition {
+            ErrorCondition::AmqpError(error) => error.into(),
+            ErrorCondition::ConnectionError(error) => error.into(),
+            ErrorCondition::SessionError(error) => error.into(),
+            ErrorCondition::LinkError(error) => error.into(),
+            ErrorCondition::Custom(symbol) => symbol.clone(),
+        };
+        Self::broker(condition.as_str(), error.description.as_deref().unwrap_or(condition.as_str()))
     }
 }
 
-fn name_of(condition: &ErrorCondition) -> String {
-    use fe2o3_amqp_types::primitives::Symbol;
-    let symbol: Symbol = match condition {
-        ErrorCondition::AmqpError(error) => error.into(),
-        ErrorCondition::ConnectionError(error) => error.into(),
-        ErrorCondition::SessionError(error) => error.into(),
-        ErrorCondition::LinkError(error) => error.into(),
-        ErrorCondition::Custom(symbol) => symbol.clone(),
-    };
-    symbol.to_string()
-}
-
-impl From<BeginError> for Fault {
-    fn from(error: BeginError) -> Self {
-        match error {
-            BeginError::RemoteEndedWithError(error) => error.into(),
-            other => Self::Gone(other.to_string()),
-        }
-    }
-}
-
-impl From<SenderAttachError> for Fault {
-    fn from(error: SenderAttachError) -> Self {
-        match error {
-            SenderAttachError::RemoteClosedWithError(error) => error.into(),
-            other => Self::Gone(other.to_string()),
-        }
-    }
-}
-
-impl From<ReceiverAttachError> for Fault {
-    fn from(error: ReceiverAttachError) -> Self {
-        match error {
-            ReceiverAttachError::RemoteClosedWithError(error) => error.into(),
-            other => Self::Gone(other.to_string()),
-        }
-    }
-}
-
-impl From<DetachError> for Fault {
-    fn from(error: DetachError) -> Self {
-        match error {
-            DetachError::RemoteClosedWithError(error) | DetachError::RemoteDetachedWithError(error) => error.into(),
-            other => Self::Gone(other.to_string()),
-        }
-    }
-}
-
-impl From<LinkStateError> for Fault {
-    fn from(error: LinkStateError) -> Self {
-        match error {
-            LinkStateError::RemoteClosedWithError(error) | LinkStateError::RemoteDetachedWithError(error) => {
-                error.into()
+/// Converts the AMQP library's errors. The listed variants wrap the broker's error; the others mean a closed link.
+macro_rules! from_library {
+    ($($error:ident: $($variant:ident)|+;)*) => {$(
+        impl From<$error> for Fault {
+            fn from(error: $error) -> Self {
+                match error {
+                    $($error::$variant(error))|+ => error.into(),
+                    other => Self::gone(other),
+                }
             }
-            other => Self::Gone(other.to_string()),
         }
-    }
+    )*};
 }
 
-impl From<RecvError> for Fault {
-    fn from(error: RecvError) -> Self {
-        match error {
-            RecvError::LinkStateError(error) => error.into(),
-            other => Self::Gone(other.to_string()),
-        }
-    }
+from_library! {
+    BeginError: RemoteEndedWithError;
+    SenderAttachError: RemoteClosedWithError;
+    ReceiverAttachError: RemoteClosedWithError;
+    DetachError: RemoteClosedWithError | RemoteDetachedWithError;
+    LinkStateError: RemoteClosedWithError | RemoteDetachedWithError;
+    RecvError: LinkStateError;
 }
 
 impl From<SendError> for Fault {
@@ -164,7 +151,7 @@ impl From<SendError> for Fault {
             SendError::Detached(error) => error.into(),
             SendError::MessageSizeExceeded(error) => Self::TooLarge(error.to_string()),
             SendError::MessageEncodeError => Self::Refused("the message cannot be encoded".to_owned()),
-            other => Self::Gone(other.to_string()),
+            other => Self::gone(other),
         }
     }
 }

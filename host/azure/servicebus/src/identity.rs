@@ -22,7 +22,7 @@ use azure_identity::{
 use sprag_core::time::Timestamp;
 
 use crate::{
-    BuildError,
+    config::BuildError,
     token::{Token, TokenError, TokenSource},
 };
 use http::Http;

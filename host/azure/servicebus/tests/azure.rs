@@ -16,7 +16,11 @@ use sprag_transport::{
 
 use crate::{
     namespace::Namespace,
-    support::{Broker, EVENTUALLY, HOUR, config, message, queue, transport, way::Way, with_sessions},
+    support::{
+        Broker, EVENTUALLY, HOUR, config, message, queue,
+        simulated::{SimulatedBroker, simulate},
+        transport, with_sessions,
+    },
 };
 
 const START: SequenceNumber = SequenceNumber(0);
@@ -64,19 +68,18 @@ async fn throttled_operations_are_retried_without_a_redelivery() {
     assert_eq!(client.describe(&orders).await.unwrap().active, 0);
 }
 
-#[tokio::test]
-async fn settlement_falls_back_to_a_request_when_the_link_is_lost() {
-    let (namespace, _) = start().await;
-    let relay = Way::to(namespace.broker.address()).await;
-    let (client, mails) = (transport(relay.address, &specs()), "mails".into());
-    client.send(&mails, vec![message(None, "1")]).await.unwrap();
-    let delivery = client.receive(&mails, 1, EVENTUALLY).await.unwrap().remove(0);
-    relay.stop(true);
-    relay.cut();
-    crate::support::until("the connection is closed", || namespace.broker.handle.counts().connections == 0).await;
-    relay.stop(false);
-    crate::support::eventually(|| client.settle(&mails, delivery.lock, Settlement::Complete)).await;
-    assert_eq!(namespace.broker.engine.meter().count(Operation::UpdateDisposition), 1);
+#[test]
+fn settlement_falls_back_to_a_request_when_the_link_is_lost() {
+    simulate(async {
+        let broker = SimulatedBroker::start(specs()).await;
+        let ((client, network), mails) = (broker.connect(|_| {}), "mails".into());
+        client.send(&mails, vec![message(None, "1")]).await.unwrap();
+        let delivery = client.receive(&mails, 1, EVENTUALLY).await.unwrap().remove(0);
+        network.cut();
+        crate::support::until("the connection is closed", || broker.connections() == 0).await;
+        crate::support::eventually(|| client.settle(&mails, delivery.lock, Settlement::Complete)).await;
+        assert_eq!(broker.engine.meter().count(Operation::UpdateDisposition), 1);
+    });
 }
 
 #[tokio::test]

@@ -1,10 +1,13 @@
-//! The suites that every transport and every engine pass, over TCP against the embedded broker's AMQP face, or against the namespace that
-//! `SPRAG_TEST_SERVICEBUS` names (`docs/internals/testing.md`).
+//! The transport and engine suites. They run on virtual time in `simulated`, and on threads over TCP otherwise: against
+//! the embedded broker, or the namespace that `SPRAG_TEST_SERVICEBUS` names (`docs/internals/testing.md`).
 
-use std::sync::Arc;
+use std::{any::Any, sync::Arc};
 
 use sprag_core::ids::EntityName;
-use sprag_servicebus::administration::{Administration, Path};
+use sprag_servicebus::{
+    ServiceBus,
+    administration::{Administration, Path},
+};
 use sprag_store::memory::MemoryStore;
 use sprag_testkit::{transport as conformance, transport::Bench};
 use tokio::sync::oneshot;
@@ -21,23 +24,60 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let specs = specs(entities);
     let broker = Broker::start(dir.path(), specs.clone(), any_port()).await;
-    let (store, transport) = (Arc::new(MemoryStore::new()), Arc::new(transport(broker.address(), &specs)));
+    split_bench(transport(broker.address(), &specs), (broker, dir))
+}
+
+fn split_bench(transport: ServiceBus, keep: impl Any + Send) -> Bench {
     Bench {
         engine: Box::new(sprag_testkit::engine::split),
-        transport,
-        store,
+        transport: Arc::new(transport),
+        store: Arc::new(MemoryStore::new()),
         now: sprag_clock::now,
         far: true,
-        keep: Box::new((broker, dir)),
+        keep: Box::new(keep),
     }
 }
 
-sprag_testkit::transport_conformance!(bench);
+macro_rules! on_threads {
+    ($rule:ident $attributes:tt $body:block) => {
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn $rule() $body
+    };
+}
+
+sprag_testkit::transport_conformance!(bench, each = on_threads!);
 
 mod engine {
     use super::bench;
 
-    sprag_testkit::engine_conformance!(bench);
+    sprag_testkit::engine_conformance!(bench, each = on_threads!);
+}
+
+mod simulated {
+    use super::{Bench, conformance, specs, split_bench};
+    use crate::support::simulated::SimulatedBroker;
+
+    async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
+        let broker = SimulatedBroker::start(specs(entities)).await;
+        split_bench(broker.connect(|_| {}).0, broker)
+    }
+
+    macro_rules! on_virtual_time {
+        ($rule:ident $attributes:tt $body:block) => {
+            #[test]
+            fn $rule() {
+                crate::support::simulated::simulate(async { $body });
+            }
+        };
+    }
+
+    sprag_testkit::transport_conformance!(bench, each = on_virtual_time!);
+
+    mod engine {
+        use super::bench;
+
+        sprag_testkit::engine_conformance!(bench, each = on_virtual_time!);
+    }
 }
 
 /// Cleans up the namespace that the environment names.

@@ -23,8 +23,9 @@ use tokio::time::Instant;
 
 use crate::support;
 use support::{
-    Access, Broker, EVENTUALLY, GatewayConfig, ManualClock, any_port, config, eventually, message, queue, until,
-    with_sessions,
+    Access, Broker, EVENTUALLY, GatewayConfig, any_port, config, eventually, message, queue,
+    simulated::{SimulatedBroker, simulate},
+    until, with_sessions,
 };
 
 /// How long the broker accepts a token, on a clock that only the test moves.
@@ -102,15 +103,17 @@ async fn links_outlive_their_tokens() {
     assert_eq!(transport.counts().await.connections, 1);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_token_is_renewed_before_it_expires() {
-    let _clock = ManualClock::start();
-    let lifetime = Duration::from_secs(5);
-    let (_broker, _dir, source, transport) = bench(lifetime).await;
-    transport.send(&"mails".into(), vec![message(None, "1")]).await.expect("it is taken");
-    support::advance_wall_clock(lifetime * 9 / 10);
-    tokio::time::advance(lifetime * 9 / 10).await;
-    until("the token is renewed", || source.asked.lock().values().any(|count| *count >= 2)).await;
+#[test]
+fn a_token_is_renewed_before_it_expires() {
+    simulate(async {
+        let lifetime = Duration::from_secs(5);
+        let source = Arc::new(ShortLived { lifetime, asked: Mutex::default(), denies: false.into() });
+        let broker = SimulatedBroker::start(vec![queue("mails")]).await;
+        let (transport, _network) = broker.connect(|config| config.tokens = Some(source.clone()));
+        transport.send(&"mails".into(), vec![message(None, "1")]).await.expect("it is taken");
+        tokio::time::sleep(lifetime * 9 / 10).await;
+        assert_eq!(Vec::from_iter(source.asked.lock().values().copied()), [2]);
+    });
 }
 
 /// A refresh that is denied is no secret: what was held is lost with its link, and every call says why, until tokens are made again.

@@ -1,6 +1,6 @@
 //! Entries and lists of them, in Atom: the frame that every description is in.
 
-use super::xml::{Element, XmlError};
+use sprag_messages::xml::{Element, XmlError};
 
 /// One description, with the name that its entry has.
 #[derive(Debug)]

@@ -6,8 +6,9 @@
 use std::{fmt, time::Duration};
 
 use sprag_core::ids::EntityName;
+use sprag_messages::{duration, xml::Element};
 
-use super::{duration, path::Path, setting::Setting, xml::Element};
+use super::{path::Path, setting::Setting};
 
 const QUEUE: &str = "QueueDescription";
 const TOPIC: &str = "TopicDescription";
@@ -247,7 +248,7 @@ pub(crate) fn new(path: &Path, settings: &[Setting], host: &str) -> Element {
 }
 
 fn put(description: &mut Element, setting: &Setting, host: &str) {
-    let name = setting.element();
+    let (_, name) = setting.names();
     match setting.text(host) {
         None => description.children.retain(|child| child.local() != name),
         Some(text) => place(description, Element::with_text(name, text)),

@@ -52,7 +52,7 @@ const LONGEST: usize = 500;
 
 /// The service's own words, on one line, without what was shown to it.
 pub(super) fn detail(body: &str, shown: &[String]) -> String {
-    let parsed = super::xml::Element::read(body).ok();
+    let parsed = sprag_messages::xml::Element::read(body).ok();
     let detail = parsed.as_ref().and_then(|error| error.child_text("Detail").or_else(|| error.child_text("Message")));
     let mut text = detail.unwrap_or(body).split_whitespace().collect::<Vec<_>>().join(" ");
     for secret in shown.iter().flat_map(|token| secrets(token)) {

@@ -1,6 +1,6 @@
 //! Rules of subscriptions: which messages they let in, and what they change in those.
 
-use super::xml::{Element, INSTANCE};
+use sprag_messages::xml::{Element, INSTANCE};
 
 /// The rule that a subscription has when nobody names one.
 pub const DEFAULT: &str = "$Default";

@@ -3,8 +3,7 @@
 use std::{fmt, time::Duration};
 
 use sprag_core::ids::EntityName;
-
-use super::duration;
+use sprag_messages::duration;
 
 /// One setting with a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,24 +27,30 @@ pub enum Setting {
 }
 
 impl Setting {
-    /// As messages and listings name it.
-    pub fn name(&self) -> &'static str {
+    /// The name in messages and listings, and the name of the XML element.
+    pub(crate) fn names(&self) -> (&'static str, &'static str) {
         match self {
-            Self::RequiresSession(_) => "requires_session",
-            Self::LockDuration(_) => "lock_duration",
-            Self::MaxDeliveryCount(_) => "max_delivery_count",
-            Self::TimeToLive(_) => "ttl",
-            Self::DeadLetterOnExpiry(_) => "dead_letter_on_expiry",
-            Self::DuplicateDetection(_) => "duplicate_detection",
-            Self::DuplicateWindow(_) => "duplicate_window",
-            Self::Partitioned(_) => "partitioned",
-            Self::ForwardTo(_) => "forward_to",
-            Self::AutoDeleteOnIdle(_) => "auto_delete_on_idle",
-            Self::DeadLetterOnFilterErrors(_) => "dead_letter_on_filter_errors",
-            Self::BatchedOperations(_) => "batched_operations",
-            Self::SupportOrdering(_) => "support_ordering",
-            Self::MaxSizeInMegabytes(_) => "max_size_in_megabytes",
+            Self::RequiresSession(_) => ("requires_session", "RequiresSession"),
+            Self::LockDuration(_) => ("lock_duration", "LockDuration"),
+            Self::MaxDeliveryCount(_) => ("max_delivery_count", "MaxDeliveryCount"),
+            Self::TimeToLive(_) => ("ttl", "DefaultMessageTimeToLive"),
+            Self::DeadLetterOnExpiry(_) => ("dead_letter_on_expiry", "DeadLetteringOnMessageExpiration"),
+            Self::DuplicateDetection(_) => ("duplicate_detection", "RequiresDuplicateDetection"),
+            Self::DuplicateWindow(_) => ("duplicate_window", "DuplicateDetectionHistoryTimeWindow"),
+            Self::Partitioned(_) => ("partitioned", "EnablePartitioning"),
+            Self::ForwardTo(_) => ("forward_to", "ForwardTo"),
+            Self::AutoDeleteOnIdle(_) => ("auto_delete_on_idle", "AutoDeleteOnIdle"),
+            Self::DeadLetterOnFilterErrors(_) => {
+                ("dead_letter_on_filter_errors", "DeadLetteringOnFilterEvaluationExceptions")
+            }
+            Self::BatchedOperations(_) => ("batched_operations", "EnableBatchedOperations"),
+            Self::SupportOrdering(_) => ("support_ordering", "SupportOrdering"),
+            Self::MaxSizeInMegabytes(_) => ("max_size_in_megabytes", "MaxSizeInMegabytes"),
         }
+    }
+
+    pub fn name(&self) -> &'static str {
+        self.names().0
     }
 
     /// The value alone, as configuration would write it: `30s`, `true`, `never`, `none`.
@@ -78,25 +83,6 @@ impl Setting {
                 one.as_str().eq_ignore_ascii_case(other.as_str())
             }
             (one, other) => one == other,
-        }
-    }
-
-    pub(crate) fn element(&self) -> &'static str {
-        match self {
-            Self::RequiresSession(_) => "RequiresSession",
-            Self::LockDuration(_) => "LockDuration",
-            Self::MaxDeliveryCount(_) => "MaxDeliveryCount",
-            Self::TimeToLive(_) => "DefaultMessageTimeToLive",
-            Self::DeadLetterOnExpiry(_) => "DeadLetteringOnMessageExpiration",
-            Self::DuplicateDetection(_) => "RequiresDuplicateDetection",
-            Self::DuplicateWindow(_) => "DuplicateDetectionHistoryTimeWindow",
-            Self::Partitioned(_) => "EnablePartitioning",
-            Self::ForwardTo(_) => "ForwardTo",
-            Self::AutoDeleteOnIdle(_) => "AutoDeleteOnIdle",
-            Self::DeadLetterOnFilterErrors(_) => "DeadLetteringOnFilterEvaluationExceptions",
-            Self::BatchedOperations(_) => "EnableBatchedOperations",
-            Self::SupportOrdering(_) => "SupportOrdering",
-            Self::MaxSizeInMegabytes(_) => "MaxSizeInMegabytes",
         }
     }
 

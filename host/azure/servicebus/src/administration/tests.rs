@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::*;
+use crate::connection_string::ConnectionString;
 
 /// As Azure answers for a queue; the last element is one that nobody here knows.
 const QUEUE: &str = "<entry xmlns=\"http://www.w3.org/2005/Atom\"><id>https://ns.servicebus.windows.net/orders?api-version=2021-05</id>\

@@ -1,21 +1,22 @@
-//! Messages between the two lines of AMQP crates: by their bytes, which are the same for both.
+//! Converts between the crate's messages and Sprag's. They use different AMQP libraries, so it goes through bytes.
 
-use ::azservicebus::{ServiceBusMessage, ServiceBusReceivedMessage};
+use ::azservicebus::{ServiceBusMessage, ServiceBusReceivedMessage, receiver::DeadLetterOptions};
 use bytes::Bytes;
 use fe2o3_amqp_types_014::messaging::{
     Body, Data, Message as AmqpMessage,
     message::__private::{Deserializable, Serializable},
 };
 use serde_amqp_014::Value;
-use sprag_core::message::Message;
+use sprag_core::message::{Delivery, LockToken, Message, Origin};
 use sprag_transport::Error;
 
 use crate::{
+    config::EntitySettings,
     fault::Fault,
     message::{self, Received},
 };
 
-/// Refused is what the crate has no way to send: a body that is not one section of data.
+/// The crate can send only a body of one data section.
 pub(super) fn to_crate(message: &Message) -> Result<ServiceBusMessage, Error> {
     let bytes = message::encode(message);
     let decoded: Result<Deserializable<AmqpMessage<Data>>, _> = serde_amqp_014::from_slice(&bytes);
@@ -24,9 +25,22 @@ pub(super) fn to_crate(message: &Message) -> Result<ServiceBusMessage, Error> {
     })
 }
 
-pub(super) fn from_crate(message: &ServiceBusReceivedMessage) -> Result<Received, Fault> {
+pub(super) fn to_delivery(
+    message: &ServiceBusReceivedMessage,
+    lock: LockToken,
+    source: &EntitySettings,
+) -> Result<Delivery, Fault> {
     let raw: &AmqpMessage<Body<Value>> = message.raw_amqp_message();
     let unreadable = |problem: String| Fault::Refused(format!("a message cannot be read: {problem}"));
     let bytes = serde_amqp_014::to_vec(&Serializable(raw)).map_err(|error| unreadable(error.to_string()))?;
-    Received::read(Bytes::from(bytes)).map_err(|error| unreadable(error.to_string()))
+    let mut received = Received::read(Bytes::from(bytes)).map_err(|error| unreadable(error.to_string()))?;
+    Ok(received.take_delivery(lock, Origin::Main, source.max_delivery_count))
+}
+
+pub(super) fn dead_letter_options(reason: String, description: String) -> DeadLetterOptions {
+    DeadLetterOptions {
+        dead_letter_reason: Some(reason),
+        dead_letter_error_description: Some(description),
+        properties_to_modify: None,
+    }
 }

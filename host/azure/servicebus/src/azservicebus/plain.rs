@@ -1,7 +1,7 @@
-//! Deliveries of entities without sessions: for each entity a client with one receiver.
+//! The thread that receives from one entity without sessions.
 //!
-//! As in `session`, what is asked is done one after another, and a receive that waits is made of short waits. What comes for a receive that
-//! nobody waits for any more is given back by our own client, which knows how to without counting it.
+//! A receive polls, so that other commands run in between. Sprag's own client releases messages, because the crate can
+//! only abandon them, which counts a delivery.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -17,313 +17,197 @@ use sprag_core::{
 use sprag_transport::Settlement;
 use tokio::{
     runtime::Handle,
-    sync::{mpsc, oneshot},
-    time::Instant,
+    sync::mpsc::{self, error::TryRecvError},
+    task::JoinHandle,
+    time::{Instant, timeout},
 };
 use tracing::debug;
 
+use super::{
+    client::{self, ClientFactory, Mailbox, POLL_WAIT, Reply, call},
+    fault::{classify, lock_lost},
+    message::{dead_letter_options, to_delivery},
+};
 use crate::{
     address,
     config::EntitySettings,
-    fault::{Fault, condition},
-    management::Management,
-    transport::Shared,
+    fault::Fault,
+    links::management::Management,
+    sessions::{namespace::Namespace, plain::FORGET_AFTER_LOCKS, settlement::new_lock_token},
 };
 
-use super::{
-    message::from_crate,
-    session::{SLICE, dead, delivery},
-    worker::{self, Client, Clients, gone, within},
-};
-
-/// After the first message: how long the next ones may take that are there already.
-const NEXT: Duration = Duration::from_millis(10);
-/// A receiver that nobody uses is closed after this long, if nothing of it is in hand.
+/// How long messages that wait at the broker may take to follow the first one.
+const BATCH_WAIT: Duration = Duration::from_millis(10);
+/// An unused receiver without unsettled deliveries is closed after this time.
 const IDLE: Duration = Duration::from_secs(60);
 
-enum Command {
-    Receive(Waiting),
-    Settle { lock: LockToken, how: Settlement, answer: oneshot::Sender<Result<(), Fault>> },
-    Renew { lock: LockToken, answer: oneshot::Sender<Result<Duration, Fault>> },
+pub(super) enum Command {
+    Receive(Waiter),
+    Settle(LockToken, Settlement, Reply<()>),
+    Renew(LockToken, Reply<Duration>),
 }
 
-struct Waiting {
-    max: usize,
-    until: Instant,
-    answer: oneshot::Sender<Result<Vec<Delivery>, Fault>>,
+pub(super) struct Waiter {
+    pub(super) max: usize,
+    pub(super) deadline: Instant,
+    pub(super) reply: Reply<Vec<Delivery>>,
 }
 
-#[derive(Clone)]
-pub(super) struct Receiver {
-    commands: mpsc::UnboundedSender<Command>,
+struct Receiver {
+    receiver: ServiceBusReceiver,
+    /// Each message with a time before its lock began or was last renewed.
+    unsettled: HashMap<LockToken, (ServiceBusReceivedMessage, Instant)>,
+    namespace: Arc<Namespace>,
+    source: EntitySettings,
+    /// The runtime of Sprag's own client.
+    host: Handle,
+    timeout: Duration,
+}
+
+/// When the thread ends, its unsettled messages are redelivered after their locks expire.
+pub(super) fn start(factory: &Arc<ClientFactory>, namespace: &Arc<Namespace>, source: &EntityName) -> Mailbox<Command> {
+    let ((mailbox, mut queue), factory, namespace) = (Mailbox::new(), Arc::clone(factory), Arc::clone(namespace));
+    let (path, source, host) = (address::path(source), namespace.settings(source), Handle::current());
+    client::spawn("azservicebus-receive", move || async move {
+        let mut waiters = VecDeque::new();
+        let served = async {
+            let mut client = factory.connect().await?;
+            let receiver = client.create_receiver_for_queue(path, ServiceBusReceiverOptions::default());
+            let (receiver, timeout) = (call(factory.timeout, receiver).await?, factory.timeout * 2);
+            let mut receiver = Receiver { receiver, unsettled: HashMap::new(), namespace, source, host, timeout };
+            receiver.serve(&mut queue, &mut waiters).await
+        };
+        let Err(fault) = served.await else { return };
+        queue.close();
+        while let Ok(command) = queue.try_recv() {
+            if let Command::Receive(waiter) = command {
+                waiters.push_back(waiter);
+            }
+        }
+        waiters.into_iter().for_each(|waiter| drop(waiter.reply.send(Err(fault.clone()))));
+    });
+    mailbox
 }
 
 impl Receiver {
-    pub(super) fn start(clients: &Arc<Clients>, shared: &Arc<Shared>, source: &EntityName) -> Self {
-        let (commands, queue) = mpsc::unbounded_channel();
-        let (clients, shared, source) = (Arc::clone(clients), Arc::clone(shared), source.clone());
-        // Our own client lives on the runtime of whoever asks.
-        let home = Handle::current();
-        worker::spawn("azservicebus-receive", move || serve(clients, shared, source, home, queue));
-        Self { commands }
-    }
-
-    pub(super) fn lives(&self) -> bool {
-        !self.commands.is_closed()
-    }
-
-    async fn ask<T>(
-        &self,
-        command: impl FnOnce(oneshot::Sender<Result<T, Fault>>) -> Command,
-        otherwise: impl Fn() -> Fault,
-    ) -> Result<T, Fault> {
-        let (answer, outcome) = oneshot::channel();
-        self.commands.send(command(answer)).map_err(|_| otherwise())?;
-        outcome.await.map_err(|_| otherwise())?
-    }
-
-    pub(super) async fn receive(&self, max: usize, wait: Duration) -> Result<Vec<Delivery>, Fault> {
-        let until = Instant::now() + wait;
-        self.ask(|answer| Command::Receive(Waiting { max, until, answer }), gone).await
-    }
-
-    /// A receiver that has ended has nothing in hand: what it had comes again when its lock lapses.
-    pub(super) async fn renew(&self, lock: LockToken) -> Result<Duration, Fault> {
-        self.ask(|answer| Command::Renew { lock, answer }, lost).await
-    }
-
-    pub(super) async fn settle(&self, lock: LockToken, how: Settlement) -> Result<(), Fault> {
-        self.ask(|answer| Command::Settle { lock, how, answer }, lost).await
-    }
-}
-
-fn lost() -> Fault {
-    Fault::Broker { condition: condition::MESSAGE_LOCK_LOST.to_owned(), text: "the lock is lost".to_owned() }
-}
-
-async fn serve(
-    clients: Arc<Clients>,
-    shared: Arc<Shared>,
-    source: EntityName,
-    home: Handle,
-    queue: mpsc::UnboundedReceiver<Command>,
-) {
-    let opened = async {
-        let mut client = clients.connect().await?;
-        let options = ServiceBusReceiverOptions::default();
-        let receiver = client.create_receiver_for_queue(address::path(&source), options);
-        let receiver = within(clients.limit, receiver).await?;
-        Ok::<(Client, ServiceBusReceiver), Fault>((client, receiver))
-    };
-    let mut queue = queue;
-    match opened.await {
-        Ok((_client, receiver)) => {
-            let settings = shared.settings(&source, false);
-            let hands = HashMap::new();
-            let limit = clients.limit * 2;
-            let mut taking = Taking { receiver, hands, shared, source, settings, home, limit };
-            let why = taking.serve(&mut queue).await;
-            refuse(queue, &why);
-        }
-        Err(fault) => refuse(queue, &fault),
-    }
-}
-
-/// Whoever asked is told, and nobody asks any more.
-fn refuse(mut queue: mpsc::UnboundedReceiver<Command>, fault: &Fault) {
-    queue.close();
-    while let Ok(command) = queue.try_recv() {
-        match command {
-            Command::Receive(waiting) => drop(waiting.answer.send(Err(fault.clone()))),
-            Command::Settle { answer, .. } => drop(answer.send(Err(lost()))),
-            Command::Renew { answer, .. } => drop(answer.send(Err(lost()))),
-        }
-    }
-}
-
-struct InHand {
-    message: ServiceBusReceivedMessage,
-    /// A moment before its lock began, or was last renewed.
-    since: Instant,
-}
-
-/// What the thread knows of its receiver.
-struct Taking {
-    receiver: ServiceBusReceiver,
-    hands: HashMap<LockToken, InHand>,
-    shared: Arc<Shared>,
-    source: EntityName,
-    settings: EntitySettings,
-    home: Handle,
-    /// For one call.
-    limit: Duration,
-}
-
-impl Taking {
-    /// Until nobody asks any more, or the client is not to be used any more. Answers why.
-    async fn serve(&mut self, queue: &mut mpsc::UnboundedReceiver<Command>) -> Fault {
-        let mut waiting: VecDeque<Waiting> = VecDeque::new();
+    /// Runs until it is idle or its client is broken.
+    async fn serve(
+        &mut self,
+        queue: &mut mpsc::Receiver<Command>,
+        waiters: &mut VecDeque<Waiter>,
+    ) -> Result<(), Fault> {
         loop {
-            waiting.retain(|one| !one.answer.is_closed());
-            while let Some(over) = waiting.iter().position(|one| one.until <= Instant::now()) {
-                let over = waiting.remove(over).expect("it was just found");
-                drop(over.answer.send(Ok(Vec::new())));
+            let is_over = |waiter: &Waiter| waiter.reply.is_closed() || waiter.deadline <= Instant::now();
+            while let Some(waiter) = waiters.iter().position(is_over).and_then(|at| waiters.remove(at)) {
+                drop(waiter.reply.send(Ok(Vec::new())));
             }
-            let command = match waiting.is_empty() {
-                true => match tokio::time::timeout(IDLE, queue.recv()).await {
+            let command = match queue.try_recv() {
+                Ok(command) => command,
+                Err(TryRecvError::Disconnected) => return Ok(()),
+                Err(TryRecvError::Empty) if !waiters.is_empty() => {
+                    self.poll(waiters).await?;
+                    continue;
+                }
+                Err(TryRecvError::Empty) => match timeout(IDLE, queue.recv()).await {
                     Ok(Some(command)) => command,
-                    Ok(None) => return gone(),
-                    Err(_) if self.forget_lapsed() => return gone(),
-                    Err(_) => continue,
-                },
-                false => match queue.try_recv() {
-                    Ok(command) => command,
-                    Err(mpsc::error::TryRecvError::Disconnected) => return gone(),
-                    Err(mpsc::error::TryRecvError::Empty) => {
-                        if let Err(fault) = self.wait_a_little(&mut waiting).await {
-                            for one in waiting {
-                                drop(one.answer.send(Err(fault.clone())));
-                            }
-                            return fault;
-                        }
-                        continue;
-                    }
+                    Err(_) if self.forget_expired() > 0 => continue,
+                    _ => return Ok(()),
                 },
             };
-            let broken = match command {
-                Command::Receive(one) => {
-                    // Also one that does not want to wait gets what is there.
-                    let until = one.until.max(Instant::now() + NEXT);
-                    waiting.push_back(Waiting { until, ..one });
-                    None
+            match command {
+                Command::Receive(waiter) => {
+                    // Even a caller that does not wait gets the messages that are there.
+                    waiters.push_back(Waiter { deadline: waiter.deadline.max(Instant::now() + BATCH_WAIT), ..waiter });
                 }
-                Command::Settle { lock, how, answer } => {
-                    let result = self.settle(lock, how).await;
-                    let broken = result.as_ref().err().filter(|fault| !matches!(fault, Fault::Broker { .. })).cloned();
-                    drop(answer.send(result));
-                    broken
-                }
-                Command::Renew { lock, answer } => {
-                    let result = self.renew(lock).await;
-                    let broken = result.as_ref().err().filter(|fault| !matches!(fault, Fault::Broker { .. })).cloned();
-                    drop(answer.send(result));
-                    broken
-                }
-            };
-            if let Some(fault) = broken {
-                for one in waiting {
-                    drop(one.answer.send(Err(fault.clone())));
-                }
-                return fault;
+                Command::Settle(lock, settlement, reply) => client::reply(reply, self.settle(lock, settlement).await)?,
+                Command::Renew(lock, reply) => client::reply(reply, self.renew(lock).await)?,
             }
         }
     }
 
-    /// What was never settled is not kept for ever: its lock has lapsed. Answers whether nothing is in hand.
-    fn forget_lapsed(&mut self) -> bool {
-        let lapsed = self.settings.lock_duration * 4;
-        self.hands.retain(|_, hand| hand.since.elapsed() < lapsed);
-        self.hands.is_empty()
+    /// Returns how many unsettled deliveries are left.
+    fn forget_expired(&mut self) -> usize {
+        let age = self.source.lock_duration * FORGET_AFTER_LOCKS;
+        self.unsettled.retain(|_, (_, since)| since.elapsed() < age);
+        self.unsettled.len()
     }
 
-    /// One wait for the first who waits; and what else is there, for the same one.
-    async fn wait_a_little(&mut self, waiting: &mut VecDeque<Waiting>) -> Result<(), Fault> {
-        let Some(first) = waiting.front() else { return Ok(()) };
-        let left = first.until.saturating_duration_since(Instant::now()).clamp(Duration::from_millis(1), SLICE);
-        let more = u32::try_from(first.max - 1).unwrap_or(u32::MAX);
+    /// Waits briefly for messages for the first waiter.
+    async fn poll(&mut self, waiters: &mut VecDeque<Waiter>) -> Result<(), Fault> {
+        let Some(&Waiter { max, deadline, .. }) = waiters.front() else { return Ok(()) };
         let since = Instant::now();
-        let failed = |error| {
-            debug!(%error, "a link of the client `azservicebus` closed during a receive");
-            super::fault::meant(&error)
-        };
-        // Asked for several, it waits until it has all of them, or its time is over.
-        let mut came = self.receiver.receive_messages_with_max_wait_time(1, left).await.map_err(failed)?;
-        if came.is_empty() {
-            return Ok(());
-        }
-        if more > 0 {
-            match self.receiver.receive_messages_with_max_wait_time(more.min(1_000), NEXT).await {
-                Ok(rest) => came.extend(rest),
+        let wait = deadline.saturating_duration_since(since).clamp(Duration::from_millis(1), POLL_WAIT);
+        // The crate waits until it has all that were requested, so the first message is requested alone.
+        let first = self.receiver.receive_messages_with_max_wait_time(1, wait).await;
+        let mut messages = first.map_err(|error| classify(&error))?;
+        let Some(waiter) = waiters.pop_front_if(|_| !messages.is_empty()) else { return Ok(()) };
+        if max > 1 {
+            match self.receiver.receive_messages_with_max_wait_time((max - 1).min(1_000) as u32, BATCH_WAIT).await {
+                Ok(rest) => messages.extend(rest),
                 Err(error) => debug!(%error, "a link closed during a receive; the next receive reports the cause"),
             }
         }
-        self.forget_lapsed();
-        let first = waiting.pop_front().expect("it is still there");
-        let mut deliveries = Vec::with_capacity(came.len());
-        for message in came {
-            match from_crate(&message) {
-                Ok(received) => {
-                    let lock = self.shared.locks.next();
-                    self.hands.insert(lock, InHand { message, since });
-                    deliveries.push(delivery(received, lock, &self.settings));
+        self.forget_expired();
+        let mut deliveries = Vec::with_capacity(messages.len());
+        for message in messages {
+            match to_delivery(&message, new_lock_token(), &self.source) {
+                Ok(delivery) => {
+                    self.unsettled.insert(delivery.lock, (message, since));
+                    deliveries.push(delivery);
                 }
-                Err(fault) => debug!(source = %self.source, %fault, "the message is redelivered when its lock expires"),
+                Err(fault) => {
+                    debug!(source = %self.source.name, %fault, "the message is redelivered when its lock expires")
+                }
             }
         }
-        if let Err(Ok(unwanted)) = first.answer.send(Ok(deliveries)) {
+        if let Err(Ok(unwanted)) = waiter.reply.send(Ok(deliveries)) {
             for delivery in unwanted {
-                if let Some(hand) = self.hands.remove(&delivery.lock) {
-                    self.give_back(&hand.message, None);
+                if let Some((message, _)) = self.unsettled.remove(&delivery.lock) {
+                    drop(self.release(&message));
                 }
             }
         }
         Ok(())
     }
 
-    /// By our own client: here there is no word for giving back uncounted.
-    fn give_back(&self, message: &ServiceBusReceivedMessage, answer: Option<oneshot::Sender<Result<(), Fault>>>) {
+    fn release(&self, message: &ServiceBusReceivedMessage) -> JoinHandle<Result<(), Fault>> {
         let lock = message.lock_token().clone().into_inner();
-        let management = Management::of(&self.shared.client, &self.source);
-        let source = self.source.clone();
-        self.home.spawn(async move {
-            let result = management.settle(None, [lock], &Settlement::Release).await;
-            match (answer, result) {
-                (Some(answer), result) => drop(answer.send(result)),
-                (None, Err(fault)) => debug!(%source, %fault, "the message is redelivered when its lock expires"),
-                (None, Ok(())) => {}
-            }
-        });
+        let (client, source) = (Arc::clone(&self.namespace.client), self.source.name.clone());
+        self.host.spawn(async move {
+            let released = Management::of(&client, &source).settle(lock, Settlement::Release).await;
+            released.inspect_err(|fault| debug!(%source, %fault, "the message is redelivered when its lock expires"))
+        })
     }
 
-    /// The renewal tells whether the lock holds; the settlement itself is sent and not answered. A lock that is lost between the two is found out
-    /// by the redelivery (P1).
-    async fn settle(&mut self, lock: LockToken, how: Settlement) -> Result<(), Fault> {
-        if how == Settlement::Release {
-            let Some(hand) = self.hands.remove(&lock) else { return Err(lost()) };
-            let (answer, outcome) = oneshot::channel();
-            self.give_back(&hand.message, Some(answer));
-            return outcome.await.map_err(|_| lost())?;
+    /// The settlement is not acknowledged. If the lock is lost after the renewal, the message is redelivered (P1).
+    async fn settle(&mut self, lock: LockToken, settlement: Settlement) -> Result<(), Fault> {
+        let (mut message, _) = self.unsettled.remove(&lock).ok_or_else(lock_lost)?;
+        if settlement == Settlement::Release {
+            return self.release(&message).await.map_err(|_| lock_lost())?;
         }
-        let Some(mut hand) = self.hands.remove(&lock) else { return Err(lost()) };
         let receiver = &mut self.receiver;
         let settled = async {
-            receiver.renew_message_lock(&mut hand.message).await?;
-            match how {
-                Settlement::Complete => receiver.complete_message(&hand.message).await,
-                Settlement::Abandon => receiver.abandon_message(&hand.message, None).await,
+            receiver.renew_message_lock(&mut message).await?;
+            match settlement {
+                Settlement::Complete => receiver.complete_message(&message).await,
+                Settlement::Abandon | Settlement::Release => receiver.abandon_message(&message, None).await,
                 Settlement::DeadLetter { reason, description } => {
-                    receiver.dead_letter_message(&hand.message, dead(reason, description)).await
+                    receiver.dead_letter_message(&message, dead_letter_options(reason, description)).await
                 }
-                Settlement::Release => Ok(()),
             }
         };
-        within(self.limit, settled).await
+        call(self.timeout, settled).await
     }
 
     async fn renew(&mut self, lock: LockToken) -> Result<Duration, Fault> {
-        let Some(hand) = self.hands.get_mut(&lock) else { return Err(lost()) };
-        let asked = Instant::now();
-        match within(self.limit, self.receiver.renew_message_lock(&mut hand.message)).await {
-            Ok(()) => {
-                hand.since = asked;
-                Ok(self.settings.lock_duration.saturating_sub(asked.elapsed()))
-            }
-            Err(fault) => {
-                if fault.is_lock_lost() {
-                    self.hands.remove(&lock);
-                }
-                Err(fault)
-            }
+        let (message, since) = self.unsettled.get_mut(&lock).ok_or_else(lock_lost)?;
+        let requested_at = Instant::now();
+        let renewed = call(self.timeout, self.receiver.renew_message_lock(message)).await;
+        match &renewed {
+            Ok(()) => *since = requested_at,
+            Err(fault) if fault.is_lock_lost() => drop(self.unsettled.remove(&lock)),
+            Err(_) => {}
         }
+        renewed.map(|()| self.source.lock_duration.saturating_sub(requested_at.elapsed()))
     }
 }

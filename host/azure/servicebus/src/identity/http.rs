@@ -9,7 +9,7 @@ use azure_core::{
 };
 use ureq::{Agent, http};
 
-use crate::BuildError;
+use crate::config::BuildError;
 
 /// How long one request for a token may take.
 const LIMIT: Duration = Duration::from_secs(30);

@@ -5,8 +5,6 @@
 
 use sprag_core::message::{IdKind, Message, Value};
 
-use crate::connection::Client;
-
 const REAL_ID: &str = "SpragMessageId";
 /// An alias ends with the AMQP type of the real id.
 const SUFFIXES: [(IdKind, &str); 4] = [
@@ -16,12 +14,12 @@ const SUFFIXES: [(IdKind, &str); 4] = [
     (IdKind::Binary, "alias-binary"),
 ];
 
-pub(crate) fn assign(message: &mut Message, client: &Client) {
+pub(crate) fn assign(message: &mut Message, unique_id: impl FnOnce(&str) -> String) {
     let Some(id) = message.message_id.take() else { return };
     let kind = message.rare.as_mut().map(|rare| std::mem::take(&mut rare.message_id_kind)).unwrap_or_default();
     let (_, suffix) = SUFFIXES.into_iter().find(|(it, _)| *it == kind).unwrap_or(SUFFIXES[0]);
     message.set_property(REAL_ID, Value::string(id.as_str()));
-    message.message_id = Some(client.unique_name(suffix).into());
+    message.message_id = Some(unique_id(suffix).into());
 }
 
 /// A copy that another tool sent under a new id keeps that id.

@@ -12,5 +12,4 @@ mod write;
 
 pub(crate) use raw::RawValue;
 pub(crate) use received::{Received, State};
-pub(crate) use sprag_messages::{Unreadable, annotations, read};
 pub(crate) use write::{encode, is_simple};

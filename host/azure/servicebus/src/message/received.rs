@@ -1,14 +1,17 @@
 //! What a receiver gets: the message, and the broker's word on it.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use sprag_amqp::message::Sections;
 use sprag_core::{
     ids::SequenceNumber,
-    message::{Message, property},
+    message::{Delivery, LockToken, Message, Origin, property},
     time::Timestamp,
 };
+use sprag_messages::{Unreadable, annotations, read};
 
-use super::{Unreadable, annotations, read};
+use super::alias;
 
 /// In which of an entity's places a message is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +45,7 @@ impl Received {
             _ => State::Active,
         };
         let mut message = read(payload)?;
-        super::alias::restore(&mut message);
+        alias::restore(&mut message);
         if let Some(source) = map.get(annotations::DEAD_LETTER_SOURCE.as_str()).and_then(|value| value.as_str()) {
             message.rare_mut().dead_letter_source = Some(source.into());
         }
@@ -54,6 +57,23 @@ impl Received {
             id_assigned: map.get(annotations::ASSIGNED_ID.as_str()).is_some_and(|value| value.as_bool() != Some(false)),
             message,
         })
+    }
+
+    /// Moves the message into a delivery. The broker's fields stay here too.
+    pub(crate) fn take_delivery(&mut self, lock: LockToken, origin: Origin, max_delivery_count: u32) -> Delivery {
+        Delivery {
+            sequence: self.sequence,
+            origin,
+            lock,
+            // The header counts only earlier deliveries.
+            delivery_count: self.delivery_count.saturating_add(1),
+            max_delivery_count,
+            enqueued_at: self.enqueued_at,
+            // A parked copy carries its own number, which counts only with a valid signature.
+            parked_as: None,
+            id_assigned: self.id_assigned,
+            message: Arc::new(std::mem::take(&mut self.message)),
+        }
     }
 
     pub(crate) fn next_sequence(&self) -> SequenceNumber {

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use sprag_core::{message::Message, time::Timestamp};
+use sprag_messages::read;
 use sprag_testkit::store::sample;
 
 use super::*;

@@ -5,7 +5,11 @@
 
 use std::time::Duration;
 
-use super::{Change, Conflict, Current, Difference, Leftover, Wanted, current, diff};
+use super::{
+    current::{Current, current},
+    diff::{Change, Conflict, Difference, Leftover, diff},
+    wanted::Wanted,
+};
 use crate::administration::{Administration, Error, Path};
 
 /// Enough for hosts that make the same entities at the same time: each of them moves on with every round.

@@ -1,31 +1,13 @@
 //! What is wrong with the entities that are there, told to an operator. Pure: for `sprag check`, and before a host starts.
 
-use super::{Change, Current, Difference, Leftover, Wanted, diff, reach};
+use super::{
+    current::Current,
+    diff::{Change, Difference, Leftover, diff},
+    problem::{Problem, Severity},
+    reach,
+    wanted::{MOST_DELIVERIES, Wanted},
+};
 use crate::administration::{Filter, Path, Setting, Status};
-
-/// How bad it is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
-    /// Worth knowing.
-    Warning,
-    /// An endpoint must not be served so.
-    Error,
-}
-
-/// One thing that is wrong, and what to do about it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
-    pub severity: Severity,
-    pub path: Path,
-    pub text: String,
-    pub remedy: String,
-}
-
-impl std::fmt::Display for Problem {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}. {}", self.path, self.text, self.remedy)
-    }
-}
 
 const APPLY: &str = "Run `sprag topology apply`.";
 
@@ -109,7 +91,7 @@ fn of_setting(path: &Path, is: &Setting, wanted: &Setting) -> Problem {
         }
         (Setting::MaxDeliveryCount(is), Setting::MaxDeliveryCount(wanted)) => {
             let severity = if is < wanted { Error } else { Warning };
-            let parked = *wanted == super::MOST_DELIVERIES;
+            let parked = *wanted == MOST_DELIVERIES;
             let remedy = if parked { APPLY.to_owned() } else { or_configure };
             (severity, format!("{differs}; Sprag uses the configured value to detect the last delivery"), remedy)
         }
@@ -142,7 +124,7 @@ fn shown(setting: &Setting) -> String {
 fn is_parked(path: &Path) -> bool {
     match path {
         Path::Queue(name) => name.as_str().ends_with(crate::address::PARKED),
-        Path::Subscription { name, .. } => name == crate::way::DEFERRED,
+        Path::Subscription { name, .. } => name == crate::route::DEFERRED,
         Path::Topic(_) => false,
     }
 }

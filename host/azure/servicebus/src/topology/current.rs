@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::Wanted;
+use super::wanted::Wanted;
 use crate::{
     administration::{Administration, Entity, Error, Path, Rule},
     config::EntitySettings,

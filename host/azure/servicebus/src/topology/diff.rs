@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use super::{Current, Found, Wanted};
+use super::{
+    current::{Current, Found},
+    wanted::Wanted,
+};
 use crate::administration::{Path, Rule, Setting};
 
 /// What has to be done.

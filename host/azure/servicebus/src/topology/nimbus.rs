@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use sprag_core::ids::{EndpointName, EntityName};
 
-use super::{MOST_DELIVERIES, Wanted};
+use super::wanted::{MOST_DELIVERIES, Wanted};
 use crate::{
     administration::{DEFAULT_RULE, Filter, Path, Rule, Setting},
-    way::{self, CONTINUATION, DEFERRED, RETRY},
+    route::{self, CONTINUATION, DEFERRED, RETRY},
 };
 
 const RESOLVER: &str = "Resolver";
@@ -87,7 +87,7 @@ pub fn wanted_nimbus(endpoint: &NimbusEndpoint) -> Vec<Wanted> {
 
 /// The subscription that such an endpoint receives from.
 pub fn nimbus_source_of(endpoint: &EndpointName) -> EntityName {
-    way::nimbus_source(endpoint)
+    route::nimbus_source(endpoint)
 }
 
 /// Never with duplicate detection (a message that is scheduled anew keeps its id), never partitioned.

@@ -3,10 +3,14 @@
 //! A filter is read only as far as to be sure. What it understands is a conjunction of which one part keeps such messages out: `To = '…'` of
 //! somebody else, or `From IS NULL`, as NimBus's own forwarders have it. Of every other filter it is not known, and that counts as "it could".
 
-use super::{Current, Problem, Severity, Wanted};
+use super::{
+    current::Current,
+    problem::{Problem, Severity},
+    wanted::Wanted,
+};
 use crate::{
     administration::{Filter, Path},
-    way::{CONTINUATION, DEFERRED, RETRY},
+    route::{CONTINUATION, DEFERRED, RETRY},
 };
 
 /// The rules beside NimBus's own, on whatever subscription of such a topic, that could take what is meant for the endpoint alone.

@@ -6,7 +6,12 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{Change, Conflict, Current, Difference, Found, Leftover, Problem, Report, Severity, Wanted};
+use super::{
+    apply::Report,
+    current::{Current, Found},
+    diff::{Change, Changed, Conflict, Difference, Leftover},
+    wanted::Wanted,
+};
 use crate::administration::{self, Path, Setting};
 
 /// A setting's value: `true`, `10`, `"30s"`, `"never"`, or null for nowhere.
@@ -100,17 +105,6 @@ pub struct Name {
     pub kind: &'static str,
 }
 
-/// A finding of `check`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Finding {
-    /// `error` or `warning`.
-    pub severity: &'static str,
-    pub entity: String,
-    pub kind: &'static str,
-    pub text: String,
-    pub remedy: String,
-}
-
 /// What is there of what is wanted, each entity once.
 pub fn show(wanted: &[Wanted], current: &Current) -> Vec<Entity> {
     let mut all: Vec<Entity> = Vec::new();
@@ -180,18 +174,6 @@ pub fn applied(report: &Report) -> Applied {
     }
 }
 
-pub fn findings(problems: &[Problem]) -> Vec<Finding> {
-    let finding = |problem: &Problem| {
-        let (entity, kind) = named(&problem.path);
-        let severity = match problem.severity {
-            Severity::Error => "error",
-            Severity::Warning => "warning",
-        };
-        Finding { severity, entity, kind, text: problem.text.clone(), remedy: problem.remedy.clone() }
-    };
-    problems.iter().map(finding).collect()
-}
-
 /// One change, also for a line of progress.
 pub fn step(change: &Change) -> Step {
     let (entity, kind) = named(change.path());
@@ -203,11 +185,8 @@ pub fn step(change: &Change) -> Step {
             Step { settings, rule: first.as_ref().map(rule), ..plain("create") }
         }
         Change::Update { settings, .. } => {
-            let changed = |it: &super::Changed| SettingStep {
-                name: it.to.name(),
-                from: Some(value(&it.from)),
-                to: value(&it.to),
-            };
+            let changed =
+                |it: &Changed| SettingStep { name: it.to.name(), from: Some(value(&it.from)), to: value(&it.to) };
             Step { settings: settings.iter().map(changed).collect(), ..plain("update") }
         }
         Change::CreateRule { rule: new, .. } => Step { rule: Some(rule(new)), ..plain("create-rule") },

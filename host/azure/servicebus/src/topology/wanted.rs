@@ -4,11 +4,32 @@ use std::time::Duration;
 
 use sprag_core::ids::{EndpointName, EntityName};
 
-use super::{MOST_DELIVERIES, Wanted};
 use crate::{
     address,
     administration::{DEFAULT_RULE, Path, Rule, Setting},
 };
+
+/// The largest delivery limit that Service Bus takes.
+pub const MOST_DELIVERIES: u32 = 2_000;
+
+/// An entity that has to be there, with what matters of it. Settings that are not named may be what they like.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wanted {
+    pub path: Path,
+    pub settings: Vec<Setting>,
+    /// More of what it is made with when it is not there. Afterwards it may be what whoever it belongs to makes of it.
+    pub made_with: Vec<Setting>,
+    /// A subscription's.
+    pub rules: Vec<Rule>,
+    /// A topic on which an endpoint's own messages travel: nobody else's subscription may take them, so all of them are looked at (P21).
+    pub carries_stand_ins: bool,
+}
+
+impl Wanted {
+    pub fn new(path: Path, settings: Vec<Setting>) -> Self {
+        Self { path, settings, made_with: Vec::new(), rules: Vec::new(), carries_stand_ins: false }
+    }
+}
 
 /// Where an endpoint's messages come from.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,14 +2,9 @@
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 
-pub mod way;
+pub mod simulated;
 
-use std::{
-    net::SocketAddr,
-    path::Path,
-    sync::LazyLock,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, path::Path, time::Duration};
 
 use bytes::Bytes;
 use sprag_core::message::{Body, Message};
@@ -19,7 +14,11 @@ pub use sprag_gateway::{access::Access, amqp::Config as GatewayConfig};
 use sprag_servicebus::{Config, ConnectionString, EntitySettings, ServiceBus};
 use sprag_testkit::transport as conformance;
 use sprag_transport::Error;
-use tokio::{runtime::Runtime, sync::oneshot, task::JoinHandle};
+use tokio::{
+    sync::oneshot,
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
 
 /// A broker that is served. Dropped, it stops some time later; [`Broker::stop`] waits for that.
 pub struct Broker {
@@ -104,12 +103,6 @@ impl Broker {
         self.handle.address().expect("it listens")
     }
 
-    /// Applies to locks that are taken or renewed from now on. Clients keep their configured duration.
-    pub async fn set_lock_duration(&self, entity: &str, lock_duration: Duration) {
-        let spec = self.engine.entity(&entity.into()).expect("the entity exists").spec;
-        self.engine.update_entity(EntitySpec { lock_duration, ..spec }).await.expect("the duration is valid");
-    }
-
     /// Moves the injected wall clock forward, and activates the scheduled messages that are due.
     pub async fn advance_clock(&self, by: Duration) {
         advance_wall_clock(by);
@@ -163,14 +156,7 @@ pub const LONG_LOCK: Duration = Duration::from_secs(300);
 /// The shortest lock that the broker allows, for a lock whose expiry the test waits for.
 pub const SHORT_LOCK: Duration = Duration::from_secs(1);
 
-/// A second runtime, which stays on real time when a test pauses its own clock.
-pub static REAL_TIME: LazyLock<Runtime> = LazyLock::new(|| {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
-});
-
-async fn poll_interval() {
-    REAL_TIME.spawn(async { tokio::time::sleep(Duration::from_millis(10)).await }).await.expect("no panic");
-}
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Tries until it works: how a loop of the host behaves.
 pub async fn eventually<T, F: Future<Output = Result<T, Error>>>(mut work: impl FnMut() -> F) -> T {
@@ -180,7 +166,7 @@ pub async fn eventually<T, F: Future<Output = Result<T, Error>>>(mut work: impl 
             Ok(done) => return done,
             Err(error) => assert!(Instant::now() < until, "{error:?}"),
         }
-        poll_interval().await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -189,7 +175,7 @@ pub async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let until = Instant::now() + EVENTUALLY;
     while !is_so() {
         assert!(Instant::now() < until, "{what}");
-        poll_interval().await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -212,22 +198,4 @@ pub fn queue(name: &str) -> EntitySpec {
 
 pub fn with_sessions(name: &str) -> EntitySpec {
     queue(name).with_sessions()
-}
-
-/// Keeps Tokio's paused clock from advancing by itself while the test waits for a socket, so that only
-/// `tokio::time::advance` moves it. Tokio's timeouts cannot end a hung test then, so this aborts the process.
-pub struct ManualClock(std::sync::mpsc::Sender<()>);
-
-impl ManualClock {
-    pub fn start() -> Self {
-        let (sender, dropped) = std::sync::mpsc::channel();
-        // Tokio does not advance the clock while a blocking task runs.
-        tokio::task::spawn_blocking(move || {
-            if dropped.recv_timeout(EVENTUALLY) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-                eprintln!("the test did not finish within {EVENTUALLY:?}");
-                std::process::abort();
-            }
-        });
-        Self(sender)
-    }
 }

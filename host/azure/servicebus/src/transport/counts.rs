@@ -12,16 +12,15 @@ use sprag_core::ids::{EntityName, SequenceNumber};
 use sprag_transport::{Depth, EntityInfo, Error};
 use tokio::time::{Instant, timeout};
 
+use super::browser::{Browser, or_nothing};
 use crate::{
-    ConnectionString, Credential, address,
+    address,
     administration::{self, Administration, MessageCounts, Path},
-    browser::Browser,
-    connection::Client,
-    fault::{Fault, condition},
-    listing::or_nothing,
+    connection_string::{ConnectionString, Credential},
+    fault::{Fault, ForEntity as _, condition},
+    links::client::Client,
     message::State,
-    transport::Shared,
-    way::Way,
+    sessions::namespace::Namespace,
 };
 
 /// Counting by peeking stops here, in each queue.
@@ -36,8 +35,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the administration API is left alone after it has denied access.
 const DENIED_PAUSE: Duration = Duration::from_secs(300);
 
-#[derive(Default)]
-pub(crate) struct CountCache {
+pub(super) struct CountCache {
+    namespace: Arc<Namespace>,
     api: tokio::sync::Mutex<Api>,
     depths: Mutex<HashMap<EntityName, Arc<Slot>>>,
 }
@@ -98,7 +97,7 @@ impl Api {
             return Ok(*counts);
         }
         let administration = self.administration(client).map_err(NoCounts::Unavailable)?;
-        let failed = |condition: &str, text| NoCounts::Failed(Fault::Broker { condition: condition.to_owned(), text });
+        let failed = |condition, text: String| NoCounts::Failed(Fault::broker(condition, text));
         let (pause, reason) = match administration.get(&Path::of_source(entity)).await.map(|it| it.counts()) {
             Ok(Some(counts)) => {
                 self.counts.insert(entity.clone(), (Instant::now(), counts));
@@ -116,85 +115,6 @@ impl Api {
     }
 }
 
-/// The counts of the administration API. Without them the caller peeks, and sees any error there.
-pub(crate) async fn reported(shared: &Shared, entity: &EntityName, max_age: Duration) -> Option<MessageCounts> {
-    shared.counts.api.lock().await.get(&shared.client, entity, max_age).await.ok()
-}
-
-/// The reported size of a dead-letter or transfer dead-letter queue.
-pub(crate) async fn dead_letters(shared: &Shared, queue: &EntityName, max_age: Duration) -> Option<u64> {
-    let counts = reported(shared, &address::without_dead_letters(queue), max_age).await?;
-    if address::is_transfer_dead_letters(queue) { counts.transfer_dead_letters } else { Some(counts.dead_letters) }
-}
-
-/// Counts the entities of one endpoint.
-struct Counter<'a> {
-    shared: &'a Shared,
-    way: Way,
-    caveat: Option<String>,
-}
-
-impl Counter<'_> {
-    async fn count(&mut self, entity: &EntityName, is_topic: bool) -> Result<MessageCounts, Fault> {
-        let shared = self.shared;
-        let reason = match shared.counts.api.lock().await.get(&shared.client, entity, Duration::ZERO).await {
-            Ok(counts) => return Ok(counts),
-            Err(NoCounts::Failed(fault)) => return Err(fault),
-            Err(NoCounts::Unavailable(reason)) => reason,
-        };
-        let mut counts = MessageCounts::default();
-        let dead_letters = (!is_topic).then(|| address::dead_letters(entity));
-        for queue in std::iter::once(entity).chain(&dead_letters) {
-            let scanned = Browser::unlocked(shared, queue, None).scan(SequenceNumber(0), usize::MAX, PEEK_CAP, |it| {
-                match it.state {
-                    _ if queue != entity => counts.dead_letters += 1,
-                    State::Active => counts.active += 1,
-                    State::Scheduled => counts.scheduled += u64::from(self.way.leads_here(&it.message)),
-                    State::Deferred => {}
-                }
-                true
-            });
-            if scanned.await?.is_some() {
-                let text = format!("counts stop at {PEEK_CAP} messages per queue without the administration API");
-                self.caveat = Some(format!("{text}: {reason}"));
-                shared.warn_once(entity, &text);
-            }
-        }
-        Ok(counts)
-    }
-}
-
-/// Reads the current counts.
-pub(crate) async fn measure(shared: &Shared, entity: &EntityName) -> Result<Depth, Fault> {
-    let mut counter = Counter { shared, way: shared.way(entity), caveat: None };
-    let main = counter.count(entity, false).await?;
-    let entry = counter.way.entry(entity);
-    let on_topic = if entry == *entity { 0 } else { counter.count(&entry, true).await?.scheduled };
-    let (mut parked, mut oldest_parked_at) = (MessageCounts::default(), None);
-    if let Some(parking) = shared.parking(entity) {
-        parked = or_nothing(counter.count(&parking, false).await)?;
-        if parked.active > 0 {
-            let scanned = Browser::unlocked(shared, &parking, None).scan(SequenceNumber(0), 1, 1, |first| {
-                oldest_parked_at = Some(first.enqueued_at);
-                true
-            });
-            scanned.await?;
-        }
-    }
-    let settings = shared.settings(entity, false);
-    let info = EntityInfo {
-        name: entity.clone(),
-        requires_session: settings.requires_session,
-        lock_duration: settings.lock_duration,
-        max_delivery_count: settings.max_delivery_count,
-        active: main.active,
-        scheduled: main.scheduled + on_topic,
-        parked: parked.active,
-        dead_letters: main.dead_letters + parked.dead_letters,
-    };
-    Ok(Depth { info, oldest_parked_at, caveat: counter.caveat })
-}
-
 #[derive(Default)]
 struct Slot {
     refreshing: tokio::sync::Mutex<()>,
@@ -208,31 +128,113 @@ struct Measurement {
     result: Result<Depth, Error>,
 }
 
-impl Slot {
-    async fn refresh(self: Arc<Self>, shared: Arc<Shared>, entity: EntityName) -> Result<Depth, Error> {
-        let _refreshing = self.refreshing.lock().await;
-        let changes = shared.client.changes.load(Relaxed);
-        if let Some(last) = &*self.last.lock() {
+impl CountCache {
+    pub(super) fn new(namespace: Arc<Namespace>) -> Self {
+        Self { namespace, api: tokio::sync::Mutex::default(), depths: Mutex::default() }
+    }
+
+    /// The counts of the administration API. Without them the caller peeks, and sees any error there.
+    pub(super) async fn reported(&self, entity: &EntityName, max_age: Duration) -> Option<MessageCounts> {
+        self.api.lock().await.get(&self.namespace.client, entity, max_age).await.ok()
+    }
+
+    /// The reported size of a dead-letter or transfer dead-letter queue.
+    pub(super) async fn dead_letters(&self, queue: &EntityName, max_age: Duration) -> Option<u64> {
+        let counts = self.reported(&address::without_dead_letters(queue), max_age).await?;
+        if address::is_transfer_dead_letters(queue) { counts.transfer_dead_letters } else { Some(counts.dead_letters) }
+    }
+
+    /// Counts one of the entities of `source`, and sets `caveat` if a count is capped.
+    async fn count(
+        &self,
+        source: &EntityName,
+        entity: &EntityName,
+        caveat: &mut Option<String>,
+    ) -> Result<MessageCounts, Fault> {
+        let namespace = &*self.namespace;
+        let reason = match self.api.lock().await.get(&namespace.client, entity, Duration::ZERO).await {
+            Ok(counts) => return Ok(counts),
+            Err(NoCounts::Failed(fault)) => return Err(fault),
+            Err(NoCounts::Unavailable(reason)) => reason,
+        };
+        let (route, mut counts) = (namespace.route(source), MessageCounts::default());
+        let is_topic = entity != source && *entity == route.entry(source);
+        let dead_letters = (!is_topic).then(|| address::dead_letters(entity));
+        for queue in std::iter::once(entity).chain(&dead_letters) {
+            let scanned =
+                Browser::unlocked(namespace, queue, None).scan(SequenceNumber(0), usize::MAX, PEEK_CAP, |it| {
+                    match it.state {
+                        _ if queue != entity => counts.dead_letters += 1,
+                        State::Active => counts.active += 1,
+                        State::Scheduled => counts.scheduled += u64::from(route.leads_here(&it.message)),
+                        State::Deferred => {}
+                    }
+                    true
+                });
+            if scanned.await?.is_some() {
+                let text = format!("counts stop at {PEEK_CAP} messages per queue without the administration API");
+                *caveat = Some(format!("{text}: {reason}"));
+                namespace.warn_once(entity, &text);
+            }
+        }
+        Ok(counts)
+    }
+
+    /// Reads the current counts.
+    pub(super) async fn measure(&self, entity: &EntityName) -> Result<Depth, Fault> {
+        let (namespace, mut caveat) = (&*self.namespace, None);
+        let main = self.count(entity, entity, &mut caveat).await?;
+        let entry = namespace.route(entity).entry(entity);
+        let on_topic = if entry == *entity { 0 } else { self.count(entity, &entry, &mut caveat).await?.scheduled };
+        let (mut parked, mut oldest_parked_at) = (MessageCounts::default(), None);
+        if let Some(parking) = namespace.parking(entity) {
+            parked = or_nothing(self.count(entity, &parking, &mut caveat).await)?;
+            if parked.active > 0 {
+                let scanned = Browser::unlocked(namespace, &parking, None).scan(SequenceNumber(0), 1, 1, |first| {
+                    oldest_parked_at = Some(first.enqueued_at);
+                    true
+                });
+                scanned.await?;
+            }
+        }
+        let settings = namespace.settings(entity);
+        let info = EntityInfo {
+            name: entity.clone(),
+            requires_session: settings.requires_session,
+            lock_duration: settings.lock_duration,
+            max_delivery_count: settings.max_delivery_count,
+            active: main.active,
+            scheduled: main.scheduled + on_topic,
+            parked: parked.active,
+            dead_letters: main.dead_letters + parked.dead_letters,
+        };
+        Ok(Depth { info, oldest_parked_at, caveat })
+    }
+
+    async fn refresh(self: Arc<Self>, slot: Arc<Slot>, entity: EntityName) -> Result<Depth, Error> {
+        let _refreshing = slot.refreshing.lock().await;
+        let changes = self.namespace.client.changes.load(Relaxed);
+        if let Some(last) = &*slot.last.lock() {
             // Capped counts are the most expensive ones, and the least likely to change.
             let is_stable = last.result.as_ref().is_ok_and(|depth| last.changes == changes || depth.caveat.is_some());
             if last.at.elapsed() < if is_stable { MAX_AGE } else { MAX_AGE_WHEN_ACTIVE } {
                 return last.result.clone();
             }
         }
-        let result = measure(&shared, &entity).await.map_err(|fault| fault.about(&entity));
-        *self.last.lock() = Some(Measurement { at: Instant::now(), changes, result: result.clone() });
+        let result = self.measure(&entity).await.for_entity(&entity);
+        *slot.last.lock() = Some(Measurement { at: Instant::now(), changes, result: result.clone() });
         result
     }
-}
 
-/// Returns cached counts. A refresh outlives its caller, so a scrape that times out still benefits the next one.
-pub(crate) async fn cached(shared: &Arc<Shared>, entity: &EntityName) -> Result<Depth, Error> {
-    let slot = Arc::clone(shared.counts.depths.lock().entry(entity.clone()).or_default());
-    let previous = slot.last.lock().clone().filter(|last| last.at.elapsed() < MAX_STALE);
-    let refresh = tokio::spawn(slot.refresh(Arc::clone(shared), entity.clone()));
-    let joined = match previous {
-        Some(previous) => timeout(REFRESH_WAIT, refresh).await.unwrap_or(Ok(previous.result)),
-        None => refresh.await,
-    };
-    joined.map_err(|error| Error::Unavailable(format!("counting messages failed: {error}")))?
+    /// Returns cached counts. A refresh outlives its caller, so a scrape that times out still benefits the next one.
+    pub(super) async fn cached(self: &Arc<Self>, entity: &EntityName) -> Result<Depth, Error> {
+        let slot = Arc::clone(self.depths.lock().entry(entity.clone()).or_default());
+        let previous = slot.last.lock().clone().filter(|last| last.at.elapsed() < MAX_STALE);
+        let refresh = tokio::spawn(Arc::clone(self).refresh(slot, entity.clone()));
+        let joined = match previous {
+            Some(previous) => timeout(REFRESH_WAIT, refresh).await.unwrap_or(Ok(previous.result)),
+            None => refresh.await,
+        };
+        joined.map_err(|error| Error::Unavailable(format!("counting messages failed: {error}")))?
+    }
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::connection_string::{ConnectionString, Credential};
-
-/// Reads the current connection string. It may block, and its errors must not contain the secret.
-pub type ConnectionSource = Arc<dyn Fn() -> Result<String, String> + Send + Sync>;
+use crate::{
+    config::ConnectionSource,
+    connection_string::{ConnectionString, Credential},
+};
 
 pub(crate) struct Rotation {
     source: ConnectionSource,

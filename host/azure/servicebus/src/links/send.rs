@@ -1,28 +1,32 @@
-//! A link on which messages are sent.
+//! A send link, and the task that owns its AMQP sender.
 //!
 //! Several messages go as a batch, in which each data section is one encoded message; the broker takes all or none.
 //! A single message goes in the standard format, because a batch is limited to 1 MB even where a message is not.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use fe2o3_amqp::Sendable;
+use fe2o3_amqp::{Sendable, Sender, link::SendError};
 use fe2o3_amqp_types::messaging::{
     Batch, Body, Data, Message as AmqpMessage, MessageAnnotations, MessageId, Outcome, Properties,
     message::__private::Deserializable,
 };
-use fe2o3_amqp_types::primitives::LazyValue;
+use fe2o3_amqp_types::primitives::{LazyValue, Symbol};
 use sprag_amqp::message::BATCH_FORMAT;
 use sprag_core::message::Message;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::{connection::Connection, fault::Fault, message};
+use crate::{
+    connection::amqp::{Connection, start_transfer},
+    fault::{Fault, within},
+    message,
+};
 
 /// Batches that wait to be written.
 const QUEUE: usize = 64;
 
-pub(crate) struct Sender {
+pub(super) struct SendLink {
     jobs: mpsc::Sender<Job>,
-    limit: Duration,
+    timeout: Duration,
 }
 
 struct Job {
@@ -30,40 +34,33 @@ struct Job {
     done: oneshot::Sender<Result<(), Fault>>,
 }
 
-impl Sender {
-    pub(crate) async fn open(connection: &Arc<Connection>, path: &str) -> Result<Self, Fault> {
-        let name = connection.client().unique_name("send");
-        let (sender, session) = connection
-            .attach(async |session| {
-                match fe2o3_amqp::Sender::builder().name(&name).target(path).attach(session).await {
-                    Ok(sender) => Ok(sender),
-                    Err(error) => Err(connection.why(&name, error.into()).await),
-                }
-            })
-            .await?;
+impl SendLink {
+    pub(super) async fn open(connection: &Connection, path: &str) -> Result<Self, Fault> {
+        let name = connection.names.unique("send");
+        let (sender, session) =
+            connection.attach(async |session| connection.attach_sender(session, &name, path).await).await?;
         let (jobs, queue) = mpsc::channel(QUEUE);
         tokio::spawn(async move {
             write(sender, queue).await;
-            // It ends with the link.
             drop(session);
         });
-        Ok(Self { jobs, limit: connection.limit() })
+        Ok(Self { jobs, timeout: connection.timeout })
     }
 
-    pub(crate) fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         !self.jobs.is_closed()
     }
 
-    /// Sends all or none, and answers when the broker has them. Dropped, it has sent all or none.
-    pub(crate) async fn send(&self, messages: &[Message]) -> Result<(), Fault> {
-        let gone = || Fault::Gone("the link for sending is closed".to_owned());
+    /// Returns when the broker has stored the messages. It stores all or none, also if the caller is cancelled.
+    pub(super) async fn send(&self, messages: &[Message]) -> Result<(), Fault> {
+        let gone = || Fault::gone("the link for sending is closed");
         let (done, outcome) = oneshot::channel();
         let job = Job { transfer: transfer(messages), done };
         let sent = async {
             self.jobs.send(job).await.map_err(|_| gone())?;
             outcome.await.map_err(|_| gone())?
         };
-        tokio::time::timeout(self.limit, sent).await.map_err(|_| Fault::Timeout(self.limit))?
+        within(self.timeout, sent).await
     }
 }
 
@@ -80,7 +77,7 @@ fn transfer(messages: &[Message]) -> Sendable<Body<LazyValue>> {
     Sendable::builder().message(batch(messages)).message_format(BATCH_FORMAT).build()
 }
 
-/// The envelope has the id, the session and the key of the first one, as the SDKs write it: partitions are chosen by it.
+/// As in the SDKs, the envelope has the first message's id, session and partition key, which select the partition.
 fn batch(messages: &[Message]) -> AmqpMessage<Body<LazyValue>> {
     let sections: Vec<_> = messages.iter().map(|one| Data(message::encode(one).into())).collect();
     let mut properties = Properties::new();
@@ -89,7 +86,7 @@ fn batch(messages: &[Message]) -> AmqpMessage<Body<LazyValue>> {
         properties.message_id = first.message_id.as_ref().map(|id| MessageId::String(id.to_string()));
         properties.group_id = first.session_id.as_ref().map(|id| id.to_string());
         if let Some(key) = &first.partition_key {
-            let name = fe2o3_amqp_types::primitives::Symbol::from(message::annotations::PARTITION_KEY.as_str());
+            let name = Symbol::from(sprag_messages::annotations::PARTITION_KEY.as_str());
             annotations = annotations.insert(name, key.to_string());
         }
     }
@@ -100,28 +97,26 @@ fn batch(messages: &[Message]) -> AmqpMessage<Body<LazyValue>> {
         .build()
 }
 
-async fn write(mut sender: fe2o3_amqp::Sender, mut queue: mpsc::Receiver<Job>) {
+async fn write(mut sender: Sender, mut queue: mpsc::Receiver<Job>) {
+    let mut is_first = true;
     loop {
         let job = tokio::select! {
             job = queue.recv() => job,
-            // A link that the broker closes while nothing is sent (A79) is no link for the next one.
+            // The broker detaches idle links. Ending now makes the next send open a new one.
             error = sender.on_detach() => {
                 tracing::debug!(%error, "a link for sending is closed");
                 return;
             }
         };
         let Some(Job { transfer, done }) = job else { break };
-        match sender.send_batchable(transfer).await {
+        match start_transfer(&mut sender, &transfer, std::mem::take(&mut is_first)).await {
             Ok(outcome) => {
-                tokio::spawn(async move {
-                    // Who does not wait any more does not hear of it.
-                    let _ = done.send(read(outcome.await));
-                });
+                tokio::spawn(async move { drop(done.send(to_result(outcome.await))) });
             }
             Err(error) => {
-                let over = !error.recovery().link_is_usable();
-                let _ = done.send(Err(error.into()));
-                if over {
+                let is_closed = !error.recovery().link_is_usable();
+                drop(done.send(Err(error.into())));
+                if is_closed {
                     return;
                 }
             }
@@ -132,17 +127,16 @@ async fn write(mut sender: fe2o3_amqp::Sender, mut queue: mpsc::Receiver<Job>) {
     }
 }
 
-fn read(outcome: Result<Outcome, fe2o3_amqp::link::SendError>) -> Result<(), Fault> {
+fn to_result(outcome: Result<Outcome, SendError>) -> Result<(), Fault> {
     match outcome? {
         Outcome::Accepted(_) => Ok(()),
         Outcome::Rejected(rejected) => Err(match rejected.error {
             Some(error) => error.into(),
             None => Fault::Refused("the broker rejected the message without a reason".to_owned()),
         }),
-        // Not taken, and no fault of the message.
-        Outcome::Released(_) | Outcome::Modified(_) => Err(Fault::Broker {
-            condition: "amqp:released".to_owned(),
-            text: "the broker did not accept the message".to_owned(),
-        }),
+        // The message itself is valid, so the caller may retry.
+        Outcome::Released(_) | Outcome::Modified(_) => {
+            Err(Fault::broker("amqp:released", "the broker did not accept the message"))
+        }
     }
 }

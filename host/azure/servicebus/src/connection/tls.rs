@@ -1,4 +1,4 @@
-//! TLS with a namespace: rustls, with the platform's authorities.
+//! TLS with a namespace: rustls, with the system's CA certificates and the configured ones.
 
 use std::{io, path::PathBuf};
 
@@ -10,20 +10,11 @@ use tokio_rustls::{
     rustls::{self, CertificateError, pki_types::ServerName},
 };
 
-use crate::{BuildError, config::Config};
+use crate::config::{BuildError, Config};
 
 pub(crate) struct Tls {
     connector: Mutex<TlsConnector>,
     ca_files: Vec<PathBuf>,
-}
-
-impl From<sprag_http::Error> for BuildError {
-    fn from(error: sprag_http::Error) -> Self {
-        match error {
-            sprag_http::Error::File { file, problem } => Self::Roots { file, problem },
-            sprag_http::Error::Nobody => Self::NoRoots,
-        }
-    }
 }
 
 impl Tls {
@@ -52,7 +43,7 @@ impl Tls {
     }
 }
 
-/// What to do about a certificate that is not taken.
+/// Explains why a certificate was rejected.
 fn advice(error: &io::Error) -> Option<&'static str> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     match error {
@@ -65,7 +56,7 @@ fn advice(error: &io::Error) -> Option<&'static str> {
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. },
         ) => Some("it is expired or not yet valid by this machine's clock"),
-        // An authority of the same name is no better than none.
+        // Includes a bad signature, which means a different CA with the same name.
         rustls::Error::InvalidCertificate(_) => Some("it is not signed by a system CA or a configured one"),
         _ => None,
     }

@@ -9,13 +9,12 @@ use sprag_core::{
 use sprag_transport::{SCAN_LIMIT, SessionInfo, SessionPage};
 use tokio::task::JoinSet;
 
+use super::browser::{Browser, or_nothing};
 use crate::{
-    browser::Browser,
     fault::Fault,
-    listing::or_nothing,
-    management::{ALL_SESSIONS, Management, PAGE, WITH_STATE},
+    links::management::{ALL_SESSIONS, Management, PAGE, WITH_STATE},
     message::State,
-    transport::Shared,
+    sessions::namespace::Namespace,
 };
 
 /// Sessions inspected concurrently.
@@ -24,8 +23,8 @@ const CONCURRENCY: usize = 16;
 const PARKING: &str = "p";
 
 /// Inspects up to [`PAGE`] sessions. The cursor is an offset, because the broker does not sort them.
-pub(crate) async fn page(
-    shared: &Arc<Shared>,
+pub(super) async fn page(
+    namespace: &Arc<Namespace>,
     entity: &EntityName,
     cursor: Option<&str>,
     with_state: bool,
@@ -39,8 +38,8 @@ pub(crate) async fn page(
     let (mut sessions, mut listed) = (Vec::new(), HashSet::new());
     if !cursor.starts_with(PARKING) {
         let since = if with_state { WITH_STATE } else { ALL_SESSIONS };
-        let ids = Management::of(&shared.client, entity).sessions(since, skip, max).await?;
-        sessions = inspect_all(shared, entity, &ids).await?;
+        let ids = Management::of(&namespace.client, entity).sessions(since, skip, max).await?;
+        sessions = inspect_all(namespace, entity, &ids).await?;
         if ids.len() >= max {
             return Ok(SessionPage { sessions, next: Some((skip + ids.len()).to_string()) });
         }
@@ -48,25 +47,30 @@ pub(crate) async fn page(
         skip = 0;
     }
     let mut next = None;
-    if let Some(parking) = shared.parking(entity).filter(|_| !with_state) {
-        let ids = or_nothing(Management::of(&shared.client, &parking).sessions(ALL_SESSIONS, skip, PAGE).await)?;
+    if let Some(parking) = namespace.parking(entity).filter(|_| !with_state) {
+        let ids = or_nothing(Management::of(&namespace.client, &parking).sessions(ALL_SESSIONS, skip, PAGE).await)?;
         let mut unlisted = ids.iter().enumerate().filter(|(_, id)| !listed.contains(*id));
         let candidates: Vec<_> = unlisted.by_ref().take(max - listed.len()).map(|(_, id)| id.clone()).collect();
         let resume_at = unlisted.next().map(|(at, _)| at).or((ids.len() >= PAGE).then_some(ids.len()));
         next = resume_at.map(|at| format!("{PARKING}{}", skip + at));
         let is_only_parked = |info: &SessionInfo| !info.locked && info.active == 0 && info.state.is_none();
-        sessions.extend(inspect_all(shared, entity, &candidates).await?.into_iter().filter(is_only_parked));
+        sessions.extend(inspect_all(namespace, entity, &candidates).await?.into_iter().filter(is_only_parked));
     }
     Ok(SessionPage { sessions, next })
 }
 
-async fn inspect_all(shared: &Arc<Shared>, entity: &EntityName, ids: &[SessionId]) -> Result<Vec<SessionInfo>, Fault> {
+async fn inspect_all(
+    namespace: &Arc<Namespace>,
+    entity: &EntityName,
+    ids: &[SessionId],
+) -> Result<Vec<SessionInfo>, Fault> {
     let mut sessions = Vec::new();
     for chunk in ids.chunks(CONCURRENCY) {
         let mut tasks = JoinSet::new();
         for id in chunk {
-            let (shared, entity, id, limit) = (Arc::clone(shared), entity.clone(), id.clone(), SCAN_LIMIT / ids.len());
-            tasks.spawn(async move { inspect(&shared, &entity, &id, limit).await });
+            let (namespace, entity, id, limit) =
+                (Arc::clone(namespace), entity.clone(), id.clone(), SCAN_LIMIT / ids.len());
+            tasks.spawn(async move { inspect(&namespace, &entity, &id, limit).await });
         }
         for inspected in tasks.join_all().await {
             sessions.extend(inspected?);
@@ -77,24 +81,24 @@ async fn inspect_all(shared: &Arc<Shared>, entity: &EntityName, ids: &[SessionId
 }
 
 /// Counts up to `limit` messages in each queue. Returns `None` for a free session with no messages and no state.
-pub(crate) async fn inspect(
-    shared: &Shared,
+pub(super) async fn inspect(
+    namespace: &Namespace,
     entity: &EntityName,
     id: &SessionId,
     limit: usize,
 ) -> Result<Option<SessionInfo>, Fault> {
-    let main = Browser::open(shared, entity, Some(id)).await?;
+    let main = Browser::open(namespace, entity, Some(id)).await?;
     let (locked, state) = match main.link() {
         None => (true, None),
-        Some(link) => match Management::of_link(link, entity).state(id).await {
+        Some(link) => match Management::of_link(link).state().await {
             Err(fault) if fault.is_lock_lost() || link.end().is_some() => (true, None),
             state => (!main.owns_link(), state?),
         },
     };
     let (mut active, mut parked, mut oldest_parked_at) = (0, 0, None);
-    if let Some(parking) = shared.parking(entity) {
+    if let Some(parking) = namespace.parking(entity) {
         let counted = async {
-            let browser = Browser::open(shared, &parking, Some(id)).await?;
+            let browser = Browser::open(namespace, &parking, Some(id)).await?;
             let scanned = browser.scan(SequenceNumber(0), usize::MAX, limit, |received| {
                 parked += 1;
                 oldest_parked_at.get_or_insert(received.enqueued_at);

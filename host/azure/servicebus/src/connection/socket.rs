@@ -1,57 +1,22 @@
 //! The byte stream under an AMQP connection: TCP or a proxy tunnel, then optionally TLS and a WebSocket.
 
-use std::{fmt, io, pin::Pin, sync::Arc};
+use std::{fmt, io};
 
 use sprag_http::connect::{self, Place, Wire};
 use sprag_messages::WebSocketIo;
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::ClientRequestBuilder;
-use ureq::{ProxyProtocol, http::Uri};
+use ureq::http::Uri;
 
-use crate::{BuildError, config::Config, fault::Fault, tls::Tls};
+use super::tls::Tls;
+use crate::{
+    config::{BuildError, Config, Connector, Proxy},
+    fault::Fault,
+};
 
 /// The path and subprotocol that Microsoft's Python SDK requests.
 const WEBSOCKET_PATH: &str = "/$servicebus/websocket";
 const SUBPROTOCOL: &str = "AMQPWSB10";
-
-/// An HTTP proxy that supports `CONNECT`. Its `Debug` text omits the credentials.
-#[derive(Clone)]
-pub struct Proxy(pub(crate) ureq::Proxy);
-
-impl Proxy {
-    /// The error does not repeat the URL, which may hold a password.
-    pub fn parse(url: &str) -> Result<Self, &'static str> {
-        ureq::Proxy::new(url.trim())
-            .ok()
-            .filter(|proxy| matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https))
-            .map(Self)
-            .ok_or("the proxy must be a URL of the form http[s]://[USER:PASSWORD@]HOST:PORT")
-    }
-}
-
-impl fmt::Debug for Proxy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Proxy({}:{})", self.0.host(), self.0.port())
-    }
-}
-
-type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn Wire>>> + Send>>;
-
-/// Opens the byte stream of each AMQP connection, for a broker that is not reached through a socket.
-#[derive(Clone)]
-pub struct Connector(Arc<dyn Fn() -> Connecting + Send + Sync>);
-
-impl Connector {
-    pub fn new<S: Wire, F>(connect: impl Fn() -> F + Send + Sync + 'static) -> Self
-    where
-        F: Future<Output = io::Result<S>> + Send + 'static,
-    {
-        Self(Arc::new(move || {
-            let connecting = connect();
-            Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn Wire>) })
-        }))
-    }
-}
 
 pub(crate) struct Dialer {
     connector: Option<Connector>,
@@ -70,7 +35,7 @@ impl Dialer {
         if let Some(connector) = config.connector.clone() {
             return Ok(Self { connector: Some(connector), target, proxy: None, tls: None, websocket: None });
         }
-        let websocket = websockets.then(|| websocket_url(&target)).transpose()?;
+        let websocket = websockets.then(|| websocket_url(&connection.url_host(), &target)).transpose()?;
         // Proxies rarely allow the AMQP port, so the environment's proxy applies to WebSockets only.
         let from_environment = || {
             let url = websocket.as_ref().filter(|_| target.secure && !target.is_here())?;
@@ -113,9 +78,8 @@ impl Dialer {
     }
 }
 
-fn websocket_url(Place { host, port, secure }: &Place) -> Result<Uri, BuildError> {
+fn websocket_url(name: &str, Place { host, port, secure }: &Place) -> Result<Uri, BuildError> {
     let scheme = if *secure { "wss" } else { "ws" };
-    let name = if host.contains(':') { format!("[{host}]") } else { host.clone() };
     let port = if *secure && *port == 443 { String::new() } else { format!(":{port}") };
     format!("{scheme}://{name}{port}{WEBSOCKET_PATH}").parse().map_err(|_| BuildError::Host(host.clone()))
 }
@@ -123,7 +87,7 @@ fn websocket_url(Place { host, port, secure }: &Place) -> Result<Uri, BuildError
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ConnectionString;
+    use crate::connection_string::ConnectionString;
 
     #[test]
     fn the_connection_string_selects_websockets() {

@@ -128,7 +128,7 @@ impl PeekBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ConnectionString;
+    use crate::connection_string::ConnectionString;
 
     #[tokio::test(start_paused = true)]
     async fn retries_back_off_until_the_operation_timeout() {
@@ -138,7 +138,7 @@ mod tests {
         let result: Result<(), _> = throttle
             .retry(|| {
                 attempts.push(start.elapsed().as_secs_f64());
-                async { Err(Fault::Broker { condition: condition::SERVER_BUSY.into(), text: String::new() }) }
+                async { Err(Fault::broker(condition::SERVER_BUSY, "")) }
             })
             .await;
         assert!(result.is_err_and(|fault| fault.is(condition::SERVER_BUSY)));

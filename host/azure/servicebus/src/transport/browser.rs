@@ -3,94 +3,81 @@
 //! Azure peeks a session reliably only for the holder of its lock. So a browser uses the link on which this host holds
 //! the session, or locks it briefly. If another receiver holds it, the browser peeks the whole entity and filters.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use sprag_core::ids::{EntityName, SequenceNumber, SessionId};
 use sprag_transport::Error;
 
 use crate::{
     fault::{Fault, condition},
-    link::Link,
-    management::{Management, PAGE},
+    links::{
+        management::{Management, PAGE},
+        receive::ReceiveLink,
+    },
     message::Received,
-    transport::Shared,
+    sessions::namespace::Namespace,
 };
 
 /// Azure keeps the partition in the top 16 bits of a sequence number.
 const FIRST_PARTITIONED: i64 = 1 << 48;
 
-/// The links of the sessions that this host is processing.
-#[derive(Default)]
-pub(crate) struct HeldLinks(Mutex<HashMap<(EntityName, SessionId), Weak<Link>>>);
-
-impl HeldLinks {
-    pub(crate) fn register(&self, entity: &EntityName, session: &SessionId, link: Link) -> Arc<Link> {
-        let link = Arc::new(link);
-        let mut links = self.0.lock();
-        links.retain(|_, link| link.strong_count() > 0);
-        links.insert((entity.clone(), session.clone()), Arc::downgrade(&link));
-        link
-    }
-
-    fn get(&self, entity: &EntityName, session: &SessionId) -> Option<Arc<Link>> {
-        self.0.lock().get(&(entity.clone(), session.clone()))?.upgrade().filter(|link| link.end().is_none())
+/// Treats an optional entity that does not exist as empty.
+pub(super) fn or_nothing<T: Default>(result: Result<T, Fault>) -> Result<T, Fault> {
+    match result {
+        Err(fault) if fault.is(condition::NOT_FOUND) => Ok(T::default()),
+        other => other,
     }
 }
 
-pub(crate) struct Browser<'a> {
-    shared: &'a Shared,
+pub(super) struct Browser<'a> {
+    namespace: &'a Namespace,
     entity: &'a EntityName,
     session: Option<&'a SessionId>,
-    link: Option<Arc<Link>>,
+    link: Option<Arc<ReceiveLink>>,
     owns_link: bool,
 }
 
 impl<'a> Browser<'a> {
     /// Takes no lock, and filters by `session`.
-    pub(crate) fn unlocked(shared: &'a Shared, entity: &'a EntityName, session: Option<&'a SessionId>) -> Self {
-        Self { shared, entity, session, link: None, owns_link: false }
+    pub(super) fn unlocked(namespace: &'a Namespace, entity: &'a EntityName, session: Option<&'a SessionId>) -> Self {
+        Self { namespace, entity, session, link: None, owns_link: false }
     }
 
     /// Uses the session's lock if possible.
-    pub(crate) async fn open(
-        shared: &'a Shared,
+    pub(super) async fn open(
+        namespace: &'a Namespace,
         entity: &'a EntityName,
         session: Option<&'a SessionId>,
     ) -> Result<Self, Fault> {
-        let unlocked = Self::unlocked(shared, entity, session);
+        let unlocked = Self::unlocked(namespace, entity, session);
         let Some(session) = session else { return Ok(unlocked) };
         // Waiting with the lock would delay the session's messages.
-        shared.client.peek_budget.wait().await;
-        if let Some(link) = shared.held.get(entity, session) {
+        namespace.client.peek_budget.wait().await;
+        if let Some(link) = namespace.held_link(entity, session) {
             return Ok(Self { link: Some(link), ..unlocked });
         }
-        match shared.named(entity, session, Duration::ZERO).await {
-            Ok((link, _since)) => Ok(Self { link: Some(Arc::new(link)), owns_link: true, ..unlocked }),
+        match namespace.lock_session(entity, session, Duration::ZERO).await {
+            Ok((link, _requested_at)) => Ok(Self { link: Some(Arc::new(link)), owns_link: true, ..unlocked }),
             Err(fault) if fault.is(condition::SESSION_HELD) => Ok(unlocked),
             // The entity has no sessions, though its messages may have session ids.
-            Err(fault) if matches!(fault.clone().about(entity), Error::Refused(_)) => Ok(unlocked),
+            Err(fault) if matches!(fault.clone().for_entity(entity), Error::Refused(_)) => Ok(unlocked),
             Err(fault) => Err(fault),
         }
     }
 
     /// The link that holds the session, unless another host has it.
-    pub(crate) fn link(&self) -> Option<&Link> {
+    pub(super) fn link(&self) -> Option<&ReceiveLink> {
         self.link.as_deref()
     }
 
     /// Whether the session was free, so that this browser has locked it.
-    pub(crate) fn owns_link(&self) -> bool {
+    pub(super) fn owns_link(&self) -> bool {
         self.owns_link
     }
 
     /// Visits messages until `visit` has accepted `max` of them, then releases the session. If it examines `limit`
     /// messages first, it returns where to continue.
-    pub(crate) async fn scan(
+    pub(super) async fn scan(
         mut self,
         mut from: SequenceNumber,
         max: usize,
@@ -112,7 +99,7 @@ impl<'a> Browser<'a> {
             }
             if from.0 > FIRST_PARTITIONED {
                 let text = "the entity is partitioned, which Sprag does not support; listings may omit messages";
-                self.shared.warn_once(self.entity, text);
+                self.namespace.warn_once(self.entity, text);
             }
         }
         if let Some(link) = self.link().filter(|_| self.owns_link) {
@@ -122,16 +109,16 @@ impl<'a> Browser<'a> {
     }
 
     async fn page(&mut self, from: SequenceNumber, count: usize) -> Result<Vec<Received>, Fault> {
-        let client = &self.shared.client;
+        let client = &self.namespace.client;
         client.peek_budget.wait().await;
         let charge = |page: &Vec<Received>| client.peek_budget.charge(page.len());
         if let Some(link) = &self.link {
-            let page = Management::of_link(link, self.entity).peek(self.session, from, count).await.inspect(charge);
+            let page = Management::of_link(link).peek(from, count).await.inspect(charge);
             if link.end().is_none() && !page.as_ref().is_err_and(Fault::is_lock_lost) {
                 return page;
             }
             self.link = None;
         }
-        Management::of(client, self.entity).peek(None, from, count).await.inspect(charge)
+        Management::of(client, self.entity).peek(from, count).await.inspect(charge)
     }
 }

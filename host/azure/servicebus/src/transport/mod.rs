@@ -1,0 +1,9 @@
+//! The [`sprag_transport`] traits. [`bus`] sends and inspects for both clients; [`native`] receives for Sprag's own.
+
+mod browser;
+pub(crate) mod bus;
+mod counts;
+mod dead_letters;
+mod listing;
+pub(crate) mod native;
+mod session_listing;
