@@ -1,5 +1,8 @@
 //! What keeps the repository readable, as far as a program can tell.
 
+mod imports;
+mod structure;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,

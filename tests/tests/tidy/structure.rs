@@ -1,0 +1,77 @@
+//! The design rules of `ARCHITECTURE.md` that a program can check: one clock, no import cycles, small interfaces.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::{files, imports, named, root};
+
+/// The Rust files below `folder` that are compiled into the product.
+fn product_files(folder: &Path) -> Vec<PathBuf> {
+    let is_product = |path: &PathBuf| {
+        let name = named(path);
+        let is_test = name.contains("/tests") || name.contains("/fuzzing");
+        name.ends_with(".rs") && name.contains("/src/") && !is_test
+    };
+    files(&named(folder)).into_iter().filter(is_product).collect()
+}
+
+fn assert_none(problems: &[String], advice: &str) {
+    assert!(problems.is_empty(), "{advice}:\n{}", problems.join("\n"));
+}
+
+#[test]
+fn only_the_clock_crate_reads_a_clock() {
+    const WALL_CLOCKS: [&str; 4] = ["SystemTime::now", "UNIX_EPOCH.elapsed", "Timestamp::now", "Zoned::now"];
+    let mut problems = Vec::new();
+    for path in product_files(&root().join("host")).iter().filter(|path| !named(path).starts_with("host/clock/")) {
+        let code = imports::tokens(&fs::read_to_string(path).expect("readable")).concat();
+        let imports_std = |statement: &str| statement.starts_with("usestd::") && statement.contains("Instant");
+        let mut forbidden = [&WALL_CLOCKS[..], &["std::time::Instant::now", "n()->Timestamp,"]].concat();
+        if code.split(';').any(imports_std) {
+            forbidden.push("Instant::now");
+        }
+        let code = code.replace("tokio::time::Instant::now", "").replace("sprag_clock::Instant::now", "");
+        problems.extend(forbidden.iter().filter(|it| code.contains(*it)).map(|it| format!("{}: {it}", named(path))));
+    }
+    assert_none(&problems, "take the time from sprag_clock, so that a simulation can replace it");
+}
+
+#[test]
+fn the_files_of_the_core_crates_form_no_import_cycle() {
+    let storage = fs::read_dir(root().join("host/storage")).expect("readable").map(|it| it.expect("readable").path());
+    // The filter language of `entities` is recursive.
+    let storage = storage.filter(|folder| !folder.ends_with("entities"));
+    let others = ["azure/gateway", "azure/servicebus", "clock", "operator/telemetry", "worker"];
+    let mut problems = Vec::new();
+    for folder in storage.chain(others.map(|name| root().join("host").join(name))) {
+        let cycles = imports::cyclic_uses(&imports::graph(&folder.join("src"), product_files(&folder)));
+        problems.extend(cycles.iter().map(|edge| format!("{}: {edge}", named(&folder))));
+    }
+    assert_none(&problems, "move what both files need into a file that uses neither");
+}
+
+#[test]
+fn a_storage_trait_has_at_most_twelve_methods() {
+    let (mut problems, mut traits) = (Vec::new(), 0);
+    for path in product_files(&root().join("host/storage")) {
+        let source = fs::read_to_string(&path).expect("readable");
+        for item in imports::tokens(&source).split(|token| *token == "trait").skip(1) {
+            let (mut depth, mut methods) = (0, 0);
+            for token in item {
+                match (*token, depth) {
+                    ("}", 1) => break,
+                    ("{", _) => depth += 1,
+                    ("}", _) => depth -= 1,
+                    ("fn", 1) => methods += 1,
+                    _ => {}
+                }
+            }
+            traits += 1;
+            problems.extend((methods > 12).then(|| format!("{}: {} has {methods}", named(&path), item[0])));
+        }
+    }
+    assert!(traits > 20, "only {traits} traits were found");
+    assert_none(&problems, "split the trait by table or by caller");
+}
