@@ -14,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use serde_json::{Value, json};
 use sprag_core::{effect::HistoryKind, outcome::Outcome};
 use sprag_postgres::{Options, PostgresStore};
-use sprag_store::{Queries as _, Records as _, query};
+use sprag_store::{prelude::*, query};
 use sprag_testkit::databases::{Client, Database, fresh_database, migrated_database};
 use sprag_tests::{
     flow,

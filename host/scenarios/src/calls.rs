@@ -7,7 +7,7 @@ use sprag_core::{
     message::Message,
     run::Outgoing,
 };
-use sprag_store::Records as _;
+use sprag_store::prelude::*;
 use toml::Spanned;
 
 use crate::{

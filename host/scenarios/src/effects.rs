@@ -14,7 +14,7 @@ use sprag_core::{
 };
 use sprag_embedded::Engine;
 use sprag_runtime::recording::HttpRequest;
-use sprag_store::{Records as _, Sql as _, query::EventRow};
+use sprag_store::{Sql as _, prelude::*, query::EventRow};
 
 use crate::{Problem, calls, simulator::Simulator};
 

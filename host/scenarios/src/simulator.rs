@@ -10,7 +10,7 @@ use sprag_core::{
 };
 use sprag_engine::{Claim, Engine};
 use sprag_runtime::Registry;
-use sprag_store::Queries as _;
+use sprag_store::prelude::*;
 use sprag_worker::{Keep, Left, Stop, Worker, WorkerConfig, signal::Signals};
 use tokio::{
     sync::{mpsc, oneshot, watch},

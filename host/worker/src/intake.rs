@@ -1,13 +1,11 @@
-//! Whether an endpoint takes messages: what operators have said, and its circuit.
+//! Admission control for one endpoint: an operator's pause and the circuit breaker.
 //!
-//! Start reading at [`Intake::until_admitted`]. A loop asks for a [`Pass`] before it takes anything and looks at it again before each further message of
-//! a session ([`Intake::admits`]), and releases prefetched messages that may not run.
-//! What runs when an endpoint is paused or its circuit opens ends and settles; its session is given back; the order of a session is its queue's.
-//! Operators' actions and what is parked wait in the queue like everything else, and go on where they were.
+//! A loop gets a [`Pass`] from [`Intake::until_admitted`] before it receives, and checks [`Intake::admits`] before each
+//! further message of a session. When admission ends, running messages finish and settle, and the loop releases its
+//! prefetched messages and its session. Parked messages and operators' actions wait in the queue, so order holds.
 //!
-//! A pause is kept in the endpoint's store, beside the state of its handlers under a name that no endpoint can have, so it outlives the host; nothing is
-//! taken before the store has said whether there is one. Every host polls it. A circuit is each host's own
-//! and as old as its process: a new one finds out soon enough.
+//! A pause is in the store, where every host polls it, and nothing is admitted until it has been read once. The circuit
+//! belongs to one host and starts closed.
 
 use std::{
     sync::{
@@ -18,74 +16,54 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use sprag_core::{
     circuit::{self, Admission, Change, Circuit, State, Verdict},
-    effect::StoreWrite,
     ids::EndpointName,
-    run::{End, StateWrite, UnitOfWork},
-    time::Timestamp,
+    run::End,
 };
+pub use sprag_store::Paused;
 use sprag_store::{Error, Store};
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
 };
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use crate::signal::{Counters, Signal, SignalKind, Signals};
 
-/// Under this name pauses are kept. Configuration refuses control characters in the name of an endpoint.
-const SHELF: &str = "\u{1}sprag";
-
-/// Who paused an endpoint, when and why.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Paused {
-    pub by: String,
-    pub reason: String,
-    pub at: Timestamp,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Pause {
-    /// The store has not said yet.
-    Unknown,
-    No,
-    Yes(Paused),
-}
-
-/// How an endpoint's intake is, to be shown.
+/// The status of an intake, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Shown {
     Open,
+    /// The pause has not been read from the store yet.
     Unknown,
     Paused(Paused),
     /// The circuit is not closed.
     Circuit {
         state: State,
         reason: String,
-        /// Until a message is tried; zero when one may be.
+        /// The time until the next probe; zero if one is due.
         wait: Duration,
     },
 }
 
-/// Leave to take messages.
+/// Permission to receive messages.
 pub(crate) struct Pass {
     epoch: u64,
     probe: Option<Probe>,
 }
 
+/// Admits a single message, whose result decides whether a half-open circuit closes.
 struct Probe {
     intake: Arc<Intake>,
     number: u64,
-    /// A message has run with it.
-    spent: AtomicBool,
+    is_used: AtomicBool,
 }
 
 impl Drop for Probe {
     fn drop(&mut self) {
         let mut inner = self.intake.inner.lock();
-        if inner.probe == self.number
+        if inner.newest_probe == self.number
             && let Some(circuit) = &mut inner.circuit
         {
             circuit.probe_ended();
@@ -100,60 +78,57 @@ impl Pass {
         self.probe.is_some()
     }
 
-    /// A message runs with it; a probe's pass is good for one.
+    /// Uses up a probe's pass.
     pub(crate) fn begins_run(&self) {
         if let Some(probe) = &self.probe {
-            probe.spent.store(true, Ordering::SeqCst);
+            probe.is_used.store(true, Ordering::SeqCst);
         }
     }
 }
 
+#[derive(Default)]
 struct Inner {
-    pause: Pause,
+    /// `None` until the store has been read.
+    pause: Option<Option<Paused>>,
     circuit: Option<Circuit>,
-    /// Why the circuit is as it is.
+    /// The reason for the circuit's last change.
     reason: String,
-    /// Rises with every change that makes passes given before void.
+    /// Rises with every change that invalidates earlier passes.
     epoch: u64,
-    /// The newest probe.
-    probe: u64,
-    tells: Option<Tells>,
+    newest_probe: u64,
+    /// Where changes of the circuit are reported.
+    reporter: Option<(EndpointName, Signals, Arc<Counters>)>,
 }
 
-/// Whom changes of the circuit are told to.
-struct Tells {
-    endpoint: EndpointName,
-    signals: Signals,
-    counters: Arc<Counters>,
+impl Inner {
+    fn is_unpaused(&self) -> bool {
+        matches!(self.pause, Some(None))
+    }
+
+    fn current_probe<'a>(&self, pass: &'a Pass) -> Option<&'a Probe> {
+        pass.probe.as_ref().filter(|probe| probe.number == self.newest_probe)
+    }
 }
 
-/// One endpoint's intake; its loops and its operators share it.
+/// Shared by an endpoint's loops and its operators.
 pub struct Intake {
     inner: Mutex<Inner>,
     wake: watch::Sender<()>,
+    /// The circuit measures time from here.
     origin: Instant,
-    /// Held while the stored pause and the one here are made equal, so that two operators, or an operator and a look, leave them equal.
-    changing: tokio::sync::Mutex<()>,
+    /// Held from a store call until its result is applied here, so that a slow call cannot overwrite a newer one.
+    store_access: tokio::sync::Mutex<()>,
     pub(crate) remote_change: Notify,
     is_follower: AtomicBool,
 }
 
 impl Intake {
-    /// None: it has no circuit.
     pub fn new(circuit: Option<circuit::Settings>) -> Arc<Self> {
-        let inner = Inner {
-            pause: Pause::Unknown,
-            circuit: circuit.map(Circuit::new),
-            reason: String::new(),
-            epoch: 0,
-            probe: 0,
-            tells: None,
-        };
         Arc::new(Self {
-            inner: Mutex::new(inner),
+            inner: Mutex::new(Inner { circuit: circuit.map(Circuit::new), ..Inner::default() }),
             wake: watch::Sender::new(()),
             origin: Instant::now(),
-            changing: tokio::sync::Mutex::default(),
+            store_access: tokio::sync::Mutex::default(),
             remote_change: Notify::new(),
             is_follower: AtomicBool::new(false),
         })
@@ -173,119 +148,99 @@ impl Intake {
         self.remote_change.notify_one();
     }
 
-    pub(crate) fn close_circuit(&self, why: &str) {
-        let mut inner = self.inner.lock();
-        let change = inner.circuit.as_mut().and_then(|circuit| circuit.close(why));
-        self.changed(&mut inner, change);
-    }
-
-    /// A worker starts: the circuit is closed, and whether there is a pause is not known yet.
+    /// Resets the intake for a starting worker: the circuit is closed and the pause is unknown.
     pub(crate) fn begin(&self, endpoint: EndpointName, signals: Signals, counters: Arc<Counters>) {
         let mut inner = self.inner.lock();
-        inner.pause = Pause::Unknown;
+        inner.pause = None;
         inner.circuit = inner.circuit.take().map(|circuit| Circuit::new(circuit.settings().clone()));
         inner.epoch += 1;
-        inner.tells = Some(Tells { endpoint, signals, counters });
+        inner.reporter = Some((endpoint, signals, counters));
     }
 
-    fn now(&self) -> Duration {
-        self.origin.elapsed()
-    }
-
-    /// Waits until messages may be taken. None when the host stops meanwhile.
+    /// Waits until messages may be received. Returns `None` if the host stops first.
     pub(crate) async fn until_admitted(self: &Arc<Self>, mut stop: watch::Receiver<bool>) -> Option<Pass> {
-        loop {
-            if *stop.borrow() {
-                return None;
-            }
-            // Before the look, so that no change is missed (1.13).
-            let mut woken = self.wake.subscribe();
+        // Subscribing before the first check ensures that no change is missed.
+        let mut changes = self.wake.subscribe();
+        while !*stop.borrow() {
             let wait = match self.admit() {
                 Ok(pass) => return Some(pass),
                 Err(wait) => wait,
             };
-            let due = async {
-                match wait {
-                    Some(wait) => tokio::time::sleep(wait).await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
-                () = due => {}
-                // It lives as long as this does.
-                _ = woken.changed() => {}
-                _ = stop.wait_for(|stop| *stop) => return None,
+                () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+                _ = changes.changed() => {}
+                _ = stop.wait_for(|stop| *stop) => break,
             }
         }
+        None
     }
 
+    /// The error is the time until the next probe, or `None` if only a change can admit messages.
     fn admit(self: &Arc<Self>) -> Result<Pass, Option<Duration>> {
-        let mut locked = self.inner.lock();
-        let inner = &mut *locked;
-        if inner.pause != Pause::No {
+        let inner = &mut *self.inner.lock();
+        if !inner.is_unpaused() {
             return Err(None);
         }
         let Some(circuit) = &mut inner.circuit else { return Ok(Pass { epoch: inner.epoch, probe: None }) };
-        let (admission, change) = circuit.admit(self.now());
-        self.changed(inner, change);
-        match admission {
-            Admission::Free => Ok(Pass { epoch: inner.epoch, probe: None }),
+        let (admission, change) = circuit.admit(self.origin.elapsed());
+        self.report(inner, change);
+        let probe = match admission {
+            Admission::Free => None,
             Admission::Probe => {
-                inner.probe += 1;
-                let probe = Probe { intake: Arc::clone(self), number: inner.probe, spent: AtomicBool::new(false) };
-                Ok(Pass { epoch: inner.epoch, probe: Some(probe) })
+                inner.newest_probe += 1;
+                Some(Probe { intake: Arc::clone(self), number: inner.newest_probe, is_used: AtomicBool::new(false) })
             }
-            Admission::Wait(wait) => Err(Some(wait)),
-            Admission::ProbeIsOut => Err(None),
-        }
+            Admission::Wait(wait) => return Err(Some(wait)),
+            Admission::ProbeIsOut => return Err(None),
+        };
+        Ok(Pass { epoch: inner.epoch, probe })
     }
 
-    /// Whether one more message may be taken with a pass.
+    /// Whether the pass admits one more message.
     pub(crate) fn admits(&self, pass: &Pass) -> bool {
         let inner = self.inner.lock();
-        inner.pause == Pause::No
+        inner.is_unpaused()
             && match inner.circuit.as_ref().map_or(State::Closed, Circuit::state) {
                 State::Closed => true,
                 State::Open => false,
-                State::HalfOpen => pass
-                    .probe
-                    .as_ref()
-                    .is_some_and(|probe| probe.number == inner.probe && !probe.spent.load(Ordering::SeqCst)),
+                State::HalfOpen => inner.current_probe(pass).is_some_and(|probe| !probe.is_used.load(Ordering::SeqCst)),
             }
     }
 
-    /// Ends when something has changed since the pass was given: who waits for messages with it asks again.
+    /// Waits until the pass is invalid, so that a loop that is waiting for messages asks for a new one.
     pub(crate) async fn left(&self, pass: &Pass) {
-        loop {
-            let mut woken = self.wake.subscribe();
-            if self.inner.lock().epoch != pass.epoch {
-                return;
-            }
-            // It lives as long as this does.
-            let _ = woken.changed().await;
+        let mut changes = self.wake.subscribe();
+        while self.inner.lock().epoch == pass.epoch {
+            changes.changed().await.expect("the intake owns the sender");
         }
     }
 
-    /// What the end of a run says.
+    /// How a run's result counts for the circuit.
     pub(crate) fn verdict(&self, end: &End) -> Verdict {
         let inner = self.inner.lock();
         inner.circuit.as_ref().map_or(Verdict::Nothing, |circuit| circuit::verdict(circuit.settings(), end))
     }
 
-    /// Notes what a run said, once it is committed or put back.
+    /// Counts a run, once its message is committed or abandoned.
     pub(crate) fn record(&self, pass: &Pass, verdict: Verdict) {
         let mut inner = self.inner.lock();
-        let is_probe = pass.probe.as_ref().is_some_and(|probe| probe.number == inner.probe);
-        let now = self.now();
-        let change = inner.circuit.as_mut().and_then(|circuit| circuit.record(now, verdict, is_probe));
-        self.changed(&mut inner, change);
+        let is_probe = inner.current_probe(pass).is_some();
+        let change = inner.circuit.as_mut().and_then(|it| it.record(self.origin.elapsed(), verdict, is_probe));
+        self.report(&mut inner, change);
     }
 
-    fn changed(&self, inner: &mut Inner, change: Option<Change>) {
+    pub(crate) fn close_circuit(&self, reason: &str) {
+        let mut inner = self.inner.lock();
+        let change = inner.circuit.as_mut().and_then(|circuit| circuit.close(reason));
+        self.report(&mut inner, change);
+    }
+
+    /// Publishes a change of the circuit to the loops, the metrics and the signals.
+    fn report(&self, inner: &mut Inner, change: Option<Change>) {
         let Some(Change { from, to, reason }) = change else { return };
         inner.epoch += 1;
         inner.reason.clone_from(&reason);
-        if let Some(Tells { endpoint, signals, counters }) = &inner.tells {
+        if let Some((endpoint, signals, counters)) = &inner.reporter {
             Counters::add(match to {
                 State::Open => &counters.circuit_opened,
                 State::HalfOpen => &counters.circuit_half_opened,
@@ -299,79 +254,53 @@ impl Intake {
         self.wake.send_replace(());
     }
 
-    fn set_pause(&self, endpoint: &EndpointName, pause: Pause) {
+    fn apply_pause(&self, endpoint: &EndpointName, pause: Option<Paused>) {
         let mut inner = self.inner.lock();
-        if inner.pause == pause {
-            return;
-        }
         match (&inner.pause, &pause) {
-            (_, Pause::Yes(paused)) => {
-                warn!(%endpoint, by = paused.by, reason = paused.reason, "endpoint paused")
-            }
-            (Pause::Yes(_), _) => info!(%endpoint, "endpoint resumed"),
-            _ => {}
+            (Some(old), new) if old == new => return,
+            (_, Some(paused)) => warn!(%endpoint, by = paused.by, reason = paused.reason, "endpoint paused"),
+            (Some(_), None) => info!(%endpoint, "endpoint resumed"),
+            (None, None) => {}
         }
-        inner.pause = pause;
+        inner.pause = Some(pause);
         inner.epoch += 1;
         self.wake.send_replace(());
     }
 
-    /// Pauses the endpoint, or changes who paused it and why. It holds from when the store has it.
+    /// Pauses the endpoint or replaces its pause, with effect once the store has it.
     pub async fn pause(&self, store: &dyn Store, endpoint: &EndpointName, paused: Paused) -> Result<(), Error> {
-        let _one_at_a_time = self.changing.lock().await;
-        write(store, endpoint, Some(&paused)).await?;
-        self.set_pause(endpoint, Pause::Yes(paused));
+        let _guard = self.store_access.lock().await;
+        store.set_pause(endpoint, Some(&paused)).await?;
+        self.apply_pause(endpoint, Some(paused));
         Ok(())
     }
 
     /// Ends a pause and closes the circuit.
-    pub async fn resume(&self, store: &dyn Store, endpoint: &EndpointName, why: &str) -> Result<(), Error> {
-        let _one_at_a_time = self.changing.lock().await;
-        write(store, endpoint, None).await?;
-        self.close_circuit(why);
-        self.set_pause(endpoint, Pause::No);
+    pub async fn resume(&self, store: &dyn Store, endpoint: &EndpointName, reason: &str) -> Result<(), Error> {
+        let _guard = self.store_access.lock().await;
+        store.set_pause(endpoint, None).await?;
+        self.close_circuit(reason);
+        self.apply_pause(endpoint, None);
         Ok(())
     }
 
+    /// Reads the pause from the store.
     pub(crate) async fn look(&self, store: &dyn Store, endpoint: &EndpointName) -> Result<(), Error> {
-        let _one_at_a_time = self.changing.lock().await;
-        let paused = read(store, endpoint).await?;
-        self.set_pause(endpoint, paused.map_or(Pause::No, Pause::Yes));
+        let _guard = self.store_access.lock().await;
+        self.apply_pause(endpoint, store.pause(endpoint).await?);
         Ok(())
     }
 
     pub fn shown(&self) -> Shown {
         let inner = self.inner.lock();
         match (&inner.pause, &inner.circuit) {
-            (Pause::Yes(paused), _) => Shown::Paused(paused.clone()),
-            (Pause::Unknown, _) => Shown::Unknown,
-            (Pause::No, Some(circuit)) if circuit.state() != State::Closed => {
+            (None, _) => Shown::Unknown,
+            (Some(Some(paused)), _) => Shown::Paused(paused.clone()),
+            (Some(None), Some(circuit)) if circuit.state() != State::Closed => {
                 let (state, reason) = (circuit.state(), inner.reason.clone());
-                Shown::Circuit { state, reason, wait: circuit.wait(self.now()) }
+                Shown::Circuit { state, reason, wait: circuit.wait(self.origin.elapsed()) }
             }
-            (Pause::No, _) => Shown::Open,
+            (Some(None), _) => Shown::Open,
         }
     }
-}
-
-fn key(endpoint: &EndpointName) -> String {
-    format!("paused/{endpoint}")
-}
-
-async fn write(store: &dyn Store, endpoint: &EndpointName, paused: Option<&Paused>) -> Result<(), Error> {
-    let json = |paused| serde_json::to_vec(paused).map_err(|error| Error::Invalid(error.to_string()));
-    let value = paused.map(json).transpose()?.map(Into::into);
-    let unit =
-        UnitOfWork { writes: vec![StateWrite { key: key(endpoint), value, ttl: None }], ..UnitOfWork::default() };
-    store.write(&SHELF.into(), StoreWrite { unit, ..StoreWrite::default() }).await?;
-    Ok(())
-}
-
-async fn read(store: &dyn Store, endpoint: &EndpointName) -> Result<Option<Paused>, Error> {
-    let Some(found) = store.state_get(&SHELF.into(), &key(endpoint)).await? else { return Ok(None) };
-    Ok(Some(serde_json::from_slice(&found.value).unwrap_or_else(|error| {
-        // Somebody paused it: that much is known, and an operator can resume it.
-        error!(%endpoint, %error, "cannot decode the endpoint's pause state");
-        Paused { by: String::new(), reason: "paused by another version of the host".to_owned(), at: Timestamp(0) }
-    })))
 }

@@ -210,7 +210,7 @@ mod tests {
     #[tokio::test]
     async fn a_store_whose_clock_is_ahead_purges_nothing_early() {
         use sprag_core::time::Timestamp;
-        use sprag_store::{Queries as _, memory::MemoryStore, query::AuditEntry};
+        use sprag_store::{memory::MemoryStore, prelude::*, query::AuditEntry};
 
         let at = |millis| sprag_clock::VirtualClock::stopped(Timestamp(millis), 0).inject();
         let _for_the_store = at(600_000);

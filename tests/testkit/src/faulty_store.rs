@@ -2,20 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use sprag_core::{
-    action::Action,
-    effect::{HistoryLine, OutcomeWrite, StoreWrite},
-    ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId, SessionId},
-    message::Message,
+    effect::StoreWrite,
+    ids::{EndpointName, LeaseOwner, MessageId},
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question,
-    Records, Retention, Sql, Store, Try, Versioned, Written,
+    Answer, Error, InboxRecords, Question, Records, Sql, Store, Written,
     lease::{Leased, Leases},
     memory::MemoryStore,
     query,
-    race::ActionSnapshot,
+    wrapper::Wrapper,
 };
 
 use crate::faults::Faults;
@@ -89,12 +87,39 @@ impl FaultyStore {
         &self.faults
     }
 
-    fn inner(&self) -> &dyn Store {
-        &*self.inner
+    async fn run<T: Send>(&self, call: Call, work: BoxFuture<'_, Result<T, Error>>) -> Result<T, Error> {
+        self.faults.enter(call)?;
+        match &self.interceptor {
+            Some(interceptor) => interceptor.intercept(call, work).await?,
+            None => work.await,
+        }
     }
 
     fn inner_leases(&self) -> &dyn Leases {
         self.inner.leases().expect("leases are offered only if the inner store has them")
+    }
+}
+
+impl Wrapper for FaultyStore {
+    fn inner(&self) -> &dyn Store {
+        &*self.inner
+    }
+
+    async fn around<T: Send>(&self, method: &'static str, work: BoxFuture<'_, Result<T, Error>>) -> Result<T, Error> {
+        let call = match method {
+            "open_claim" => Call::Fence,
+            "close_claim" => Call::CloseClaim,
+            "state_get" | "state_scan" | "pause" => Call::State,
+            "set_pause" => Call::Write,
+            "purge_tracking" | "purge_events" => Call::Purge,
+            "outbox_claim_filtered" | "outbox_sent" | "outbox_release" | "outbox_failed" | "outbox_resolve" => {
+                Call::Outbox
+            }
+            "create_actions" | "action_snapshot" | "open_actions" | "action" | "action_of_key" => Call::Actions,
+            "skip_record" | "add_audit" => Call::Actions,
+            _ => Call::Listing,
+        };
+        self.run(call, work).await
     }
 }
 
@@ -105,12 +130,7 @@ macro_rules! delegate {
         impl $trait for FaultyStore {
             $($extra)*
             $(async fn $name(&self, $($arg: $type),*) -> Result<$ok, Error> {
-                self.faults.enter(Call::$call)?;
-                let work = self.$target().$name($($arg),*);
-                match &self.interceptor {
-                    Some(interceptor) => interceptor.intercept(Call::$call, work).await?,
-                    None => work.await,
-                }
+                self.run(Call::$call, self.$target().$name($($arg),*)).await
             })*
         }
     };
@@ -126,53 +146,14 @@ delegate! {
     Check check(question: Question<'_>) -> Answer;
     Write write(endpoint: &EndpointName, write: StoreWrite) -> Written;
     Write write_all(endpoint: &EndpointName, writes: Vec<StoreWrite>) -> ();
-    Fence fence(endpoint: &EndpointName, session: &SessionId) -> i64;
-    Fence open_claim(endpoint: &EndpointName, session: &SessionId) -> sprag_store::OpenedClaim;
-    CloseClaim close_claim(endpoint: &EndpointName, session: &SessionId) -> ();
     DecisionDone decisions_done(endpoint: &EndpointName, message_ids: &[MessageId]) -> ();
-    State state_get(endpoint: &EndpointName, key: &str) -> Option<Versioned>;
-    State state_scan(endpoint: &EndpointName, prefix: &str, after: Option<&str>, limit: u32) -> Vec<(String, Versioned)>;
 }
 
 delegate! {
-    Purge to inner {}
-    Purge purge_inbox(endpoint: &EndpointName, before: Timestamp, limit: u32) -> u32;
-    Listing inbox_size(endpoint: &EndpointName) -> u64;
-    Purge purge_tracking(keep: &Retention, limit: u32) -> u32;
-    Purge purge_events(request: &EventPurge, limit: u32) -> u32;
-}
-
-delegate! {
-    Outbox to inner {}
-    Outbox outbox_claim_filtered(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration, filter: &ClaimFilter)
-        -> Vec<OutboxRow>;
-    Outbox outbox_sent(ids: &[i64]) -> ();
-    Outbox outbox_release(ids: &[i64]) -> ();
-    Outbox outbox_failed(ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> ();
-    Outbox outbox_resolve(id: i64, drop: bool) -> bool;
-    Listing outbox_size() -> Vec<(EndpointName, query::OutboxSize)>;
-}
-
-delegate! {
-    Queries to inner {}
-    Actions create_actions(actions: Vec<NewAction>, audit: query::AuditEntry) -> Vec<Result<ActionId, ActionRefused>>;
-    Actions action_snapshot() -> ActionSnapshot;
-    Actions open_actions(endpoint: &EndpointName, session: &SessionId) -> Vec<Action>;
-    Actions action(id: ActionId) -> Option<Action>;
-    Actions action_of_key(key: &str) -> Option<ActionId>;
-    Actions skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool;
-    Listing events(filter: &query::EventFilter, page: &query::Page) -> query::Listing<query::EventRow>;
-    Listing find_events(id: &str) -> Vec<query::EventRow>;
-    Listing history(endpoint: &EndpointName, event_id: &EventId) -> Vec<HistoryLine>;
-    Listing kept_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
-    Listing original_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
-    Listing recording(endpoint: &EndpointName, event_id: &EventId) -> Option<bytes::Bytes>;
-    Listing failure_groups(filter: &query::EventFilter) -> Vec<query::FailureGroup>;
-    Listing blocked_sessions() -> Vec<(EndpointName, u64)>;
+    InboxRecords to inner {}
     Listing inbox(filter: &query::InboxFilter, page: &query::Page) -> query::Listing<query::InboxRow>;
-    Listing audit(filter: &query::AuditFilter, page: &query::Page) -> query::Listing<query::AuditRow>;
-    Actions add_audit(entry: query::AuditEntry) -> ();
-    Listing outbox(page: &query::Page) -> query::Listing<query::OutboxListRow>;
+    Listing inbox_size(endpoint: &EndpointName) -> u64;
+    Purge purge_inbox(endpoint: &EndpointName, before: Timestamp, limit: u32) -> u32;
 }
 
 delegate! {

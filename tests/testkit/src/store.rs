@@ -15,6 +15,7 @@ pub mod inbox;
 pub mod leases;
 pub mod listings;
 pub mod outbox;
+pub mod pauses;
 pub mod purge;
 pub mod sample;
 pub mod sql;
@@ -135,6 +136,9 @@ macro_rules! store_conformance {
             listings::audit_is_filtered
             listings::a_strange_cursor_is_refused
             listings::empty_listings
+            pauses::a_pause_is_kept_replaced_and_ended
+            pauses::each_endpoint_has_its_own_pause
+            pauses::concurrent_pauses_leave_one_of_them
             purge::the_stores_clock_dates_its_records
             purge::the_inbox_is_purged_in_bounded_batches
             purge::the_inbox_is_purged_per_endpoint

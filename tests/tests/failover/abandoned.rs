@@ -12,7 +12,7 @@ use sprag_core::{
 use sprag_engine::Decided;
 use sprag_postgres::{Options, PostgresEngine, PostgresStore};
 use sprag_sql::SqlStore;
-use sprag_store::{Outbox as _, Records as _, Try, Written};
+use sprag_store::{Try, Written, prelude::*};
 use sprag_testkit::{
     databases::{Client, Database, connect, migrated_database},
     store::sample::{self, endpoint, record, statement},

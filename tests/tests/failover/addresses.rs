@@ -6,7 +6,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use sprag_postgres::{OpenError, Options, PostgresEngine, PostgresStore, check_pooler};
 use sprag_sql::SqlStore;
-use sprag_store::{Error, Records as _, Written};
+use sprag_store::{Error, Written, prelude::*};
 use sprag_testkit::{
     databases::{PASSWORD, Server, Setup, USER, until_blocking},
     store::sample::{endpoint, record},

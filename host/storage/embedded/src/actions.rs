@@ -4,7 +4,6 @@ use rusqlite::{Connection, OptionalExtension as _, Row};
 use sprag_core::{
     action::{Action, ActionKind, ActionState},
     ids::{ActionId, EndpointName, EventId, SessionId},
-    message::{Value, property},
     time::Timestamp,
 };
 use sprag_store::{
@@ -17,7 +16,7 @@ use crate::{
     codes,
     error::Stop,
     messages::{self, Prepared},
-    tracking::{self, event_hash},
+    tracking::{self, id_hash, optional_text},
     writer::Tx,
 };
 
@@ -53,7 +52,7 @@ fn create_one(
     if let Some(event_id) = &wish.event_id {
         row = tx.first(
             "SELECT id FROM event INDEXED BY event_hash WHERE hash = ?1 AND endpoint = ?2 AND event_id = ?3 AND outcome IS NOT NULL",
-            (event_hash(wish.endpoint.as_str(), event_id.as_str()), endpoint, event_id.as_str()),
+            (id_hash(wish.endpoint.as_str(), event_id.as_str()), endpoint, event_id.as_str()),
             |row| row.get(0),
         )?;
         if row.is_none() {
@@ -98,9 +97,7 @@ fn create_one(
         ),
     )?;
     let id = tx.connection.last_insert_rowid();
-    let mut control = wish.control.clone();
-    control.set_property(property::ACTION_ID, Value::Long(id));
-    let control = Prepared::new(control)?;
+    let control = Prepared::new(wish.control_message(ActionId(id)))?;
     match tx.topology.position(&wish.source).filter(|_| tx.shared.served.read().contains(&wish.endpoint)) {
         Some(source) => drop(messages::enqueue(tx, source, &control)?),
         None => _ = tracking::leave(tx, endpoint, &wish.source, &control, wish.event_id.as_ref(), false)?,
@@ -175,8 +172,8 @@ fn read(row: &Row<'_>) -> rusqlite::Result<Action> {
         id: ActionId(row.get(0)?),
         kind: codes::action_of(row.get(1)?).unwrap_or(ActionKind::Skip),
         endpoint: row.get::<_, String>(2)?.into(),
-        event_id: row.get::<_, Option<String>>(3)?.map(EventId::from),
-        session: row.get::<_, Option<String>>(4)?.map(SessionId::from),
+        event_id: optional_text(row, 3)?,
+        session: optional_text(row, 4)?,
         reason: row.get(5)?,
         by: row.get(6)?,
         at: Timestamp(row.get(7)?),

@@ -152,6 +152,15 @@ impl From<sprag_store::codec::Error> for ReadFailure {
     }
 }
 
+impl From<sprag_store::Error> for ReadFailure {
+    fn from(error: sprag_store::Error) -> Self {
+        match error {
+            sprag_store::Error::Invalid(text) => Self::Invalid(text),
+            other => Self::Broken(other.to_string()),
+        }
+    }
+}
+
 impl From<ReadFailure> for sprag_store::Error {
     fn from(failure: ReadFailure) -> Self {
         match failure {

@@ -5,19 +5,15 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use rusqlite::Connection;
 use sprag_core::{
     effect::{LeaseEnd, LeaseEnding},
     ids::{EndpointName, LeaseOwner, MessageId},
     time::Timestamp,
 };
-use sprag_store::{
-    Error,
-    lease::{Leased, Leases},
-};
+use sprag_store::{lease::Leased, rules};
 
-use crate::{Engine, error::Stop, tracking::inbox_hash, writer::Tx};
+use crate::{error::Stop, tracking::inbox_hash, writer::Tx};
 
 /// Forgets what the last process held.
 pub(crate) fn void(connection: &Connection) -> rusqlite::Result<()> {
@@ -78,7 +74,7 @@ pub(crate) fn end(tx: &Tx<'_>, ending: &Ending, stands: bool) -> Result<(), Stop
     }
 }
 
-fn acquire(
+pub(crate) fn acquire(
     tx: &mut Tx<'_>,
     name: &EndpointName,
     id: &MessageId,
@@ -87,12 +83,13 @@ fn acquire(
 ) -> Result<Leased, Stop> {
     let endpoint = tx.local.endpoint(tx.connection, name)?;
     let (now, until) = (tx.now, tx.now.after(time));
-    match find(tx, name, endpoint, id)? {
-        Some(Row { expires_at: None, .. }) => return Ok(Leased::HandedOff),
-        Some(row) if row.owner != owner.as_str() && row.expires_at.is_some_and(|until| until > now) => {
-            let left = row.expires_at.unwrap_or(now).since(now);
-            return Ok(Leased::InProgress { left });
-        }
+    let stored = find(tx, name, endpoint, id)?;
+    let refusal =
+        stored.as_ref().and_then(|row| rules::lease_refusal(row.expires_at, row.owner == owner.as_str(), now));
+    if let Some(refusal) = refusal {
+        return Ok(refusal);
+    }
+    match stored {
         Some(row) => tx.execute(
             "UPDATE sprag_lease SET owner = ?2, taken_at = ?3, expires_at = ?4 WHERE id = ?1",
             (row.id, owner.as_str(), now.0, until.0),
@@ -105,7 +102,7 @@ fn acquire(
     Ok(Leased::Acquired)
 }
 
-fn renew(
+pub(crate) fn renew(
     tx: &mut Tx<'_>,
     name: &EndpointName,
     id: &MessageId,
@@ -118,40 +115,10 @@ fn renew(
     Ok(true)
 }
 
-fn release(tx: &mut Tx<'_>, name: &EndpointName, id: &MessageId, owner: &LeaseOwner) -> Result<(), Stop> {
+pub(crate) fn release(tx: &mut Tx<'_>, name: &EndpointName, id: &MessageId, owner: &LeaseOwner) -> Result<(), Stop> {
     let endpoint = tx.local.endpoint(tx.connection, name)?;
     match find(tx, name, endpoint, id)?.filter(|row| row.is_held_by(owner)) {
         Some(row) => delete(tx, &row),
         None => Ok(()),
-    }
-}
-
-#[async_trait]
-impl Leases for Engine {
-    async fn acquire(
-        &self,
-        endpoint: &EndpointName,
-        id: &MessageId,
-        owner: &LeaseOwner,
-        time: Duration,
-    ) -> Result<Leased, Error> {
-        let (endpoint, id, owner) = (endpoint.clone(), id.clone(), owner.clone());
-        Ok(self.shared.write(256, move |tx| acquire(tx, &endpoint, &id, &owner, time)).await?)
-    }
-
-    async fn renew(
-        &self,
-        endpoint: &EndpointName,
-        id: &MessageId,
-        owner: &LeaseOwner,
-        time: Duration,
-    ) -> Result<bool, Error> {
-        let (endpoint, id, owner) = (endpoint.clone(), id.clone(), owner.clone());
-        Ok(self.shared.write(64, move |tx| renew(tx, &endpoint, &id, &owner, time)).await?)
-    }
-
-    async fn release(&self, endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner) -> Result<(), Error> {
-        let (endpoint, id, owner) = (endpoint.clone(), id.clone(), owner.clone());
-        Ok(self.shared.write(64, move |tx| release(tx, &endpoint, &id, &owner)).await?)
     }
 }

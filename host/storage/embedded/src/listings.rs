@@ -1,234 +1,181 @@
-//! What operators see: rows with filters and cursors.
-//!
-//! A cursor is the place of the last row of the part before, so a listing neither loses nor repeats what stays where it is.
+//! Operators' listings of events, the inbox, the audit log and the outbox.
 
-use rusqlite::{Connection, OptionalExtension as _, Row, ToSql};
+use std::cmp::Reverse;
+
+use rusqlite::{Connection, OptionalExtension as _, Params, Row, params_from_iter, types::Value};
 use sprag_core::{
     effect::{HistoryLine, Published},
-    ids::{ActionId, Digest, EndpointName, EventId, HandlerName, MessageId, SessionId},
+    ids::{ActionId, Digest, EndpointName, EventId},
     message::Message,
     outcome::Outcome,
     time::Timestamp,
 };
-use sprag_store::query::{
-    AuditEntry, AuditFilter, AuditRow, EVENTS_READ, EventFilter, EventRow, FailureGroup, InboxFilter, InboxRow,
-    LeaseRow, Listing, OUTBOX_COUNTED, OutboxListRow, OutboxSize, Page,
-};
+use sprag_store::query::*;
 
 use crate::{
     actions, codec, codes, decision,
     error::ReadFailure,
-    tracking::{self, EVENT_COLUMNS, EVENT_TABLES, endpoint_id, event_hash, inbox_hash, read_outcome},
+    tracking::{self, EVENT_COLUMNS, EVENT_TABLES, endpoint_id, id_hash, optional_text, read_outcome},
 };
 
 type Read<T> = Result<T, ReadFailure>;
 
-fn limit(page: &Page) -> Read<usize> {
-    match page.limit {
-        1..=1_000 => Ok(page.limit as usize),
-        other => Err(ReadFailure::Invalid(format!("the page size must be 1 to 1000, not {other}"))),
-    }
-}
-
-fn strange(cursor: &str) -> ReadFailure {
-    ReadFailure::Invalid(format!("{cursor:?} is not a valid pagination cursor"))
-}
-
-fn number(page: &Page) -> Read<Option<i64>> {
-    page.after.as_deref().map(|cursor| cursor.parse().map_err(|_| strange(cursor))).transpose()
-}
-
-/// Cuts a list that was read one longer than asked for.
-fn cut<T>(mut items: Vec<T>, limit: usize, cursor: impl Fn(&T) -> String) -> Listing<T> {
-    let more = items.len() > limit;
-    items.truncate(limit);
-    let next = items.last().filter(|_| more).map(cursor);
-    Listing { items, next }
-}
-
-/// Conditions with their values, joined by AND.
-#[derive(Default)]
+/// A WHERE clause with its values.
+#[derive(Clone)]
 struct Conditions {
-    text: Vec<String>,
-    values: Vec<Box<dyn ToSql>>,
+    sql: String,
+    values: Vec<Value>,
 }
 
 impl Conditions {
-    /// `?` in the condition stands for the value.
-    fn add(&mut self, condition: &str, value: impl ToSql + 'static) {
-        self.values.push(Box::new(value));
-        self.text.push(condition.replace('?', &format!("?{}", self.values.len())));
+    fn new() -> Self {
+        Self { sql: "1".to_owned(), values: Vec::new() }
     }
 
-    fn add_outcome(&mut self, outcome: Outcome) {
-        match codes::event_outcome(outcome) {
-            Some(code) => self.add("e.outcome = ?", code),
-            None => self.text.push("e.outcome IS NULL".to_owned()),
+    /// Each `?` in the condition stands for the value.
+    fn add(&mut self, condition: &str, value: impl Into<Value>) {
+        self.values.push(value.into());
+        self.sql += &format!(" AND {}", condition.replace('?', &format!("?{}", self.values.len())));
+    }
+
+    /// Adds a filter's condition on the table with the alias `e`.
+    fn add_filter(&mut self, condition: Condition<'_>) {
+        match condition {
+            Condition::Equals(column, text) => self.add(&format!("e.{column} = ?"), text.to_owned()),
+            Condition::StartsWith(column, text) => {
+                self.add(&format!("substr(e.{column}, 1, length(?)) = ?"), text.to_owned());
+            }
+            Condition::Since(time) => self.add("e.at >= ?", time.0),
+            Condition::Before(time) => self.add("e.at < ?", time.0),
         }
     }
 
-    fn sql(&self) -> String {
-        if self.text.is_empty() { "1".to_owned() } else { self.text.join(" AND ") }
+    fn with_outcome(mut self, outcome: Outcome) -> Self {
+        match codes::event_outcome(outcome) {
+            Some(code) => self.add("e.outcome = ?", code),
+            None => self.sql += " AND e.outcome IS NULL",
+        }
+        self
+    }
+
+    /// `None`: the filter's endpoint is unknown, so nothing matches.
+    fn of_events(connection: &Connection, filter: &EventFilter) -> Read<Option<Self>> {
+        let mut conditions = Self::new();
+        for condition in filter.conditions() {
+            if let Condition::Equals("endpoint", name) = condition {
+                let Some(id) = endpoint_id(connection, &name.into())? else { return Ok(None) };
+                conditions.add("e.endpoint = ?", id);
+            } else {
+                conditions.add_filter(condition);
+            }
+        }
+        Ok(Some(conditions))
     }
 }
 
-/// Everything of the filter that SQL decides. None: the endpoint is not known, so nothing matches.
-fn conditions(connection: &Connection, filter: &EventFilter) -> Read<Option<Conditions>> {
-    let mut conditions = Conditions::default();
-    if let Some(endpoint) = &filter.endpoint {
-        let Some(id) = endpoint_id(connection, endpoint)? else { return Ok(None) };
-        conditions.add("e.endpoint = ?", id);
-    }
-    if let Some(session) = &filter.session {
-        conditions.add("e.session = ?", session.as_str().to_owned());
-    }
-    if let Some(event_type) = &filter.event_type {
-        conditions.add("e.event_type = ?", event_type.as_str().to_owned());
-    }
-    if let Some(since) = filter.since {
-        conditions.add("e.at >= ?", since.0);
-    }
-    if let Some(until) = filter.until {
-        conditions.add("e.at < ?", until.0);
-    }
-    if let Some(prefix) = &filter.id_prefix {
-        conditions.add("substr(e.event_id, 1, length(?)) = ?", prefix.clone());
-    }
-    Ok(Some(conditions))
+/// A cursor is a row's position, as numbers that are separated by colons.
+fn parse_cursor<const N: usize>(cursor: &str) -> Option<[i64; N]> {
+    cursor.split(':').map(|part| part.parse().ok()).collect::<Option<Vec<_>>>()?.try_into().ok()
+}
+
+/// Makes a page of the rows with the highest positions.
+fn newest_page<const N: usize, T>(page: &Page, mut rows: Vec<([i64; N], T)>) -> Read<Listing<T>> {
+    rows.sort_unstable_by_key(|(position, _)| Reverse(*position));
+    Ok(page.cut(rows, |position| position.map(|part| part.to_string()).join(":"))?)
+}
+
+fn count(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
+    Ok(u64::try_from(row.get::<_, i64>(column)?).unwrap_or(0))
 }
 
 const ROW_COLUMNS: &str = "e.id, p.name, e.duplicates, EXISTS (SELECT 1 FROM kept k WHERE k.event = e.id), \
      (SELECT a.id FROM action a WHERE a.state = 0 AND a.endpoint = e.endpoint AND a.event_id = e.event_id)";
 
-/// The events for which the condition holds, newest change first. `take` answers whether to go on.
+/// Passes up to `limit` events that match both `clause` and `filter` to `take`.
 fn each_event(
     connection: &Connection,
-    tail: &str,
-    values: &[&dyn ToSql],
-    mut take: impl FnMut(i64, EventRow) -> bool,
+    (clause, values): (&str, impl Params),
+    filter: &EventFilter,
+    limit: usize,
+    mut take: impl FnMut(EventRow),
 ) -> rusqlite::Result<()> {
-    let sql = format!(
-        "SELECT {EVENT_COLUMNS}, {ROW_COLUMNS} FROM {EVENT_TABLES} JOIN endpoint p ON p.id = e.endpoint WHERE {tail}"
-    );
-    let mut statement = connection.prepare_cached(&sql)?;
-    let mut rows = statement.query(values)?;
-    while let Some(row) = rows.next()? {
-        let event = EventRow {
+    let mut statement = connection.prepare_cached(&format!(
+        "SELECT {EVENT_COLUMNS}, {ROW_COLUMNS} FROM {EVENT_TABLES} JOIN endpoint p ON p.id = e.endpoint WHERE {clause}"
+    ))?;
+    let rows = statement.query_map(values, |row| {
+        Ok(EventRow {
             outcome: read_outcome(row)?,
+            ordinal: row.get(15)?,
             endpoint: row.get::<_, String>(16)?.into(),
             duplicates: row.get(17)?,
-            ordinal: row.get(15)?,
             has_message: row.get(18)?,
             open_action: row.get::<_, Option<i64>>(19)?.map(ActionId),
-        };
-        if !take(row.get(15)?, event) {
-            break;
-        }
-    }
-    Ok(())
+        })
+    })?;
+    let matching = rows.filter(|row| row.as_ref().map_or(true, |row| filter.takes(row)));
+    matching.take(limit).try_for_each(|row| row.map(&mut take))
 }
 
+/// Scans `event_outcome` once per outcome, for at most one page each, and merges the results.
 pub(crate) fn events(connection: &Connection, filter: &EventFilter, page: &Page) -> Read<Listing<EventRow>> {
-    let limit = limit(page)?;
-    let after = match page.after.as_deref() {
-        Some(cursor) => {
-            let parse =
-                || cursor.split_once(':').and_then(|(at, id)| Some((at.parse::<i64>().ok()?, id.parse::<i64>().ok()?)));
-            Some(parse().ok_or_else(|| strange(cursor))?)
-        }
-        None => None,
-    };
-    // One walk per outcome along `event_outcome`, each no longer than the page, then the newest of all of them.
-    let outcomes = filter.possible_outcomes();
-    let reach = reach(connection, filter, &outcomes, after.map(|(at, _)| at))?;
-    let filter = &EventFilter { since: filter.since.max(reach), ..filter.clone() };
+    let (limit, after) = (page.size()? + 1, page.cursor(parse_cursor::<2>)?);
+    let floor = scan_floor(connection, filter, after.map(|[at, _]| at))?;
+    let filter = &EventFilter { since: filter.since.max(floor), ..filter.clone() };
     let mut found = Vec::new();
-    for outcome in outcomes {
-        let Some(mut conditions) = conditions(connection, filter)? else { break };
-        conditions.add_outcome(outcome);
-        if is_by_session(filter, outcome) {
-            // Said in so many words, for the planner to see that `event_session` will do.
-            conditions.text.push("e.outcome <> 1".to_owned());
-        }
-        if let Some((at, id)) = after {
+    if let Some(mut conditions) = Conditions::of_events(connection, filter)? {
+        if let Some([at, id]) = after {
             conditions.add("e.at <= ?", at);
-            let at_place = conditions.values.len();
-            conditions.values.push(Box::new(id));
-            conditions.text.push(format!("(e.at < ?{at_place} OR e.id < ?{})", at_place + 1));
+            let at = conditions.values.len();
+            conditions.values.push(id.into());
+            conditions.sql += &format!(" AND (e.at < ?{at} OR e.id < ?{})", at + 1);
         }
-        let values: Vec<&dyn ToSql> = conditions.values.iter().map(AsRef::as_ref).collect();
-        let mut left = limit + 1;
-        each_event(connection, &format!("{} ORDER BY e.at DESC, e.id DESC", conditions.sql()), &values, |id, row| {
-            if filter.takes(&row) {
-                found.push((row.outcome.at, id, row));
-                left -= 1;
-            }
-            left > 0
-        })?;
+        for outcome in filter.possible_outcomes() {
+            let Conditions { sql, values } = conditions.clone().with_outcome(outcome);
+            // The planner uses the partial index `event_session` only if the statement repeats its condition.
+            let hint = if has_session_index(filter, outcome) { " AND e.outcome <> 1" } else { "" };
+            let query = (&*format!("{sql}{hint} ORDER BY e.at DESC, e.id DESC"), params_from_iter(values));
+            each_event(connection, query, filter, limit, |row| found.push(([row.outcome.at.0, row.ordinal], row)))?;
+        }
     }
-    found.sort_by_key(|(at, id, _)| std::cmp::Reverse((*at, *id)));
-    let Listing { items, next } = cut(found, limit, |(at, id, _)| format!("{}:{id}", at.0));
-    let below = |reach: Timestamp| format!("{}:{}", reach.0 - 1, i64::MAX);
-    Ok(Listing { items: items.into_iter().map(|(_, _, row)| row).collect(), next: next.or(reach.map(below)) })
+    let Listing { items, next } = newest_page(page, found)?;
+    Ok(Listing { items, next: next.or(floor.map(|floor| format!("{}:{}", floor.0 - 1, i64::MAX))) })
 }
 
-/// Whether `event_session` leads to the session's events of this outcome.
-fn is_by_session(filter: &EventFilter, outcome: Outcome) -> bool {
+/// Whether `event_session` has the session's events of this outcome.
+fn has_session_index(filter: &EventFilter, outcome: Outcome) -> bool {
     filter.session.is_some() && !matches!(outcome, Outcome::Completed | Outcome::Pending)
 }
 
-/// The time down to which one part reads. None: to the end.
-fn reach(
-    connection: &Connection,
-    filter: &EventFilter,
-    outcomes: &[Outcome],
-    from: Option<i64>,
-) -> Read<Option<Timestamp>> {
-    let mut reach: Option<Timestamp> = None;
-    for outcome in outcomes.iter().copied().filter(|outcome| !is_by_session(filter, *outcome)) {
-        if filter.is_of_time_alone() {
-            break;
-        }
-        let mut conditions = Conditions::default();
-        conditions.add_outcome(outcome);
-        conditions.add("e.at <= ?", from.unwrap_or(i64::MAX));
-        conditions.add("e.at < ?", filter.until.map_or(i64::MAX, |until| until.0));
-        conditions.add("e.at >= ?", filter.since.map_or(i64::MIN, |since| since.0));
-        let sql = format!(
-            "SELECT min(at), count(*) FROM (SELECT e.at FROM event e INDEXED BY event_outcome WHERE {} ORDER BY e.at DESC LIMIT {EVENTS_READ})",
-            conditions.sql()
-        );
-        let values: Vec<&dyn ToSql> = conditions.values.iter().map(AsRef::as_ref).collect();
-        let (at, count): (Option<i64>, u32) =
-            connection.prepare_cached(&sql)?.query_row(&values[..], |row| Ok((row.get(0)?, row.get(1)?)))?;
-        if count == EVENTS_READ {
-            reach = reach.max(at.map(Timestamp));
-        }
+/// The oldest time that a page scans. `None`: it scans to the end.
+fn scan_floor(connection: &Connection, filter: &EventFilter, cursor: Option<i64>) -> Read<Option<Timestamp>> {
+    let Some(range) = filter.scan_range(cursor) else { return Ok(None) };
+    let mut floor = None;
+    for outcome in filter.possible_outcomes().into_iter().filter(|outcome| !has_session_index(filter, *outcome)) {
+        let mut conditions = Conditions::new().with_outcome(outcome);
+        conditions.add("e.at <= ?", *range.end());
+        conditions.add("e.at >= ?", *range.start());
+        let mut statement = connection.prepare_cached(&format!(
+            "SELECT iif(count(*) = {EVENTS_READ}, min(at), NULL) FROM \
+             (SELECT e.at FROM event e INDEXED BY event_outcome WHERE {} ORDER BY e.at DESC LIMIT {EVENTS_READ})",
+            conditions.sql
+        ))?;
+        floor = floor.max(statement.query_row(params_from_iter(conditions.values), |row| row.get(0))?);
     }
-    Ok(reach)
+    Ok(floor.map(Timestamp))
 }
 
 pub(crate) fn find_events(connection: &Connection, id: &str) -> Read<Vec<EventRow>> {
-    let mut found: Vec<(i64, EventRow)> = Vec::new();
-    let mut take = |id, row| {
-        found.push((id, row));
-        true
-    };
+    let (mut found, all) = (Vec::new(), &EventFilter::default());
     for (endpoint, name) in endpoints(connection)? {
-        let hash = event_hash(&name, id);
-        each_event(
-            connection,
-            "e.hash = ?1 AND e.endpoint = ?2 AND e.event_id = ?3",
-            &[&hash, &endpoint, &id],
-            &mut take,
-        )?;
+        let query = ("e.hash = ?1 AND e.endpoint = ?2 AND e.event_id = ?3", (id_hash(&name, id), endpoint, id));
+        each_event(connection, query, all, usize::MAX, |row| found.push(row))?;
     }
-    for column in ["message_id", "source_id"] {
-        each_event(connection, &format!("e.{column} = ?1"), &[&id], &mut take)?;
+    for clause in ["e.message_id = ?1", "e.source_id = ?1"] {
+        each_event(connection, (clause, [id]), all, usize::MAX, |row| found.push(row))?;
     }
-    found.sort_by_key(|(id, _)| *id);
-    found.dedup_by_key(|(id, _)| *id);
-    Ok(found.into_iter().map(|(_, row)| row).collect())
+    found.sort_by_key(|row| row.ordinal);
+    found.dedup_by_key(|row| row.ordinal);
+    Ok(found)
 }
 
 fn event_row_id(connection: &Connection, endpoint: &EndpointName, event_id: &EventId) -> rusqlite::Result<Option<i64>> {
@@ -237,7 +184,7 @@ fn event_row_id(connection: &Connection, endpoint: &EndpointName, event_id: &Eve
         .prepare_cached(
             "SELECT id FROM event INDEXED BY event_hash WHERE hash = ?1 AND endpoint = ?2 AND event_id = ?3",
         )?
-        .query_row((event_hash(endpoint.as_str(), event_id.as_str()), id, event_id.as_str()), |row| row.get(0))
+        .query_row((id_hash(endpoint.as_str(), event_id.as_str()), id, event_id.as_str()), |row| row.get(0))
         .optional()
 }
 
@@ -252,18 +199,18 @@ pub(crate) fn history(connection: &Connection, endpoint: &EndpointName, event_id
             event_id: event_id.clone(),
             kind: codes::history_of(row.get(0)?).unwrap_or(sprag_core::effect::HistoryKind::Run),
             at: Timestamp(row.get(1)?),
-            message_id: row.get::<_, Option<String>>(2)?.map(MessageId::from),
+            message_id: optional_text(row, 2)?,
             outcome: row.get::<_, Option<i64>>(3)?.and_then(codes::outcome_of),
             attempt: row.get(4)?,
             started_at: row.get::<_, Option<i64>>(5)?.map(Timestamp),
             took: row.get::<_, Option<i64>>(6)?.map(decision::from_nanos),
-            handler: row.get::<_, Option<String>>(7)?.map(HandlerName::from),
+            handler: optional_text(row, 7)?,
             digest: row.get::<_, Option<[u8; 32]>>(8)?.map(Digest),
             reason: row.get(9)?,
             error: tracking::failure(row, 10)?,
             by: row.get(12)?,
             queued: row.get::<_, Option<i64>>(13)?.map(decision::from_nanos),
-            cause: row.get::<_, Option<String>>(14)?.map(MessageId::from),
+            cause: optional_text(row, 14)?,
             published: row.get::<_, Option<String>>(15)?.as_deref().and_then(Published::from_text),
             retry_at: row.get::<_, Option<i64>>(16)?.map(Timestamp),
         })
@@ -274,7 +221,7 @@ pub(crate) fn history(connection: &Connection, endpoint: &EndpointName, event_id
 pub(crate) const KEPT: &str = "SELECT session, header, body FROM kept WHERE event = ?1";
 pub(crate) const ORIGINAL: &str = "SELECT original_session, original_header, original_body FROM kept WHERE event = ?1 AND original_header IS NOT NULL";
 
-/// What one of these two finds of the event.
+/// `sql` is [`KEPT`] or [`ORIGINAL`].
 pub(crate) fn message(
     connection: &Connection,
     sql: &str,
@@ -299,233 +246,141 @@ pub(crate) fn recording(connection: &Connection, endpoint: &EndpointName, event_
 }
 
 pub(crate) fn failure_groups(connection: &Connection, filter: &EventFilter) -> Read<Vec<FailureGroup>> {
-    let mut groups: std::collections::BTreeMap<String, FailureGroup> = std::collections::BTreeMap::new();
-    let mut take = |_: i64, row: EventRow| {
-        let key = FailureGroup::key_of_event(&row.endpoint, &row.outcome).filter(|_| filter.takes(&row));
-        if let (Some(key), Some((kind, text))) = (key, FailureGroup::cause_of(&row.outcome)) {
-            let at = row.outcome.at;
-            let group = groups.entry(key.clone()).or_insert_with(|| FailureGroup {
-                key,
-                endpoint: row.endpoint.clone(),
-                event_type: row.outcome.event_type.clone(),
-                kind: kind.to_owned(),
-                first_line: FailureGroup::first_line_of(text),
-                count: 0,
-                oldest: at,
-                newest: at,
-                digests: Default::default(),
-            });
-            group.digests.extend(row.outcome.digest);
-            group.count += 1;
-            group.oldest = group.oldest.min(at);
-            group.newest = group.newest.max(at);
-        }
-        true
-    };
-    for outcome in FailureGroup::outcomes_of(filter) {
-        let Some(mut conditions) = conditions(connection, filter)? else { break };
-        conditions.add_outcome(outcome);
-        let values: Vec<&dyn ToSql> = conditions.values.iter().map(AsRef::as_ref).collect();
-        each_event(connection, &conditions.sql(), &values, &mut take)?;
+    let Some(conditions) = Conditions::of_events(connection, filter)? else { return Ok(Vec::new()) };
+    let mut groups = FailureGroups::default();
+    for outcome in filter.failure_outcomes() {
+        let Conditions { sql, values } = conditions.clone().with_outcome(outcome);
+        let query = (&*sql, params_from_iter(values));
+        each_event(connection, query, filter, usize::MAX, |row| groups.add_event(&row.endpoint, &row.outcome))?;
     }
-    let mut groups: Vec<_> = groups.into_values().collect();
-    groups.sort_by_key(|group| std::cmp::Reverse((group.newest, group.count)));
-    Ok(groups)
+    Ok(groups.into_sorted())
 }
 
-/// Along `event_outcome`: what costs is how many events are not resolved, not how many there are.
+/// Uses `event_outcome`, so the cost depends only on the number of unresolved events.
 pub(crate) fn blocked_sessions(connection: &Connection) -> Read<Vec<(EndpointName, u64)>> {
     let mut statement = connection.prepare_cached(
         "SELECT p.name, count(DISTINCT e.session) FROM event e INDEXED BY event_outcome JOIN endpoint p ON p.id = e.endpoint \
          WHERE e.outcome IN (?1, ?2) AND e.session IS NOT NULL GROUP BY p.id",
     )?;
     let rows = statement.query_map([Outcome::Failed, Outcome::Handoff].map(codes::outcome), |row| {
-        Ok((row.get::<_, String>(0)?.into(), u64::try_from(row.get::<_, i64>(1)?).unwrap_or(0)))
+        Ok((row.get::<_, String>(0)?.into(), count(row, 1)?))
     })?;
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// The place of an inbox record or a lease: when, in which table, and its row.
-type Record = (i64, u8, i64);
-
-/// The tables of records and leases, each with its columns of time and id, and what it has of a lease.
+/// The tables of records and leases, each with its time column, id column and lease columns.
 const INBOX_TABLES: [(&str, &str, &str, &str); 3] = [
     ("inbox", "recorded_at", "message_id", "NULL, NULL"),
     ("event", "recorded_at", "event_id", "NULL, NULL"),
     ("sprag_lease", "taken_at", "message_id", "owner, expires_at"),
 ];
 
+/// Scans each table's age index once per endpoint, for at most one page each. A position is time, table and row id.
 pub(crate) fn inbox(connection: &Connection, filter: &InboxFilter, page: &Page) -> Read<Listing<InboxRow>> {
-    let limit = limit(page)?;
-    let after: Option<Record> = match page.after.as_deref() {
-        Some(cursor) => {
-            let parse = || {
-                let mut parts = cursor.split(':');
-                let record = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-                parts.next().is_none().then_some(record)
-            };
-            Some(parse().ok_or_else(|| strange(cursor))?)
-        }
-        None => None,
-    };
-    let mut found: Vec<(Record, InboxRow)> = Vec::new();
-    // One walk per endpoint and table along `inbox_age`, `event_recorded` and `lease_age`, each no longer than the page.
+    let (limit, after, mut found) = (page.size()? + 1, page.cursor(parse_cursor::<3>)?, Vec::new());
     for (endpoint, name) in endpoints(connection)? {
-        let name = EndpointName::from(name);
-        if filter.endpoint.as_ref().is_some_and(|wanted| *wanted != name) {
+        if filter.endpoint.as_ref().is_some_and(|wanted| wanted.as_str() != name) {
             continue;
         }
-        for (number, (table, at_column, id_column, lease_columns)) in (0..).zip(INBOX_TABLES) {
-            let mut conditions = Conditions::default();
+        for (number, (table, at, id_column, lease_columns)) in (0..).zip(INBOX_TABLES) {
+            let until = filter.until.map_or(i64::MAX, |until| until.0.saturating_sub(1));
+            let (mut conditions, mut index) = (Conditions::new(), String::new());
             conditions.add("endpoint = ?", endpoint);
-            conditions.add(&format!("{at_column} <= ?"), after.map_or(i64::MAX, |(at, _, _)| at));
-            if let Some(since) = filter.since {
-                conditions.add(&format!("{at_column} >= ?"), since.0);
-            }
-            if let Some(until) = filter.until {
-                conditions.add(&format!("{at_column} < ?"), until.0);
-            }
+            conditions.add(&format!("{at} <= ?"), after.map_or(until, |[at, ..]| until.min(at)));
+            conditions.add(&format!("{at} >= ?"), filter.since.map_or(i64::MIN, |since| since.0));
             if let Some(id) = &filter.message_id {
-                conditions.add("hash = ?", inbox_hash(&name, id));
-                conditions.add(&format!("{id_column} = ?"), id.as_str().to_owned());
+                conditions.add("hash = ?", id_hash(&name, id.as_str()));
+                conditions.add(&format!("{id_column} = ?"), id.to_string());
+                index = format!("INDEXED BY {table}_hash");
             }
-            let by = if filter.message_id.is_some() { format!("INDEXED BY {table}_hash") } else { String::new() };
-            let sql = format!(
-                "SELECT {at_column}, id, {id_column}, {lease_columns} FROM {table} {by} WHERE {} ORDER BY {at_column} DESC, id DESC",
-                conditions.sql()
-            );
-            let values: Vec<&dyn ToSql> = conditions.values.iter().map(AsRef::as_ref).collect();
-            let mut statement = connection.prepare_cached(&sql)?;
-            let mut rows = statement.query(&values[..])?;
-            let mut left = limit + 1;
-            while left > 0
-                && let Some(row) = rows.next()?
-            {
-                let record = (row.get(0)?, number, row.get(1)?);
-                if after.is_none_or(|after| record < after) {
-                    found.push((record, inbox_row(&name, row)?));
-                    left -= 1;
-                }
-            }
+            let mut statement = connection.prepare_cached(&format!(
+                "SELECT {at}, id, {id_column}, {lease_columns} FROM {table} {index} WHERE {} ORDER BY {at} DESC, id DESC",
+                conditions.sql
+            ))?;
+            let rows = statement.query_map(params_from_iter(conditions.values), |row| {
+                let expires_at = row.get::<_, Option<i64>>(4)?.map(Timestamp);
+                let lease = optional_text(row, 3)?.map(|owner| LeaseRow { owner, expires_at });
+                let (recorded_at, message_id) = (Timestamp(row.get(0)?), row.get::<_, String>(2)?.into());
+                let position = [recorded_at.0, number, row.get(1)?];
+                Ok((position, InboxRow { endpoint: name.as_str().into(), message_id, recorded_at, lease }))
+            })?;
+            let rows =
+                rows.filter(|row| !matches!((row, after), (Ok((position, _)), Some(after)) if *position >= after));
+            found.extend(rows.take(limit).collect::<Result<Vec<_>, _>>()?);
         }
     }
-    found.sort_unstable_by_key(|(record, _)| std::cmp::Reverse(*record));
-    let Listing { items, next } = cut(found, limit, |((at, table, id), _)| format!("{at}:{table}:{id}"));
-    Ok(Listing { items: items.into_iter().map(|(_, row)| row).collect(), next })
+    newest_page(page, found)
 }
 
-/// Counted along `inbox_age` and `event_recorded`, which have an entry for each record and nothing else: five million take about 0.3 s.
+/// Counts the entries of `inbox_age` and `event_recorded`. Five million records take about 0.3 s.
 pub(crate) fn inbox_size(connection: &Connection, endpoint: &EndpointName) -> Read<u64> {
     let Some(endpoint) = endpoint_id(connection, endpoint)? else { return Ok(0) };
-    let mut size = 0;
-    for sql in [
-        "SELECT count(*) FROM inbox INDEXED BY inbox_age WHERE endpoint = ?1",
-        "SELECT count(*) FROM event INDEXED BY event_recorded WHERE endpoint = ?1 AND recorded_at IS NOT NULL",
-    ] {
-        let count: i64 = connection.prepare_cached(sql)?.query_row([endpoint], |row| row.get(0))?;
-        size += u64::try_from(count).unwrap_or(0);
-    }
-    Ok(size)
-}
-
-fn inbox_row(endpoint: &EndpointName, row: &Row<'_>) -> rusqlite::Result<InboxRow> {
-    let expires_at = row.get::<_, Option<i64>>(4)?.map(Timestamp);
-    Ok(InboxRow {
-        endpoint: endpoint.clone(),
-        recorded_at: Timestamp(row.get(0)?),
-        message_id: row.get::<_, String>(2)?.into(),
-        lease: row.get::<_, Option<String>>(3)?.map(|owner| LeaseRow { owner: owner.into(), expires_at }),
-    })
+    let mut statement = connection.prepare_cached(
+        "SELECT (SELECT count(*) FROM inbox INDEXED BY inbox_age WHERE endpoint = ?1) + \
+         (SELECT count(*) FROM event INDEXED BY event_recorded WHERE endpoint = ?1 AND recorded_at IS NOT NULL)",
+    )?;
+    Ok(statement.query_row([endpoint], |row| count(row, 0))?)
 }
 
 fn endpoints(connection: &Connection) -> rusqlite::Result<Vec<(i64, String)>> {
-    let mut statement = connection.prepare_cached("SELECT id, name FROM endpoint")?;
-    let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    rows.collect()
+    connection.prepare_cached("SELECT id, name FROM endpoint")?.query_map([], |row| row.try_into())?.collect()
 }
 
-pub(crate) fn audit(connection: &Connection, filter: AuditFilter, page: &Page) -> Read<Listing<AuditRow>> {
-    let limit = limit(page)?;
-    let mut conditions = Conditions::default();
-    conditions.add("id < ?", number(page)?.unwrap_or(i64::MAX));
-    let texts = [
-        ("endpoint = ?", filter.endpoint.map(|endpoint| endpoint.to_string())),
-        ("by_whom = ?", filter.by),
-        ("verb = ?", filter.verb),
-        ("substr(target, 1, length(?)) = ?", filter.target),
-    ];
-    for (condition, value) in texts {
-        if let Some(value) = value {
-            conditions.add(condition, value);
-        }
-    }
-    if let Some(since) = filter.since {
-        conditions.add("at >= ?", since.0);
-    }
-    if let Some(until) = filter.until {
-        conditions.add("at < ?", until.0);
-    }
+pub(crate) fn audit(connection: &Connection, filter: &AuditFilter, page: &Page) -> Read<Listing<AuditRow>> {
+    let (limit, mut conditions) = (page.rows_to_read()?, Conditions::new());
+    conditions.add("id < ?", page.after_id()?.unwrap_or(i64::MAX));
+    filter.conditions().for_each(|condition| conditions.add_filter(condition));
     let mut statement = connection.prepare_cached(&format!(
-        "SELECT id, at, by_whom, verb, endpoint, target, reason, count FROM audit WHERE {} ORDER BY id DESC LIMIT {}",
-        conditions.sql(),
-        limit + 1
+        "SELECT id, at, by_whom, verb, endpoint, target, reason, count FROM audit e WHERE {} ORDER BY id DESC LIMIT {limit}",
+        conditions.sql
     ))?;
-    let values: Vec<&dyn ToSql> = conditions.values.iter().map(AsRef::as_ref).collect();
-    let rows = statement.query_map(&values[..], |row| {
-        Ok(AuditRow {
-            id: row.get(0)?,
-            entry: AuditEntry {
-                at: Timestamp(row.get(1)?),
-                by: row.get(2)?,
-                verb: row.get(3)?,
-                endpoint: row.get::<_, Option<String>>(4)?.map(EndpointName::from),
-                target: row.get(5)?,
-                reason: row.get(6)?,
-                count: u64::try_from(row.get::<_, i64>(7)?).unwrap_or(0),
-            },
-            actions: Vec::new(),
-        })
+    let rows = statement.query_map(params_from_iter(conditions.values), |row| {
+        let entry = AuditEntry {
+            at: Timestamp(row.get(1)?),
+            by: row.get(2)?,
+            verb: row.get(3)?,
+            endpoint: optional_text(row, 4)?,
+            target: row.get(5)?,
+            reason: row.get(6)?,
+            count: count(row, 7)?,
+        };
+        let id = row.get(0)?;
+        Ok((id, AuditRow { id, entry, actions: actions::of_audit(connection, id)? }))
     })?;
-    let mut listing = cut(rows.collect::<Result<Vec<_>, _>>()?, limit, |row| row.id.to_string());
-    for row in &mut listing.items {
-        row.actions = actions::of_audit(connection, row.id)?;
-    }
-    Ok(listing)
+    Ok(page.cut(rows.collect::<Result<Vec<_>, _>>()?, i64::to_string)?)
 }
 
 pub(crate) fn outbox(connection: &Connection, page: &Page) -> Read<Listing<OutboxListRow>> {
-    let limit = limit(page)?;
     let mut statement = connection.prepare_cached(
         "SELECT o.id, p.name, o.entity, o.message_id, o.session, o.created_at, o.tries, o.error, o.again_at IS NULL, o.event_id \
-         FROM outbox o JOIN endpoint p ON p.id = o.endpoint WHERE o.id > ?1 ORDER BY o.id LIMIT ?2",
+         FROM outbox o JOIN endpoint p ON p.id = o.endpoint WHERE o.id > ?2 ORDER BY o.id LIMIT ?1",
     )?;
-    let above = number(page)?.unwrap_or(i64::MIN);
-    let rows = statement.query_map((above, i64::try_from(limit + 1).unwrap_or(i64::MAX)), |row| {
-        Ok(OutboxListRow {
+    let rows = statement.query_map((page.rows_to_read()?, page.after_id()?.unwrap_or(i64::MIN)), |row| {
+        let row = OutboxListRow {
             id: row.get(0)?,
             endpoint: row.get::<_, String>(1)?.into(),
             entity: row.get::<_, String>(2)?.into(),
-            message_id: row.get::<_, Option<String>>(3)?.map(MessageId::from),
-            session: row.get::<_, Option<String>>(4)?.map(SessionId::from),
+            message_id: optional_text(row, 3)?,
+            session: optional_text(row, 4)?,
             created_at: Timestamp(row.get(5)?),
             tries: row.get(6)?,
             error: row.get(7)?,
             poison: row.get(8)?,
-            event_id: row.get::<_, Option<String>>(9)?.map(EventId::from),
-        })
+            event_id: optional_text(row, 9)?,
+        };
+        Ok((row.id, row))
     })?;
-    Ok(cut(rows.collect::<Result<Vec<_>, _>>()?, limit, |row| row.id.to_string()))
+    Ok(page.cut(rows.collect::<Result<Vec<_>, _>>()?, i64::to_string)?)
 }
 
-/// Rows are read up to their last column before the message, and no other process works on the file: ten times as many as of a server's cost less.
+/// Counts ten times as many rows as a server does: it reads no message bodies, and no other process uses the file.
 pub(crate) fn outbox_size(connection: &Connection) -> Read<Vec<(EndpointName, OutboxSize)>> {
     let mut statement = connection.prepare_cached(
         "SELECT p.name, sum(o.again_at IS NOT NULL), sum(o.again_at IS NULL) \
          FROM (SELECT endpoint, again_at FROM outbox ORDER BY id LIMIT ?1) o JOIN endpoint p ON p.id = o.endpoint GROUP BY p.id",
     )?;
     let rows = statement.query_map([10 * OUTBOX_COUNTED], |row| {
-        let count = |column: usize| Ok::<_, rusqlite::Error>(u64::try_from(row.get::<_, i64>(column)?).unwrap_or(0));
-        Ok((row.get::<_, String>(0)?.into(), OutboxSize { waiting: count(1)?, poison: count(2)? }))
+        Ok((row.get::<_, String>(0)?.into(), OutboxSize { waiting: count(row, 1)?, poison: count(row, 2)? }))
     })?;
     Ok(rows.collect::<Result<_, _>>()?)
 }

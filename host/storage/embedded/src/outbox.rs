@@ -1,13 +1,12 @@
 //! Messages that could not go straight into their entity, and the claims of the relay that takes them there (P33).
 
-use std::{collections::HashSet, time::Duration};
+use std::time::Duration;
 
-use sprag_core::ids::{EndpointName, EntityName};
-use sprag_store::{ClaimFilter, OutboxRow, Try};
+use sprag_core::ids::EndpointName;
+use sprag_store::{ClaimFilter, ClaimSelector, OutboxRow, Try};
 
 use crate::{codec, error::Stop, writer::Tx};
 
-/// Claims rows in order. A session waits behind its row that is claimed, failing or poison; messages without a session wait for nobody.
 pub(crate) fn claim(
     tx: &mut Tx<'_>,
     endpoints: &[EndpointName],
@@ -16,41 +15,21 @@ pub(crate) fn claim(
     lease: Duration,
     filter: &ClaimFilter,
 ) -> Result<Vec<OutboxRow>, Stop> {
-    let now = tx.now.0;
-    let (mut seen, mut held): (HashSet<(String, String)>, HashSet<_>) = Default::default();
-    let (mut ids, mut bytes) = (Vec::new(), 0);
+    let (mut selector, mut ids) = (ClaimSelector::new(which, max, filter), Vec::new());
     {
         let names: Vec<&str> = endpoints.iter().map(EndpointName::as_str).collect();
         let mut statement = tx.connection.prepare_cached(
-            "SELECT id, entity, session, tries, again_at, claimed_until, length(header) + length(body) FROM outbox \
+            "SELECT id, entity, session, tries, coalesce(again_at <= ?2 AND claimed_until <= ?2, 0), \
+             length(header) + length(body) FROM outbox \
              WHERE endpoint IN (SELECT id FROM endpoint WHERE name IN (SELECT value FROM json_each(?1))) ORDER BY id",
         )?;
-        let mut rows = statement.query([serde_json::json!(names).to_string()])?;
-        while ids.len() < max as usize
-            && bytes < i64::from(filter.bytes)
+        let mut rows = statement.query((serde_json::json!(names).to_string(), tx.now.0))?;
+        while !selector.is_full()
             && let Some(row) = rows.next()?
         {
-            if !filter.destinations.includes(&row.get::<_, String>(1)?) {
-                continue;
-            }
-            let lane = row
-                .get::<_, Option<String>>(2)?
-                .map(|session| Ok::<_, rusqlite::Error>((row.get(1)?, session)))
-                .transpose()?;
-            if lane.as_ref().is_some_and(|lane| held.contains(lane)) {
-                continue;
-            }
-            let (tries, again_at, claimed_until): (u32, Option<i64>, i64) = (row.get(3)?, row.get(4)?, row.get(5)?);
-            let due = again_at.is_some_and(|at| at <= now) && claimed_until <= now;
-            let has_failed = tries > 0;
-            let is_oldest = lane.as_ref().is_none_or(|lane| seen.insert(lane.clone()));
-            if !due || has_failed {
-                held.extend(lane);
-            }
-            if due && has_failed == (which == Try::Again) && (is_oldest || !has_failed) {
-                ids.push(row.get::<_, i64>(0)?);
-                bytes += row.get::<_, i64>(6)?;
-            }
+            let (id, entity, session, tries, is_due, bytes): (i64, String, Option<String>, u32, bool, u32) =
+                row.try_into()?;
+            ids.extend(selector.select(&entity, session.as_deref(), is_due, tries, bytes as usize).then_some(id));
         }
     }
     let until = tx.now.after(lease).0;
@@ -63,13 +42,9 @@ pub(crate) fn claim(
             |row| {
                 let session = row.get_ref(2)?.as_str_or_null()?;
                 let message = codec::decode(row.get_ref(3)?.as_blob()?, row.get_ref(4)?.as_blob()?, session);
-                Ok(message.map(|message| OutboxRow {
-                    id,
-                    endpoint: row.get::<_, String>(0).unwrap_or_default().into(),
-                    entity: EntityName::from(row.get::<_, String>(1).unwrap_or_default()),
-                    message,
-                    tries: row.get(5).unwrap_or_default(),
-                }))
+                let (endpoint, entity) = (row.get::<_, String>(0)?.into(), row.get::<_, String>(1)?.into());
+                let tries = row.get(5)?;
+                Ok(message.map(|message| OutboxRow { id, endpoint, entity, message, tries }))
             },
         )?;
         match row {

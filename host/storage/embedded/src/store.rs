@@ -8,15 +8,17 @@ use rusqlite::{Connection, OptionalExtension as _};
 use sprag_core::{
     action::Action,
     effect::{Decision, HistoryLine, OutcomeWrite, StoreWrite},
-    ids::{ActionId, EndpointName, EventId, MessageId, SessionId},
+    ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId, SessionId},
     message::Message,
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, ClaimFilter, Error, EventOwner, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries,
-    Question, Records, Retention, Sql, StoredOutcome, Try, Versioned, Written,
-    lease::Leases,
-    query::{self, Listing, Page},
+    ActionRefused, Actions, Answer, ClaimFilter, Error, EventOwner, EventPurge, Events, Fences, InboxRecords,
+    NewAction, OpenedClaim, Outbox, OutboxRow, Paused, Pauses, Purge, Question, Records, Retention, Sql, State,
+    StoredOutcome, Try, Versioned, Written,
+    lease::{Leased, Leases},
+    pauses,
+    query::*,
     race::ActionSnapshot,
     snapshot::Snapshot,
 };
@@ -24,12 +26,13 @@ use sprag_store::{
 use crate::{
     Engine, actions, codes, decision,
     error::ReadFailure,
+    leases,
     listings::{self, KEPT, ORIGINAL},
     messages::Prepared,
     outbox, purge,
     shared::Shared,
     state,
-    tracking::{self, FIND_FINAL, FIND_RECORD, FIND_RECORDED_EVENT, PreparedWrite, event_hash, id_hash, inbox_hash},
+    tracking::{self, FIND_FINAL, FIND_RECORD, FIND_RECORDED_EVENT, PreparedWrite, id_hash, inbox_hash},
     writer::Tx,
 };
 
@@ -91,14 +94,14 @@ fn check(shared: &Shared, connection: &Connection, question: &Question<'_>) -> R
             "SELECT outcome, attempts, iif(flags & ?4, event_id, source_id), session, event_type \
              FROM event INDEXED BY event_hash WHERE hash = ?1 AND endpoint = ?2 AND event_id = ?3",
         )?;
-        let hash = event_hash(question.endpoint.as_str(), event);
+        let hash = id_hash(question.endpoint.as_str(), event);
         let mut rows = statement.query((hash, endpoint, event, tracking::SOURCE_ID_IS_EVENT_ID))?;
         if let Some(row) = rows.next()? {
             let (outcome, attempts): (Option<i64>, u32) = (row.get(0)?, row.get(1)?);
             answer.outcome = outcome.and_then(codes::outcome_of).map(|outcome| StoredOutcome { outcome, attempts });
             answer.owner = Some(EventOwner {
-                source_id: row.get::<_, Option<String>>(2)?.map(Into::into),
-                session: row.get::<_, Option<String>>(3)?.map(Into::into),
+                source_id: tracking::optional_text(row, 2)?,
+                session: tracking::optional_text(row, 3)?,
                 event_type: row.get::<_, String>(4)?.into(),
             });
         }
@@ -130,11 +133,6 @@ impl Records for Engine {
             false => check(&self.shared, snapshot.connection()?, question),
         });
         Ok(answers.collect::<Result<_, _>>()?)
-    }
-
-    async fn fence(&self, endpoint: &EndpointName, session: &SessionId) -> Result<i64, Error> {
-        let (endpoint, session) = (endpoint.clone(), session.clone());
-        Ok(self.shared.write(128, move |tx| tracking::fence(tx, &endpoint, &session)).await?)
     }
 
     async fn write(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error> {
@@ -177,6 +175,13 @@ impl Records for Engine {
         crate::sql::snapshot::ReadSnapshot::open(&self.shared, endpoint, deadline).await
     }
 
+    fn leases(&self) -> Option<&dyn Leases> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl State for Engine {
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
         let found = self.shared.read(|connection| match self.shared.endpoint(connection, endpoint)? {
             Some(endpoint) => {
@@ -201,182 +206,143 @@ impl Records for Engine {
         });
         Ok(found?)
     }
-
-    fn leases(&self) -> Option<&dyn Leases> {
-        Some(self)
-    }
 }
 
 #[async_trait]
-impl Purge for Engine {
-    async fn purge_inbox(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error> {
-        let endpoint = endpoint.clone();
-        Ok(self.shared.write(64 * limit as usize, move |tx| purge::inbox(tx, &endpoint, before, limit)).await?)
+impl Pauses for Engine {
+    async fn pause(&self, endpoint: &EndpointName) -> Result<Option<Paused>, Error> {
+        let row: Option<Vec<u8>> = self.shared.read(|connection| {
+            let mut statement = connection.prepare_cached("SELECT value FROM sprag_pause WHERE endpoint = ?1")?;
+            Ok(statement.query_row([endpoint.as_str()], |row| row.get(0)).optional()?)
+        })?;
+        pauses::load(self, endpoint, row.as_deref()).await
     }
 
-    async fn inbox_size(&self, endpoint: &EndpointName) -> Result<u64, Error> {
-        let endpoint = endpoint.clone();
-        Ok(self.shared.read_long(move |connection| listings::inbox_size(connection, &endpoint)).await?)
-    }
-
-    async fn purge_tracking(&self, keep: &Retention, limit: u32) -> Result<u32, Error> {
-        let keep = keep.clone();
-        Ok(self.shared.write(256 * limit as usize, move |tx| purge::tracking(tx, &keep, limit)).await?)
-    }
-
-    async fn purge_events(&self, request: &EventPurge, limit: u32) -> Result<u32, Error> {
-        let request = request.clone();
-        Ok(self.shared.write(256 * limit as usize, move |tx| purge::selected(tx, &request, limit)).await?)
+    async fn set_pause(&self, endpoint: &EndpointName, pause: Option<&Paused>) -> Result<(), Error> {
+        let name = endpoint.to_string();
+        pauses::save(self, endpoint, pause, |json| async move {
+            let written = self.shared.write(512, move |tx| match &json {
+                Some(json) => tx.execute("INSERT OR REPLACE INTO sprag_pause VALUES (?1, ?2)", (&name, json)),
+                None => tx.execute("DELETE FROM sprag_pause WHERE endpoint = ?1", [&name]),
+            });
+            Ok(written.await.map(drop)?)
+        })
+        .await
     }
 }
 
+/// Implements a trait. Each body has `$shared` and owned arguments, which it can move to another thread.
+macro_rules! implement {
+    ($trait:ident($shared:ident) $($name:ident($($arg:ident: $type:ty),*) -> $ok:ty = $body:expr;)*) => {
+        #[async_trait]
+        impl $trait for Engine {
+            $(async fn $name(&self, $($arg: $type),*) -> Result<$ok, Error> {
+                let ($shared, $($arg,)*) = (&self.shared, $($arg.to_owned(),)*);
+                $body.map_err(Error::from)
+            })*
+        }
+    };
+}
+
+// Open claims are not counted, because the flight recorder in the same directory reveals crashes.
 #[async_trait]
-impl Outbox for Engine {
-    async fn outbox_claim_filtered(
-        &self,
-        endpoints: &[EndpointName],
-        which: Try,
-        max: u32,
-        lease: Duration,
-        filter: &ClaimFilter,
-    ) -> Result<Vec<OutboxRow>, Error> {
-        // A look that finds nothing costs no transaction: the relay looks often.
-        let some = self
-            .shared
-            .read(|connection| Ok(connection.prepare_cached("SELECT 1 FROM outbox LIMIT 1")?.exists([])?))?;
-        if !some {
+impl Fences for Engine {
+    async fn open_claim(&self, endpoint: &EndpointName, session: &SessionId) -> Result<OpenedClaim, Error> {
+        let (endpoint, session) = (endpoint.clone(), session.clone());
+        let token = self.shared.write(128, move |tx| tracking::fence(tx, &endpoint, &session)).await?;
+        Ok(OpenedClaim { token, unclosed: 0 })
+    }
+
+    async fn close_claim(&self, _: &EndpointName, _: &SessionId) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+implement! { Leases(shared)
+    acquire(endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner, time: Duration) -> Leased =
+        shared.write(256, move |tx| leases::acquire(tx, &endpoint, &id, &owner, time)).await;
+    renew(endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner, time: Duration) -> bool =
+        shared.write(64, move |tx| leases::renew(tx, &endpoint, &id, &owner, time)).await;
+    release(endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner) -> () =
+        shared.write(64, move |tx| leases::release(tx, &endpoint, &id, &owner)).await;
+}
+
+implement! { InboxRecords(shared)
+    inbox(filter: &InboxFilter, page: &Page) -> Listing<InboxRow> =
+        shared.read_long(move |db| listings::inbox(db, &filter, &page)).await;
+    inbox_size(endpoint: &EndpointName) -> u64 = shared.read_long(move |db| listings::inbox_size(db, &endpoint)).await;
+    purge_inbox(endpoint: &EndpointName, before: Timestamp, limit: u32) -> u32 =
+        shared.write(64 * limit as usize, move |tx| purge::inbox(tx, &endpoint, before, limit)).await;
+}
+
+implement! { Purge(shared)
+    purge_tracking(keep: &Retention, limit: u32) -> u32 =
+        shared.write(256 * limit as usize, move |tx| purge::tracking(tx, &keep, limit)).await;
+    purge_events(request: &EventPurge, limit: u32) -> u32 =
+        shared.write(256 * limit as usize, move |tx| purge::selected(tx, &request, limit)).await;
+}
+
+implement! { Outbox(shared)
+    outbox_claim_filtered(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration, filter: &ClaimFilter)
+        -> Vec<OutboxRow> = {
+        // The relay polls often, so an empty outbox must not cost a transaction.
+        if !shared.read(|db| Ok(db.prepare_cached("SELECT 1 FROM outbox LIMIT 1")?.exists([])?))? {
             return Ok(Vec::new());
         }
-        let (endpoints, filter, bytes) = (endpoints.to_vec(), filter.clone(), 1_024 * max as usize);
-        Ok(self.shared.write(bytes, move |tx| outbox::claim(tx, &endpoints, which, max, lease, &filter)).await?)
-    }
-
-    async fn outbox_sent(&self, ids: &[i64]) -> Result<(), Error> {
-        let ids = ids.to_vec();
-        Ok(self.shared.write(64 * ids.len(), move |tx| outbox::sent(tx, &ids)).await?)
-    }
-
-    async fn outbox_release(&self, ids: &[i64]) -> Result<(), Error> {
-        let ids = ids.to_vec();
-        Ok(self.shared.write(64 * ids.len(), move |tx| outbox::release(tx, &ids)).await?)
-    }
-
-    async fn outbox_failed(&self, ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> Result<(), Error> {
-        let (ids, error) = (ids.to_vec(), error.to_owned());
-        Ok(self.shared.write(256 * ids.len(), move |tx| outbox::failed(tx, &ids, &error, tries, again)).await?)
-    }
-
-    async fn outbox_resolve(&self, id: i64, drop: bool) -> Result<bool, Error> {
-        Ok(self.shared.write(64, move |tx| outbox::resolve(tx, id, drop)).await?)
-    }
-
-    async fn outbox_size(&self) -> Result<Vec<(EndpointName, query::OutboxSize)>, Error> {
-        Ok(self.shared.read_long(listings::outbox_size).await?)
-    }
+        shared.write(1_024 * max as usize, move |tx| outbox::claim(tx, &endpoints, which, max, lease, &filter)).await
+    };
+    outbox_sent(ids: &[i64]) -> () = shared.write(64 * ids.len(), move |tx| outbox::sent(tx, &ids)).await;
+    outbox_release(ids: &[i64]) -> () = shared.write(64 * ids.len(), move |tx| outbox::release(tx, &ids)).await;
+    outbox_failed(ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> () =
+        shared.write(256 * ids.len(), move |tx| outbox::failed(tx, &ids, &error, tries, again)).await;
+    outbox_resolve(id: i64, discard: bool) -> bool = shared.write(64, move |tx| outbox::resolve(tx, id, discard)).await;
+    outbox_size() -> Vec<(EndpointName, OutboxSize)> = shared.read_long(listings::outbox_size).await;
+    outbox(page: &Page) -> Listing<OutboxListRow> = shared.read_long(move |db| listings::outbox(db, &page)).await;
 }
 
-#[async_trait]
-impl Queries for Engine {
-    async fn create_actions(
-        &self,
-        actions: Vec<NewAction>,
-        audit: query::AuditEntry,
-    ) -> Result<Vec<Result<ActionId, ActionRefused>>, Error> {
-        // Before anything is written: afterwards a control message that cannot be put would have to take the others with it.
-        let topology = self.shared.topology();
-        for action in &actions {
-            let source =
-                topology.position(&action.source).filter(|_| self.shared.served.read().contains(&action.endpoint));
-            let Some(source) = source else { continue };
-            Prepared::new(action.control.clone())
-                .and_then(|control| topology.entities[source].spec.accepts(&control.message, 0))
-                .map_err(|error| Error::Invalid(error.to_string()))?;
-        }
-        let bytes = actions.iter().map(|action| 512 + action.control.body.len()).sum();
-        Ok(self.shared.write(bytes, move |tx| actions::create(tx, &actions, &audit)).await?)
+/// Refuses control messages that their source would reject. Inside the transaction, one would take all others with it.
+fn check_controls(shared: &Shared, requests: &[NewAction]) -> Result<(), Error> {
+    let topology = shared.topology();
+    for request in requests.iter().filter(|request| shared.served.read().contains(&request.endpoint)) {
+        let Some(source) = topology.position(&request.source) else { continue };
+        Prepared::new(request.control.clone())
+            .and_then(|control| topology.entities[source].spec.accepts(&control.message, 0))
+            .map_err(|error| Error::Invalid(error.to_string()))?;
     }
+    Ok(())
+}
 
-    async fn open_actions(&self, endpoint: &EndpointName, session: &SessionId) -> Result<Vec<Action>, Error> {
-        Ok(self.shared.read(|connection| Ok(actions::open_in_session(connection, endpoint, session)?))?)
-    }
+implement! { Actions(shared)
+    create_actions(requests: Vec<NewAction>, audit: AuditEntry) -> Vec<Result<ActionId, ActionRefused>> = {
+        check_controls(shared, &requests)?;
+        let bytes = requests.iter().map(|request| 512 + request.control.body.len()).sum();
+        shared.write(bytes, move |tx| actions::create(tx, &requests, &audit)).await
+    };
+    action_snapshot() -> ActionSnapshot = shared.read(|db| Ok(actions::snapshot(db)?));
+    open_actions(endpoint: &EndpointName, session: &SessionId) -> Vec<Action> =
+        shared.read(|db| Ok(actions::open_in_session(db, &endpoint, &session)?));
+    action(id: ActionId) -> Option<Action> = shared.read(|db| Ok(actions::find(db, id)?));
+    action_of_key(key: &str) -> Option<ActionId> = shared.read(|db| Ok(actions::of_key(db, &key)?));
+    audit(filter: &AuditFilter, page: &Page) -> Listing<AuditRow> =
+        shared.read_long(move |db| listings::audit(db, &filter, &page)).await;
+    add_audit(entry: AuditEntry) -> () = shared.write(512, move |tx| actions::add_audit(tx, &entry).map(drop)).await;
+}
 
-    async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {
-        Ok(self.shared.read(|connection| Ok(actions::snapshot(connection)?))?)
-    }
-
-    async fn action(&self, id: ActionId) -> Result<Option<Action>, Error> {
-        Ok(self.shared.read(|connection| Ok(actions::find(connection, id)?))?)
-    }
-
-    async fn action_of_key(&self, key: &str) -> Result<Option<ActionId>, Error> {
-        Ok(self.shared.read(|connection| Ok(actions::of_key(connection, key)?))?)
-    }
-
-    async fn skip_record(
-        &self,
-        endpoint: &EndpointName,
-        seen: &OutcomeWrite,
-        line: HistoryLine,
-    ) -> Result<bool, Error> {
-        let (endpoint, seen) = (endpoint.clone(), seen.clone());
-        Ok(self.shared.write(512, move |tx| tracking::skip_record(tx, &endpoint, &seen, &line)).await?)
-    }
-
-    async fn events(&self, filter: &query::EventFilter, page: &Page) -> Result<Listing<query::EventRow>, Error> {
-        let (filter, page) = (filter.clone(), page.clone());
-        Ok(self.shared.read_long(move |connection| listings::events(connection, &filter, &page)).await?)
-    }
-
-    async fn find_events(&self, id: &str) -> Result<Vec<query::EventRow>, Error> {
-        let id = id.to_owned();
-        Ok(self.shared.read_long(move |connection| listings::find_events(connection, &id)).await?)
-    }
-
-    async fn history(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Vec<HistoryLine>, Error> {
-        Ok(self.shared.read(|connection| listings::history(connection, endpoint, event_id))?)
-    }
-
-    async fn kept_message(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Message>, Error> {
-        Ok(self.shared.read(|connection| listings::message(connection, KEPT, endpoint, event_id))?)
-    }
-
-    async fn original_message(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Message>, Error> {
-        Ok(self.shared.read(|connection| listings::message(connection, ORIGINAL, endpoint, event_id))?)
-    }
-
-    async fn recording(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Bytes>, Error> {
-        Ok(self.shared.read(|connection| listings::recording(connection, endpoint, event_id))?.map(Bytes::from))
-    }
-
-    async fn failure_groups(&self, filter: &query::EventFilter) -> Result<Vec<query::FailureGroup>, Error> {
-        let filter = filter.clone();
-        Ok(self.shared.read_long(move |connection| listings::failure_groups(connection, &filter)).await?)
-    }
-
-    async fn blocked_sessions(&self) -> Result<Vec<(EndpointName, u64)>, Error> {
-        Ok(self.shared.read_long(listings::blocked_sessions).await?)
-    }
-
-    async fn inbox(&self, filter: &query::InboxFilter, page: &Page) -> Result<Listing<query::InboxRow>, Error> {
-        let (filter, page) = (filter.clone(), page.clone());
-        Ok(self.shared.read_long(move |connection| listings::inbox(connection, &filter, &page)).await?)
-    }
-
-    async fn audit(&self, filter: &query::AuditFilter, page: &Page) -> Result<Listing<query::AuditRow>, Error> {
-        let (filter, page) = (filter.clone(), page.clone());
-        Ok(self.shared.read_long(move |connection| listings::audit(connection, filter, &page)).await?)
-    }
-
-    async fn add_audit(&self, entry: query::AuditEntry) -> Result<(), Error> {
-        let added = self.shared.write(512, move |tx| {
-            actions::add_audit(tx, &entry)?;
-            Ok(())
-        });
-        Ok(added.await?)
-    }
-
-    async fn outbox(&self, page: &Page) -> Result<Listing<query::OutboxListRow>, Error> {
-        let page = page.clone();
-        Ok(self.shared.read_long(move |connection| listings::outbox(connection, &page)).await?)
-    }
+implement! { Events(shared)
+    events(filter: &EventFilter, page: &Page) -> Listing<EventRow> =
+        shared.read_long(move |db| listings::events(db, &filter, &page)).await;
+    find_events(id: &str) -> Vec<EventRow> = shared.read_long(move |db| listings::find_events(db, &id)).await;
+    history(endpoint: &EndpointName, event_id: &EventId) -> Vec<HistoryLine> =
+        shared.read(|db| listings::history(db, &endpoint, &event_id));
+    kept_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message> =
+        shared.read(|db| listings::message(db, KEPT, &endpoint, &event_id));
+    original_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message> =
+        shared.read(|db| listings::message(db, ORIGINAL, &endpoint, &event_id));
+    recording(endpoint: &EndpointName, event_id: &EventId) -> Option<Bytes> =
+        shared.read(|db| Ok(listings::recording(db, &endpoint, &event_id)?.map(Bytes::from)));
+    failure_groups(filter: &EventFilter) -> Vec<FailureGroup> =
+        shared.read_long(move |db| listings::failure_groups(db, &filter)).await;
+    blocked_sessions() -> Vec<(EndpointName, u64)> = shared.read_long(listings::blocked_sessions).await;
+    skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool =
+        shared.write(512, move |tx| tracking::skip_record(tx, &endpoint, &seen, &line)).await;
 }

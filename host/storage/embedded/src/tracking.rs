@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 use sprag_core::{
     effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     identity::utf16_len,
-    ids::{Digest, EndpointName, EntityName, EventId, HandlerName, MessageId, SessionId},
+    ids::{Digest, EndpointName, EntityName, EventId, MessageId, SessionId},
     outcome::{Failure, Outcome},
     run::{StateRead, StateWrite, Version},
     sql::TransactionId,
@@ -92,10 +92,6 @@ pub(crate) fn id_hash(endpoint: &str, id: &str) -> i64 {
     i64::from_le_bytes(digest[..8].try_into().expect("eight of thirty-two bytes"))
 }
 
-pub(crate) fn event_hash(endpoint: &str, event_id: &str) -> i64 {
-    id_hash(endpoint, event_id)
-}
-
 pub(crate) fn inbox_hash(endpoint: &EndpointName, id: &MessageId) -> i64 {
     id_hash(endpoint.as_str(), id.as_str())
 }
@@ -163,7 +159,7 @@ pub(crate) fn examine(
         None => false,
     };
     let head = match rules::event_of(write) {
-        Some(event_id) => Some(find_event(tx, endpoint, event_hash(name.as_str(), event_id.as_str()), event_id)?),
+        Some(event_id) => Some(find_event(tx, endpoint, id_hash(name.as_str(), event_id.as_str()), event_id)?),
         None => None,
     };
     let event_taken = match (&head, &write.outcome) {
@@ -488,7 +484,7 @@ fn write_event(
     line: Option<&HistoryLine>,
 ) -> Result<bool, Stop> {
     let Some(event_id) = outcome.map(|it| &it.event_id).or(line.map(|it| &it.event_id)) else { return Ok(false) };
-    let hash = event_hash(about.name.as_str(), event_id.as_str());
+    let hash = id_hash(about.name.as_str(), event_id.as_str());
     let head = match head {
         Some(head) => head,
         None => find_event(tx, about.endpoint, hash, event_id)?,
@@ -600,8 +596,7 @@ pub(crate) fn skip_record(
     line: &HistoryLine,
 ) -> Result<bool, Stop> {
     let endpoint = tx.local.endpoint(tx.connection, name)?;
-    let Some(head) = find_event(tx, endpoint, event_hash(name.as_str(), seen.event_id.as_str()), &seen.event_id)?
-    else {
+    let Some(head) = find_event(tx, endpoint, id_hash(name.as_str(), seen.event_id.as_str()), &seen.event_id)? else {
         return Ok(false);
     };
     let changed = tx.execute(
@@ -709,25 +704,29 @@ pub(crate) fn read_outcome(row: &Row<'_>) -> rusqlite::Result<OutcomeWrite> {
         if flags & flag != 0 {
             return Ok(Some(event_id.as_str().into()));
         }
-        Ok(row.get::<_, Option<String>>(column)?.map(MessageId::from))
+        optional_text(row, column)
     };
     Ok(OutcomeWrite {
         message_id: id(2, MESSAGE_ID_IS_EVENT_ID)?,
         source_id: id(3, SOURCE_ID_IS_EVENT_ID)?,
-        session: row.get::<_, Option<String>>(4)?.map(SessionId::from),
+        session: optional_text(row, 4)?,
         event_type: row.get::<_, String>(5)?.into(),
         outcome: row.get::<_, Option<i64>>(6)?.and_then(codes::outcome_of).unwrap_or(Outcome::Pending),
         guard: OutcomeGuard::default(),
         reason: row.get(7)?,
         error: failure(row, 8)?,
         attempts: row.get(10)?,
-        handler: row.get::<_, Option<String>>(11)?.map(HandlerName::from),
+        handler: optional_text(row, 11)?,
         digest: row.get::<_, Option<[u8; 32]>>(12)?.map(Digest),
         enqueued_at: Timestamp(row.get(13)?),
         at: Timestamp(row.get(14)?),
         keep: None,
         event_id: event_id.into(),
     })
+}
+
+pub(crate) fn optional_text<T: From<String>>(row: &Row<'_>, column: usize) -> rusqlite::Result<Option<T>> {
+    Ok(row.get::<_, Option<String>>(column)?.map(T::from))
 }
 
 /// Kind and text in two columns.

@@ -10,7 +10,7 @@ use sprag_core::{
 };
 use sprag_embedded::{EntitySpec, client::Mode};
 use sprag_engine::CommitError;
-use sprag_store::{Queries as _, Records as _};
+use sprag_store::prelude::*;
 use sprag_transport::{EntityMonitor as _, MessageSender as _};
 
 use crate::support::{EVENTUALLY, claim, decided, engine, in_session, shorten_locks, timed};

@@ -14,7 +14,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_embedded::{Correlation, Engine, EntityKind, EntitySpec, FilterSpec, Options};
-use sprag_store::{NewAction, Outbox as _, Purge as _, Queries as _, Question, Records as _, Retention, Try, query};
+use sprag_store::{NewAction, Question, Retention, Try, prelude::*, query};
 use sprag_transport::{
     EntityMonitor as _, Error, MessageBrowser as _, MessageReceiver as _, MessageSender as _, Parked, Part, Peeked,
     Session, Settlement,

@@ -11,7 +11,7 @@ use std::{
 
 use sprag_core::ids::SequenceNumber;
 use sprag_embedded::{Engine, OpenError, Options};
-use sprag_store::{Queries as _, query};
+use sprag_store::{prelude::*, query};
 use sprag_transport::{MessageBrowser as _, MessageSender as _, Part};
 
 /// `examples/load.rs`, which is built with the tests.

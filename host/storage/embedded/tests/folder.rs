@@ -9,7 +9,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_embedded::{Engine, EntitySpec, FILE, OpenError, Options, Present, RestoreError, SCHEMA_VERSION};
-use sprag_store::{Records as _, lease::Leased};
+use sprag_store::{lease::Leased, prelude::*};
 use sprag_transport::{EntityMonitor as _, MessageBrowser as _, MessageSender as _, Part};
 
 use crate::support::engine;
@@ -251,7 +251,7 @@ async fn a_copy_leaves_nothing_behind_and_replaces_an_engine() {
 #[tokio::test]
 async fn a_file_and_a_backup_of_version_7_are_migrated() {
     use sprag_core::run::StateWrite;
-    use sprag_store::Queries as _;
+    use sprag_store::prelude::*;
     let (in_place, restored) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let file = in_place.path().join(FILE);
     let execute = |sql| rusqlite::Connection::open(&file).unwrap().execute_batch(sql).unwrap();

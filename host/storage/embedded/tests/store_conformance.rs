@@ -38,7 +38,7 @@ mod as_an_inbox {
 #[tokio::test]
 async fn a_decision_holds_what_is_to_be_recorded_elsewhere() {
     use sprag_core::outcome::Outcome;
-    use sprag_store::{Error, Queries as _, Store};
+    use sprag_store::{Error, Store, prelude::*};
     use sprag_testkit::{faulty_store::FaultyStore, store::sample};
     let (engine, dir) = fresh().await;
     let other = Arc::new(FaultyStore::in_memory());
@@ -60,4 +60,23 @@ async fn a_decision_holds_what_is_to_be_recorded_elsewhere() {
     assert_eq!(answer.decision, Some(sample::decision("own", Outcome::Completed)));
     let recorded = other.inbox(&Default::default(), &Default::default()).await.expect("a listing").items;
     assert_eq!(recorded.len(), 2);
+}
+
+/// Release 0.2.0 wrote version 8, and release 0.1.0 version 7.
+#[tokio::test]
+async fn released_pauses_survive_migration() {
+    let to_version_8 = "DROP TABLE sprag_pause; PRAGMA user_version = 8;";
+    let to_version_7 = "DROP TABLE sprag_pause; DROP TABLE sprag_fence; DROP INDEX sprag_state_expiry; \
+        ALTER TABLE state DROP expires_at; ALTER TABLE kept DROP recording; PRAGMA user_version = 7;";
+    for downgrade in [to_version_7, to_version_8] {
+        let (engine, dir) = fresh().await;
+        let migrate = async |store| {
+            drop(store);
+            engine.close().await;
+            let file = dir.path().join(sprag_embedded::FILE);
+            rusqlite::Connection::open(file).unwrap().execute_batch(downgrade).unwrap();
+            Arc::new(Engine::open(Options::new(dir.path())).unwrap()) as sprag_testkit::store::Subject
+        };
+        sprag_testkit::store::pauses::released_pauses_survive_migration(engine.clone(), migrate).await;
+    }
 }

@@ -5,7 +5,7 @@ use sprag_sql::common::{
     row::{Position, Row, text},
     write::{Key, message_key},
 };
-use sprag_store::query::{AuditFilter, EVENTS_READ, EventFilter, InboxFilter, Page};
+use sprag_store::query::{AuditFilter, Condition, EVENTS_READ, EventFilter, InboxFilter, Page};
 use tokio_postgres::types::ToSql;
 
 use crate::{
@@ -35,26 +35,18 @@ impl Conditions {
         self.text.push_str(&condition.replace('?', &format!("${place}")));
     }
 
-    /// Everything of the filter that SQL decides, but the outcomes.
-    fn of(filter: &EventFilter) -> Self {
+    /// A filter's conditions on the table with the alias `e`.
+    fn of<'a>(filter: impl Iterator<Item = Condition<'a>>) -> Self {
         let mut conditions = Self::default();
-        if let Some(endpoint) = &filter.endpoint {
-            conditions.add("e.endpoint = ?", Text(endpoint.clone()));
-        }
-        if let Some(session) = &filter.session {
-            conditions.add("e.session = ?", Text(session.clone()));
-        }
-        if let Some(event_type) = &filter.event_type {
-            conditions.add("e.event_type = ?", Text(event_type.clone()));
-        }
-        if let Some(since) = filter.since {
-            conditions.add("e.at >= ?", since.0);
-        }
-        if let Some(until) = filter.until {
-            conditions.add("e.at < ?", until.0);
-        }
-        if let Some(prefix) = &filter.id_prefix {
-            conditions.add("starts_with(e.event_id, ?)", Text(prefix.clone()));
+        for condition in filter {
+            match condition {
+                Condition::Equals(column, text) => conditions.add(&format!("e.{column} = ?"), Text(text.to_owned())),
+                Condition::StartsWith(column, text) => {
+                    conditions.add(&format!("starts_with(e.{column}, ?)"), Text(text.to_owned()));
+                }
+                Condition::Since(time) => conditions.add("e.at >= ?", time.0),
+                Condition::Before(time) => conditions.add("e.at < ?", time.0),
+            }
         }
         conditions
     }
@@ -96,13 +88,10 @@ pub(crate) async fn reach(
 ) -> Result<Option<Timestamp>, Fault> {
     let is_walked = |outcome: &Outcome| *outcome != Outcome::Pending && !is_by_session(filter, *outcome);
     let walked = names(filter.possible_outcomes().into_iter().filter(is_walked));
-    if filter.is_of_time_alone() || walked.is_empty() {
+    let Some(range) = filter.scan_range(after.map(|(at, _)| *at)).filter(|_| !walked.is_empty()) else {
         return Ok(None);
-    }
-    let until = filter.until.map_or(i64::MAX, |until| until.0.saturating_sub(1));
-    let from = after.map_or(until, |(at, _)| until.min(*at));
-    let since = filter.since.map_or(i64::MIN, |since| since.0);
-    let row = connection.row(REACH, &[&walked, &from, &since, &i64::from(EVENTS_READ)]).await?;
+    };
+    let row = connection.row(REACH, &[&walked, range.end(), range.start(), &i64::from(EVENTS_READ)]).await?;
     Ok(row.map(|row| row.read::<Option<i64>>(0)).transpose()?.flatten().map(Timestamp))
 }
 
@@ -119,7 +108,7 @@ pub(crate) async fn newest_first(
 /// One walk per outcome along `sprag_event_outcome`, each no longer than the batch, then the newest of all of them. A session's events are found by
 /// `sprag_event_session`, but for completed and pending ones, which are not in it.
 fn newest_first_statement(filter: &EventFilter, after: Option<&Position>, batch: i64) -> (String, Conditions) {
-    let mut conditions = Conditions::of(filter);
+    let mut conditions = Conditions::of(filter.conditions());
     if let Some((at, key)) = after {
         let (at, key) = (conditions.value(*at), conditions.value(key.clone()));
         // The first part is for the index.
@@ -182,7 +171,7 @@ pub(crate) async fn alike(
 ) -> Result<Vec<Row>, Fault> {
     // Alike as far as SQL can tell; what is left is put together by the caller. Where the whole text is asked about, it must be whole.
     let what = if filter.error_text.is_some() { "e.error_text" } else { "split_part(e.error_text, E'\\n', 1)" };
-    let mut conditions = Conditions::of(filter);
+    let mut conditions = Conditions::of(filter.conditions());
     conditions.add("e.outcome = ANY(?::text[])", names(outcomes.iter().copied()));
     let sql = format!(
         "SELECT e.endpoint, e.event_type, e.error_kind, coalesce({what}, ''), count(*), min(e.at), max(e.at), e.digest \
@@ -222,7 +211,7 @@ pub(crate) async fn inbox(
     page: &Page,
     (at, key): Position,
 ) -> Result<(Vec<Row>, Vec<Row>), Fault> {
-    let part = i64::from(page.limit) + 1;
+    let part = page.rows_to_read()?;
     let (endpoint, id) = (filter.endpoint.clone().map(Text), filter.message_id.clone().map(Text));
     // Leases first: what ends between the two statements is shown twice, not lost.
     let leases = connection.rows(LEASES, &[&at, &key, &part, &endpoint, &id]).await?;
@@ -277,29 +266,10 @@ pub(crate) async fn audit(
     below: i64,
     limit: i64,
 ) -> Result<Vec<Row>, Fault> {
-    let mut conditions = Conditions::default();
-    let below = conditions.value(below);
-    if let Some(endpoint) = filter.endpoint {
-        conditions.add("endpoint = ?", Text(endpoint));
-    }
-    if let Some(by) = filter.by {
-        conditions.add("by_whom = ?", Text(by));
-    }
-    if let Some(verb) = filter.verb {
-        conditions.add("verb = ?", Text(verb));
-    }
-    if let Some(start) = filter.target {
-        conditions.add("starts_with(target, ?)", Text(start));
-    }
-    if let Some(since) = filter.since {
-        conditions.add("at >= ?", since.0);
-    }
-    if let Some(until) = filter.until {
-        conditions.add("at < ?", until.0);
-    }
-    let part = conditions.value(limit);
+    let mut conditions = Conditions::of(filter.conditions());
+    let (below, limit) = (conditions.value(below), conditions.value(limit));
     let sql = format!(
-        "SELECT id, at, by_whom, verb, endpoint, target, reason, count FROM sprag_audit WHERE id < ${below}{} ORDER BY id DESC LIMIT ${part}",
+        "SELECT id, at, by_whom, verb, endpoint, target, reason, count FROM sprag_audit e WHERE id < ${below}{} ORDER BY id DESC LIMIT ${limit}",
         conditions.text
     );
     conditions.rows(connection, &sql).await
@@ -316,7 +286,7 @@ pub(crate) const OUTBOX_SIZE: &str = "SELECT endpoint, count(*), 0 FROM (SELECT 
 
 #[cfg(test)]
 mod tests {
-    use sprag_store::Purge as _;
+    use sprag_store::prelude::*;
     use sprag_testkit::{databases::migrated_database, store::listings};
 
     use super::*;

@@ -10,7 +10,7 @@ use sprag_sql::{
 };
 use sprag_store::{
     Error,
-    query::{AuditFilter, EVENTS_READ, EventFilter, InboxFilter, Page},
+    query::{AuditFilter, Condition, EVENTS_READ, EventFilter, InboxFilter, Page},
 };
 
 use super::{
@@ -20,32 +20,31 @@ use super::{
     script::{Names, Script, count, milliseconds_of, optional_number, owned, ticks_of, time},
 };
 
-/// Everything of the filter that SQL decides, but the outcomes. SQL Server does not see spaces at the end of a text, so lengths are compared too.
-fn conditions(script: &mut Script<'_>, filter: &EventFilter) -> String {
-    let mut out = String::new();
-    let mut same = |script: &mut Script<'_>, column: &str, value: &str| {
-        let place = script.place(owned(value));
-        out.push_str(&format!(" AND {column} = {place} AND DATALENGTH({column}) = DATALENGTH({place})"));
+/// SQL Server ignores trailing spaces when it compares text, so the lengths are compared too.
+fn equals(script: &mut Script<'_>, column: &str, text: &str) -> String {
+    let place = script.place(owned(text));
+    format!(" AND {column} = {place} AND DATALENGTH({column}) = DATALENGTH({place})")
+}
+
+/// A filter's conditions on the table with the alias `e`, without a prefix that exceeds [`LONGEST_PREFIX`].
+fn conditions<'a>(script: &mut Script<'_>, filter: impl Iterator<Item = Condition<'a>>) -> String {
+    let render = |condition| match condition {
+        Condition::Equals("session", id) => format!(" AND e.session_key = {}", script.hash(digest_key(id).into())),
+        Condition::Equals(column, text) => equals(script, &format!("e.{column}"), text),
+        Condition::StartsWith(_, text) if text.is_empty() || text.len() > LONGEST_PREFIX => String::new(),
+        Condition::StartsWith(column, text) => format!(" AND CHARINDEX({}, e.{column}) = 1", script.place(owned(text))),
+        Condition::Since(time) => format!(" AND e.noted_at >= {}", script.place(time.0.into())),
+        Condition::Before(time) => format!(" AND e.noted_at < {}", script.place(time.0.into())),
     };
-    if let Some(endpoint) = &filter.endpoint {
-        same(script, "e.endpoint", endpoint.as_str());
+    filter.map(render).collect()
+}
+
+/// Refuses a prefix that [`conditions`] would leave out, for a listing that cannot check it afterwards.
+fn check_prefix(name: &str, prefix: Option<&String>) -> Result<(), Error> {
+    if prefix.is_some_and(|prefix| prefix.len() > LONGEST_PREFIX) {
+        return Err(Error::Invalid(format!("{name} prefix must not exceed {LONGEST_PREFIX} bytes")));
     }
-    if let Some(event_type) = &filter.event_type {
-        same(script, "e.event_type", event_type.as_str());
-    }
-    if let Some(session) = &filter.session {
-        out.push_str(&format!(" AND e.session_key = {}", script.hash(digest_key(session.as_str()).into())));
-    }
-    if let Some(since) = filter.since {
-        out.push_str(&format!(" AND e.noted_at >= {}", script.place(since.0.into())));
-    }
-    if let Some(until) = filter.until {
-        out.push_str(&format!(" AND e.noted_at < {}", script.place(until.0.into())));
-    }
-    if let Some(prefix) = filter.id_prefix.as_deref().filter(|prefix| (1..=LONGEST_PREFIX).contains(&prefix.len())) {
-        out.push_str(&format!(" AND CHARINDEX({}, e.event_id) = 1", script.place(owned(prefix))));
-    }
-    out
+    Ok(())
 }
 
 /// The columns that [`EVENT`] is made of. They are named wherever rows are put together: engines differ in what they make of `*` there.
@@ -73,14 +72,12 @@ pub(crate) async fn reach(
     filter: &EventFilter,
     after: Option<&Position>,
 ) -> Result<Option<Timestamp>, Fault> {
-    if filter.is_of_time_alone() || filter.session.is_some() {
+    let Some(range) = filter.scan_range(after.map(|(at, _)| *at)).filter(|_| filter.session.is_none()) else {
         return Ok(None);
-    }
+    };
     let names = connection.names();
     let mut script = Script::new(&names);
-    let until = filter.until.map_or(i64::MAX, |until| until.0.saturating_sub(1));
-    let from = script.place(after.map_or(until, |(at, _)| until.min(*at)).into());
-    let since = script.place(filter.since.map_or(i64::MIN, |since| since.0).into());
+    let (from, since) = (script.place((*range.end()).into()), script.place((*range.start()).into()));
     let most = script.place(i64::from(EVENTS_READ).into());
     let walk = |outcome: Outcome| {
         format!(
@@ -110,7 +107,7 @@ pub(crate) async fn newest_first(
 ) -> Result<Vec<Row>, Fault> {
     let names = connection.names();
     let mut script = Script::new(&names);
-    let mut text = conditions(&mut script, filter);
+    let mut text = conditions(&mut script, filter.conditions());
     if let Some((at, key)) = after {
         let (at, key) = (script.place((*at).into()), script.hash(key.clone().into()));
         // The first part is for the index.
@@ -162,13 +159,10 @@ pub(crate) async fn alike(
     filter: &EventFilter,
     outcomes: &[Outcome],
 ) -> Result<Vec<Row>, Fault> {
-    let long_prefix = filter.id_prefix.as_ref().filter(|prefix| prefix.len() > LONGEST_PREFIX);
-    if long_prefix.is_some() {
-        return Err(Error::Invalid(format!("an event id prefix must not exceed {LONGEST_PREFIX} bytes")).into());
-    }
+    check_prefix("an event id", filter.id_prefix.as_ref())?;
     let names = connection.names();
     let mut script = Script::new(&names);
-    let conditions = conditions(&mut script, filter);
+    let conditions = conditions(&mut script, filter.conditions());
     let what = if filter.error_text.is_some() {
         "COALESCE(e.error_text, '')"
     } else {
@@ -210,17 +204,9 @@ pub(crate) async fn inbox(
         (Some(endpoint), Some(id)) => {
             rows += &format!(" AND IdentityHash = {}", script.hash(message_key(endpoint, id).into()));
         }
-        (endpoint, id) => {
-            let parts = [
-                ("EndpointId", endpoint.as_ref().map(|endpoint| endpoint.as_str())),
-                ("MessageId", id.as_ref().map(|id| id.as_str())),
-            ];
-            for (column, value) in parts {
-                let Some(value) = value else { continue };
-                let place = script.place(owned(value));
-                rows += &format!(" AND {column} = {place} AND DATALENGTH({column}) = DATALENGTH({place})");
-            }
-        }
+        (Some(endpoint), None) => rows += &equals(&mut script, "EndpointId", endpoint.as_str()),
+        (None, Some(id)) => rows += &equals(&mut script, "MessageId", id.as_str()),
+        (None, None) => {}
     }
     script.page(INBOX, &rows, ("CreatedAtUtc", "DESC"), "IdentityHash", page.limit + 1);
     Ok((leases, connection.rows(script).await?))
@@ -240,7 +226,7 @@ async fn leases(
     // Records are placed by finer times: what was taken within the place's own millisecond comes after it, unless the place is at its start.
     let last = milliseconds_of(at);
     let before = if ticks_of(last) == at { last } else { last + 1 };
-    let values = vec![(i64::from(page.limit) + 1).into(), last.into(), before.into(), key.into()];
+    let values = vec![page.rows_to_read()?.into(), last.into(), before.into(), key.into()];
     let mut script = Script::of(&names, LEASES, values);
     match (&filter.endpoint, &filter.message_id) {
         (Some(endpoint), Some(id)) => {
@@ -250,8 +236,8 @@ async fn leases(
             script.add(" AND endpoint_key = CAST(? AS binary(32))", vec![digest_key(endpoint.as_str()).into()]);
         }
         (None, Some(id)) => {
-            let place = script.place(owned(id.as_str()));
-            script.add(&format!(" AND message_id = {place} AND DATALENGTH(message_id) = DATALENGTH({place})"), vec![]);
+            let condition = equals(&mut script, "message_id", id.as_str());
+            script.add(&condition, vec![]);
         }
         (None, None) => {}
     }
@@ -315,7 +301,7 @@ fn share(rows: u64, newest: u64, oldest: u64) -> u64 {
 }
 
 const AUDIT: &str =
-    "SELECT TOP (?) id, noted_at, by_whom, verb, endpoint, target, reason, events FROM #audit WHERE id < ?";
+    "SELECT TOP (?) id, noted_at, by_whom, verb, endpoint, target, reason, events FROM #audit AS e WHERE id < ?";
 
 pub(crate) async fn audit(
     connection: &mut Connection,
@@ -323,32 +309,11 @@ pub(crate) async fn audit(
     below: i64,
     limit: i64,
 ) -> Result<Vec<Row>, Fault> {
+    check_prefix("a target", filter.target.as_ref())?;
     let names = connection.names();
     let mut script = Script::of(&names, AUDIT, vec![limit.into(), below.into()]);
-    let texts = [
-        ("endpoint", filter.endpoint.as_ref().map(|endpoint| endpoint.as_str())),
-        ("by_whom", filter.by.as_deref()),
-        ("verb", filter.verb.as_deref()),
-    ];
-    for (column, value) in texts {
-        let Some(value) = value else { continue };
-        let place = script.place(owned(value));
-        script.add(&format!(" AND {column} = {place} AND DATALENGTH({column}) = DATALENGTH({place})"), vec![]);
-    }
-    if let Some(start) = filter.target.as_deref().filter(|start| !start.is_empty()) {
-        if start.len() > LONGEST_PREFIX {
-            return Err(Error::Invalid(format!("a target prefix must not exceed {LONGEST_PREFIX} bytes")).into());
-        }
-        let place = script.place(owned(start));
-        script.add(&format!(" AND CHARINDEX({place}, target) = 1"), vec![]);
-    }
-    if let Some(since) = filter.since {
-        script.add(" AND noted_at >= ?", vec![since.0.into()]);
-    }
-    if let Some(until) = filter.until {
-        script.add(" AND noted_at < ?", vec![until.0.into()]);
-    }
-    script.add(" ORDER BY id DESC", vec![]);
+    let conditions = conditions(&mut script, filter.conditions());
+    script.add(&format!("{conditions} ORDER BY id DESC"), vec![]);
     connection.rows(script).await
 }
 

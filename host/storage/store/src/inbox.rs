@@ -42,7 +42,7 @@ pub trait Inbox: Send + Sync + 'static {
     /// Deletes at most `limit` records of the endpoint made before `before`, oldest first. Answers how many.
     async fn purge(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error>;
 
-    /// About how many records the endpoint has, as [`crate::Purge::inbox_size`] says.
+    /// About how many records the endpoint has, as [`crate::InboxRecords::inbox_size`] says.
     async fn size(&self, endpoint: &EndpointName) -> Result<u64, Error>;
 
     /// Every record that the filter lets through, in an order of the inbox's own. Limits and cursors are as [`query::Page`] says.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use sprag_core::ids::{EndpointName, LeaseOwner, MessageId};
 
-use crate::Error;
+use crate::error::Error;
 
 /// What came of asking for a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

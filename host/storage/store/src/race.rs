@@ -11,19 +11,11 @@ use sprag_core::{
     ids::{ActionId, EndpointName, EventId, SessionId},
 };
 
-use crate::{ActionRefused, NewAction};
+pub use crate::actions::ActionSnapshot;
+use crate::actions::{ActionRefused, NewAction};
 
 /// Keeps snapshots small while a large group is being applied. An older open action still shows in its event's row.
 pub const SNAPSHOT_IDS: i64 = 1_000;
-
-/// A store's actions at the start of a request.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ActionSnapshot {
-    /// The highest action id, or 0. Read first, so that no action falls between the two fields.
-    pub newest: ActionId,
-    /// The open actions that apply to a whole session, and those among the newest [`SNAPSHOT_IDS`] ids.
-    pub open: Vec<Action>,
-}
 
 /// The id above which a store must load actions to build [`Rivals`] for these requests.
 pub fn oldest_snapshot(requests: &[NewAction]) -> ActionId {

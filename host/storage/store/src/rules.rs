@@ -12,7 +12,7 @@ use sprag_core::{
     time::Timestamp,
 };
 
-use crate::{Error, Written};
+use crate::{error::Error, lease::Leased, records::Written};
 
 /// A fence is purged this long after it was issued. Its token is then refused, and the holder claims the session again.
 pub const FENCE_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
@@ -107,6 +107,12 @@ pub fn read_holds<'a>(read: &'a StateRead, current: impl IntoIterator<Item = (&'
         StateRead::Key { version, .. } => current.next().map(|(_, version)| version).unwrap_or_default() == *version,
         StateRead::Scan { found, .. } => current.eq(found.iter().map(|(key, version)| (key.as_str(), *version))),
     }
+}
+
+/// Why a lease that is stored keeps a new acquisition out, if it does. A handed-off lease has no expiry.
+pub fn lease_refusal(expires_at: Option<Timestamp>, is_same_owner: bool, now: Timestamp) -> Option<Leased> {
+    let Some(until) = expires_at else { return Some(Leased::HandedOff) };
+    (until > now && !is_same_owner).then(|| Leased::InProgress { left: until.since(now) })
 }
 
 /// Whether a state key has not expired.

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use sprag_core::sql::{Rows, Statement, StatementError};
 
-use crate::{Error, Versioned};
+use crate::{error::Error, state::Versioned};
 
 /// An endpoint's state and handlers' tables at one moment, which is no earlier than the call that opened the snapshot.
 ///
@@ -12,7 +12,7 @@ use crate::{Error, Versioned};
 pub trait Snapshot: Send + Sync + 'static {
     async fn state_get(&self, key: &str) -> Result<Option<Versioned>, Error>;
 
-    /// See [`Records::state_scan`](crate::Records::state_scan).
+    /// See [`crate::State::state_scan`].
     async fn state_scan(
         &self,
         prefix: &str,

@@ -18,8 +18,9 @@ use sprag_core::{
 };
 use sprag_sql::SqlStore;
 use sprag_store::{
-    Answer, Error, Queries as _, Question, Records as _, Written,
+    Answer, Error, Question, Written,
     lease::Leased,
+    prelude::*,
     query::{EventFilter, InboxFilter, Page},
 };
 use tokio_postgres::Client;

@@ -21,8 +21,9 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    Answer, Error, Queries as _, Question, Store, Written,
+    Answer, Error, Question, Store, Written,
     inbox::{Inbox, InboxBeside, InboxOf},
+    prelude::*,
     query::{self, Listing, Page},
 };
 
@@ -306,7 +307,7 @@ mod as_a_store {
     use super::fresh;
 
     // All that a store promises and that has to do with records, but for an existing record that drops a unit of work: that needs one transaction.
-    crate::store_conformance!(@rules fresh, (start_paused = true),
+    crate::store_conformance!(@rules fresh, (simulate = 1),
         writes::all_parts_of_a_write_are_there_together
         writes::a_fresh_delivery_is_unknown
         writes::recording_again_keeps_the_first_time

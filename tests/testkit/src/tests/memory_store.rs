@@ -3,14 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::faulty_store::{Call, FaultyStore};
-use sprag_store::{Error, Outbox as _, Queries as _, Records as _, Try, memory::MemoryStore};
+use sprag_store::{Error, Try, memory::MemoryStore, prelude::*};
 
 async fn fresh() -> (Arc<MemoryStore>, ()) {
     (Arc::new(MemoryStore::new()), ())
 }
 
-crate::store_conformance!(fresh, start_paused = true);
-crate::lease_conformance!(fresh, start_paused = true);
+crate::store_conformance!(fresh, simulate = 1);
+crate::lease_conformance!(fresh, simulate = 1);
 
 mod as_an_inbox {
     use std::sync::Arc;
@@ -21,7 +21,7 @@ mod as_an_inbox {
         (Arc::new(InboxOf::new(Arc::new(MemoryStore::new()))), ())
     }
 
-    crate::inbox_conformance!(fresh, start_paused = true);
+    crate::inbox_conformance!(fresh, simulate = 1);
 }
 
 /// The switches of the tests above a store: the planned call fails, the others do not, and a failed write wrote nothing.

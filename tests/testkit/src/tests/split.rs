@@ -13,7 +13,7 @@ use sprag_core::{
     outcome::Outcome,
     session_state::{Block, BlockKind, SessionState},
 };
-use sprag_store::{Queries as _, Question, Records as _, Store, Written};
+use sprag_store::{Question, Store, Written, prelude::*};
 
 use crate::{
     crash::CrashingEngine,

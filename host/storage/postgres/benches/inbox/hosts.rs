@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use sprag_core::time::Timestamp;
 use sprag_sql::SqlStore;
-use sprag_store::Purge as _;
+use sprag_store::prelude::*;
 
 use crate::{
     Bench, endpoint, millis,

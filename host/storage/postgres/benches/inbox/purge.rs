@@ -9,7 +9,7 @@ use std::{
 use serde_json::json;
 use sprag_core::{effect::StoreWrite, ids::MessageId, time::Timestamp};
 use sprag_sql::SqlStore;
-use sprag_store::{Purge as _, Records as _, Written};
+use sprag_store::{Written, prelude::*};
 use tokio_postgres::Client;
 
 use crate::{

@@ -9,7 +9,7 @@ use sprag_core::{
 };
 use sprag_entities::Prepared;
 use sprag_sql::common::write;
-use sprag_store::Records as _;
+use sprag_store::prelude::*;
 use sprag_transport::Error;
 
 use super::{change::Change, handle::PostgresEngine};

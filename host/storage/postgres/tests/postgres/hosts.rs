@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sprag_core::{effect::StoreWrite, time::Timestamp};
 use sprag_store::{
-    Purge as _, Queries as _, Records as _,
+    prelude::*,
     query::{InboxFilter, Page},
 };
 use sprag_testkit::{databases::suite, store::sample::record};

@@ -5,7 +5,7 @@ use sprag_core::{
     effect::{Fence, StoreWrite},
     ids::SessionId,
 };
-use sprag_store::{Error, Queries as _, Records as _, Written, query::Page};
+use sprag_store::{Error, Written, prelude::*, query::Page};
 use sprag_testkit::{
     databases::{Server, Setup, suite},
     store::{batches::stateful, sample::record},

@@ -13,7 +13,7 @@ use sprag_core::{
     ids::{
         ActionId, Digest, EndpointName, EntityName, EventId, EventType, HandlerName, LeaseOwner, MessageId, SessionId,
     },
-    message::{Message, Value, property},
+    message::Message,
     outcome::Outcome,
     run::{Outgoing, StateRead, StateWrite},
 };
@@ -302,8 +302,7 @@ impl OutgoingRow {
 
 /// The message that carries an accepted action to its endpoint's source.
 pub fn control(wish: &NewAction, id: ActionId) -> Result<OutgoingRow, Error> {
-    let mut message = wish.control.clone();
-    message.set_property(property::ACTION_ID, Value::Long(id.0));
+    let message = wish.control_message(id);
     OutgoingRow::new(&wish.endpoint, wish.event_id.as_ref(), Outgoing { entity: wish.source.clone(), message })
 }
 

@@ -1,4 +1,4 @@
-//! Operators' actions and the audit log.
+//! Operators' actions, pauses and the audit log.
 
 use std::collections::HashMap;
 
@@ -78,6 +78,18 @@ async fn earlier_answer(link: &mut Link, request: &NewAction, target: &[u8]) -> 
     Ok(Some(Err(ActionRefused::Open { id, kind, by: text(&row, 2)? })))
 }
 
+/// Replaces or deletes a pause. The lock of actions keeps two hosts from inserting the same row.
+pub(super) async fn set_pause(link: &mut Link, endpoint: Vec<u8>, json: Option<Vec<u8>>) -> Result<(), Fault> {
+    let replace = async {
+        link.begin_actions().await?;
+        sql!(link.execute(remove_pause, &endpoint[..]))?;
+        let Some(json) = json else { return Ok(()) };
+        sql!(link.execute(add_pause, endpoint, json)).map(drop)
+    };
+    let result = replace.await;
+    link.end(result).await
+}
+
 pub(super) async fn add_audit(link: &mut Link, entry: AuditEntry) -> Result<i64, Fault> {
     let AuditEntry { at, by, verb, endpoint, target, reason, count } = entry;
     let (endpoint, count) = (endpoint.map(|name| name.to_string()), i64::try_from(count).unwrap_or(i64::MAX));
@@ -95,7 +107,7 @@ pub(super) async fn of_key(link: &mut Link, key: &str) -> Result<Option<ActionId
 }
 
 pub(super) async fn audit(link: &mut Link, filter: AuditFilter, page: Page) -> Result<Listing<AuditRow>, Fault> {
-    let (limit, below) = (page.size()? as i64 + 1, page.after_id()?.unwrap_or(i64::MAX));
+    let (limit, below) = (page.rows_to_read()?, page.after_id()?.unwrap_or(i64::MAX));
     let rows = link.list_audit(filter, below, limit).await?;
     let ids = rows.iter().map(|row| number(row, 0)).collect::<Result<Vec<i64>, _>>()?;
     let mut actions: HashMap<i64, Vec<Action>> = HashMap::new();
@@ -113,9 +125,9 @@ pub(super) async fn audit(link: &mut Link, filter: AuditFilter, page: Page) -> R
             reason: optional_text(row, 6)?,
             count: u64::try_from(number(row, 7)?).unwrap_or(0),
         };
-        found.push(AuditRow { id, entry, actions: actions.remove(&id).unwrap_or_default() });
+        found.push((id, AuditRow { id, entry, actions: actions.remove(&id).unwrap_or_default() }));
     }
-    Ok(page.cut(found, |row| row.id.to_string())?)
+    Ok(page.cut(found, i64::to_string)?)
 }
 
 pub(super) fn read(row: &Row) -> Result<Action, Fault> {

@@ -1,7 +1,5 @@
 //! Listings of events and of the inbox. A cursor is the position of the previous page's last row.
 
-use std::collections::BTreeMap;
-
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, Published},
     ids::{ActionId, Digest, EndpointName, EventId},
@@ -11,7 +9,7 @@ use sprag_core::{
 };
 use sprag_store::{
     codec, decision,
-    query::{EventFilter, EventRow, FailureGroup, InboxFilter, InboxRow, LeaseRow, Listing, Page},
+    query::{EventFilter, EventRow, FailureGroup, FailureGroups, InboxFilter, InboxRow, LeaseRow, Listing, Page},
 };
 
 use super::{
@@ -89,7 +87,7 @@ pub(super) async fn events(link: &mut Link, filter: EventFilter, page: Page) -> 
     let filter = EventFilter { since: filter.since.max(reach), ..filter };
     let long = filter.id_prefix.as_ref().is_some_and(|prefix| prefix.len() > LONGEST_PREFIX);
     let all_in_sql = filter.error_text.is_none() && filter.group.is_none() && filter.digest.is_none() && !long;
-    let batch = if all_in_sql { i64::from(page.limit) + 1 } else { BATCH };
+    let batch = if all_in_sql { page.rows_to_read()? } else { BATCH };
     let mut found: Vec<(Position, EventRow)> = Vec::new();
     loop {
         let rows = link.newest_events(&filter, after.as_ref(), batch).await?;
@@ -105,10 +103,10 @@ pub(super) async fn events(link: &mut Link, filter: EventFilter, page: Page) -> 
             break;
         }
     }
-    let Listing { items, next } = page.cut(found, |(place, _)| cursor(place))?;
+    let Listing { items, next } = page.cut(found, cursor)?;
     let first_key = if link.dialect().event_keys_descend { u8::MAX } else { 0 };
     let below = |reach: Timestamp| cursor(&(reach.0 - 1, vec![first_key; 32]));
-    Ok(Listing { items: items.into_iter().map(|(_, row)| row).collect(), next: next.or(reach.map(below)) })
+    Ok(Listing { items, next: next.or(reach.map(below)) })
 }
 
 pub(super) async fn find_events(link: &mut Link, id: &str) -> Result<Vec<EventRow>, Fault> {
@@ -152,47 +150,24 @@ pub(super) fn message(rows: &[Row]) -> Result<Option<Message>, Fault> {
 }
 
 pub(super) async fn failure_groups(link: &mut Link, filter: EventFilter) -> Result<Vec<FailureGroup>, Fault> {
-    let outcomes = FailureGroup::outcomes_of(&filter);
+    let outcomes = filter.failure_outcomes();
     if outcomes.is_empty() {
         return Ok(Vec::new());
     }
-    let mut groups: BTreeMap<String, FailureGroup> = BTreeMap::new();
+    let mut groups = FailureGroups::default();
     for row in link.failure_groups(&filter, &outcomes).await? {
-        let (endpoint, event_type) = (text(&row, 0)?, text(&row, 1)?);
-        let (kind, error) = match optional_text(&row, 2)? {
-            Some(kind) => (kind, text(&row, 3)?),
-            None => (FailureGroup::UNSUPPORTED.0.to_owned(), FailureGroup::UNSUPPORTED.1.to_owned()),
+        let (error, version, newest) = (failure(&row, 2)?, digest(&row, 7)?, Timestamp(number(&row, 6)?));
+        let cause = error.as_ref().map_or(FailureGroup::UNSUPPORTED, |error| (&error.kind, &error.text));
+        let group = FailureGroup {
+            count: number(&row, 4)?.unsigned_abs(),
+            oldest: Timestamp(number(&row, 5)?),
+            ..FailureGroup::new(text(&row, 0)?.into(), text(&row, 1)?.into(), cause, version, newest)
         };
-        let key = FailureGroup::key_of(&endpoint, &event_type, &kind, &error);
-        let has_text = |part: &String| error.to_lowercase().contains(&part.to_lowercase());
-        let version = digest(&row, 7)?;
-        if filter.group.as_ref().is_some_and(|wanted| *wanted != key)
-            || !filter.takes_version(version.as_ref())
-            || !filter.error_text.as_ref().is_none_or(has_text)
-        {
-            continue;
+        if filter.matches_details(version, Some(cause.1)) && filter.group.as_ref().is_none_or(|key| *key == group.key) {
+            groups.add(group);
         }
-        let events = u64::try_from(number(&row, 4)?).unwrap_or(0);
-        let (oldest, newest) = (Timestamp(number(&row, 5)?), Timestamp(number(&row, 6)?));
-        let group = groups.entry(key.clone()).or_insert_with(|| FailureGroup {
-            key,
-            endpoint: endpoint.into(),
-            event_type: event_type.into(),
-            first_line: FailureGroup::first_line_of(&error),
-            kind,
-            count: 0,
-            oldest,
-            newest,
-            digests: Default::default(),
-        });
-        group.digests.extend(version);
-        group.count += events;
-        group.oldest = group.oldest.min(oldest);
-        group.newest = group.newest.max(newest);
     }
-    let mut groups: Vec<_> = groups.into_values().collect();
-    groups.sort_by_key(|group| std::cmp::Reverse((group.newest, group.count)));
-    Ok(groups)
+    Ok(groups.into_sorted())
 }
 
 pub(super) async fn blocked_sessions(link: &mut Link) -> Result<Vec<(EndpointName, u64)>, Fault> {
@@ -219,8 +194,7 @@ pub(super) async fn inbox(link: &mut Link, filter: InboxFilter, page: Page) -> R
     let mut found = leases.iter().map(lease).chain(records).collect::<Result<Vec<_>, Fault>>()?;
     found.retain(|(_, row)| filter.since.is_none_or(|since| row.recorded_at >= since));
     found.sort_by(|((at, hash), _), ((other, other_hash), _)| other.cmp(at).then_with(|| hash.cmp(other_hash)));
-    let Listing { items, next } = page.cut(found, |(place, _)| cursor(place))?;
-    Ok(Listing { items: items.into_iter().map(|(_, row)| row).collect(), next })
+    Ok(page.cut(found, cursor)?)
 }
 
 #[cfg(test)]

@@ -29,9 +29,11 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, Outbox, OutboxRow, Purge, Queries, Question,
-    Records, Retention, Sql, Try, Versioned, Written,
+    ActionRefused, Actions, Answer, ClaimFilter, Error, EventPurge, Events, Fences, InboxRecords, NewAction,
+    OpenedClaim, Outbox, OutboxRow, Paused, Pauses, Purge, Question, Records, Retention, Sql, State, Try, Versioned,
+    Written,
     lease::{Leased, Leases},
+    pauses,
     query::{self, Listing, Page},
     race::ActionSnapshot,
     rules::{self, Standing},
@@ -156,22 +158,6 @@ impl Records for SqlStore {
         if asked.is_empty() { Ok(Vec::new()) } else { asked.submit(&self.checks, &self.pool).await }
     }
 
-    async fn fence(&self, endpoint: &EndpointName, session: &SessionId) -> Result<i64, Error> {
-        Ok(self.open_claim(endpoint, session).await?.token)
-    }
-
-    async fn open_claim(
-        &self,
-        endpoint: &EndpointName,
-        session: &SessionId,
-    ) -> Result<sprag_store::OpenedClaim, Error> {
-        TakeFence(session_key(endpoint, session)).submit(&self.fences, &self.pool).await.map(fence::opened)
-    }
-
-    async fn close_claim(&self, endpoint: &EndpointName, session: &SessionId) -> Result<(), Error> {
-        CloseClaim(session_key(endpoint, session)).submit(&self.closed_claims, &self.pool).await
-    }
-
     async fn write(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error> {
         let transaction = write.unit.transaction;
         self.commit_with(vec![Prepared::new(endpoint, write)?], transaction).await
@@ -192,7 +178,36 @@ impl Records for SqlStore {
         let run_permits = self.transactions.as_ref().map(|transactions| &transactions.permits);
         self.snapshots.as_ref().ok_or_else(snapshot::unsupported)?.open(endpoint, deadline, run_permits).await
     }
+}
 
+#[async_trait]
+impl Fences for SqlStore {
+    async fn open_claim(&self, endpoint: &EndpointName, session: &SessionId) -> Result<OpenedClaim, Error> {
+        TakeFence(session_key(endpoint, session)).submit(&self.fences, &self.pool).await.map(fence::opened)
+    }
+
+    async fn close_claim(&self, endpoint: &EndpointName, session: &SessionId) -> Result<(), Error> {
+        CloseClaim(session_key(endpoint, session)).submit(&self.closed_claims, &self.pool).await
+    }
+}
+
+#[async_trait]
+impl Pauses for SqlStore {
+    async fn pause(&self, endpoint: &EndpointName) -> Result<Option<Paused>, Error> {
+        let name = endpoint.to_string().into_bytes();
+        let rows = self.pool.call(|link| Box::pin(async { sql!(link.rows(pause, name)) })).await?;
+        pauses::load(self, endpoint, rows.first().map(|row| bytes(row, 0)).transpose()?).await
+    }
+
+    async fn set_pause(&self, endpoint: &EndpointName, pause: Option<&Paused>) -> Result<(), Error> {
+        let name = endpoint.to_string().into_bytes();
+        let write_row = |json| self.pool.call(|link| Box::pin(actions::set_pause(link, name, json)));
+        pauses::save(self, endpoint, pause, write_row).await
+    }
+}
+
+#[async_trait]
+impl State for SqlStore {
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
         GetState(endpoint.clone(), key.to_owned()).submit(&self.state_reads, &self.pool).await
     }
@@ -229,10 +244,14 @@ implement! { Leases(link)
     };
 }
 
-implement! { Purge(link)
+implement! { InboxRecords(link)
+    inbox(filter: &query::InboxFilter, page: &Page) -> Listing<query::InboxRow> = listings::inbox(link, filter, page).await;
     purge_inbox(endpoint: &EndpointName, before: Timestamp, limit: u32) -> u32 =
         link.purge_inbox(endpoint, before, limit).await;
     inbox_size(endpoint: &EndpointName) -> u64 = link.inbox_size(endpoint).await;
+}
+
+implement! { Purge(link)
     purge_tracking(keep: &Retention, limit: u32) -> u32 = link.purge_tracking(keep, limit).await;
     purge_events(request: &EventPurge, limit: u32) -> u32 = link.purge_events(request, limit).await;
 }
@@ -250,9 +269,10 @@ implement! { Outbox(link)
     outbox_resolve(id: i64, discard: bool) -> bool =
         Ok(if discard { sql!(link.execute(outbox_discard, id)) } else { sql!(link.execute(outbox_retry, id)) }? > 0);
     outbox_size() -> Vec<(EndpointName, query::OutboxSize)> = outbox::size(link).await;
+    outbox(page: &Page) -> Listing<query::OutboxListRow> = outbox::list(link, page).await;
 }
 
-implement! { Queries(link)
+implement! { Actions(link)
     create_actions(requests: Vec<NewAction>, audit: query::AuditEntry) -> Vec<Result<ActionId, ActionRefused>> = {
         let result = actions::create(link, &requests, audit).await;
         link.end(result).await
@@ -264,6 +284,11 @@ implement! { Queries(link)
     };
     action(id: ActionId) -> Option<Action> = sql!(link.rows(find_action, id.0))?.first().map(actions::read).transpose();
     action_of_key(key: &str) -> Option<ActionId> = actions::of_key(link, &key).await;
+    audit(filter: &query::AuditFilter, page: &Page) -> Listing<query::AuditRow> = actions::audit(link, filter, page).await;
+    add_audit(entry: query::AuditEntry) -> () = actions::add_audit(link, entry).await.map(drop);
+}
+
+implement! { Events(link)
     skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool =
         link.skip_record(seen.at, seen.attempts.into(), &Line::new(&endpoint, line)).await;
     events(filter: &query::EventFilter, page: &Page) -> Listing<query::EventRow> =
@@ -281,8 +306,4 @@ implement! { Queries(link)
     };
     failure_groups(filter: &query::EventFilter) -> Vec<query::FailureGroup> = listings::failure_groups(link, filter).await;
     blocked_sessions() -> Vec<(EndpointName, u64)> = listings::blocked_sessions(link).await;
-    inbox(filter: &query::InboxFilter, page: &Page) -> Listing<query::InboxRow> = listings::inbox(link, filter, page).await;
-    audit(filter: &query::AuditFilter, page: &Page) -> Listing<query::AuditRow> = actions::audit(link, filter, page).await;
-    add_audit(entry: query::AuditEntry) -> () = actions::add_audit(link, entry).await.map(drop);
-    outbox(page: &Page) -> Listing<query::OutboxListRow> = outbox::list(link, page).await;
 }

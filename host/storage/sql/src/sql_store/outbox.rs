@@ -51,7 +51,7 @@ pub(super) async fn failed(
 }
 
 pub(super) async fn list(link: &mut Link, page: Page) -> Result<Listing<OutboxListRow>, Fault> {
-    let rows = sql!(link.rows(list_outbox, page.size()? as i64 + 1, page.after_id()?.unwrap_or(i64::MIN)))?;
+    let rows = sql!(link.rows(list_outbox, page.rows_to_read()?, page.after_id()?.unwrap_or(i64::MIN)))?;
     let read = |row: &Row| {
         Ok(OutboxListRow {
             id: number(row, 0)?,
@@ -66,7 +66,8 @@ pub(super) async fn list(link: &mut Link, page: Page) -> Result<Listing<OutboxLi
             event_id: optional_text(row, 9)?.map(Into::into),
         })
     };
-    Ok(page.cut(rows.iter().map(read).collect::<Result<_, Fault>>()?, |row| row.id.to_string())?)
+    let rows = rows.iter().map(read).collect::<Result<Vec<_>, Fault>>()?;
+    Ok(page.cut(rows.into_iter().map(|row| (row.id, row)), i64::to_string)?)
 }
 
 pub(super) async fn size(link: &mut Link) -> Result<Vec<(EndpointName, OutboxSize)>, Fault> {

@@ -7,7 +7,7 @@ use sprag_core::{
     outcome::Outcome,
     time::Timestamp,
 };
-use sprag_store::{Outbox as _, Purge as _, Queries as _, Records as _, Retention, Try};
+use sprag_store::{Retention, Try, prelude::*};
 use sprag_testkit::{
     databases::{suite, tds::Trouble},
     store::{sample, sample::record},

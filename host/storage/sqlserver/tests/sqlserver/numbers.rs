@@ -1,7 +1,7 @@
 //! Everything is told by the server's error number (A24): the fake's texts are in German.
 
 use sprag_core::effect::StoreWrite;
-use sprag_store::{Error, Queries as _, Records as _, Written};
+use sprag_store::{Error, Written, prelude::*};
 use sprag_testkit::databases::tds::Trouble;
 use sprag_testkit::store::sample::{changes, put, record, saw};
 

@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use sprag_core::{effect::OutcomeWrite, outcome::Outcome};
 use sprag_store::{
-    Purge as _, Queries as _, Records as _, Retention,
+    Retention,
+    prelude::*,
     query::{EventFilter, InboxFilter, Page},
 };
 use sprag_testkit::store::sample::{at, changes, message, only, outcome, put};

@@ -2,7 +2,8 @@
 
 use sprag_core::{effect::StoreWrite, time::Timestamp};
 use sprag_store::{
-    Purge as _, Queries as _, Records as _, Written,
+    Written,
+    prelude::*,
     query::{InboxFilter, Page},
 };
 use sprag_testkit::store::sample::record;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use sprag_core::sql::{Rows, Statement, StatementError, TransactionId, Value};
 use sprag_sql::SqlStore;
 use sprag_sqlserver::{OpenError, Options, SqlServerStore, drop_sql};
-use sprag_store::{Error, Records as _, Written};
+use sprag_store::{Error, Written, prelude::*};
 use sprag_testkit::databases::tds::{Fake, Trouble};
 use sprag_testkit::store::sample::{self, statement};
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use sprag_sqlserver::{OpenError, Options, SqlServerStore};
-use sprag_store::{Queries as _, Records as _, Written};
+use sprag_store::{Written, prelude::*};
 use sprag_testkit::databases::tds::{Encryption, Fake, LoginPolicy};
 
 use crate::support::{ask, options, shop, success};

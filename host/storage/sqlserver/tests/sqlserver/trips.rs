@@ -2,7 +2,8 @@
 
 use sprag_core::{effect::OutcomeWrite, outcome::Outcome};
 use sprag_store::{
-    Purge as _, Queries as _, Records as _, Written,
+    Written,
+    prelude::*,
     query::{EVENTS_READ, Page},
 };
 use sprag_testkit::{

@@ -37,23 +37,20 @@
 //! - A write that records and has no decision has no redelivery that could mend it: a crash between the two writes loses the record, and the
 //!   message runs again. The machine decides every delivery that has an id, so this is for messages whose redelivery no inbox could recognise.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use bytes::Bytes;
+use async_trait::async_trait;
 use sprag_core::{
-    action::Action,
-    effect::{Decision, Effect, HistoryLine, OutcomeWrite, StoreWrite},
-    ids::{ActionId, EndpointName, EventId, MessageId, SessionId},
-    message::Message,
+    effect::{Decision, Effect, StoreWrite},
+    ids::{EndpointName, EventId, MessageId},
     time::Timestamp,
 };
 
 use super::Inbox;
 use crate::{
-    ActionRefused, Answer, ClaimFilter, Error, EventPurge, NewAction, OutboxRow, Question, Retention, Store, Try,
-    Versioned, Written,
-    query::{self, Listing, Page},
-    race::ActionSnapshot,
+    Answer, Error, InboxRecords, Question, Records, Store, Written,
+    query::{InboxFilter, InboxRow, Listing, Page},
+    wrapper::Wrapper,
 };
 
 /// A store with the inbox in another place. Cheap to clone.
@@ -145,21 +142,14 @@ fn take_records(decision: &mut Decision) -> Vec<MessageId> {
     }
 }
 
-/// Implements each listed async method as a call of the method with the same name on the store. Other methods go
-/// between the braces.
-macro_rules! forward {
-    ($trait:ident { $($own:tt)* } $($name:ident($($arg:ident: $of:ty),*) -> $ok:ty;)*) => {
-        #[async_trait::async_trait]
-        impl $crate::$trait for InboxBeside {
-            $($own)*
-            $(async fn $name(&self, $($arg: $of),*) -> Result<$ok, Error> {
-                self.store.$name($($arg),*).await
-            })*
-        }
-    };
+impl Wrapper for InboxBeside {
+    fn inner(&self) -> &dyn Store {
+        &*self.store
+    }
 }
 
-forward! { Records {
+#[async_trait]
+impl Records for InboxBeside {
     fn has_separate_inbox(&self) -> bool {
         true
     }
@@ -212,61 +202,26 @@ forward! { Records {
         })
         .await
     }
-}
-    fence(endpoint: &EndpointName, session: &SessionId) -> i64;
-    open_claim(endpoint: &EndpointName, session: &SessionId) -> crate::OpenedClaim;
-    close_claim(endpoint: &EndpointName, session: &SessionId) -> ();
-    // The caller learned of the decision from a check or a write, and neither returns before the records are stored.
-    decisions_done(endpoint: &EndpointName, message_ids: &[MessageId]) -> ();
-    state_get(endpoint: &EndpointName, key: &str) -> Option<Versioned>;
-    state_scan(endpoint: &EndpointName, prefix: &str, after: Option<&str>, limit: u32) -> Vec<(String, Versioned)>;
+
+    /// The caller learned of the decision from a check or a write, and neither returns before the records are stored.
+    async fn decisions_done(&self, endpoint: &EndpointName, message_ids: &[MessageId]) -> Result<(), Error> {
+        self.store.decisions_done(endpoint, message_ids).await
+    }
 }
 
-forward! { Purge {
-    async fn purge_inbox(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error> {
-        self.inbox.purge(endpoint, before, limit).await
+#[async_trait]
+impl InboxRecords for InboxBeside {
+    async fn inbox(&self, filter: &InboxFilter, page: &Page) -> Result<Listing<InboxRow>, Error> {
+        self.inbox.list(filter, page).await
     }
 
     async fn inbox_size(&self, endpoint: &EndpointName) -> Result<u64, Error> {
         self.inbox.size(endpoint).await
     }
-}
-    purge_tracking(keep: &Retention, limit: u32) -> u32;
-    purge_events(request: &EventPurge, limit: u32) -> u32;
-}
 
-forward! { Outbox {}
-    outbox_claim_filtered(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration, filter: &ClaimFilter)
-        -> Vec<OutboxRow>;
-    outbox_sent(ids: &[i64]) -> ();
-    outbox_release(ids: &[i64]) -> ();
-    outbox_failed(ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> ();
-    outbox_resolve(id: i64, drop: bool) -> bool;
-    outbox_size() -> Vec<(EndpointName, query::OutboxSize)>;
-}
-
-forward! { Queries {
-    async fn inbox(&self, filter: &query::InboxFilter, page: &Page) -> Result<Listing<query::InboxRow>, Error> {
-        self.inbox.list(filter, page).await
+    async fn purge_inbox(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error> {
+        self.inbox.purge(endpoint, before, limit).await
     }
-}
-    create_actions(actions: Vec<NewAction>, audit: query::AuditEntry) -> Vec<Result<ActionId, ActionRefused>>;
-    action_snapshot() -> ActionSnapshot;
-    open_actions(endpoint: &EndpointName, session: &SessionId) -> Vec<Action>;
-    action(id: ActionId) -> Option<Action>;
-    action_of_key(key: &str) -> Option<ActionId>;
-    skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool;
-    events(filter: &query::EventFilter, page: &Page) -> Listing<query::EventRow>;
-    find_events(id: &str) -> Vec<query::EventRow>;
-    history(endpoint: &EndpointName, event_id: &EventId) -> Vec<HistoryLine>;
-    kept_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
-    original_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
-    recording(endpoint: &EndpointName, event_id: &EventId) -> Option<Bytes>;
-    failure_groups(filter: &query::EventFilter) -> Vec<query::FailureGroup>;
-    blocked_sessions() -> Vec<(EndpointName, u64)>;
-    audit(filter: &query::AuditFilter, page: &Page) -> Listing<query::AuditRow>;
-    add_audit(entry: query::AuditEntry) -> ();
-    outbox(page: &Page) -> Listing<query::OutboxListRow>;
 }
 
 /// In a task of its own: two writes that belong together are not cut in two by a caller that stops waiting.

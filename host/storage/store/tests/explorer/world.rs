@@ -18,7 +18,7 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
 };
-use sprag_store::{Answer, Error, Outbox as _, Question, Records as _, lease::Leases as _, memory::MemoryStore};
+use sprag_store::{Answer, Error, Question, lease::Leases as _, memory::MemoryStore, prelude::*};
 
 pub(crate) const NOW: Timestamp = Timestamp(10);
 /// The state key to which each successful run appends its event's name.

@@ -1,0 +1,182 @@
+//! Groups events that failed in the same way.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use sprag_core::{
+    effect::OutcomeWrite,
+    ids::{Digest, EndpointName, EventType},
+    outcome::Outcome,
+    time::Timestamp,
+};
+
+/// Events with the same endpoint, event type, error kind and first line of the error. Dead letters and unsupported
+/// events count too, because an operator can run them again.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FailureGroup {
+    /// The first 16 hex digits of SHA-256 over the four parts, each preceded by its length in bytes and a colon.
+    pub key: String,
+    pub endpoint: EndpointName,
+    pub event_type: EventType,
+    pub kind: String,
+    /// See [`FailureGroup::first_line_of`].
+    pub first_line: String,
+    pub count: u64,
+    pub oldest: Timestamp,
+    pub newest: Timestamp,
+    /// The versions of the component that failed.
+    pub digests: BTreeSet<Digest>,
+}
+
+/// Merges groups that have the same key.
+#[derive(Debug, Default)]
+pub struct FailureGroups(BTreeMap<String, FailureGroup>);
+
+impl FailureGroups {
+    pub fn add(&mut self, new: FailureGroup) {
+        let Some(group) = self.0.get_mut(&new.key) else { return drop(self.0.insert(new.key.clone(), new)) };
+        group.count += new.count;
+        group.oldest = group.oldest.min(new.oldest);
+        group.newest = group.newest.max(new.newest);
+        group.digests.extend(new.digests);
+    }
+
+    /// Ignores an event that belongs to no group.
+    pub fn add_event(&mut self, endpoint: &EndpointName, event: &OutcomeWrite) {
+        if let Some(cause) = FailureGroup::cause_of(event) {
+            self.add(FailureGroup::new(endpoint.clone(), event.event_type.clone(), cause, event.digest, event.at));
+        }
+    }
+
+    /// Newest failure first, then largest group first.
+    pub fn into_sorted(self) -> Vec<FailureGroup> {
+        let mut groups: Vec<_> = self.0.into_values().collect();
+        groups.sort_by_key(|group| Reverse((group.newest, group.count)));
+        groups
+    }
+}
+
+impl FailureGroup {
+    /// The outcomes of events that belong to a group.
+    pub const OUTCOMES: [Outcome; 3] = [Outcome::Failed, Outcome::DeadLettered, Outcome::Unsupported];
+
+    /// The kind and text under which unsupported events are grouped. They have no stored error.
+    pub const UNSUPPORTED: (&str, &str) = ("unsupported", "no handler for this event type");
+
+    /// A group of one event.
+    pub fn new(
+        endpoint: EndpointName,
+        event_type: EventType,
+        (kind, text): (&str, &str),
+        digest: Option<Digest>,
+        at: Timestamp,
+    ) -> Self {
+        let key = Self::key_of(endpoint.as_str(), event_type.as_str(), kind, text);
+        let (kind, first_line, digests) = (kind.to_owned(), Self::first_line_of(text), digest.into_iter().collect());
+        Self { key, endpoint, event_type, kind, first_line, count: 1, oldest: at, newest: at, digests }
+    }
+
+    /// The kind and text by which an event is grouped, if it belongs to a group.
+    pub fn cause_of(event: &OutcomeWrite) -> Option<(&str, &str)> {
+        match &event.error {
+            Some(error) => Self::OUTCOMES.contains(&event.outcome).then_some((&error.kind, &error.text)),
+            None => (event.outcome == Outcome::Unsupported).then_some(Self::UNSUPPORTED),
+        }
+    }
+
+    /// The key of the event's group, if it belongs to one.
+    pub fn key_of_event(endpoint: &EndpointName, event: &OutcomeWrite) -> Option<String> {
+        let (kind, text) = Self::cause_of(event)?;
+        Some(Self::key_of(endpoint.as_str(), event.event_type.as_str(), kind, text))
+    }
+
+    pub fn key_of(endpoint: &str, event_type: &str, kind: &str, text: &str) -> String {
+        let first_line = Self::first_line_of(text);
+        let parts: String =
+            [endpoint, event_type, kind, &first_line].iter().map(|part| format!("{}:{part}", part.len())).collect();
+        Digest::of(parts.as_bytes()).to_string()[..16].to_owned()
+    }
+
+    /// The first line, with `#` in place of each number and id. Those differ between failures that belong together.
+    pub fn first_line_of(text: &str) -> String {
+        let mut rest = text.lines().next().unwrap_or_default();
+        let mut line = String::with_capacity(rest.len());
+        while let Some(first) = rest.chars().next() {
+            let taken = match id_at_start(rest) {
+                Some(length) => {
+                    line.push('#');
+                    length
+                }
+                None => {
+                    let word = word_at_start(rest).len().max(first.len_utf8());
+                    let mut in_number = false;
+                    for c in rest[..word].chars() {
+                        match (c.is_ascii_digit(), in_number) {
+                            (true, true) => {}
+                            (true, false) => line.push('#'),
+                            (false, _) => line.push(c),
+                        }
+                        in_number = c.is_ascii_digit();
+                    }
+                    word
+                }
+            };
+            rest = &rest[taken..];
+        }
+        line
+    }
+}
+
+/// The length from which a hex word without `0x` counts as an id. Ordinary words are shorter or have no digit.
+const LONG_HEX: usize = 8;
+
+/// The length of the UUID, address or long hex number that the text starts with.
+fn id_at_start(text: &str) -> Option<usize> {
+    const UUID: [usize; 5] = [8, 4, 4, 4, 12];
+    let is_hex = |part: &str| part.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let length = UUID.iter().sum::<usize>() + UUID.len() - 1;
+    if let Some(start) = text.get(..length)
+        && start.split('-').map(str::len).eq(UUID)
+        && start.split('-').all(is_hex)
+        && word_at_start(&text[length..]).is_empty()
+    {
+        return Some(length);
+    }
+    let word = word_at_start(text);
+    let is_long = word.len() >= LONG_HEX && word.bytes().any(|byte| byte.is_ascii_digit()) && is_hex(word);
+    let is_address = word.strip_prefix("0x").is_some_and(|digits| !digits.is_empty() && is_hex(digits));
+    (is_long || is_address).then_some(word.len())
+}
+
+fn word_at_start(text: &str) -> &str {
+    let end = text.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(text.len());
+    &text[..end]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_differs_from_failure_to_failure_is_left_out_of_the_line() {
+        for (text, line) in [
+            ("", ""),
+            ("boom\nat 7", "boom"),
+            ("order 4711 is not there", "order # is not there"),
+            ("took 1250ms of 5s", "took #ms of #s"),
+            ("order-17: é 9", "order-#: é #"),
+            ("no user 550e8400-e29b-41d4-a716-446655440000.", "no user #."),
+            ("no user deadbeef-cafe-cafe-cafe-feedfeedfeed", "no user #"),
+            ("digest 3f2a9c01d4e5b677 and 12345678", "digest # and #"),
+            ("fault at 0x7ffe and 0xA", "fault at # and #"),
+            ("the feedback was defaced", "the feedback was defaced"),
+            ("v2beta a1", "v#beta a#"),
+            ("0x", "#x"),
+            ("1-2-3-4-5", "#-#-#-#-#"),
+        ] {
+            assert_eq!(FailureGroup::first_line_of(text), line, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Forwarding for a store that wraps another one.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use sprag_core::{
+    action::Action,
+    effect::{HistoryLine, OutcomeWrite},
+    ids::{ActionId, EndpointName, EventId, SessionId},
+    message::Message,
+};
+
+use crate::{
+    ActionRefused, ClaimFilter, Error, EventPurge, NewAction, OpenedClaim, OutboxRow, Paused, Retention, Store, Try,
+    Versioned, query::*, race::ActionSnapshot,
+};
+
+/// Provides every part of [`Store`] except [`crate::Records`] and [`crate::InboxRecords`], by forwarding.
+pub trait Wrapper: Send + Sync + 'static {
+    fn inner(&self) -> &dyn Store;
+
+    /// Runs a forwarded call of the named method.
+    fn around<T: Send>(
+        &self,
+        _method: &'static str,
+        call: BoxFuture<'_, Result<T, Error>>,
+    ) -> impl Future<Output = Result<T, Error>> + Send {
+        call
+    }
+}
+
+macro_rules! forward {
+    ($($trait:ident { $($name:ident($($arg:ident: $type:ty),*) -> $ok:ty;)* })*) => {$(
+        #[async_trait::async_trait]
+        impl<W: Wrapper> crate::$trait for W {
+            $(async fn $name(&self, $($arg: $type),*) -> Result<$ok, Error> {
+                self.around(stringify!($name), self.inner().$name($($arg),*)).await
+            })*
+        }
+    )*};
+}
+
+forward! {
+    Fences {
+        open_claim(endpoint: &EndpointName, session: &SessionId) -> OpenedClaim;
+        close_claim(endpoint: &EndpointName, session: &SessionId) -> ();
+    }
+    State {
+        state_get(endpoint: &EndpointName, key: &str) -> Option<Versioned>;
+        state_scan(endpoint: &EndpointName, prefix: &str, after: Option<&str>, limit: u32) -> Vec<(String, Versioned)>;
+    }
+    Events {
+        events(filter: &EventFilter, page: &Page) -> Listing<EventRow>;
+        find_events(id: &str) -> Vec<EventRow>;
+        history(endpoint: &EndpointName, event_id: &EventId) -> Vec<HistoryLine>;
+        kept_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
+        original_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
+        recording(endpoint: &EndpointName, event_id: &EventId) -> Option<Bytes>;
+        failure_groups(filter: &EventFilter) -> Vec<FailureGroup>;
+        blocked_sessions() -> Vec<(EndpointName, u64)>;
+        skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool;
+    }
+    Actions {
+        create_actions(requests: Vec<NewAction>, audit: AuditEntry) -> Vec<Result<ActionId, ActionRefused>>;
+        action_snapshot() -> ActionSnapshot;
+        open_actions(endpoint: &EndpointName, session: &SessionId) -> Vec<Action>;
+        action(id: ActionId) -> Option<Action>;
+        action_of_key(key: &str) -> Option<ActionId>;
+        audit(filter: &AuditFilter, page: &Page) -> Listing<AuditRow>;
+        add_audit(entry: AuditEntry) -> ();
+    }
+    Outbox {
+        outbox_claim_filtered(endpoints: &[EndpointName], which: Try, max: u32, lease: Duration, filter: &ClaimFilter)
+            -> Vec<OutboxRow>;
+        outbox_sent(ids: &[i64]) -> ();
+        outbox_release(ids: &[i64]) -> ();
+        outbox_failed(ids: &[i64], error: &str, tries: u32, again: Option<Duration>) -> ();
+        outbox_resolve(id: i64, discard: bool) -> bool;
+        outbox_size() -> Vec<(EndpointName, OutboxSize)>;
+        outbox(page: &Page) -> Listing<OutboxListRow>;
+    }
+    Pauses {
+        pause(endpoint: &EndpointName) -> Option<Paused>;
+        set_pause(endpoint: &EndpointName, pause: Option<&Paused>) -> ();
+    }
+    Purge {
+        purge_tracking(keep: &Retention, limit: u32) -> u32;
+        purge_events(request: &EventPurge, limit: u32) -> u32;
+    }
+}
