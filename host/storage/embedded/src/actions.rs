@@ -15,8 +15,9 @@ use sprag_store::{
 use crate::{
     codes,
     error::Stop,
+    id_hash::id_hash,
     messages::{self, Prepared},
-    tracking::{self, id_hash, optional_text},
+    tracking::{self, optional_text},
     writer::Tx,
 };
 

@@ -13,7 +13,7 @@ use sprag_core::{
 };
 use sprag_store::{lease::Leased, rules};
 
-use crate::{error::Stop, tracking::inbox_hash, writer::Tx};
+use crate::{error::Stop, id_hash::inbox_hash, writer::Tx};
 
 /// Forgets what the last process held.
 pub(crate) fn void(connection: &Connection) -> rusqlite::Result<()> {

@@ -20,6 +20,7 @@ pub mod client;
 mod codes;
 mod engine;
 mod error;
+mod id_hash;
 mod index;
 mod leases;
 mod listings;

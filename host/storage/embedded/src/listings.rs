@@ -15,7 +15,8 @@ use sprag_store::query::*;
 use crate::{
     actions, codec, codes, decision,
     error::ReadFailure,
-    tracking::{self, EVENT_COLUMNS, EVENT_TABLES, endpoint_id, id_hash, optional_text, read_outcome},
+    id_hash::id_hash,
+    tracking::{self, EVENT_COLUMNS, EVENT_TABLES, endpoint_id, optional_text, read_outcome},
 };
 
 type Read<T> = Result<T, ReadFailure>;

@@ -26,13 +26,14 @@ use sprag_store::{
 use crate::{
     Engine, actions, codes, decision,
     error::ReadFailure,
+    id_hash::{id_hash, inbox_hash},
     leases,
     listings::{self, KEPT, ORIGINAL},
     messages::Prepared,
     outbox, purge,
     shared::Shared,
     state,
-    tracking::{self, FIND_FINAL, FIND_RECORD, FIND_RECORDED_EVENT, PreparedWrite, id_hash, inbox_hash},
+    tracking::{self, FIND_FINAL, FIND_RECORD, FIND_RECORDED_EVENT, PreparedWrite},
     writer::Tx,
 };
 

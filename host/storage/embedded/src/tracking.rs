@@ -1,10 +1,8 @@
 //! What one decision writes beside messages: inbox, outcome, history, handler state, outbox.
 
 use rusqlite::{OptionalExtension as _, Row};
-use sha2::{Digest as _, Sha256};
 use sprag_core::{
     effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
-    identity::utf16_len,
     ids::{Digest, EndpointName, EntityName, EventId, MessageId, SessionId},
     outcome::{Failure, Outcome},
     run::{StateRead, StateWrite, Version},
@@ -19,6 +17,7 @@ use crate::{
     codes, decision,
     entity::{EntityIndex, EntityKind},
     error::Stop,
+    id_hash::{id_hash, inbox_hash},
     leases,
     messages::{self, Prepared},
     state,
@@ -77,23 +76,6 @@ impl PreparedWrite {
             + state
             + messages.map(Prepared::bytes).sum::<usize>()
     }
-}
-
-/// The key of an id at an endpoint: the head of the identity hash (spec 4), for events as for inbox records, so that the two of one message
-/// are one number.
-pub(crate) fn id_hash(endpoint: &str, id: &str) -> i64 {
-    let mut hash = Sha256::new();
-    hash.update(utf16_len(endpoint).to_string());
-    hash.update([0x1f]);
-    hash.update(endpoint);
-    hash.update([0x1f]);
-    hash.update(id);
-    let digest: [u8; 32] = hash.finalize().into();
-    i64::from_le_bytes(digest[..8].try_into().expect("eight of thirty-two bytes"))
-}
-
-pub(crate) fn inbox_hash(endpoint: &EndpointName, id: &MessageId) -> i64 {
-    id_hash(endpoint.as_str(), id.as_str())
 }
 
 fn is_there(tx: &Tx<'_>, sql: &str, endpoint: i64, hash: i64, id: &MessageId) -> Result<bool, Stop> {

@@ -440,9 +440,6 @@ pub trait EntityMonitor: MessageBrowser {
 pub trait Session: Send + Sync {
     fn id(&self) -> &SessionId;
 
-    /// The right to everything in the session.
-    fn lock(&self) -> LockToken;
-
     /// For how long the lock holds from now, without asking the broker: counted on monotonic time from the last renewal.
     fn remaining(&self) -> Duration;
 

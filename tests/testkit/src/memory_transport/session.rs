@@ -35,10 +35,6 @@ impl Session for MemorySession {
         &self.id
     }
 
-    fn lock(&self) -> LockToken {
-        self.lock
-    }
-
     fn remaining(&self) -> Duration {
         self.until.lock().saturating_duration_since(Instant::now())
     }

@@ -51,10 +51,6 @@ impl Session for HeldSession {
         &self.lock.id
     }
 
-    fn lock(&self) -> LockToken {
-        self.lock.token
-    }
-
     fn remaining(&self) -> Duration {
         self.lock.remaining()
     }

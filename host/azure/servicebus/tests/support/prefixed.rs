@@ -196,10 +196,6 @@ impl Session for PrefixedSession {
         self.inner.id()
     }
 
-    fn lock(&self) -> LockToken {
-        self.inner.lock()
-    }
-
     fn remaining(&self) -> Duration {
         self.inner.remaining()
     }

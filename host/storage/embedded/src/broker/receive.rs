@@ -101,10 +101,6 @@ impl Session for WorkerSession {
         self.0.session().0
     }
 
-    fn lock(&self) -> LockToken {
-        self.0.session().1
-    }
-
     fn remaining(&self) -> Duration {
         self.0.remaining()
     }

@@ -292,7 +292,7 @@ mod tests {
     use sprag_store::{Question, Records as _};
 
     use super::*;
-    use crate::{Engine, Options, tracking::id_hash};
+    use crate::{Engine, Options, id_hash::id_hash};
 
     #[test]
     fn an_inserted_id_is_never_excluded_and_most_others_are() {

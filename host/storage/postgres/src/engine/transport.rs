@@ -282,7 +282,6 @@ fn key_after(lane: &Lane) -> Vec<u8> {
 
 struct HeldSession {
     id: SessionId,
-    lock: LockToken,
     lease: Lease,
     /// Parking has already moved this delivery, but its receiver still settles it.
     parked: Mutex<Option<LockToken>>,
@@ -293,7 +292,7 @@ impl HeldSession {
         let id = lease.session.clone().ok_or_else(|| {
             Error::Unavailable(format!("{} requires sessions but has a message without one", lease.entity.spec.name))
         })?;
-        Ok(Arc::new(Self { id, lock: LockToken(unique().cast_unsigned()), lease, parked: Mutex::default() }))
+        Ok(Arc::new(Self { id, lease, parked: Mutex::default() }))
     }
 }
 
@@ -301,10 +300,6 @@ impl HeldSession {
 impl Session for HeldSession {
     fn id(&self) -> &SessionId {
         &self.id
-    }
-
-    fn lock(&self) -> LockToken {
-        self.lock
     }
 
     fn remaining(&self) -> Duration {

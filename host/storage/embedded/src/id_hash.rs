@@ -1,0 +1,23 @@
+//! The hash under which the store's tables index an id.
+
+use sha2::{Digest as _, Sha256};
+use sprag_core::{
+    identity::utf16_len,
+    ids::{EndpointName, MessageId},
+};
+
+/// The first eight bytes of the identity hash. It is stored, and a message's event and inbox record share it.
+pub(crate) fn id_hash(endpoint: &str, id: &str) -> i64 {
+    let mut hash = Sha256::new();
+    hash.update(utf16_len(endpoint).to_string());
+    hash.update([0x1f]);
+    hash.update(endpoint);
+    hash.update([0x1f]);
+    hash.update(id);
+    let digest: [u8; 32] = hash.finalize().into();
+    i64::from_le_bytes(digest[..8].try_into().expect("eight of thirty-two bytes"))
+}
+
+pub(crate) fn inbox_hash(endpoint: &EndpointName, id: &MessageId) -> i64 {
+    id_hash(endpoint.as_str(), id.as_str())
+}
