@@ -113,6 +113,7 @@ run_soak() {
   SPRAG_SOAK=1 try_step 'Soak: rust' nextest soak -E "$soak_tests" "$@"
   try_step 'Soak: RabbitMQ cluster' test_rabbitmq_cluster
   try_step 'Soak: libraries' tests/libraries/run "$sprag"
+  try_step 'Soak: planted bugs' env -u SPRAG_SEED tests/scripts/planted-bugs
   try_step 'Soak: mutants' test_mutants
   SPRAG_SOAK=300 SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" try_step 'Soak: azure' test_azure rust soak
   SPRAG_SOAK=1 try_step 'Soak: browser' test_browser
