@@ -46,14 +46,16 @@ fn skipped_length(text: &str) -> Option<usize> {
     let mut characters = text.char_indices();
     let (_, quote) = characters.next()?;
     let is_character = quote == '\'' && (text[1..].starts_with('\\') || text.chars().nth(2) == Some('\''));
-    while quote == '"' || is_character {
+    if quote != '"' && !is_character {
+        return None;
+    }
+    loop {
         match characters.next()? {
             (at, c) if c == quote => return Some(at + 1),
             (_, '\\') => drop(characters.next()),
             _ => {}
         }
     }
-    None
 }
 
 /// Reads a path or a `use` tree from the front of `tokens`, and adds each path that it names.

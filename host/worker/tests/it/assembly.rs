@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::TryFutureExt as _;
 use sprag_core::seal::Seal;
 use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options, Tier};
 use sprag_gateway::{
@@ -29,7 +28,6 @@ use tokio::sync::watch;
 use crate::{
     no_host::NoHost,
     script::{Script, Scripts},
-    session_ends,
     waiting::is_time_virtual,
     world::{ENDPOINT, OUT, SOURCE, Setup},
 };
@@ -122,7 +120,7 @@ pub(crate) fn client_config(address: &str, setup: &Setup) -> sprag_servicebus::C
 }
 
 pub(crate) fn client_over(network: Network, setup: &Setup) -> sprag_servicebus::Config {
-    let connector = Some(Connector::new(move || network.connect().map_ok(session_ends::confirm_at_once)));
+    let connector = Some(Connector::new(move || network.connect()));
     sprag_servicebus::Config { connector, ..client_config("localhost", setup) }
 }
 

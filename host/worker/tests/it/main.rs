@@ -43,7 +43,6 @@ mod resubmission;
 mod retries;
 mod scale;
 mod script;
-mod session_ends;
 mod session_expiry;
 mod simulation;
 mod size;

@@ -79,7 +79,7 @@ pub(super) fn call<T, E: fmt::Debug + fmt::Display>(
     call: impl Future<Output = Result<T, E>>,
 ) -> impl Future<Output = Result<T, Fault>> {
     let call = Box::pin(call);
-    within(limit, async { call.await.map_err(|error| classify(&error)) }).await
+    within(limit, async { call.await.map_err(|error| classify(&error)) })
 }
 
 /// Replies to a command, and also returns the error if it has broken the client.

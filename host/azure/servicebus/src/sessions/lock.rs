@@ -3,15 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use sprag_core::{
-    ids::{EntityName, SessionId},
-    message::LockToken,
-};
+use sprag_core::ids::{EntityName, SessionId};
 use sprag_transport::{Error, Session};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{namespace::Namespace, parked::ParkedMessages, settlement::new_lock_token};
+use super::{namespace::Namespace, parked::ParkedMessages};
 use crate::config::EntitySettings;
 
 /// A peeked message arrives within this time. The broker may show an expired message and never deliver it.
@@ -29,7 +26,6 @@ pub(crate) struct SessionLock {
     pub(crate) namespace: Arc<Namespace>,
     pub(crate) source: EntitySettings,
     pub(crate) id: SessionId,
-    pub(crate) token: LockToken,
     pub(crate) parked: ParkedMessages,
     /// In the past once the lock is lost or released.
     expires_at: Mutex<Instant>,
@@ -40,7 +36,6 @@ impl SessionLock {
         let settings = namespace.settings(source);
         Self {
             namespace: Arc::clone(namespace),
-            token: new_lock_token(),
             parked: ParkedMessages::new(Arc::clone(namespace), source, id.clone()),
             expires_at: Mutex::new(requested_at + settings.lock_duration),
             source: settings,

@@ -95,6 +95,12 @@ impl MessageReceiver for Engine {
 /// immediate redelivery would use up that message's deliveries within moments.
 pub(super) struct WorkerSession(pub(super) Receiver);
 
+impl WorkerSession {
+    pub(super) fn lock(&self) -> LockToken {
+        self.0.session().1
+    }
+}
+
 #[async_trait]
 impl Session for WorkerSession {
     fn id(&self) -> &SessionId {

@@ -25,7 +25,7 @@ use super::{
     change::{Change, Target},
     claim::{Claimer, POLL},
     handle::{PostgresEngine, Receivers},
-    lane::{Lane, unique},
+    lane::Lane,
     lease::Lease,
     queues::Queues,
 };
