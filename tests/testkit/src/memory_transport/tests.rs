@@ -26,8 +26,8 @@ async fn bench(entities: &[EntitySpec]) -> Bench {
     }
 }
 
-crate::transport_conformance!(bench, start_paused = true);
-crate::engine_conformance!(bench, start_paused = true);
+crate::transport_conformance!(bench, simulate = 1);
+crate::engine_conformance!(bench, simulate = 1);
 
 fn transport() -> MemoryTransport {
     MemoryTransport::new([EntityConfig::sessions("sessions"), EntityConfig::plain("plain")])
