@@ -109,8 +109,7 @@ impl Wrapper for FaultyStore {
         let call = match method {
             "open_claim" => Call::Fence,
             "close_claim" => Call::CloseClaim,
-            "state_get" | "state_scan" | "pause" => Call::State,
-            "set_pause" => Call::Write,
+            "state_get" | "state_scan" => Call::State,
             "purge_tracking" | "purge_events" => Call::Purge,
             "outbox_claim_filtered" | "outbox_sent" | "outbox_release" | "outbox_failed" | "outbox_resolve" => {
                 Call::Outbox

@@ -137,6 +137,7 @@ macro_rules! store_conformance {
             listings::a_strange_cursor_is_refused
             listings::empty_listings
             pauses::a_pause_is_kept_replaced_and_ended
+            pauses::old_and_new_hosts_share_pauses
             pauses::each_endpoint_has_its_own_pause
             pauses::concurrent_pauses_leave_one_of_them
             purge::the_stores_clock_dates_its_records

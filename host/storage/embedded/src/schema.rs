@@ -11,14 +11,14 @@
 use rusqlite::{Connection, OptionalExtension as _};
 
 /// The version that this binary writes.
-pub const VERSION: i64 = 9;
+pub const VERSION: i64 = 8;
 
 /// The oldest version whose binaries can go on with a file of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
 const READABLE_FROM: i64 = 6;
 
 /// What takes a file from version `n` to `n + 1`, in order.
-const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8, V9];
+const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8];
 
 /// The host's tables. Handlers' SQL has tables of its own in the same file and does not reach these (P37). A table that comes later is called
 /// `sprag_…`, because handlers may have taken any other name.
@@ -285,13 +285,6 @@ ALTER TABLE kept ADD COLUMN recording BLOB;
 CREATE TABLE sprag_fence (
   token INTEGER PRIMARY KEY, endpoint INTEGER NOT NULL, session TEXT NOT NULL, at INTEGER NOT NULL, UNIQUE (endpoint, session)
 );
-";
-
-/// Version 9: pauses, as JSON. Their state keys stay for older binaries, see [`sprag_store::pauses`].
-const V9: &str = "
-CREATE TABLE sprag_pause (endpoint TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
-INSERT INTO sprag_pause (endpoint, value) SELECT substr(key, length('paused/') + 1), value FROM state
-  WHERE endpoint = (SELECT id FROM endpoint WHERE name = char(1) || 'sprag');
 ";
 
 #[cfg(test)]

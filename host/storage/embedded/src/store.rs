@@ -14,10 +14,9 @@ use sprag_core::{
 };
 use sprag_store::{
     ActionRefused, Actions, Answer, ClaimFilter, Error, EventOwner, EventPurge, Events, Fences, InboxRecords,
-    NewAction, OpenedClaim, Outbox, OutboxRow, Paused, Pauses, Purge, Question, Records, Retention, Sql, State,
-    StoredOutcome, Try, Versioned, Written,
+    NewAction, OpenedClaim, Outbox, OutboxRow, Purge, Question, Records, Retention, Sql, State, StoredOutcome, Try,
+    Versioned, Written,
     lease::{Leased, Leases},
-    pauses,
     query::*,
     race::ActionSnapshot,
     snapshot::Snapshot,
@@ -206,29 +205,6 @@ impl State for Engine {
             None => Ok(Vec::new()),
         });
         Ok(found?)
-    }
-}
-
-#[async_trait]
-impl Pauses for Engine {
-    async fn pause(&self, endpoint: &EndpointName) -> Result<Option<Paused>, Error> {
-        let row: Option<Vec<u8>> = self.shared.read(|connection| {
-            let mut statement = connection.prepare_cached("SELECT value FROM sprag_pause WHERE endpoint = ?1")?;
-            Ok(statement.query_row([endpoint.as_str()], |row| row.get(0)).optional()?)
-        })?;
-        pauses::load(self, endpoint, row.as_deref()).await
-    }
-
-    async fn set_pause(&self, endpoint: &EndpointName, pause: Option<&Paused>) -> Result<(), Error> {
-        let name = endpoint.to_string();
-        pauses::save(self, endpoint, pause, |json| async move {
-            let written = self.shared.write(512, move |tx| match &json {
-                Some(json) => tx.execute("INSERT OR REPLACE INTO sprag_pause VALUES (?1, ?2)", (&name, json)),
-                None => tx.execute("DELETE FROM sprag_pause WHERE endpoint = ?1", [&name]),
-            });
-            Ok(written.await.map(drop)?)
-        })
-        .await
     }
 }
 

@@ -61,22 +61,3 @@ async fn a_decision_holds_what_is_to_be_recorded_elsewhere() {
     let recorded = other.inbox(&Default::default(), &Default::default()).await.expect("a listing").items;
     assert_eq!(recorded.len(), 2);
 }
-
-/// Release 0.2.0 wrote version 8, and release 0.1.0 version 7.
-#[tokio::test]
-async fn released_pauses_survive_migration() {
-    let to_version_8 = "DROP TABLE sprag_pause; PRAGMA user_version = 8;";
-    let to_version_7 = "DROP TABLE sprag_pause; DROP TABLE sprag_fence; DROP INDEX sprag_state_expiry; \
-        ALTER TABLE state DROP expires_at; ALTER TABLE kept DROP recording; PRAGMA user_version = 7;";
-    for downgrade in [to_version_7, to_version_8] {
-        let (engine, dir) = fresh().await;
-        let migrate = async |store| {
-            drop(store);
-            engine.close().await;
-            let file = dir.path().join(sprag_embedded::FILE);
-            rusqlite::Connection::open(file).unwrap().execute_batch(downgrade).unwrap();
-            Arc::new(Engine::open(Options::new(dir.path())).unwrap()) as sprag_testkit::store::Subject
-        };
-        sprag_testkit::store::pauses::released_pauses_survive_migration(engine.clone(), migrate).await;
-    }
-}

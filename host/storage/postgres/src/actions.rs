@@ -1,4 +1,4 @@
-//! Statements for operators' actions, pauses and the audit log.
+//! Statements for operators' actions and the audit log.
 
 use sprag_core::time::Timestamp;
 use sprag_sql::common::{
@@ -24,10 +24,6 @@ pub(crate) const KEEP_ORIGINAL: &str = "UPDATE sprag_event SET original_session 
 const CREATE: &str = "INSERT INTO sprag_action (kind, endpoint, event_id, session, target, reason, by_whom, at, state, idempotency_key, audit) \
      VALUES ($1, $2, $3, $4, $5, $6, $7, $8, 'open', $9, $10) RETURNING id";
 pub(crate) const AUDIT: &str = "INSERT INTO sprag_audit (at, by_whom, verb, endpoint, target, reason, count) VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING id";
-
-pub(crate) const PAUSE: &str = "SELECT value FROM sprag_pause WHERE endpoint = $1";
-pub(crate) const ADD_PAUSE: &str = "INSERT INTO sprag_pause (endpoint, value) VALUES ($1, $2)";
-pub(crate) const REMOVE_PAUSE: &str = "DELETE FROM sprag_pause WHERE endpoint = $1";
 
 /// An action's columns.
 macro_rules! columns {

@@ -1,4 +1,4 @@
-//! Statements for operators' actions, pauses and the audit log.
+//! Statements for operators' actions and the audit log.
 
 use sprag_core::time::Timestamp;
 use sprag_sql::common::{
@@ -30,10 +30,6 @@ const NAME_TARGET: &str = "INSERT INTO #open_action (target, action_id) VALUES (
 const NAME_KEY: &str = "INSERT INTO #action_key (hash, action_id) VALUES (?, ?)";
 pub(crate) const AUDIT: &str = "INSERT INTO #audit (noted_at, by_whom, verb, endpoint, target, reason, events) OUTPUT inserted.id \
      VALUES (?, ?, ?, ?, ?, ?, ?)";
-
-pub(crate) const PAUSE: &str = "SELECT content FROM #pause WHERE endpoint = ?";
-pub(crate) const ADD_PAUSE: &str = "INSERT INTO #pause (endpoint, content) VALUES (?, ?)";
-pub(crate) const REMOVE_PAUSE: &str = "DELETE FROM #pause WHERE endpoint = ?";
 
 /// An action's columns.
 macro_rules! columns {

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 6;
+pub const VERSION: i32 = 5;
 
 /// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
@@ -35,7 +35,6 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v3.sql"),
     include_str!("schema_v4.sql"),
     include_str!("schema_v5.sql"),
-    include_str!("schema_v6.sql"),
 ];
 
 /// How often a host begins again that found others making the same tables.
@@ -495,7 +494,7 @@ mod tests {
             STEPS
                 .iter()
                 .flat_map(|step| statements(step))
-                .all(|text| ["CREATE ", "ALTER ", "UPDATE ", "INSERT "].iter().any(|start| text.starts_with(start)))
+                .all(|text| ["CREATE ", "ALTER ", "UPDATE "].iter().any(|start| text.starts_with(start)))
         );
     }
 }

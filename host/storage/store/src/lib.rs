@@ -19,7 +19,7 @@ pub mod memory;
 pub mod migrations;
 mod outbox;
 mod paging;
-pub mod pauses;
+mod pauses;
 mod purge;
 pub mod race;
 mod records;

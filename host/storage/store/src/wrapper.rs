@@ -12,8 +12,8 @@ use sprag_core::{
 };
 
 use crate::{
-    ActionRefused, ClaimFilter, Error, EventPurge, NewAction, OpenedClaim, OutboxRow, Paused, Retention, Store, Try,
-    Versioned, query::*, race::ActionSnapshot,
+    ActionRefused, ClaimFilter, Error, EventPurge, NewAction, OpenedClaim, OutboxRow, Retention, Store, Try, Versioned,
+    query::*, race::ActionSnapshot,
 };
 
 /// Provides every part of [`Store`] except [`crate::Records`] and [`crate::InboxRecords`], by forwarding.
@@ -79,10 +79,6 @@ forward! {
         outbox_resolve(id: i64, discard: bool) -> bool;
         outbox_size() -> Vec<(EndpointName, OutboxSize)>;
         outbox(page: &Page) -> Listing<OutboxListRow>;
-    }
-    Pauses {
-        pause(endpoint: &EndpointName) -> Option<Paused>;
-        set_pause(endpoint: &EndpointName, pause: Option<&Paused>) -> ();
     }
     Purge {
         purge_tracking(keep: &Retention, limit: u32) -> u32;

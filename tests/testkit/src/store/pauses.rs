@@ -1,4 +1,4 @@
-//! Pauses, and their compatibility with releases that keep them as state.
+//! Pauses, and their compatibility with earlier releases.
 
 use std::time::Duration;
 
@@ -72,22 +72,17 @@ async fn get_as_old_host(store: &Subject) -> Option<String> {
     found.map(|found| String::from_utf8_lossy(&found.value).into_owned())
 }
 
-/// `migrate` takes the database back to a schema without the pause table, and opens it again.
-pub async fn released_pauses_survive_migration(store: Subject, migrate: impl AsyncFnOnce(Subject) -> Subject) {
-    set_as_old_host(&store, RELEASED_KEY, Some(RELEASED_VALUE)).await;
-    set_as_old_host(&store, "paused/damaged", Some("not JSON")).await;
+pub async fn old_and_new_hosts_share_pauses(store: &Subject) {
+    set_as_old_host(store, RELEASED_KEY, Some(RELEASED_VALUE)).await;
+    set_as_old_host(store, "paused/damaged", Some("not JSON")).await;
     let of_handler = StateWrite { key: "paused/running".to_owned(), value: Some(RELEASED_VALUE.into()), ttl: None };
     store.write(&"sprag".into(), sample::changes(vec![of_handler], vec![])).await.expect("the key is written");
 
-    let store = &migrate(store).await;
     assert_eq!(get(store, "Ærø/orders").await, Some(released_pause()));
     assert!(get(store, "damaged").await.is_some(), "a pause that cannot be decoded still holds");
     assert_eq!(get(store, "running").await, None, "a handler's state is no pause");
-    assert_eq!(get_as_old_host(store).await.as_deref(), Some(RELEASED_VALUE), "a running old host stays paused");
 
     set_as_old_host(store, RELEASED_KEY, None).await;
-    assert_eq!(get(store, "Ærø/orders").await, Some(released_pause()), "the migration filled the table");
-    set(store, "Ærø/orders", None).await;
     assert_eq!(get(store, "Ærø/orders").await, None);
 
     set_as_old_host(store, RELEASED_KEY, Some(RELEASED_VALUE)).await;

@@ -179,30 +179,11 @@ async fn migrates_with_its_data(version: i32, downgrade: &str) {
     sprag_testkit::store::expiry::survives_migration(store, migrate).await;
 }
 
-const FROM_5_TO_4: &str =
-    "DROP TABLE sprag_fence; ALTER TABLE sprag_state DROP expires_at; ALTER TABLE sprag_event DROP recording";
-
 #[tokio::test]
 async fn version_4_is_migrated_with_its_data() {
-    migrates_with_its_data(4, FROM_5_TO_4).await;
-}
-
-/// Release 0.1.0 wrote version 4, and release 0.2.0 version 6.
-#[tokio::test]
-async fn released_pauses_survive_migration() {
-    let to_version_4 = format!("{TO_VERSION_5}; {FROM_5_TO_4}; UPDATE sprag_schema SET version = 4");
-    let script = schema_sql(5).unwrap();
-    let step_6 = script.split_once("-- Version 7").unwrap().0;
-    let to_version_6 = format!("{TO_VERSION_5}; {step_6} UPDATE sprag_schema SET version = 6; COMMIT");
-    for downgrade in [to_version_4, to_version_6] {
-        let (store, database) = crate::support::fresh().await;
-        let migrate = async |_| {
-            database.client().await.batch_execute(&downgrade).await.unwrap();
-            let store = PostgresStore::open(options(database.url())).await.unwrap();
-            std::sync::Arc::new(store) as sprag_testkit::store::Subject
-        };
-        sprag_testkit::store::pauses::released_pauses_survive_migration(store, migrate).await;
-    }
+    let downgrade =
+        "DROP TABLE sprag_fence; ALTER TABLE sprag_state DROP expires_at; ALTER TABLE sprag_event DROP recording";
+    migrates_with_its_data(4, downgrade).await;
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Operators' actions, pauses and the audit log.
+//! Operators' actions and the audit log.
 
 use std::collections::HashMap;
 
@@ -76,18 +76,6 @@ async fn earlier_answer(link: &mut Link, request: &NewAction, target: &[u8]) -> 
     let Some(row) = sql!(link.rows(open_action, target))?.pop() else { return Ok(None) };
     let (id, kind) = (ActionId(number(&row, 0)?), named(&row, 1, ActionKind::from_name)?);
     Ok(Some(Err(ActionRefused::Open { id, kind, by: text(&row, 2)? })))
-}
-
-/// Replaces or deletes a pause. The lock of actions keeps two hosts from inserting the same row.
-pub(super) async fn set_pause(link: &mut Link, endpoint: Vec<u8>, json: Option<Vec<u8>>) -> Result<(), Fault> {
-    let replace = async {
-        link.begin_actions().await?;
-        sql!(link.execute(remove_pause, &endpoint[..]))?;
-        let Some(json) = json else { return Ok(()) };
-        sql!(link.execute(add_pause, endpoint, json)).map(drop)
-    };
-    let result = replace.await;
-    link.end(result).await
 }
 
 pub(super) async fn add_audit(link: &mut Link, entry: AuditEntry) -> Result<i64, Fault> {

@@ -57,9 +57,6 @@ macro_rules! dialect_items {
                 event_exists = actions::EVENT;
                 keep_original = actions::KEEP_ORIGINAL;
                 add_audit = actions::AUDIT;
-                pause = actions::PAUSE;
-                add_pause = actions::ADD_PAUSE;
-                remove_pause = actions::REMOVE_PAUSE;
                 history = listings::HISTORY;
                 kept_message = listings::KEPT;
                 original_message = listings::ORIGINAL;

@@ -30,10 +30,8 @@ use sprag_core::{
 };
 use sprag_store::{
     ActionRefused, Actions, Answer, ClaimFilter, Error, EventPurge, Events, Fences, InboxRecords, NewAction,
-    OpenedClaim, Outbox, OutboxRow, Paused, Pauses, Purge, Question, Records, Retention, Sql, State, Try, Versioned,
-    Written,
+    OpenedClaim, Outbox, OutboxRow, Purge, Question, Records, Retention, Sql, State, Try, Versioned, Written,
     lease::{Leased, Leases},
-    pauses,
     query::{self, Listing, Page},
     race::ActionSnapshot,
     rules::{self, Standing},
@@ -188,21 +186,6 @@ impl Fences for SqlStore {
 
     async fn close_claim(&self, endpoint: &EndpointName, session: &SessionId) -> Result<(), Error> {
         CloseClaim(session_key(endpoint, session)).submit(&self.closed_claims, &self.pool).await
-    }
-}
-
-#[async_trait]
-impl Pauses for SqlStore {
-    async fn pause(&self, endpoint: &EndpointName) -> Result<Option<Paused>, Error> {
-        let name = endpoint.to_string().into_bytes();
-        let rows = self.pool.call(|link| Box::pin(async { sql!(link.rows(pause, name)) })).await?;
-        pauses::load(self, endpoint, rows.first().map(|row| bytes(row, 0)).transpose()?).await
-    }
-
-    async fn set_pause(&self, endpoint: &EndpointName, pause: Option<&Paused>) -> Result<(), Error> {
-        let name = endpoint.to_string().into_bytes();
-        let write_row = |json| self.pool.call(|link| Box::pin(actions::set_pause(link, name, json)));
-        pauses::save(self, endpoint, pause, write_row).await
     }
 }
 

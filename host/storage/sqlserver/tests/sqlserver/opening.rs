@@ -211,7 +211,7 @@ async fn a_newer_schema_is_refused_unless_it_only_has_more() {
     }
 }
 
-const TO_VERSION_4: &str = "DROP TABLE sprag.pause, sprag.fence; ALTER TABLE sprag.state DROP expires_at; \
+const TO_VERSION_4: &str = "DROP TABLE sprag.fence; ALTER TABLE sprag.state DROP expires_at; \
     ALTER TABLE sprag.event DROP recording; UPDATE sprag.schema_version SET version = 4";
 
 #[tokio::test]
@@ -223,24 +223,6 @@ async fn version_4_is_migrated_with_its_data() {
         std::sync::Arc::new(open(options(&fake.url())).await) as _
     };
     sprag_testkit::store::expiry::survives_migration(store, migrate).await;
-}
-
-/// Release 0.1.0 wrote version 4, and release 0.2.0 version 5.
-#[tokio::test]
-async fn released_pauses_survive_migration() {
-    let to_version_5 = "DROP TABLE sprag.pause; UPDATE sprag.schema_version SET version = 5";
-    for (downgrade, by_administrator) in [(TO_VERSION_4, false), (to_version_5, false), (to_version_5, true)] {
-        let (store, fake) = fake().await;
-        let migrate = async |_| {
-            fake.database().client().await.batch_execute(downgrade).await.unwrap();
-            if by_administrator {
-                run(&fake, &SqlServerStore::schema_steps(&strict(&fake)).await.unwrap().sql).await;
-            }
-            let options = Options { auto_create_table: !by_administrator, ..options(&fake.url()) };
-            std::sync::Arc::new(open(options).await) as sprag_testkit::store::Subject
-        };
-        sprag_testkit::store::pauses::released_pauses_survive_migration(store, migrate).await;
-    }
 }
 
 /// Tables of the first version get what the later ones added, and keep what they have.

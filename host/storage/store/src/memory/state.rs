@@ -1,4 +1,4 @@
-//! Handlers' state, snapshots of it, and pauses.
+//! Handlers' state, and snapshots of it.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -10,7 +10,7 @@ use sprag_core::{
 };
 
 use super::tables::MemoryStore;
-use crate::{Error, Paused, Pauses, State, Versioned, rules, snapshot::Snapshot};
+use crate::{Error, State, Versioned, rules, snapshot::Snapshot};
 
 type Entries = BTreeMap<String, Versioned>;
 
@@ -72,17 +72,5 @@ impl Snapshot for StateCopy {
 
     async fn statement(&self, _: Statement) -> Result<Option<Rows>, StatementError> {
         Err(StatementError::Refused("the in-memory store has no SQL".to_owned()))
-    }
-}
-
-#[async_trait]
-impl Pauses for MemoryStore {
-    async fn pause(&self, endpoint: &EndpointName) -> Result<Option<Paused>, Error> {
-        Ok(self.tables.lock().endpoint(endpoint).pause.clone())
-    }
-
-    async fn set_pause(&self, endpoint: &EndpointName, pause: Option<&Paused>) -> Result<(), Error> {
-        self.tables.lock().endpoint(endpoint).pause = pause.cloned();
-        Ok(())
     }
 }

@@ -14,7 +14,7 @@ use sprag_core::{
     time::Timestamp,
 };
 
-use crate::{Paused, Versioned, query::AuditEntry};
+use crate::{Versioned, query::AuditEntry};
 
 #[derive(Debug)]
 pub struct MemoryStore {
@@ -68,7 +68,6 @@ pub(super) struct Endpoint {
     /// Token, time and open claims.
     pub(super) fences: BTreeMap<SessionId, (i64, Timestamp, u32)>,
     pub(super) events: BTreeMap<EventId, Event>,
-    pub(super) pause: Option<Paused>,
 }
 
 #[derive(Debug, Clone)]

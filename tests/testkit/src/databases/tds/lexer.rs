@@ -12,8 +12,6 @@ pub(super) enum Token {
     /// `@@TRANCOUNT` and the like.
     Global(String),
     Number(String),
-    /// The hex digits after `0x`.
-    Binary(String),
     /// Without its quotes.
     Text(String),
     Sign(char),
@@ -53,10 +51,6 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token>, String> {
                 let end = word(&rest[1..]) + 1;
                 let number = rest[1..end].strip_prefix('P').and_then(|digits| digits.parse().ok());
                 (Some(Token::Place(number.ok_or("only @P1, @P2 and so on are known")?)), end)
-            }
-            '0' if rest.starts_with("0x") => {
-                let end = word(rest);
-                (Some(Token::Binary(rest[2..end].to_owned())), end)
             }
             c if c.is_ascii_digit() => {
                 let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());

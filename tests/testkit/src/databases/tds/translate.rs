@@ -73,7 +73,7 @@ const REFUSED: [&str; 22] = [
     "HAVING", "DISTINCT", "OVER", "NEXT", "GOTO", "RETURN", "TRY", "CATCH", "WITH", "OFFSET",
 ];
 /// By their names here and there.
-const FUNCTIONS: [(&str, &str); 18] = [
+const FUNCTIONS: [(&str, &str); 17] = [
     ("DB_NAME", "current_database"),
     ("LOWER", "lower"),
     ("SCHEMA_NAME", "schema_name"),
@@ -85,7 +85,6 @@ const FUNCTIONS: [(&str, &str); 18] = [
     ("MIN", "MIN"),
     ("MAX", "MAX"),
     ("LEFT", "left"),
-    ("SUBSTRING", "substr"),
     ("DATALENGTH", "datalength"),
     ("CHARINDEX", "charindex"),
     ("NCHAR", "chr"),
@@ -294,7 +293,6 @@ impl Writer<'_> {
                 }
                 Token::Place(number) => (self.place(*number)?, 1),
                 Token::Number(number) => (number.clone(), 1),
-                Token::Binary(digits) => (format!("decode('{digits}', 'hex')"), 1),
                 Token::Text(text) => (format!("'{text}'"), 1),
                 Token::Sign('*') if out.ends_with('.') => return Err("columns are named, not *".to_owned()),
                 Token::Sign(sign) => (sign.to_string(), 1),
