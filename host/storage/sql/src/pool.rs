@@ -31,8 +31,6 @@ const IDLE: Duration = Duration::from_secs(4);
 const OUTAGE_DELAYS: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// A server that has no connection left is asked for one this often, by all callers together.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
-/// The same, while the pool has a connection to work with. A refused attempt is slow and holds up a whole batch.
-const GROWTH_PAUSE: Duration = Duration::from_secs(2);
 
 const BUSY: &str = "no connection to the database became free in time";
 
@@ -41,6 +39,10 @@ pub trait Manager: managed::Manager<Error: Display> + 'static {
     /// Whether callers should wait for a connection instead of failing with `error`. `has_reusable`: one of the pool's
     /// connections is idle, or will be after a call.
     fn is_full(error: &Self::Error, has_reusable: bool) -> bool;
+
+    /// How often a full server is asked for another connection while the pool has one. A refused attempt is slow and
+    /// holds up a whole batch.
+    const GROWTH_PAUSE: Duration = Duration::from_secs(2);
 
     /// The error for a failure of the pool itself.
     fn unavailable(text: String) -> Self::Error;
@@ -169,7 +171,7 @@ impl<M: Manager> ConnectionPool<M> {
 
     /// While the server is full, one caller per pause tries to connect.
     fn may_grow(&self, size: usize) -> bool {
-        let pause = if size == 0 { FULL_PAUSE } else { GROWTH_PAUSE.min(self.wait / 4) };
+        let pause = if size == 0 { FULL_PAUSE } else { M::GROWTH_PAUSE.min(self.wait / 4) };
         match &mut *self.full.lock() {
             Some(asked) if asked.elapsed() < pause => return false,
             Some(asked) => *asked = Instant::now(),

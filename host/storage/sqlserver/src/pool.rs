@@ -50,6 +50,9 @@ impl managed::Manager for PoolLogin {
 }
 
 impl Manager for PoolLogin {
+    /// Short, because any failed login counts as a full server.
+    const GROWTH_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
+
     /// Whatever keeps new connections out, one that serves a call will soon be free.
     fn is_full(_: &OpenError, has_reusable: bool) -> bool {
         has_reusable

@@ -105,7 +105,11 @@ impl Client {
     /// Sends the messages unchanged, all or none.
     pub(crate) async fn send(self: &Arc<Self>, entity: &EntityName, messages: &[Message]) -> Result<(), Fault> {
         let path = address::path(entity);
-        let send = || async { self.connection().await?.send_link(&path).await?.send(messages).await };
+        let send = || async {
+            // Held to the end, so that an eviction from the pool does not close it under the send.
+            let connection = self.connection().await?;
+            Arc::clone(&connection).send_link(&path).await?.send(messages).await
+        };
         self.throttle.retry(send).await?;
         self.changes.fetch_add(1, Relaxed);
         Ok(())

@@ -61,7 +61,8 @@ impl<'a> Management<'a> {
             None => self.client.connection().await?,
         };
         let link_name = self.link.map(|link| link.name.as_str());
-        connection.request_link(&self.path).await?.call(operation, link_name, body).await
+        // Held to the end, so that an eviction from the pool does not close it under the request.
+        Arc::clone(&connection).request_link(&self.path).await?.call(operation, link_name, body).await
     }
 
     /// Fails if the entity does not exist.

@@ -68,7 +68,7 @@ impl Writer {
             let is_last = group.is_empty();
             // The last, empty group deletes the rows that busy groups have left.
             if !is_last || self.local.settled != Some(0) {
-                self.commit(group, sprag_clock::now(), &runtime).await;
+                self.commit(group, &runtime).await;
             }
             if is_last {
                 break;
@@ -80,14 +80,14 @@ impl Writer {
         }
     }
 
-    async fn commit(&mut self, mut group: Vec<Queued>, now: Timestamp, runtime: &Handle) {
-        match self.attempt(&mut group, now).await {
+    async fn commit(&mut self, mut group: Vec<Queued>, runtime: &Handle) {
+        match self.attempt(&mut group, sprag_clock::now()).await {
             Err(failure) if group.len() > 1 && !failure.is_fatal() => {
                 let (error, commands) = (failure.text, group.len());
                 tracing::warn!(error, commands, "a group commit failed; retrying its commands individually");
                 for queued in group {
                     let mut single = vec![queued];
-                    let result = self.attempt(&mut single, now).await;
+                    let result = self.attempt(&mut single, sprag_clock::now()).await;
                     self.finish(single, result, runtime);
                 }
             }
