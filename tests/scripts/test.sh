@@ -68,7 +68,7 @@ prepare() {
   exit_if_failed
 }
 
-# The parts run one after another, so that no compiler competes with a test. A failure does not stop the later parts.
+# The parts run one after another, so that none competes with another's tests. A failure does not stop the later parts.
 run_test() {
   local parts=() part
   while [ $# -gt 0 ]; do
@@ -87,7 +87,14 @@ run_test() {
   fi
   [ "${#parts[@]}" -gt 0 ] || parts=(core)
   prepare "${parts[@]}"
-  for part in "${parts[@]}"; do try_step "Test: $part" "test_$part"; done
+  for part in "${parts[@]}"; do
+    # The parts from `libraries` on leave a core idle and need no lock on the target directory. Clippy fills its cache
+    # meanwhile, at the lowest priority.
+    [[ $part != libraries || ${parts[*]} != *'libraries azure '*' lint' ]] ||
+      start_background cargo clippy --workspace --all-targets --all-features --quiet
+    [[ $part != lint || -z $background ]] || finish_background 'Run Clippy'
+    try_step "Test: $part" "test_$part"
+  done
   exit_if_failed
 }
 

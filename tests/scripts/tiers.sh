@@ -19,7 +19,7 @@ repeated_tests='
 # Tests that need a remote broker, another server than PostgreSQL, a fake database, a sample or root, and long ones.
 service_tests="(
   binary(gateway) + binary(servicebus) + binary(sqlserver) + binary(cosmos)
-  + binary(worker) & test(/::(threaded_service_bus|postgres|sql_server)::|^crash_table::|a_slow_store/)
+  + binary(worker) & test(/::(service_bus|threaded_service_bus|postgres|sql_server)::|^crash_table::|a_slow_store/)
   + binary(embedded) & test(/_conformance::threaded::/)
   + binary(cli) & test(/^manual::/)
   + binary(process) & test(/^(azure|bank|deploy|deploys|entra|failover|hosts|interop|live_check|nimbus|otlp)::/)
