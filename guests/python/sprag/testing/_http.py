@@ -78,7 +78,6 @@ def _send(request: Request) -> object:
         raise Err(types.ErrorCode_HttpRequestUriInvalid())
     if len(run.requests) >= run.host.limits.http_requests:
         raise Err(types.ErrorCode_ConnectionLimitReached())
-    wants_decoding = request.headers.pop(OPT_IN, None) == "true"
     run.requests.append(request)
     with run.calling_stub():
         response = run.host.http(request) if run.host.http else None
