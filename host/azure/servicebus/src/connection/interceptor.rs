@@ -41,6 +41,7 @@ const DETACH_WAIT: Duration = Duration::from_secs(2);
 const ATTACH: u8 = 0x12;
 const DISPOSITION: u8 = 0x15;
 const DETACH: u8 = 0x16;
+const CLOSE: u8 = 0x18;
 /// Far above the negotiated frame size. The library closes a connection that exceeds it.
 const MAX_FRAME: u32 = 1 << 20;
 
@@ -102,8 +103,8 @@ impl Interceptor {
         }
     }
 
-    /// Ends the stream after the next write, which is the library's close. The library would busy-loop until the broker
-    /// confirms it.
+    /// Ends the stream once the library has written its close, because it would busy-loop until the broker confirms it.
+    /// If the stream ended earlier, the library would close with `amqp:illegal-state`.
     pub(super) fn abandon(&self) {
         self.is_abandoned.store(true, Relaxed);
     }
@@ -265,34 +266,25 @@ impl<Io: AsyncRead + Unpin> AsyncRead for InterceptedStream<Io> {
 
 impl<Io: AsyncWrite + Unpin> AsyncWrite for InterceptedStream<Io> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        // The library flushes each frame, so its close is at the start of a write.
+        self.has_ended |= self.interceptor.is_abandoned.load(Relaxed)
+            && matches!(buf.get(frame::HEADER..), Some([0, 0x53, CLOSE, ..]));
         Pin::new(&mut self.io).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.has_ended = self.interceptor.is_abandoned.load(Relaxed);
         Pin::new(&mut self.io).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
     }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use sprag_amqp::{performative::AmqpError, value::Symbol};
+    use tokio::io::AsyncWriteExt as _;
 
     use super::*;
 
@@ -368,6 +360,19 @@ mod tests {
         assert!(never.try_recv().is_err());
         interceptor.forget("b");
         assert!(never.await.is_err());
+    }
+
+    #[tokio::test]
+    async fn an_abandoned_stream_ends_only_after_the_close() {
+        let mut stream = InterceptedStream::new(tokio::io::sink(), Arc::default());
+        stream.interceptor.abandon();
+        let mut close = Vec::new();
+        frame::write_amqp(&mut close, 0, &Performative::Close(None), &[]);
+        for (bytes, has_ended) in [(link("a", 1), false), (close, true)] {
+            stream.write_all(&bytes).await.expect("a sink accepts writes");
+            stream.flush().await.expect("a sink accepts flushes");
+            assert_eq!(stream.has_ended, has_ended);
+        }
     }
 
     #[tokio::test]
