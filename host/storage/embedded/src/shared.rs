@@ -82,8 +82,15 @@ impl Shared {
             };
             if tokio::time::timeout_at(at, changed).await.is_err() {
                 *self.next_tick.lock() = None;
-                self.with_index(Index::tick);
+                self.tick().await;
             }
+        }
+    }
+
+    /// Fires all timers that are due. Other tasks run between the batches of a backlog.
+    pub(crate) async fn tick(&self) {
+        while self.with_index(Index::tick) {
+            tokio::task::yield_now().await;
         }
     }
 

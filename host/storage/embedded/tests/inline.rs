@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sprag_clock::{Instant, now, simulate};
 use sprag_core::{message::Message, sql::Statement};
-use sprag_embedded::EntitySpec;
+use sprag_embedded::{EntitySpec, client::Mode};
 use sprag_store::{Error, Records as _, Sql as _};
 use sprag_testkit::store::sample;
 use sprag_transport::{EntityMonitor as _, MessageReceiver as _, MessageSender as _};
@@ -25,6 +25,24 @@ fn schedules_and_locks_follow_virtual_time() {
             let deliveries = engine.receive(&queue, 1, 2 * HOUR).await.unwrap();
             assert_eq!((deliveries[0].delivery_count, start.elapsed()), (count, elapsed));
         }
+    });
+}
+
+#[test]
+fn receivers_run_while_a_backlog_expires() {
+    simulate(1, async {
+        let (dir, queue) = (tempfile::tempdir().unwrap(), "q".into());
+        let engine = open_inline(dir.path());
+        engine.declare(vec![EntitySpec { dead_letter_on_expiry: true, ..EntitySpec::queue("q") }]).await.unwrap();
+        let backlog = (0..2_000).map(|n| Message { time_to_live: Some(HOUR), ..message(&n.to_string()) });
+        engine.send(&queue, backlog.collect()).await.unwrap();
+        let active = || engine.entity(&queue).unwrap().counts.active;
+
+        let dead_letters = engine.source(&"q/$DeadLetterQueue".into()).unwrap();
+        assert_eq!(dead_letters.receive(1, 2 * HOUR, Mode::PeekLock).await.unwrap().len(), 1);
+        assert!(active() > 0, "one tick expired the whole backlog");
+        tokio::time::sleep(HOUR).await;
+        assert_eq!(active(), 0);
     });
 }
 

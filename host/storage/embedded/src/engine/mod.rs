@@ -15,8 +15,7 @@ use sprag_transport::Callers;
 
 use self::tasks::Tasks;
 use crate::{
-    index::Index, memory::capacity::Capacity, meter::Meter, shared::Shared, sql::transaction::Transactions,
-    stats::Stats, tier::Tier,
+    memory::capacity::Capacity, meter::Meter, shared::Shared, sql::transaction::Transactions, stats::Stats, tier::Tier,
 };
 
 /// The name of the file in the data directory.
@@ -46,7 +45,7 @@ impl Engine {
     /// Fires the timers that are due and waits for their effects. Returns when the next message is due or expires.
     pub async fn tick(&self) -> Result<Option<Timestamp>, sprag_transport::Error> {
         self.shared.flush().await?;
-        self.shared.with_index(Index::tick);
+        self.shared.tick().await;
         self.shared.flush().await?;
         Ok(self.shared.index.lock().next_due().map(Timestamp))
     }

@@ -35,7 +35,7 @@ use crate::{
 impl Engine {
     /// Opens or creates the engine in a directory. Blocks while it indexes the waiting messages.
     ///
-    /// The timer runs on the current Tokio runtime, which must outlive the engine, or else on the writer's thread.
+    /// The timer runs on the current Tokio runtime, which must outlive the engine, or else on a thread of its own.
     pub fn open(options: Options) -> Result<Self, OpenError> {
         let (dir, file) = (options.dir.clone(), options.dir.join(FILE));
         let bad_folder = |source| OpenError::Folder { dir: dir.clone(), source };
@@ -69,9 +69,9 @@ impl Engine {
         }
         let transactions = Arc::new(Transactions::new(Arc::clone(&shared), &mut connection).map_err(failed)?);
         let writer = Writer::new(connection, Arc::clone(&shared)).map_err(failed)?;
+        // Messages may have come due or expired while the engine was closed. A running timer could reorder the batches.
+        while shared.with_index(Index::tick) {}
         let tasks = Tasks::start(&shared, Arc::clone(&transactions), writer, lock).map_err(bad_folder)?;
-        // Messages may have come due or expired while the engine was closed.
-        shared.with_index(Index::tick);
         let (callers, feeds, declaring) = Default::default();
         Ok(Self { shared, inner: Arc::new(Inner { transactions, callers, feeds, declaring, meter, tasks }) })
     }

@@ -13,11 +13,12 @@ use super::{
 
 /// The longest sleep while a wall time is awaited, so that the timer notices when the system's clock is set forward.
 const WALL_CHECK: Duration = Duration::from_secs(5);
-/// The most scheduled messages that one command activates.
-const ACTIVATION_BATCH: usize = 256;
+/// The most messages that one tick activates, and the most that it expires. All receivers wait for a tick.
+const TICK_BATCH: usize = 256;
 
 impl Index {
-    pub(crate) fn tick(&mut self) {
+    /// Returns whether messages are left for another tick.
+    pub(crate) fn tick(&mut self) -> bool {
         while let Some(entry) = self.deadlines.first_entry().filter(|entry| entry.key().0 <= self.now) {
             match entry.remove_entry() {
                 ((_, token), Deadline::Lock(scope)) => self.expire_lock(&scope, token),
@@ -30,10 +31,12 @@ impl Index {
             }
         }
         self.activate_due();
-        while let Some(entry) = self.expiry.first_entry().filter(|entry| entry.key().0 <= self.wall) {
+        for _ in 0..TICK_BATCH {
+            let Some(entry) = self.expiry.first_entry().filter(|entry| entry.key().0 <= self.wall) else { break };
             let ((_, seq), (entity, session)) = entry.remove_entry();
             self.expire_message(entity, session, seq);
         }
+        self.next_due().is_some_and(|at| at <= self.wall)
     }
 
     /// The wall time at which the next message is due or expires.
@@ -49,8 +52,9 @@ impl Index {
     }
 
     fn activate_due(&mut self) {
-        let due: Vec<_> = self.scheduled.range(..=(self.wall, i64::MAX)).map(|(key, it)| (key.1, it.entity)).collect();
-        for batch in due.chunk_by(|a, b| a.1 == b.1).flat_map(|of_entity| of_entity.chunks(ACTIVATION_BATCH)) {
+        let due = self.scheduled.range(..=(self.wall, i64::MAX)).take(TICK_BATCH);
+        let due: Vec<_> = due.map(|(key, it)| (key.1, it.entity)).collect();
+        for batch in due.chunk_by(|a, b| a.1 == b.1) {
             let seqs: Vec<_> = batch.iter().map(|(seq, _)| *seq).collect();
             // They count as scheduled until the writer has moved them, but the next tick must not find them.
             self.reschedule(&seqs, NEVER);
