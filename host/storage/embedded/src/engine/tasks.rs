@@ -50,8 +50,11 @@ impl Tasks {
             runtime
         } else {
             // The writer's own runtime times handlers' transactions, which must end even if the caller's is blocked.
-            let own = Builder::new_current_thread().enable_time().build()?;
-            let runtime = Handle::try_current().unwrap_or_else(|_| own.handle().clone());
+            // If the caller has none, it also runs the timer, on a second thread because a busy writer never yields.
+            let current = Handle::try_current();
+            let mut builder = if current.is_ok() { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+            let own = builder.worker_threads(1).enable_time().build()?;
+            let runtime = current.unwrap_or_else(|_| own.handle().clone());
             let (callers_runtime, clock) = (runtime.clone(), VirtualClock::current());
             tasks.spawn("sprag-writer", move |shared| {
                 let _clock = clock.map(VirtualClock::inject);
