@@ -134,7 +134,9 @@ impl Source {
     pub fn renew(&self, locks: &[LockToken]) -> Vec<Result<Timestamp, Error>> {
         let (receiver, now) = (self.receiver(), sprag_clock::now());
         self.entity().touch(now);
-        locks.iter().map(|lock| Ok(now.after(receiver.renew(*lock)?))).collect()
+        self.engine
+            .shared
+            .with_index(|index| locks.iter().map(|lock| Ok(now.after(index.renew(&receiver.scope, lock.0)?))).collect())
     }
 
     /// Those of `locks` that have expired or never existed.
