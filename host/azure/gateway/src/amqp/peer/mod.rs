@@ -140,7 +140,11 @@ impl Peer {
     /// Removes all links and runs the remaining jobs. Dropping a job's result releases a session that it accepted.
     pub(super) async fn end(mut self) {
         self.remove_links(|_| true);
-        while self.next_job().await.is_some() {}
+        while let Some(done) = self.next_job().await {
+            if let Done::Fetched { consumer, messages, .. } = done {
+                receiver::release_orphans(&mut self.conn, consumer, messages);
+            }
+        }
     }
 
     /// When to call [`Self::handle_timeout`].
