@@ -1,6 +1,6 @@
 //! The port of the administration API: TLS and plain HTTP on one, and by which names it is asked.
 
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
 use crate::support::{PATIENCE, file, through_tls};
 use sprag_embedded::{Engine, Options};
@@ -67,7 +67,7 @@ async fn one_port_speaks_tls_and_plain_http() {
     );
     let server = Server::bind(ServerConfig { tls, ..everywhere.into() }).await.unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], server.address().port()));
-    tokio::spawn(server.run(engine, Access::open(), tokio::time::sleep(Duration::from_secs(600))));
+    tokio::spawn(server.run(engine, Access::open(), std::future::pending()));
     assert_eq!(ask(TcpStream::connect(address).await.unwrap(), "localhost").await, None);
     assert_eq!(ask(through_tls(address).await, "localhost").await, Some(200));
 }

@@ -292,33 +292,35 @@ async fn a_transactional_settlement_is_refused_by_name() {
 }
 
 /// A connection that breaks gives its sessions back at once; messages without a session stay locked until their locks lapse.
-#[tokio::test]
-async fn a_cut_in_the_middle() {
-    let specs = vec![EntitySpec::queue("q"), EntitySpec::queue("s").with_sessions()];
-    let broker = Broker::start(specs).await;
-    broker.set_lock_duration("q", SHORT_LOCK).await;
-    let mut one = broker.client().await;
-    let (to_q, to_s) = (one.sender("q").await.unwrap(), one.sender("s").await.unwrap());
-    one.send(to_q, &message("x")).await;
-    one.send(to_s, &in_session("a", "1")).await;
-    let receiver = one.receiver("q", 1).await.unwrap();
-    one.receive(receiver).await;
-    let session = one.attach(Client::<tokio::net::TcpStream>::of_session("s", Some("a"), None)).await.unwrap().0;
-    one.give(session, 0, 5, false).await;
-    one.receive(session).await;
-    // And half of a frame.
-    one.write(&[0, 0, 1, 0, 2]).await;
-    drop(one);
+#[test]
+fn a_cut_in_the_middle() {
+    sprag_clock::simulate(1, async {
+        let specs = vec![EntitySpec::queue("q"), EntitySpec::queue("s").with_sessions()];
+        let broker = SimulatedBroker::start(specs).await;
+        broker.set_lock_duration("q", SHORT_LOCK).await;
+        let mut one = broker.client().await;
+        let (to_q, to_s) = (one.sender("q").await.unwrap(), one.sender("s").await.unwrap());
+        one.send(to_q, &message("x")).await;
+        one.send(to_s, &in_session("a", "1")).await;
+        let receiver = one.receiver("q", 1).await.unwrap();
+        one.receive(receiver).await;
+        let session = one.attach(Client::<tokio::net::TcpStream>::of_session("s", Some("a"), None)).await.unwrap().0;
+        one.give(session, 0, 5, false).await;
+        one.receive(session).await;
+        // And half of a frame.
+        one.write(&[0, 0, 1, 0, 2]).await;
+        drop(one);
 
-    let mut other = broker.client().await;
-    let session = other.attach(Client::<tokio::net::TcpStream>::of_session("s", None, None)).await.unwrap().0;
-    other.give(session, 0, 5, false).await;
-    let again = other.receive(session).await;
-    assert_eq!((again.body(), again.sections.header().unwrap().unwrap().delivery_count), ("1".into(), 0));
-    let receiver = other.receiver("q", 1).await.unwrap();
-    assert_eq!(other.receive(receiver).await.sections.header().unwrap().unwrap().delivery_count, 1);
-    until("one connection is left", || broker.handle.counts().connections == 1).await;
-    assert_eq!(broker.handle.counts().sessions, 1);
+        let mut other = broker.client().await;
+        let session = other.attach(Client::<tokio::net::TcpStream>::of_session("s", None, None)).await.unwrap().0;
+        other.give(session, 0, 5, false).await;
+        let again = other.receive(session).await;
+        assert_eq!((again.body(), again.sections.header().unwrap().unwrap().delivery_count), ("1".into(), 0));
+        let receiver = other.receiver("q", 1).await.unwrap();
+        assert_eq!(other.receive(receiver).await.sections.header().unwrap().unwrap().delivery_count, 1);
+        until("one connection is left", || broker.server.counts().connections == 1).await;
+        assert_eq!(broker.server.counts().sessions, 1);
+    });
 }
 
 #[test]
@@ -341,7 +343,7 @@ fn sessions_are_held_awaited_lost_and_given_back() {
         let none = other.attach(of("s", None, Some(Duration::from_millis(50)))).await.unwrap_err();
         assert_eq!(none.condition, "com.microsoft:timeout");
 
-        // Nobody renews it: its holder is told, by a detach.
+        // A lock that is not renewed expires, and the broker detaches its link.
         one.detach(session).await;
         broker.set_lock_duration("s", SHORT_LOCK).await;
         let (session, _) = one.attach(of("s", Some("a"), None)).await.unwrap();
@@ -414,7 +416,7 @@ fn lapsed_locks_do_not_use_up_a_link() {
             client.receive(receiver).await;
         }
         broker.set_lock_duration("q", LONG_LOCK).await;
-        // Somebody else gets one when the locks have lapsed.
+        // A redelivery to another client shows that the locks have expired.
         let mut other = broker.client().await;
         let elsewhere = other.receiver("q", 1).await.unwrap();
         let got = other.receive(elsewhere).await;

@@ -87,11 +87,6 @@ impl Broker {
         Self { engine, handle, dir, stop: Some(stop), running: Some(running) }
     }
 
-    /// Applies to locks that are taken or renewed from now on.
-    pub(crate) async fn set_lock_duration(&self, entity: &str, lock_duration: Duration) {
-        set_lock_duration(&self.engine, entity, lock_duration).await;
-    }
-
     pub(crate) fn begin_stop(&mut self) {
         self.stop.take();
     }
@@ -131,8 +126,10 @@ impl SimulatedBroker {
         Self { server: Server::new(config, engine.clone()).unwrap(), engine, _dir: dir }
     }
 
+    /// Applies to locks that are taken or renewed from now on.
     pub(crate) async fn set_lock_duration(&self, entity: &str, lock_duration: Duration) {
-        set_lock_duration(&self.engine, entity, lock_duration).await;
+        let spec = self.engine.entity(&entity.into()).unwrap().spec;
+        self.engine.update_entity(EntitySpec { lock_duration, ..spec }).await.unwrap();
     }
 
     pub(crate) async fn client(&self) -> Client<DuplexStream> {
@@ -154,11 +151,6 @@ async fn open_engine(options: Options, specs: Vec<EntitySpec>) -> Engine {
     let specs = specs.into_iter().map(|spec| EntitySpec { lock_duration: LONG_LOCK, ..spec });
     engine.declare(specs.collect()).await.unwrap();
     engine
-}
-
-async fn set_lock_duration(engine: &Engine, entity: &str, lock_duration: Duration) {
-    let spec = engine.entity(&entity.into()).unwrap().spec;
-    engine.update_entity(EntitySpec { lock_duration, ..spec }).await.unwrap();
 }
 
 /// One connection, with one session on channel 0.
