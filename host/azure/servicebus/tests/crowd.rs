@@ -216,7 +216,7 @@ fn a_lost_lock_is_its_owners_alone() {
         broker.set_lock_duration("mails", SHORT_LOCK).await;
         let lost = take(&transport, "mails", 1).await.remove(0);
         broker.set_lock_duration("mails", LONG_LOCK).await;
-        // Lapsed when somebody else is handed the message.
+        // The redelivery shows that the first lock has expired.
         let again = take(&transport, "mails", 1).await.remove(0);
         assert_eq!((id_of(&again), again.delivery_count), ("lost", 2));
         transport.renew(&mails, again.lock).await.expect("the second holder has it");

@@ -46,6 +46,15 @@ async fn session(transport: &ServiceBus) -> Arc<dyn Session> {
     transport.accept_next(&"orders".into(), EVENTUALLY).await.expect("accepting works").expect("a session is offered")
 }
 
+/// Accepts a session with one message, and then stalls the network.
+async fn stall_with_session(idle: Duration, operation: Duration) -> (Bench, Arc<dyn Session>) {
+    let bench = bench(|config| (config.idle_timeout, config.operation_timeout) = (idle, operation)).await;
+    bench.transport.send(&"orders".into(), vec![message(Some("s"), "1")]).await.expect("it is taken");
+    let held = session(&bench.transport).await;
+    bench.network.set_stalled(true);
+    (bench, held)
+}
+
 /// A86, A27: who holds a session over a connection that is cut learns of it at the next call, and the session comes anew.
 #[test]
 fn a_session_is_lost_with_its_connection() {
@@ -216,11 +225,8 @@ async fn a_broker_that_was_away_is_found_again() {
 fn a_broken_way_is_noticed() {
     simulate(async {
         let (idle, operation) = (Duration::from_secs(30), Duration::from_secs(60));
-        let bench = bench(|config| (config.idle_timeout, config.operation_timeout) = (idle, operation)).await;
+        let (bench, held) = stall_with_session(idle, operation).await;
         let orders = "orders".into();
-        bench.transport.send(&orders, vec![message(Some("s"), "1")]).await.expect("it is taken");
-        let held = session(&bench.transport).await;
-        bench.network.set_stalled(true);
         let begun = Instant::now();
         is_lost(held.receive(HOUR).await);
         assert!(begun.elapsed() < 5 * idle, "noticed after {:?}", begun.elapsed());
@@ -323,7 +329,7 @@ fn a_refusal_on_a_link_is_heard() {
         bench.broker.set_lock_duration("mails", SHORT_LOCK).await;
         let lost = take().await;
         bench.broker.set_lock_duration("mails", LONG_LOCK).await;
-        // When it comes again, its first lock has lapsed.
+        // The redelivery shows that the first lock has expired.
         let again = take().await;
         assert_eq!(again.delivery_count, 2);
         is_lost(bench.transport.settle(&mails, lost.lock, Settlement::Complete).await);
@@ -352,11 +358,8 @@ fn a_wrong_key_is_named() {
 fn what_was_being_opened_heals() {
     simulate(async {
         let (idle, operation) = (Duration::from_secs(30), Duration::from_secs(300));
-        let bench = bench(|config| (config.idle_timeout, config.operation_timeout) = (idle, operation)).await;
+        let (bench, held) = stall_with_session(idle, operation).await;
         let orders = "orders".into();
-        bench.transport.send(&orders, vec![message(Some("s"), "1")]).await.expect("it is taken");
-        let held = session(&bench.transport).await;
-        bench.network.set_stalled(true);
         let begun = Instant::now();
         // A session that is waited for, one that is asked for, a request, a send: all under way when nothing comes any more.
         let named = "another".into();
@@ -373,7 +376,7 @@ fn what_was_being_opened_heals() {
         gone("accept", named.err());
         gone("state", state.err());
         gone("send", sent.err());
-        // Long before the time that an operation may take: what tells is the silence, and then nobody waits for an answer. Opening anew then takes its own.
+        // The idle timeout ends the pending calls. A call that reconnects then waits for one operation timeout.
         assert!(begun.elapsed() < operation + 5 * idle, "given up after {:?}", begun.elapsed());
         is_lost(held.renew().await);
         bench.network.set_stalled(false);

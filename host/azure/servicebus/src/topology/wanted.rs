@@ -17,7 +17,7 @@ pub const MOST_DELIVERIES: u32 = 2_000;
 pub struct Wanted {
     pub path: Path,
     pub settings: Vec<Setting>,
-    /// More of what it is made with when it is not there. Afterwards it may be what whoever it belongs to makes of it.
+    /// Settings that apply only when the entity is created. Its owner may change them afterwards.
     pub made_with: Vec<Setting>,
     /// A subscription's.
     pub rules: Vec<Rule>,
