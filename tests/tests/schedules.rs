@@ -4,6 +4,7 @@
 
 use std::{
     fs,
+    sync::LazyLock,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -47,8 +48,22 @@ limits.time = "1h"
 grant = ["state", "http:127.0.0.1"]
 config = { key = "value" }
 "#;
-const YEARLY: &str = "0 0 1 1 *";
 const EVERY_SECOND: &str = "* * * * * *";
+
+/// The first of January or of July, whichever is at least three months away, so that it cannot occur during a test.
+struct Yearly {
+    cron: &'static str,
+    month: u32,
+    /// The year of its latest occurrence.
+    last_year: u32,
+}
+
+static YEARLY: LazyLock<Yearly> = LazyLock::new(|| {
+    let today = now().to_string();
+    let (year, this_month): (u32, u32) = (today[..4].parse().unwrap(), today[5..7].parse().unwrap());
+    let (cron, month) = if (4..=9).contains(&this_month) { ("0 0 1 1 *", 1) } else { ("0 0 1 7 *", 7) };
+    Yearly { cron, month, last_year: if this_month < month { year - 1 } else { year } }
+});
 
 fn schedule(name: &str, cron: &str, entity: &str, rest: &str) -> String {
     format!("[[schedule]]\nname = '{name}'\ncron = '{cron}'\nentity = '{entity}'\ntype = 'probe'\n{rest}\n")
@@ -88,11 +103,11 @@ fn now() -> Timestamp {
 }
 
 fn past_cursors() -> Vec<StateWrite> {
-    let past = "2019-06-01T00:00:00Z";
+    let past = "2019-12-01T00:00:00Z";
     let mut cursors =
-        Vec::from(["all", "latest", "skip", "full", "removed"].map(|it| cursor(it, YEARLY, past, "work")));
-    cursors.push(cursor("changed", "0 0 1 7 *", past, "work"));
-    cursors.push(cursor("foreign", YEARLY, past, "elsewhere"));
+        Vec::from(["all", "latest", "skip", "full", "removed"].map(|it| cursor(it, YEARLY.cron, past, "work")));
+    cursors.push(cursor("changed", "0 0 1 3 *", past, "work"));
+    cursors.push(cursor("foreign", YEARLY.cron, past, "elsewhere"));
     cursors.push(cursor("ahead", EVERY_SECOND, "2999-01-01T00:00:00Z", "work"));
     cursors
 }
@@ -103,13 +118,13 @@ fn run_with_past_cursors(place: &Place, engine: &str) {
     let common = [
         engine.to_owned(),
         ENTITIES.to_owned(),
-        schedule("all", YEARLY, "sink", "missed = 'all'\nbody = { price = 19.90 }"),
-        schedule("latest", YEARLY, "sink", ""),
-        schedule("skip", YEARLY, "sink", "missed = 'skip'"),
-        schedule("new", YEARLY, "sink", all),
-        schedule("changed", YEARLY, "sink", all),
-        schedule("full", YEARLY, "small", &format!("{all}\nbody = 'ok {}'", "x".repeat(300))),
-        schedule("manual", YEARLY, "work", "timezone = 'Asia/Tokyo'\nbody = 'ok'"),
+        schedule("all", YEARLY.cron, "sink", "missed = 'all'\nbody = { price = 19.90 }"),
+        schedule("latest", YEARLY.cron, "sink", ""),
+        schedule("skip", YEARLY.cron, "sink", "missed = 'skip'"),
+        schedule("new", YEARLY.cron, "sink", all),
+        schedule("changed", YEARLY.cron, "sink", all),
+        schedule("full", YEARLY.cron, "small", &format!("{all}\nbody = 'ok {}'", "x".repeat(300))),
+        schedule("manual", YEARLY.cron, "work", "timezone = 'Asia/Tokyo'\nbody = 'ok'"),
     ]
     .concat();
     let configure =
@@ -120,9 +135,9 @@ fn run_with_past_cursors(place: &Place, engine: &str) {
         schedule("fixed", EVERY_SECOND, "work", "body = 'failed'\nsession = 'totals'"),
     ]);
     let host = place.run();
-    let this_year: u32 = now().to_string()[..4].parse().unwrap();
-    let years = Vec::from_iter((2020..=this_year).map(|year| format!("{year}-01-01T00:00:00+00:00")));
-    let next_year = format!("{}-01-01T00:00:00+00:00", this_year + 1);
+    let midnight = |year: u32| format!("{year}-{:02}-01T00:00:00", YEARLY.month);
+    let years = Vec::from_iter((2020..=YEARLY.last_year).map(|year| midnight(year) + "+00:00"));
+    let next_year = midnight(YEARLY.last_year + 1) + "+00:00";
     let caught_up = |host: &Host, name| listed(host, name, |it| it["next"]["local"] == next_year);
     let expect_times = |host: &Host, name, expected: &[String]| {
         caught_up(host, name);
@@ -134,9 +149,8 @@ fn run_with_past_cursors(place: &Place, engine: &str) {
     }
     let skipped = &caught_up(&host, "latest")["skipped"];
     assert_eq!([&skipped["first"]["local"], &skipped["last"]["local"]], [&earlier[0], earlier.last().unwrap()]);
-    let first =
-        host.items("/api/peek?entity=sink").into_iter().find(|it| it["message_id"] == "all@2020-01-01T00:00:00Z");
-    let first = first.unwrap();
+    let first_id = format!("all@{}Z", midnight(2020));
+    let first = host.items("/api/peek?entity=sink").into_iter().find(|it| it["message_id"] == first_id).unwrap();
     assert_eq!([&first["body"], &first["content_type"]], [r#"{"price":19.90}"#, "application/json"]);
 
     let has_error = |text| move |it: &Value| it["error"].as_str().is_some_and(|error| error.contains(text));
@@ -163,16 +177,16 @@ fn run_with_past_cursors(place: &Place, engine: &str) {
     assert_eq!(host.stop(), Some(0));
 
     configure(&[
-        schedule("removed", YEARLY, "sink", all),
-        schedule("foreign", YEARLY, "sink", all),
+        schedule("removed", YEARLY.cron, "sink", all),
+        schedule("foreign", YEARLY.cron, "sink", all),
         "[[endpoint]]\nname = 'small'\nsource = { queue = 'small' }\n".to_owned(),
     ]);
     let host = place.run();
     for (name, expected) in [("all", &years[..]), ("latest", latest), ("removed", &[]), ("foreign", &years)] {
         expect_times(&host, name, expected);
     }
-    for year in 2020..=this_year {
-        assert_eq!(host.outcome(&format!("full@{year}-01-01T00:00:00Z"), "completed")["duplicates"], 0);
+    for year in 2020..=YEARLY.last_year {
+        assert_eq!(host.outcome(&format!("full@{}Z", midnight(year)), "completed")["duplicates"], 0);
     }
     listed(&host, "full", |it| it["error"].is_null() && it["last"]["events"][0]["outcome"] == "completed");
 }
