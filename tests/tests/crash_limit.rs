@@ -4,9 +4,13 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
-use std::{fs, net::TcpListener};
+use std::{fs, net::TcpListener, time::Duration};
 
 use serde_json::{Value, json};
+use sprag_embedded::{
+    Engine, Options,
+    client::{Mode, Settle},
+};
 use sprag_testkit::databases::{Client, Database, migrated_database};
 use sprag_tests::{
     flow,
@@ -31,8 +35,8 @@ keys = [{ name = "hosts", key = "file:key.txt" }]
 
 struct Fixture {
     config: String,
-    /// The Service Bus broker with its directory and connection string. `None` on the PostgreSQL engine.
-    broker: Option<(Host, Place, String)>,
+    /// The Service Bus broker with its directory. `None` on the PostgreSQL engine.
+    broker: Option<(Host, Place)>,
     trap: TcpListener,
     gate: Gate,
     client: Client,
@@ -42,7 +46,7 @@ struct Fixture {
 
 impl Fixture {
     /// `host` continues the `[host]` section, and `endpoint` the endpoint's.
-    fn new(host: &str, endpoint: &str, broker: Option<(Host, Place, String)>) -> Self {
+    fn new(host: &str, endpoint: &str, broker: Option<(Host, Place)>) -> Self {
         let (runtime, gate, trap) = (flow::runtime(), Gate::closed(), TcpListener::bind("127.0.0.1:0").unwrap());
         trap.set_nonblocking(true).unwrap();
         let grant = gate.grant().replace(']', &format!(", 'http:{}']", trap.local_addr().unwrap()));
@@ -73,17 +77,8 @@ impl Fixture {
     fn on_service_bus(source: &str, endpoint: &str) -> Self {
         let dir = Place::new(BROKER, &[]);
         fs::write(dir.path().join("key.txt"), KEY).unwrap();
-        let broker = dir.run();
-        let ports: Value = serde_json::from_slice(&fs::read(dir.path().join(".sprag/host.json")).unwrap()).unwrap();
-        let (amqp, port) = (ports["amqp"].as_str().unwrap(), ports["administration"].as_str().unwrap());
-        let connection =
-            format!("Endpoint=sb://{amqp};SharedAccessKeyName=hosts;SharedAccessKey={KEY};UseDevelopmentEmulator=true");
-        let port = port.rsplit(':').next().unwrap();
-        let fixture = Self::new(
-            &format!("[servicebus.a]\nconnection = 'file:connection.txt'\nadministration_port = {port}"),
-            &format!("store = 'main'\nsource = {{ transport = 'a', queue = 'work', {source} }}\n{endpoint}"),
-            Some((broker, dir, connection)),
-        );
+        let source = format!("source = {{ transport = 'a', queue = 'work', {source} }}");
+        let fixture = Self::new("", &format!("store = 'main'\n{source}\n{endpoint}"), Some((dir.run(), dir)));
         fixture.new_disk().sprag(&["topology", "apply"]).done();
         fixture
     }
@@ -96,7 +91,14 @@ impl Fixture {
         let place = Place::new(&self.config, &[("test-http", "http")]);
         fs::write(place.path().join("key.txt"), KEY).unwrap();
         flow::set_url(&place, self.database.url());
-        if let Some((.., connection)) = &self.broker {
+        if let Some((_, dir)) = &self.broker {
+            let ports: Value = serde_json::from_slice(&fs::read(dir.path().join(".sprag/host.json")).unwrap()).unwrap();
+            let amqp = ports["amqp"].as_str().unwrap();
+            let port = ports["administration"].as_str().unwrap().rsplit(':').next().unwrap();
+            let section = format!("[servicebus.a]\nconnection = 'file:connection.txt'\nadministration_port = {port}");
+            fs::write(place.path().join("sprag.toml"), format!("{}\n{section}", self.config)).unwrap();
+            let credential = format!("SharedAccessKeyName=hosts;SharedAccessKey={KEY}");
+            let connection = format!("Endpoint=sb://{amqp};{credential};UseDevelopmentEmulator=true");
             fs::write(place.path().join("connection.txt"), connection).unwrap();
         }
         place
@@ -131,6 +133,21 @@ impl Fixture {
         flow::execute(&self.runtime, &self.client, flow::EXPIRE_LEASES);
         flow::execute(&self.runtime, &self.client, "UPDATE sprag_lease SET expires_at = 1");
         None
+    }
+
+    /// Does what an expired lock does: it releases the message and counts its delivery. The broker gets new ports.
+    fn expire_lock(&mut self) {
+        let (broker, dir) = self.broker.take().unwrap();
+        // A broker that stops forgets its locks, but does not count their deliveries.
+        assert_eq!(broker.stop(), Some(0));
+        self.runtime.block_on(async {
+            let engine = Engine::open(Options::new(dir.path().join(".sprag"))).unwrap();
+            let source = engine.source(&"work".into()).unwrap();
+            let message = source.receive(1, Duration::ZERO, Mode::PeekLock).await.unwrap().remove(0);
+            source.settle(message.lock.unwrap().token, Settle::Abandon { modified: Vec::new() }).await.unwrap();
+            engine.close().await;
+        });
+        self.broker = Some((dir.run(), dir));
     }
 
     /// Starts hosts until one fails the poison message. `first` is called with the first of them.
@@ -201,11 +218,16 @@ fn kills_during_different_messages_fail_none_of_them() {
     }
 }
 
-/// Takes three lock durations, because only an expired lock returns the message.
+/// Only an expired lock returns the message. A short one could also expire under a slow host, and count as a crash.
 fn without_sessions(endpoint: &str) {
-    let fixture = Fixture::on_service_bus("requires_session = false, lock_duration = '5s'", endpoint);
+    let mut fixture = Fixture::on_service_bus("requires_session = false, lock_duration = '5m'", endpoint);
     fixture.send(&["poison"]);
-    assert_eq!(fixture.crash_until_failed(None).0, 3);
+    for crashes in 0..3 {
+        let disk = fixture.new_disk();
+        assert!(fixture.kill_during_run(disk.run()).is_none(), "the message failed after {crashes} crashes");
+        fixture.expire_lock();
+    }
+    assert_eq!(fixture.crash_until_failed(None).0, 0);
 }
 
 #[test]
