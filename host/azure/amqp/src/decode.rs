@@ -1,7 +1,7 @@
 //! Reads AMQP values, leniently where clients are known to differ, and within limits everywhere.
 //!
 //! Start at [`Reader`]. It walks over a [`Bytes`] and hands out slices of it, so a payload is never copied here. [`Reader::value`] builds a
-//! [`Value`]; [`Reader::skip`] steps over one by its constructor byte alone; [`Fields`](crate::performative) reads the lists of the
+//! [`Value`]; [`Reader::skip`] steps over one by its constructor byte alone; [`performative`](crate::performative) reads the lists of the
 //! protocol itself.
 //!
 //! *Invariant:* whatever the input says about sizes and counts, memory taken is at most a fixed factor of the input's own length.
@@ -162,7 +162,7 @@ impl<'a> Reader<'a> {
         self.take(len)
     }
 
-    fn shared(&mut self, code: u8) -> Result<Bytes> {
+    pub(crate) fn binary(&mut self, code: u8) -> Result<Bytes> {
         let len = self.variable(code)?.len();
         Ok(self.bytes.slice(self.at - len..self.at))
     }
@@ -170,10 +170,6 @@ impl<'a> Reader<'a> {
     pub(crate) fn text(&mut self, code: u8) -> Result<&'a str> {
         let from = self.at;
         std::str::from_utf8(self.variable(code)?).map_err(|_| DecodeError { at: from, problem: Problem::NotUtf8 })
-    }
-
-    pub(crate) fn binary(&mut self, code: u8) -> Result<Bytes> {
-        self.shared(code)
     }
 
     /// Reads size and count of a list, map or array.
@@ -296,7 +292,7 @@ impl<'a> Reader<'a> {
             codes::DECIMAL64 => Value::Decimal64(self.array()?),
             codes::DECIMAL128 => Value::Decimal128(self.array()?),
             codes::UUID => Value::Uuid(self.array()?),
-            codes::BINARY8 | codes::BINARY32 => Value::Binary(self.shared(code)?),
+            codes::BINARY8 | codes::BINARY32 => Value::Binary(self.binary(code)?),
             codes::STRING8 | codes::STRING32 => Value::String(self.text(code)?.to_owned()),
             codes::SYMBOL8 | codes::SYMBOL32 => Value::Symbol(Symbol::from(self.text(code)?)),
             codes::DESCRIBED

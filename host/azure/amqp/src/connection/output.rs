@@ -3,10 +3,7 @@
 use crate::{
     codes, encode,
     frame::{self, Kind, MIN_MAX_FRAME_SIZE},
-    performative::{
-        AmqpError, DeliveryState, Detach, Flow, Performative, Role, Transfer, descriptors,
-        write::{self},
-    },
+    performative::{AmqpError, DeliveryState, Detach, Flow, Performative, Role, Transfer, descriptors, fields::Field},
     value::Map,
 };
 
@@ -137,14 +134,18 @@ impl Output {
         let start = self.buffer.len();
         let mut at = 0;
         let mut body = |state: Option<&DeliveryState>, out: &mut Vec<u8>| {
-            write::composite(out, descriptors::DISPOSITION, 6, |out| {
+            encode::descriptor(out, descriptors::DISPOSITION);
+            encode::list(out, 6, |out| {
                 encode::boolean(out, role == Role::Receiver);
                 encode::uint(out, id);
                 out.push(codes::UINT);
                 at = out.len();
                 out.extend_from_slice(&id.to_be_bytes());
                 encode::boolean(out, true);
-                write::state(out, state);
+                match state {
+                    Some(state) => state.encode(out),
+                    None => encode::null(out),
+                }
                 encode::boolean(out, false);
             });
         };

@@ -15,8 +15,6 @@ pub use properties::{MessageId, Properties};
 pub use sections::{BodyKind, Sections};
 
 use crate::{
-    codes,
-    decode::{Problem, Reader, Result},
     encode,
     performative::descriptors,
     value::{Map, Value},
@@ -77,31 +75,6 @@ fn write_map(out: &mut Vec<u8>, code: u64, map: &Map) {
     if !map.is_empty() {
         encode::descriptor(out, code);
         encode::map(out, map);
-    }
-}
-
-/// A map as a section's value; null is empty.
-fn read_map(reader: &mut Reader<'_>, field: &'static str) -> Result<Map> {
-    let found = reader.peek()?;
-    match reader.value()? {
-        Value::Map(map) => Ok(map),
-        Value::Null => Ok(Map::new()),
-        Value::List(items) if items.is_empty() => Ok(Map::new()),
-        _ => reader.error(Problem::Unexpected { field, expected: "a map", found }),
-    }
-}
-
-/// A binary as a section's value, sharing memory. Text is taken for its bytes.
-fn read_binary(reader: &mut Reader<'_>, field: &'static str) -> Result<bytes::Bytes> {
-    match reader.byte()? {
-        code @ (codes::BINARY8
-        | codes::BINARY32
-        | codes::STRING8
-        | codes::STRING32
-        | codes::SYMBOL8
-        | codes::SYMBOL32) => reader.binary(code),
-        codes::NULL => Ok(bytes::Bytes::new()),
-        found => reader.error(Problem::Unexpected { field, expected: "a binary", found }),
     }
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::{
     decode::{Problem, Reader, Result},
     encode,
-    performative::{descriptors, fields, fields::Fields, write},
+    performative::fields::{Field, composite},
     value::{Symbol, Value},
 };
 
@@ -19,21 +19,30 @@ pub enum MessageId {
     String(String),
 }
 
-impl MessageId {
-    fn read(fields: &mut Fields<'_, '_>, field: &'static str) -> Result<Option<Self>> {
-        let Some(value) = fields.value()? else { return Ok(None) };
-        Ok(Some(match value {
+impl Field for MessageId {
+    fn decode(reader: &mut Reader<'_>, field: &'static str) -> Result<Self> {
+        Ok(match reader.value()? {
             Value::Uuid(bytes) => Self::Uuid(bytes),
             Value::Binary(bytes) => Self::Binary(bytes),
             Value::String(text) => Self::String(text),
             Value::Symbol(text) => Self::String(text.as_str().to_owned()),
             other => match other.as_u64() {
                 Some(number) => Self::Ulong(number),
-                None => return fields.fail(Problem::OutOfRange { field }),
+                None => return reader.error(Problem::OutOfRange { field }),
             },
-        }))
+        })
     }
 
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::String(text) => encode::string(out, text),
+            Self::Binary(bytes) => encode::binary(out, bytes),
+            other => encode::value(out, &other.to_value()),
+        }
+    }
+}
+
+impl MessageId {
     pub fn to_value(&self) -> Value {
         match self {
             Self::Ulong(number) => Value::Ulong(*number),
@@ -44,68 +53,23 @@ impl MessageId {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Properties {
-    pub message_id: Option<MessageId>,
-    pub user_id: Option<Bytes>,
-    pub to: Option<String>,
-    pub subject: Option<String>,
-    pub reply_to: Option<String>,
-    pub correlation_id: Option<MessageId>,
-    pub content_type: Option<Symbol>,
-    pub content_encoding: Option<Symbol>,
-    /// Milliseconds since 1970, UTC.
-    pub absolute_expiry_time: Option<i64>,
-    /// Milliseconds since 1970, UTC.
-    pub creation_time: Option<i64>,
-    pub group_id: Option<String>,
-    pub group_sequence: Option<u32>,
-    pub reply_to_group_id: Option<String>,
-}
-
-impl Properties {
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self> {
-        fields::list(reader, "properties", |fields| {
-            Ok(Self {
-                message_id: MessageId::read(fields, "message-id")?,
-                user_id: fields.binary("user-id")?,
-                to: fields.string("to")?,
-                subject: fields.string("subject")?,
-                reply_to: fields.string("reply-to")?,
-                correlation_id: MessageId::read(fields, "correlation-id")?,
-                content_type: fields.symbol("content-type")?,
-                content_encoding: fields.symbol("content-encoding")?,
-                absolute_expiry_time: fields.i64("absolute-expiry-time")?,
-                creation_time: fields.i64("creation-time")?,
-                group_id: fields.string("group-id")?,
-                group_sequence: fields.u32("group-sequence")?,
-                reply_to_group_id: fields.string("reply-to-group-id")?,
-            })
-        })
-    }
-
-    pub fn write(&self, out: &mut Vec<u8>) {
-        let id = |out: &mut Vec<u8>, id: Option<&MessageId>| {
-            write::or_null(out, id, |out, id| match id {
-                MessageId::String(text) => encode::string(out, text),
-                MessageId::Binary(bytes) => encode::binary(out, bytes),
-                other => encode::value(out, &other.to_value()),
-            });
-        };
-        write::composite(out, descriptors::PROPERTIES, 13, |out| {
-            id(out, self.message_id.as_ref());
-            write::binary(out, self.user_id.as_deref());
-            write::string(out, self.to.as_deref());
-            write::string(out, self.subject.as_deref());
-            write::string(out, self.reply_to.as_deref());
-            id(out, self.correlation_id.as_ref());
-            write::symbol(out, self.content_type.as_ref());
-            write::symbol(out, self.content_encoding.as_ref());
-            write::or_null(out, self.absolute_expiry_time, encode::timestamp);
-            write::or_null(out, self.creation_time, encode::timestamp);
-            write::string(out, self.group_id.as_deref());
-            write::u32(out, self.group_sequence);
-            write::string(out, self.reply_to_group_id.as_deref());
-        });
+composite! {
+    #[derive(Debug, Clone, PartialEq, Eq, Default)]
+    pub struct Properties as PROPERTIES {
+        pub message_id as "message-id": Option<MessageId>,
+        pub user_id as "user-id": Option<Bytes>,
+        pub to as "to": Option<String>,
+        pub subject as "subject": Option<String>,
+        pub reply_to as "reply-to": Option<String>,
+        pub correlation_id as "correlation-id": Option<MessageId>,
+        pub content_type as "content-type": Option<Symbol>,
+        pub content_encoding as "content-encoding": Option<Symbol>,
+        /// Milliseconds since 1970, UTC.
+        pub absolute_expiry_time as "absolute-expiry-time": Option<i64>,
+        /// Milliseconds since 1970, UTC.
+        pub creation_time as "creation-time": Option<i64>,
+        pub group_id as "group-id": Option<String>,
+        pub group_sequence as "group-sequence": Option<u32>,
+        pub reply_to_group_id as "reply-to-group-id": Option<String>,
     }
 }

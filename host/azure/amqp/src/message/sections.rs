@@ -4,10 +4,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Header, Properties, read_binary, read_map};
+use super::{Header, Properties};
 use crate::{
     decode::{DecodeError, Problem, Reader, Result},
-    performative::{descriptors, fields::code_of},
+    performative::{
+        descriptors,
+        fields::{self, code_of, nullable, unknown_descriptor},
+    },
     value::{Map, Value},
 };
 
@@ -98,10 +101,7 @@ impl Sections {
                         descriptors::PROPERTIES => &mut found.properties,
                         descriptors::APPLICATION_PROPERTIES => &mut found.application_properties,
                         descriptors::FOOTER => &mut found.footer,
-                        _ => {
-                            let problem = Problem::UnknownDescriptor { what: "message section" };
-                            return Err(DecodeError { at: from, problem });
-                        }
+                        _ => return Err(unknown_descriptor(from, "message section")),
                     };
                     if code < descriptors::PROPERTIES {
                         found.bare.start = range.end;
@@ -132,7 +132,7 @@ impl Sections {
     }
 
     pub fn header(&self) -> Result<Option<Header>> {
-        self.header.as_ref().map(|range| Header::read(&mut self.at(range)?)).transpose()
+        self.header.as_ref().map(|range| fields::list(&mut self.at(range)?, "header", Header::read_fields)).transpose()
     }
 
     pub fn delivery_annotations(&self) -> Result<Map> {
@@ -144,7 +144,8 @@ impl Sections {
     }
 
     pub fn properties(&self) -> Result<Option<Properties>> {
-        self.properties.as_ref().map(|range| Properties::read(&mut self.at(range)?)).transpose()
+        let Some(range) = &self.properties else { return Ok(None) };
+        fields::list(&mut self.at(range)?, "properties", Properties::read_fields).map(Some)
     }
 
     pub fn application_properties(&self) -> Result<Map> {
@@ -156,7 +157,8 @@ impl Sections {
     }
 
     fn map(&self, range: Option<&Range<usize>>, field: &'static str) -> Result<Map> {
-        range.map_or_else(|| Ok(Map::new()), |range| read_map(&mut self.at(range)?, field))
+        let Some(range) = range else { return Ok(Map::new()) };
+        Ok(nullable::<Map>(&mut self.at(range)?, field)?.unwrap_or_default())
     }
 
     pub fn body_kind(&self) -> Option<BodyKind> {
@@ -198,7 +200,7 @@ impl Sections {
         let mut reader = Reader::at(&self.message, range.start);
         while reader.position() < range.end {
             reader.descriptor()?;
-            sections.push(read_binary(&mut reader, "data")?);
+            sections.push(nullable::<Bytes>(&mut reader, "data")?.unwrap_or_default());
         }
         Ok(sections)
     }

@@ -1,7 +1,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::value::Symbol;
+use crate::{decode::Problem, value::Symbol};
 
 fn sample() -> (Properties, Vec<u8>) {
     let properties = Properties {

@@ -1,25 +1,99 @@
-//! The fields of a list, read one after another, as clients write them rather than as the standard does.
+//! Decodes and encodes the fields of the protocol's list types. [`composite!`] declares such a type.
 //!
-//! A field that is missing at the end is the same as null; a symbol may be a string and the other way round; an integer may have any width;
-//! fields that we do not know are not looked at.
+//! Decoding accepts what real clients send: a missing trailing field is null, symbols and strings are interchangeable,
+//! an integer may have any width, and unknown trailing fields are skipped. Encoding writes every field in its own type.
 
 use bytes::Bytes;
 
-use super::{AmqpError, DeliveryState, Role, Source, Target};
+use super::descriptors;
 use crate::{
     codes,
     decode::{DecodeError, Problem, Reader, Result},
-    value::{Map, Symbol, Value},
+    encode,
+    value::{Array, Descriptor, Map, Symbol, Value},
 };
 
-/// Where we are in a list. Each reader of a field takes the next one.
+/// Declares a struct whose fields are those of a described list, in wire order, with `read_fields` and `write`.
+///
+/// Each field has its name in the standard, which errors quote. A null field takes the value after `=`, or else
+/// [`Field::absent`].
+macro_rules! composite {
+    (@read $fields:ident, $wire:literal) => { $fields.read($wire)? };
+    (@read $fields:ident, $wire:literal, $default:expr) => { $fields.optional($wire)?.unwrap_or($default) };
+    (
+        $(#[$attribute:meta])*
+        pub struct $name:ident as $descriptor:ident {
+            $($(#[$doc:meta])* pub $field:ident as $wire:literal : $kind:ty $(= $default:expr)?,)+
+        }
+    ) => {
+        $(#[$attribute])*
+        pub struct $name {
+            $($(#[$doc])* pub $field: $kind,)+
+        }
+
+        impl $name {
+            pub(crate) fn read_fields(
+                fields: &mut $crate::performative::fields::Fields<'_, '_>,
+            ) -> $crate::decode::Result<Self> {
+                Ok(Self { $($field: composite!(@read fields, $wire $(, $default)?),)+ })
+            }
+
+            pub fn write(&self, out: &mut Vec<u8>) {
+                $crate::encode::descriptor(out, $crate::performative::descriptors::$descriptor);
+                $crate::encode::list(out, [$($wire),+].len(), |out| {
+                    $($crate::performative::fields::Field::encode(&self.$field, out);)+
+                });
+            }
+        }
+    };
+}
+pub(crate) use composite;
+
+/// The type of a field in a list.
+pub(crate) trait Field {
+    /// Decodes a value that is not null. `name` is for errors.
+    fn decode(reader: &mut Reader<'_>, name: &'static str) -> Result<Self>
+    where
+        Self: Sized;
+
+    /// The value of a null or missing field. `None` makes the field required.
+    fn absent() -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
+    fn encode(&self, out: &mut Vec<u8>);
+}
+
+/// The fields of a list that have not been read yet.
 #[derive(Debug)]
 pub(crate) struct Fields<'r, 'a> {
     reader: &'r mut Reader<'a>,
     left: usize,
 }
 
-/// Reads a list by its fields and goes to its end.
+impl Fields<'_, '_> {
+    /// Reads the next field. `None` if it is null or missing.
+    pub(crate) fn optional<T: Field>(&mut self, name: &'static str) -> Result<Option<T>> {
+        if self.left == 0 {
+            return Ok(None);
+        }
+        self.left -= 1;
+        nullable(self.reader, name)
+    }
+
+    /// Reads the next field, with [`Field::absent`] for null.
+    pub(crate) fn read<T: Field>(&mut self, name: &'static str) -> Result<T> {
+        match self.optional::<T>(name)?.or_else(T::absent) {
+            Some(value) => Ok(value),
+            None => self.reader.error(Problem::Missing { field: name }),
+        }
+    }
+}
+
+/// Reads a list by its fields and moves to its end.
 pub(crate) fn list<'a, T>(
     reader: &mut Reader<'a>,
     what: &'static str,
@@ -28,9 +102,9 @@ pub(crate) fn list<'a, T>(
     let code = reader.byte()?;
     let compound = match code {
         codes::LIST0 | codes::LIST8 | codes::LIST32 => reader.enter(code)?,
-        // Some write an outcome without fields as a described null.
+        // Some clients write an outcome without fields as a described null.
         codes::NULL => reader.enter(codes::LIST0)?,
-        found => return reader.error(Problem::Unexpected { field: what, expected: "a list", found }),
+        found => return unexpected(reader, what, "a list", found),
     };
     let outer = reader.narrow(compound.end);
     let mut fields = Fields { reader, left: compound.count };
@@ -39,214 +113,195 @@ pub(crate) fn list<'a, T>(
     read
 }
 
-impl<'a> Fields<'_, 'a> {
-    /// The constructor of the next field, unless it is null or not there.
-    fn next(&mut self) -> Result<Option<u8>> {
-        if self.left == 0 {
-            return Ok(None);
-        }
-        self.left -= 1;
-        match self.reader.byte()? {
-            codes::NULL => Ok(None),
-            code => Ok(Some(code)),
-        }
-    }
-
-    /// The reader at the next field, its constructor not read, unless the field is null or not there.
-    fn inner(&mut self) -> Result<Option<&mut Reader<'a>>> {
-        if self.left == 0 {
-            return Ok(None);
-        }
-        self.left -= 1;
-        if self.reader.peek()? == codes::NULL {
-            self.reader.byte()?;
-            return Ok(None);
-        }
-        Ok(Some(&mut *self.reader))
-    }
-
-    fn unexpected<T>(&self, field: &'static str, expected: &'static str, found: u8) -> Result<T> {
-        self.reader.error(Problem::Unexpected { field, expected, found })
-    }
-
-    pub(crate) fn fail<T>(&self, problem: Problem) -> Result<T> {
-        self.reader.error(problem)
-    }
-
-    pub(crate) fn missing<T>(&self, field: &'static str) -> Result<T> {
-        self.reader.error(Problem::Missing { field })
-    }
-
-    fn number<N: TryFrom<i128>>(&mut self, field: &'static str) -> Result<Option<N>> {
-        let Some(code) = self.next()? else { return Ok(None) };
-        match self.reader.integer(code)? {
-            Some(number) => match N::try_from(number) {
-                Ok(number) => Ok(Some(number)),
-                Err(_) => self.reader.error(Problem::OutOfRange { field }),
-            },
-            None => self.unexpected(field, "an integer", code),
-        }
-    }
-
-    pub(crate) fn u8(&mut self, field: &'static str) -> Result<Option<u8>> {
-        self.number(field)
-    }
-
-    pub(crate) fn u16(&mut self, field: &'static str) -> Result<Option<u16>> {
-        self.number(field)
-    }
-
-    pub(crate) fn u32(&mut self, field: &'static str) -> Result<Option<u32>> {
-        self.number(field)
-    }
-
-    pub(crate) fn u64(&mut self, field: &'static str) -> Result<Option<u64>> {
-        self.number(field)
-    }
-
-    pub(crate) fn i64(&mut self, field: &'static str) -> Result<Option<i64>> {
-        self.number(field)
-    }
-
-    pub(crate) fn required_u32(&mut self, field: &'static str) -> Result<u32> {
-        match self.u32(field)? {
-            Some(number) => Ok(number),
-            None => self.missing(field),
-        }
-    }
-
-    pub(crate) fn bool(&mut self, field: &'static str) -> Result<Option<bool>> {
-        match self.next()? {
-            None => Ok(None),
-            Some(codes::TRUE) => Ok(Some(true)),
-            Some(codes::FALSE) => Ok(Some(false)),
-            Some(codes::BOOLEAN) => Ok(Some(self.reader.byte()? != 0)),
-            Some(found) => self.unexpected(field, "a boolean", found),
-        }
-    }
-
-    /// A boolean whose absence means no.
-    pub(crate) fn flag(&mut self, field: &'static str) -> Result<bool> {
-        Ok(self.bool(field)?.unwrap_or(false))
-    }
-
-    pub(crate) fn text(&mut self, field: &'static str) -> Result<Option<&'a str>> {
-        match self.next()? {
-            None => Ok(None),
-            Some(code @ (codes::STRING8 | codes::STRING32 | codes::SYMBOL8 | codes::SYMBOL32)) => {
-                self.reader.text(code).map(Some)
-            }
-            Some(found) => self.unexpected(field, "a string or a symbol", found),
-        }
-    }
-
-    pub(crate) fn string(&mut self, field: &'static str) -> Result<Option<String>> {
-        Ok(self.text(field)?.map(str::to_owned))
-    }
-
-    pub(crate) fn symbol(&mut self, field: &'static str) -> Result<Option<Symbol>> {
-        Ok(self.text(field)?.map(Symbol::from))
-    }
-
-    pub(crate) fn binary(&mut self, field: &'static str) -> Result<Option<Bytes>> {
-        match self.next()? {
-            None => Ok(None),
-            Some(
-                code @ (codes::BINARY8
-                | codes::BINARY32
-                | codes::STRING8
-                | codes::STRING32
-                | codes::SYMBOL8
-                | codes::SYMBOL32),
-            ) => self.reader.binary(code).map(Some),
-            Some(found) => self.unexpected(field, "a binary", found),
-        }
-    }
-
-    pub(crate) fn value(&mut self) -> Result<Option<Value>> {
-        match self.inner()? {
-            None => Ok(None),
-            Some(reader) => reader.value().map(Some),
-        }
-    }
-
-    /// Passes by a field that means nothing here.
-    pub(crate) fn skip(&mut self) -> Result<()> {
-        match self.inner()? {
-            None => Ok(()),
-            Some(reader) => reader.skip(),
-        }
-    }
-
-    pub(crate) fn map(&mut self, field: &'static str) -> Result<Map> {
-        let Some(reader) = self.inner()? else { return Ok(Map::new()) };
-        let found = reader.peek()?;
-        match reader.value()? {
-            Value::Map(map) => Ok(map),
-            // An empty list for an empty map is seen in the wild.
-            Value::List(items) if items.is_empty() => Ok(Map::new()),
-            _ => self.unexpected(field, "a map", found),
-        }
-    }
-
-    /// Symbols, whether one or an array or a list of them.
-    pub(crate) fn symbols(&mut self, field: &'static str) -> Result<Vec<Symbol>> {
-        let Some(reader) = self.inner()? else { return Ok(Vec::new()) };
-        let found = reader.peek()?;
-        let value = reader.value()?;
-        let items = match &value {
-            Value::List(items) => items.as_slice(),
-            Value::Array(array) => array.items(),
-            one => std::slice::from_ref(one),
-        };
-        match items.iter().map(|item| item.as_str().map(Symbol::from)).collect() {
-            Some(symbols) => Ok(symbols),
-            None => self.unexpected(field, "symbols", found),
-        }
-    }
-
-    /// True is the receiver.
-    pub(crate) fn role(&mut self) -> Result<Role> {
-        match self.bool("role")? {
-            Some(true) => Ok(Role::Receiver),
-            Some(false) => Ok(Role::Sender),
-            None => self.missing("role"),
-        }
-    }
-
-    pub(crate) fn choice<T>(&mut self, field: &'static str, pick: impl FnOnce(u8) -> Option<T>) -> Result<Option<T>> {
-        let Some(number) = self.u8(field)? else { return Ok(None) };
-        match pick(number) {
-            Some(choice) => Ok(Some(choice)),
-            None => self.reader.error(Problem::NoSuchChoice { field, value: number.into() }),
-        }
-    }
-
-    pub(crate) fn state(&mut self) -> Result<Option<DeliveryState>> {
-        self.inner()?.map(DeliveryState::read).transpose()
-    }
-
-    pub(crate) fn error(&mut self) -> Result<Option<AmqpError>> {
-        self.inner()?.map(AmqpError::read).transpose()
-    }
-
-    pub(crate) fn source(&mut self) -> Result<Option<Source>> {
-        self.inner()?.map(Source::read).transpose()
-    }
-
-    pub(crate) fn target(&mut self) -> Result<Option<Target>> {
-        self.inner()?.map(Target::read).transpose()
-    }
+/// Writes a described list that has no struct of its own.
+pub(crate) fn write(out: &mut Vec<u8>, code: u64, fields: &[&dyn Field]) {
+    encode::descriptor(out, code);
+    encode::list(out, fields.len(), |out| fields.iter().for_each(|field| field.encode(out)));
 }
 
-/// The code of a descriptor that was read, by number or by the protocol's own name for it.
+/// Reads a descriptor, given as a number or as the standard's name, and returns its number.
 pub(crate) fn code_of(reader: &mut Reader<'_>, what: &'static str) -> Result<u64> {
     let at = reader.position();
     match reader.descriptor()? {
-        crate::value::Descriptor::Code(code) => Ok(code),
-        crate::value::Descriptor::Name(name) => match super::descriptors::by_name(name.as_str()) {
-            Some(code) => Ok(code),
-            None => Err(DecodeError { at, problem: Problem::UnknownDescriptor { what } }),
-        },
+        Descriptor::Code(code) => Ok(code),
+        Descriptor::Name(name) => descriptors::by_name(name.as_str()).ok_or(unknown_descriptor(at, what)),
+    }
+}
+
+pub(crate) fn unknown_descriptor(at: usize, what: &'static str) -> DecodeError {
+    DecodeError { at, problem: Problem::UnknownDescriptor { what } }
+}
+
+pub(crate) fn nullable<T: Field>(reader: &mut Reader<'_>, name: &'static str) -> Result<Option<T>> {
+    if reader.peek()? == codes::NULL {
+        reader.byte()?;
+        return Ok(None);
+    }
+    T::decode(reader, name).map(Some)
+}
+
+/// Decodes an enum whose number on the wire is its position in `choices`.
+pub(super) fn choice<T: Copy>(reader: &mut Reader<'_>, field: &'static str, choices: &[T]) -> Result<T> {
+    let number = u8::decode(reader, field)?;
+    match choices.get(usize::from(number)) {
+        Some(choice) => Ok(*choice),
+        None => reader.error(Problem::NoSuchChoice { field, value: number.into() }),
+    }
+}
+
+fn unexpected<T>(reader: &Reader<'_>, field: &'static str, expected: &'static str, found: u8) -> Result<T> {
+    reader.error(Problem::Unexpected { field, expected, found })
+}
+
+impl<T: Field> Field for Option<T> {
+    fn decode(reader: &mut Reader<'_>, name: &'static str) -> Result<Self> {
+        T::decode(reader, name).map(Some)
+    }
+
+    fn absent() -> Option<Self> {
+        Some(None)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Some(value) => value.encode(out),
+            None => encode::null(out),
+        }
+    }
+}
+
+/// A field that is skipped whatever its type, and written as null.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ignored;
+
+impl Field for Ignored {
+    fn decode(reader: &mut Reader<'_>, _: &'static str) -> Result<Self> {
+        reader.skip().map(|()| Self)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode::null(out);
+    }
+}
+
+macro_rules! integer_fields {
+    ($($integer:ty => $encode:ident),+) => {$(
+        impl Field for $integer {
+            fn decode(reader: &mut Reader<'_>, field: &'static str) -> Result<Self> {
+                let code = reader.byte()?;
+                match reader.integer(code)? {
+                    Some(number) => Self::try_from(number).or_else(|_| reader.error(Problem::OutOfRange { field })),
+                    None => unexpected(reader, field, "an integer", code),
+                }
+            }
+
+            fn encode(&self, out: &mut Vec<u8>) {
+                encode::$encode(out, *self);
+            }
+        }
+    )+};
+}
+
+// The protocol's only signed fields are timestamps.
+integer_fields!(u8 => ubyte, u16 => ushort, u32 => uint, u64 => ulong, i64 => timestamp);
+
+impl Field for bool {
+    fn decode(reader: &mut Reader<'_>, name: &'static str) -> Result<Self> {
+        match reader.byte()? {
+            codes::TRUE => Ok(true),
+            codes::FALSE => Ok(false),
+            codes::BOOLEAN => Ok(reader.byte()? != 0),
+            found => unexpected(reader, name, "a boolean", found),
+        }
+    }
+
+    fn absent() -> Option<Self> {
+        Some(false)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode::boolean(out, *self);
+    }
+}
+
+impl Field for String {
+    fn decode(reader: &mut Reader<'_>, name: &'static str) -> Result<Self> {
+        match reader.byte()? {
+            code @ (codes::STRING8 | codes::STRING32 | codes::SYMBOL8 | codes::SYMBOL32) => {
+                reader.text(code).map(str::to_owned)
+            }
+            found => unexpected(reader, name, "a string or a symbol", found),
+        }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode::string(out, self);
+    }
+}
+
+impl Field for Symbol {
+    fn decode(reader: &mut Reader<'_>, name: &'static str) -> Result<Self> {
+        String::decode(reader, name).map(Self::from)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode::symbol(out, self);
+    }
+}
+
+/// Text is accepted as its bytes. The result shares the input's memory.
+impl Field for Bytes {
+    fn decode(reader: &mut Reader<'_>, name: &'static str) -> Result<Self> {
+        let code = reader.byte()?;
+        match codes::widest(code) {
+            codes::BINARY32 | codes::STRING32 | codes::SYMBOL32 => reader.binary(code),
+            _ => unexpected(reader, name, "a binary", code),
+        }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode::binary(out, self);
+    }
+}
+
+/// An empty map and null mean the same everywhere in the protocol. Null is shorter, so it is written.
+impl Field for Map {
+    fn decode(reader: &mut Reader<'_>, name: &'static str) -> Result<Self> {
+        let found = reader.peek()?;
+        match reader.value()? {
+            Value::Map(map) => Ok(map),
+            // Some clients write an empty list for an empty map.
+            Value::List(items) if items.is_empty() => Ok(Self::new()),
+            _ => unexpected(reader, name, "a map", found),
+        }
+    }
+
+    fn absent() -> Option<Self> {
+        Some(Self::new())
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        if self.is_empty() { encode::null(out) } else { encode::map(out, self) }
+    }
+}
+
+/// One symbol, or an array or a list of them.
+impl Field for Vec<Symbol> {
+    fn decode(reader: &mut Reader<'_>, name: &'static str) -> Result<Self> {
+        let found = reader.peek()?;
+        let value = reader.value()?;
+        let items = value.as_items().unwrap_or(std::slice::from_ref(&value));
+        match items.iter().map(|item| item.as_str().map(Symbol::from)).collect() {
+            Some(symbols) => Ok(symbols),
+            None => unexpected(reader, name, "symbols", found),
+        }
+    }
+
+    fn absent() -> Option<Self> {
+        Some(Self::new())
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        if self.is_empty() { encode::null(out) } else { encode::value(out, &Array::symbols(self.iter().cloned())) }
     }
 }

@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{descriptors, fields, fields::code_of, write};
+use super::{
+    descriptors,
+    fields::{self, Field, code_of, unknown_descriptor},
+};
 use crate::{
-    decode::{DecodeError, Problem, Reader, Result},
+    decode::{Reader, Result},
     encode,
     value::Symbol,
 };
@@ -12,30 +15,24 @@ use crate::{
 /// How a login ended, as the wire has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SaslCode {
-    Ok,
+    Ok = 0,
     /// The credentials are not good.
-    Auth,
+    Auth = 1,
     /// A failure of ours that will not go away.
-    Sys,
+    Sys = 2,
     /// A failure of ours that another attempt will not change.
-    SysPerm,
+    SysPerm = 3,
     /// A failure of ours; trying again may help.
-    SysTemp,
+    SysTemp = 4,
 }
 
-impl SaslCode {
-    fn number(self) -> u8 {
-        match self {
-            Self::Ok => 0,
-            Self::Auth => 1,
-            Self::Sys => 2,
-            Self::SysPerm => 3,
-            Self::SysTemp => 4,
-        }
+impl Field for SaslCode {
+    fn decode(reader: &mut Reader<'_>, name: &'static str) -> Result<Self> {
+        fields::choice(reader, name, &[Self::Ok, Self::Auth, Self::Sys, Self::SysPerm, Self::SysTemp])
     }
 
-    fn of(number: u8) -> Option<Self> {
-        [Self::Ok, Self::Auth, Self::Sys, Self::SysPerm, Self::SysTemp].into_iter().find(|code| code.number() == number)
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode::ubyte(out, *self as u8);
     }
 }
 
@@ -54,53 +51,31 @@ impl Sasl {
         let code = code_of(reader, "SASL frame")?;
         fields::list(reader, "SASL frame", |fields| {
             Ok(match code {
-                descriptors::SASL_MECHANISMS => Self::Mechanisms(fields.symbols("sasl-server-mechanisms")?),
+                descriptors::SASL_MECHANISMS => Self::Mechanisms(fields.read("sasl-server-mechanisms")?),
                 descriptors::SASL_INIT => Self::Init {
-                    mechanism: match fields.symbol("mechanism")? {
-                        Some(mechanism) => mechanism,
-                        None => return fields.missing("mechanism"),
-                    },
-                    response: fields.binary("initial-response")?,
-                    hostname: fields.string("hostname")?,
+                    mechanism: fields.read("mechanism")?,
+                    response: fields.read("initial-response")?,
+                    hostname: fields.read("hostname")?,
                 },
-                descriptors::SASL_CHALLENGE => Self::Challenge(fields.binary("challenge")?.unwrap_or_default()),
-                descriptors::SASL_RESPONSE => Self::Response(fields.binary("response")?.unwrap_or_default()),
-                descriptors::SASL_OUTCOME => Self::Outcome {
-                    code: match fields.choice("code", SaslCode::of)? {
-                        Some(code) => code,
-                        None => return fields.missing("code"),
-                    },
-                    data: fields.binary("additional-data")?,
-                },
-                _ => {
-                    return Err(DecodeError { at, problem: Problem::UnknownDescriptor { what: "SASL frame" } });
+                descriptors::SASL_CHALLENGE => Self::Challenge(fields.optional("challenge")?.unwrap_or_default()),
+                descriptors::SASL_RESPONSE => Self::Response(fields.optional("response")?.unwrap_or_default()),
+                descriptors::SASL_OUTCOME => {
+                    Self::Outcome { code: fields.read("code")?, data: fields.read("additional-data")? }
                 }
+                _ => return Err(unknown_descriptor(at, "SASL frame")),
             })
         })
     }
 
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Mechanisms(mechanisms) => write::composite(out, descriptors::SASL_MECHANISMS, 1, |out| {
-                write::symbols(out, mechanisms);
-            }),
+            Self::Mechanisms(mechanisms) => fields::write(out, descriptors::SASL_MECHANISMS, &[mechanisms]),
             Self::Init { mechanism, response, hostname } => {
-                write::composite(out, descriptors::SASL_INIT, 3, |out| {
-                    encode::symbol(out, mechanism);
-                    write::binary(out, response.as_deref());
-                    write::string(out, hostname.as_deref());
-                });
+                fields::write(out, descriptors::SASL_INIT, &[mechanism, response, hostname]);
             }
-            Self::Challenge(bytes) => write::composite(out, descriptors::SASL_CHALLENGE, 1, |out| {
-                encode::binary(out, bytes);
-            }),
-            Self::Response(bytes) => write::composite(out, descriptors::SASL_RESPONSE, 1, |out| {
-                encode::binary(out, bytes);
-            }),
-            Self::Outcome { code, data } => write::composite(out, descriptors::SASL_OUTCOME, 2, |out| {
-                encode::ubyte(out, code.number());
-                write::binary(out, data.as_deref());
-            }),
+            Self::Challenge(bytes) => fields::write(out, descriptors::SASL_CHALLENGE, &[bytes]),
+            Self::Response(bytes) => fields::write(out, descriptors::SASL_RESPONSE, &[bytes]),
+            Self::Outcome { code, data } => fields::write(out, descriptors::SASL_OUTCOME, &[code, data]),
         }
     }
 }

@@ -1,27 +1,31 @@
 //! The two ends of a link.
 
-use super::{DeliveryState, descriptors, fields, fields::code_of, write};
+use super::{
+    DeliveryState, descriptors,
+    fields::{self, Field, code_of, composite, unknown_descriptor},
+};
 use crate::{
-    decode::{DecodeError, Problem, Reader, Result},
-    encode,
+    decode::{Reader, Result},
     value::{Map, Symbol, Value},
 };
 
-/// Where messages of a link come from.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Source {
-    pub address: Option<String>,
-    pub durable: u32,
-    pub expiry_policy: Option<Symbol>,
-    pub timeout: u32,
-    pub dynamic: bool,
-    pub dynamic_node_properties: Map,
-    pub distribution_mode: Option<Symbol>,
-    /// Filters by name. A value may come described or plain: [`Source::filter`] looks through the description.
-    pub filters: Map,
-    pub default_outcome: Option<DeliveryState>,
-    pub outcomes: Vec<Symbol>,
-    pub capabilities: Vec<Symbol>,
+composite! {
+    /// Where messages of a link come from.
+    #[derive(Debug, Clone, PartialEq, Eq, Default)]
+    pub struct Source as SOURCE {
+        pub address as "address": Option<String>,
+        pub durable as "durable": u32 = 0,
+        pub expiry_policy as "expiry-policy": Option<Symbol>,
+        pub timeout as "timeout": u32 = 0,
+        pub dynamic as "dynamic": bool,
+        pub dynamic_node_properties as "dynamic-node-properties": Map,
+        pub distribution_mode as "distribution-mode": Option<Symbol>,
+        /// Filters by name. A value may come described or plain: [`Source::filter`] looks through the description.
+        pub filters as "filter": Map,
+        pub default_outcome as "default-outcome": Option<DeliveryState>,
+        pub outcomes as "outcomes": Vec<Symbol>,
+        pub capabilities as "capabilities": Vec<Symbol>,
+    }
 }
 
 impl Source {
@@ -33,43 +37,19 @@ impl Source {
     pub fn filter(&self, name: &str) -> Option<&Value> {
         self.filters.get(name).map(Value::undescribed)
     }
+}
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self> {
+impl Field for Source {
+    fn decode(reader: &mut Reader<'_>, _: &'static str) -> Result<Self> {
         let at = reader.position();
-        if code_of(reader, "source")? != descriptors::SOURCE {
-            return Err(DecodeError { at, problem: Problem::UnknownDescriptor { what: "source" } });
+        match code_of(reader, "source")? {
+            descriptors::SOURCE => fields::list(reader, "source", Self::read_fields),
+            _ => Err(unknown_descriptor(at, "source")),
         }
-        fields::list(reader, "source", |fields| {
-            Ok(Self {
-                address: fields.string("address")?,
-                durable: fields.u32("durable")?.unwrap_or(0),
-                expiry_policy: fields.symbol("expiry-policy")?,
-                timeout: fields.u32("timeout")?.unwrap_or(0),
-                dynamic: fields.flag("dynamic")?,
-                dynamic_node_properties: fields.map("dynamic-node-properties")?,
-                distribution_mode: fields.symbol("distribution-mode")?,
-                filters: fields.map("filter")?,
-                default_outcome: fields.state()?,
-                outcomes: fields.symbols("outcomes")?,
-                capabilities: fields.symbols("capabilities")?,
-            })
-        })
     }
 
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        write::composite(out, descriptors::SOURCE, 11, |out| {
-            write::string(out, self.address.as_deref());
-            encode::uint(out, self.durable);
-            write::symbol(out, self.expiry_policy.as_ref());
-            encode::uint(out, self.timeout);
-            encode::boolean(out, self.dynamic);
-            write::map(out, &self.dynamic_node_properties);
-            write::symbol(out, self.distribution_mode.as_ref());
-            write::map(out, &self.filters);
-            write::state(out, self.default_outcome.as_ref());
-            write::symbols(out, &self.outcomes);
-            write::symbols(out, &self.capabilities);
-        });
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.write(out);
     }
 }
 
@@ -83,16 +63,18 @@ pub enum Target {
     },
 }
 
-/// A target that is a place.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct TargetNode {
-    pub address: Option<String>,
-    pub durable: u32,
-    pub expiry_policy: Option<Symbol>,
-    pub timeout: u32,
-    pub dynamic: bool,
-    pub dynamic_node_properties: Map,
-    pub capabilities: Vec<Symbol>,
+composite! {
+    /// A target that is a place.
+    #[derive(Debug, Clone, PartialEq, Eq, Default)]
+    pub struct TargetNode as TARGET {
+        pub address as "address": Option<String>,
+        pub durable as "durable": u32 = 0,
+        pub expiry_policy as "expiry-policy": Option<Symbol>,
+        pub timeout as "timeout": u32 = 0,
+        pub dynamic as "dynamic": bool,
+        pub dynamic_node_properties as "dynamic-node-properties": Map,
+        pub capabilities as "capabilities": Vec<Symbol>,
+    }
 }
 
 impl Target {
@@ -106,42 +88,24 @@ impl Target {
             Self::Coordinator { .. } => None,
         }
     }
+}
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self> {
+impl Field for Target {
+    fn decode(reader: &mut Reader<'_>, _: &'static str) -> Result<Self> {
         let at = reader.position();
         match code_of(reader, "target")? {
-            descriptors::TARGET => fields::list(reader, "target", |fields| {
-                Ok(Self::Node(TargetNode {
-                    address: fields.string("address")?,
-                    durable: fields.u32("durable")?.unwrap_or(0),
-                    expiry_policy: fields.symbol("expiry-policy")?,
-                    timeout: fields.u32("timeout")?.unwrap_or(0),
-                    dynamic: fields.flag("dynamic")?,
-                    dynamic_node_properties: fields.map("dynamic-node-properties")?,
-                    capabilities: fields.symbols("capabilities")?,
-                }))
-            }),
+            descriptors::TARGET => fields::list(reader, "target", TargetNode::read_fields).map(Self::Node),
             descriptors::COORDINATOR => fields::list(reader, "coordinator", |fields| {
-                Ok(Self::Coordinator { capabilities: fields.symbols("capabilities")? })
+                Ok(Self::Coordinator { capabilities: fields.read("capabilities")? })
             }),
-            _ => Err(DecodeError { at, problem: Problem::UnknownDescriptor { what: "target" } }),
+            _ => Err(unknown_descriptor(at, "target")),
         }
     }
 
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+    fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Node(node) => write::composite(out, descriptors::TARGET, 7, |out| {
-                write::string(out, node.address.as_deref());
-                encode::uint(out, node.durable);
-                write::symbol(out, node.expiry_policy.as_ref());
-                encode::uint(out, node.timeout);
-                encode::boolean(out, node.dynamic);
-                write::map(out, &node.dynamic_node_properties);
-                write::symbols(out, &node.capabilities);
-            }),
-            Self::Coordinator { capabilities } => write::composite(out, descriptors::COORDINATOR, 1, |out| {
-                write::symbols(out, capabilities);
-            }),
+            Self::Node(node) => node.write(out),
+            Self::Coordinator { capabilities } => fields::write(out, descriptors::COORDINATOR, &[capabilities]),
         }
     }
 }

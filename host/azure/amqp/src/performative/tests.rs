@@ -1,7 +1,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::value::Value;
+use crate::{decode::Problem, value::Value};
 
 fn read(bytes: &[u8]) -> Result<Performative> {
     let bytes = Bytes::copy_from_slice(bytes);
@@ -78,6 +78,8 @@ fn all() -> Vec<Performative> {
             max_frame_size: 1000,
             channel_max: 7,
             idle_time_out: Some(30000),
+            outgoing_locales: Ignored,
+            incoming_locales: Ignored,
             offered_capabilities: symbols(),
             desired_capabilities: symbols(),
             properties: map(),
