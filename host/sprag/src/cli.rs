@@ -5,11 +5,21 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 pub(crate) use sprag_api::args::Moment;
 use sprag_api::{
-    AuditFilter, EventActionRequest, EventFilter, GroupAction, InboxFilter, PeekFilter, PurgeInbox, RepairSession,
-    Scope, SessionFilter, SkipSession, args::moment,
+    AuditFilter, EventActionRequest, EventFilter, GroupAction, InboxFilter, OutboxFilter, PeekFilter, PlaceFilter,
+    PurgeInbox, RepairSession, Scope, SessionFilter, SkipSession,
+    args::{moment, parse_id},
 };
 
-use crate::{client::HostArgs, config};
+use crate::{
+    client::HostArgs,
+    config,
+    verbs::{
+        entities::EntitiesCommand,
+        exchange::ParkedVerb,
+        schedules::SchedulesCommand,
+        state::{KeyListArgs, StateCommand},
+    },
+};
 
 mod help;
 pub(crate) mod id;
@@ -75,18 +85,28 @@ pub(crate) enum Verb {
     /// Run a read-only query and print the handler's reply
     Query(crate::verbs::call::QueryArgs),
     /// List events, show one with its history, or group failures
-    Events(EventsArgs),
+    #[command(after_help = "\
+Examples:
+  sprag events --outcome failed --since 1h
+  sprag events show order-17
+  sprag events groups")]
+    Events(WithDefault<EventsVerb, ListArgs<EventFilter>>),
     /// List sessions and the events that block them
     #[command(after_help = "Example:\n  sprag sessions --blocked")]
     Sessions(ListArgs<SessionFilter>),
     /// List messages waiting in blocked sessions
-    Parked(crate::verbs::exchange::ParkedArgs),
+    #[command(after_help = "\
+Examples:
+  sprag parked --session customer-3
+  sprag parked check order-17
+  sprag parked skip-record order-17 --reason 'its message was purged by hand'")]
+    Parked(WithDefault<ParkedVerb, ListArgs<PlaceFilter>>),
     /// List or cancel single messages that have a delivery time
     #[command(after_help = "Examples:\n  sprag scheduled --session c1\n  sprag scheduled cancel orders 42")]
-    Scheduled(ScheduledArgs),
+    Scheduled(WithDefault<ScheduledVerb, ListArgs<PlaceFilter>>),
     /// List, replay or delete dead letters
     #[command(after_help = "Examples:\n  sprag dead-letters --since 1d\n  sprag dead-letters replay orders 42")]
-    DeadLetters(DeadLettersArgs),
+    DeadLetters(WithDefault<DeadLettersVerb, ListArgs<PlaceFilter>>),
     /// List deduplication records
     #[command(after_help = "Example:\n  sprag inbox --message order-17")]
     Inbox(ListArgs<InboxFilter>),
@@ -95,19 +115,29 @@ pub(crate) enum Verb {
     Handlers(HandlersArgs),
     /// List, pause or resume endpoints
     #[command(after_help = "Examples:\n  sprag endpoints\n  sprag endpoints pause billing --reason maintenance")]
-    Endpoints(EndpointsArgs),
+    Endpoints(WithDefault<EndpointsVerb, PlainArgs>),
     /// List the engine's queues, topics and subscriptions, or delete a removed one
-    Entities(crate::verbs::entities::EntitiesArgs),
+    #[command(after_help = "Examples:\n  sprag entities\n  sprag entities delete events/old --yes")]
+    Entities(WithDefault<EntitiesCommand, PlainArgs>),
     /// List or trigger the recurring schedules of sprag.toml
-    Schedules(crate::verbs::schedules::SchedulesArgs),
+    #[command(after_help = "Examples:\n  sprag schedules\n  sprag schedules trigger daily-total\n\n\
+                            For single messages with a delivery time, see `sprag scheduled`.")]
+    Schedules(WithDefault<SchedulesCommand, PlainArgs>),
     /// Show the audit log
     #[command(after_help = "Example:\n  sprag audit --endpoint billing --by on-call --since 1d")]
     Audit(ListArgs<AuditFilter>),
     /// List, retry or delete unsent outgoing messages
     #[command(after_help = "Examples:\n  sprag outbox --poison\n  sprag outbox retry 42")]
-    Outbox(OutboxArgs),
+    Outbox(WithDefault<OutboxVerb, ListArgs<OutboxFilter>>),
     /// List, read, set or delete handlers' key-value state
-    State(crate::verbs::state::StateArgs),
+    #[command(after_help = "\
+Examples:
+  sprag state list --prefix cart/
+  sprag state get cart/17
+  sprag state set cart/17 @cart.json --if-version 42
+  sprag state set maintenance true --ttl 1h --endpoint orders
+  sprag state delete cart/17 --if-version 43")]
+    State(WithDefault<StateCommand, KeyListArgs>),
     /// Show what another handler version would do with recorded events
     Replay(crate::verbs::replay::ReplayArgs),
     /// Run a failed event or a group of failures again
@@ -115,13 +145,16 @@ pub(crate) enum Verb {
     /// Skip an event so that its session continues
     Skip(SkipArgs),
     /// Skip all waiting messages of a session
-    SkipSession(SkipSessionArgs),
+    #[command(after_help = "Example:\n  sprag skip-session customer-3 --reason 'account closed' --dry-run")]
+    SkipSession(SessionArgs<SkipSession>),
     /// Rebuild a session's unreadable state
     #[command(name = "repair-session", alias = "mend-session")]
-    MendSession(MendSessionArgs),
+    #[command(after_help = "Example:\n  sprag repair-session customer-3 --reason 'left over from the old consumer'")]
+    MendSession(SessionArgs<RepairSession>),
     /// Complete or fail an event that was handed off
     #[command(after_help = "Example:\n  sprag handoff complete order-17")]
-    Handoff(HandoffArgs),
+    #[command(subcommand)]
+    Handoff(HandoffVerb),
     /// Save an event's message to a file
     Export(crate::verbs::exchange::ExportArgs),
     /// Send an exported message
@@ -342,13 +375,13 @@ pub(crate) struct SendArgs {
     /// Queue or topic
     pub entity: String,
     /// Event type
-    #[arg(long = "type", value_name = "TYPE", value_parser = id::parse)]
+    #[arg(long = "type", value_name = "TYPE", value_parser = parse_id::<String>)]
     pub event_type: Option<String>,
     /// Message id, used for deduplication [default: random]
-    #[arg(long, value_parser = id::parse)]
+    #[arg(long, value_parser = parse_id::<String>)]
     pub id: Option<String>,
     /// Session id; a session's messages are processed in order
-    #[arg(long, value_parser = id::parse)]
+    #[arg(long, value_parser = parse_id::<String>)]
     pub session: Option<String>,
     /// Body: literal text, @FILE, or - for standard input
     #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true)]
@@ -405,11 +438,8 @@ pub(crate) struct FollowArgs {
     /// How long to wait for the action to be applied
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = config::parse_duration)]
     pub timeout: Duration,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
     #[command(flatten)]
-    pub host: HostArgs,
+    pub plain: PlainArgs,
 }
 
 /// Acting on a group of failures.
@@ -432,7 +462,7 @@ Examples:
 #[command(mut_arg("group", |group| group.conflicts_with_all(["original", "to", "again"])))]
 pub(crate) struct ResubmitArgs {
     /// Event id or message id
-    #[arg(required_unless_present = "group", value_parser = id::parse)]
+    #[arg(required_unless_present = "group", value_parser = parse_id::<String>)]
     pub event: Option<String>,
     /// Replace the body: literal text, @FILE, or - for standard input
     #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true, conflicts_with_all = ["group", "to"])]
@@ -455,7 +485,7 @@ pub(crate) struct ResubmitArgs {
 #[command(after_help = "Example:\n  sprag skip order-17 --reason 'customer is gone'")]
 pub(crate) struct SkipArgs {
     /// Event id or message id
-    #[arg(required_unless_present = "group", value_parser = id::parse)]
+    #[arg(required_unless_present = "group", value_parser = parse_id::<String>)]
     pub event: Option<String>,
     /// Reason for the audit log
     #[arg(long)]
@@ -469,33 +499,14 @@ pub(crate) struct SkipArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  sprag skip-session customer-3 --reason 'account closed' --dry-run")]
-pub(crate) struct SkipSessionArgs {
+pub(crate) struct SessionArgs<R: Args> {
     /// Session id
-    #[arg(value_parser = id::parse)]
+    #[arg(value_parser = parse_id::<String>)]
     pub session: String,
     #[command(flatten)]
-    pub request: SkipSession,
+    pub request: R,
     #[command(flatten)]
     pub follow: FollowArgs,
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "Example:\n  sprag repair-session customer-3 --reason 'left over from the old consumer'")]
-pub(crate) struct MendSessionArgs {
-    /// Session id
-    #[arg(value_parser = id::parse)]
-    pub session: String,
-    #[command(flatten)]
-    pub request: RepairSession,
-    #[command(flatten)]
-    pub follow: FollowArgs,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct HandoffArgs {
-    #[command(subcommand)]
-    pub verb: HandoffVerb,
 }
 
 #[derive(Debug, Subcommand)]
@@ -509,7 +520,7 @@ pub(crate) enum HandoffVerb {
 #[derive(Debug, Args)]
 pub(crate) struct HandoffEndArgs {
     /// Event id or message id
-    #[arg(value_parser = id::parse)]
+    #[arg(value_parser = parse_id::<String>)]
     pub event: String,
     /// Reason for the audit log
     #[arg(long)]
@@ -565,11 +576,8 @@ pub(crate) struct DoctorArgs {
     /// Configuration file [default: sprag.toml in the host directory]
     #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
     #[command(flatten)]
-    pub host: HostArgs,
+    pub plain: PlainArgs,
 }
 
 #[cfg(test)]

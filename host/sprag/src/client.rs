@@ -9,13 +9,17 @@ use std::{
     time::Duration,
 };
 
-use serde::{Serialize, de::DeserializeOwned};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
+use sprag_api::{Paged, view::Listing};
 use sprag_console::{AUDIT_ERROR, problem::Problem};
+use ureq::{Body, RequestBuilder, http::Response};
 
 use crate::{
     failure::{Exit, Failure},
     hostfile::{self, HostFile},
+    output,
 };
 
 /// Which host to speak to.
@@ -108,86 +112,75 @@ impl Client {
         Ok(Self { agent: builder.build().into(), base, token, from })
     }
 
-    pub(crate) fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)]) -> Result<T, Failure> {
-        let request = self.agent.get(self.url(path, query)).header("authorization", format!("Bearer {}", self.token));
-        self.answer(request.call())
+    pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        self.answer(self.authorize(self.agent.get(self.url(path))).call())
+    }
+
+    /// Gets `path` with the request's fields as the query.
+    pub(crate) fn fetch<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T, Failure> {
+        self.get(&with_query(path, request))
+    }
+
+    /// Fetches a listing's pages on demand. A page that scanned many rows can be empty without being the last.
+    pub(crate) fn pages<F: clap::Args + Serialize, T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: Paged<F>,
+    ) -> impl Iterator<Item = Result<Listing<T>, Failure>> {
+        let mut next = Some(query);
+        std::iter::from_fn(move || {
+            let mut query = next.take()?;
+            let page = self.fetch::<Listing<T>>(path, &query);
+            query.page.after = page.as_ref().ok().and_then(|page| page.next.clone());
+            next = query.page.after.is_some().then_some(query);
+            Some(page)
+        })
     }
 
     /// What the host sends from now on, event by event, until `take` fails or the host closes the stream.
     pub(crate) fn stream<T: DeserializeOwned>(
         &self,
         path: &str,
-        query: &[(&str, String)],
         mut take: impl FnMut(T) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let request = self
-            .agent
-            .get(self.url(path, query))
-            .header("authorization", format!("Bearer {}", self.token))
-            .config()
-            // It lasts as long as somebody looks.
-            .timeout_global(None)
-            .build();
-        let response = request.call().map_err(|error| self.unreachable(&error))?;
-        if !response.status().is_success() {
-            return self.answer(Ok(response));
-        }
-        for line in BufReader::new(response.into_body().into_reader()).lines() {
+        for line in BufReader::new(self.bytes(path)?.reader).lines() {
             let line = line.map_err(|error| self.unreachable(&error.into()))?;
             // The host writes each event as one line; what else comes keeps the connection alive.
             if let Some(data) = line.strip_prefix("data:") {
-                take(serde_json::from_str(data).map_err(|error| self.not_understood(&error))?)?;
+                take(self.parse(data)?)?;
             }
         }
         Ok(())
     }
 
-    /// What is no JSON, and may be of any size.
+    /// Gets a response of any size and duration.
     pub(crate) fn bytes(&self, path: &str) -> Result<Bytes, Failure> {
-        let request = self.agent.get(self.url(path, &[])).header("authorization", format!("Bearer {}", self.token));
-        let request = request.config().timeout_global(None).build();
-        let mut response = request.call().map_err(|error| self.unreachable(&error))?;
-        if !response.status().is_success() {
-            return Err(self.refused(response.status(), &self.text(&mut response)?));
-        }
+        let request = self.authorize(self.agent.get(self.url(path))).config().timeout_global(None).build();
+        let response = self.require_success(request.call())?;
         let audit_error = response.headers().get(AUDIT_ERROR).and_then(|error| error.to_str().ok()).map(str::to_owned);
         let length = response.body().content_length();
         Ok(Bytes { reader: response.into_body().into_reader(), length, audit_error })
     }
 
-    pub(crate) fn post<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        query: &[(&str, String)],
-        body: &impl Serialize,
-    ) -> Result<T, Failure> {
-        let request = self
-            .agent
-            .post(self.url(path, query))
-            .header("authorization", format!("Bearer {}", self.token))
-            .header("idempotency-key", hostfile::random_hex(16));
-        self.answer(request.send_json(body))
+    pub(crate) fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, Failure> {
+        let request = self.authorize(self.agent.post(self.url(path)));
+        self.answer(request.header("idempotency-key", hostfile::random_hex(16)).send_json(body))
     }
 
-    /// Gets `path` with the request's fields as the query.
-    pub(crate) fn fetch<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T, Failure> {
-        self.get(&with_query(path, request), &[])
-    }
-
-    /// Posts the request's fields as a JSON object.
+    /// Posts the request's fields as a JSON object, and warns if the host could not write the audit log.
     pub(crate) fn submit<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T, Failure> {
-        self.post(path, &[], &set_fields(request))
+        #[derive(Deserialize)]
+        struct Audit {
+            audit_error: Option<String>,
+        }
+        let response: Box<RawValue> = self.post(path, &set_fields(request))?;
+        output::unaudited(self.parse::<Audit>(response.get())?.audit_error.as_deref());
+        self.parse(response.get())
     }
 
     /// Posts a body that may be large, and waits for the response however long it takes.
-    pub(crate) fn upload<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        query: &[(&str, String)],
-        media_type: &str,
-        body: &[u8],
-    ) -> Result<T, Failure> {
-        let request = self.agent.post(self.url(path, query)).header("authorization", format!("Bearer {}", self.token));
+    pub(crate) fn upload<T: DeserializeOwned>(&self, path: &str, media_type: &str, body: &[u8]) -> Result<T, Failure> {
+        let request = self.authorize(self.agent.post(self.url(path)));
         // Without `Expect`, a host that rejects the token closes the connection mid-upload and its error is lost.
         let request = request.header("content-type", media_type).header("expect", "100-continue");
         self.answer(
@@ -196,23 +189,24 @@ impl Client {
     }
 
     pub(crate) fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        let request = self.agent.delete(self.url(path, &[])).header("authorization", format!("Bearer {}", self.token));
-        self.answer(request.call())
+        self.answer(self.authorize(self.agent.delete(self.url(path))).call())
     }
 
-    fn answer<T: DeserializeOwned>(
-        &self,
-        answer: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
-    ) -> Result<T, Failure> {
-        let mut response = answer.map_err(|error| self.unreachable(&error))?;
-        let text = self.text(&mut response)?;
-        match response.status().is_success() {
-            true => serde_json::from_str(&text).map_err(|error| self.not_understood(&error)),
-            false => Err(self.refused(response.status(), &text)),
-        }
+    fn authorize<B>(&self, request: RequestBuilder<B>) -> RequestBuilder<B> {
+        request.header("authorization", format!("Bearer {}", self.token))
     }
 
-    fn text(&self, response: &mut ureq::http::Response<ureq::Body>) -> Result<String, Failure> {
+    fn answer<T: DeserializeOwned>(&self, response: Result<Response<Body>, ureq::Error>) -> Result<T, Failure> {
+        self.parse(&self.text(&mut self.require_success(response)?)?)
+    }
+
+    fn require_success(&self, response: Result<Response<Body>, ureq::Error>) -> Result<Response<Body>, Failure> {
+        let mut response = response.map_err(|error| self.unreachable(&error))?;
+        let status = response.status();
+        if status.is_success() { Ok(response) } else { Err(self.refused(status, &self.text(&mut response)?)) }
+    }
+
+    fn text(&self, response: &mut Response<Body>) -> Result<String, Failure> {
         let read = response.body_mut().with_config().limit(LARGEST).read_to_string();
         read.map_err(|error| self.unreachable(&error))
     }
@@ -227,12 +221,11 @@ impl Client {
         }
     }
 
-    fn not_understood(&self, error: &serde_json::Error) -> Failure {
-        Failure::failed(format!(
-            "cannot read the response from {}: {error}; use the same Sprag version as the host",
-            self.base
-        ))
-        .code("SPR0303")
+    fn parse<T: DeserializeOwned>(&self, json: &str) -> Result<T, Failure> {
+        serde_json::from_str(json).map_err(|error| {
+            let advice = "use the same Sprag version as the host";
+            Failure::failed(format!("cannot read the response from {}: {error}; {advice}", self.base)).code("SPR0303")
+        })
     }
 
     fn unreachable(&self, error: &ureq::Error) -> Failure {
@@ -244,15 +237,8 @@ impl Client {
         Failure::new(Exit::TryAgain, text).code("SPR0301").help(help)
     }
 
-    fn url(&self, path: &str, query: &[(&str, String)]) -> String {
-        let mut url = format!("{}/api/{path}", self.base);
-        for (index, (name, value)) in query.iter().enumerate() {
-            url.push(if index == 0 { '?' } else { '&' });
-            url.push_str(name);
-            url.push('=');
-            url.push_str(&encode(value));
-        }
-        url
+    fn url(&self, path: &str) -> String {
+        format!("{}/api/{path}", self.base)
     }
 }
 
@@ -286,15 +272,8 @@ fn is_secure(base: &str) -> bool {
 
 /// A text as one part of a path or query.
 pub(crate) fn encode(text: &str) -> String {
-    use std::fmt::Write as _;
-    text.bytes().fold(String::with_capacity(text.len()), |mut encoded, byte| {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-        encoded
-    })
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]
@@ -314,7 +293,7 @@ mod tests {
             panic!()
         };
         assert_eq!(
-            with_query("events", &events.list.query),
+            with_query("events", &events.default.query),
             "events?id=a%26b&limit=100&outcome=failed%2Chandoff&type=false"
         );
         let Verb::Resubmit(resubmit) = parse("sprag resubmit e1 --again") else { panic!() };

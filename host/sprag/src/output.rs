@@ -11,7 +11,10 @@ use sprag_core::{
     outcome::Outcome,
 };
 
-use crate::{cli::id::quote, failure::Failure};
+use crate::{
+    cli::id::quote,
+    failure::{Exit, Failure},
+};
 
 pub(crate) const ERROR: Style = AnsiColor::Red.on_default().bold();
 pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
@@ -37,10 +40,7 @@ pub(crate) fn warn(text: &str) {
 /// Says that something was done and is not in the audit trail.
 pub(crate) fn unaudited(why: Option<&str>) {
     if let Some(why) = why {
-        anstream::eprintln!(
-            "{WAITING}warning:{WAITING:#} the action succeeded but is not in the audit log: {}",
-            safe(why)
-        );
+        warn(&format!("the action succeeded but is not in the audit log: {why}"));
     }
 }
 
@@ -49,11 +49,12 @@ pub(crate) struct Cell(pub String, pub Style);
 
 impl<T: ToString> From<Option<T>> for Cell {
     fn from(value: Option<T>) -> Self {
-        match value {
-            Some(value) => cell(value),
-            None => Self("-".to_owned(), FAINT),
-        }
+        value.map_or_else(empty_cell, cell)
     }
+}
+
+pub(crate) fn empty_cell() -> Cell {
+    Cell("-".to_owned(), FAINT)
 }
 
 pub(crate) fn cell(value: impl ToString) -> Cell {
@@ -79,57 +80,47 @@ pub(crate) fn id_cell(value: impl AsRef<str>) -> Cell {
 }
 
 pub(crate) fn optional_id_cell(value: Option<impl AsRef<str>>) -> Cell {
-    value.map_or_else(|| Cell::from(None::<&str>), id_cell)
+    value.map_or_else(empty_cell, id_cell)
 }
 
-pub(crate) fn time(at: Time) -> Cell {
+pub(crate) fn time(at: impl Into<Option<Time>>) -> Cell {
+    let Some(at): Option<Time> = at.into() else { return empty_cell() };
     // To the second: the rest is in --json.
     let text = at.to_string();
     Cell(format!("{} {}", &text[..10.min(text.len())], text.get(11..19).unwrap_or_default()), FAINT)
 }
 
-/// Rows under their heads, in columns.
-pub(crate) struct Table {
-    heads: &'static [&'static str],
-    rows: Vec<Vec<Cell>>,
-}
+/// A column's heading, and how to get its cell from a row.
+pub(crate) type Column<T> = (&'static str, fn(&T) -> Cell);
 
 /// A cell is cut beyond this; `--json` has all of it.
 const WIDEST: usize = 64;
 
-impl Table {
-    pub(crate) fn new(heads: &'static [&'static str]) -> Self {
-        Self { heads, rows: Vec::new() }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
-
-    pub(crate) fn row(&mut self, cells: Vec<Cell>) {
-        debug_assert_eq!(cells.len(), self.heads.len());
-        self.rows.push(cells);
-    }
-
-    pub(crate) fn write(mut self, out: &mut impl io::Write) -> io::Result<()> {
-        let mut widths: Vec<usize> = self.heads.iter().map(|head| head.chars().count()).collect();
-        for row in &mut self.rows {
-            for (cell, width) in row.iter_mut().zip(&mut widths) {
-                cell.0 = cell.0.replace(is_control, " ");
-                *width = (*width).max(cell.0.chars().count().min(WIDEST));
-            }
+/// Aligns rows of cells under their headings.
+pub(crate) fn format_table(headings: &[&str], mut rows: Vec<Vec<Cell>>) -> String {
+    rows.insert(0, headings.iter().map(|heading| Cell(heading.to_string(), PLAIN.bold())).collect());
+    let mut widths = vec![0_usize; headings.len()];
+    for row in &mut rows {
+        for (cell, width) in row.iter_mut().zip(&mut widths) {
+            cell.0 = cell.0.replace(is_control, " ");
+            *width = cell.0.chars().count().min(WIDEST).max(*width);
         }
-        let heads = self.heads.iter().map(|head| Cell(head.to_string(), Style::new().bold())).collect();
-        for row in std::iter::once(heads).chain(self.rows) {
-            let last = row.len() - 1;
-            for (index, (Cell(text, style), width)) in row.iter().zip(&widths).enumerate() {
-                let padding = if index == last { 0 } else { width.saturating_sub(text.chars().count()) + 2 };
-                write!(out, "{style}{text}{style:#}{}", " ".repeat(padding))?;
-            }
-            writeln!(out)?;
-        }
-        Ok(())
     }
+    let mut table = String::new();
+    for row in &rows {
+        for (index, (Cell(text, style), width)) in row.iter().zip(&widths).enumerate() {
+            let padding = if index + 1 == row.len() { 0 } else { width.saturating_sub(text.chars().count()) + 2 };
+            table += &format!("{style}{text}{style:#}{}", " ".repeat(padding));
+        }
+        table.push('\n');
+    }
+    table.trim_end().to_owned()
+}
+
+pub(crate) fn table<T>(items: &[T], columns: &[Column<T>]) -> Result<(), Failure> {
+    let headings: Vec<&str> = columns.iter().map(|(heading, _)| *heading).collect();
+    let rows = items.iter().map(|item| columns.iter().map(|(_, cell_of)| cell_of(item)).collect());
+    line(&format_table(&headings, rows.collect()))
 }
 
 /// A text that cannot move the cursor, colour the screen or fill it.
@@ -177,13 +168,37 @@ pub(crate) fn line(text: &str) -> Result<(), Failure> {
     }
 }
 
+/// Writes bytes to stdout unchanged. A closed pipe is not an error.
+pub(crate) fn raw(bytes: &[u8]) -> Result<(), Failure> {
+    let mut stdout = io::stdout().lock();
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        other => other.map_err(|error| Failure::failed(format!("cannot write the result: {error}"))),
+    }
+}
+
+/// Ends a command with `value` as JSON, or else with `text` on stdout.
+pub(crate) fn result(as_json: bool, value: &impl Serialize, text: &str) -> Result<Exit, Failure> {
+    let written = if as_json { json(value) } else { line(text) };
+    written.map(|()| Exit::Done)
+}
+
+/// Like [`result`], but `text` is only a confirmation and goes to stderr.
+pub(crate) fn confirm(as_json: bool, value: &impl Serialize, text: &str) -> Result<Exit, Failure> {
+    if as_json {
+        json(value)?;
+    } else {
+        anstream::eprintln!("{text}");
+    }
+    Ok(Exit::Done)
+}
+
 /// A listing as JSON or as a table, and how to get what follows.
 pub(crate) fn listing<T: Serialize>(
     listing: &Listing<T>,
     as_json: bool,
     nothing: &str,
-    heads: &'static [&'static str],
-    row: impl Fn(&T) -> Vec<Cell>,
+    columns: &[Column<T>],
 ) -> Result<(), Failure> {
     if as_json {
         return json(listing);
@@ -192,11 +207,7 @@ pub(crate) fn listing<T: Serialize>(
         anstream::eprintln!("{nothing}");
         return Ok(());
     }
-    let mut table = Table::new(heads);
-    listing.items.iter().for_each(|item| table.row(row(item)));
-    let mut text = Vec::new();
-    table.write(&mut text).map_err(|error| Failure::failed(error.to_string()))?;
-    line(String::from_utf8_lossy(&text).trim_end())?;
+    table(&listing.items, columns)?;
     if let Some(next) = &listing.next {
         anstream::eprintln!("next page: --after {}", quote(next));
     }
@@ -225,12 +236,8 @@ mod tests {
 
     #[test]
     fn columns_line_up() {
-        let mut table = Table::new(&["a", "long head", "z"]);
-        table.row(vec![cell("first"), cell("x"), cell("1")]);
-        table.row(vec![cell("é"), Cell::from(None::<String>), cell("2")]);
-        let mut text = Vec::new();
-        table.write(&mut text).expect("written");
-        let text = String::from_utf8(text).expect("text");
+        let rows = vec![vec![cell("first"), cell("x"), cell("1")], vec![cell("é"), empty_cell(), cell("2")]];
+        let text = format_table(&["a", "long head", "z"], rows);
         let text = anstream::adapter::strip_str(&text).to_string();
         let columns: Vec<usize> =
             text.lines().map(|line| line.chars().position(|c| "z12".contains(c)).expect("the last column")).collect();

@@ -3,9 +3,7 @@
 //! Senders choose ids, so an id can hold anything. One with spaces or shell syntax is printed in single quotes. One
 //! that cannot be shown or passed as an argument is first escaped as a JSON string.
 
-use std::convert::Infallible;
-
-use sprag_api::args::{needs_escaping, parse_id};
+use sprag_api::args::needs_escaping;
 
 use crate::output::escape_json;
 
@@ -14,11 +12,6 @@ pub(crate) fn quote(id: &str) -> String {
     let word = if needs_escaping(id) { escape_json(&serde_json::Value::from(id).to_string()) } else { id.to_owned() };
     let is_plain = word.chars().all(|c| c.is_alphanumeric() || "-_./:@%+=,#~".contains(c));
     if is_plain && !word.starts_with(['#', '~', '=']) { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}
-
-/// The id that an argument stands for.
-pub(crate) fn parse(argument: &str) -> Result<String, Infallible> {
-    parse_id(argument)
 }
 
 #[cfg(test)]
@@ -37,7 +30,7 @@ mod tests {
             let shell = Command::new("sh").args(["-c", &format!("printf %s {word}")]).output().unwrap();
             let argument = String::from_utf8(shell.stdout).unwrap();
             assert!(!argument.starts_with('-'), "{argument}");
-            assert_eq!(parse(&argument).unwrap(), id);
+            assert_eq!(sprag_api::args::parse_id::<String>(&argument).unwrap(), id);
         }
         for plain in ["order-17", "shop/billing#4", "a~0123456789abcdef", "Müller"] {
             assert_eq!(quote(plain), plain);

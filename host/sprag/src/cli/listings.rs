@@ -3,11 +3,10 @@
 use clap::{Args, Subcommand};
 use sprag_api::{
     CancelScheduled, DropDeadLetters, EventFilter, HandlerFilter, OutboxFilter, Paged, Pause, PlaceFilter, Reason,
-    ReplayDeadLetters, Scope,
+    ReplayDeadLetters, Scope, args::parse_id,
 };
 use sprag_core::ids::EndpointName;
 
-use super::id;
 use crate::client::HostArgs;
 
 /// What every listing takes.
@@ -38,20 +37,21 @@ pub(crate) struct RequestArgs<R: Args> {
     pub host: HostArgs,
 }
 
+/// A command whose subcommand can be omitted.
 #[derive(Debug, Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    after_help = "\
-Examples:
-  sprag events --outcome failed --since 1h
-  sprag events show order-17
-  sprag events groups"
-)]
-pub(crate) struct EventsArgs {
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct WithDefault<C: Subcommand, A: Args> {
     #[command(subcommand)]
-    pub verb: Option<EventsVerb>,
+    command: Option<C>,
     #[command(flatten)]
-    pub list: ListArgs<EventFilter>,
+    pub default: A,
+}
+
+impl<C: Subcommand, A: Args> WithDefault<C, A> {
+    /// The given subcommand, or else `default` with the command's own arguments.
+    pub(crate) fn or(self, default: fn(A) -> C) -> C {
+        self.command.unwrap_or_else(|| default(self.default))
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -61,7 +61,7 @@ pub(crate) enum EventsVerb {
     /// Show one event, its history and its message
     Show {
         /// Event id or message id. Without --json, a unique prefix of the event id also works
-        #[arg(value_parser = id::parse)]
+        #[arg(value_parser = parse_id::<String>)]
         id: String,
         #[command(flatten)]
         scope: Scope,
@@ -72,30 +72,12 @@ pub(crate) enum EventsVerb {
     Groups(ListArgs<EventFilter>),
 }
 
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct ScheduledArgs {
-    #[command(subcommand)]
-    pub verb: Option<ScheduledVerb>,
-    #[command(flatten)]
-    pub list: ListArgs<PlaceFilter>,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum ScheduledVerb {
     /// List scheduled messages
     List(ListArgs<PlaceFilter>),
     /// Cancel a scheduled message
     Cancel(RequestArgs<CancelScheduled>),
-}
-
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct DeadLettersArgs {
-    #[command(subcommand)]
-    pub verb: Option<DeadLettersVerb>,
-    #[command(flatten)]
-    pub list: ListArgs<PlaceFilter>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -110,29 +92,11 @@ pub(crate) enum DeadLettersVerb {
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct OutboxArgs {
-    #[command(subcommand)]
-    pub verb: Option<OutboxVerb>,
-    #[command(flatten)]
-    pub list: ListArgs<OutboxFilter>,
-}
-
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct HandlersArgs {
     #[command(subcommand)]
     pub command: Option<crate::verbs::retire::HandlersCommand>,
     #[command(flatten)]
     pub filter: HandlerFilter,
-    #[command(flatten)]
-    pub plain: PlainArgs,
-}
-
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct EndpointsArgs {
-    #[command(subcommand)]
-    pub verb: Option<EndpointsVerb>,
     #[command(flatten)]
     pub plain: PlainArgs,
 }

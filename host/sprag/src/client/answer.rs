@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
-use serde_json::Value;
 use sprag_api::call::{Answer, CallAccepted, CallState, REPLY_TYPE_HEADER, Reply};
 use sprag_console::answer::FailureProblem;
 use sprag_core::outcome::Failure as HandlerFailure;
 use ureq::http::{Response, StatusCode};
 
-use super::{Client, LARGEST, TIMEOUT};
+use super::{Client, LARGEST, TIMEOUT, with_query};
 use crate::failure::{Exit, Failure};
 
 /// A larger body waits for `100 Continue`. Otherwise a host that rejects it closes the connection, and its error is lost.
@@ -37,17 +36,12 @@ impl Client {
         payload: Option<&Payload>,
         wait: Option<Duration>,
     ) -> Result<CallResponse, Failure> {
-        let parameters = serde_json::to_value(parameters).map_err(|error| Failure::failed(error.to_string()))?;
-        let pairs = parameters.as_object().into_iter().flatten().map(|(name, value)| match value {
-            Value::String(text) => (name.as_str(), text.clone()),
-            other => (name.as_str(), other.to_string()),
-        });
-        let url = self.url(path, &pairs.collect::<Vec<_>>());
-        let (token, timeout) = (format!("Bearer {}", self.token), wait.map(|wait| wait.saturating_add(TIMEOUT)));
+        let url = self.url(&with_query(path, parameters));
+        let timeout = wait.map(|wait| wait.saturating_add(TIMEOUT));
         let response = match payload {
-            None => self.agent.get(url).header("authorization", token).config().timeout_global(timeout).build().call(),
+            None => self.authorize(self.agent.get(url)).config().timeout_global(timeout).build().call(),
             Some(Payload { bytes, content_type }) => {
-                let mut request = self.agent.post(url).header("authorization", token);
+                let mut request = self.authorize(self.agent.post(url));
                 if let Some(content_type) = content_type {
                     request = request.header("content-type", content_type);
                 }
@@ -72,8 +66,7 @@ impl Client {
             })),
             StatusCode::NO_CONTENT => Answer::Completed(None),
             StatusCode::ACCEPTED => {
-                let accepted = serde_json::from_slice::<CallAccepted>(&body);
-                let CallAccepted { status, location, .. } = accepted.map_err(|error| self.not_understood(&error))?;
+                let CallAccepted { status, location, .. } = self.parse(&String::from_utf8_lossy(&body))?;
                 let endpoint = location.split(['?', '&']).find_map(|parameter| parameter.strip_prefix("endpoint="));
                 let endpoint = endpoint.map(|name| percent_decode_str(name).decode_utf8_lossy().into());
                 return Ok(CallResponse { state: CallState::Waiting(status), endpoint });

@@ -4,16 +4,13 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use sprag_api::{
-    EventActionRequest, GroupAction, Wait,
+    EventActionRequest, GroupAction, RepairSession, SkipSession, Wait,
     view::{Action, Copied, Done, EndpointTurned, GroupResult, SessionSkip, base64},
 };
 use sprag_core::ids::ActionId;
 
 use crate::{
-    cli::{
-        FollowArgs, HandoffArgs, HandoffVerb, MendSessionArgs, PlainArgs, PurgeInboxArgs, ResubmitArgs, SkipArgs,
-        SkipSessionArgs,
-    },
+    cli::{FollowArgs, HandoffVerb, PlainArgs, PurgeInboxArgs, ResubmitArgs, SessionArgs, SkipArgs},
     client::{Client, encode},
     failure::{Exit, Failure, Outcome},
     output::{self, BAD, GOOD, WAITING},
@@ -21,7 +18,7 @@ use crate::{
 };
 
 pub(crate) fn resubmit(args: ResubmitArgs) -> Outcome {
-    let client = Client::connect(&args.follow.host)?;
+    let client = Client::connect(&args.follow.plain.host)?;
     let mut request = args.request;
     if let Some(keys) = &args.group.group {
         return on_group(&client, keys, "resubmit", request, args.group.request, &args.follow);
@@ -33,19 +30,13 @@ pub(crate) fn resubmit(args: ResubmitArgs) -> Outcome {
     }
     if request.to.is_some() {
         let copied: Copied = client.submit(&format!("events/{}/resubmit", encode(event)), &request)?;
-        if args.follow.json {
-            output::json(&copied)?;
-        } else {
-            output::unaudited(copied.audit_error.as_deref());
-            anstream::eprintln!("a copy was sent");
-        }
-        return Ok(Exit::Done);
+        return output::confirm(args.follow.plain.json, &copied, "a copy was sent");
     }
     on_event(&client, event, "resubmit", &request, &args.follow)
 }
 
 pub(crate) fn skip(args: SkipArgs) -> Outcome {
-    let client = Client::connect(&args.follow.host)?;
+    let client = Client::connect(&args.follow.plain.host)?;
     let request = EventActionRequest { endpoint: args.scope.endpoint, reason: Some(args.reason), ..Default::default() };
     if let Some(keys) = &args.group.group {
         return on_group(&client, keys, "skip", request, args.group.request, &args.follow);
@@ -54,18 +45,18 @@ pub(crate) fn skip(args: SkipArgs) -> Outcome {
     on_event(&client, event, "skip", &request, &args.follow)
 }
 
-pub(crate) fn handoff(args: HandoffArgs) -> Outcome {
-    let (verb, args) = match args.verb {
+pub(crate) fn handoff(command: HandoffVerb) -> Outcome {
+    let (verb, args) = match command {
         HandoffVerb::Complete(args) => ("handoff/complete", args),
         HandoffVerb::Fail(args) => ("handoff/fail", args),
     };
-    let client = Client::connect(&args.follow.host)?;
+    let client = Client::connect(&args.follow.plain.host)?;
     let request = EventActionRequest { endpoint: args.scope.endpoint, reason: args.reason, ..Default::default() };
     on_event(&client, &args.event, verb, &request, &args.follow)
 }
 
-pub(crate) fn skip_session(args: SkipSessionArgs) -> Outcome {
-    let client = Client::connect(&args.follow.host)?;
+pub(crate) fn skip_session(args: SessionArgs<SkipSession>) -> Outcome {
+    let client = Client::connect(&args.follow.plain.host)?;
     let skip: SessionSkip = client.submit(&format!("sessions/{}/skip", encode(&args.session)), &args.request)?;
     let blocker = skip.blocked_by.as_ref().map_or_else(
         || "no blocking event".to_owned(),
@@ -74,42 +65,32 @@ pub(crate) fn skip_session(args: SkipSessionArgs) -> Outcome {
     let takes = format!("{blocker}, {} parked and {} queued until {}", skip.parked, skip.queued, skip.cut_off);
     let session = output::id(skip.session.as_str());
     let Some(id) = skip.action else {
-        if args.follow.json {
-            output::json(&skip)?;
-        } else {
-            output::line(&format!("would skip in session {session} of {}: {takes}", skip.endpoint))?;
-        }
-        return Ok(Exit::Done);
+        let text = format!("would skip in session {session} of {}: {takes}", skip.endpoint);
+        return output::result(args.follow.plain.json, &skip, &text);
     };
     anstream::eprintln!("skipping in session {session} of {}: {takes}", skip.endpoint);
     if args.follow.no_wait {
-        if args.follow.json {
+        if args.follow.plain.json {
             output::json(&skip)?;
         }
         return Ok(Exit::Done);
     }
     let action = wait(&client, id, deadline(&args.follow))?;
-    told(&action, args.follow.json)
+    told(&action, args.follow.plain.json)
 }
 
-pub(crate) fn mend_session(args: &MendSessionArgs) -> Outcome {
-    let client = Client::connect(&args.follow.host)?;
+pub(crate) fn mend_session(args: &SessionArgs<RepairSession>) -> Outcome {
+    let client = Client::connect(&args.follow.plain.host)?;
     accepted(&client, &format!("sessions/{}/mend", encode(&args.session)), &args.request, &args.follow)
 }
 
 pub(crate) fn change_intake(name: &str, verb: &str, request: &impl Serialize, plain: &PlainArgs) -> Outcome {
     let client = Client::connect(&plain.host)?;
     let turned: EndpointTurned = client.submit(&format!("endpoints/{}/{verb}", encode(name)), request)?;
-    output::unaudited(turned.audit_error.as_deref());
-    if plain.json {
-        output::json(&turned)?;
-    } else {
-        let endpoint = turned.endpoint;
-        let why = endpoint.reasons.join("; ");
-        let why = if why.is_empty() { String::new() } else { format!(" ({})", output::one_line(&why)) };
-        output::line(&format!("{} is {}{why}", endpoint.endpoint, endpoint.state))?;
-    }
-    Ok(Exit::Done)
+    let endpoint = &turned.endpoint;
+    let why = endpoint.reasons.join("; ");
+    let why = if why.is_empty() { String::new() } else { format!(" ({})", output::one_line(&why)) };
+    output::result(plain.json, &turned, &format!("{} is {}{why}", endpoint.endpoint, endpoint.state))
 }
 
 pub(crate) fn purge_inbox(args: &PurgeInboxArgs) -> Outcome {
@@ -121,7 +102,6 @@ pub(crate) fn purge_inbox(args: &PurgeInboxArgs) -> Outcome {
         .help("add --yes to confirm"));
     }
     let done: Done = Client::connect(&args.host)?.submit("inbox/purge", &args.request)?;
-    output::unaudited(done.audit_error.as_deref());
     anstream::eprintln!("deleted: {}", done.count);
     Ok(Exit::Done)
 }
@@ -138,19 +118,10 @@ fn on_event(client: &Client, event: &str, verb: &str, request: &EventActionReque
 fn accepted(client: &Client, path: &str, request: &impl Serialize, follow: &FollowArgs) -> Outcome {
     let action: Action = client.submit(path, request)?;
     if follow.no_wait {
-        return told_open(&action, follow.json);
+        return output::confirm(follow.plain.json, &action, &format!("accepted as action {}", action.id));
     }
     let action = wait(client, action.id, deadline(follow))?;
-    told(&action, follow.json)
-}
-
-fn told_open(action: &Action, as_json: bool) -> Outcome {
-    if as_json {
-        output::json(action)?;
-    } else {
-        anstream::eprintln!("accepted as action {}", action.id);
-    }
-    Ok(Exit::Done)
+    told(&action, follow.plain.json)
 }
 
 fn told(action: &Action, as_json: bool) -> Outcome {
@@ -204,7 +175,7 @@ fn on_group(
     let request = GroupAction { reason: common.reason, ..group };
     let result: GroupResult = client.submit(&format!("groups/{}/{verb}", encode(keys)), &request)?;
     if result.dry_run {
-        if follow.json {
+        if follow.plain.json {
             output::json(&result)?;
         } else {
             for event in &result.events {
@@ -217,7 +188,7 @@ fn on_group(
     }
     anstream::eprintln!("{} of {} failures until {} accepted", result.accepted, result.count, result.cut_off);
     tell_refused(&result);
-    if follow.json {
+    if follow.plain.json {
         output::json(&result)?;
     }
     if follow.no_wait {

@@ -12,10 +12,10 @@ use sprag_embedded::{Present, RestoreError};
 
 use crate::{
     client::{Client, HostArgs},
+    config::Config,
     failure::{Exit, Failure, Outcome},
     host::backup::{BESIDE, write_beside},
     output,
-    verbs::serve::load,
 };
 
 /// Standard input or output.
@@ -72,13 +72,9 @@ pub(crate) fn backup(args: &BackupArgs) -> Outcome {
         false => write_new(&args.file, |file| taken.write(file)).map_err(failed)?,
     };
     output::unaudited(taken.audit_error.as_deref());
-    if args.json {
-        let file = std::path::absolute(&args.file).map_err(failed)?.display().to_string();
-        output::json(&BackupDone { file, bytes, audit_error: taken.audit_error })?;
-    } else {
-        anstream::eprintln!("written: {} ({bytes} bytes)", args.file.display());
-    }
-    Ok(Exit::Done)
+    let text = format!("written: {} ({bytes} bytes)", args.file.display());
+    let file = std::path::absolute(&args.file).map_err(failed)?.display().to_string();
+    output::confirm(args.json, &BackupDone { file, bytes, audit_error: taken.audit_error }, &text)
 }
 
 /// A file for its owner alone, whole and on the disk or not there.
@@ -96,7 +92,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
     let data = match &args.data {
         Some(data) => data.clone(),
         None => {
-            let host = load(&args.config)?.host;
+            let host = Config::load(&args.config)?.host;
             if host.engine.is_some() {
                 return Err(Failure::usage("`sprag restore` needs the embedded engine, but [host] engine is set")
                     .help("stop all hosts and restore the database with `pg_restore`"));

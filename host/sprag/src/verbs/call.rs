@@ -1,12 +1,13 @@
 //! `sprag call` and `sprag query`: send one message and print the handler's reply.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use clap::{Args, builder::ArgPredicate};
 use serde::Serialize;
 use serde_json::json;
 use sprag_api::{
+    args::parse_id,
     call::{Answer, AnswerRequest, CallRequest, CallState, CallStatus, DEFAULT_TIMEOUT, Reply},
     query::QueryRequest,
 };
@@ -14,7 +15,6 @@ use sprag_core::outcome;
 
 use super::send::{headers, read_body};
 use crate::{
-    cli,
     client::{self, Client, HostArgs, answer::Payload},
     config,
     failure::{Exit, Failure, Outcome},
@@ -107,7 +107,7 @@ impl MessageArgs {
 
 /// Accepts an id in the form in which Sprag prints it.
 fn read_id(argument: &str) -> String {
-    let Ok(id) = cli::id::parse(argument);
+    let Ok(id) = parse_id::<String>(argument);
     id
 }
 
@@ -240,18 +240,12 @@ fn report(state: &CallState, message_id: Option<&str>, as_json: bool) -> Outcome
 }
 
 fn print_reply(Reply { body, .. }: &Reply) -> Result<(), Failure> {
-    let mut stdout = io::stdout().lock();
-    if stdout.is_terminal() {
+    if io::stdout().is_terminal() {
         let Ok(text) = str::from_utf8(body) else {
             anstream::eprintln!("the reply has {} bytes and is not text; redirect it to a file", body.len());
             return Ok(());
         };
         return output::line(output::safe(text).trim_end_matches('\n'));
     }
-    match stdout.write_all(body).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::failed(format!("cannot write the reply: {error}")))
-        }
-        _ => Ok(()),
-    }
+    output::raw(body)
 }

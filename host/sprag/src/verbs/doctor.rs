@@ -35,7 +35,7 @@ struct Finding {
 const PAGEMAP_SCAN: (u32, u32) = (6, 7);
 
 pub(crate) fn doctor(args: &DoctorArgs) -> Outcome {
-    let mut host_args = args.host.clone();
+    let mut host_args = args.plain.host.clone();
     if let Some(folder) = &args.folder {
         host_args.dir.clone_from(folder);
     }
@@ -44,7 +44,7 @@ pub(crate) fn doctor(args: &DoctorArgs) -> Outcome {
         Some(address) => elsewhere(address, &host_args),
         None => here(args.config.as_deref(), &host_args),
     };
-    if args.json {
+    if args.plain.json {
         output::json(&Listing::whole(findings))?;
         return Ok(Exit::Done);
     }
@@ -257,7 +257,7 @@ fn elsewhere(address: &str, args: &HostArgs) -> Vec<Finding> {
 }
 
 fn asked(args: &HostArgs) -> Result<Health, Failure> {
-    Client::connect(args)?.get("health", &[])
+    Client::connect(args)?.get("health")
 }
 
 fn of_health(health: &Health, who: &str) -> Vec<Finding> {
@@ -279,13 +279,8 @@ fn compilers(folder: &Path) -> Vec<Finding> {
         Ok(toolbox) => toolbox,
         Err(error) => return vec![finding("compilers", false, error.to_string())],
     };
-    let look = |language| {
-        let name = match language {
-            Language::Rust => "Rust",
-            Language::JavaScript => "JavaScript",
-            Language::Python => "Python",
-            Language::C => "C",
-        };
+    let look = |language: Language| {
+        let name = format!("{language:?}");
         match sprag_build::compiler(language, folder, &toolbox) {
             Ok(found) => finding(name, true, found),
             Err(error) => finding(name, false, error.to_string()),

@@ -1,32 +1,17 @@
 //! `sprag entities` and `sprag entities delete`.
 
 use clap::{Args, Subcommand};
-use sprag_api::{
-    entities::{DeleteEntity, Entity, EntityDeletion},
-    view::Listing,
-};
+use sprag_api::entities::{DeleteEntity, Entity, EntityDeletion};
 
 use crate::{
     cli::PlainArgs,
     client::Client,
     failure::{Exit, Failure, Outcome},
-    output::{self, cell, id_cell},
+    output::{self, Column, cell, id_cell},
 };
 
-#[derive(Debug, Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    after_help = "Examples:\n  sprag entities\n  sprag entities delete events/old --yes"
-)]
-pub(crate) struct EntitiesArgs {
-    #[command(subcommand)]
-    command: Option<EntitiesCommand>,
-    #[command(flatten)]
-    plain: PlainArgs,
-}
-
 #[derive(Debug, Subcommand)]
-enum EntitiesCommand {
+pub(crate) enum EntitiesCommand {
     /// List entities with their message counts (the default)
     List(PlainArgs),
     /// Delete an entity with its messages and session states
@@ -38,7 +23,7 @@ enum EntitiesCommand {
 }
 
 #[derive(Debug, Args)]
-struct DeleteArgs {
+pub(crate) struct DeleteArgs {
     /// Confirm the deletion
     #[arg(long)]
     yes: bool,
@@ -48,28 +33,29 @@ struct DeleteArgs {
     plain: PlainArgs,
 }
 
-pub(crate) fn run(args: &EntitiesArgs) -> Outcome {
-    match &args.command {
-        None => list(&args.plain),
-        Some(EntitiesCommand::List(plain)) => list(plain),
-        Some(EntitiesCommand::Delete(args)) => delete(args),
+pub(crate) fn run(command: EntitiesCommand) -> Outcome {
+    match command {
+        EntitiesCommand::List(args) => list(&args),
+        EntitiesCommand::Delete(args) => delete(&args),
     }
 }
 
 fn list(args: &PlainArgs) -> Outcome {
-    let listing: Listing<Entity> = Client::connect(&args.host)?.get("entities", &[])?;
-    let heads = &["ENTITY", "KIND", "ORIGIN", "ACTIVE", "SCHEDULED", "PARKED", "DEAD LETTERS"];
-    output::listing(&listing, args.json, "no entities", heads, |it| {
-        let names = [id_cell(it.entity.as_str()), cell(&it.kind), cell(it.origin.name())];
-        names.into_iter().chain([it.active, it.scheduled, it.parked, it.dead_letters].map(cell)).collect()
-    })?;
-    Ok(Exit::Done)
+    let columns: &[Column<Entity>] = &[
+        ("ENTITY", |entity| id_cell(entity.entity.as_str())),
+        ("KIND", |entity| cell(&entity.kind)),
+        ("ORIGIN", |entity| cell(entity.origin.name())),
+        ("ACTIVE", |entity| cell(entity.active)),
+        ("SCHEDULED", |entity| cell(entity.scheduled)),
+        ("PARKED", |entity| cell(entity.parked)),
+        ("DEAD LETTERS", |entity| cell(entity.dead_letters)),
+    ];
+    super::list::list(args, "entities", "no entities", columns)
 }
 
 fn delete(args: &DeleteArgs) -> Outcome {
     let request = DeleteEntity { dry_run: !args.yes, ..args.request.clone() };
     let deletion: EntityDeletion = Client::connect(&args.plain.host)?.submit("entities/delete", &request)?;
-    output::unaudited(deletion.audit_error.as_deref());
     if args.plain.json {
         output::json(&deletion)?;
     } else {

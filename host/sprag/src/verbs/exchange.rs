@@ -10,33 +10,18 @@ use std::{
 use clap::{Args, Subcommand};
 use sprag_api::{
     PlaceFilter, Scope,
+    args::parse_id,
     exchange::{Export, ExportedEvent, Import, Imported},
     record::{Presence, RecordCheck, RecordSkipped, SkipRecord},
 };
 use sprag_core::{ids::EndpointName, input};
 
 use crate::{
-    cli::{ListArgs, PlainArgs, id},
+    cli::{ListArgs, PlainArgs},
     client::{Client, HostArgs, encode},
     failure::{Exit, Failure, Outcome},
     output::{self, Cell, FAINT, GOOD, WAITING, cell},
 };
-
-#[derive(Debug, Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    after_help = "\
-Examples:
-  sprag parked --session customer-3
-  sprag parked check order-17
-  sprag parked skip-record order-17 --reason 'its message was purged by hand'"
-)]
-pub(crate) struct ParkedArgs {
-    #[command(subcommand)]
-    pub verb: Option<ParkedVerb>,
-    #[command(flatten)]
-    pub list: ListArgs<PlaceFilter>,
-}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ParkedVerb {
@@ -51,7 +36,7 @@ pub(crate) enum ParkedVerb {
 #[derive(Debug, Args)]
 pub(crate) struct RecordArgs<R: Args> {
     /// Event id or message id
-    #[arg(value_parser = id::parse)]
+    #[arg(value_parser = parse_id::<String>)]
     pub event: String,
     #[command(flatten)]
     pub request: R,
@@ -63,7 +48,7 @@ pub(crate) struct RecordArgs<R: Args> {
 #[command(after_help = "Example:\n  sprag export order-17 --out order-17.json")]
 pub(crate) struct ExportArgs {
     /// Event id or message id
-    #[arg(value_parser = id::parse)]
+    #[arg(value_parser = parse_id::<String>)]
     pub event: String,
     #[command(flatten)]
     pub request: Export,
@@ -118,10 +103,10 @@ pub(crate) fn check_record(args: &RecordArgs<Scope>) -> Outcome {
     let style = if check.message == Presence::Found { GOOD } else { WAITING };
     output::line(&format!("{FAINT}message{FAINT:#}   {style}{}{style:#}", check.message.name()))?;
     output::line("")?;
-    let mut table = output::Table::new(&["ENTITY", "SUBQUEUE", "SCANNED", "FOUND", "UNKNOWN"]);
+    let mut rows = Vec::new();
     for place in &check.places {
         let part = serde_json::to_value(place.part).map_err(|error| Failure::failed(error.to_string()))?;
-        table.row(vec![
+        rows.push(vec![
             cell(&place.entity),
             Cell::from(part.as_str()),
             cell(place.messages),
@@ -129,9 +114,7 @@ pub(crate) fn check_record(args: &RecordArgs<Scope>) -> Outcome {
             Cell::from(place.unknown.as_ref()),
         ]);
     }
-    let mut text = Vec::new();
-    table.write(&mut text).map_err(|error| Failure::failed(error.to_string()))?;
-    output::line(String::from_utf8_lossy(&text).trim_end())?;
+    output::line(&output::format_table(&["ENTITY", "SUBQUEUE", "SCANNED", "FOUND", "UNKNOWN"], rows))?;
     match &check.why_not {
         Some(why) => anstream::eprintln!("its record cannot be skipped: {}", output::safe(why)),
         None => anstream::eprintln!(
@@ -145,13 +128,8 @@ pub(crate) fn check_record(args: &RecordArgs<Scope>) -> Outcome {
 pub(crate) fn skip_record(args: &RecordArgs<SkipRecord>) -> Outcome {
     let path = format!("parked/{}/skip-record", encode(&args.event));
     let skipped: RecordSkipped = Client::connect(&args.plain.host)?.submit(&path, &args.request)?;
-    output::unaudited(skipped.audit_error.as_deref());
-    if args.plain.json {
-        output::json(&skipped)?;
-    } else {
-        anstream::eprintln!("marked {} as skipped", output::id(skipped.event.event_id.as_str()));
-    }
-    Ok(Exit::Done)
+    let text = format!("marked {} as skipped", output::id(skipped.event.event_id.as_str()));
+    output::confirm(args.plain.json, &skipped, &text)
 }
 
 pub(crate) fn export(args: &ExportArgs) -> Outcome {
@@ -192,11 +170,6 @@ pub(crate) fn import(args: &ImportArgs) -> Outcome {
     })?;
     let request = Import { file, to: args.to.clone(), keep_id: args.keep_id, only: None };
     let imported: Imported = Client::connect(&args.plain.host)?.submit("import", &request)?;
-    output::unaudited(imported.audit_error.as_deref());
-    if args.plain.json {
-        output::json(&imported)?;
-    } else {
-        anstream::eprintln!("sent to {} as event {}", imported.endpoint, output::id(imported.event_id.as_str()));
-    }
-    Ok(Exit::Done)
+    let text = format!("sent to {} as event {}", imported.endpoint, output::id(imported.event_id.as_str()));
+    output::confirm(args.plain.json, &imported, &text)
 }

@@ -15,6 +15,7 @@ use std::{
 
 use clap::Args;
 use serde::Serialize;
+use sprag_api::args::parse_id;
 use sprag_console::wire::NewMessage;
 use sprag_core::{
     format,
@@ -28,7 +29,6 @@ use sprag_runtime::{Compile, Destinations, Environment, HandlerConfig, LoadError
 
 use super::send;
 use crate::{
-    cli::id,
     config::{self, Config, Endpoint},
     failure::{Exit, Failure, Outcome},
     host::parts,
@@ -46,7 +46,7 @@ pub(crate) struct InvokeArgs {
     /// Component file, or the name of a handler in the handlers directory
     component: PathBuf,
     /// Event type [default: the type in the message's envelope]
-    #[arg(long = "type", value_name = "TYPE", value_parser = id::parse)]
+    #[arg(long = "type", value_name = "TYPE", value_parser = parse_id::<String>)]
     event_type: Option<String>,
     /// Body: literal text, @FILE, or - for standard input
     #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true)]
@@ -58,10 +58,10 @@ pub(crate) struct InvokeArgs {
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
     /// Message id
-    #[arg(long, default_value = "invoke", value_parser = id::parse)]
+    #[arg(long, default_value = "invoke", value_parser = parse_id::<String>)]
     id: String,
     /// Session id
-    #[arg(long, value_parser = id::parse)]
+    #[arg(long, value_parser = parse_id::<String>)]
     session: Option<String>,
     /// Content type of the body
     #[arg(long, value_name = "TYPE")]
@@ -125,7 +125,7 @@ pub(crate) fn invoke(args: &InvokeArgs) -> Outcome {
     let invocation = Invocation { effects: recording.effects(), logs, truncated: recording.truncated };
     if args.json { output::json(&invocation) } else { invocation.print() }?;
     if environment.blocked_http.load(Relaxed) {
-        anstream::eprintln!("{WAITING}warning:{WAITING:#} HTTP requests were not sent; add --allow-http to send them");
+        output::warn("HTTP requests were not sent; add --allow-http to send them");
     }
     Ok(if recording.result.status.is_failure() { Exit::Failed } else { Exit::Done })
 }
@@ -137,8 +137,7 @@ fn load_config(file: Option<&Path>) -> Result<Config, Failure> {
     // A developer's machine rarely has the secrets of production stores and brokers, and they are not needed here.
     let config = Config::load(file).or_else(|cause| {
         Config::load_offline(file).inspect(|_| {
-            let cause = output::safe(&cause.to_string());
-            anstream::eprintln!("{WAITING}warning:{WAITING:#} `env:` and `file:` values stay unresolved: {cause}");
+            output::warn(&format!("`env:` and `file:` values stay unresolved: {cause}"));
         })
     })?;
     Ok(if config.endpoints.is_empty() { config.with_folder(Path::new(".")) } else { config })

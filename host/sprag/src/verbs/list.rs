@@ -21,24 +21,22 @@ use sprag_core::{excerpt::excerpt, ids::EndpointName, input::text, outcome::Outc
 
 use crate::{
     cli::{
-        DeadLettersArgs, DeadLettersVerb, EventsArgs, EventsVerb, HandlersArgs, ListArgs, OutboxArgs, OutboxVerb,
-        PlainArgs, RequestArgs, ScheduledArgs, ScheduledVerb, TailArgs,
+        DeadLettersVerb, EventsVerb, HandlersArgs, ListArgs, OutboxVerb, PlainArgs, RequestArgs, ScheduledVerb,
+        TailArgs,
     },
     client::{Client, encode, with_query},
     failure::{Exit, Failure, Outcome},
-    output::{self, Cell, FAINT, WAITING, cell, id_cell, optional_id_cell, time},
+    output::{self, Cell, Column, FAINT, WAITING, cell, empty_cell, id_cell, optional_id_cell, time},
 };
 
 /// Prints a listing that has no pages.
 pub(super) fn list<T: Serialize + DeserializeOwned>(
     plain: &PlainArgs,
     path: &str,
-    query: &[(&str, String)],
     nothing: &str,
-    heads: &'static [&'static str],
-    row: impl Fn(&T) -> Vec<Cell>,
+    columns: &[Column<T>],
 ) -> Outcome {
-    output::listing(&Client::connect(&plain.host)?.get(path, query)?, plain.json, nothing, heads, row)?;
+    output::listing(&Client::connect(&plain.host)?.get(path)?, plain.json, nothing, columns)?;
     Ok(Exit::Done)
 }
 
@@ -47,22 +45,31 @@ pub(super) fn list_page<F: Args + Serialize + Clone, T: Serialize + DeserializeO
     args: &ListArgs<F>,
     path: &str,
     nothing: &str,
-    heads: &'static [&'static str],
-    row: impl Fn(&T) -> Vec<Cell>,
+    columns: &[Column<T>],
 ) -> Outcome {
-    let (client, mut query) = (Client::connect(&args.plain.host)?, args.query.clone());
-    loop {
-        let listing: Listing<T> = client.fetch(path, &query)?;
-        // A page that scanned many rows can be empty without being the last.
-        if !listing.items.is_empty() || listing.next.is_none() {
-            return output::listing(&listing, args.plain.json, nothing, heads, row).map(|()| Exit::Done);
+    let client = Client::connect(&args.plain.host)?;
+    for page in client.pages::<F, T>(path, args.query.clone()) {
+        let page = page?;
+        if !page.items.is_empty() || page.next.is_none() {
+            output::listing(&page, args.plain.json, nothing, columns)?;
+            break;
         }
-        query.page.after = listing.next;
     }
+    Ok(Exit::Done)
 }
 
 fn outcome_cell(outcome: EventOutcome) -> Cell {
     Cell(outcome.name().to_owned(), output::of_outcome(outcome))
+}
+
+/// The state of a handler or endpoint.
+fn state_cell(state: &str) -> Cell {
+    let style = match state {
+        "serving" | "running" => output::GOOD,
+        "refused" => output::BAD,
+        _ => WAITING,
+    };
+    Cell(state.to_owned(), style)
 }
 
 fn why(event: &Event) -> Cell {
@@ -72,76 +79,59 @@ fn why(event: &Event) -> Cell {
     }
 }
 
-pub(crate) fn events(args: EventsArgs) -> Outcome {
-    match args.verb {
-        None => list_events(&args.list),
-        Some(EventsVerb::List(list)) => list_events(&list),
-        Some(EventsVerb::Groups(args)) => list_page(
-            &args,
-            "groups",
-            "no failures",
-            &["GROUP", "COUNT", "ENDPOINT", "TYPE", "KIND", "ERROR", "NEWEST", "VERSIONS"],
-            |group: &Group| {
-                vec![
-                    id_cell(&group.key),
-                    cell(group.count),
-                    id_cell(&group.endpoint),
-                    id_cell(&group.event_type),
-                    cell(&group.kind),
-                    cell(&group.first_line),
-                    time(group.newest_at),
-                    Cell(
-                        group.digests.iter().map(|digest| short(Some(digest))).collect::<Vec<_>>().join(" "),
-                        output::PLAIN,
-                    ),
-                ]
-            },
-        ),
-        Some(EventsVerb::Show { id, scope, plain }) => show(&id, &scope, &plain),
+pub(crate) fn events(command: EventsVerb) -> Outcome {
+    match command {
+        EventsVerb::List(args) => list_events(&args),
+        EventsVerb::Groups(args) => list_groups(&args),
+        EventsVerb::Show { id, scope, plain } => show(&id, &scope, &plain),
     }
 }
 
+fn list_groups(args: &ListArgs<EventFilter>) -> Outcome {
+    let columns: &[Column<Group>] = &[
+        ("GROUP", |group| id_cell(&group.key)),
+        ("COUNT", |group| cell(group.count)),
+        ("ENDPOINT", |group| id_cell(&group.endpoint)),
+        ("TYPE", |group| id_cell(&group.event_type)),
+        ("KIND", |group| cell(&group.kind)),
+        ("ERROR", |group| cell(&group.first_line)),
+        ("NEWEST", |group| time(group.newest_at)),
+        ("VERSIONS", |group| {
+            Cell(Vec::from_iter(group.digests.iter().map(|it| short(Some(it)))).join(" "), output::PLAIN)
+        }),
+    ];
+    list_page(args, "groups", "no failures", columns)
+}
+
 fn list_events(args: &ListArgs<EventFilter>) -> Outcome {
-    list_page(
-        args,
-        "events",
-        "no events",
-        &["EVENT", "ENDPOINT", "SESSION", "TYPE", "OUTCOME", "RUNS", "CHANGED", "REASON"],
-        |event: &Event| {
-            vec![
-                id_cell(&event.event_id),
-                id_cell(&event.endpoint),
-                optional_id_cell(event.session.as_ref()),
-                id_cell(&event.event_type),
-                outcome_cell(event.outcome),
-                cell(event.attempts),
-                time(event.updated_at),
-                why(event),
-            ]
-        },
-    )
+    let columns: &[Column<Event>] = &[
+        ("EVENT", |event| id_cell(&event.event_id)),
+        ("ENDPOINT", |event| id_cell(&event.endpoint)),
+        ("SESSION", |event| optional_id_cell(event.session.as_ref())),
+        ("TYPE", |event| id_cell(&event.event_type)),
+        ("OUTCOME", |event| outcome_cell(event.outcome)),
+        ("RUNS", |event| cell(event.attempts)),
+        ("CHANGED", |event| time(event.updated_at)),
+        ("REASON", |event| why(event)),
+    ];
+    list_page(args, "events", "no events", columns)
 }
 
 /// The only event id that starts with `prefix`.
 fn complete_id(client: &Client, prefix: &str, scope: &Scope, missing: Failure) -> Result<String, Failure> {
     let mut ids = BTreeSet::new();
     let filter = EventFilter { endpoint: scope.endpoint.clone(), id: Some(prefix.to_owned()), ..Default::default() };
-    let mut query = Paged { filter, page: Page::default() };
-    loop {
-        let page: Listing<Event> = client.fetch("events", &query)?;
-        ids.extend(page.items.into_iter().map(|event| event.event_id.to_string()));
+    for page in client.pages::<_, Event>("events", Paged { filter, page: Page::default() }) {
+        ids.extend(page?.items.into_iter().map(|event| event.event_id.to_string()));
         if ids.len() > 1 {
             return Err(
                 missing.help(format!("several ids start with it; see `sprag events --id {}`", output::id(prefix)))
             );
         }
-        query.page.after = page.next;
-        if query.page.after.is_none() {
-            let id = ids.pop_first().ok_or(missing)?;
-            anstream::eprintln!("showing the only event whose id starts with {}", output::id(prefix));
-            return Ok(id);
-        }
     }
+    let id = ids.pop_first().ok_or(missing)?;
+    anstream::eprintln!("showing the only event whose id starts with {}", output::id(prefix));
+    Ok(id)
 }
 
 fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
@@ -186,25 +176,22 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
         output::line(&format!("{FAINT}{name:<12}{FAINT:#} {value}"))?;
     }
     output::line("")?;
-    let mut table = output::Table::new(&["AT", "STEP", "RUN", "OUTCOME", "WAITED", "TOOK", "VERSION", "BY", "REASON"]);
-    for line in &detail.history {
-        table.row(vec![
-            time(line.at),
-            cell(&line.kind),
-            cell(line.attempt),
-            line.outcome.map_or_else(|| Cell::from(None::<String>), outcome_cell),
-            Cell::from(line.queued_ms.map(|ms| format!("{ms} ms"))),
-            Cell::from(line.took_ms.map(|ms| format!("{ms} ms"))),
-            Cell::from(line.digest.as_deref().map(|digest| short(Some(digest)))),
-            optional_id_cell(line.by.as_ref()),
-            match (&line.error, &line.reason) {
-                (Some(error), Some(reason)) => cell(format!("{reason}; {}: {}", error.kind, error.text)),
-                (Some(error), None) => cell(format!("{}: {}", error.kind, error.text)),
-                (None, reason) => Cell::from(reason.as_ref()),
-            },
-        ]);
-    }
-    write_table(table)?;
+    let columns: &[Column<History>] = &[
+        ("AT", |line| time(line.at)),
+        ("STEP", |line| cell(&line.kind)),
+        ("RUN", |line| cell(line.attempt)),
+        ("OUTCOME", |line| line.outcome.map_or_else(empty_cell, outcome_cell)),
+        ("WAITED", |line| Cell::from(line.queued_ms.map(|ms| format!("{ms} ms")))),
+        ("TOOK", |line| Cell::from(line.took_ms.map(|ms| format!("{ms} ms")))),
+        ("VERSION", |line| Cell::from(line.digest.as_deref().map(|digest| short(Some(digest))))),
+        ("BY", |line| optional_id_cell(line.by.as_ref())),
+        ("REASON", |line| match (&line.error, &line.reason) {
+            (Some(error), Some(reason)) => cell(format!("{reason}; {}: {}", error.kind, error.text)),
+            (Some(error), None) => cell(format!("{}: {}", error.kind, error.text)),
+            (None, reason) => Cell::from(reason.as_ref()),
+        }),
+    ];
+    output::table(&detail.history, columns)?;
     show_relations(&detail)?;
     let mut logged = detail.history.iter().filter(|entry| entry.log.is_some() || entry.why_no_log.is_some());
     if let Some(last) = logged.next_back() {
@@ -261,12 +248,6 @@ fn body_text(message: &MessageView) -> Option<String> {
     text::decode_body(&bytes).ok().map(Into::into)
 }
 
-fn write_table(table: output::Table) -> Result<(), Failure> {
-    let mut text = Vec::new();
-    table.write(&mut text).map_err(|error| Failure::failed(error.to_string()))?;
-    output::line(String::from_utf8_lossy(&text).trim_end())
-}
-
 /// What the event came from, where else it is, and what left with it.
 fn show_relations(detail: &EventDetail) -> Result<(), Failure> {
     let became = |events: Option<&[EventRef]>| {
@@ -274,25 +255,25 @@ fn show_relations(detail: &EventDetail) -> Result<(), Failure> {
         let all: Vec<String> = events.unwrap_or_default().iter().map(one).collect();
         Cell::from((!all.is_empty()).then(|| all.join(", ")))
     };
-    let mut table = output::Table::new(&["", "MESSAGE", "TO", "TYPE", "AT", "OUTCOME"]);
-    let none = || Cell::from(None::<&str>);
+    let mut rows = Vec::new();
     if let Some(cause) = &detail.cause {
         let events = became(cause.events.as_deref());
-        table.row(vec![cell("caused by"), id_cell(&cause.message_id), none(), none(), none(), events]);
+        rows.push(vec![
+            cell("caused by"),
+            id_cell(&cause.message_id),
+            empty_cell(),
+            empty_cell(),
+            empty_cell(),
+            events,
+        ]);
     }
     for other in &detail.elsewhere {
-        table.row(vec![
-            cell("also"),
-            id_cell(&other.event_id),
-            none(),
-            none(),
-            none(),
-            became(Some(std::slice::from_ref(other))),
-        ]);
+        let events = became(Some(std::slice::from_ref(other)));
+        rows.push(vec![cell("also"), id_cell(&other.event_id), empty_cell(), empty_cell(), empty_cell(), events]);
     }
     for line in &detail.history {
         for sent in &line.published {
-            table.row(vec![
+            rows.push(vec![
                 cell("sent"),
                 optional_id_cell(sent.message_id.as_ref()),
                 id_cell(&sent.entity),
@@ -302,9 +283,9 @@ fn show_relations(detail: &EventDetail) -> Result<(), Failure> {
             ]);
         }
     }
-    if !table.is_empty() {
+    if !rows.is_empty() {
         output::line("")?;
-        write_table(table)?;
+        output::line(&output::format_table(&["", "MESSAGE", "TO", "TYPE", "AT", "OUTCOME"], rows))?;
     }
     let (all, listed) = detail.history.iter().fold((0, 0), |(all, listed), line| {
         (all + u64::from(line.published_count), listed + line.published.len() as u64)
@@ -322,26 +303,23 @@ fn short(digest: Option<&str>) -> String {
 pub(crate) fn sessions(args: &ListArgs<SessionFilter>) -> Outcome {
     let plain = &args.plain;
     let listing: Listing<SessionLine> = Client::connect(&plain.host)?.fetch("sessions", &args.query)?;
-    output::listing(
-        &listing,
-        plain.json,
-        if args.query.filter.blocked { "no blocked sessions" } else { "no sessions" },
-        &["SESSION", "ENDPOINT", "BLOCKED BY", "KIND", "SINCE", "PARKED", "OLDEST"],
-        |session: &SessionLine| {
-            let block = session.blocked_by.as_ref();
-            let event = block.and_then(|block| block.event_id.as_ref());
-            let kind = block.map(|block| &*block.kind).or(session.blocked.is_none().then_some("unknown"));
-            vec![
-                id_cell(&session.session),
-                id_cell(&session.endpoint),
-                event.map_or_else(|| Cell::from(None::<String>), |event| Cell(output::id(event.as_str()), WAITING)),
-                Cell::from(kind),
-                block.and_then(|block| block.since).map_or_else(|| Cell::from(None::<String>), time),
-                cell(session.parked),
-                session.oldest_parked_at.map_or_else(|| Cell::from(None::<String>), time),
-            ]
-        },
-    )?;
+    let columns: &[Column<SessionLine>] = &[
+        ("SESSION", |session| id_cell(&session.session)),
+        ("ENDPOINT", |session| id_cell(&session.endpoint)),
+        ("BLOCKED BY", |session| {
+            let event = session.blocked_by.as_ref().and_then(|block| block.event_id.as_ref());
+            event.map_or_else(empty_cell, |event| Cell(output::id(event.as_str()), WAITING))
+        }),
+        ("KIND", |session| {
+            let kind = session.blocked_by.as_ref().map(|block| &*block.kind);
+            Cell::from(kind.or(session.blocked.is_none().then_some("unknown")))
+        }),
+        ("SINCE", |session| time(session.blocked_by.as_ref().and_then(|block| block.since))),
+        ("PARKED", |session| cell(session.parked)),
+        ("OLDEST", |session| time(session.oldest_parked_at)),
+    ];
+    let nothing = if args.query.filter.blocked { "no blocked sessions" } else { "no sessions" };
+    output::listing(&listing, plain.json, nothing, columns)?;
     // Only a state that is none of ours blocks a session without an event.
     let is_strange = |session: &SessionLine| session.blocked_by.as_ref().is_some_and(|block| block.event_id.is_none());
     if !plain.json && listing.items.iter().any(is_strange) {
@@ -351,274 +329,191 @@ pub(crate) fn sessions(args: &ListArgs<SessionFilter>) -> Outcome {
 }
 
 pub(crate) fn parked(args: &ListArgs<PlaceFilter>) -> Outcome {
-    list_page(
-        args,
-        "parked",
-        "nothing is parked",
-        &["EVENT", "ENDPOINT", "SESSION", "POSITION", "TYPE", "PARKED"],
-        |message: &ParkedMessage| {
-            vec![
-                id_cell(&message.event_id),
-                id_cell(&message.endpoint),
-                optional_id_cell(message.session.as_ref()),
-                Cell::from(message.position),
-                id_cell(&message.event_type),
-                message.parked_at.map_or_else(|| Cell::from(None::<String>), time),
-            ]
-        },
-    )
+    let columns: &[Column<ParkedMessage>] = &[
+        ("EVENT", |message| id_cell(&message.event_id)),
+        ("ENDPOINT", |message| id_cell(&message.endpoint)),
+        ("SESSION", |message| optional_id_cell(message.session.as_ref())),
+        ("POSITION", |message| Cell::from(message.position)),
+        ("TYPE", |message| id_cell(&message.event_type)),
+        ("PARKED", |message| time(message.parked_at)),
+    ];
+    list_page(args, "parked", "nothing is parked", columns)
 }
 
-pub(crate) fn scheduled(args: ScheduledArgs) -> Outcome {
-    let args = match args.verb {
-        None => args.list,
-        Some(ScheduledVerb::List(list)) => list,
-        Some(ScheduledVerb::Cancel(RequestArgs { request, host })) => {
-            let done: Done = Client::connect(&host)?.submit("scheduled/cancel", &request)?;
-            output::unaudited(done.audit_error.as_deref());
+pub(crate) fn scheduled(command: ScheduledVerb) -> Outcome {
+    let args = match command {
+        ScheduledVerb::List(list) => list,
+        ScheduledVerb::Cancel(RequestArgs { request, host }) => {
+            Client::connect(&host)?.submit::<Done>("scheduled/cancel", &request)?;
             anstream::eprintln!("cancelled");
             return Ok(Exit::Done);
         }
     };
-    list_page(
-        &args,
-        "scheduled",
-        "nothing is scheduled",
-        &["DUE", "KIND", "EVENT", "ENDPOINT", "SESSION", "TYPE", "RUNS", "ENTITY", "NUMBER"],
-        |message: &ScheduledMessage| {
-            vec![
-                message.due_at.map_or_else(|| Cell::from(None::<String>), time),
-                cell(&message.kind),
-                id_cell(&message.event_id),
-                optional_id_cell(message.endpoint.as_ref()),
-                optional_id_cell(message.session.as_ref()),
-                id_cell(&message.event_type),
-                Cell::from(message.attempt),
-                id_cell(&message.entity),
-                cell(message.sequence_number),
-            ]
-        },
-    )
+    let columns: &[Column<ScheduledMessage>] = &[
+        ("DUE", |message| time(message.due_at)),
+        ("KIND", |message| cell(&message.kind)),
+        ("EVENT", |message| id_cell(&message.event_id)),
+        ("ENDPOINT", |message| optional_id_cell(message.endpoint.as_ref())),
+        ("SESSION", |message| optional_id_cell(message.session.as_ref())),
+        ("TYPE", |message| id_cell(&message.event_type)),
+        ("RUNS", |message| Cell::from(message.attempt)),
+        ("ENTITY", |message| id_cell(&message.entity)),
+        ("NUMBER", |message| cell(message.sequence_number)),
+    ];
+    list_page(&args, "scheduled", "nothing is scheduled", columns)
 }
 
-pub(crate) fn dead_letters(args: DeadLettersArgs) -> Outcome {
-    let args = match args.verb {
-        None => args.list,
-        Some(DeadLettersVerb::List(list)) => list,
-        Some(DeadLettersVerb::Drop(RequestArgs { request, host })) => {
+pub(crate) fn dead_letters(command: DeadLettersVerb) -> Outcome {
+    let args = match command {
+        DeadLettersVerb::List(list) => list,
+        DeadLettersVerb::Drop(RequestArgs { request, host }) => {
             let done: Done = Client::connect(&host)?.submit("dead-letters/drop", &request)?;
-            output::unaudited(done.audit_error.as_deref());
             anstream::eprintln!("dropped: {}", done.count);
             return Ok(Exit::Done);
         }
-        Some(DeadLettersVerb::Replay(RequestArgs { request, host })) => {
+        DeadLettersVerb::Replay(RequestArgs { request, host }) => {
             let done: Replayed = Client::connect(&host)?.submit("dead-letters/replay", &request)?;
-            output::unaudited(done.audit_error.as_deref());
             anstream::eprintln!("replayed: {}", done.count);
             let Some(why) = done.why_left else { return Ok(Exit::Done) };
             anstream::eprintln!("not replayed: {}; {}", done.left, output::safe(&why));
             return Ok(Exit::Failed);
         }
     };
-    list_page(
-        &args,
-        "dead-letters",
-        "no dead letters",
-        &["DEAD SINCE", "EVENT", "ENTITY", "NUMBER", "SESSION", "TYPE", "REASON", "DESCRIPTION"],
-        |letter: &DeadLetter| {
-            vec![
-                letter.dead_at.map_or_else(|| Cell::from(None::<String>), time),
-                id_cell(&letter.event_id),
-                id_cell(&letter.entity),
-                cell(letter.sequence_number),
-                optional_id_cell(letter.session.as_ref()),
-                id_cell(&letter.event_type),
-                Cell::from(letter.reason.as_ref()),
-                Cell::from(letter.description.as_ref()),
-            ]
-        },
-    )
+    let columns: &[Column<DeadLetter>] = &[
+        ("DEAD SINCE", |letter| time(letter.dead_at)),
+        ("EVENT", |letter| id_cell(&letter.event_id)),
+        ("ENTITY", |letter| id_cell(&letter.entity)),
+        ("NUMBER", |letter| cell(letter.sequence_number)),
+        ("SESSION", |letter| optional_id_cell(letter.session.as_ref())),
+        ("TYPE", |letter| id_cell(&letter.event_type)),
+        ("REASON", |letter| Cell::from(letter.reason.as_ref())),
+        ("DESCRIPTION", |letter| Cell::from(letter.description.as_ref())),
+    ];
+    list_page(&args, "dead-letters", "no dead letters", columns)
 }
 
 pub(crate) fn inbox(args: &ListArgs<InboxFilter>) -> Outcome {
-    list_page(
-        args,
-        "inbox",
-        "the inbox is empty",
-        &["MESSAGE", "ENDPOINT", "STATE", "RECORDED", "EXPIRES", "OWNER"],
-        |row: &InboxLine| {
-            vec![
-                id_cell(&row.message_id),
-                id_cell(&row.endpoint),
-                cell(&row.state),
-                time(row.recorded_at),
-                row.expires_at.map_or_else(|| Cell::from(None::<&str>), time),
-                Cell::from(row.owner.as_ref()),
-            ]
-        },
-    )
+    let columns: &[Column<InboxLine>] = &[
+        ("MESSAGE", |row| id_cell(&row.message_id)),
+        ("ENDPOINT", |row| id_cell(&row.endpoint)),
+        ("STATE", |row| cell(&row.state)),
+        ("RECORDED", |row| time(row.recorded_at)),
+        ("EXPIRES", |row| time(row.expires_at)),
+        ("OWNER", |row| Cell::from(row.owner.as_ref())),
+    ];
+    list_page(args, "inbox", "the inbox is empty", columns)
 }
 
 pub(crate) fn handlers(args: &HandlersArgs) -> Outcome {
+    let columns: &[Column<Handler>] = &[
+        ("HANDLER", |handler| id_cell(&handler.name)),
+        ("STATE", |handler| state_cell(&handler.state)),
+        ("VERSION", |handler| Cell::from(handler.digest.as_deref().map(|digest| short(Some(digest))))),
+        ("TYPES", |handler| cell(handler.event_types.join(" "))),
+        ("ENDPOINTS", |handler| cell(handler.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))),
+        ("GRANTS", |handler| cell(handler.grants.join(", "))),
+        ("TIME", |handler| Cell::from(handler.limits.get("time"))),
+        ("MEMORY", |handler| Cell::from(handler.limits.get("memory"))),
+        ("RUNS", |handler| cell(handler.running.iter().map(|version| version.runs).sum::<u64>())),
+        ("LOADED", |handler| time(handler.loaded_at)),
+        ("ERROR", |handler| Cell::from(handler.error.as_ref())),
+    ];
     list(
         &args.plain,
         &with_query("handlers", &args.filter),
-        &[],
         "no handlers; build one with `sprag build PROJECT --out handlers`",
-        &["HANDLER", "STATE", "VERSION", "TYPES", "ENDPOINTS", "GRANTS", "TIME", "MEMORY", "RUNS", "LOADED", "ERROR"],
-        |handler: &Handler| {
-            let style = match handler.state.as_str() {
-                "serving" => output::GOOD,
-                "refused" => output::BAD,
-                _ => WAITING,
-            };
-            vec![
-                id_cell(&handler.name),
-                Cell(handler.state.clone(), style),
-                Cell::from(handler.digest.as_deref().map(|digest| short(Some(digest)))),
-                cell(handler.event_types.join(" ")),
-                cell(handler.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")),
-                cell(handler.grants.join(", ")),
-                Cell::from(handler.limits.get("time")),
-                Cell::from(handler.limits.get("memory")),
-                cell(handler.running.iter().map(|version| version.runs).sum::<u64>()),
-                handler.loaded_at.map_or_else(|| Cell::from(None::<String>), time),
-                Cell::from(handler.error.as_ref()),
-            ]
-        },
+        columns,
     )
 }
 
 pub(crate) fn endpoints(args: &PlainArgs) -> Outcome {
-    list(
-        args,
-        "endpoints",
-        &[],
-        "no endpoints",
-        &["ENDPOINT", "STATE", "SOURCE", "INBOX", "ACTIVE", "SCHEDULED", "PARKED", "SINCE", "DEAD", "REASON"],
-        |endpoint: &Endpoint| {
-            let style = if endpoint.state == "running" { output::GOOD } else { WAITING };
-            vec![
-                id_cell(&endpoint.endpoint),
-                Cell(endpoint.state.clone(), style),
-                id_cell(&endpoint.source),
-                Cell::from(endpoint.inbox.as_ref()),
-                Cell::from(endpoint.active),
-                Cell::from(endpoint.scheduled),
-                Cell::from(endpoint.parked),
-                endpoint.oldest_parked_at.map_or_else(|| Cell::from(None::<String>), time),
-                Cell::from(endpoint.dead_letters),
-                cell(endpoint.reasons.join("; ")),
-            ]
-        },
-    )
+    let columns: &[Column<Endpoint>] = &[
+        ("ENDPOINT", |endpoint| id_cell(&endpoint.endpoint)),
+        ("STATE", |endpoint| state_cell(&endpoint.state)),
+        ("SOURCE", |endpoint| id_cell(&endpoint.source)),
+        ("INBOX", |endpoint| Cell::from(endpoint.inbox.as_ref())),
+        ("ACTIVE", |endpoint| Cell::from(endpoint.active)),
+        ("SCHEDULED", |endpoint| Cell::from(endpoint.scheduled)),
+        ("PARKED", |endpoint| Cell::from(endpoint.parked)),
+        ("SINCE", |endpoint| time(endpoint.oldest_parked_at)),
+        ("DEAD", |endpoint| Cell::from(endpoint.dead_letters)),
+        ("REASON", |endpoint| cell(endpoint.reasons.join("; "))),
+    ];
+    list(args, "endpoints", "no endpoints", columns)
 }
 
 pub(crate) fn audit(args: &ListArgs<AuditFilter>) -> Outcome {
-    list_page(
-        args,
-        "audit",
-        "no matching audit entries",
-        &["AT", "BY", "ACTION", "ENDPOINT", "TARGET", "COUNT", "OPEN", "APPLIED", "CONFLICT", "REASON"],
-        |row: &AuditLine| {
-            vec![
-                time(row.at),
-                id_cell(&row.by),
-                cell(&row.verb),
-                optional_id_cell(row.endpoint.as_ref()),
-                id_cell(&row.target),
-                cell(row.count),
-                cell(row.actions.open),
-                cell(row.actions.applied),
-                cell(row.actions.conflict),
-                Cell::from(row.reason.as_ref()),
-            ]
-        },
-    )
-}
-
-fn resolve_poison(client: &Client, id: i64, verb: &str, reason: &Reason) -> Result<(), Failure> {
-    let done: Done = client.submit(&format!("outbox/{id}/{verb}"), reason)?;
-    output::unaudited(done.audit_error.as_deref());
-    Ok(())
+    let columns: &[Column<AuditLine>] = &[
+        ("AT", |row| time(row.at)),
+        ("BY", |row| id_cell(&row.by)),
+        ("ACTION", |row| cell(&row.verb)),
+        ("ENDPOINT", |row| optional_id_cell(row.endpoint.as_ref())),
+        ("TARGET", |row| id_cell(&row.target)),
+        ("COUNT", |row| cell(row.count)),
+        ("OPEN", |row| cell(row.actions.open)),
+        ("APPLIED", |row| cell(row.actions.applied)),
+        ("CONFLICT", |row| cell(row.actions.conflict)),
+        ("REASON", |row| Cell::from(row.reason.as_ref())),
+    ];
+    list_page(args, "audit", "no matching audit entries", columns)
 }
 
 #[expect(clippy::disallowed_methods, reason = "the pause keeps requests below the rate limit of a named token")]
 fn retry_all_poison(client: &Client, endpoint: Option<EndpointName>, reason: &Reason) -> Outcome {
-    let mut query =
-        Paged { filter: OutboxFilter { endpoint, poison: true, ..Default::default() }, page: Page::default() };
+    let filter = OutboxFilter { endpoint, poison: true, ..Default::default() };
     let mut count = 0;
-    loop {
-        let page: Listing<OutboxLine> = client.fetch("outbox", &query)?;
-        for row in &page.items {
-            resolve_poison(client, row.id, "retry", reason)?;
+    for page in client.pages::<_, OutboxLine>("outbox", Paged { filter, page: Page::default() }) {
+        for row in page?.items {
+            client.submit::<Done>(&format!("outbox/{}/retry", row.id), reason)?;
             count += 1;
-            std::thread::sleep(std::time::Duration::from_millis(5));
-        }
-        query.page.after = page.next;
-        if query.page.after.is_none() {
-            anstream::eprintln!("poison messages queued for another try: {count}");
-            return Ok(Exit::Done);
+            std::thread::sleep(Duration::from_millis(5));
         }
     }
+    anstream::eprintln!("poison messages queued for another try: {count}");
+    Ok(Exit::Done)
 }
 
-pub(crate) fn outbox(args: OutboxArgs) -> Outcome {
+pub(crate) fn outbox(command: OutboxVerb) -> Outcome {
     let resolve = |id: i64, verb: &str, args: RequestArgs<Reason>| {
-        resolve_poison(&Client::connect(&args.host)?, id, verb, &args.request)?;
+        Client::connect(&args.host)?.submit::<Done>(&format!("outbox/{id}/{verb}"), &args.request)?;
         anstream::eprintln!("done");
         Ok(Exit::Done)
     };
-    let args = match args.verb {
-        None => args.list,
-        Some(OutboxVerb::List(list)) => list,
-        Some(OutboxVerb::Retry { id: Some(id), args, .. }) => return resolve(id, "retry", args),
-        Some(OutboxVerb::Retry { endpoint, args, .. }) => {
+    let args = match command {
+        OutboxVerb::List(list) => list,
+        OutboxVerb::Retry { id: Some(id), args, .. } => return resolve(id, "retry", args),
+        OutboxVerb::Retry { endpoint, args, .. } => {
             return retry_all_poison(&Client::connect(&args.host)?, endpoint, &args.request);
         }
-        Some(OutboxVerb::Drop { id, args }) => return resolve(id, "drop", args),
+        OutboxVerb::Drop { id, args } => return resolve(id, "drop", args),
     };
-    list_page(
-        &args,
-        "outbox",
-        "the outbox is empty",
-        &["ID", "ENDPOINT", "TO", "MESSAGE", "EVENT", "CREATED", "TRIES", "STATE", "ERROR"],
-        |row: &OutboxLine| {
-            vec![
-                cell(row.id),
-                id_cell(&row.endpoint),
-                id_cell(&row.entity),
-                optional_id_cell(row.message_id.as_ref()),
-                optional_id_cell(row.event_id.as_ref()),
-                time(row.created_at),
-                cell(row.tries),
-                if row.poison { Cell("poison".to_owned(), output::BAD) } else { cell("waiting") },
-                Cell::from(row.error.as_ref()),
-            ]
-        },
-    )
+    let columns: &[Column<OutboxLine>] = &[
+        ("ID", |row| cell(row.id)),
+        ("ENDPOINT", |row| id_cell(&row.endpoint)),
+        ("TO", |row| id_cell(&row.entity)),
+        ("MESSAGE", |row| optional_id_cell(row.message_id.as_ref())),
+        ("EVENT", |row| optional_id_cell(row.event_id.as_ref())),
+        ("CREATED", |row| time(row.created_at)),
+        ("TRIES", |row| cell(row.tries)),
+        ("STATE", |row| if row.poison { Cell("poison".to_owned(), output::BAD) } else { cell("waiting") }),
+        ("ERROR", |row| Cell::from(row.error.as_ref())),
+    ];
+    list_page(&args, "outbox", "the outbox is empty", columns)
 }
 
 pub(crate) fn peek(args: &ListArgs<PeekFilter>) -> Outcome {
-    list_page(
-        args,
-        "peek",
-        "no messages",
-        &["NUMBER", "MESSAGE", "EVENT", "TYPE", "SESSION", "ENQUEUED", "DELIVERIES", "BYTES", "BODY"],
-        |peeked: &PeekedMessage| {
-            vec![
-                cell(peeked.sequence_number),
-                optional_id_cell(peeked.message.message_id.as_ref()),
-                optional_id_cell(peeked.event_id.as_ref()),
-                optional_id_cell(peeked.event_type.as_ref()),
-                optional_id_cell(peeked.message.session.as_ref()),
-                time(peeked.enqueued_at),
-                cell(peeked.delivery_count),
-                cell(peeked.message.body_bytes),
-                Cell::from(body_text(&peeked.message)),
-            ]
-        },
-    )
+    let columns: &[Column<PeekedMessage>] = &[
+        ("NUMBER", |peeked| cell(peeked.sequence_number)),
+        ("MESSAGE", |peeked| optional_id_cell(peeked.message.message_id.as_ref())),
+        ("EVENT", |peeked| optional_id_cell(peeked.event_id.as_ref())),
+        ("TYPE", |peeked| optional_id_cell(peeked.event_type.as_ref())),
+        ("SESSION", |peeked| optional_id_cell(peeked.message.session.as_ref())),
+        ("ENQUEUED", |peeked| time(peeked.enqueued_at)),
+        ("DELIVERIES", |peeked| cell(peeked.delivery_count)),
+        ("BYTES", |peeked| cell(peeked.message.body_bytes)),
+        ("BODY", |peeked| Cell::from(body_text(&peeked.message))),
+    ];
+    list_page(args, "peek", "no messages", columns)
 }
 
 /// How often the host is asked for what is new.
@@ -636,14 +531,9 @@ pub(crate) fn tail(args: &TailArgs) -> Outcome {
     loop {
         let started = sprag_clock::real::instant();
         let filter = EventFilter { since: Some(Time(cursor.since)), ..args.filter.clone() };
-        let (mut query, mut events) = (Paged { filter, page: Page { limit: Page::MAX, after: None } }, Vec::new());
-        loop {
-            let listing: Listing<Event> = client.fetch("events", &query)?;
-            events.extend(listing.items);
-            query.page.after = listing.next;
-            if query.page.after.is_none() {
-                break;
-            }
+        let mut events = Vec::new();
+        for page in client.pages::<_, Event>("events", Paged { filter, page: Page { limit: Page::MAX, after: None } }) {
+            events.extend(page?.items);
         }
         for event in events.iter().rev() {
             if !seen.insert((event.endpoint.clone(), event.event_id.clone(), event.updated_at, event.outcome)) {

@@ -1,10 +1,6 @@
 //! What shells and `man` know of this command: made of its own arguments, so it cannot say anything else.
 
-use std::{
-    fs,
-    io::{self, Write as _},
-    path::PathBuf,
-};
+use std::{fs, io, path::PathBuf};
 
 use clap::CommandFactory as _;
 use clap_complete::Shell;
@@ -43,7 +39,7 @@ pub(crate) struct ManArgs {
 pub(crate) fn completions(args: &CompletionsArgs) -> Outcome {
     let mut text = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "sprag", &mut text);
-    print(&text)
+    output::raw(&text).map(|()| Exit::Done)
 }
 
 pub(crate) fn man(args: &ManArgs) -> Outcome {
@@ -52,21 +48,11 @@ pub(crate) fn man(args: &ManArgs) -> Outcome {
     let Some(folder) = &args.out else {
         let mut text = Vec::new();
         Man::new(command).render(&mut text).map_err(|error| Failure::failed(error.to_string()))?;
-        return print(&text);
+        return output::raw(&text).map(|()| Exit::Done);
     };
     let failed = |error: io::Error| Failure::failed(format!("cannot write to {}: {error}", folder.display()));
     fs::create_dir_all(folder).map_err(failed)?;
     clap_mangen::generate_to(command, folder).map_err(failed)?;
     output::line(&format!("man -l {}", folder.join("sprag.1").display()))?;
     Ok(Exit::Done)
-}
-
-/// As it is: this is for a program. One that has gone away ends the verb quietly.
-fn print(text: &[u8]) -> Outcome {
-    match io::stdout().lock().write_all(text) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::failed(format!("cannot write the result: {error}")))
-        }
-        _ => Ok(Exit::Done),
-    }
 }

@@ -8,7 +8,7 @@ use crate::{
     config::{Config, StoreRef},
     failure::{Exit, Failure, Outcome},
     host::{migrations, parts},
-    output::{self, WAITING},
+    output,
 };
 
 #[derive(Debug, Args)]
@@ -55,9 +55,7 @@ pub(crate) fn migrate(args: &MigrateArgs) -> Outcome {
             false => None,
         };
         for target in &targets {
-            for text in target.skipped() {
-                anstream::eprintln!("{WAITING}warning:{WAITING:#} {}", output::safe(&text));
-            }
+            target.skipped().for_each(|text| output::warn(&text));
             let count = match args.dry_run {
                 true => target.print_pending(&config).await?,
                 false => target.apply(&config, engine.as_ref(), args.lock_wait).await?,

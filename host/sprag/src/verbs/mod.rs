@@ -28,7 +28,7 @@ pub(crate) mod token;
 mod topology;
 
 use crate::{
-    cli::{Cli, EndpointsVerb, Verb},
+    cli::{Cli, DeadLettersVerb, EndpointsVerb, EventsVerb, OutboxVerb, ScheduledVerb, Verb},
     failure::Outcome,
     verbs::exchange::ParkedVerb,
 };
@@ -42,7 +42,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::Test(args) => test::test(&args),
         Verb::Migrate(args) => migrate::migrate(&args),
         Verb::Replay(args) => replay::run(&args),
-        Verb::State(args) => state::run(args),
+        Verb::State(args) => state::run(args.or(state::StateCommand::List)),
         Verb::Dev(args) => serve::dev(&args),
         Verb::Run(args) => serve::run(&args),
         Verb::Check(args) => check::check(&args),
@@ -51,32 +51,28 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::Send(args) => send::send(args),
         Verb::Call(args) => call::call(args),
         Verb::Query(args) => call::query(&args),
-        Verb::Events(args) => list::events(args),
+        Verb::Events(args) => list::events(args.or(EventsVerb::List)),
         Verb::Sessions(args) => list::sessions(&args),
-        Verb::Parked(args) => match args.verb {
-            None => list::parked(&args.list),
-            Some(ParkedVerb::List(list)) => list::parked(&list),
-            Some(ParkedVerb::Check(record)) => exchange::check_record(&record),
-            Some(ParkedVerb::SkipRecord(record)) => exchange::skip_record(&record),
+        Verb::Parked(args) => match args.or(ParkedVerb::List) {
+            ParkedVerb::List(list) => list::parked(&list),
+            ParkedVerb::Check(record) => exchange::check_record(&record),
+            ParkedVerb::SkipRecord(record) => exchange::skip_record(&record),
         },
         Verb::Export(args) => exchange::export(&args),
         Verb::Import(args) => exchange::import(&args),
-        Verb::Scheduled(args) => list::scheduled(args),
-        Verb::Schedules(args) => schedules::run(&args),
-        Verb::DeadLetters(args) => list::dead_letters(args),
+        Verb::Scheduled(args) => list::scheduled(args.or(ScheduledVerb::List)),
+        Verb::Schedules(args) => schedules::run(args.or(schedules::SchedulesCommand::List)),
+        Verb::DeadLetters(args) => list::dead_letters(args.or(DeadLettersVerb::List)),
         Verb::Inbox(args) => list::inbox(&args),
         Verb::Handlers(args) => args.command.as_ref().map_or_else(|| list::handlers(&args), retire::run),
-        Verb::Endpoints(args) => match args.verb {
-            None => list::endpoints(&args.plain),
-            Some(EndpointsVerb::List(plain)) => list::endpoints(&plain),
-            Some(EndpointsVerb::Pause { name, request, plain }) => act::change_intake(&name, "pause", &request, &plain),
-            Some(EndpointsVerb::Resume { name, request, plain }) => {
-                act::change_intake(&name, "resume", &request, &plain)
-            }
+        Verb::Endpoints(args) => match args.or(EndpointsVerb::List) {
+            EndpointsVerb::List(plain) => list::endpoints(&plain),
+            EndpointsVerb::Pause { name, request, plain } => act::change_intake(&name, "pause", &request, &plain),
+            EndpointsVerb::Resume { name, request, plain } => act::change_intake(&name, "resume", &request, &plain),
         },
-        Verb::Entities(args) => entities::run(&args),
+        Verb::Entities(args) => entities::run(args.or(entities::EntitiesCommand::List)),
         Verb::Audit(args) => list::audit(&args),
-        Verb::Outbox(args) => list::outbox(args),
+        Verb::Outbox(args) => list::outbox(args.or(OutboxVerb::List)),
         Verb::Peek(args) => list::peek(&args),
         Verb::Tail(args) if args.signals => tail::signals(&args),
         Verb::Tail(args) => list::tail(&args),

@@ -39,13 +39,12 @@ pub(crate) fn purge_events(args: &PurgeEventsArgs) -> Outcome {
     }
     let client = Client::connect(&args.plain.host)?;
     let done: Done = client.submit("storage/purge", &args.request)?;
-    output::unaudited(done.audit_error.as_deref());
     if args.plain.json {
         output::json(&done)?;
         return Ok(Exit::Done);
     }
     anstream::eprintln!("events purged: {}", done.count);
-    let health: Health = client.get("health", &[])?;
+    let health: Health = client.get("health")?;
     if health.degraded().any(|check| check.name == "storage") {
         anstream::eprintln!(
             "storage is still low (see `sprag doctor`). To free more, skip or resubmit failures, use --history or \

@@ -59,11 +59,9 @@ pub(crate) fn run(args: &ReplayArgs) -> Outcome {
         request.limit = Some((wanted - replays.len()).min(Page::MAX as usize) as u32);
         let page: Listing<EventReplay> = match &component {
             Some(bytes) => {
-                client.upload(&with_query("replay/component", &request), &[], "application/octet-stream", bytes)?
+                client.upload(&with_query("replay/component", &request), "application/octet-stream", bytes)?
             }
-            None => {
-                client.upload("replay", &[], "application/json", json!(set_fields(&request)).to_string().as_bytes())?
-            }
+            None => client.upload("replay", "application/json", json!(set_fields(&request)).to_string().as_bytes())?,
         };
         if !args.plain.json {
             page.items.iter().try_for_each(|replay| print(replay, args.logs))?;

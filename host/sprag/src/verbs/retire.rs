@@ -6,7 +6,7 @@ use sprag_api::{Reason, view::Done};
 use crate::{
     cli::PlainArgs,
     client::{Client, encode},
-    failure::{Exit, Outcome},
+    failure::Outcome,
     output,
 };
 
@@ -41,11 +41,5 @@ pub(crate) fn run(command: &HandlersCommand) -> Outcome {
     };
     let path = format!("handlers/{}/{action}", encode(&args.name));
     let done: Done = Client::connect(&args.plain.host)?.submit(&path, &args.request)?;
-    output::unaudited(done.audit_error.as_deref());
-    if args.plain.json {
-        output::json(&done)?;
-    } else {
-        output::line(&format!("{result} {}", output::one_line(&args.name)))?;
-    }
-    Ok(Exit::Done)
+    output::result(args.plain.json, &done, &format!("{result} {}", output::one_line(&args.name)))
 }

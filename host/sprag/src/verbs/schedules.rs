@@ -1,7 +1,6 @@
 //! `sprag schedules` and `sprag schedules trigger`.
 
 use clap::{Args, Subcommand};
-use serde_json::json;
 use sprag_api::{
     schedules::{Schedule, ScheduleRun, ScheduleTrigger, TriggerSchedule},
     view::Listing,
@@ -11,24 +10,11 @@ use crate::{
     cli::PlainArgs,
     client::{Client, encode},
     failure::{Exit, Outcome},
-    output::{self, Cell, cell, id_cell},
+    output::{self, Cell, Column, cell, id_cell},
 };
 
-#[derive(Debug, Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    after_help = "Examples:\n  sprag schedules\n  sprag schedules trigger daily-total\n\n\
-                  For single messages with a delivery time, see `sprag scheduled`."
-)]
-pub(crate) struct SchedulesArgs {
-    #[command(subcommand)]
-    command: Option<SchedulesCommand>,
-    #[command(flatten)]
-    plain: PlainArgs,
-}
-
 #[derive(Debug, Subcommand)]
-enum SchedulesCommand {
+pub(crate) enum SchedulesCommand {
     /// List schedules with their last and next times (the default)
     List(PlainArgs),
     /// Send a schedule's message now, without affecting its regular times
@@ -37,7 +23,7 @@ enum SchedulesCommand {
 }
 
 #[derive(Debug, Args)]
-struct TriggerArgs {
+pub(crate) struct TriggerArgs {
     /// The schedule's name in sprag.toml
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
@@ -47,28 +33,25 @@ struct TriggerArgs {
     plain: PlainArgs,
 }
 
-pub(crate) fn run(args: &SchedulesArgs) -> Outcome {
-    match &args.command {
-        None => list(&args.plain),
-        Some(SchedulesCommand::List(plain)) => list(plain),
-        Some(SchedulesCommand::Trigger(args)) => trigger(args),
+pub(crate) fn run(command: SchedulesCommand) -> Outcome {
+    match command {
+        SchedulesCommand::List(args) => list(&args),
+        SchedulesCommand::Trigger(args) => trigger(&args),
     }
 }
 
 fn list(args: &PlainArgs) -> Outcome {
-    let listing: Listing<Schedule> = Client::connect(&args.host)?.get("schedules", &[])?;
-    let heads = &["SCHEDULE", "CRON", "TIME ZONE", "ENTITY", "LAST", "OUTCOME", "NEXT"];
-    output::listing(&listing, args.json, "no schedules; add a [[schedule]] to sprag.toml", heads, |it| {
-        vec![
-            id_cell(&it.name),
-            cell(&it.cron),
-            cell(&it.timezone),
-            id_cell(it.entity.as_str()),
-            it.last.as_ref().map(|run| &run.time.local).into(),
-            it.last.as_ref().map_or_else(|| None::<&str>.into(), outcome),
-            it.next.as_ref().map(|time| &time.local).into(),
-        ]
-    })?;
+    let listing: Listing<Schedule> = Client::connect(&args.host)?.get("schedules")?;
+    let columns: &[Column<Schedule>] = &[
+        ("SCHEDULE", |it| id_cell(&it.name)),
+        ("CRON", |it| cell(&it.cron)),
+        ("TIME ZONE", |it| cell(&it.timezone)),
+        ("ENTITY", |it| id_cell(it.entity.as_str())),
+        ("LAST", |it| it.last.as_ref().map(|run| &run.time.local).into()),
+        ("OUTCOME", |it| it.last.as_ref().map_or_else(output::empty_cell, outcome)),
+        ("NEXT", |it| it.next.as_ref().map(|time| &time.local).into()),
+    ];
+    output::listing(&listing, args.json, "no schedules; add a [[schedule]] to sprag.toml", columns)?;
     for schedule in listing.items.iter().filter(|_| !args.json) {
         for note in notes(schedule) {
             output::line(&output::safe(&format!("{}: {note}", schedule.name)))?;
@@ -102,16 +85,7 @@ fn notes(schedule: &Schedule) -> Vec<String> {
 
 fn trigger(args: &TriggerArgs) -> Outcome {
     let path = format!("schedules/{}/trigger", encode(&args.name));
-    let sent: ScheduleTrigger = Client::connect(&args.plain.host)?.post(&path, &[], &json!(args.request))?;
-    output::unaudited(sent.audit_error.as_deref());
-    if args.plain.json {
-        output::json(&sent)?;
-    } else {
-        output::line(&format!(
-            "sent {} to {}",
-            output::id(sent.message_id.as_str()),
-            output::id(sent.entity.as_str())
-        ))?;
-    }
-    Ok(Exit::Done)
+    let sent: ScheduleTrigger = Client::connect(&args.plain.host)?.submit(&path, &args.request)?;
+    let text = format!("sent {} to {}", output::id(sent.message_id.as_str()), output::id(sent.entity.as_str()));
+    output::result(args.plain.json, &sent, &text)
 }

@@ -4,14 +4,13 @@ use std::io::{self, Write as _};
 
 use crate::{
     cli::SchemaArgs,
-    config,
+    config::{self, Config},
     failure::{Exit, Failure, Outcome},
     host::databases,
-    verbs::serve::load,
 };
 
 pub(crate) fn schema(args: &SchemaArgs) -> Outcome {
-    let config = load(&args.config)?;
+    let config = Config::load(&args.config)?;
     let name = args.store.as_str();
     let Some(database) = config.stores.get(name) else {
         let near = config::nearest(name, config.stores.keys().map(String::as_str));

@@ -28,8 +28,7 @@ use crate::{
     cli::{Moment, SendArgs},
     client::Client,
     failure::{Exit, Failure, Outcome},
-    hostfile,
-    output::{self, WAITING},
+    hostfile, output,
 };
 
 /// Largest body that the API takes; an entity may take less.
@@ -76,7 +75,7 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
     let tracked = waiter.as_ref().map(|waiter| waiter.track(&message)).transpose()?;
     let post = |message: &NewMessage| {
         let input = SendRequest { entity: &args.entity, messages: vec![message], reason: args.reason.as_deref() };
-        client.post::<AllSent>("send", &[], &input)
+        client.post::<AllSent>("send", &input)
     };
     let sent = match post(&message) {
         // Hosts up to 0.2.0 accept only `at`.
@@ -106,7 +105,7 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
 const UNMATCHED_HELP: &str = "check the filters of the topic's subscriptions";
 
 fn warn_unmatched(text: &str) {
-    anstream::eprintln!("{WAITING}warning:{WAITING:#} {text}; {UNMATCHED_HELP}");
+    output::warn(&format!("{text}; {UNMATCHED_HELP}"));
 }
 
 /// Those of `--header K=V`.
@@ -265,26 +264,17 @@ impl Sender<'_> {
     fn flush(&mut self) -> Result<(), Failure> {
         let batch = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
-        if batch.is_empty() {
-            return Ok(());
-        }
-        match self.post(&batch) {
-            Ok(()) => Ok(()),
-            // All or none was accepted. One by one shows which line it is.
-            Err(failure) if failure.exit == Exit::Usage && batch.len() > 1 => {
-                for one in batch {
-                    let position = one.position;
-                    if let Err(failure) = self.post(&[one]) {
-                        if failure.exit != Exit::Usage {
-                            return Err(failure);
-                        }
-                        self.wrong(position, &failure.text)?;
-                    }
-                }
-                Ok(())
-            }
-            Err(failure) if failure.exit == Exit::Usage => self.wrong(batch[0].position, &failure.text),
-            Err(failure) => Err(failure),
+        if batch.is_empty() { Ok(()) } else { self.send(&batch) }
+    }
+
+    fn send(&mut self, batch: &[Pending]) -> Result<(), Failure> {
+        match self.post(batch) {
+            Err(failure) if failure.exit == Exit::Usage => match batch {
+                [only] => self.wrong(only.position, &failure.text),
+                // A batch is rejected as a whole. Sending its messages singly finds the invalid ones.
+                _ => batch.chunks(1).try_for_each(|one| self.send(one)),
+            },
+            result => result,
         }
     }
 
@@ -293,7 +283,7 @@ impl Sender<'_> {
         let tracked = self.waiter.iter().flat_map(|waiter| messages.iter().map(|message| waiter.track(message)));
         let tracked: Vec<Tracked> = tracked.collect::<Result<_, _>>()?;
         let input = SendRequest { entity: &self.args.entity, messages, reason: self.args.reason.as_deref() };
-        let AllSent { messages: sent, audit_error } = self.client.post("send", &[], &input)?;
+        let AllSent { messages: sent, audit_error } = self.client.post("send", &input)?;
         self.progress.bar.suspend(|| output::unaudited(audit_error.as_deref()));
         self.sent += sent.items.len() as u64;
         for (pending, _) in batch.iter().zip(&sent.items).filter(|(_, sent)| sent.unmatched) {

@@ -26,7 +26,7 @@ pub(crate) fn dev(args: &DevArgs) -> Outcome {
 }
 
 pub(crate) fn run(args: &RunArgs) -> Outcome {
-    let config = load(&args.config)?;
+    let config = Config::load(&args.config)?;
     for endpoint in config.endpoints.iter().filter(|endpoint| !endpoint.allow_volatile) {
         if let Some(what) = endpoint.volatile() {
             let name = endpoint.name.as_str();
@@ -42,10 +42,6 @@ pub(crate) fn run(args: &RunArgs) -> Outcome {
     }
     let folder = args.config.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new(".")).to_owned();
     host::serve(HostSettings { config, has_default_endpoint: false }, &folder, None)
-}
-
-pub(super) fn load(file: &Path) -> Result<Config, Failure> {
-    Ok(Config::load(file)?)
 }
 
 /// To stderr; `SPRAG_LOG` says how much.

@@ -1,6 +1,6 @@
 //! `sprag state`: reads and changes handlers' key-value state.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -15,32 +15,14 @@ use crate::{
     cli::{ListArgs, PlainArgs},
     client::Client,
     failure::{Exit, Failure, Outcome},
-    output::{self, Cell, cell, id_cell},
+    output::{self, Cell, Column, cell, id_cell},
 };
 
 const NOT_FOUND: &str = "SPR0201";
 const CONFLICT: &str = "SPR0203";
 
-#[derive(Debug, Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    after_help = "\
-Examples:
-  sprag state list --prefix cart/
-  sprag state get cart/17
-  sprag state set cart/17 @cart.json --if-version 42
-  sprag state set maintenance true --ttl 1h --endpoint orders
-  sprag state delete cart/17 --if-version 43"
-)]
-pub(crate) struct StateArgs {
-    #[command(subcommand)]
-    command: Option<StateCommand>,
-    #[command(flatten)]
-    list: KeyListArgs,
-}
-
 #[derive(Debug, Subcommand)]
-enum StateCommand {
+pub(crate) enum StateCommand {
     /// List keys with their versions
     List(KeyListArgs),
     /// Print a value, and its version on standard error
@@ -73,7 +55,7 @@ enum StateCommand {
 }
 
 #[derive(Debug, Args)]
-struct KeyListArgs {
+pub(crate) struct KeyListArgs {
     /// List pending timers instead; --prefix then applies to SESSION/NAME
     #[arg(long)]
     timers: bool,
@@ -82,7 +64,7 @@ struct KeyListArgs {
 }
 
 #[derive(Debug, Args)]
-struct WriteArgs {
+pub(crate) struct WriteArgs {
     /// The version that `state get` or `state list` showed; required if the key exists
     #[arg(long, value_name = "VERSION")]
     if_version: Option<i64>,
@@ -93,8 +75,8 @@ struct WriteArgs {
     plain: PlainArgs,
 }
 
-pub(crate) fn run(args: StateArgs) -> Outcome {
-    match args.command.unwrap_or(StateCommand::List(args.list)) {
+pub(crate) fn run(command: StateCommand) -> Outcome {
+    match command {
         StateCommand::List(args) => list_keys(args),
         StateCommand::Get { request, plain } => get(&request, &plain),
         StateCommand::Set { mut request, value, binary, write } => {
@@ -113,18 +95,16 @@ fn list_keys(mut args: KeyListArgs) -> Outcome {
     if args.timers {
         args.list.query.filter.prefix.get_or_insert_default().insert_str(0, timer::KEY_PREFIX);
     }
-    let columns = &["KEY", "ENDPOINT", "VERSION", "BYTES", "EXPIRES", "VALUE"];
+    let columns: &[Column<StateEntry>] = &[
+        ("KEY", |entry| id_cell(&entry.key)),
+        ("ENDPOINT", |entry| id_cell(&entry.endpoint)),
+        ("VERSION", |entry| cell(entry.version)),
+        ("BYTES", |entry| cell(entry.bytes)),
+        ("EXPIRES", |entry| output::time(entry.expires_at)),
+        ("VALUE", |entry| Cell::from(entry.preview.as_ref())),
+    ];
     let nothing = if args.timers { "no pending timers" } else { "no keys" };
-    list_page(&args.list, "state", nothing, columns, |entry: &StateEntry| {
-        vec![
-            id_cell(&entry.key),
-            id_cell(&entry.endpoint),
-            cell(entry.version),
-            cell(entry.bytes),
-            entry.expires_at.map_or_else(|| Cell::from(None::<&str>), output::time),
-            Cell::from(entry.preview.as_ref()),
-        ]
-    })
+    list_page(&args.list, "state", nothing, columns)
 }
 
 fn get(request: &GetState, plain: &PlainArgs) -> Outcome {
@@ -143,15 +123,9 @@ fn get(request: &GetState, plain: &PlainArgs) -> Outcome {
     if !masked.is_empty() {
         anstream::eprintln!("masked: {}; an owner can add --unmasked", masked.join(", "));
     }
-    let mut stdout = io::stdout();
-    if !stdout.is_terminal() {
+    if !io::stdout().is_terminal() {
         // Exact bytes, so that a saved value can be set again.
-        match stdout.write_all(&bytes).and_then(|()| stdout.flush()) {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-                return Err(Failure::failed(format!("cannot write the value: {error}")));
-            }
-            _ => {}
-        }
+        output::raw(&bytes)?;
     } else if let Ok(text) = str::from_utf8(&bytes) {
         output::line(&output::safe(text))?;
     } else {
@@ -179,11 +153,5 @@ fn update(plain: &PlainArgs, path: &str, request: &impl Serialize, done: &str) -
         Some(CONFLICT) => failure.help("check the key with `sprag state get`, then pass --if-version or --force"),
         _ => failure,
     })?;
-    output::unaudited(result.audit_error.as_deref());
-    if plain.json {
-        output::json(&result)?;
-    } else {
-        anstream::eprintln!("{done}");
-    }
-    Ok(Exit::Done)
+    output::confirm(plain.json, &result, done)
 }

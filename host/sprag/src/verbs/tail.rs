@@ -44,21 +44,17 @@ impl Cursor {
 /// The present time on the clock that dates events.
 pub(super) fn engine_time(client: &Client) -> Result<Timestamp, Failure> {
     let now = sprag_clock::now();
-    Ok(Skew(client.get::<Health>("health", &[])?.clock_skew_ms).apply(now))
+    Ok(Skew(client.get::<Health>("health")?.clock_skew_ms).apply(now))
 }
 
 pub(crate) fn signals(args: &TailArgs) -> Outcome {
     let client = Client::connect(&args.plain.host)?;
     let path = with_query("live", &Scope { endpoint: args.filter.endpoint.clone() });
-    client.stream(
-        &path,
-        &[],
-        |event: LiveEvent| {
-            if args.plain.json { output::json_line(&event) } else { output::line(&line(&event)) }
-        },
-    )?;
+    let print =
+        |event: LiveEvent| if args.plain.json { output::json_line(&event) } else { output::line(&line(&event)) };
+    client.stream(&path, print)?;
     // A stream ends with its host, or with the token that it was asked for with.
-    match client.get::<serde_json::Value>("me", &[]) {
+    match client.get::<serde_json::Value>("me") {
         Err(refused) if refused.code.as_deref() == Some("SPR0210") => Err(refused),
         _ => {
             anstream::eprintln!("the host has stopped");

@@ -18,7 +18,7 @@ use crate::{
     cli::LogFormat,
     config::{self, Config, StoreRef},
     failure::{Exit, Failure, Outcome},
-    output::{self, BAD, FAINT, GOOD, WAITING},
+    output::{self, BAD, FAINT, GOOD},
 };
 
 const DIRECTORY: &str = "scenarios";
@@ -93,7 +93,7 @@ pub(crate) fn test(args: &TestArgs) -> Outcome {
             cleaned?;
             for (endpoint, warning) in &report.warnings {
                 if uses_embedded_store(production.as_ref(), endpoint) && warned.insert(warning.clone()) {
-                    warn(warning);
+                    output::warn(warning);
                 }
             }
             reports.push(report);
@@ -113,10 +113,6 @@ pub(crate) fn test(args: &TestArgs) -> Outcome {
 fn uses_embedded_store(production: Option<&Config>, name: &EndpointName) -> bool {
     let endpoint = production.and_then(|config| config.endpoints.iter().find(|endpoint| endpoint.name == *name));
     endpoint.is_none_or(|endpoint| matches!(endpoint.store, StoreRef::Embedded(_)))
-}
-
-fn warn(text: &str) {
-    anstream::eprintln!("{WAITING}warning:{WAITING:#} {}", output::safe(text));
 }
 
 fn discover(path: &Path) -> Result<Vec<PathBuf>, Failure> {

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use serde::Serialize;
 use serde_json::{Value, json};
+use sprag_api::args::parse_id;
 use sprag_console::{NewToken, Revoked, TokenLine};
 
 use crate::{
     cli::PlainArgs,
     client::{Client, HostArgs, encode},
     failure::{Exit, Outcome},
-    output::{self, Cell, cell, time},
+    output::{self, Cell, Column, cell, time},
     verbs::list::list,
 };
 
@@ -23,7 +25,7 @@ pub(crate) enum TokenVerb {
     /// Revoke a token immediately
     Revoke {
         /// Token name
-        #[arg(value_parser = crate::cli::id::parse)]
+        #[arg(value_parser = parse_id::<String>)]
         name: String,
         #[command(flatten)]
         host: HostArgs,
@@ -49,14 +51,12 @@ pub(crate) struct CreateArgs {
     /// Lifetime, such as 12h or 90d [default: until revoked]
     #[arg(long, value_name = "TIME", value_parser = crate::config::parse_duration)]
     pub expires: Option<Duration>,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
     #[command(flatten)]
-    pub host: HostArgs,
+    pub plain: PlainArgs,
 }
 
-#[derive(Debug, Clone, Copy, ValueEnum)]
+#[derive(Debug, Clone, Copy, ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum RoleArg {
     /// Read everything except tokens
     Reader,
@@ -68,42 +68,9 @@ pub(crate) enum RoleArg {
     App,
 }
 
-impl RoleArg {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Reader => "reader",
-            Self::Operator => "operator",
-            Self::Owner => "owner",
-            Self::App => "app",
-        }
-    }
-}
-
 pub(crate) fn token(verb: TokenVerb) -> Outcome {
     match verb {
-        TokenVerb::List(args) => list(
-            &args,
-            "tokens",
-            &Vec::new(),
-            "no named tokens; the host's own token is in .sprag/host.json",
-            &["NAME", "ROLE", "ENDPOINT", "ENTITIES", "RATE", "CREATED", "BY", "EXPIRES"],
-            |row: &TokenLine| {
-                let none = || Cell("-".to_owned(), output::FAINT);
-                let entities = Vec::from_iter(row.entities.iter().map(|entity| entity.as_str())).join(", ");
-                // A host of release 0.2.0 reports no rate.
-                let rate = row.rate.or(row.role.default_rate());
-                vec![
-                    output::id_cell(&row.name),
-                    cell(row.role.name()),
-                    row.endpoint.as_ref().map_or_else(|| if entities.is_empty() { cell("all") } else { none() }, cell),
-                    if entities.is_empty() { none() } else { cell(&entities) },
-                    rate.map_or_else(|| cell("unlimited"), |rate| cell(format!("{rate}/s"))),
-                    time(row.created_at),
-                    cell(&row.created_by),
-                    row.expires_at.map_or_else(none, time),
-                ]
-            },
-        ),
+        TokenVerb::List(args) => list_tokens(&args),
         TokenVerb::Create(args) => create(&args),
         TokenVerb::Revoke { name, host } => {
             let done: Revoked = Client::connect(&host)?.delete(&format!("tokens/{}", encode(&name)))?;
@@ -117,23 +84,42 @@ pub(crate) fn token(verb: TokenVerb) -> Outcome {
     }
 }
 
+fn list_tokens(args: &PlainArgs) -> Outcome {
+    let columns: &[Column<TokenLine>] = &[
+        ("NAME", |token| output::id_cell(&token.name)),
+        ("ROLE", |token| cell(token.role.name())),
+        ("ENDPOINT", |token| match &token.endpoint {
+            None if token.entities.is_empty() => cell("all"),
+            endpoint => Cell::from(endpoint.as_ref()),
+        }),
+        ("ENTITIES", |token| {
+            let names = Vec::from_iter(token.entities.iter().map(|entity| entity.as_str()));
+            Cell::from((!names.is_empty()).then(|| names.join(", ")))
+        }),
+        ("RATE", |token| {
+            // A host of release 0.2.0 reports no rate.
+            let rate = token.rate.or(token.role.default_rate());
+            rate.map_or_else(|| cell("unlimited"), |rate| cell(format!("{rate}/s")))
+        }),
+        ("CREATED", |token| time(token.created_at)),
+        ("BY", |token| cell(&token.created_by)),
+        ("EXPIRES", |token| time(token.expires_at)),
+    ];
+    list(args, "tokens", "no named tokens; the host's own token is in .sprag/host.json", columns)
+}
+
 fn create(args: &CreateArgs) -> Outcome {
-    let mut input = json!({
+    let input = json!({
         "name": args.name,
-        "role": args.role.name(),
+        "role": args.role,
         "endpoint": args.endpoint,
         "expires_in_s": args.expires.map(|time| time.as_secs()),
+        "entities": args.entities,
+        "rate": args.rate,
     });
-    // A host of release 0.2.0 rejects these fields even when they are null.
-    if !args.entities.is_empty() {
-        input["entities"] = json!(args.entities);
-    }
-    if let Some(rate) = args.rate {
-        input["rate"] = json!(rate);
-    }
-    let made: NewToken = Client::connect(&args.host)?.post("tokens", &[], &input)?;
-    output::unaudited(made.audit_error.as_deref());
-    if args.json {
+    // A host of release 0.2.0 rejects `entities` and `rate` even when they are null, so `submit` omits them.
+    let made: NewToken = Client::connect(&args.plain.host)?.submit("tokens", &input)?;
+    if args.plain.json {
         output::json(&made)?;
     } else {
         let usage = if made.line.entities.is_empty() { "pass it in SPRAG_TOKEN" } else { "send it as a bearer token" };
@@ -148,7 +134,7 @@ fn create(args: &CreateArgs) -> Outcome {
 }
 
 pub(crate) fn console(host: &HostArgs) -> Outcome {
-    let link: Value = Client::connect(host)?.post("links", &[], &json!({}))?;
+    let link: Value = Client::connect(host)?.post("links", &json!({}))?;
     output::line(link["url"].as_str().unwrap_or_default())?;
     Ok(Exit::Done)
 }

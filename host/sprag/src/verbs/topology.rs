@@ -18,7 +18,7 @@ use crate::{
 
 pub(crate) fn topology(verb: &TopologyVerb) -> Outcome {
     let (TopologyVerb::Show(args) | TopologyVerb::Diff(args) | TopologyVerb::Apply(args)) = verb;
-    let config = super::serve::load(&args.config)?;
+    let config = Config::load(&args.config)?;
     let chosen = chosen(&config, args)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;

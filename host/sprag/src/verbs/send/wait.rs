@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 use sprag_api::view::{Endpoint, Event, EventDetail, Listing, PeekedMessage, Sent};
 use sprag_core::{
     format::{self, FormatConfig},
@@ -59,7 +60,7 @@ pub(super) struct Waiter<'a> {
 
 impl<'a> Waiter<'a> {
     pub(super) fn new(client: &'a Client, args: &'a SendArgs) -> Result<Self, Failure> {
-        let mut endpoints = client.get::<Listing<Endpoint>>("endpoints", &[])?.items;
+        let mut endpoints = client.get::<Listing<Endpoint>>("endpoints")?.items;
         let reads_entity = |endpoint: &Endpoint| {
             let rest = endpoint.source.as_str().strip_prefix(&args.entity);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -153,9 +154,8 @@ impl<'a> Waiter<'a> {
 
     /// A subscription's filter may have excluded the message. Only one page is read, because pages include bodies.
     fn may_be_queued(&self, endpoint: &Endpoint, message: &Tracked) -> Result<bool, Failure> {
-        let mut query = vec![("entity", endpoint.source.to_string()), ("limit", "20".to_owned())];
         let session = message.session.as_ref().filter(|_| endpoint.requires_session == Some(true));
-        query.extend(session.map(|session| ("session", session.to_string())));
+        let query = json!({ "entity": endpoint.source, "limit": 20, "session": session });
         let page: Listing<PeekedMessage> = self.get("peek", &query)?;
         Ok(page.next.is_some() || page.items.iter().any(|it| it.message.message_id.as_ref() == Some(&message.id)))
     }
@@ -175,32 +175,31 @@ impl<'a> Waiter<'a> {
         if is_same_session && !may_be_taken {
             return Ok(Some(owner));
         }
-        let mut filter =
-            vec![("endpoint", endpoint.endpoint.to_string()), ("id", format!("{}~", owner.event.event_id))];
-        filter.extend(message.session.as_ref().map(|session| ("session", session.to_string())));
-        filter.extend(is_same_session.then(|| ("since", owner.event.updated_at.to_string())));
+        let (id, since) = (format!("{}~", owner.event.event_id), is_same_session.then_some(owner.event.updated_at));
+        let mut filter = json!({ "endpoint": endpoint.endpoint, "id": id, "session": message.session, "since": since });
         let mut page: Listing<Event> = self.get("events", &filter)?;
         while page.items.is_empty()
             && let Some(next) = page.next.take()
         {
-            page = self.get("events", &[filter.clone(), vec![("after", next)]].concat())?;
+            filter["after"] = json!(next);
+            page = self.get("events", &filter)?;
         }
         page.items.first().map_or(Ok(Some(owner)), |event| self.event_by_id(endpoint, event.event_id.as_str()))
     }
 
     fn event_by_id(&self, endpoint: &Endpoint, id: &str) -> Result<Option<EventDetail>, Failure> {
-        match self.get(&format!("events/{}", encode(id)), &[("endpoint", endpoint.endpoint.to_string())]) {
+        match self.get(&format!("events/{}", encode(id)), &json!({ "endpoint": endpoint.endpoint })) {
             Err(failure) if failure.code.as_deref() == Some(NOT_FOUND) => Ok(None),
             result => result.map(Some),
         }
     }
 
     /// Retries once: polling can reach a token's rate limit, and `sprag dev` closes connections when it restarts.
-    fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)]) -> Result<T, Failure> {
-        match self.client.get(path, query) {
+    fn get<T: DeserializeOwned>(&self, path: &str, query: &Value) -> Result<T, Failure> {
+        match self.client.fetch(path, query) {
             Err(failure) if failure.exit == Exit::TryAgain || failure.code.as_deref() == Some(RATE_LIMITED) => {
                 pause(Duration::from_secs(1));
-                self.client.get(path, query)
+                self.client.fetch(path, query)
             }
             result => result,
         }

@@ -86,7 +86,7 @@ impl Server {
             role: store.and_then(|store| store.sql_role.clone()),
         };
         if let Some(role) = layout.role.take_if(|role| !scratch.can_use_role(role)) {
-            super::warn(&format!(
+            crate::output::warn(&format!(
                 "the role {role:?} (sql_role) does not exist or is not granted to the user of --database; handlers' SQL \
                  runs as that user, so privileges and row security are not tested"
             ));
