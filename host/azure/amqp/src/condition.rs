@@ -17,10 +17,7 @@ conditions! {
     NOT_ALLOWED = "amqp:not-allowed";
     INVALID_FIELD = "amqp:invalid-field";
     NOT_IMPLEMENTED = "amqp:not-implemented";
-    RESOURCE_LOCKED = "amqp:resource-locked";
     PRECONDITION_FAILED = "amqp:precondition-failed";
-    RESOURCE_DELETED = "amqp:resource-deleted";
-    ILLEGAL_STATE = "amqp:illegal-state";
     FRAME_SIZE_TOO_SMALL = "amqp:frame-size-too-small";
     CONNECTION_FORCED = "amqp:connection:forced";
     FRAMING_ERROR = "amqp:connection:framing-error";

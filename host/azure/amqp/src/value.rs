@@ -99,21 +99,11 @@ pub enum Value {
     Described(Box<Described>),
 }
 
-/// A value with a descriptor. The descriptor may be any value; see [`Described::descriptor`] for the two usual forms.
+/// A value with a descriptor. The descriptor may be any value, but is usually a [`Descriptor`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Described {
     pub by: Value,
     pub value: Value,
-}
-
-impl Described {
-    pub fn descriptor(&self) -> Option<Descriptor> {
-        match &self.by {
-            Value::Symbol(name) => Some(Descriptor::Name(name.clone())),
-            Value::String(name) => Some(Descriptor::Name(Symbol::from(name.as_str()))),
-            other => other.as_u64().map(Descriptor::Code),
-        }
-    }
 }
 
 /// Values that share one constructor.

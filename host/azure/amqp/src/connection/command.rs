@@ -6,7 +6,7 @@ use super::{
     Connection, Phase,
     config::MAX_DELIVERY_TAG,
     event::{Accept, CommandError, DeliverError, EndedBy, Event, Outgoing},
-    keys::{IncomingKey, LinkKey, OutgoingKey, SessionKey, wire_id},
+    keys::{IncomingKey, LinkKey, OutgoingKey, wire_id},
     link::LinkState,
     links::{answer, too_small},
 };
@@ -65,19 +65,15 @@ impl Connection {
         if link.role == Role::Receiver && accept.max_message_size == 0 {
             return Err(CommandError::State("a link to receive on needs a max_message_size"));
         }
-        let asked = answer(&attach);
-        let answer = Attach {
+        let response = Attach {
             source: accept.source,
             target: accept.target,
-            sender_settle: accept.sender_settle.unwrap_or(asked.sender_settle),
-            receiver_settle: accept.receiver_settle.unwrap_or(asked.receiver_settle),
             max_message_size: (link.role == Role::Receiver).then_some(accept.max_message_size),
             properties: accept.properties,
-            offered_capabilities: accept.offered_capabilities,
-            ..asked
+            ..answer(&attach)
         };
         let channel = key.session.channel;
-        if self.output.frame(channel, &Performative::Attach(Box::new(answer))).is_err() {
+        if self.output.frame(channel, &Performative::Attach(Box::new(response))).is_err() {
             self.detach_quietly(key, Some(&too_small()));
             return Err(CommandError::FrameTooLarge);
         }
@@ -120,13 +116,6 @@ impl Connection {
             true => Ok(()),
             false => Err(CommandError::Gone),
         }
-    }
-
-    /// Ends a session. The event of it follows.
-    pub fn end(&mut self, key: SessionKey, error: Option<AmqpError>) -> Result<()> {
-        self.session(key).ok_or(CommandError::Gone)?;
-        self.end_by_us(key.channel, error);
-        Ok(())
     }
 
     /// Closes the connection. The event of it follows; the peer's answer is awaited for a while.
@@ -204,22 +193,6 @@ impl Connection {
             let count = link.delivery_count;
             session.drained(key, count, &mut self.output);
         }
-        Ok(())
-    }
-
-    /// Sets how many deliveries a sender may have under way and unanswered in all. More is told to it at once, fewer takes effect as those
-    /// under way come.
-    pub fn set_credit(&mut self, key: LinkKey, credit: u32) -> Result<()> {
-        let session = self.session_mut(key.session).ok_or(CommandError::Gone)?;
-        let link = session.links.get_mut(&key.handle).filter(|link| link.key == key).ok_or(CommandError::Gone)?;
-        match (&link.state, link.role) {
-            (LinkState::Detaching, _) => return Err(CommandError::Gone),
-            (_, Role::Sender) => return Err(CommandError::State("the peer gives credit on this link")),
-            (LinkState::Requested(_), _) => return Err(CommandError::State("the link is not accepted yet")),
-            (LinkState::Attached, Role::Receiver) => {}
-        }
-        link.target_credit = credit;
-        self.raise_credit(key.session.channel, key.handle);
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::value::{Map, Symbol};
+use crate::value::Symbol;
 
 /// Settings of a connection; the same for all connections of a listener, so they are shared.
 #[derive(Debug, Clone)]
@@ -22,14 +22,10 @@ pub struct Config {
     pub incoming_window: u32,
     /// What a login may use, in the order in which it is offered.
     pub mechanisms: Vec<Symbol>,
-    /// Whether a peer may do without SASL.
-    pub plain_allowed: bool,
     /// From the first byte to the peer's open.
     pub handshake_time_out: Duration,
     /// How long the peer's close is awaited after ours.
     pub close_time_out: Duration,
-    pub offered_capabilities: Vec<Symbol>,
-    pub properties: Map,
 }
 
 /// The standard lets a peer announce half of what it really waits, so that a frame in flight at the last moment is not too late.
@@ -56,11 +52,8 @@ impl Default for Config {
             idle_time_out: Some(Duration::from_secs(60)),
             incoming_window: 2048,
             mechanisms: ["MSSBCBS", "PLAIN", "ANONYMOUS", "EXTERNAL"].map(Symbol::from_static).to_vec(),
-            plain_allowed: false,
             handshake_time_out: Duration::from_secs(30),
             close_time_out: Duration::from_secs(5),
-            offered_capabilities: Vec::new(),
-            properties: Map::new(),
         }
     }
 }

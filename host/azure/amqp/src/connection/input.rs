@@ -143,10 +143,6 @@ impl Connection {
                 self.output.header(Layer::Amqp);
                 self.phase = Phase::Open;
             }
-            (Some(Layer::Amqp), Phase::Header) if self.config.plain_allowed => {
-                self.output.header(Layer::Amqp);
-                self.phase = Phase::Open;
-            }
             (_, phase) => {
                 // The standard's answer to a header that does not do: the one that would, and the end.
                 self.output.header(if phase == Phase::Header { Layer::Sasl } else { Layer::Amqp });
@@ -277,17 +273,12 @@ impl Connection {
             max_frame_size: config.max_frame_size,
             channel_max: config.channel_max,
             idle_time_out: config.idle_time_out.map(|limit| u32::try_from(limit.as_millis()).unwrap_or(u32::MAX)),
-            offered_capabilities: config.offered_capabilities.clone(),
-            properties: config.properties.clone(),
             ..Open::default()
         };
         if self.output.frame(0, &Performative::Open(Box::new(open.clone()))).is_err() {
-            // A peer with the smallest frames gets what it needs to work.
-            let open = Open { offered_capabilities: Vec::new(), properties: crate::value::Map::new(), ..open };
-            if self.output.frame(0, &Performative::Open(Box::new(open.clone()))).is_err() {
-                let open = Open { container_id: "server".to_owned(), ..open };
-                self.output.frame(0, &Performative::Open(Box::new(open))).expect("a few numbers fit into 512 bytes");
-            }
+            // The container id is too long for the peer's frames.
+            let open = Open { container_id: "server".to_owned(), ..open };
+            self.output.frame(0, &Performative::Open(Box::new(open))).expect("a few numbers fit into 512 bytes");
         }
     }
 

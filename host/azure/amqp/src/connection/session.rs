@@ -75,12 +75,6 @@ impl Pending {
     }
 }
 
-/// Why a transfer cannot be counted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Miscounted {
-    WindowViolated,
-}
-
 impl Session {
     pub(super) fn new(key: SessionKey, begin: &Begin, window: u32) -> Self {
         Self {
@@ -150,14 +144,14 @@ impl Session {
         self.room() && std::mem::take(&mut self.blocked)
     }
 
-    /// Counts a transfer that has come.
-    pub(super) fn count_transfer(&mut self) -> Result<(), Miscounted> {
+    /// Counts a transfer that has come. Returns false if it is beyond the incoming window.
+    pub(super) fn count_transfer(&mut self) -> bool {
         if self.incoming_window == 0 {
-            return Err(Miscounted::WindowViolated);
+            return false;
         }
         self.incoming_window -= 1;
         self.next_incoming_id = self.next_incoming_id.wrapping_add(1);
-        Ok(())
+        true
     }
 
     /// Announces room again once half of it is used.

@@ -8,7 +8,6 @@ use super::{
     keys::{IncomingKey, OutgoingKey},
     link::{Link, LinkState, Partial},
     links::no_such_link,
-    session::Miscounted,
 };
 use crate::{
     condition,
@@ -19,7 +18,7 @@ impl Connection {
     pub(super) fn on_transfer(&mut self, channel: u16, transfer: Transfer, payload: Bytes) -> Result<(), Fault> {
         let session = self.sessions.get_mut(&channel).expect("looked up by the caller");
         let handle = transfer.handle;
-        if session.count_transfer() == Err(Miscounted::WindowViolated) {
+        if !session.count_transfer() {
             let error = AmqpError::new(condition::WINDOW_VIOLATION, "a transfer beyond the incoming window");
             return Err(Fault::Session(channel, error));
         }

@@ -72,39 +72,28 @@ pub fn frames(data: &[u8]) {
     }
 }
 
-/// Every part of a message can be asked for; rebuilt, it has the same bare message.
+/// Every part of a message can be asked for; rebuilt from the valid parts, it has the same ones.
 pub fn message(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     let Ok(sections) = Sections::find(bytes.clone()) else { return };
     // Parts may be nonsense on their own; each says so for itself.
-    let header = sections.header();
-    let delivery_annotations = sections.delivery_annotations();
-    let message_annotations = sections.message_annotations();
-    let properties = sections.properties();
+    let header = sections.header().unwrap_or_default();
+    let delivery_annotations = sections.delivery_annotations().unwrap_or_default();
+    let annotations = sections.message_annotations().unwrap_or_default();
+    let properties = sections.properties().unwrap_or_default().unwrap_or_default();
     drop((sections.application_properties(), sections.footer(), sections.value(), sections.sequences()));
     if let Ok(data) = sections.data() {
         let len: usize = data.iter().map(Bytes::len).sum();
         assert!(len <= bytes.len(), "data is part of the message");
     }
-    if let (Ok(header), Ok(delivery), Ok(annotations)) = (&header, &delivery_annotations, &message_annotations) {
-        let mut rebuilt = Vec::new();
-        message::write(&mut rebuilt, header.as_ref(), delivery, annotations, &sections.bare());
-        if !rebuilt.is_empty() {
-            let again = Sections::find(Bytes::from(rebuilt)).expect("sound parts make a sound message");
-            assert_eq!(again.bare(), sections.bare());
-            assert_eq!((again.header(), again.message_annotations()), (header_of(header), Ok(annotations.clone())));
-        }
-    }
-    if let Ok(Some(properties)) = properties {
-        let again = Sections::find(Bytes::from(sections.bare_with(&properties))).expect("sound");
-        assert_eq!(again.properties(), Ok(Some(properties)));
-        assert_eq!(again.body(), sections.body());
-    }
+    let mut rebuilt = Vec::new();
+    message::write(&mut rebuilt, header.as_ref(), &delivery_annotations, &annotations, &[]);
+    properties.write(&mut rebuilt);
+    rebuilt.extend_from_slice(&sections.body());
+    let again = Sections::find(Bytes::from(rebuilt)).expect("sound parts make a sound message");
+    assert_eq!((again.header(), again.message_annotations()), (Ok(header), Ok(annotations)));
+    assert_eq!((again.properties(), again.body()), (Ok(Some(properties)), sections.body()));
     if let Ok(batch) = message::batch(bytes) {
         assert!(!batch.messages.is_empty());
     }
-}
-
-fn header_of(header: &Option<message::Header>) -> crate::decode::Result<Option<message::Header>> {
-    Ok(header.clone())
 }

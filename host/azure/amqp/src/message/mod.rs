@@ -1,8 +1,7 @@
 //! Encoded messages: where their sections are, and the few of them that a broker reads or writes itself.
 //!
-//! Start at [`Sections`]. What the sender wrote for the receiver (properties, application properties, body, footer) stays the bytes that it
-//! was, so that every client's encoding survives; header and annotations are the broker's to rebuild ([`write()`]). A batch is taken apart
-//! by [`batch()`].
+//! Start at [`Sections`], which finds the sections and decodes each on request. [`write()`] writes the header and the
+//! annotations, which a broker rebuilds for each delivery. [`batch()`] splits a batch into its messages.
 
 mod batch;
 mod header;

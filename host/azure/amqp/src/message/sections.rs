@@ -35,8 +35,6 @@ pub struct Sections {
     /// All body sections: data and sequence may come several times.
     body: Option<(BodyKind, Range<usize>)>,
     footer: Option<Range<usize>>,
-    /// Everything except the header and the annotations.
-    bare: Range<usize>,
 }
 
 impl Sections {
@@ -56,7 +54,6 @@ impl Sections {
             application_properties: None,
             body: None,
             footer: None,
-            bare: 0..message.len(),
         };
         let mut reader = Reader::new(&message);
         let mut last = 0;
@@ -67,7 +64,6 @@ impl Sections {
             let range = from..reader.position();
             // The Python SDK writes delivery annotations after every other section.
             if code == descriptors::DELIVERY_ANNOTATIONS && found.delivery_annotations.is_none() && reader.is_empty() {
-                found.bare.end = from;
                 found.delivery_annotations = Some(range);
                 break;
             }
@@ -103,9 +99,6 @@ impl Sections {
                         descriptors::FOOTER => &mut found.footer,
                         _ => return Err(unknown_descriptor(from, "message section")),
                     };
-                    if code < descriptors::PROPERTIES {
-                        found.bare.start = range.end;
-                    }
                     *slot = Some(range);
                     continue;
                 }
@@ -124,11 +117,6 @@ impl Sections {
         let mut reader = Reader::at(&self.message, range.start);
         reader.descriptor()?;
         Ok(reader)
-    }
-
-    /// The whole message.
-    pub fn message(&self) -> &Bytes {
-        &self.message
     }
 
     pub fn header(&self) -> Result<Option<Header>> {
@@ -167,30 +155,7 @@ impl Sections {
 
     /// The encoded body sections, sharing memory.
     pub fn body(&self) -> Bytes {
-        self.part(self.body.as_ref().map(|(_, range)| range))
-    }
-
-    /// The encoded footer, sharing memory.
-    pub fn raw_footer(&self) -> Bytes {
-        self.part(self.footer.as_ref())
-    }
-
-    fn part(&self, range: Option<&Range<usize>>) -> Bytes {
-        range.map_or_else(Bytes::new, |range| self.message.slice(range.clone()))
-    }
-
-    /// What the sender wrote for the receiver, from the properties to the footer, sharing memory.
-    pub fn bare(&self) -> Bytes {
-        self.message.slice(self.bare.clone())
-    }
-
-    /// The same behind other properties: a broker gives a message-id to a message that has none.
-    pub fn bare_with(&self, properties: &Properties) -> Vec<u8> {
-        let rest = self.properties.as_ref().map_or(self.bare.start, |range| range.end);
-        let mut out = Vec::with_capacity(self.message.len() - rest + 64);
-        properties.write(&mut out);
-        out.extend_from_slice(&self.message[rest..self.bare.end]);
-        out
+        self.body.as_ref().map_or_else(Bytes::new, |(_, range)| self.message.slice(range.clone()))
     }
 
     /// The contents of the data sections, sharing memory; nothing for another kind of body.

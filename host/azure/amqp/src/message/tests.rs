@@ -28,7 +28,7 @@ fn sample() -> (Properties, Vec<u8>) {
 }
 
 #[test]
-fn the_bare_message_stays_the_bytes_that_it_was() {
+fn every_section_is_read_as_it_was_written() {
     let (properties, bare) = sample();
     let header = Header { durable: true, ttl: Some(1000), delivery_count: 2, ..Header::default() };
     let annotations: Map = [(Symbol::from_static("x-opt-sequence-number"), Value::Long(5))].into_iter().collect();
@@ -36,7 +36,6 @@ fn the_bare_message_stays_the_bytes_that_it_was() {
     write(&mut message, Some(&header), &Map::new(), &annotations, &bare);
 
     let sections = Sections::find(Bytes::from(message)).expect("sound");
-    assert_eq!(sections.bare(), bare);
     assert_eq!(sections.header().expect("sound"), Some(header));
     assert_eq!(sections.delivery_annotations().expect("sound"), Map::new());
     assert_eq!(sections.message_annotations().expect("sound"), annotations);
@@ -44,28 +43,6 @@ fn the_bare_message_stays_the_bytes_that_it_was() {
     assert_eq!(sections.application_properties().expect("sound").get("key"), Some(&Value::Int(1)));
     assert_eq!(sections.body_kind(), Some(BodyKind::Data));
     assert_eq!(sections.data().expect("sound"), [Bytes::from_static(b"one"), Bytes::from(vec![7; 300])]);
-
-    let mut again = Vec::new();
-    write(&mut again, None, &Map::new(), &Map::new(), &sections.bare());
-    assert_eq!(again, bare, "rebuilt without what the broker adds");
-}
-
-/// JavaScript refuses to settle a message without a message-id.
-#[test]
-fn a_message_without_properties_gets_some() {
-    let mut message = Vec::new();
-    Header::default().write(&mut message);
-    write_value(&mut message, &Value::Null);
-    let sections = Sections::find(Bytes::from(message)).expect("sound");
-    assert_eq!(sections.properties().expect("sound"), None);
-    let with = Properties { message_id: Some(MessageId::String("given".to_owned())), ..Properties::default() };
-    let bare = Sections::find(Bytes::from(sections.bare_with(&with))).expect("sound");
-    assert_eq!(bare.properties().expect("sound"), Some(with));
-    assert_eq!(bare.value().expect("sound"), Some(Value::Null));
-
-    let replaced = Properties { message_id: Some(MessageId::Ulong(1)), ..Properties::default() };
-    let bare = Sections::find(Bytes::from(bare.bare_with(&replaced))).expect("sound");
-    assert_eq!(bare.properties().expect("sound"), Some(replaced), "there is one properties section only");
 }
 
 /// A86: integer 1 and text "1" are not the same id, and none of the four types is lost.
@@ -122,10 +99,7 @@ fn a_footer_before_the_body_is_a_footer() {
     let sections = Sections::find(Bytes::from(message.clone())).expect("readable");
     assert_eq!(sections.value().expect("readable"), Some(Value::Int(2)));
     assert_eq!(sections.footer().expect("readable").get("foot"), Some(&Value::Int(1)));
-    assert_eq!(
-        (sections.raw_footer(), sections.body()),
-        (message[start..body].to_vec().into(), message[body..].to_vec().into())
-    );
+    assert_eq!(sections.body(), message[body..].to_vec());
     // Not in front of the properties, nor within the body, nor twice.
     let (footer, mut data, mut properties) = (&message[start..body], Vec::new(), Vec::new());
     write_data(&mut data, b"x");

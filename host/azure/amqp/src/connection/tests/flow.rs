@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::client::{Client, Said, credit_flow, whole};
 use crate::{
-    connection::{CommandError, Config, DeliverError, Event, LinkKey, Outgoing},
+    connection::{Config, DeliverError, Event, LinkKey, Outgoing},
     performative::{DeliveryState, Disposition, Flow, Open, Performative, Role, Transfer},
 };
 
@@ -49,19 +49,6 @@ fn settled_messages_give_their_credit_back_by_themselves() {
     (0..100).for_each(|id| client.transfer(Transfer { settled: Some(true), ..whole(0, id) }, b"x"));
     assert_eq!(client.events().len(), 100);
     assert_eq!(client.server.credit(link), 2);
-}
-
-#[test]
-fn credit_is_raised_and_lowered() {
-    let mut client = Client::ready(Config::default());
-    let link = client.sender(0, 0);
-    assert_eq!(client.server.credit(link), 0);
-    client.server.set_credit(link, 10).expect("there");
-    assert_eq!(flows(&mut client)[0].link_credit, Some(10));
-    client.server.set_credit(link, 1).expect("there");
-    assert_eq!(client.said(), [], "what is given stays given");
-    let receiver = client.receiver(1, 0);
-    assert!(matches!(client.server.set_credit(receiver, 1), Err(CommandError::State(_))));
 }
 
 /// Senders that give credit back count on by themselves.

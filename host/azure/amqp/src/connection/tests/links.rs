@@ -133,7 +133,7 @@ fn a_channel_that_is_used_again_is_another_session() {
     let again = client.sender(0, 5);
     assert_ne!(link.session(), again.session());
     assert_eq!(client.server.settle_incoming(delivery.key, &DeliveryState::Accepted), Err(CommandError::Gone));
-    assert_eq!(client.server.set_credit(link, 9), Err(CommandError::Gone));
+    assert_eq!(client.server.detach(link, None), Err(CommandError::Gone));
 }
 
 /// The same name in the same direction is the same link: the newer one has it.
@@ -189,14 +189,9 @@ fn a_detach_without_close_is_answered_alike() {
 }
 
 #[test]
-fn a_session_is_ended_and_the_connection_closed_by_us() {
+fn the_server_closes_the_connection_once() {
     let mut client = Client::ready(Config::default());
-    let link = client.receiver(0, 5);
     let error = AmqpError::new(condition::INTERNAL_ERROR, "x");
-    client.server.end(link.session(), Some(error.clone())).expect("there");
-    assert_eq!(client.frame(), Performative::End(Some(error.clone())));
-    assert!(matches!(client.event(), Event::SessionEnded { by: EndedBy::Us, .. }));
-    assert_eq!(client.server.end(link.session(), None), Err(CommandError::Gone));
     client.server.close(Some(error.clone())).expect("open");
     assert_eq!(client.frame(), Performative::Close(Some(error)));
     assert!(matches!(client.event(), Event::Closed { by: EndedBy::Us, .. }));

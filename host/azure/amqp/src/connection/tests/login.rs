@@ -111,20 +111,17 @@ fn nothing_but_a_login_is_possible_before_one() {
     client.write(&Layer::Sasl.header());
     client.say_sasl(&Sasl::Response(Bytes::new()));
     assert_eq!(closed(&mut client), condition::NOT_ALLOWED);
-    // Without the layer, unless it is allowed.
+    // Without the layer.
     let mut client = Client::new(Config::default());
     client.write(&open_bytes());
     assert_eq!(closed(&mut client), condition::NOT_IMPLEMENTED);
     assert_eq!(client.said(), [Said::Header(Layer::Sasl.header())], "the header that would do");
-    let mut client = Client::new(Config { plain_allowed: true, ..Config::default() });
-    client.write(&open_bytes());
-    assert!(matches!(client.events().as_slice(), [Event::Opened { .. }, Event::SessionBegun { .. }]));
 }
 
 #[test]
 fn other_headers_are_answered_with_ours() {
     for header in [Layer::Tls.header(), *b"AMQP\x00\x00\x09\x01", *b"GET / HT"] {
-        let mut client = Client::new(Config { plain_allowed: true, ..Config::default() });
+        let mut client = Client::new(Config::default());
         client.write(&header);
         assert_eq!(client.said(), [Said::Header(Layer::Sasl.header())]);
         assert!(client.server.is_finished());
