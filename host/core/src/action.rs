@@ -6,41 +6,26 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ids::{ActionId, EndpointName, EventId, SessionId},
     message::MessageType,
+    named_enum::named_enum,
     time::Timestamp,
 };
 
-/// The kind of an operator action.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum ActionKind {
-    Resubmit,
-    Skip,
-    HandoffComplete,
-    HandoffFail,
-    SkipSession,
-    /// Rebuild a session's unreadable state.
-    MendSession,
+named_enum! {
+    /// The kind of an operator action.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum ActionKind {
+        Resubmit = "resubmit",
+        Skip = "skip",
+        HandoffComplete = "handoff-complete",
+        HandoffFail = "handoff-fail",
+        SkipSession = "skip-session",
+        /// Rebuild a session's unreadable state.
+        MendSession = "mend-session",
+    }
 }
 
 impl ActionKind {
-    pub const ALL: [Self; 6] =
-        [Self::Resubmit, Self::Skip, Self::HandoffComplete, Self::HandoffFail, Self::SkipSession, Self::MendSession];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Resubmit => "resubmit",
-            Self::Skip => "skip",
-            Self::HandoffComplete => "handoff-complete",
-            Self::HandoffFail => "handoff-fail",
-            Self::SkipSession => "skip-session",
-            Self::MendSession => "mend-session",
-        }
-    }
-
-    pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.name() == name)
-    }
-
     /// The message that carries the action through the session's loop.
     pub fn message_type(self) -> MessageType {
         match self {

@@ -25,7 +25,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use crate::{outcome::kind, run::End};
+use crate::{named_enum::named_enum, outcome::kind, run::End};
 
 /// When a circuit opens and closes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,20 +84,12 @@ pub fn verdict(settings: &Settings, end: &End) -> Verdict {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum State {
-    Closed,
-    Open,
-    HalfOpen,
-}
-
-impl State {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Closed => "closed",
-            Self::Open => "open",
-            Self::HalfOpen => "half-open",
-        }
+named_enum! {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    pub enum State {
+        Closed = "closed",
+        Open = "open",
+        HalfOpen = "half-open",
     }
 }
 

@@ -13,6 +13,7 @@ use crate::{
         ActionId, Digest, EndpointName, EntityName, EventId, EventType, HandlerName, LeaseOwner, MessageId, SessionId,
     },
     message::Message,
+    named_enum::named_enum,
     outcome::{Failure, Outcome},
     run::UnitOfWork,
     session_state::SessionState,
@@ -181,37 +182,20 @@ impl OutcomeWrite {
     }
 }
 
-/// What a line of an event's history tells.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum HistoryKind {
-    /// A run that ended, however.
-    Run,
-    Parked,
-    Duplicate,
-    /// A decision without a run: no handler, limit of runs that ended with the process, deadline, skip.
-    Decided,
-    /// An operator's action.
-    Action,
-    /// An end that decided nothing: the delivery comes again.
-    Transient,
-}
-
-impl HistoryKind {
-    pub const ALL: [Self; 6] = [Self::Run, Self::Parked, Self::Duplicate, Self::Decided, Self::Action, Self::Transient];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Run => "run",
-            Self::Parked => "parked",
-            Self::Duplicate => "duplicate",
-            Self::Decided => "decided",
-            Self::Action => "action",
-            Self::Transient => "transient",
-        }
-    }
-
-    pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.name() == name)
+named_enum! {
+    /// What a line of an event's history tells.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    pub enum HistoryKind {
+        /// A run that ended, however.
+        Run = "run",
+        Parked = "parked",
+        Duplicate = "duplicate",
+        /// A decision without a run: no handler, limit of runs that ended with the process, deadline, skip.
+        Decided = "decided",
+        /// An operator's action.
+        Action = "action",
+        /// An end that decided nothing: the delivery comes again.
+        Transient = "transient",
     }
 }
 

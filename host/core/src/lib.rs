@@ -17,6 +17,7 @@ pub mod input;
 pub mod limits;
 pub mod machine;
 pub mod message;
+mod named_enum;
 pub mod outcome;
 pub mod retry;
 pub mod run;

@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use crate::{
+    identity::hex,
     ids::{EntityName, EventId, EventType, MessageId, SequenceNumber, SessionId},
+    named_enum::named_enum,
     time::Timestamp,
 };
 
@@ -274,10 +276,6 @@ impl IdKind {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn unhex(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes().chunks(2);
     digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok().filter(|p| p.len() == 2)?, 16).ok()).collect()
@@ -295,62 +293,30 @@ pub fn uuid_of(text: &str) -> Option<[u8; 16]> {
     unhex(&digits)?.try_into().ok()
 }
 
-/// What a message asks an endpoint for. The names travel as property `MessageType`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum MessageType {
-    /// A business event: `EventRequest`, or no such property.
-    Event,
-    /// `RetryRequest`: an automatic retry of the event that blocks its session.
-    Retry,
-    /// `ResubmissionRequest`: an operator asks to run the event again.
-    Resubmission,
-    /// `SkipRequest`: an operator gives up on an event.
-    Skip,
-    /// `HandoffCompletedRequest`.
-    HandoffCompleted,
-    /// `HandoffFailedRequest`.
-    HandoffFailed,
-    /// `HandoffExpired`: a handoff's deadline has come (P14).
-    HandoffExpired,
-    /// `SkipSessionRequest`: an operator gives up on a whole session.
-    SkipSession,
-    /// `MendSessionRequest`: an operator has the session's state made anew.
-    MendSession,
-    /// `ProcessDeferredRequest`: drain what is parked in this session (P20).
-    DrainTrigger,
-}
-
-impl MessageType {
-    pub const ALL: [Self; 10] = [
-        Self::Event,
-        Self::Retry,
-        Self::Resubmission,
-        Self::Skip,
-        Self::HandoffCompleted,
-        Self::HandoffFailed,
-        Self::HandoffExpired,
-        Self::SkipSession,
-        Self::MendSession,
-        Self::DrainTrigger,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Event => "EventRequest",
-            Self::Retry => "RetryRequest",
-            Self::Resubmission => "ResubmissionRequest",
-            Self::Skip => "SkipRequest",
-            Self::HandoffCompleted => "HandoffCompletedRequest",
-            Self::HandoffFailed => "HandoffFailedRequest",
-            Self::HandoffExpired => "HandoffExpired",
-            Self::SkipSession => "SkipSessionRequest",
-            Self::MendSession => "MendSessionRequest",
-            Self::DrainTrigger => "ProcessDeferredRequest",
-        }
-    }
-
-    pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.name() == name)
+named_enum! {
+    /// What a message asks an endpoint for. The names travel as property `MessageType`.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    pub enum MessageType {
+        /// A business event: `EventRequest`, or no such property.
+        Event = "EventRequest",
+        /// `RetryRequest`: an automatic retry of the event that blocks its session.
+        Retry = "RetryRequest",
+        /// `ResubmissionRequest`: an operator asks to run the event again.
+        Resubmission = "ResubmissionRequest",
+        /// `SkipRequest`: an operator gives up on an event.
+        Skip = "SkipRequest",
+        /// `HandoffCompletedRequest`.
+        HandoffCompleted = "HandoffCompletedRequest",
+        /// `HandoffFailedRequest`.
+        HandoffFailed = "HandoffFailedRequest",
+        /// `HandoffExpired`: a handoff's deadline has come (P14).
+        HandoffExpired = "HandoffExpired",
+        /// `SkipSessionRequest`: an operator gives up on a whole session.
+        SkipSession = "SkipSessionRequest",
+        /// `MendSessionRequest`: an operator has the session's state made anew.
+        MendSession = "MendSessionRequest",
+        /// `ProcessDeferredRequest`: drain what is parked in this session (P20).
+        DrainTrigger = "ProcessDeferredRequest",
     }
 }
 

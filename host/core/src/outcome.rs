@@ -3,52 +3,25 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::identity::utf16_len;
+use crate::{identity::utf16_len, named_enum::named_enum};
 
-/// The outcome of an event at an endpoint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum Outcome {
-    Pending,
-    Completed,
-    Failed,
-    Deferred,
-    Skipped,
-    DeadLettered,
-    Unsupported,
-    Handoff,
+named_enum! {
+    /// The outcome of an event at an endpoint.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum Outcome {
+        Pending = "pending",
+        Completed = "completed",
+        Failed = "failed",
+        Deferred = "deferred",
+        Skipped = "skipped",
+        DeadLettered = "dead-lettered",
+        Unsupported = "unsupported",
+        Handoff = "handoff",
+    }
 }
 
 impl Outcome {
-    pub const ALL: [Self; 8] = [
-        Self::Pending,
-        Self::Completed,
-        Self::Failed,
-        Self::Deferred,
-        Self::Skipped,
-        Self::DeadLettered,
-        Self::Unsupported,
-        Self::Handoff,
-    ];
-
-    /// As written in JSON, on the command line and in the store.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Completed => "completed",
-            Self::Failed => "failed",
-            Self::Deferred => "deferred",
-            Self::Skipped => "skipped",
-            Self::DeadLettered => "dead-lettered",
-            Self::Unsupported => "unsupported",
-            Self::Handoff => "handoff",
-        }
-    }
-
-    pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|outcome| outcome.name() == name)
-    }
-
     /// Nothing but an operator's resubmission changes it any more (P8).
     pub fn is_final(self) -> bool {
         matches!(self, Self::Completed | Self::Skipped | Self::DeadLettered | Self::Unsupported)

@@ -8,23 +8,17 @@ use serde_json::{Map, Value};
 
 use crate::{
     ids::{EventId, MessageId},
+    named_enum::named_enum,
     time::Timestamp,
 };
 
-/// Why a session waits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum BlockKind {
-    Failure,
-    Handoff,
-}
-
-impl BlockKind {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Failure => "failure",
-            Self::Handoff => "handoff",
-        }
+named_enum! {
+    /// Why a session waits.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum BlockKind {
+        Failure = "failure",
+        Handoff = "handoff",
     }
 }
 
@@ -129,7 +123,12 @@ impl SessionState {
     }
 
     pub fn is_blocked_by(&self, event_id: &EventId) -> bool {
-        self.block.as_ref().is_some_and(|block| block.is_of(event_id))
+        self.block_of(event_id).is_some()
+    }
+
+    /// The session's block, if this event caused it.
+    pub(crate) fn block_of(&self, event_id: &EventId) -> Option<&Block> {
+        self.block.as_ref().filter(|block| block.is_of(event_id))
     }
 
     /// Null, zero bytes and the JSON `null` all read as an idle session.

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use super::Selector;
+use crate::named_enum::named_enum;
 
 /// An endpoint's format settings.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -16,43 +17,10 @@ pub struct FormatConfig {
     pub id_from: Option<Selector>,
 }
 
-/// An enum whose variants have names in the configuration.
-macro_rules! named_enum {
-    ($(#[$doc:meta])* $type:ident { $($(#[$attribute:meta])* $variant:ident = $name:literal,)* }) => {
-        $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-        pub enum $type {
-            $($(#[$attribute])* $variant,)*
-        }
-
-        impl $type {
-            pub const NAMES: &[&str] = &[$($name),*];
-
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(Self::$variant => $name,)*
-                }
-            }
-        }
-
-        impl FromStr for $type {
-            type Err = String;
-
-            /// Ignores case and word separators, so `MassTransit` and `event-grid` are accepted.
-            fn from_str(text: &str) -> Result<Self, String> {
-                let normalize = |name: &str| name.to_ascii_lowercase().replace(['-', '_', ' '], "");
-                [$(Self::$variant),*]
-                    .into_iter()
-                    .find(|format| normalize(format.name()) == normalize(text))
-                    .ok_or_else(|| format!("{text:?} is not one of these formats: {}", Self::NAMES.join(", ")))
-            }
-        }
-    };
-}
-
-named_enum!(
+named_enum! {
     /// A producer's convention for where a message keeps its type, id and payload.
-    Format {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub enum Format {
         /// No envelope: the type is the `EventTypeId` property or the subject, and the body is the payload.
         #[default]
         Plain = "plain",
@@ -67,11 +35,12 @@ named_enum!(
         Jms = "jms",
         DataContract = "datacontract",
     }
-);
+}
 
-named_enum!(
+named_enum! {
     /// How the messages that a handler publishes are written.
-    PublishFormat {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub enum PublishFormat {
         #[default]
         Plain = "plain",
         /// Structured mode: the body is a JSON envelope.
@@ -83,4 +52,27 @@ named_enum!(
         MassTransit = "masstransit",
         NServiceBus = "nservicebus",
     }
-);
+}
+
+impl FromStr for Format {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        position(text, Self::NAMES).map(|index| Self::ALL[index])
+    }
+}
+
+impl FromStr for PublishFormat {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        position(text, Self::NAMES).map(|index| Self::ALL[index])
+    }
+}
+
+/// Ignores case and word separators, so `MassTransit` and `event-grid` are accepted.
+fn position(text: &str, names: &[&str]) -> Result<usize, String> {
+    let normalize = |name: &str| name.to_ascii_lowercase().replace(['-', '_', ' '], "");
+    let found = names.iter().position(|name| normalize(name) == normalize(text));
+    found.ok_or_else(|| format!("{text:?} is not one of these formats: {}", names.join(", ")))
+}

@@ -67,12 +67,8 @@ pub(super) fn records(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Ve
     if !rules.inbox || arrival.unusable.is_some() {
         return vec![];
     }
-    let blocked_source = known
-        .state
-        .block
-        .as_ref()
-        .filter(|block| arrival.kind == MessageType::Resubmission && block.is_of(&arrival.event_id))
-        .and_then(|block| block.source_id.clone());
+    let block = known.state.block_of(&arrival.event_id).filter(|_| arrival.kind == MessageType::Resubmission);
+    let blocked_source = block.and_then(|block| block.source_id.clone());
     let mut ids: Vec<MessageId> = vec![];
     for id in [blocked_source, arrival.stands_for.clone(), arrival.message_id.clone()].into_iter().flatten() {
         if identity::usable(Some(&id)).is_ok() && !ids.contains(&id) {
@@ -84,12 +80,7 @@ pub(super) fn records(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Ve
 
 /// The ids that are final from now on (P2).
 pub(super) fn finals(arrival: &Arrival, known: &Known<'_>) -> Vec<MessageId> {
-    let blocked_source = known
-        .state
-        .block
-        .as_ref()
-        .filter(|block| block.is_of(&arrival.event_id))
-        .and_then(|block| block.source_id.clone());
+    let blocked_source = known.state.block_of(&arrival.event_id).and_then(|block| block.source_id.clone());
     let own = (arrival.kind == MessageType::Event).then(|| arrival.message_id.clone()).flatten();
     let mut ids: Vec<MessageId> = vec![];
     for id in [blocked_source, arrival.stands_for.clone(), own].into_iter().flatten() {
@@ -540,7 +531,7 @@ pub(super) fn fail(rules: &Rules, arrival: &Arrival, known: &Known<'_>, fail: Fa
 /// The state with this event blocking it. A parked copy that blocks still counts as parked, since it is completed only after this write:
 /// a count too high is harmless, one too low is not (P16). The time since when is that of the first block of the same kind.
 pub(super) fn blocked(arrival: &Arrival, known: &Known<'_>, kind: BlockKind, attempt: u32) -> SessionState {
-    let before = known.state.block.as_ref().filter(|block| block.is_of(&arrival.event_id));
+    let before = known.state.block_of(&arrival.event_id);
     let since_attempt = match arrival.kind {
         MessageType::Resubmission => attempt.saturating_sub(1),
         _ => before.map_or(0, |block| block.since_attempt),

@@ -130,12 +130,7 @@ fn failed(
     let since = match arrival.kind {
         // The policy counts from the operator's action.
         MessageType::Resubmission => ended.attempt.saturating_sub(1),
-        _ => known
-            .state
-            .block
-            .as_ref()
-            .filter(|block| block.is_of(&arrival.event_id))
-            .map_or(0, |block| block.since_attempt),
+        _ => known.state.block_of(&arrival.event_id).map_or(0, |block| block.since_attempt),
     };
     let delay = rules.retry.as_ref().and_then(|policy| {
         policy.delay(Failed {

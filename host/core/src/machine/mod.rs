@@ -302,7 +302,7 @@ fn carry_out(rules: &Rules, arrival: &Arrival, known: &Known<'_>, decision: &Dec
         .outcome
         .as_ref()
         .is_none_or(|stored| stored.outcome == decision.outcome && stored.attempts <= decision.attempt);
-    let own = known.state.block.as_ref().filter(|block| block.is_of(&arrival.event_id));
+    let own = known.state.block_of(&arrival.event_id);
     if !still || known.state.block.is_some() && own.is_none() {
         return settle_only();
     }

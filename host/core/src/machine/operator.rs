@@ -161,7 +161,7 @@ fn resolve(
 
 /// Takes back, best effort, the retry or the deadline that the block is waiting for (P11).
 fn cancel_scheduled(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Option<Effect> {
-    let block = known.state.block.as_ref().filter(|block| block.is_of(&arrival.event_id))?;
+    let block = known.state.block_of(&arrival.event_id)?;
     let source = block.source_id.as_ref().or(arrival.stands_for.as_ref())?.as_str();
     Some(Effect::CancelScheduled(match block.kind {
         BlockKind::Failure => identity::retry_id(&rules.endpoint, source, block.attempt),
@@ -170,12 +170,8 @@ fn cancel_scheduled(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Opti
 }
 
 fn handoff_failed(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Action) -> Commit {
-    let owns = !rules.sessions
-        || known
-            .state
-            .block
-            .as_ref()
-            .is_some_and(|block| block.is_of(&arrival.event_id) && block.kind == BlockKind::Handoff);
+    let block = known.state.block_of(&arrival.event_id);
+    let owns = !rules.sessions || block.is_some_and(|block| block.kind == BlockKind::Handoff);
     if stored(known) != Some(Outcome::Handoff) || !owns {
         return build::ignore(rules, arrival, known, &now_is(known));
     }

@@ -15,17 +15,9 @@ pub(super) fn retry(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next
     if known.answer.own_recorded || known.answer.source_recorded || known.answer.is_final {
         return Next::Commit(build::duplicate(rules, arrival, known));
     }
-    let failed_then = known
-        .answer
-        .outcome
-        .as_ref()
-        .is_some_and(|stored| stored.outcome == Outcome::Failed && stored.attempts == arrival.follows);
+    let failed_then = has_outcome(arrival, known, Outcome::Failed);
     // A retry that waited behind another event's block was shown as deferred meanwhile; its attempt has not moved.
-    let waited = known
-        .answer
-        .outcome
-        .as_ref()
-        .is_some_and(|stored| stored.outcome == Outcome::Deferred && stored.attempts == arrival.follows);
+    let waited = has_outcome(arrival, known, Outcome::Deferred);
     let due = match &known.state.block {
         Some(block) if block.is_of(&arrival.event_id) => {
             block.kind == BlockKind::Failure && block.attempt == arrival.follows
@@ -38,6 +30,11 @@ pub(super) fn retry(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next
         return Next::Commit(build::ignore(rules, arrival, known, "the event has changed since it was scheduled"));
     }
     event::run_or(rules, arrival, known, arrival.follows.saturating_add(1), no_handler_for_stand_in)
+}
+
+/// Whether the event has this outcome from the attempt that the retry or deadline follows.
+fn has_outcome(arrival: &Arrival, known: &Known<'_>, outcome: Outcome) -> bool {
+    known.answer.outcome.as_ref().is_some_and(|stored| stored.outcome == outcome && stored.attempts == arrival.follows)
 }
 
 /// Another event blocks: wait like a message. A copy that comes out of a drain stays where it is.
@@ -67,8 +64,7 @@ pub(super) fn no_handler_for_stand_in(rules: &Rules, arrival: &Arrival, known: &
 
 /// Attempts only rise (P11).
 pub(super) fn next_attempt(arrival: &Arrival, known: &Known<'_>) -> u32 {
-    let block =
-        known.state.block.as_ref().filter(|block| block.is_of(&arrival.event_id)).map_or(0, |block| block.attempt);
+    let block = known.state.block_of(&arrival.event_id).map_or(0, |block| block.attempt);
     let stored = known.answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
     block.max(stored).max(arrival.follows).saturating_add(1)
 }
@@ -76,15 +72,10 @@ pub(super) fn next_attempt(arrival: &Arrival, known: &Known<'_>) -> u32 {
 /// A handoff's deadline acts on that same handoff only (P14).
 pub(super) fn handoff_expired(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     let waits = if rules.sessions {
-        known.state.block.as_ref().is_some_and(|block| {
-            block.is_of(&arrival.event_id) && block.kind == BlockKind::Handoff && block.attempt == arrival.follows
-        })
+        let block = known.state.block_of(&arrival.event_id);
+        block.is_some_and(|block| block.kind == BlockKind::Handoff && block.attempt == arrival.follows)
     } else {
-        known
-            .answer
-            .outcome
-            .as_ref()
-            .is_some_and(|stored| stored.outcome == Outcome::Handoff && stored.attempts == arrival.follows)
+        has_outcome(arrival, known, Outcome::Handoff)
     };
     if !waits || known.answer.is_final {
         return Next::Commit(build::ignore(rules, arrival, known, "the handoff is settled"));
