@@ -15,7 +15,8 @@ impl Topology {
         match message {
             Some(message) => {
                 let message = Prepared::exact(message.clone())?;
-                Router::new(self, Timestamp::default()).predict(&mut dry_run, index, &message)?;
+                self.entities[index].spec.accepts(&message.message, message.size.into())?;
+                Router::new(self, Timestamp::default()).send(&mut dry_run, index, &message)?;
             }
             None => dry_run.add_reachable(index, 0),
         }

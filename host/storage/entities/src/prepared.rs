@@ -25,28 +25,13 @@ pub fn hash8(text: &str) -> i64 {
 pub struct Prepared {
     pub message: Arc<Message>,
     header: Vec<u8>,
-    body: BodyBytes,
+    /// A data body shares the message's memory.
+    body: Bytes,
     pub id_hash: i64,
     pub id_assigned: bool,
     /// The number under which it was accepted, where it had one before this.
     pub enqueue_seq: Option<i64>,
     pub size: u32,
-}
-
-#[derive(Debug, Clone)]
-enum BodyBytes {
-    /// The message's own bytes: not copied.
-    Data(Bytes),
-    Made(Vec<u8>),
-}
-
-impl BodyBytes {
-    fn bytes(&self) -> &[u8] {
-        match self {
-            Self::Data(bytes) => bytes,
-            Self::Made(bytes) => bytes,
-        }
-    }
 }
 
 impl Prepared {
@@ -63,10 +48,10 @@ impl Prepared {
     pub fn exact(message: Message) -> Result<Self, Error> {
         let (header, body) = codec::encode(&message).map_err(|error| Error::Refused(error.to_string()))?;
         let body = match &message.body {
-            Body::Data(bytes) => BodyBytes::Data(bytes.clone()),
-            _ => BodyBytes::Made(body.into_owned()),
+            Body::Data(bytes) => bytes.clone(),
+            _ => Bytes::from(body.into_owned()),
         };
-        let size = u32::try_from(header.len() + body.bytes().len())
+        let size = u32::try_from(header.len() + body.len())
             .map_err(|_| Error::Refused("the message has more than 4 GiB".to_owned()))?;
         let id_hash = message.message_id.as_ref().map_or(0, |id| hash8(id.as_str()));
         Ok(Self { message: Arc::new(message), header, body, id_hash, id_assigned: false, enqueue_seq: None, size })
@@ -82,7 +67,7 @@ impl Prepared {
     }
 
     pub fn parts(&self) -> (&[u8], &[u8]) {
-        (&self.header, self.body.bytes())
+        (&self.header, &self.body)
     }
 }
 

@@ -99,12 +99,6 @@ impl<'a> Router<'a> {
         }
     }
 
-    /// Like [`Self::send`], for a sink that stores nothing. Validates the message, as a caller of `send` would.
-    pub(crate) fn predict<S: Sink>(self, sink: &mut S, entity: EntityIndex, message: &Prepared) -> Numbered<S> {
-        self.spec(entity).accepts(&message.message, message.size.into())?;
-        self.send(sink, entity, message)
-    }
-
     /// Routes a retry, trigger or timer. These bypass duplicate detection and the entity's time to live: an expired
     /// trigger would leave its session undrained.
     pub fn send_own<S: Sink>(self, sink: &mut S, entity: EntityIndex, message: &Prepared) -> Numbered<S> {

@@ -9,7 +9,7 @@ use sprag_core::{
 
 use super::{
     FilterValue, special,
-    sql::{Calculate, Compare, Expression, Literal, Name, Pattern, Piece, Statement, System, escape_of, pieces},
+    sql::{Calculate, Compare, Expression, Name, Pattern, Piece, Statement, System, escape_of, pieces},
 };
 
 /// Times are whole numbers: milliseconds since 1970, or long.
@@ -29,7 +29,7 @@ pub(super) fn is_true(expression: &Expression, message: &Message) -> bool {
 
 /// Whether a property has this value, by the rules of `=`.
 pub(super) fn equals(wanted: &FilterValue, found: &Value) -> bool {
-    order(&constant(&wanted.into()), &operand(Some(found))) == Some(Ordering::Equal)
+    order(&constant(wanted), &operand(Some(found))) == Some(Ordering::Equal)
 }
 
 /// Changes the message as the statements say, one after another.
@@ -192,13 +192,14 @@ fn eval<'a>(expression: &'a Expression, message: &'a Message) -> Operand<'a> {
     }
 }
 
-fn constant(literal: &Literal) -> Operand<'_> {
+fn constant(literal: &FilterValue) -> Operand<'_> {
     match literal {
-        Literal::Null => Operand::Unknown,
-        Literal::Bool(value) => Operand::Bool(*value),
-        Literal::Int(n) => Operand::Int(*n),
-        Literal::Double(n) => Operand::Double(*n),
-        Literal::Text(text) => Operand::Text(text.into()),
+        FilterValue::Null => Operand::Unknown,
+        FilterValue::Bool(value) => Operand::Bool(*value),
+        FilterValue::Int(n) | FilterValue::Span { millis: n } => Operand::Int(*n),
+        FilterValue::Time { time, .. } => Operand::Int(time.0),
+        FilterValue::Double(n) => Operand::Double(*n),
+        FilterValue::Text(text) => Operand::Text(text.into()),
     }
 }
 

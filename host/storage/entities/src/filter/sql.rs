@@ -22,7 +22,7 @@ const MAX_DEPTH: u32 = 64;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Expression {
-    Literal(Literal),
+    Literal(FilterValue),
     Name(Name),
     Exists(Name),
     Not(Box<Expression>),
@@ -62,30 +62,6 @@ pub(crate) enum Statement {
 pub(crate) enum Pattern {
     Fixed(Vec<Piece>),
     Computed { pattern: Box<Expression>, escape: Option<Box<Expression>> },
-}
-
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Literal {
-    Null,
-    Bool(bool),
-    Int(i64),
-    Double(f64),
-    Text(String),
-}
-
-impl From<&FilterValue> for Literal {
-    fn from(value: &FilterValue) -> Self {
-        match value {
-            FilterValue::Null => Self::Null,
-            FilterValue::Bool(value) => Self::Bool(*value),
-            FilterValue::Int(n) => Self::Int(*n),
-            // As properties that are times are compared.
-            FilterValue::Time { time, .. } => Self::Int(time.0),
-            FilterValue::Span { millis } => Self::Int(*millis),
-            FilterValue::Double(n) => Self::Double(*n),
-            FilterValue::Text(text) => Self::Text(text.clone()),
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -316,7 +292,7 @@ impl<'a> Parser<'a> {
         }
         // The usual case is read once, here.
         let fixed = |expression: &Expression| match expression {
-            Expression::Literal(Literal::Text(text)) => Some(text.clone()),
+            Expression::Literal(FilterValue::Text(text)) => Some(text.clone()),
             _ => None,
         };
         let pattern = match (fixed(&pattern), escape.as_ref().map(fixed)) {
@@ -341,7 +317,7 @@ impl<'a> Parser<'a> {
             return Err(error(self.end, "expected a string in single quotes, found the end"));
         }
         match self.sum()? {
-            Expression::Literal(Literal::Int(_) | Literal::Double(_) | Literal::Bool(_)) => {
+            Expression::Literal(value) if !matches!(value, FilterValue::Text(_) | FilterValue::Null) => {
                 Err(error(position, "expected a string in single quotes"))
             }
             expression => Ok(expression),
@@ -390,16 +366,16 @@ impl<'a> Parser<'a> {
             Ok(Expression::Literal(literal))
         };
         match token.kind {
-            Kind::Text(text) => literal(self, Literal::Text(text)),
-            Kind::Int(n) => literal(self, Literal::Int(n)),
-            Kind::Double(n) => literal(self, Literal::Double(n)),
+            Kind::Text(text) => literal(self, FilterValue::Text(text)),
+            Kind::Int(n) => literal(self, FilterValue::Int(n)),
+            Kind::Double(n) => literal(self, FilterValue::Double(n)),
             Kind::Parameter(name) => {
                 let bare = &name[1..];
                 let found = self.parameters.iter().find(|(key, _)| key.trim_start_matches('@') == bare);
                 let Some((_, value)) = found else {
                     return Err(error(token.position, format!("the parameter {name} has no value")));
                 };
-                let value = value.into();
+                let value = value.clone();
                 literal(self, value)
             }
             Kind::Mark("(") => {
@@ -410,9 +386,9 @@ impl<'a> Parser<'a> {
             }
             Kind::Mark(mark) => Err(error(token.position, format!("expected a value, found {mark:?}"))),
             Kind::Word(word) => match word.to_ascii_uppercase().as_str() {
-                "TRUE" => literal(self, Literal::Bool(true)),
-                "FALSE" => literal(self, Literal::Bool(false)),
-                "NULL" => literal(self, Literal::Null),
+                "TRUE" => literal(self, FilterValue::Bool(true)),
+                "FALSE" => literal(self, FilterValue::Bool(false)),
+                "NULL" => literal(self, FilterValue::Null),
                 "EXISTS" => {
                     self.next += 1;
                     self.expect("(")?;
