@@ -1,7 +1,5 @@
 //! How a verb ends.
 
-use std::process::ExitCode;
-
 use sprag_console::problem::Problem;
 
 use crate::{config, output};
@@ -18,12 +16,6 @@ pub(crate) enum Exit {
     /// The host cannot be reached, or it is not done yet: try again.
     TryAgain = 75,
     Configuration = 78,
-}
-
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
-        ExitCode::from(exit as u8)
-    }
 }
 
 /// Why a verb could not do what it was asked.

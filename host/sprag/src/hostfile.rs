@@ -113,13 +113,9 @@ impl Drop for Written {
 
 /// Random bytes in hex: tokens and message ids.
 pub(crate) fn random_hex(bytes: usize) -> String {
-    use std::fmt::Write as _;
     let mut buffer = vec![0; bytes];
     getrandom::fill(&mut buffer).expect("the system gives random bytes");
-    buffer.iter().fold(String::with_capacity(bytes * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    buffer.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

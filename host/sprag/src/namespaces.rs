@@ -103,7 +103,7 @@ pub(crate) fn administration(name: &str, namespace: &config::ServiceBus) -> Resu
 }
 
 /// The endpoints that receive from a namespace.
-fn endpoints<'c>(
+pub(crate) fn endpoints<'c>(
     config: &'c Config,
     name: &'c str,
 ) -> impl Iterator<Item = (&'c config::Endpoint, &'c config::Remote)> {

@@ -50,8 +50,9 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_an_example() {
+    fn every_command_has_a_summary_and_an_example() {
         for command in Cli::command().get_subcommands() {
+            assert!(command.get_about().is_some(), "{}", command.get_name());
             let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             assert!(text.contains(&format!("  sprag {}", command.get_name())), "{}", command.get_name());
         }

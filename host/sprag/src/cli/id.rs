@@ -1,4 +1,4 @@
-//! Prints ids so that they can be pasted into a command, and reads them back.
+//! Prints ids so that they can be pasted into a command. [`sprag_api::args::parse_id`] reads them back.
 //!
 //! Senders choose ids, so an id can hold anything. One with spaces or shell syntax is printed in single quotes. One
 //! that cannot be shown or passed as an argument is first escaped as a JSON string.

@@ -227,7 +227,7 @@ impl Endpoint {
         self.inbox.as_ref().is_some_and(|inbox| inbox.mode == Mode::Transaction)
     }
 
-    fn transport(&self) -> Option<&str> {
+    pub(crate) fn transport(&self) -> Option<&str> {
         self.remote.as_ref().map(|remote| remote.transport.as_str())
     }
 

@@ -236,11 +236,9 @@ impl<'i> Given<'i> {
                 DeValue::Array(items.into_iter().map(|item| self.spanned(self.placed(item.into_inner()))).collect())
             }
             DeValue::Table(entries) => {
-                let mut table = DeTable::new();
-                for (name, value) in entries {
-                    table.insert(self.spanned(name.into_inner()), self.spanned(self.placed(value.into_inner())));
-                }
-                DeValue::Table(table)
+                let entries =
+                    entries.into_iter().map(|(name, value)| (name.into_inner(), self.placed(value.into_inner())));
+                DeValue::Table(entries.map(|(name, value)| (self.spanned(name), self.spanned(value))).collect())
             }
             other => other,
         }

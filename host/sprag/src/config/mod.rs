@@ -135,8 +135,6 @@ impl fmt::Display for Wrong {
     }
 }
 
-impl std::error::Error for Wrong {}
-
 impl Config {
     /// Reads a file. Relative paths in it are meant beside it.
     pub(crate) fn load(file: &Path) -> Result<Self, Wrong> {
@@ -241,31 +239,21 @@ impl Config {
     }
 
     /// Every embedded entity that can be received from.
-    fn sources(&self) -> impl Iterator<Item = &Queue> {
+    pub(crate) fn sources(&self) -> impl Iterator<Item = &Queue> {
         self.queues.iter().chain(self.topics.iter().flat_map(|topic| &topic.subscriptions))
     }
 
     /// Whether an endpoint has sessions.
     pub(crate) fn has_sessions(&self, endpoint: &Endpoint) -> bool {
-        self.way_back(endpoint).is_some_and(|way| way.requires_session)
+        self.source_settings(endpoint).is_some_and(|source| source.requires_session)
     }
 
-    /// How a message of an endpoint's source comes back.
-    fn way_back(&self, endpoint: &Endpoint) -> Option<WayBack> {
-        match &endpoint.remote {
-            Some(Remote { requires_session, lock_duration, max_delivery_count, .. }) => Some(WayBack {
-                requires_session: *requires_session,
-                lock: *lock_duration,
-                redeliveries: lock_duration.saturating_mul(*max_delivery_count),
-                ttl: None,
-            }),
-            None => self.source_of(endpoint).map(|source| WayBack {
-                requires_session: source.requires_session,
-                lock: source.lock_duration,
-                redeliveries: source.lock_duration.saturating_mul(source.max_delivery_count),
-                ttl: source.ttl,
-            }),
-        }
+    /// The session, lock and delivery settings of an endpoint's source, on any broker.
+    fn source_settings(&self, endpoint: &Endpoint) -> Option<Queue> {
+        let Some(&Remote { requires_session, lock_duration, max_delivery_count, .. }) = endpoint.remote.as_ref() else {
+            return self.source_of(endpoint).cloned();
+        };
+        Some(Queue { requires_session, lock_duration, max_delivery_count, ..default_queue(endpoint.source.as_str()) })
     }
 
     /// How long a statement, or another call that changes something, may take on a store that would let it take `usual`: a third of the shortest lock, so that
@@ -278,7 +266,7 @@ impl Config {
                 || is_it(&endpoint.store)
                 || endpoint.inbox_beside().is_some_and(is_it)
         });
-        let locks = users.filter_map(|endpoint| self.way_back(endpoint)).map(|way| way.lock);
+        let locks = users.filter_map(|endpoint| self.source_settings(endpoint)).map(|source| source.lock_duration);
         locks.min().map_or(usual, |lock| usual.min(lock / 3))
     }
 
@@ -301,9 +289,9 @@ impl Config {
                 let risk = "messages that RabbitMQ redelivers run again";
                 warnings.push(format!("endpoint {:?} has no inbox, so {risk}; add `inbox = {{}}`", endpoint.name));
             }
-            let (Some(inbox), Some(source)) = (&endpoint.inbox, self.way_back(endpoint)) else { continue };
+            let (Some(inbox), Some(source)) = (&endpoint.inbox, self.source_settings(endpoint)) else { continue };
             let retries = endpoint.retry.as_ref().map_or(Duration::ZERO, retry_horizon);
-            let redeliveries = source.redeliveries;
+            let redeliveries = source.lock_duration.saturating_mul(source.max_delivery_count);
             let longest = retries.max(redeliveries.saturating_add(source.ttl.unwrap_or_default()));
             if inbox.retention < longest {
                 warnings.push(format!(
@@ -351,14 +339,6 @@ impl Config {
     }
 }
 
-struct WayBack {
-    requires_session: bool,
-    lock: Duration,
-    /// All of them, one lock after another.
-    redeliveries: Duration,
-    ttl: Option<Duration>,
-}
-
 /// The longest time from the first failure to the last retry.
 fn retry_horizon(policy: &RetryPolicy) -> Duration {
     std::iter::once(&policy.schedule)
@@ -381,4 +361,4 @@ pub(crate) fn folder_name(folder: &Path) -> String {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

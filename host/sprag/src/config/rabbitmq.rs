@@ -16,7 +16,7 @@ use super::{
 };
 
 const EXCHANGE_TYPES: &[&str] = &["topic", "direct", "fanout", "headers"];
-/// The fields of [`SourceKeys`].
+/// The keys of [`RabbitSource`].
 pub(super) const SOURCE_KEYS: &[&str] = &["session_from", "max_backlog", "max_message_size", "queue_type", "bindings"];
 
 #[derive(Clone, Deserialize, JsonSchema)]
@@ -72,23 +72,31 @@ pub(crate) struct Exchange {
     pub mandatory: bool,
 }
 
-#[derive(Deserialize, JsonSchema)]
-pub(super) struct SourceKeys {
+/// The RabbitMQ queue that feeds an endpoint's source.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+pub(crate) struct RabbitSource {
+    #[serde(skip)]
+    pub transport: String,
+    #[serde(skip)]
+    pub queue: String,
     /// RabbitMQ only: a header, `rabbitmq.routing_key` or a JSON path that holds the session id. Default: no sessions.
+    #[serde(rename = "session_from")]
     #[schemars(example = &"$.customerId")]
-    session_from: Option<String>,
+    selector: Option<String>,
+    #[serde(skip)]
+    pub session_from: Option<Selector>,
     /// RabbitMQ only: stop consuming while this many stored messages wait to be processed.
     #[schemars(range(min = 1, max = 1_000_000_000), extend("default" = 10_000))]
-    max_backlog: u64,
+    pub max_backlog: u64,
     /// RabbitMQ only: a larger message, with its headers, moves to the queue QUEUE.sprag-oversized.
     #[schemars(transform = size("1KiB", "100MiB"), extend("default" = "16MiB"))]
     pub max_message_size: u64,
     /// RabbitMQ only: type with which `sprag topology apply` creates the queue.
     #[schemars(transform = one_of(&["quorum", "classic"]), extend("default" = "quorum"))]
-    queue_type: String,
+    pub queue_type: String,
     /// RabbitMQ only: bindings that `sprag topology apply` creates for the queue.
     #[schemars(example = json!([{ "exchange": "payments" }]))]
-    bindings: Vec<Binding>,
+    pub bindings: Vec<Binding>,
 }
 
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
@@ -103,18 +111,6 @@ pub(crate) struct Binding {
     /// Binding key, or a pattern on a topic exchange. Required for a direct exchange.
     #[schemars(length(min = 0), extend("default" = "#"))]
     pub routing_key: String,
-}
-
-/// The RabbitMQ queue that feeds an endpoint's source.
-#[derive(Debug, Clone)]
-pub(crate) struct RabbitSource {
-    pub transport: String,
-    pub queue: String,
-    pub session_from: Option<Selector>,
-    pub max_backlog: u64,
-    pub max_message_size: u64,
-    pub queue_type: String,
-    pub bindings: Vec<Binding>,
 }
 
 impl RabbitMq {
@@ -158,8 +154,8 @@ impl Exchange {
     }
 }
 
-impl SourceKeys {
-    pub(super) fn resolve(mut self, node: &Node<'_>, transport: String, queue: &str, config: &Config) -> RabbitSource {
+impl RabbitSource {
+    pub(super) fn resolve(mut self, node: &Node<'_>, transport: String, queue: &str, config: &Config) -> Self {
         check_short_string(&node.get("queue"), queue);
         let mut others = config.endpoints.iter().filter_map(|endpoint| endpoint.rabbitmq.as_ref());
         if others.any(|other| other.transport == transport && other.queue == queue) {
@@ -170,17 +166,9 @@ impl SourceKeys {
         for (item, binding) in node.get("bindings").items().iter().zip(&mut self.bindings) {
             binding.resolve(item, exchanges);
         }
-        let Self { session_from, max_backlog, max_message_size, queue_type, bindings } = self;
-        let session_from = session_from.and_then(|text| node.get("session_from").check(BAD_VALUE, text.parse()));
-        RabbitSource {
-            transport,
-            queue: queue.into(),
-            session_from,
-            max_backlog,
-            max_message_size,
-            queue_type,
-            bindings,
-        }
+        let session_from =
+            self.selector.as_ref().and_then(|text| node.get("session_from").check(BAD_VALUE, text.parse()));
+        Self { transport, queue: queue.into(), session_from, ..self }
     }
 }
 

@@ -11,7 +11,7 @@ use sprag_core::ids::{EndpointName, EntityName};
 use super::{
     Config, Queue, RabbitSource, default_queue,
     document::{BAD_VALUE, DUPLICATE, MISSING, Node},
-    rabbitmq::{SOURCE_KEYS, SourceKeys},
+    rabbitmq::SOURCE_KEYS,
     schema::{duration, name},
 };
 
@@ -36,7 +36,7 @@ pub(super) struct SourceSection {
     #[serde(flatten)]
     remote: Remote,
     #[serde(flatten)]
-    rabbitmq: SourceKeys,
+    rabbitmq: RabbitSource,
 }
 
 /// Where an endpoint's messages come from.

@@ -1,13 +1,15 @@
 use super::{environment::Variable, schema::Key, *};
 
-fn wrong(text: &str) -> String {
-    let findings = parse::parse(text, Path::new(".")).expect_err("this is wrong");
-    Wrong { file: FILE.into(), findings }.to_string()
+fn parse_in(text: &str, base: &Path) -> Result<Config, String> {
+    parse::parse(text, base).map_err(|findings| Wrong { file: FILE.into(), findings }.to_string())
 }
 
-fn right(text: &str) -> Config {
-    parse::parse(text, Path::new("/somewhere"))
-        .unwrap_or_else(|findings| panic!("{}", Wrong { file: FILE.into(), findings }))
+fn wrong(text: &str) -> String {
+    parse_in(text, Path::new(".")).unwrap_err()
+}
+
+pub(crate) fn right(text: &str) -> Config {
+    parse_in(text, Path::new("/somewhere")).unwrap()
 }
 
 const SHOP: &str = r#"
@@ -331,12 +333,9 @@ fn the_sample_can_be_used() {
         .replace("env:DATABASE_URL", &secret("url.txt"))
         .lines()
         .map(|line| {
-            match line.strip_prefix("# ").filter(|rest| {
-                rest.split_once(" = ").is_some_and(|(name, _)| !name.contains(' ') && name != "control_key")
-            }) {
-                Some(line) if !line.starts_with("control_key") => format!("{line}\n"),
-                _ => format!("{line}\n"),
-            }
+            let is_key = |rest: &&str| rest.split_once(" = ").is_some_and(|(name, _)| !name.contains(' '));
+            let key = line.strip_prefix("# ").filter(is_key).filter(|key| !key.starts_with("control_key"));
+            format!("{}\n", key.unwrap_or(line))
         })
         .collect();
     // A webhook has an address or a queue, not both.
@@ -367,8 +366,7 @@ fn read_doc(name: &str) -> String {
 /// What the documentation shows of entities can be used as it is.
 #[test]
 fn the_entities_in_docs_are_right() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/azure-sdk.md");
-    let text = std::fs::read_to_string(&file).expect("docs/azure-sdk.md");
+    let text = read_doc("azure-sdk.md");
     let block = text.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("a block of TOML");
     let config = right(block);
     assert_eq!(config.topics[0].subscriptions[0].rules.len(), 2);
@@ -506,8 +504,7 @@ publish = ["invoices"]
 #[test]
 fn a_source_on_service_bus() {
     let folder = secrets();
-    let config =
-        parse::parse(FAR, folder.path()).unwrap_or_else(|findings| panic!("{}", Wrong { file: FILE.into(), findings }));
+    let config = parse_in(FAR, folder.path()).unwrap();
     let endpoint = &config.endpoints[0];
     assert_eq!(endpoint.source.as_str(), "billing");
     let remote = endpoint.remote.as_ref().expect("it is on Service Bus");
@@ -529,7 +526,7 @@ fn a_statement_does_not_outlast_a_lock() {
     let folder = secrets();
     let with = |lock: &str| {
         let text = FAR.replace("lock_duration = \"1m\"", &format!("lock_duration = \"{lock}\""));
-        parse::parse(&text, folder.path()).unwrap_or_else(|findings| panic!("{findings:?}"))
+        parse_in(&text, folder.path()).unwrap()
     };
     let usual = Duration::from_secs(10);
     for (lock, time) in [("1m", usual), ("30s", usual), ("6s", Duration::from_secs(2))] {
@@ -542,8 +539,7 @@ fn a_statement_does_not_outlast_a_lock() {
 #[test]
 fn the_configuration_in_from_nimbus_is_right() {
     let folder = secrets();
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/from-nimbus.md");
-    let text = std::fs::read_to_string(&file).expect("docs/from-nimbus.md");
+    let text = read_doc("from-nimbus.md");
     let block = text.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("a block of TOML");
     let mut block = block.to_owned();
     for (variable, file) in [
@@ -554,8 +550,7 @@ fn the_configuration_in_from_nimbus_is_right() {
     ] {
         block = block.replace(&format!("\"env:{variable}\""), &format!("\"file:{file}\""));
     }
-    let config = parse::parse(&block, folder.path())
-        .unwrap_or_else(|findings| panic!("{}", Wrong { file: file.clone(), findings }));
+    let config = parse_in(&block, folder.path()).unwrap();
     let endpoint = &config.endpoints[0];
     assert_eq!(endpoint.inbox_beside(), Some(&StoreRef::Named("nimbus".to_owned())));
     assert_eq!(endpoint.source.as_str(), "billing/billing");
@@ -572,8 +567,7 @@ fn on_nimbus() -> String {
 #[test]
 fn a_source_on_nimbus_s_topology() {
     let folder = secrets();
-    let config = parse::parse(&on_nimbus(), folder.path())
-        .unwrap_or_else(|findings| panic!("{}", Wrong { file: FILE.into(), findings }));
+    let config = parse_in(&on_nimbus(), folder.path()).unwrap();
     assert_eq!(config.endpoints[0].source.as_str(), "billing/billing");
     let wanted = crate::namespaces::wanted(&config, "prod");
     let names: Vec<_> = wanted.iter().map(|wanted| wanted.path.to_string()).collect();
@@ -602,8 +596,7 @@ fn what_nimbus_s_topology_does_not_go_with() {
     ] {
         let text = on_nimbus();
         assert!(text.contains(from), "{from}");
-        let findings = parse::parse(&text.replace(from, to), folder.path()).expect_err("this is wrong");
-        let got = Wrong { file: FILE.into(), findings }.to_string();
+        let got = parse_in(&text.replace(from, to), folder.path()).unwrap_err();
         assert!(got.contains(expected), "{to}\n  got: {got}\n  not: {expected}");
     }
 }
@@ -612,10 +605,6 @@ fn what_nimbus_s_topology_does_not_go_with() {
 #[test]
 fn what_a_source_on_service_bus_needs() {
     let folder = secrets();
-    let wrong = |text: &str| {
-        let findings = parse::parse(text, folder.path()).expect_err("this is wrong");
-        Wrong { file: FILE.into(), findings }.to_string()
-    };
     for (from, to, expected) in [
         ("store = \"main\"\n", "", "use a shared database"),
         ("store = \"main\"\n", "store = \"memory\"\n", "use a shared database"),
@@ -634,7 +623,7 @@ fn what_a_source_on_service_bus_needs() {
         ("file:connection.txt", "file:key.txt", "the connection string has a part without `=`"),
     ] {
         assert!(FAR.contains(from), "{from}");
-        let got = wrong(&FAR.replace(from, to));
+        let got = parse_in(&FAR.replace(from, to), folder.path()).unwrap_err();
         assert!(got.contains(expected), "{to}\n  got: {got}\n  not: {expected}");
         assert!(!got.contains("geheim"), "no secret is shown: {got}");
     }

@@ -56,13 +56,6 @@ mod tests {
 
     use super::*;
 
-    fn config(text: &str) -> Config {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = folder.path().join(crate::config::FILE);
-        std::fs::write(&file, text).expect("a file");
-        Config::load(&file).unwrap_or_else(|wrong| panic!("{wrong}"))
-    }
-
     const ALL: &str = r#"
 [[queue]]
 name = "end"
@@ -99,7 +92,7 @@ subscriptions = [
 
     async fn declared(folder: &Path, text: &str) -> Engine {
         let engine = Engine::open(Options::new(folder)).expect("an engine");
-        engine.declare(specs(&config(text))).await.expect("it is declared");
+        engine.declare(specs(&crate::config::tests::right(text))).await.expect("it is declared");
         engine
     }
 

@@ -21,7 +21,7 @@ use sprag_telemetry::Changes;
 use sprag_worker::signal::Signals;
 use tokio::sync::watch as notice;
 
-use super::{Plan, say, shared::RosterSync, telemetry};
+use super::{Plan, parts, say, shared::RosterSync, telemetry};
 use crate::{
     config::{self, Config},
     failure::Failure,
@@ -59,7 +59,12 @@ impl Board {
         })
     }
 
-    pub(crate) fn note(&self, event: &HandlerEvent) {
+    fn observer(self: &Arc<Self>) -> watch::OnEvent {
+        let board = Arc::clone(self);
+        Arc::new(move |event| board.note(&event))
+    }
+
+    fn note(&self, event: &HandlerEvent) {
         telemetry::count(&self.changes, event);
         self.tell(event);
         {
@@ -131,8 +136,7 @@ impl Board {
         notes.iter().map(check).collect()
     }
 
-    /// Every refusal, for `check`.
-    pub(crate) fn refusals(&self) -> Vec<(HandlerName, String)> {
+    fn refusals(&self) -> Vec<(HandlerName, String)> {
         self.notes.lock().iter().filter_map(|(name, note)| Some((name.clone(), note.error.clone()?))).collect()
     }
 }
@@ -169,11 +173,29 @@ pub(crate) fn roster(config: &Config) -> Result<Roster, Failure> {
     })
 }
 
+pub(super) fn configs(config: &Config) -> watch::Configs {
+    let config = config.clone();
+    Arc::new(move |name: &HandlerName| config.handler(name))
+}
+
+/// Loads every component once, as a host would, and returns the refused ones with their errors.
+pub(crate) fn load_all(
+    config: &Config,
+    registry: &Arc<Registry>,
+    roster: Roster,
+) -> Result<Vec<(HandlerName, String)>, Failure> {
+    let executor = parts::executor()?;
+    let runtime = executor.block_on(parts::runtime(config))?;
+    let board = Board::new(config.host.handlers.clone(), false);
+    let folder = WatchConfig { roster, ..WatchConfig::new(&config.host.handlers, configs(config)) };
+    watch::load_folder(&runtime, registry, folder, board.observer());
+    Ok(board.refusals())
+}
+
 pub(super) fn start(
     runtime: &Runtime,
     registry: &Arc<Registry>,
     plan: &Plan,
-    configs: watch::Configs,
     roster: Roster,
     board: &Arc<Board>,
 ) -> Result<Watcher, Failure> {
@@ -184,13 +206,13 @@ pub(super) fn start(
         return Err(Failure::failed(format!("cannot create the handlers directory {}: {error}", folder.display()))
             .code("SPR0403"));
     }
-    let config =
-        WatchConfig { hot_reload: plan.watch, notices: plan.watch, roster, ..WatchConfig::new(folder, configs) };
-    let on_event: watch::OnEvent = {
-        let board = Arc::clone(board);
-        Arc::new(move |event| board.note(&event))
+    let config = WatchConfig {
+        hot_reload: plan.watch,
+        notices: plan.watch,
+        roster,
+        ..WatchConfig::new(folder, configs(&plan.config))
     };
-    Watcher::start(runtime, registry, config, on_event)
+    Watcher::start(runtime, registry, config, board.observer())
         .map_err(|error| Failure::failed(format!("cannot watch {}: {error}", folder.display())))
 }
 

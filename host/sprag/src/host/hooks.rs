@@ -41,25 +41,13 @@ pub(super) fn start(config: &Config, parts: &Parts, signals: &Signals) -> Result
 
 /// The endpoints that get what is sent to an entity, also through a topic's subscriptions or entities that forward.
 fn readers(config: &Config, transport: Option<&str>, entity: &EntityName) -> BTreeSet<EndpointName> {
-    let mut reached = BTreeSet::from([entity.clone()]);
-    if transport.is_none() {
-        let queues = || config.queues.iter().chain(config.topics.iter().flat_map(|topic| &topic.subscriptions));
-        loop {
-            let is_new = |name: &EntityName| !reached.contains(name);
-            let is_reached = |name: &EntityName| {
-                reached.contains(name)
-                    || name.as_str().split_once('/').is_some_and(|(topic, _)| reached.contains(topic))
-            };
-            let more: Vec<EntityName> = queues()
-                .filter(|queue| is_reached(&queue.name))
-                .flat_map(|queue| std::iter::once(&queue.name).chain(&queue.forward_to))
-                .filter(|name| is_new(name))
-                .cloned()
-                .collect();
-            if more.is_empty() {
-                break;
-            }
-            reached.extend(more);
+    let mut reached = BTreeSet::new();
+    let mut pending = vec![entity];
+    while let Some(name) = pending.pop() {
+        if reached.insert(name) {
+            let topics = config.topics.iter().filter(|topic| topic.name == *name);
+            pending.extend(topics.flat_map(|topic| &topic.subscriptions).map(|subscription| &subscription.name));
+            pending.extend(config.sources().filter(|queue| queue.name == *name).flat_map(|queue| &queue.forward_to));
         }
     }
     let reads = |endpoint: &&crate::config::Endpoint| match &endpoint.remote {
@@ -74,8 +62,6 @@ fn readers(config: &Config, transport: Option<&str>, entity: &EntityName) -> BTr
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     #[test]
@@ -107,10 +93,7 @@ source = { queue = "box" }
 name = "orders"
 source = { queue = "orders" }
 "#;
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = folder.path().join("sprag.toml");
-        std::fs::write(&file, text).expect("written");
-        let config = Config::load(Path::new(&file)).expect("it is right");
+        let config = crate::config::tests::right(text);
         let found = |entity: &str| {
             readers(&config, None, &entity.into()).iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
         };

@@ -29,7 +29,6 @@ mod telemetry;
 
 use std::{
     io::{self, IsTerminal as _},
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -37,11 +36,11 @@ use std::{
 
 use sprag_api::{Operations, view::HealthCheck};
 use sprag_console::{Console, Handover, ingress::Ingresses, oidc::Provider};
-use sprag_core::{ids::HandlerName, seal::Seal};
+use sprag_core::seal::Seal;
 use sprag_embedded::Engine;
 use sprag_hooks::Hooks;
 use sprag_operations::{Cluster, Host as Operating, HostConfig, Rates, Watchdog};
-use sprag_runtime::{Mode, Registry, Runtime, watch::Watcher};
+use sprag_runtime::{Registry, Runtime, watch::Watcher};
 use sprag_worker::{
     Left, Running, Stop, Worker, WorkerConfig,
     handlers::Registered,
@@ -55,7 +54,8 @@ use tokio::{
 
 use dev::{DevLoop, HostSettings};
 use engine::HostEngine;
-pub(crate) use handlers::{Board, endpoints_for, roster, unused_settings};
+use handlers::Board;
+pub(crate) use handlers::{endpoints_for, load_all, roster, unused_settings};
 use parts::Parts;
 
 use crate::{
@@ -173,7 +173,6 @@ async fn run(
     persistent: &mut Persistent,
     dev: Option<&mut DevLoop>,
 ) -> Result<Option<HostSettings>, Failure> {
-    let began = sprag_clock::real::instant();
     if plan.show.is_none() {
         service::wait_for_orphans()?;
     }
@@ -183,7 +182,6 @@ async fn run(
         () = signals.recv() => return Ok(None),
     };
     persistent.fallback = None;
-    say::ready(&plan, started.address, &started.link, &started.reached, &started.mode, began.elapsed());
     service::tell("READY=1");
 
     let reloading = tokio::spawn(started.reloader.run(Arc::clone(&signals.reload)));
@@ -244,10 +242,6 @@ async fn run(
 
 /// A host that serves.
 struct Started {
-    address: SocketAddr,
-    /// Signs a browser in, once.
-    link: String,
-    mode: Mode,
     registry: Arc<Registry>,
     engine: HostEngine,
     /// Dropping the sender ends the task.
@@ -283,6 +277,7 @@ async fn open_engine(config: &Config, persistent: &mut Persistent) -> Result<Hos
 }
 
 async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, Failure> {
+    let began = sprag_clock::real::instant();
     let engine = open_engine(&plan.config, persistent).await?;
     persistent.engine = plan.show.map(|_| engine.clone());
     let token = persistent.token.clone();
@@ -304,13 +299,9 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         Some(wasm) => wasm.clone(),
         None => persistent.wasm.insert(parts::runtime(&plan.config).await?).clone(),
     };
-    let settings = {
-        let config = Arc::new(plan.config.clone());
-        Arc::new(move |name: &HandlerName| config.handler(name))
-    };
     let registry = Registry::new(if plan.has_default_endpoint { Vec::new() } else { parts::handlers_of(&plan.config) });
     let roster = shared::roster(&plan.config, state.as_ref()).await?;
-    let watched = handlers::start(&wasm, &registry, plan, settings, roster.clone(), &board)?;
+    let watched = handlers::start(&wasm, &registry, plan, roster.clone(), &board)?;
     let roster_sync = state.clone().map(|state| shared::RosterSync::start(state, watched.control(), roster.entries));
     if plan.has_default_endpoint {
         // Which endpoints there are follows from what the handlers claim (P28), so the first look comes before.
@@ -327,7 +318,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         migrations::apply_and_watch(&plan.config, engine.embedded()).await?;
     }
     let migration_status = migrations::Status::watch(&plan.config, stopped.clone()).await;
-    let endpoints = parts.endpoints(&plan.config);
+    let endpoints = Vec::from_iter(plan.config.endpoints.iter().map(|endpoint| parts.endpoint(endpoint, &plan.config)));
     let served_by = Arc::new(Registered(Arc::clone(&registry)));
     let lifecycle = Signals::default();
     let following = say::follow(&lifecycle, plan.show);
@@ -343,11 +334,10 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         &lifecycle,
         &counters,
         &board.changes,
-        engine.embedded(),
+        &parts,
         hooks.view(),
         Arc::clone(&ingresses),
     )?;
-    telemetry.observe_transports(parts.transports());
     let mut connectors = rabbitmq::Connectors::new(&plan.config)?;
     engine.set_external(plan.config.exchanges().cloned().collect());
     // As late as possible: a new forwarding rule moves messages at once, which a failed start cannot undo.
@@ -366,7 +356,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let worker = Worker::build(worker, stopped.clone())
         .await
         .map_err(|error| Failure::failed(error.to_string()).code("SPR0406"))?
-        .with_sinks(connectors.sinks());
+        .with_sinks(connectors.sinks.clone());
     let reloader = reload::Reloader {
         config: plan.config.clone(),
         folder: plan.folder.clone(),
@@ -398,7 +388,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         rates,
         beside: {
             let (engine, hooks, clients) = (engine.clone(), hooks.view(), network.checks());
-            let brokers = connectors.health();
+            let brokers = connectors.health.clone();
             let scheduler = Arc::clone(&scheduler);
             Arc::new(move || {
                 [
@@ -455,11 +445,8 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         Some(previous) => previous.replace(written),
         None => persistent.host_file = Some(written),
     }
-    let mode = wasm.mode().clone();
+    say::ready(plan, address, &link, &reached, wasm.mode(), began.elapsed());
     Ok(Started {
-        address,
-        link,
-        mode,
         registry,
         engine,
         cluster,

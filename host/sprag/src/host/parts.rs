@@ -4,7 +4,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     io::Write as _,
-    os::unix::fs::OpenOptionsExt as _,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -62,8 +61,7 @@ pub(crate) async fn open(config: &Config) -> Result<Engine, Failure> {
 
 /// What endpoints are put together from: transports and stores, each once.
 pub(crate) struct Parts {
-    engine: HostEngine,
-    near: Arc<dyn ReceivingTransport>,
+    pub(super) engine: HostEngine,
     remote: BTreeMap<String, Arc<dyn ReceivingTransport>>,
     memory: Arc<dyn Store>,
     databases: BTreeMap<String, Opened>,
@@ -88,7 +86,6 @@ impl Parts {
             databases.insert(name.clone(), opened);
         }
         Ok(Self {
-            near: engine.transport(),
             memory: Arc::new(MemoryStore::new()),
             engine: engine.clone(),
             remote,
@@ -105,24 +102,16 @@ impl Parts {
 
     /// The host's engine first: it is asked first where an entity is.
     pub(super) fn transports(&self) -> Vec<Arc<dyn Transport>> {
-        std::iter::once(&self.near).chain(self.remote.values()).map(|it| Arc::clone(it) as _).collect()
+        std::iter::once(self.engine.transport()).chain(self.remote.values().cloned()).map(|it| it as _).collect()
     }
 
     /// By the NAME of a [servicebus.NAME]; none is the host's engine. The reader of the configuration has refused other names.
-    pub(super) fn transport(&self, name: Option<&str>) -> Arc<dyn Transport> {
-        Arc::clone(name.map_or(&self.near, |name| &self.remote[name])) as _
-    }
-
-    pub(super) fn endpoints(&self, config: &Config) -> Vec<EndpointConfig> {
-        config.endpoints.iter().map(|endpoint| self.endpoint(endpoint, config)).collect()
+    pub(super) fn transport(&self, name: Option<&str>) -> Arc<dyn ReceivingTransport> {
+        name.map_or_else(|| self.engine.transport(), |name| Arc::clone(&self.remote[name]))
     }
 
     pub(crate) fn endpoint(&self, endpoint: &config::Endpoint, config: &Config) -> EndpointConfig {
-        // The reader of the configuration has refused names that stand for nothing.
-        let transport = match &endpoint.remote {
-            None => &self.near,
-            Some(remote) => &self.remote[&remote.transport],
-        };
+        let transport = self.transport(endpoint.transport());
         let records = Named::new(endpoint.store.place(), self.store(&endpoint.store));
         let beside = endpoint.inbox_beside();
         let inbox_at = beside.unwrap_or(&endpoint.store);
@@ -136,7 +125,7 @@ impl Parts {
             false => Arc::new(SplitEngine::new(sprag_split::Parts {
                 endpoint: endpoint.name.clone(),
                 source: endpoint.source.clone(),
-                transport: Arc::clone(transport),
+                transport: Arc::clone(&transport),
                 store: Arc::clone(&store),
                 expected: endpoint.remote.as_ref().map(|remote| EntitySettings {
                     requires_session: remote.requires_session,
@@ -150,7 +139,7 @@ impl Parts {
             name: endpoint.name.clone(),
             source: endpoint.source.clone(),
             engine,
-            transport: Arc::clone(transport) as _,
+            transport,
             store,
             records,
             inbox_at,
@@ -208,18 +197,13 @@ impl Parts {
     }
 
     fn destinations(&self, endpoint: &config::Endpoint, config: &Config) -> Arc<dyn Destinations> {
-        let publish = endpoint.publish.clone();
+        let publish = PublishList(endpoint.publish.clone());
         let exchanges = config.exchanges().cloned().collect();
         let is_service_bus = endpoint.remote.is_some() || config.embedded.emulate.is_some();
         let service_bus_limit = is_service_bus.then(|| largest_body(endpoint, config));
-        match endpoint.remote {
-            None => {
-                let known = config.destinations().cloned().collect();
-                Arc::new(Allowed { here: Some((known, self.engine.clone())), publish, exchanges, service_bus_limit })
-            }
-            // Whether a namespace has an entity is found out when the run commits.
-            Some(_) => Arc::new(Allowed { here: None, publish, exchanges, service_bus_limit }),
-        }
+        // Whether a namespace has an entity is found out when the run commits.
+        let here = endpoint.remote.is_none().then(|| (config.destinations().cloned().collect(), self.engine.clone()));
+        Arc::new(Allowed { here, publish, exchanges, service_bus_limit })
     }
 }
 
@@ -241,14 +225,11 @@ const TOPOLOGY_LOOK: Duration = Duration::from_secs(10);
 pub(super) async fn refuse_unsafe_topology(config: &Config) -> Result<(), Failure> {
     for (name, namespace) in &config.servicebus {
         let look = tokio::time::timeout(TOPOLOGY_LOOK, namespaces::problems(config, name, namespace));
-        let problems = match look.await {
-            Ok(looked) => looked?,
-            Err(_) => {
-                warn!(namespace = name, "cannot check the namespace's entities: no response within {TOPOLOGY_LOOK:?}");
-                continue;
-            }
+        let Ok(problems) = look.await else {
+            warn!(namespace = name, "cannot check the namespace's entities: no response within {TOPOLOGY_LOOK:?}");
+            continue;
         };
-        let problems = match problems {
+        let problems = match problems? {
             Ok(problems) => problems,
             Err(error @ administration::Error::Unauthorized { .. }) => {
                 info!(namespace = name, "skipping the startup check of the namespace's entities: {error}");
@@ -289,12 +270,10 @@ fn resolver(endpoint: &config::Endpoint) -> Option<EntityName> {
 pub(crate) fn largest_body(endpoint: &config::Endpoint, config: &Config) -> usize {
     let largest = match &endpoint.remote {
         Some(remote) => config.servicebus.get(&remote.transport).map(|namespace| namespace.max_message_size),
-        None => config
-            .queues
-            .iter()
-            .map(|queue| queue.max_message_size)
-            .chain(config.topics.iter().map(|topic| topic.max_message_size))
-            .max(),
+        None => {
+            let topics = config.topics.iter().map(|topic| topic.max_message_size);
+            config.queues.iter().map(|queue| queue.max_message_size).chain(topics).max()
+        }
     };
     let largest = largest.and_then(|size| usize::try_from(size).ok()).unwrap_or(1 << 20);
     match (&endpoint.remote, config.embedded.emulate) {
@@ -307,7 +286,7 @@ pub(crate) fn largest_body(endpoint: &config::Endpoint, config: &Config) -> usiz
 struct Allowed {
     /// The entities as configured, and the engine, which knows those that came by the administration. None: they are elsewhere.
     here: Option<(BTreeSet<EntityName>, HostEngine)>,
-    publish: Option<Vec<EntityName>>,
+    publish: PublishList,
     /// RabbitMQ cannot delay a message.
     exchanges: BTreeSet<EntityName>,
     /// The largest message, where Service Bus's limits apply.
@@ -332,12 +311,17 @@ impl Destinations for Allowed {
             let advice = advice.map(|near| format!("; did you mean {near:?}?")).unwrap_or_default();
             return Err(format!("there is no queue or topic {:?}{advice}", entity.as_str()));
         }
-        match &self.publish {
-            Some(allowed) if !allowed.contains(entity) => {
-                Err(format!("{:?} is not in the endpoint's `publish`", entity.as_str()))
-            }
-            _ => Ok(()),
-        }
+        self.publish.check(entity)
+    }
+}
+
+/// An endpoint's `publish` setting, without a check that the destination exists.
+pub(crate) struct PublishList(pub Option<Vec<EntityName>>);
+
+impl Destinations for PublishList {
+    fn check(&self, entity: &EntityName) -> Result<(), String> {
+        let is_allowed = self.0.as_ref().is_none_or(|allowed| allowed.contains(entity));
+        if is_allowed { Ok(()) } else { Err(format!("{entity:?} is not in the endpoint's `publish`")) }
     }
 }
 
@@ -356,6 +340,12 @@ pub(crate) fn handlers_of(config: &Config) -> Vec<EndpointHandlers> {
 /// Where the user has no place that can be written to, as in a container, it is kept with the data.
 pub(crate) fn cache_folder(config: &Config) -> PathBuf {
     sprag_runtime::default_cache_dir().unwrap_or_else(|| config.host.data.join("compiled"))
+}
+
+/// An async runtime for a command that does not run a host.
+pub(crate) fn executor() -> Result<tokio::runtime::Runtime, Failure> {
+    let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    built.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))
 }
 
 pub(crate) async fn runtime(config: &Config) -> Result<Runtime, Failure> {
@@ -389,18 +379,10 @@ pub(super) fn control_key(config: &Config) -> Result<Vec<u8>, Failure> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let key = crate::hostfile::random_hex(32).into_bytes();
             // Whole or not at all: half a key would not verify what the whole one signed.
-            let fresh = path.with_extension("key.new");
-            let mut file = fs::OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&fresh)
-                .map_err(failed)?;
-            file.write_all(&key)
-                .and_then(|()| file.sync_all())
-                .and_then(|()| fs::rename(&fresh, &path))
-                .map_err(failed)?;
+            let mut file =
+                tempfile::NamedTempFile::with_prefix_in(".control.key.", &config.host.data).map_err(failed)?;
+            file.write_all(&key).and_then(|()| file.as_file().sync_all()).map_err(failed)?;
+            file.persist(&path).map_err(|error| failed(error.error))?;
             Ok(key)
         }
         Err(error) => Err(failed(error)),

@@ -76,8 +76,8 @@ impl Health {
 pub(super) struct Connectors {
     sources: Vec<Source>,
     publishers: Vec<Publisher>,
-    sinks: Sinks,
-    health: Health,
+    pub sinks: Sinks,
+    pub health: Health,
     tasks: JoinSet<()>,
     /// Dropped to stop the publishers, which must outlast the outbox relay.
     publishing: watch::Sender<()>,
@@ -119,14 +119,6 @@ impl Connectors {
             this.publishers.push(publisher);
         }
         Ok(this)
-    }
-
-    pub(super) fn sinks(&self) -> Sinks {
-        self.sinks.clone()
-    }
-
-    pub(super) fn health(&self) -> Health {
-        self.health.clone()
     }
 
     pub(super) fn start(&mut self, ingress: Arc<dyn Ingress>, stop: &Stop) {

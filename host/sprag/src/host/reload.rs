@@ -4,12 +4,11 @@ use std::{path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
 use sprag_api::view::HealthCheck;
-use sprag_core::ids::HandlerName;
 use sprag_runtime::watch::Control;
 use sprag_telemetry::otlp;
 use tokio::sync::Notify;
 
-use super::{databases, network::Credentials};
+use super::{databases, handlers, network::Credentials};
 use crate::{
     config::{Config, WebhookTo},
     namespaces,
@@ -84,8 +83,7 @@ impl Reloader {
         }
         let config = &self.config;
         errors.extend(self.listeners.reload(&config.embedded).err().map(|error| format!("[embedded.tls]: {error}")));
-        let shared = Arc::new(config.clone());
-        errors.extend(self.handlers.reconfigure(Arc::new(move |name: &HandlerName| shared.handler(name))));
+        errors.extend(self.handlers.reconfigure(handlers::configs(config)));
         self.ingresses.reload(&config.ingresses);
         for hook in &config.webhooks {
             if let WebhookTo::Web { address, secrets, timeout, authorities } = &hook.to

@@ -1,6 +1,6 @@
 //! Puts the figures of a host together for whoever scrapes them, and pushes them and its traces where the configuration says.
 
-use std::sync::{Arc, OnceLock, atomic::Ordering::Relaxed};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use sprag_api::Operations;
 use sprag_console::{Metrics, ingress::Ingresses};
@@ -11,9 +11,9 @@ use sprag_telemetry::{
     CONTENT_TYPE, Changes, IngressCount, Sources, Telemetry,
     otlp::{Exports, Otlp, Pushing, Reloader, Server, Settings},
 };
-use sprag_transport::Transport;
 use sprag_worker::signal::{CountersByEndpoint, Signals};
 
+use super::parts::{Parts, is_atomic};
 use crate::{
     config::{Config, Endpoint},
     failure::{Exit, Failure},
@@ -23,7 +23,6 @@ use crate::{
 pub(super) struct Telling {
     telemetry: Arc<Telemetry>,
     otlp: Option<Otlp>,
-    transports: Arc<OnceLock<Vec<Arc<dyn Transport>>>>,
 }
 
 /// Counts from now on, and makes spans. Before the worker begins, so that it sees its first message.
@@ -32,7 +31,7 @@ pub(super) fn start(
     signals: &Signals,
     counters: &Arc<CountersByEndpoint>,
     changes: &Arc<Changes>,
-    engine: Option<&Engine>,
+    parts: &Parts,
     hooks: View,
     ingresses: Arc<Ingresses>,
 ) -> Result<Telling, Failure> {
@@ -45,12 +44,7 @@ pub(super) fn start(
     let settings = Settings {
         on_servicebus: config.endpoints.iter().filter_map(server).collect(),
         sources: config.endpoints.iter().map(|endpoint| (endpoint.name.clone(), endpoint.source.clone())).collect(),
-        with_outbox: config
-            .endpoints
-            .iter()
-            .filter(|it| !super::parts::is_atomic(it, config))
-            .map(|it| it.name.clone())
-            .collect(),
+        with_outbox: config.endpoints.iter().filter(|it| !is_atomic(it, config)).map(|it| it.name.clone()).collect(),
         ..config.telemetry.0.clone()
     };
     let otlp = Otlp::start(settings, &exports, env!("CARGO_PKG_VERSION"))
@@ -58,9 +52,8 @@ pub(super) fn start(
     if let Some(tracer) = otlp.as_ref().and_then(Otlp::tracer) {
         signals.trace(tracer);
     }
-    let engine = engine.cloned();
-    let transports = Arc::<OnceLock<Vec<Arc<dyn Transport>>>>::default();
-    let (observed, routers) = (Arc::clone(&transports), Arc::clone(&transports));
+    let engine = parts.engine.embedded().cloned();
+    let (observed, routers) = (parts.transports(), parts.transports());
     let telemetry = Telemetry::start(Sources {
         signals: signals.clone(),
         counters: Arc::clone(counters),
@@ -72,26 +65,21 @@ pub(super) fn start(
             let counts = ingresses.counts();
             counts.map(|(name, result, count)| IngressCount { ingress: name.to_owned(), result, count }).collect()
         }),
-        throttled: Arc::new(move || observed.get().into_iter().flatten().map(|transport| transport.throttled()).sum()),
-        unmatched: Arc::new(move || routers.get().into_iter().flatten().flat_map(|it| it.unmatched()).collect()),
+        throttled: Arc::new(move || observed.iter().map(|transport| transport.throttled()).sum()),
+        unmatched: Arc::new(move || routers.iter().flat_map(|it| it.unmatched()).collect()),
         version: env!("CARGO_PKG_VERSION"),
     });
-    Ok(Telling { telemetry: Arc::new(telemetry), otlp, transports })
+    Ok(Telling { telemetry: Arc::new(telemetry), otlp })
 }
 
 impl Telling {
-    /// Sets the transports whose throttling is reported.
-    pub(super) fn observe_transports(&self, transports: Vec<Arc<dyn Transport>>) {
-        self.transports.get_or_init(|| transports);
-    }
-
     pub(super) fn reloader(&self) -> Option<Reloader> {
         self.otlp.as_ref().map(Otlp::reloader)
     }
 
     /// What the console answers a scraper with, and what pushes the same from now on.
     pub(super) fn tell(self, operations: &Arc<dyn Operations>) -> (Metrics, Option<Pushing>) {
-        let Self { telemetry, otlp, .. } = self;
+        let Self { telemetry, otlp } = self;
         let pushing = otlp.map(|otlp| otlp.push(Arc::clone(&telemetry), Arc::clone(operations)));
         let operations = Arc::clone(operations);
         let text = move || {

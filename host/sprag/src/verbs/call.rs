@@ -11,6 +11,7 @@ use sprag_api::{
     call::{Answer, AnswerRequest, CallRequest, CallState, CallStatus, DEFAULT_TIMEOUT, Reply},
     query::QueryRequest,
 };
+use sprag_console::wire::NewMessage;
 use sprag_core::outcome;
 
 use super::send::{headers, read_body};
@@ -74,7 +75,7 @@ pub(crate) struct QueryArgs {
 }
 
 #[derive(Debug, Args)]
-struct MessageArgs {
+pub(crate) struct MessageArgs {
     /// Body: literal text, @FILE, or - for standard input
     #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true)]
     body: Option<String>,
@@ -90,6 +91,16 @@ struct MessageArgs {
 }
 
 impl MessageArgs {
+    /// A message with this body, content type and headers.
+    pub(super) fn to_message(&self) -> Result<NewMessage, Failure> {
+        let (content_type, headers) = (self.content_type.clone(), headers(&self.header)?);
+        let mut message = NewMessage { content_type, headers, ..NewMessage::default() };
+        if let Some(body) = &self.body {
+            message.set_body(read_body(body, self.binary)?);
+        }
+        Ok(message)
+    }
+
     fn payload(&self) -> Result<Payload, Failure> {
         let bytes = self.body.as_deref().map(|body| read_body(body, self.binary)).transpose()?.unwrap_or_default();
         if self.content_type.as_ref().is_some_and(|text| !text.is_ascii() || text.contains(char::is_control)) {

@@ -1,23 +1,19 @@
 //! Checks a configuration without running it.
 
-use std::{io::Write as _, sync::Arc};
+use std::io::Write as _;
 
 use serde::Serialize;
 use sprag_api::view::Listing;
-use sprag_core::ids::HandlerName;
-use sprag_runtime::{
-    Registry, Resolution,
-    watch::{self, HandlerEvent, Roster, WatchConfig},
-};
+use sprag_runtime::{Registry, Resolution, watch::Roster};
 
 use sprag_servicebus::topology::Severity;
 
 use crate::{
     cli::CheckArgs,
-    config::{Config, StoreKind, json_schema, sample},
+    config::{Config, Finding, StoreKind, json_schema, sample},
     failure::{Exit, Failure, Outcome},
     host::{
-        self, Board,
+        self,
         databases::{self, Problem},
         parts,
     },
@@ -41,6 +37,16 @@ struct Found {
     text: String,
 }
 
+impl Found {
+    fn coded(level: &'static str, code: &'static str, text: String) -> Self {
+        Self { level, code: Some(code), text, ..Self::default() }
+    }
+
+    fn warning(text: String) -> Self {
+        Self { level: "warning", text, ..Self::default() }
+    }
+}
+
 pub(crate) fn check(args: &CheckArgs) -> Outcome {
     if args.print_sample || args.print_schema {
         let text = if args.print_schema { json_schema() } else { sample() };
@@ -52,29 +58,16 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
             if !args.json {
                 anstream::eprintln!("{wrong}");
             }
-            let found = wrong
-                .findings
-                .into_iter()
-                .map(|finding| Found {
-                    level: "error",
-                    code: Some(finding.code),
-                    line: finding.at.map(|at| at.0),
-                    column: finding.at.map(|at| at.1),
-                    variable: finding.variable,
-                    step: None,
-                    text: finding.text,
-                })
-                .collect();
-            (Exit::Configuration, found)
+            let found = wrong.findings.into_iter().map(|Finding { at, variable, code, text }| {
+                let (line, column) = at.unzip();
+                Found { line, column, variable, ..Found::coded("error", code, text) }
+            });
+            (Exit::Configuration, found.collect())
         }
         Ok(config) => {
             let mut found: Vec<Found> = components(&config)?;
             found.extend(elsewhere(&config)?);
-            found.extend(config.warnings().into_iter().map(|text| Found {
-                level: "warning",
-                text,
-                ..Found::default()
-            }));
+            found.extend(config.warnings().into_iter().map(Found::warning));
             if !args.json {
                 for one in &found {
                     let style = if one.level == "error" { BAD } else { WAITING };
@@ -102,37 +95,22 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
 
 /// Loads every component as a host would, and says what is refused and which handlers are named but not there.
 fn components(config: &Config) -> Result<Vec<Found>, Failure> {
-    let started = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let started = started.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
-    let runtime = started.block_on(parts::runtime(config))?;
     let registry = Registry::new(parts::handlers_of(config));
-    let board = Board::new(config.host.handlers.clone(), false);
-    let settings = {
-        let config = Arc::new(config.clone());
-        Arc::new(move |name: &HandlerName| config.handler(name))
-    };
-    let on_event = {
-        let board = Arc::clone(&board);
-        Arc::new(move |event: HandlerEvent| board.note(&event))
-    };
     // The user who runs `check` may have no access to the host's data.
     let (roster, unreadable) = match host::roster(config) {
         Ok(roster) => (roster.read_only(), None),
         Err(failure) => (Roster::default(), Some(failure.text)),
     };
-    let folder = WatchConfig { roster, ..WatchConfig::new(&config.host.handlers, settings) };
-    watch::load_folder(&runtime, &registry, folder, on_event);
-    let error = |text| Found { level: "error", code: Some("SPR0405"), text, ..Found::default() };
-    let mut found: Vec<Found> = board
-        .refusals()
-        .into_iter()
-        .map(|(name, text)| error(format!("{}: {text}", config.host.handlers.join(format!("{name}.wasm")).display())))
-        .collect();
-    found.extend(unreadable.map(|text| Found { level: "warning", code: Some("SPR0403"), ..error(text) }));
+    let refusals = host::load_all(config, &registry, roster)?;
+    let error = |text| Found::coded("error", "SPR0405", text);
+    let mut found = Vec::new();
     let mut names: Vec<_> = registry.handlers().iter().map(|handler| handler.name().clone()).collect();
-    names.extend(board.refusals().into_iter().map(|(name, _)| name));
-    let warnings = host::unused_settings(config, &names).into_iter();
-    found.extend(warnings.map(|text| Found { level: "warning", code: None, ..error(text) }));
+    for (name, text) in refusals {
+        found.push(error(format!("{}: {text}", config.host.handlers.join(format!("{name}.wasm")).display())));
+        names.push(name);
+    }
+    found.extend(unreadable.map(|text| Found::coded("warning", "SPR0403", text)));
+    found.extend(host::unused_settings(config, &names).into_iter().map(Found::warning));
     for endpoint in &config.endpoints {
         if let Err(why) = registry.ready(&endpoint.name) {
             let folder = config.host.handlers.display();
@@ -157,7 +135,7 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
 fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
     let started = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let started = started.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
-    let found = |level, code, text| Found { level, code: Some(code), text, ..Found::default() };
+    let found = Found::coded;
     started.block_on(async {
         let mut all = Vec::new();
         if let Err(failure) = host::engine::reject_embedded_data(config) {
@@ -205,15 +183,11 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
             let warnings = host::inventory::check(config).await.unwrap_or_else(|error| {
                 vec![format!("cannot look for removed queues and subscriptions in the engine: {error}")]
             });
-            all.extend(warnings.into_iter().map(|text| Found { level: "warning", text, ..Found::default() }));
+            all.extend(warnings.into_iter().map(Found::warning));
         }
         for (name, namespace) in &config.servicebus {
             let transport = namespaces::transport(config, name, namespace)?;
-            let sources = config
-                .endpoints
-                .iter()
-                .filter(|endpoint| endpoint.remote.as_ref().is_some_and(|remote| remote.transport == *name));
-            for endpoint in sources {
+            for (endpoint, _) in namespaces::endpoints(config, name) {
                 if let Err(error) = transport.settings(&endpoint.source).await {
                     let text = format!("endpoint {:?}: {error}", endpoint.name.as_str());
                     all.push(found("error", "SPR0501", text));

@@ -1,7 +1,6 @@
 //! What this machine offers: for a person who wonders why something is slow or missing.
 
 use std::{
-    borrow::Cow,
     io::Write as _,
     net::{SocketAddr, TcpListener},
     path::Path,
@@ -19,14 +18,14 @@ use crate::{
     client::{Client, HostArgs},
     config::{self, Config},
     failure::{Exit, Failure, Outcome},
-    host::{databases, engine::reject_embedded_data},
+    host::{databases, engine::reject_embedded_data, parts},
     hostfile::HostFile,
     output::{self, GOOD, WAITING},
 };
 
 #[derive(Debug, Serialize)]
 struct Finding {
-    name: Cow<'static, str>,
+    name: String,
     ok: bool,
     text: String,
 }
@@ -78,38 +77,27 @@ fn here(config: Option<&Path>, args: &HostArgs) -> Vec<Finding> {
         .collect()
 }
 
-fn finding(name: impl Into<Cow<'static, str>>, ok: bool, text: impl Into<String>) -> Finding {
+fn finding(name: impl Into<String>, ok: bool, text: impl Into<String>) -> Finding {
     Finding { name: name.into(), ok, text: text.into() }
 }
 
 /// Replaces the fsync measurement, because such a host commits nothing to its own disk.
 fn postgres_engine(config: &Config) -> Option<Finding> {
     let name = config.host.engine.as_ref()?;
-    let check = || {
-        reject_embedded_data(config).map_err(|failure| failure.text)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| format!("cannot start threads: {error}"))?;
-        let result = runtime.block_on(databases::schema_steps(config, name, &config.stores[name], None));
-        result.map_err(|failure| failure.text)
+    let steps = databases::schema_steps(config, name, &config.stores[name], None);
+    let (ok, text) = match reject_embedded_data(config).and_then(|()| parts::executor()?.block_on(steps)) {
+        Ok(steps) if steps.sql.is_empty() => (true, format!("[store.{name}] is reachable and up to date")),
+        Ok(_) => (false, format!("[store.{name}] needs migrations; start a host or see `sprag schema {name}`")),
+        Err(failure) => (false, failure.text),
     };
-    Some(match check() {
-        Ok(steps) if steps.sql.is_empty() => {
-            finding("engine", true, format!("[store.{name}] is reachable and up to date"))
-        }
-        Ok(_) => finding(
-            "engine",
-            false,
-            format!("[store.{name}] needs migrations; start a host or see `sprag schema {name}`"),
-        ),
-        Err(text) => finding("engine", false, text),
-    })
+    Some(finding("engine", ok, text))
 }
 
 /// Compares each SQL database's clock with this machine's.
 fn clocks(config: &Config) -> Vec<Finding> {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    let runtime = match parts::executor() {
         Ok(runtime) => runtime,
-        Err(error) => return vec![finding("clock", false, format!("cannot start threads: {error}"))],
+        Err(failure) => return vec![finding("clock", false, failure.text)],
     };
     let compare = |(name, database): (&String, _)| {
         let (ok, text) = match runtime.block_on(databases::inspect(config, name, database, drop)) {

@@ -17,17 +17,13 @@ use clap::Args;
 use serde::Serialize;
 use sprag_api::args::parse_id;
 use sprag_console::wire::NewMessage;
-use sprag_core::{
-    format,
-    ids::{EntityName, HandlerName},
-    message::Message,
-};
+use sprag_core::{format, ids::HandlerName, message::Message};
 use sprag_replay::{
     Difference, Effects, HttpError, HttpRequest, HttpResponse, LogLine, NotHandled, Redactor, Run, Sandbox, diff,
 };
-use sprag_runtime::{Compile, Destinations, Environment, HandlerConfig, LoadError, RunInput, Runtime, RuntimeConfig};
+use sprag_runtime::{Compile, Environment, HandlerConfig, LoadError, RunInput, Runtime, RuntimeConfig};
 
-use super::send;
+use super::call::MessageArgs;
 use crate::{
     config::{self, Config, Endpoint},
     failure::{Exit, Failure, Outcome},
@@ -48,12 +44,8 @@ pub(crate) struct InvokeArgs {
     /// Event type [default: the type in the message's envelope]
     #[arg(long = "type", value_name = "TYPE", value_parser = parse_id::<String>)]
     event_type: Option<String>,
-    /// Body: literal text, @FILE, or - for standard input
-    #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true)]
-    body: Option<String>,
-    /// Pass the bytes of --body unchanged, whatever their encoding
-    #[arg(long)]
-    binary: bool,
+    #[command(flatten)]
+    message: MessageArgs,
     /// JSON object with the initial state. The file is never changed
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
@@ -63,12 +55,6 @@ pub(crate) struct InvokeArgs {
     /// Session id
     #[arg(long, value_parser = parse_id::<String>)]
     session: Option<String>,
-    /// Content type of the body
-    #[arg(long, value_name = "TYPE")]
-    content_type: Option<String>,
-    /// Application property; can be repeated
-    #[arg(long = "header", value_name = "K=V")]
-    headers: Vec<String>,
     /// Correlation id
     #[arg(long, value_name = "ID")]
     correlation_id: Option<String>,
@@ -109,8 +95,7 @@ pub(crate) fn invoke(args: &InvokeArgs) -> Outcome {
     let sandbox = load(&args.component, &bytes, settings.clone(), &config)?;
     let environment = Arc::new(LocalEnvironment::new(args.allow_http)?);
 
-    let executor = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let executor = executor.map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
+    let executor = parts::executor()?;
     let Run { mut recording, mut logs, .. } = executor.block_on(async {
         let uses_sql = endpoint.has_sql() && settings.grant.iter().any(|grant| grant.starts_with("sql:"));
         let sql = if uses_sql { Some(database::open(&config, endpoint).await?) } else { None };
@@ -179,19 +164,14 @@ fn select_endpoint<'c>(
 }
 
 fn message(args: &InvokeArgs) -> Result<Message, Failure> {
-    let mut message = NewMessage {
+    let message = NewMessage {
         event_type: args.event_type.clone(),
         id: Some(args.id.clone()),
         session: args.session.clone(),
-        content_type: args.content_type.clone(),
         correlation_id: args.correlation_id.clone(),
         reply_to: args.reply_to.clone(),
-        headers: send::headers(&args.headers)?,
-        ..NewMessage::default()
+        ..args.message.to_message()?
     };
-    if let Some(body) = &args.body {
-        message.set_body(send::read_body(body, args.binary)?);
-    }
     let reply_to_session_id = args.reply_to_session.as_deref().map(Arc::from);
     Ok(Message { reply_to_session_id, ..message.into_message().map_err(Failure::usage)? })
 }
@@ -212,7 +192,7 @@ fn run_input(args: &InvokeArgs, endpoint: &Endpoint, config: &Config) -> Result<
         session: message.session_id.clone(),
         enqueued_at: sprag_clock::now(),
         attempt: args.attempt,
-        destinations: Arc::new(PublishList(endpoint.publish.clone())),
+        destinations: Arc::new(parts::PublishList(endpoint.publish.clone())),
         state: Arc::new(args.state.as_deref().map(state_file::read).transpose()?.unwrap_or_default()),
         max_body: parts::largest_body(endpoint, config),
         trace: decoded.trace.clone(),
@@ -236,16 +216,6 @@ fn load(file: &Path, bytes: &[u8], settings: HandlerConfig, config: &Config) -> 
         let exit = if matches!(error, LoadError::NotGranted { .. }) { Exit::Configuration } else { Exit::Usage };
         Failure::new(exit, format!("cannot load {}: {error}", file.display())).code("SPR0405")
     })
-}
-
-/// The endpoint's `publish` setting. Without a broker, every entity counts as existing.
-struct PublishList(Option<Vec<EntityName>>);
-
-impl Destinations for PublishList {
-    fn check(&self, entity: &EntityName) -> Result<(), String> {
-        let is_allowed = self.0.as_ref().is_none_or(|allowed| allowed.contains(entity));
-        if is_allowed { Ok(()) } else { Err(format!("{entity:?} is not in the endpoint's `publish`")) }
-    }
 }
 
 /// The real clock and real randomness, with the network only on request.

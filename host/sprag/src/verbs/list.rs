@@ -112,7 +112,7 @@ fn list_events(args: &ListArgs<EventFilter>) -> Outcome {
         ("OUTCOME", |event| outcome_cell(event.outcome)),
         ("RUNS", |event| cell(event.attempts)),
         ("CHANGED", |event| time(event.updated_at)),
-        ("REASON", |event| why(event)),
+        ("REASON", why),
     ];
     list_page(args, "events", "no events", columns)
 }

@@ -48,8 +48,7 @@ pub(crate) fn migrate(args: &MigrateArgs) -> Outcome {
         let help = "an endpoint needs inbox = { mode = \"transaction\" } for that";
         return Err(misconfigured(format!("no endpoint runs SQL{store}"), help));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?.block_on(async {
+    parts::executor()?.block_on(async {
         let engine = match !args.dry_run && targets.iter().any(|target| matches!(target.store, StoreRef::Embedded(_))) {
             true => Some(parts::open(&config).await.map_err(explain_lock)?),
             false => None,

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use sprag_build::{Import, Progress, Toolbox, default_tools_folder};
 
 use crate::{
@@ -76,7 +76,8 @@ pub(crate) fn build(args: &BuildArgs) -> Outcome {
     if args.update_sdk {
         projects.iter().try_for_each(sprag_build::update_sdk).map_err(refused)?;
     }
-    let shown = Shown::new();
+    let style = ProgressStyle::with_template("{spinner} {prefix} {wide_msg}");
+    let spinner = ProgressBar::new_spinner().with_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
     let mut built = Vec::new();
     for project in &projects {
         let mut configurations = project.folder.ancestors().map(|it| it.join(config::FILE)).filter(|it| it.is_file());
@@ -93,11 +94,11 @@ pub(crate) fn build(args: &BuildArgs) -> Outcome {
         if args.force {
             sprag_build::invalidate(project, args.out.as_deref(), &toolbox).map_err(refused)?;
         }
-        let mut report = |progress: Progress<'_>| shown.show(progress);
+        let mut report = |progress: Progress<'_>| show_progress(&spinner, progress);
         let one = sprag_build::build_project(project, args.out.as_deref(), &toolbox, &mut report);
-        built.push(one.inspect_err(|_| shown.end()).map_err(refused)?);
+        built.push(one.inspect_err(|_| spinner.finish_and_clear()).map_err(refused)?);
     }
-    shown.end();
+    spinner.finish_and_clear();
     for mut one in built {
         // The rest of WASI needs no grant, and would fill several lines.
         one.imports.retain(|name| !name.starts_with("wasi:") || name.starts_with("wasi:http/outgoing-handler"));
@@ -130,36 +131,15 @@ fn refused(error: sprag_build::Error) -> Failure {
 }
 
 /// A spinner with the newest step on a terminal, a line per step elsewhere.
-struct Shown {
-    spinner: ProgressBar,
-    terminal: bool,
-}
-
-impl Shown {
-    fn new() -> Self {
-        let terminal = std::io::stderr().is_terminal();
-        let spinner = ProgressBar::new_spinner().with_style(
-            ProgressStyle::with_template("{spinner} {prefix} {wide_msg}")
-                .unwrap_or_else(|_| ProgressStyle::default_spinner()),
-        );
-        spinner.set_draw_target(if terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() });
-        Self { spinner, terminal }
-    }
-
-    fn show(&self, progress: Progress<'_>) {
-        match progress {
-            Progress::Step(step) if self.terminal => {
-                self.spinner.set_prefix(output::one_line(step));
-                self.spinner.set_message("");
-                self.spinner.enable_steady_tick(Duration::from_millis(120));
-            }
-            Progress::Step(step) => anstream::eprintln!("{}", output::safe(step)),
-            Progress::Warning(warning) => self.spinner.suspend(|| output::warn(warning)),
-            Progress::Detail(detail) => self.spinner.set_message(output::one_line(detail)),
+fn show_progress(spinner: &ProgressBar, progress: Progress<'_>) {
+    match progress {
+        Progress::Step(step) if std::io::stderr().is_terminal() => {
+            spinner.set_prefix(output::one_line(step));
+            spinner.set_message("");
+            spinner.enable_steady_tick(Duration::from_millis(120));
         }
-    }
-
-    fn end(&self) {
-        self.spinner.finish_and_clear();
+        Progress::Step(step) => anstream::eprintln!("{}", output::safe(step)),
+        Progress::Warning(warning) => spinner.suspend(|| output::warn(warning)),
+        Progress::Detail(detail) => spinner.set_message(output::one_line(detail)),
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     cli::SchemaArgs,
     config::{self, Config},
     failure::{Exit, Failure, Outcome},
-    host::databases,
+    host::{databases, parts},
 };
 
 pub(crate) fn schema(args: &SchemaArgs) -> Outcome {
@@ -17,9 +17,7 @@ pub(crate) fn schema(args: &SchemaArgs) -> Outcome {
         let near = near.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
         return Err(Failure::usage(format!("no [store.{name}] is a database{near}")));
     };
-    let started = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let started = started.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
-    let steps = started.block_on(databases::schema_steps(&config, name, database, args.from))?;
+    let steps = parts::executor()?.block_on(databases::schema_steps(&config, name, database, args.from))?;
     match (steps.sql.is_empty(), steps.found) {
         (true, found) => anstream::eprintln!("[store.{name}] is up to date at schema version {found}"),
         (false, 0) => anstream::eprintln!("[store.{name}] has no tables; this SQL creates them"),

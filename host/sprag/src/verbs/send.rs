@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Serialize, de::IgnoredAny};
 use serde_json::Value;
 use sprag_api::{
@@ -54,20 +54,15 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
         // With an id of its own a message that is sent twice by accident runs once.
         id: Some(args.id.clone().unwrap_or_else(|| hostfile::random_hex(16))),
         session: args.session.clone(),
-        content_type: args.content_type.clone(),
         correlation_id: args.correlation_id.clone(),
         reply_to: args.reply_to.clone(),
         reply_to_session: args.reply_to_session.clone(),
-        headers: headers(&args.headers)?,
-        ..NewMessage::default()
+        ..args.message.to_message()?
     };
     match args.at {
         Some(Moment::Absolute(time)) => message.at = Some(Time(time)),
         Some(Moment::Relative(delay)) => message.delay_ms = Some(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)),
         None => {}
-    }
-    if let Some(body) = &args.body {
-        message.set_body(read_body(body, args.binary)?);
     }
     message.clone().into_message().map_err(Failure::usage)?;
     let client = Client::connect(&args.host)?;
@@ -204,7 +199,7 @@ fn lines(args: &SendArgs, file: &Path) -> Outcome {
     };
     let reader = MessageReader::new(sender.progress.bar.wrap_read(input)).map_err(unreadable);
     let ended = reader.and_then(|reader| sender.all(reader));
-    sender.progress.end();
+    sender.progress.bar.finish_and_clear();
     let (sent, bad) = (sender.sent, sender.bad);
     if let Some((count, first)) = sender.unmatched {
         warn_unmatched(&format!("{count} of {sent} matched no subscription and were discarded, the first at {first}"));
@@ -257,7 +252,7 @@ impl Sender<'_> {
             return Err(Failure::usage(text).help("fix the message, or add --keep-going to skip invalid messages"));
         }
         self.bad += 1;
-        self.progress.say(&text);
+        self.progress.bar.suspend(|| anstream::eprintln!("{text}"));
         Ok(())
     }
 
@@ -305,14 +300,12 @@ impl Sender<'_> {
 struct Progress {
     bar: ProgressBar,
     told: Instant,
-    terminal: bool,
 }
 
 const TELL: Duration = Duration::from_secs(5);
 
 impl Progress {
     fn new(size: Option<u64>) -> Self {
-        let terminal = io::stderr().is_terminal();
         let bar = match size {
             Some(size) => ProgressBar::new(size).with_style(
                 ProgressStyle::with_template("{bar:30} {bytes}/{total_bytes} {msg} {eta}")
@@ -320,23 +313,14 @@ impl Progress {
             ),
             None => ProgressBar::new_spinner(),
         };
-        bar.set_draw_target(if terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() });
-        Self { bar, told: sprag_clock::real::instant(), terminal }
+        Self { bar, told: sprag_clock::real::instant() }
     }
 
     fn sent(&mut self, sent: u64) {
         self.bar.set_message(format!("{sent} sent"));
-        if !self.terminal && self.told.elapsed() >= TELL {
+        if !io::stderr().is_terminal() && self.told.elapsed() >= TELL {
             self.told = sprag_clock::real::instant();
             anstream::eprintln!("{sent} sent");
         }
-    }
-
-    fn say(&self, text: &str) {
-        self.bar.suspend(|| anstream::eprintln!("{text}"));
-    }
-
-    fn end(&self) {
-        self.bar.finish_and_clear();
     }
 }

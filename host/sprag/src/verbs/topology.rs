@@ -12,6 +12,7 @@ use crate::{
     cli::{TopologyArgs, TopologyVerb},
     config::Config,
     failure::{Exit, Failure, Outcome},
+    host::parts,
     namespaces,
     output::{self, GOOD, WAITING},
 };
@@ -20,8 +21,7 @@ pub(crate) fn topology(verb: &TopologyVerb) -> Outcome {
     let (TopologyVerb::Show(args) | TopologyVerb::Diff(args) | TopologyVerb::Apply(args)) = verb;
     let config = Config::load(&args.config)?;
     let chosen = chosen(&config, args)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
+    let runtime = parts::executor()?;
     let mut all = Map::new();
     let mut exit = Exit::Done;
     for name in chosen {

@@ -4,15 +4,9 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_build::{Components, Progress, Toolbox, default_tools_folder};
-use sprag_core::{
-    ids::{EntityName, HandlerName},
-    retry::Jitter,
-};
+use sprag_core::{ids::EntityName, retry::Jitter};
 use sprag_embedded::{Engine, FilterSpec, Tier};
-use sprag_runtime::{
-    Destinations, Registry,
-    watch::{self, WatchConfig},
-};
+use sprag_runtime::{Registry, watch::Roster};
 use sprag_scenarios::Project;
 use sprag_worker::EndpointConfig;
 
@@ -20,7 +14,7 @@ use crate::{
     config::{self, Config, Mode, Queue, Remote, StoreRef},
     failure::Failure,
     host::{
-        self, Board,
+        self,
         engine::HostEngine,
         migrations::{self, Target},
         parts::{self, Parts},
@@ -101,20 +95,14 @@ fn build(directory: &Path, out: &Path, should_build: bool) -> Result<(), sprag_b
 }
 
 fn load_handlers(config: &Config, registry: &Arc<Registry>) -> Result<(), Failure> {
-    let threads = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let threads = threads.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
-    let runtime = threads.block_on(parts::runtime(config))?;
-    let board = Board::new(config.host.handlers.clone(), false);
-    let (mut settings, events) = (config.clone(), Arc::clone(&board));
+    let mut settings = config.clone();
     for handler in settings.handlers.values_mut() {
         // HTTP is stubbed, and the CA files may exist only in production.
         handler.authorities.clear();
         // On a database server this limits one statement, but here it would limit the whole transaction.
         handler.limits.sql_time = handler.limits.sql_time.max(handler.limits.time);
     }
-    let folder = WatchConfig::new(&config.host.handlers, Arc::new(move |name: &HandlerName| settings.handler(name)));
-    watch::load_folder(&runtime, registry, folder, Arc::new(move |event| events.note(&event)));
-    match board.refusals().first() {
+    match host::load_all(&settings, registry, Roster::default())?.first() {
         Some((name, cause)) => Err(Failure::failed(format!("{name}.wasm: {cause}")).code("SPR0405")),
         None => Ok(()),
     }
@@ -173,18 +161,6 @@ fn subscribe(config: &mut Config, topic: &str, subscription: Queue) {
     }
 }
 
-/// A remote broker has entities that the configuration does not declare, so only `publish` restricts destinations.
-struct RemoteDestinations(Option<Vec<EntityName>>);
-
-impl Destinations for RemoteDestinations {
-    fn check(&self, entity: &EntityName) -> Result<(), String> {
-        match &self.0 {
-            Some(allowed) if !allowed.contains(entity) => Err(format!("{entity:?} is not in the endpoint's `publish`")),
-            _ => Ok(()),
-        }
-    }
-}
-
 #[async_trait]
 impl Project for Sandbox {
     fn registry(&self) -> &Arc<Registry> {
@@ -214,7 +190,8 @@ impl Project for Sandbox {
         let endpoints = self.config.endpoints.iter().zip(&self.is_remote).map(|(endpoint, is_remote)| {
             let mut assembled = parts.endpoint(endpoint, &self.config);
             if *is_remote {
-                assembled.destinations = Arc::new(RemoteDestinations(endpoint.publish.clone()));
+                // A remote broker has entities that the configuration does not declare.
+                assembled.destinations = Arc::new(parts::PublishList(endpoint.publish.clone()));
             }
             assembled
         });
