@@ -15,7 +15,7 @@ use std::{
 
 use deadpool::{
     Runtime,
-    managed::{self, Object, PoolError, QueueMode},
+    managed::{self, Metrics, Object, PoolError, QueueMode, RecycleResult, TimeoutType, Timeouts},
 };
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -48,13 +48,35 @@ pub trait Manager: managed::Manager<Error: Display> + 'static {
     fn unavailable(text: String) -> Self::Error;
 }
 
+/// A connection and the start of its idle time. `deadpool` records only when a connection was checked out.
+struct Slot<T> {
+    connection: T,
+    idle_since: Instant,
+}
+
+struct SlotManager<M>(M);
+
+impl<M: Manager> managed::Manager for SlotManager<M> {
+    type Type = Slot<M::Type>;
+    type Error = M::Error;
+
+    async fn create(&self) -> Result<Slot<M::Type>, M::Error> {
+        let connection = self.0.create().await?;
+        Ok(Slot { connection, idle_since: Instant::now() })
+    }
+
+    async fn recycle(&self, slot: &mut Slot<M::Type>, metrics: &Metrics) -> RecycleResult<M::Error> {
+        self.0.recycle(&mut slot.connection, metrics).await
+    }
+}
+
 pub struct ConnectionPool<M: Manager> {
-    pool: managed::Pool<M>,
-    /// The longest wait for a connection.
+    pool: managed::Pool<SlotManager<M>>,
+    /// The longest wait for a connection. A login that has begun by then still runs to its own time limit.
     wait: Duration,
     outage: Mutex<Option<Outage>>,
-    /// When the server was last asked for a connection, if it has none left.
-    full: Mutex<Option<Instant>>,
+    /// When the server was last asked for a connection and why it refused, if it has none left.
+    full: Mutex<Option<(Instant, String)>>,
     /// A connection has been returned or closed.
     freed: Notify,
     /// The number of connections that are [pinned](Pooled::pin).
@@ -81,12 +103,11 @@ pub fn check_limits(size: usize, timeouts: [Duration; 2]) -> Result<(), String> 
 impl<M: Manager> ConnectionPool<M> {
     /// `size` and `wait` must have passed [`check_limits`].
     pub fn new(manager: M, size: usize, wait: Duration) -> Arc<Self> {
-        let pool = managed::Pool::builder(manager)
+        let pool = managed::Pool::builder(SlotManager(manager))
             .max_size(size)
             // The same few connections are reused, so the others can become idle.
             .queue_mode(QueueMode::Lifo)
             .runtime(Runtime::Tokio1)
-            .wait_timeout(Some(wait))
             .build()
             .expect("building fails only without a runtime");
         let (outage, full, freed, pinned) = Default::default();
@@ -96,7 +117,7 @@ impl<M: Manager> ConnectionPool<M> {
     }
 
     pub fn manager(&self) -> &M {
-        self.pool.manager()
+        &self.pool.manager().0
     }
 
     /// A connection for startup, where the caller needs the cause of a failure.
@@ -143,28 +164,36 @@ impl<M: Manager> ConnectionPool<M> {
     async fn get(self: &Arc<Self>) -> Result<Pooled<M>, PoolError<M::Error>> {
         let deadline = Instant::now() + self.wait;
         loop {
-            let (is_last, status) = (Instant::now() >= deadline, self.pool.status());
-            if is_last || status.available > 0 || self.may_grow(status.size) {
-                let attempt = self.pool.get().await;
-                match &attempt {
-                    Err(PoolError::Backend(error)) if !is_last && M::is_full(error, self.has_reusable()) => {
-                        *self.full.lock() = Some(Instant::now());
-                        // A connection may have been returned during the attempt.
-                        continue;
+            let status = self.pool.status();
+            let left = deadline.saturating_duration_since(Instant::now());
+            if status.available > 0 || self.may_grow(status.size) {
+                let timeouts = Timeouts { wait: Some(left), create: None, recycle: None };
+                match self.pool.timeout_get(&timeouts).await {
+                    Ok(object) => {
+                        if Object::metrics(&object).recycle_count == 0 {
+                            *self.full.lock() = None;
+                        }
+                        let (object, pool) = (Some(object), Arc::clone(self));
+                        return Ok(Pooled { object, pool, is_clean: false, is_pinned: false });
                     }
-                    Ok(object) if Object::metrics(object).recycle_count > 0 => {}
-                    _ => *self.full.lock() = None,
+                    Err(PoolError::Backend(error)) if M::is_full(&error, self.has_reusable()) => {
+                        *self.full.lock() = Some((Instant::now(), error.to_string()));
+                    }
+                    Err(error) => {
+                        *self.full.lock() = None;
+                        return Err(error);
+                    }
                 }
-                return Ok(Pooled {
-                    object: Some(attempt?),
-                    pool: Arc::clone(self),
-                    is_clean: false,
-                    is_pinned: false,
-                });
+            } else {
+                tokio::select! {
+                    () = self.freed.notified() => {}
+                    () = tokio::time::sleep(FULL_PAUSE.min(left)) => {}
+                }
             }
-            tokio::select! {
-                () = self.freed.notified() => {}
-                () = tokio::time::sleep(FULL_PAUSE) => {}
+            // After the deadline, only a connection that has been returned meanwhile is worth another round.
+            if Instant::now() >= deadline && self.pool.status().available == 0 {
+                let refusal = self.full.lock().clone().map(|(_, text)| M::unavailable(text));
+                return Err(refusal.map_or(PoolError::Timeout(TimeoutType::Wait), PoolError::Backend));
             }
         }
     }
@@ -173,8 +202,8 @@ impl<M: Manager> ConnectionPool<M> {
     fn may_grow(&self, size: usize) -> bool {
         let pause = if size == 0 { FULL_PAUSE } else { M::GROWTH_PAUSE.min(self.wait / 4) };
         match &mut *self.full.lock() {
-            Some(asked) if asked.elapsed() < pause => return false,
-            Some(asked) => *asked = Instant::now(),
+            Some((asked, _)) if asked.elapsed() < pause => return false,
+            Some((asked, _)) => *asked = Instant::now(),
             None => {}
         }
         true
@@ -184,14 +213,14 @@ impl<M: Manager> ConnectionPool<M> {
         loop {
             tokio::time::sleep(IDLE / 4).await;
             let Some(pool) = pool.upgrade() else { return };
-            pool.pool.retain(|_, metrics| metrics.last_used() < IDLE);
+            pool.pool.retain(|slot, _| slot.idle_since.elapsed() < IDLE);
         }
     }
 }
 
 /// A lent connection. Dropping it closes the connection, unless it was marked as clean.
 pub struct Pooled<M: Manager> {
-    object: Option<Object<M>>,
+    object: Option<Object<SlotManager<M>>>,
     pool: Arc<ConnectionPool<M>>,
     is_clean: bool,
     is_pinned: bool,
@@ -214,21 +243,24 @@ impl<M: Manager> Deref for Pooled<M> {
     type Target = M::Type;
 
     fn deref(&self) -> &M::Type {
-        self.object.as_ref().expect("only `drop` takes the object")
+        &self.object.as_ref().expect("only `drop` takes the object").connection
     }
 }
 
 impl<M: Manager> DerefMut for Pooled<M> {
     fn deref_mut(&mut self) -> &mut M::Type {
-        self.object.as_mut().expect("only `drop` takes the object")
+        &mut self.object.as_mut().expect("only `drop` takes the object").connection
     }
 }
 
 impl<M: Manager> Drop for Pooled<M> {
     fn drop(&mut self) {
-        match self.object.take() {
-            Some(object) if !self.is_clean => drop(Object::take(object)),
-            returned => drop(returned),
+        if let Some(mut object) = self.object.take() {
+            if self.is_clean {
+                object.idle_since = Instant::now();
+            } else {
+                drop(Object::take(object));
+            }
         }
         if self.is_pinned {
             self.pool.pinned.fetch_sub(1, Relaxed);
