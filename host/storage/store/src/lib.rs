@@ -26,6 +26,7 @@ mod records;
 pub mod rules;
 pub mod snapshot;
 pub mod sql;
+pub mod sql_text;
 mod state;
 pub mod wrapper;
 

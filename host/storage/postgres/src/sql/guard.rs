@@ -4,6 +4,8 @@
 //! It is read with `standard_conforming_strings` on, as every connection has it. Who the statement acts as is decided by the server. But a session that has taken a role may always give it back, in more ways than `RESET ROLE`: so
 //! statements begin with one of a few words, and functions that set parameters or carry out text are refused by name, as is nearly all that is the server's own.
 
+use sprag_store::sql_text::{comment_length, quoted_length};
+
 /// How a statement may begin.
 const BEGINNINGS: [&str; 8] = ["select", "insert", "update", "delete", "merge", "with", "values", "table"];
 
@@ -58,94 +60,49 @@ struct Name {
 }
 
 /// Every name and keyword of the statement: what stands outside of literals and comments. Unquoted ones in lower case.
-fn names(text: &str) -> Result<Vec<Name>, String> {
-    let chars: Vec<char> = text.chars().collect();
-    let at = |i: usize| chars.get(i).copied();
+fn names(mut rest: &str) -> Result<Vec<Name>, String> {
     let is_start = |c: char| c.is_alphabetic() || c == '_' || !c.is_ascii();
     let is_part = |c: char| is_start(c) || c.is_ascii_digit() || c == '$';
     let unfinished = |what: &str| format!("{what} in the statement is unterminated");
-    let (mut names, mut i) = (Vec::new(), 0);
-    while let Some(c) = at(i) {
-        match c {
-            '-' if at(i + 1) == Some('-') => {
-                // As the server has it, either character ends the line.
-                while at(i).is_some_and(|c| c != '\n' && c != '\r') {
-                    i += 1;
-                }
+    let mut names = Vec::new();
+    while let Some(first) = rest.chars().next() {
+        let length = match first {
+            // As the server has it, either character ends the line.
+            '-' if rest.starts_with("--") => rest.find(['\n', '\r']).unwrap_or(rest.len()),
+            '/' if rest.starts_with("/*") => comment_length(rest, true).ok_or_else(|| unfinished("a comment"))?,
+            '\'' => quoted_length(rest, b'\'', false).ok_or_else(|| unfinished("a string"))?,
+            'e' | 'E' if rest[1..].starts_with('\'') => {
+                1 + quoted_length(&rest[1..], b'\'', true).ok_or_else(|| unfinished("a string"))?
             }
-            '/' if at(i + 1) == Some('*') => i = after_comment(&chars, i).ok_or_else(|| unfinished("a comment"))?,
-            '\'' => i = after_quote(&chars, i, false).ok_or_else(|| unfinished("a string"))?,
+            // Names written in escapes could be any name.
+            'u' | 'U' if rest[1..].starts_with("&\"") => {
+                return Err("names in Unicode escapes (U&\"…\") are not allowed in handlers".to_owned());
+            }
             '"' => {
-                let end = after_quote(&chars, i, false).ok_or_else(|| unfinished("a quoted name"))?;
-                let inner: String = chars[i + 1..end - 1].iter().collect();
-                names.push(Name { text: inner.replace("\"\"", "\""), is_quoted: true });
-                i = end;
+                let length = quoted_length(rest, b'"', false).ok_or_else(|| unfinished("a quoted name"))?;
+                names.push(Name { text: rest[1..length - 1].replace("\"\"", "\""), is_quoted: true });
+                length
             }
-            '$' if at(i + 1).is_some_and(|c| c == '$' || is_start(c)) => {
-                i = after_dollars(&chars, i).ok_or_else(|| unfinished("a dollar-quoted string"))?;
+            '$' if rest[1..].starts_with(|c: char| c == '$' || is_start(c)) => {
+                dollar_quoted_length(rest).ok_or_else(|| unfinished("a dollar-quoted string"))?
             }
             c if is_start(c) => {
-                let start = i;
-                while at(i).is_some_and(is_part) {
-                    i += 1;
-                }
-                let word: String = chars[start..i].iter().collect::<String>().to_lowercase();
-                match (word.as_str(), at(i)) {
-                    ("e", Some('\'')) => i = after_quote(&chars, i, true).ok_or_else(|| unfinished("a string"))?,
-                    // Names written in escapes could be any name.
-                    ("u", Some('&')) if matches!(at(i + 1), Some('"')) => {
-                        return Err("names in Unicode escapes (U&\"…\") are not allowed in handlers".to_owned());
-                    }
-                    _ => names.push(Name { text: word, is_quoted: false }),
-                }
+                let length = rest.find(|c: char| !is_part(c)).unwrap_or(rest.len());
+                names.push(Name { text: rest[..length].to_lowercase(), is_quoted: false });
+                length
             }
-            c if c.is_ascii_digit() => {
-                while at(i).is_some_and(|c| c.is_ascii_alphanumeric() || c == '.' || c == '_') {
-                    i += 1;
-                }
-            }
-            _ => i += 1,
-        }
+            '0'..='9' => rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '.' && c != '_').unwrap_or(rest.len()),
+            other => other.len_utf8(),
+        };
+        rest = &rest[length..];
     }
     Ok(names)
 }
 
-/// Comments may stand within each other.
-fn after_comment(chars: &[char], start: usize) -> Option<usize> {
-    let (mut depth, mut i) = (0, start);
-    loop {
-        match (chars.get(i)?, chars.get(i + 1)) {
-            ('/', Some('*')) => (depth, i) = (depth + 1, i + 2),
-            ('*', Some('/')) => (depth, i) = (depth - 1, i + 2),
-            _ => i += 1,
-        }
-        if depth == 0 {
-            return Some(i);
-        }
-    }
-}
-
-/// Behind what is quoted; the quote itself is written twice within, or after a backslash where those count.
-fn after_quote(chars: &[char], start: usize, backslashes: bool) -> Option<usize> {
-    let quote = chars[start];
-    let mut i = start + 1;
-    loop {
-        match chars.get(i)? {
-            '\\' if backslashes => i += 2,
-            c if *c == quote && chars.get(i + 1) == Some(&quote) => i += 2,
-            c if *c == quote => return Some(i + 1),
-            _ => i += 1,
-        }
-    }
-}
-
-/// Behind `$tag$ … $tag$`.
-fn after_dollars(chars: &[char], start: usize) -> Option<usize> {
-    let tag_end = (start + 1..chars.len()).find(|i| chars[*i] == '$')?;
-    let tag = &chars[start..=tag_end];
-    let body = tag_end + 1;
-    let found = chars.get(body..)?.windows(tag.len()).position(|window| window == tag)?;
-    Some(body + found + tag.len())
+/// The length of `$tag$ … $tag$`.
+fn dollar_quoted_length(text: &str) -> Option<usize> {
+    let (tag, body) = text.split_at(text[1..].find('$')? + 2);
+    Some(body.find(tag)? + 2 * tag.len())
 }
 
 #[cfg(test)]

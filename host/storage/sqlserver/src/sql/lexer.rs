@@ -1,5 +1,7 @@
 //! Splits a T-SQL statement into tokens, and refuses text that servers might read differently.
 
+use sprag_store::sql_text::{comment_length, quoted_length};
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Token {
     /// Also a comment.
@@ -36,14 +38,16 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token>, String> {
             ' ' | '\t' | '\r' | '\n' => (Token::Space, 1),
             // Either character ends the line.
             '-' if rest.starts_with("--") => (Token::Space, rest.find(['\n', '\r']).unwrap_or(rest.len())),
-            '/' if rest.starts_with("/*") => (Token::Space, comment(rest)?),
+            '/' if rest.starts_with("/*") => {
+                (Token::Space, comment_length(rest, true).ok_or("a comment in the statement is unterminated")?)
+            }
             '\'' => {
-                let length = quoted(rest, '\'').ok_or("a string in the statement is unterminated")?;
+                let length = quoted_length(rest, b'\'', false).ok_or("a string in the statement is unterminated")?;
                 (Token::Quoted { written: rest[..length].to_owned(), name: None }, length)
             }
             '"' | '[' => {
-                let end = if first == '[' { ']' } else { '"' };
-                let length = quoted(rest, end).ok_or("a quoted name in the statement is unterminated")?;
+                let end = if first == '[' { b']' } else { b'"' };
+                let length = quoted_length(rest, end, false).ok_or("a quoted name in the statement is unterminated")?;
                 let written = rest[..length].to_owned();
                 (Token::Quoted { name: Some(written[1..length - 1].to_owned()), written }, length)
             }
@@ -95,38 +99,4 @@ fn number(rest: &str) -> usize {
         end = digits(end + 1 + sign);
     }
     end
-}
-
-/// Comments may stand within each other.
-fn comment(rest: &str) -> Result<usize, String> {
-    let (mut depth, mut at) = (0, 0);
-    loop {
-        let here = &rest[at..];
-        let used = if here.starts_with("/*") {
-            depth += 1;
-            2
-        } else if here.starts_with("*/") {
-            depth -= 1;
-            2
-        } else {
-            let next = here.chars().next().ok_or("a comment in the statement is unterminated")?;
-            next.len_utf8()
-        };
-        at += used;
-        if depth == 0 {
-            return Ok(at);
-        }
-    }
-}
-
-/// How long what is quoted is; the closing quote itself is written twice within.
-fn quoted(rest: &str, end: char) -> Option<usize> {
-    let mut at = 1;
-    loop {
-        at += rest[at..].find(end)? + 1;
-        if !rest[at..].starts_with(end) {
-            return Some(at);
-        }
-        at += 1;
-    }
 }

@@ -1,6 +1,7 @@
 //! Splits a migration into tokens and statements, just far enough to tell code from comments and literals.
 
 use super::Dialect;
+use crate::sql_text::{comment_length, quoted_length};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -58,20 +59,22 @@ pub(super) fn tokenize(sql: &str, dialect: Dialect, hash_comments: bool) -> Vec<
             continue;
         }
         let line_length = || rest.find('\n').unwrap_or(rest.len());
+        let quoted = |closing| quoted_length(rest, closing, false).unwrap_or(rest.len());
+        let comment = || comment_length(rest, dialect != Dialect::Sqlite).unwrap_or(rest.len());
         let dollar_quote = if is_postgres && first == '$' { dollar_quoted_length(rest) } else { None };
         let (kind, length) = match (first, dollar_quote) {
             (_, Some(length)) => (Kind::Literal, length),
             ('-', _) if rest.starts_with("--") => (Kind::Comment, line_length()),
             ('#', _) if hash_comments && starts_line => (Kind::Comment, line_length()),
-            ('/', _) if rest.starts_with("/*") => (Kind::Comment, comment_length(rest, dialect != Dialect::Sqlite)),
+            ('/', _) if rest.starts_with("/*") => (Kind::Comment, comment()),
             ('\\', _) if is_postgres => (Kind::PsqlCommand, line_length()),
-            ('\'', _) => (Kind::Literal, quoted_length(rest, b'\'', false)),
+            ('\'', _) => (Kind::Literal, quoted(b'\'')),
             ('e' | 'E', _) if is_postgres && rest[1..].starts_with('\'') => {
-                (Kind::Literal, 1 + quoted_length(&rest[1..], b'\'', true))
+                (Kind::Literal, quoted_length(&rest[1..], b'\'', true).map_or(rest.len(), |length| 1 + length))
             }
-            ('"', _) => (Kind::QuotedName, quoted_length(rest, b'"', false)),
-            ('[', _) if !is_postgres => (Kind::QuotedName, quoted_length(rest, b']', false)),
-            ('`', _) if dialect == Dialect::Sqlite => (Kind::QuotedName, quoted_length(rest, b'`', false)),
+            ('"', _) => (Kind::QuotedName, quoted(b'"')),
+            ('[', _) if !is_postgres => (Kind::QuotedName, quoted(b']')),
+            ('`', _) if dialect == Dialect::Sqlite => (Kind::QuotedName, quoted(b'`')),
             _ if is_word(first) => (Kind::Word, rest.find(|c| !is_word(c)).unwrap_or(rest.len())),
             _ => (Kind::Symbol, first.len_utf8()),
         };
@@ -83,18 +86,6 @@ pub(super) fn tokenize(sql: &str, dialect: Dialect, hash_comments: bool) -> Vec<
     tokens
 }
 
-/// A doubled closing character stands for itself.
-fn quoted_length(text: &str, closing: u8, backslash_escapes: bool) -> usize {
-    let (bytes, mut at) = (text.as_bytes(), 1);
-    while let Some(&byte) = bytes.get(at) {
-        if byte == closing && bytes.get(at + 1) != Some(&closing) {
-            return at + 1;
-        }
-        at += if byte == closing || backslash_escapes && byte == b'\\' { 2 } else { 1 };
-    }
-    text.len()
-}
-
 fn dollar_quoted_length(text: &str) -> Option<usize> {
     let tag_end = 1 + text[1..].find(|c: char| !c.is_alphanumeric() && c != '_')?;
     if !text[tag_end..].starts_with('$') || text[1..].starts_with(|c: char| c.is_ascii_digit()) {
@@ -102,19 +93,6 @@ fn dollar_quoted_length(text: &str) -> Option<usize> {
     }
     let (tag, body) = text.split_at(tag_end + 1);
     Some(body.find(tag).map_or(text.len(), |length| length + 2 * tag.len()))
-}
-
-fn comment_length(text: &str, nests: bool) -> usize {
-    let (mut depth, mut at) = (1, 2);
-    while let Some(pair) = text.as_bytes().get(at..at + 2) {
-        match pair {
-            b"*/" if depth == 1 => return at + 2,
-            b"*/" => (depth, at) = (depth - 1, at + 2),
-            b"/*" if nests => (depth, at) = (depth + 1, at + 2),
-            _ => at += 1,
-        }
-    }
-    text.len()
 }
 
 /// Splits code tokens at semicolons, or on SQL Server at `GO` lines. No part is empty or includes its separator.
