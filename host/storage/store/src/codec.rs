@@ -195,11 +195,10 @@ impl Writer {
         if depth > MAX_DEPTH {
             return Err(Error::TooDeep);
         }
-        let tag = |out: &mut Self, tag: u8| out.0.push(tag);
         match value {
-            Value::Null => tag(self, 0),
-            Value::Bool(false) => tag(self, 1),
-            Value::Bool(true) => tag(self, 2),
+            Value::Null => self.0.push(0),
+            Value::Bool(false) => self.0.push(1),
+            Value::Bool(true) => self.0.push(2),
             Value::Byte(n) => self.tagged(3, &n.to_le_bytes()),
             Value::Ubyte(n) => self.tagged(4, &n.to_le_bytes()),
             Value::Short(n) => self.tagged(5, &n.to_le_bytes()),
@@ -213,38 +212,18 @@ impl Writer {
             Value::Char(c) => self.tagged(13, &u32::from(*c).to_le_bytes()),
             Value::Timestamp(at) => self.tagged(14, &at.0.to_le_bytes()),
             Value::Uuid(bytes) => self.tagged(15, bytes),
-            Value::Binary(bytes) => {
-                tag(self, 16);
-                self.bytes(bytes);
-            }
-            Value::String(text) => {
-                tag(self, 17);
-                self.text(text);
-            }
-            Value::Symbol(text) => {
-                tag(self, 18);
-                self.text(text);
-            }
-            Value::List(items) => {
-                tag(self, 19);
-                self.number(items.len() as u64);
-                items.iter().try_for_each(|item| self.value(item, depth + 1))?;
-            }
+            Value::Binary(bytes) => self.tagged_bytes(16, bytes),
+            Value::String(text) => self.tagged_bytes(17, text.as_bytes()),
+            Value::Symbol(text) => self.tagged_bytes(18, text.as_bytes()),
+            Value::List(items) => self.tagged_items(19, items, depth)?,
             Value::Map(entries) => {
-                tag(self, 20);
+                self.0.push(20);
                 self.entries(entries, depth)?;
             }
-            Value::Array(items) => {
-                tag(self, 21);
-                self.number(items.len() as u64);
-                items.iter().try_for_each(|item| self.value(item, depth + 1))?;
-            }
-            Value::Decimal(bytes) => {
-                tag(self, 22);
-                self.bytes(bytes);
-            }
+            Value::Array(items) => self.tagged_items(21, items, depth)?,
+            Value::Decimal(bytes) => self.tagged_bytes(22, bytes),
             Value::Described(described) => {
-                tag(self, 23);
+                self.0.push(23);
                 self.value(&described.0, depth + 1)?;
                 self.value(&described.1, depth + 1)?;
             }
@@ -277,29 +256,15 @@ impl Writer {
             footer,
             dead_letter_source,
         } = rare;
-        let optional = |out: &mut Self, bytes: Option<&[u8]>| match bytes {
-            Some(bytes) => {
-                out.0.push(1);
-                out.bytes(bytes);
-            }
-            None => out.0.push(0),
-        };
-        let number = |out: &mut Self, n: Option<i64>| match n {
-            Some(n) => {
-                out.0.push(1);
-                out.signed(n);
-            }
-            None => out.0.push(0),
-        };
-        optional(self, user_id.as_deref());
-        optional(self, content_encoding.as_deref().map(str::as_bytes));
-        optional(self, via_partition_key.as_deref().map(str::as_bytes));
-        optional(self, dead_letter_source.as_ref().map(|name| name.as_str().as_bytes()));
-        number(self, creation_time.map(|at| at.0));
-        number(self, absolute_expiry_time.map(|at| at.0));
-        number(self, group_sequence.map(i64::from));
-        number(self, durable.map(i64::from));
-        number(self, priority.map(i64::from));
+        self.optional(user_id.as_deref(), Self::bytes);
+        self.optional(content_encoding.as_deref().map(str::as_bytes), Self::bytes);
+        self.optional(via_partition_key.as_deref().map(str::as_bytes), Self::bytes);
+        self.optional(dead_letter_source.as_ref().map(|name| name.as_str().as_bytes()), Self::bytes);
+        self.optional(creation_time.map(|at| at.0), Self::signed);
+        self.optional(absolute_expiry_time.map(|at| at.0), Self::signed);
+        self.optional(group_sequence.map(i64::from), Self::signed);
+        self.optional(durable.map(i64::from), Self::signed);
+        self.optional(priority.map(i64::from), Self::signed);
         self.0.push(id_kind(*message_id_kind));
         self.0.push(id_kind(*correlation_id_kind));
         self.entries(annotations, 0)?;
@@ -309,6 +274,24 @@ impl Writer {
     fn tagged(&mut self, tag: u8, bytes: &[u8]) {
         self.0.push(tag);
         self.0.extend_from_slice(bytes);
+    }
+
+    fn tagged_bytes(&mut self, tag: u8, bytes: &[u8]) {
+        self.0.push(tag);
+        self.bytes(bytes);
+    }
+
+    fn tagged_items(&mut self, tag: u8, items: &[Value], depth: u32) -> Result<(), Error> {
+        self.0.push(tag);
+        self.number(items.len() as u64);
+        items.iter().try_for_each(|item| self.value(item, depth + 1))
+    }
+
+    pub(crate) fn optional<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Self, T)) {
+        self.0.push(value.is_some().into());
+        if let Some(value) = value {
+            write(self, value);
+        }
     }
 }
 

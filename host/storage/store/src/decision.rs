@@ -100,13 +100,7 @@ fn records_only(write: &StoreWrite) -> Option<&[MessageId]> {
 
 fn write_message(out: &mut Writer, message: &Message) -> Result<(), Error> {
     let (header, body) = codec::encode(message)?;
-    match &message.session_id {
-        Some(session) => {
-            out.0.push(1);
-            out.text(session.as_str());
-        }
-        None => out.0.push(0),
-    }
+    out.optional(message.session_id.as_ref().map(SessionId::as_str), Writer::text);
     out.bytes(&header);
     out.bytes(&body);
     Ok(())

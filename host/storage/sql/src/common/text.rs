@@ -7,6 +7,8 @@
 use std::borrow::Cow;
 
 const MARK: char = '\u{10FFFF}';
+const ESCAPED_NUL: &str = "\u{10FFFF}0";
+const ESCAPED_MARK: &str = "\u{10FFFF}1";
 
 /// A text on its way into a column or out of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,30 +18,14 @@ pub fn written(text: &str) -> Cow<'_, str> {
     if !text.contains(['\0', MARK]) {
         return Cow::Borrowed(text);
     }
-    let mut out = String::with_capacity(text.len() + 8);
-    for c in text.chars() {
-        match c {
-            '\0' => out.extend([MARK, '0']),
-            MARK => out.extend([MARK, '1']),
-            other => out.push(other),
-        }
-    }
-    Cow::Owned(out)
+    Cow::Owned(text.replace(MARK, ESCAPED_MARK).replace('\0', ESCAPED_NUL))
 }
 
 pub fn read(text: &str) -> String {
     if !text.contains(MARK) {
         return text.to_owned();
     }
-    let mut out = String::with_capacity(text.len());
-    let mut chars = text.chars();
-    while let Some(c) = chars.next() {
-        match c {
-            MARK if chars.next() == Some('0') => out.push('\0'),
-            other => out.push(other),
-        }
-    }
-    out
+    text.replace(ESCAPED_NUL, "\0").replace(ESCAPED_MARK, &MARK.to_string())
 }
 
 #[cfg(test)]
