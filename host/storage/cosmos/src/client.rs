@@ -27,7 +27,7 @@ use super::{
     account::{Account, Credential},
     document::{Document, Key},
     fault::{Fault, is_failover},
-    http::{Http, Received, Sent},
+    http::{Sent, agent, run},
     options::{OpenError, Options},
     signature,
 };
@@ -113,17 +113,19 @@ pub(crate) struct Answer {
     /// Zero where none is said.
     pub(crate) substatus: u32,
     pub(crate) continuation: Option<String>,
+    retry_after: Option<Duration>,
     body: Vec<u8>,
 }
 
 impl Answer {
-    fn of(received: Received) -> Self {
-        let text = |name: &str| received.headers.get(name).and_then(|it| it.to_str().ok()).map(str::to_owned);
+    fn of(received: http::Response<Vec<u8>>) -> Self {
+        let text = |name: &str| received.headers().get(name).and_then(|it| it.to_str().ok()).map(str::to_owned);
         Self {
-            status: received.status,
+            status: received.status().as_u16(),
             substatus: text("x-ms-substatus").and_then(|text| text.trim().parse().ok()).unwrap_or(0),
             continuation: text("x-ms-continuation").filter(|text| !text.is_empty()),
-            body: received.body,
+            retry_after: text("x-ms-retry-after-ms").as_deref().map(hint),
+            body: received.into_body(),
         }
     }
 
@@ -142,16 +144,8 @@ impl Answer {
     }
 }
 
-/// Whom the requests go to, for errors.
-#[derive(Debug, Clone)]
-pub(crate) struct Place {
-    pub(crate) at: String,
-    pub(crate) database: String,
-    pub(crate) container: String,
-}
-
 struct Login {
-    http: Http,
+    agent: ureq::Agent,
     options: Options,
 }
 
@@ -161,7 +155,7 @@ impl Connector for Login {
         if let Some(url) = url {
             options.account = Account::parse_with(url, options.account.tokens()).map_err(|error| error.to_string())?;
         }
-        Ok(Self { http: Http::new(&options).map_err(|error| error.to_string())?, options })
+        Ok(Self { agent: agent(&options).map_err(|error| error.to_string())?, options })
     }
 
     fn target(&self) -> String {
@@ -175,11 +169,11 @@ impl Connector for Login {
 
 pub(crate) struct Client {
     login: Rotating<Login>,
-    place: Place,
+    /// As at startup; `login` has the current credentials.
+    options: Options,
     /// The write region after a failover. `None`: the configured endpoint.
     region: Mutex<Option<String>>,
     room: Arc<Semaphore>,
-    time_limit: Duration,
     throttled: AtomicU64,
     /// When the log has last said so, and of how many.
     told_throttled: Mutex<Option<(Instant, u64)>>,
@@ -207,24 +201,19 @@ impl Next {
 impl Client {
     pub(crate) fn new(options: &Options) -> Result<Self, OpenError> {
         options.check()?;
-        let login = Login { http: Http::new(options)?, options: options.clone() };
+        let login = Login { agent: agent(options)?, options: options.clone() };
         Ok(Self {
             login: Rotating::new(login, None, options.url_source.clone()),
-            place: Place {
-                at: options.account.base.clone(),
-                database: options.database.clone(),
-                container: options.container.clone(),
-            },
+            options: options.clone(),
             region: Mutex::default(),
             room: Arc::new(Semaphore::new(options.concurrency)),
-            time_limit: options.time_limit,
             throttled: AtomicU64::new(0),
             told_throttled: Mutex::default(),
         })
     }
 
-    pub(crate) fn place(&self) -> &Place {
-        &self.place
+    pub(crate) fn options(&self) -> &Options {
+        &self.options
     }
 
     pub(crate) fn throttled(&self) -> u64 {
@@ -234,7 +223,7 @@ impl Client {
     /// An answer that says something about the request: what is only not possible now was tried again.
     pub(crate) async fn call(&self, request: Request) -> Result<Answer, Fault> {
         let begun = Instant::now();
-        let until = begun + self.time_limit;
+        let until = begun + self.options.time_limit;
         let mut tries = 0;
         let mut because = Fault::NoAnswer("the request timed out".to_owned());
         // What is still on its way when the time is over may be carried out, as after any lost answer.
@@ -290,7 +279,7 @@ impl Client {
             let endpoint = account["writableLocations"][0]["databaseAccountEndpoint"].as_str();
             let region = endpoint.and_then(|endpoint| login.options.account.region(endpoint));
             if std::mem::replace(&mut *self.region.lock(), region.clone()) != region {
-                warn!(account = %self.place.at, region, "the Cosmos DB write region has changed");
+                warn!(account = %self.options.account.base, region, "the Cosmos DB write region has changed");
             }
         }
         Ok(())
@@ -300,23 +289,24 @@ impl Client {
         let sent = self.signed(&login.options.account, request).await?;
         let closed = || Fault::NoAnswer("the host is stopping".to_owned());
         let permit = Arc::clone(&self.room).acquire_owned().await.map_err(|_| closed())?;
-        let http = login.http.clone();
+        let agent = login.agent.clone();
         let received = tokio::task::spawn_blocking(move || {
-            let received = http.run(sent);
+            let received = run(&agent, sent);
             drop(permit);
             received
         });
         let back_off = sprag_clock::Backoff::new(FIRST_PAUSE, FIRST_PAUSE * 16).delay(tries);
-        Ok(match received.await {
-            Err(_) => return Err(closed()),
-            Ok(Err(error)) => Next::Again { pause: back_off, because: Fault::NoAnswer(error.to_string()) },
-            Ok(Ok(received)) if received.status == 429 => {
+        Ok(match received.await.map_err(|_| closed())?.map(Answer::of) {
+            Err(error) => Next::Again { pause: back_off, because: Fault::NoAnswer(error.to_string()) },
+            Ok(Answer { status: 429, retry_after, .. }) => {
                 self.note_throttled();
-                Next::Again { pause: hint(&received), because: Fault::Throttled(Duration::ZERO) }
+                Next::Again {
+                    pause: retry_after.unwrap_or(PAUSE_WITHOUT_A_HINT),
+                    because: Fault::Throttled(Duration::ZERO),
+                }
             }
-            Ok(Ok(received)) => {
-                let pause = if received.headers.contains_key(HINT) { hint(&received) } else { back_off };
-                let answer = Answer::of(received);
+            Ok(answer) => {
+                let pause = answer.retry_after.unwrap_or(back_off);
                 // Timed out there, moving, changed by others at this moment, not available.
                 match answer.status {
                     // A partition key range that was split never returns; the query reloads the ranges.
@@ -336,7 +326,7 @@ impl Client {
         let mut told = self.told_throttled.lock();
         if told.is_none_or(|(at, _)| at.elapsed() >= TOLD_EVERY) {
             let more = count.saturating_sub(told.map_or(0, |(_, before)| before));
-            let container = &self.place.container;
+            let container = &self.options.container;
             warn!(%container, requests = more, "Cosmos DB is throttling requests (429), which delays messages; raise the container's throughput");
             *told = Some((Instant::now(), count));
         }
@@ -363,14 +353,14 @@ impl Client {
         let path = utf8_percent_encode(&path, ENCODED);
         let region = self.region.lock().clone().filter(|_| request.on != On::Account);
         // The library's error could repeat what it does not take.
-        let uri = format!("{}{path}", region.as_ref().unwrap_or(&self.place.at)).parse();
+        let uri = format!("{}{path}", region.as_ref().unwrap_or(&self.options.account.base)).parse();
         let uri = uri.map_err(|_| Fault::Invalid("cannot build the document's URL".to_owned()))?;
         Ok(Sent { method: request.method.clone(), uri, headers, body: request.body.clone() })
     }
 
     /// The kind of resource and the link, as they are signed, and the path.
     fn named(&self, on: &On) -> (&'static str, String, String) {
-        let Place { database, container, .. } = &self.place;
+        let Options { database, container, .. } = &self.options;
         let of_database = format!("dbs/{database}");
         let of_container = format!("{of_database}/colls/{container}");
         match on {
@@ -388,11 +378,9 @@ impl Client {
 }
 
 pub(crate) const RANGE_ID: &str = "x-ms-documentdb-partitionkeyrangeid";
-const HINT: &str = "x-ms-retry-after-ms";
 
 /// How long the service asks to wait. Some of its answers have a fraction.
-fn hint(received: &Received) -> Duration {
-    let millis = received.headers.get(HINT).and_then(|it| it.to_str().ok()?.trim().parse::<f64>().ok());
-    let millis = millis.filter(|it| it.is_finite() && (0.0..=3_600_000.0).contains(it));
+fn hint(text: &str) -> Duration {
+    let millis = text.trim().parse::<f64>().ok().filter(|it| (0.0..=3_600_000.0).contains(it));
     millis.map_or(PAUSE_WITHOUT_A_HINT, |it| Duration::from_secs_f64(it / 1_000.0))
 }

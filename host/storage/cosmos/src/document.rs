@@ -1,7 +1,5 @@
 //! A record as a document: NimBus' names, so that an inbox of its and one of ours are one.
 
-use std::fmt::Write as _;
-
 use serde::{Deserialize, Serialize};
 use sprag_core::{
     identity::IdentityHash,
@@ -15,11 +13,7 @@ pub(crate) struct Key(String);
 
 impl Key {
     pub(crate) fn of(endpoint: &EndpointName, message_id: &MessageId) -> Self {
-        let mut hex = String::with_capacity(64);
-        for byte in IdentityHash::of(endpoint, message_id).0 {
-            write!(hex, "{byte:02X}").expect("a string takes what is written");
-        }
-        Self(hex)
+        Self(IdentityHash::of(endpoint, message_id).0.iter().map(|byte| format!("{byte:02X}")).collect())
     }
 
     /// None: it is the key of no record.

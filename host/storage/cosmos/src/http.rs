@@ -1,9 +1,6 @@
-//! One request and its answer, over HTTP. Blocking: it runs where that is allowed.
+//! One request and its response, over HTTP. Blocking: it runs where that is allowed.
 
-use ureq::{
-    Agent,
-    http::{self, Uri},
-};
+use ureq::{Agent, http};
 
 use super::options::{OpenError, Options};
 
@@ -13,44 +10,30 @@ const MOST_BYTES: u64 = 16 << 20;
 /// As it goes out. No `Debug`: it has a signature in it.
 pub(crate) struct Sent {
     pub(crate) method: http::Method,
-    pub(crate) uri: Uri,
+    pub(crate) uri: http::Uri,
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) body: Option<Vec<u8>>,
 }
 
-pub(crate) struct Received {
-    pub(crate) status: u16,
-    pub(crate) headers: http::HeaderMap,
-    pub(crate) body: Vec<u8>,
+pub(crate) fn agent(options: &Options) -> Result<Agent, OpenError> {
+    let builder = match options.account.plain {
+        true => sprag_http::plain(options.request_timeout),
+        false => sprag_http::secure(options.request_timeout, &options.extra_roots)?,
+    };
+    // Every request at the same time keeps its connection for the next.
+    let builder = builder.max_idle_connections(options.concurrency).max_idle_connections_per_host(options.concurrency);
+    Ok(builder.build().new_agent())
 }
 
-#[derive(Clone)]
-pub(crate) struct Http {
-    agent: Agent,
-}
-
-impl Http {
-    pub(crate) fn new(options: &Options) -> Result<Self, OpenError> {
-        let builder = match options.account.plain {
-            true => sprag_http::plain(options.request_timeout),
-            false => sprag_http::secure(options.request_timeout, &options.extra_roots)?,
-        };
-        // Every request at the same time keeps its connection for the next.
-        let builder =
-            builder.max_idle_connections(options.concurrency).max_idle_connections_per_host(options.concurrency);
-        Ok(Self { agent: builder.build().new_agent() })
+pub(crate) fn run(agent: &Agent, sent: Sent) -> Result<http::Response<Vec<u8>>, ureq::Error> {
+    let mut built = http::Request::builder().method(sent.method).uri(sent.uri);
+    for (name, value) in &sent.headers {
+        built = built.header(*name, value);
     }
-
-    pub(crate) fn run(&self, sent: Sent) -> Result<Received, ureq::Error> {
-        let mut built = http::Request::builder().method(sent.method).uri(sent.uri);
-        for (name, value) in &sent.headers {
-            built = built.header(*name, value);
-        }
-        let mut response = match sent.body {
-            Some(body) => self.agent.run(built.body(body)?)?,
-            None => self.agent.run(built.body(())?)?,
-        };
-        let body = response.body_mut().with_config().limit(MOST_BYTES).read_to_vec()?;
-        Ok(Received { status: response.status().as_u16(), headers: response.headers().clone(), body })
-    }
+    let mut response = match sent.body {
+        Some(body) => agent.run(built.body(body)?)?,
+        None => agent.run(built.body(())?)?,
+    };
+    let body = response.body_mut().with_config().limit(MOST_BYTES).read_to_vec()?;
+    Ok(response.map(|_| body))
 }

@@ -39,6 +39,7 @@ use sprag_core::{
     ids::{EndpointName, MessageId},
     time::Timestamp,
 };
+use sprag_sql::pool::detach;
 use sprag_store::{
     Error,
     inbox::Inbox,
@@ -51,17 +52,13 @@ pub struct CosmosInbox(Arc<Inner>);
 
 struct Inner {
     client: Client,
-    concurrency: usize,
     purger: purge::Purger,
 }
 
 impl std::fmt::Debug for CosmosInbox {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let place = self.0.client.place();
-        f.debug_struct("CosmosInbox")
-            .field("at", &place.at)
-            .field("container", &place.container)
-            .finish_non_exhaustive()
+        let Options { account, container, .. } = self.0.client.options();
+        f.debug_struct("CosmosInbox").field("at", &account.base).field("container", container).finish_non_exhaustive()
     }
 }
 
@@ -69,8 +66,8 @@ impl CosmosInbox {
     /// Asks the account for its consistency, and makes sure of the container.
     pub async fn open(options: Options) -> Result<Self, OpenError> {
         let client = Client::new(&options)?;
-        opening::prepare(&client, &options).await?;
-        Ok(Self(Arc::new(Inner { client, concurrency: options.concurrency, purger: purge::Purger::default() })))
+        opening::prepare(&client).await?;
+        Ok(Self(Arc::new(Inner { client, purger: purge::Purger::default() })))
     }
 
     /// How often the service has said since the start that there were too many requests (429). Each was waited out, within the time of its call (A59).
@@ -108,23 +105,20 @@ impl Inbox for CosmosInbox {
 
     async fn recorded(&self, asked: &[(EndpointName, MessageId)]) -> Result<Vec<bool>, Error> {
         let keys: Vec<_> = asked.iter().map(|(endpoint, id)| Key::of(endpoint, id)).collect();
-        let answers = stream::iter(keys).map(|key| self.is_recorded(key)).buffered(self.0.concurrency);
+        let answers = stream::iter(keys).map(|key| self.is_recorded(key)).buffered(self.0.client.options().concurrency);
         Ok(answers.try_collect().await?)
     }
 
     async fn record(&self, endpoint: &EndpointName, ids: &[MessageId]) -> Result<(), Error> {
         let (inbox, endpoint, ids) = (self.clone(), endpoint.clone(), ids.to_vec());
         // A task of its own: a record ends whatever becomes of its caller. One after the other: none before those in front of it.
-        let records = tokio::spawn(async move {
+        detach(Box::pin(async move {
             for id in &ids {
                 inbox.create(&endpoint, id).await?;
             }
-            Ok::<_, Fault>(())
-        });
-        match records.await {
-            Ok(recorded) => Ok(recorded?),
-            Err(error) => Err(Error::Unavailable(format!("the inbox write was aborted: {error}"))),
-        }
+            Ok(())
+        }))
+        .await
     }
 
     async fn purge(&self, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Error> {
@@ -137,6 +131,6 @@ impl Inbox for CosmosInbox {
 
     /// In the order of the records' keys, which is none that means anything.
     async fn list(&self, filter: &InboxFilter, page: &Page) -> Result<Listing<InboxRow>, Error> {
-        Ok(query::list(&self.0.client, filter, page).await?)
+        query::list(&self.0.client, filter, page).await
     }
 }

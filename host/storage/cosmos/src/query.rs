@@ -7,10 +7,13 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use sprag_core::{ids::EndpointName, time::Timestamp};
-use sprag_store::query::{InboxFilter, InboxRow, Listing, Page};
+use sprag_store::{
+    Error,
+    query::{InboxFilter, InboxRow, Listing, Page},
+};
 
 use super::{
-    client::{Client, On, RANGE_ID, Request},
+    client::{Answer, Client, On, RANGE_ID, Request},
     document::{self, Document, Key},
     fault::Fault,
 };
@@ -66,10 +69,8 @@ pub(crate) async fn size(client: &Client, endpoint: &EndpointName) -> Result<u64
 }
 
 /// In the order of keys, which every partition has an index of; the cursor is the last key.
-pub(crate) async fn list(client: &Client, filter: &InboxFilter, page: &Page) -> Result<Listing<InboxRow>, Fault> {
-    if !(1..=1_000).contains(&page.limit) {
-        return Err(Fault::Invalid(format!("the page size must be 1 to 1000, not {}", page.limit)));
-    }
+pub(crate) async fn list(client: &Client, filter: &InboxFilter, page: &Page) -> Result<Listing<InboxRow>, Error> {
+    page.size()?;
     let mut conditions = Vec::new();
     let mut values = Vec::new();
     if let Some(endpoint) = &filter.endpoint {
@@ -88,9 +89,7 @@ pub(crate) async fn list(client: &Client, filter: &InboxFilter, page: &Page) -> 
         conditions.push("c.createdAtUtc < @until");
         values.push(("@until", document::written(until)));
     }
-    if let Some(cursor) = &page.after {
-        let strange = || Fault::Invalid(format!("{cursor:?} is not a valid pagination cursor"));
-        let key = Key::read(cursor).ok_or_else(strange)?;
+    if let Some(key) = page.cursor(Key::read)? {
         conditions.push("c.id > @after");
         values.push(("@after", key.as_str().to_owned()));
     }
@@ -98,11 +97,8 @@ pub(crate) async fn list(client: &Client, filter: &InboxFilter, page: &Page) -> 
     let text = format!("SELECT c.id, c.endpointId, c.messageId, c.createdAtUtc FROM c {conditions}ORDER BY c.id");
     let mut found: Vec<Document> = everywhere(client, Query { text, values }, page.limit + 1).await?;
     found.sort_by(|a, b| a.id.cmp(&b.id));
-    let more = found.len() > page.limit as usize;
-    found.truncate(page.limit as usize);
-    let next = found.last().filter(|_| more).map(|last| last.id.clone());
-    let items = found.into_iter().map(row).collect::<Result<_, _>>()?;
-    Ok(Listing { items, next })
+    let Listing { items, next } = page.cut(found.into_iter().map(|it| (it.id.clone(), it)), String::clone)?;
+    Ok(Listing { items: items.into_iter().map(row).collect::<Result<_, Fault>>()?, next })
 }
 
 fn row(document: Document) -> Result<InboxRow, Fault> {
@@ -158,19 +154,20 @@ async fn everywhere<T: DeserializeOwned>(client: &Client, query: Query, limit: u
     }
 }
 
+async fn read_page(client: &Client, mut request: Request, continuation: Option<String>) -> Result<Answer, Fault> {
+    if let Some(continuation) = continuation {
+        request = request.with("x-ms-continuation", continuation);
+    }
+    let answer = client.call(request).await?;
+    if answer.status == 200 { Ok(answer) } else { Err(answer.refused()) }
+}
+
 /// Around a split, the service lists a range together with those that replace it.
 async fn live_ranges(client: &Client) -> Result<Vec<String>, Fault> {
     let mut ranges = Vec::new();
     let mut continuation = None;
     loop {
-        let mut request = Request::get(On::Ranges);
-        if let Some(place) = continuation {
-            request = request.with("x-ms-continuation", place);
-        }
-        let answer = client.call(request).await?;
-        if answer.status != 200 {
-            return Err(answer.refused());
-        }
+        let answer = read_page(client, Request::get(On::Ranges), continuation).await?;
         ranges.extend(answer.json::<Ranges>()?.ranges);
         continuation = answer.continuation;
         if continuation.is_none() {
@@ -192,19 +189,13 @@ async fn within<T: DeserializeOwned>(
     let mut continuation = None;
     loop {
         let left = limit - u32::try_from(found.len()).unwrap_or(limit).min(limit);
-        let mut request = Request::post(On::Documents, query)?
+        let request = Request::post(On::Documents, query)?
             .with("content-type", "application/query+json".to_owned())
             .with("x-ms-documentdb-isquery", "True".to_owned())
             .with("x-ms-documentdb-query-enablecrosspartition", "True".to_owned())
             .with(RANGE_ID, range.clone())
             .with("x-ms-max-item-count", left.min(MOST_OF_A_PAGE).to_string());
-        if let Some(place) = continuation {
-            request = request.with("x-ms-continuation", place);
-        }
-        let answer = client.call(request).await?;
-        if answer.status != 200 {
-            return Err(answer.refused());
-        }
+        let answer = read_page(client, request, continuation).await?;
         found.extend(answer.json::<Part<T>>()?.documents);
         continuation = answer.continuation;
         if continuation.is_none() || found.len() >= limit as usize {
