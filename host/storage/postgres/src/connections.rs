@@ -154,20 +154,8 @@ impl<'c> Connection<'c> {
         for step in steps {
             statements.push(self.bounded(self.client.prepare_cached(step.sql)).await?);
         }
-        let begin = async {
-            if matches!(around, Around::Begin | Around::Both) {
-                self.client.batch_execute("BEGIN").await
-            } else {
-                Ok(())
-            }
-        };
-        let commit = async {
-            if matches!(around, Around::Commit | Around::Both) {
-                self.client.batch_execute("COMMIT").await
-            } else {
-                Ok(())
-            }
-        };
+        let begin = self.send_if(matches!(around, Around::Begin | Around::Both), "BEGIN");
+        let commit = self.send_if(matches!(around, Around::Commit | Around::Both), "COMMIT");
         let values: Vec<Vec<&(dyn ToSql + Sync)>> = steps.iter().map(|step| borrowed(&step.values)).collect();
         let queries = values.iter().zip(&statements).map(|(values, statement)| self.client.query(statement, values));
         let all = async {
@@ -179,6 +167,10 @@ impl<'c> Connection<'c> {
             Ok(answers)
         };
         self.bounded(all).await
+    }
+
+    async fn send_if(&self, is_needed: bool, sql: &str) -> Result<(), tokio_postgres::Error> {
+        if is_needed { self.client.batch_execute(sql).await } else { Ok(()) }
     }
 
     /// Statements without values.

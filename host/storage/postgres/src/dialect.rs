@@ -1,7 +1,5 @@
 //! Connects the PostgreSQL modules to the store's interface.
 
-use std::fmt;
-
 use sprag_sql::{
     pool::Lender as _,
     sql_store::{
@@ -33,14 +31,6 @@ impl Connection for Lease {
         &DIALECT
     }
 
-    async fn rows(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<Vec<Row>, Fault> {
-        driver::rows(self.connection(), text, parameters).await
-    }
-
-    async fn execute(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<u64, Fault> {
-        driver::execute(self.connection(), text, parameters).await
-    }
-
     async fn record(&mut self, writes: &[&Prepared]) -> Result<Option<Locked>, Fault> {
         batch::record(self.connection(), writes).await.map(Some)
     }
@@ -62,11 +52,5 @@ impl Connection for Lease {
 impl LinkSource for Connections {
     async fn link(&self) -> Result<Link, Error> {
         Ok(Box::new(self.lend().await?))
-    }
-}
-
-impl fmt::Debug for Connections {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.peer().fmt(f)
     }
 }

@@ -53,6 +53,13 @@ impl DriverError for PostgresError {
         self.0.as_db_error().is_some_and(|error| error.parsed_severity() == Some(Severity::Error))
     }
 
+    fn rejection(&self) -> Option<&str> {
+        // These states end the connection.
+        let is_outage =
+            |error: &DbError| ["08", "57P", "25P03"].iter().any(|code| error.code().code().starts_with(code));
+        self.0.as_db_error().filter(|error| !is_outage(error)).map(DbError::message)
+    }
+
     fn to_error(&self) -> Error {
         tracing::debug!(error = %chain(&self.0), detail = ?self.0.as_db_error(), "a call to the database failed");
         told(&self.0)

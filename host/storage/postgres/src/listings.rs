@@ -215,22 +215,18 @@ pub(crate) async fn inbox(
     let (endpoint, id) = (filter.endpoint.clone().map(Text), filter.message_id.clone().map(Text));
     // Leases first: what ends between the two statements is shown twice, not lost.
     let leases = connection.rows(LEASES, &[&at, &key, &part, &endpoint, &id]).await?;
-    let rows = match &filter.message_id {
-        Some(id) => {
-            let endpoints: Vec<EndpointName> = match filter.endpoint.clone() {
-                Some(endpoint) => vec![endpoint],
-                None => {
-                    let names = convert(connection.rows(INBOX_NAMES, &[]).await?)?;
-                    names.iter().map(|row| Ok(text(row, 0)?.into())).collect::<Result<_, Fault>>()?
-                }
-            };
-            let keys: Vec<Key> = endpoints.iter().map(|endpoint| message_key(endpoint, id)).collect();
+    let rows = match (&filter.message_id, &filter.endpoint) {
+        (Some(id), Some(endpoint)) => {
+            connection.rows(INBOX_OF_IDS, &[&at, &key, &part, &vec![message_key(endpoint, id)]]).await?
+        }
+        (Some(id), None) => {
+            let names = convert(connection.rows(INBOX_NAMES, &[]).await?)?;
+            let keys = names.iter().map(|row| Ok(message_key(&text(row, 0)?.into(), id)));
+            let keys = keys.collect::<Result<Vec<Key>, Fault>>()?;
             connection.rows(INBOX_OF_IDS, &[&at, &key, &part, &keys]).await?
         }
-        None => match filter.endpoint.clone() {
-            Some(endpoint) => connection.rows(INBOX_OF_ENDPOINT, &[&at, &key, &part, &Text(endpoint)]).await?,
-            None => connection.rows(INBOX, &[&at, &key, &part]).await?,
-        },
+        (None, Some(_)) => connection.rows(INBOX_OF_ENDPOINT, &[&at, &key, &part, &endpoint]).await?,
+        (None, None) => connection.rows(INBOX, &[&at, &key, &part]).await?,
     };
     Ok((convert(leases)?, convert(rows)?))
 }

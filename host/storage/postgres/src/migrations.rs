@@ -1,12 +1,10 @@
 //! Applies migrations of handlers' tables as the store's user, and grants the handlers' role access to new tables.
 
 mod blockers;
-mod failure;
 mod history;
 
 use std::time::Duration;
 
-use failure::{Failure, rejection};
 use history::HistoryTable;
 use sprag_clock::Instant;
 use sprag_sql::{MIGRATION_TIMEOUT, pool::Lender as _};
@@ -16,7 +14,7 @@ use tokio_postgres::error::{DbError, ErrorPosition, SqlState};
 use crate::{
     connections::{Connection, OpenFault},
     driver::quoted,
-    fault::Fault,
+    fault::{Fault, PostgresFault as _},
     locks::AdvisoryLock,
     options::{OpenError, Options},
     pool::Connections,
@@ -56,9 +54,10 @@ impl PostgresStore {
         let connections = connect(options).await?;
         let result = async {
             let lease = connections.lend().await.map_err(Fault::from)?;
-            Ok(pending(migrations, &HistoryTable::find(lease.connection(), options, migrations).await?.rows)?)
+            let history = HistoryTable::find(lease.connection(), options, migrations).await?;
+            pending(migrations, &history.rows)
         };
-        Ok(result.await.map_err(|Failure(error)| error))
+        Ok(result.await)
     }
 
     /// Applies the first pending migration and returns those that were pending. Each call has its own connections,
@@ -79,7 +78,7 @@ impl PostgresStore {
             }
             result
         };
-        Ok(result.await.map_err(|Failure(error)| error))
+        Ok(result.await)
     }
 }
 
@@ -101,7 +100,7 @@ async fn connect(options: &Options) -> Result<Connections, OpenError> {
 
 /// Holds the lock in an idle transaction, which also works through a transaction pooler. It polls because a waiting
 /// statement has a snapshot, for which the other process's `CREATE INDEX CONCURRENTLY` would wait in turn.
-async fn lock(connection: Connection<'_>, on_wait: &(dyn Fn(&str) + Sync)) -> Result<(), Failure> {
+async fn lock(connection: Connection<'_>, on_wait: &(dyn Fn(&str) + Sync)) -> Result<(), MigrationError> {
     let (started, mut has_reported) = (Instant::now(), false);
     while started.elapsed() < MIGRATION_TIMEOUT {
         connection.batch("BEGIN ISOLATION LEVEL READ COMMITTED").await?;
@@ -115,7 +114,7 @@ async fn lock(connection: Connection<'_>, on_wait: &(dyn Fn(&str) + Sync)) -> Re
         }
         tokio::time::sleep(LOCK_POLL_INTERVAL).await;
     }
-    Err(MigrationError::Unavailable("another process has been migrating this database for an hour".to_owned()).into())
+    Err(MigrationError::Unavailable("another process has been migrating this database for an hour".to_owned()))
 }
 
 async fn migrate(
@@ -123,7 +122,7 @@ async fn migrate(
     options: &Options,
     migrations: &[Migration],
     on_wait: &(dyn Fn(&str) + Sync),
-) -> Result<Vec<usize>, Failure> {
+) -> Result<Vec<usize>, MigrationError> {
     let lease = connections.lend().await.map_err(Fault::from)?;
     let connection = lease.connection().with_patience(MIGRATION_TIMEOUT);
     let history = HistoryTable::find(connection, options, migrations).await?;
@@ -154,7 +153,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    async fn apply_in_transaction(&mut self) -> Result<(), Failure> {
+    async fn apply_in_transaction(&mut self) -> Result<(), MigrationError> {
         self.connection.begin().await?;
         self.prepare().await?;
         let existing = self.relations().await?;
@@ -170,16 +169,16 @@ impl Run<'_> {
         if let Err(fault) = blockers::watch(connections, pid, work, |found| blocker = Some(found)).await {
             let Some(error) = rejection(&fault) else { return Err(fault.into()) };
             let line = line_of(error, &self.script.sql);
-            return Err(Failure(match is_lock_conflict(error) {
+            return Err(match is_lock_conflict(error) {
                 true => self.migration.blocked(line, blocker),
                 false => self.migration.failed(line, describe(error)),
-            }));
+            });
         }
         self.commit(&existing, self.migration.checksum()).await
     }
 
     /// Records each step, so that a later attempt does not repeat it.
-    async fn apply_steps(&mut self) -> Result<(), Failure> {
+    async fn apply_steps(&mut self) -> Result<(), MigrationError> {
         let completed = self.migration.completed_steps(&self.history.rows)?;
         self.prepare().await?;
         let initial = self.relations().await?;
@@ -199,7 +198,7 @@ impl Run<'_> {
         self.commit(&existing, self.migration.checksum()).await
     }
 
-    async fn execute(&self, step: &Step, initial: &[u32]) -> Result<(), Failure> {
+    async fn execute(&self, step: &Step, initial: &[u32]) -> Result<(), MigrationError> {
         // Interrupting a concurrent build would leave an invalid index, and nobody queues behind it.
         let is_concurrent = step.kind == StepKind::Concurrent;
         let setting = self.connection.row("SELECT current_setting('lock_timeout')", &[]).await?;
@@ -219,19 +218,19 @@ impl Run<'_> {
             let Some(error) = rejection(&fault) else { return Err(fault.into()) };
             let line = Some(step.line + line_of(error, &step.sql).map_or(0, |line| line - 1));
             if is_lock_conflict(error) && step.kind == StepKind::Atomic {
-                return Err(self.migration.blocked(line, blocker).into());
+                return Err(self.migration.blocked(line, blocker));
             }
             // The step may have had its own BEGIN.
             self.connection.batch("ROLLBACK").await?;
             let leftovers = self.invalid_indexes(|oid, name| !initial.contains(&oid) || names(step, name)).await?;
-            return Err(self.migration.incomplete(line, error.message(), &leftovers).into());
+            return Err(self.migration.incomplete(line, error.message(), &leftovers));
         }
         if is_concurrent {
             self.connection.execute("SELECT set_config('lock_timeout', $1, false)", &[&lock_timeout]).await?;
             // IF NOT EXISTS accepts the invalid index of an earlier attempt.
             let leftovers = self.invalid_indexes(|_, name| names(step, name)).await?;
             if !leftovers.is_empty() {
-                return Err(self.migration.incomplete(Some(step.line), "the index was not built", &leftovers).into());
+                return Err(self.migration.incomplete(Some(step.line), "the index was not built", &leftovers));
             }
         }
         Ok(())
@@ -247,7 +246,7 @@ impl Run<'_> {
     }
 
     /// Sets the session up for the file, and creates the history.
-    async fn prepare(&mut self) -> Result<(), Failure> {
+    async fn prepare(&mut self) -> Result<(), MigrationError> {
         let (is_local, time, lock_time) =
             (self.script.in_transaction, MIGRATION_TIMEOUT.as_millis(), LOCK_TIMEOUT.as_millis());
         let set = if is_local { "SET LOCAL" } else { "SET" };
@@ -270,28 +269,28 @@ impl Run<'_> {
         Ok(self.connection.row("SELECT array_agg(oid) FROM pg_class", &[]).await?.ok_or(Fault::NoAnswer)?.get(0))
     }
 
-    async fn reject_ambiguous_names(&self) -> Result<(), Failure> {
+    async fn reject_ambiguous_names(&self) -> Result<(), MigrationError> {
         // A file that sets the path has chosen its schemas.
         let Some(role) = self.role.filter(|_| !self.script.mentions("search_path")) else { return Ok(()) };
         let rows = self.connection.rows(search_path::AMBIGUOUS_NAMES, &[&role]).await?;
         match rows.iter().find(|row| self.script.mentions(row.get(0))) {
-            Some(row) => Err(self.migration.ambiguous(row.get(0), row.get(1), row.get(2)).into()),
+            Some(row) => Err(self.migration.ambiguous(row.get(0), row.get(1), row.get(2))),
             None => Ok(()),
         }
     }
 
     /// Hosts that no longer find Sprag's tables would create empty ones, and leave the waiting messages behind.
-    async fn reject_lost_tables(&self) -> Result<(), Failure> {
+    async fn reject_lost_tables(&self) -> Result<(), MigrationError> {
         if self.history.has_own_path || !self.script.mentions("search_path") {
             return Ok(());
         }
         let Some(schema) = search_path::lost_schema(self.connection).await? else { return Ok(()) };
         let cause = format!("hosts would not find Sprag's tables with this default search path; add {schema} to it");
-        Err(self.migration.failed(None, cause).into())
+        Err(self.migration.failed(None, cause))
     }
 
     /// Grants the relations that are not among `existing`, records the checksum and commits.
-    async fn commit(&mut self, existing: &[u32], checksum: String) -> Result<(), Failure> {
+    async fn commit(&mut self, existing: &[u32], checksum: String) -> Result<(), MigrationError> {
         let (connection, in_transaction) = (self.connection, self.script.in_transaction);
         // The output of pg_dump, for example, clears the search path and may change the user.
         connection.batch("SET LOCAL SESSION AUTHORIZATION DEFAULT; SET LOCAL role TO DEFAULT").await?;
@@ -306,14 +305,19 @@ impl Run<'_> {
             connection.batch(&grants.iter().map(|row| row.get::<_, &str>(0)).collect::<String>()).await?;
             // After a GRANT ON ALL TABLES, no host would start.
             match role::check(connection, role).await {
-                Err(OpenFault::Open(error)) if in_transaction => return Err(self.migration.failed(None, error).into()),
-                Err(OpenFault::Open(error)) => return Err(self.migration.incomplete(None, error, "").into()),
+                Err(OpenFault::Open(error)) if in_transaction => return Err(self.migration.failed(None, error)),
+                Err(OpenFault::Open(error)) => return Err(self.migration.incomplete(None, error, "")),
                 Err(OpenFault::Fault(fault)) => return Err(fault.into()),
                 Ok(()) => {}
             }
         }
         Ok(connection.batch("COMMIT").await?)
     }
+}
+
+/// The server's error, unless it ends the connection.
+fn rejection(fault: &Fault) -> Option<&DbError> {
+    fault.rejection().and(fault.db_error())
 }
 
 fn is_lock_conflict(error: &DbError) -> bool {

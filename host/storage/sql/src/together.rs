@@ -234,29 +234,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_round_trip_holds_nobody_up() {
         let together = Together::<Number>::new(2);
-        let (go_on, wait) = oneshot::channel::<()>();
-        let wait = Arc::new(Mutex::new(Some(wait)));
-        let run = {
-            let wait = Arc::clone(&wait);
-            move |calls| {
-                let wait = wait.lock().take();
-                async move {
-                    if let Some(wait) = wait {
-                        wait.await.unwrap();
-                    }
-                    answer(calls);
-                }
+        let run = |calls: Vec<Waiting<Number>>| async move {
+            if calls[0].call.0 == 1 {
+                tokio::time::sleep(Duration::from_secs(3_600)).await;
             }
+            answer(calls);
         };
         let first = tokio::spawn({
-            let (together, run) = (together.clone(), run.clone());
+            let together = together.clone();
             async move { together.call(Number(1), run).await }
         });
-        while wait.lock().is_some() {
-            tokio::task::yield_now().await;
-        }
+        tokio::time::sleep(SLOW / 2).await;
         assert_eq!(together.call(Number(2), run).await.unwrap(), 21);
-        go_on.send(()).unwrap();
+        assert!(!first.is_finished());
         assert_eq!(first.await.unwrap().unwrap(), 11);
     }
 

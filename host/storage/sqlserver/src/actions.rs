@@ -65,7 +65,7 @@ pub(crate) async fn insert(
     at: Timestamp,
     audit: i64,
 ) -> Result<i64, Fault> {
-    let (names, key) = (&connection.names(), wish.idempotency_key.as_deref().map(digest_key));
+    let key = wish.idempotency_key.as_deref().map(digest_key);
     let values = vec![
         wish.kind.name().into(),
         wish.endpoint.as_str().into(),
@@ -76,10 +76,10 @@ pub(crate) async fn insert(
         at.0.into(),
         audit.into(),
     ];
-    let id = scalar(&connection.rows(Script::of(names, CREATE, values)).await?)?;
-    connection.execute(Script::of(names, NAME_TARGET, vec![target.into(), id.into()])).await?;
+    let id = scalar(&connection.rows(Script::of(CREATE, values)).await?)?;
+    connection.execute(Script::of(NAME_TARGET, vec![target.into(), id.into()])).await?;
     if let Some(key) = &key {
-        connection.execute(Script::of(names, NAME_KEY, vec![key.into(), id.into()])).await?;
+        connection.execute(Script::of(NAME_KEY, vec![key.into(), id.into()])).await?;
     }
     Ok(id)
 }

@@ -16,7 +16,7 @@ use super::{
     connections::Connection,
     fault::Fault,
     fences, leases,
-    script::{Names, Script, Value, binary, for_hashes, for_rows, now, optional, values},
+    script::{Script, Value, binary, for_hashes, for_rows, now, optional, values},
     state,
 };
 
@@ -110,35 +110,33 @@ pub(crate) async fn lock(connection: &mut Connection, batch: &[&Prepared], begin
     if begin {
         connection.begin().await?;
     }
-    let names = &connection.names();
-    let fences = connection.all_rows(for_hashes(names, fences::HOLD, &plan::fences(batch))).await?;
-    let mut locked = Locked { fences, leases: leases::hold(connection, names, batch).await?, ..Locked::default() };
+    let fences = connection.all_rows(for_hashes(fences::HOLD, &plan::fences(batch))).await?;
+    let mut locked = Locked { fences, leases: leases::hold(connection, batch).await?, ..Locked::default() };
     let mut decisions: Vec<_> = batch.iter().flat_map(|write| &write.decision).collect();
     decisions.sort_unstable_by_key(|row| &row.hash);
     let rows = decisions.iter().map(|row| values![&row.hash, &row.endpoint, &row.message_id, row.outcome, &row.rest]);
-    let scripts = for_rows(names, DECIDE, DECISION_ROW, rows.collect());
+    let scripts = for_rows(DECIDE, DECISION_ROW, rows.collect());
     locked.decisions.extend(keys(&connection.all_rows(scripts).await?)?);
-    let mut scripts = insert_ids(names, RECORD, batch.iter().flat_map(|write| &write.records).collect(), &locked);
-    scripts.extend(insert_ids(names, FINISH, batch.iter().flat_map(|write| &write.finals).collect(), &locked));
+    let mut scripts = insert_ids(RECORD, batch.iter().flat_map(|write| &write.records).collect(), &locked);
+    scripts.extend(insert_ids(FINISH, batch.iter().flat_map(|write| &write.finals).collect(), &locked));
     locked.records.extend(keys(&connection.all_rows(scripts).await?)?);
     Ok(Locked { state: state::lock(connection, batch).await?, ..locked })
 }
 
 /// Omits the ids of writes that lost their decision.
-fn insert_ids<'a>(names: &'a Names, sql: &str, mut ids: Vec<&'a IdRow>, locked: &Locked) -> Vec<Script<'a>> {
+fn insert_ids<'a>(sql: &str, mut ids: Vec<&'a IdRow>, locked: &Locked) -> Vec<Script<'a>> {
     ids.retain(|row| row.decision.as_ref().is_none_or(|key| locked.decisions.contains(key)));
     ids.sort_unstable_by_key(|row| &row.hash);
-    for_rows(names, sql, ID_ROW, ids.iter().map(|row| values![&row.hash, &row.endpoint, &row.message_id]).collect())
+    for_rows(sql, ID_ROW, ids.iter().map(|row| values![&row.hash, &row.endpoint, &row.message_id]).collect())
 }
 
 pub(crate) async fn commit(connection: &mut Connection, plan: &Plan<'_>) -> Result<(), Fault> {
-    let names = &connection.names();
-    let mut scripts = for_hashes(names, "DELETE FROM #lease WHERE hash IN (...);", &plan.leases_over);
-    scripts.extend(state::apply(names, plan));
-    scripts.extend(put_events(names, &plan.events));
-    scripts.extend(add_lines(names, &plan.lines));
-    scripts.extend(send(names, &plan.outgoing));
-    scripts.extend(plan.actions.iter().map(|end| end_action(names, end)));
+    let mut scripts = for_hashes("DELETE FROM #lease WHERE hash IN (...);", &plan.leases_over);
+    scripts.extend(state::apply(plan));
+    scripts.extend(put_events(&plan.events));
+    scripts.extend(add_lines(&plan.lines));
+    scripts.extend(send(&plan.outgoing));
+    scripts.extend(plan.actions.iter().map(|end| end_action(end)));
     // The only rows that these statements return are lost claims.
     if !connection.all_rows(scripts).await?.is_empty() {
         return Err(Error::EventTaken.into());
@@ -146,7 +144,7 @@ pub(crate) async fn commit(connection: &mut Connection, plan: &Plan<'_>) -> Resu
     connection.end(Ok(())).await
 }
 
-fn put_events<'a>(names: &'a Names, events: &[&'a Event]) -> Vec<Script<'a>> {
+fn put_events<'a>(events: &[&'a Event]) -> Vec<Script<'a>> {
     let mut scripts = Vec::new();
     for ((guard, condition), is_claim) in GUARDS.into_iter().flat_map(|guard| [(guard, false), (guard, true)]) {
         let (session, unless_taken) =
@@ -168,13 +166,13 @@ fn put_events<'a>(names: &'a Names, events: &[&'a Event]) -> Vec<Script<'a>> {
             );
         }
         let rows = events.iter().copied().filter(|event| event.guard == guard && event.is_claim == is_claim);
-        scripts.extend(for_rows(names, &sql, EVENT_ROW, rows.map(event_row).collect()));
+        scripts.extend(for_rows(&sql, EVENT_ROW, rows.map(event_row).collect()));
     }
     scripts
 }
 
 /// First creates or locks each line's event, so that no purge deletes it in between.
-fn add_lines<'a>(names: &'a Names, lines: &[&'a Line]) -> Vec<Script<'a>> {
+fn add_lines<'a>(lines: &[&'a Line]) -> Vec<Script<'a>> {
     let sql = "UPDATE e SET noted_at = CASE WHEN e.outcome IS NULL AND e.noted_at < v.noted_at THEN v.noted_at ELSE e.noted_at END \
          FROM #event AS e INNER JOIN (...) AS v(hash, endpoint, event_id, noted_at, id_key) ON e.hash = v.hash \
          WHERE v.noted_at IS NOT NULL; \
@@ -183,16 +181,16 @@ fn add_lines<'a>(names: &'a Names, lines: &[&'a Line]) -> Vec<Script<'a>> {
          FROM (...) AS v(hash, endpoint, event_id, noted_at, id_key) \
          WHERE v.endpoint IS NOT NULL AND NOT EXISTS (SELECT 1 FROM #event AS t WHERE t.hash = v.hash) ORDER BY v.hash;";
     let row = |it: &&'a Line| values![&it.event, &it.endpoint, &it.event_id, it.at, digest_key(it.event_id.0.as_str())];
-    let mut scripts = for_rows(names, sql, "(CAST(? AS binary(32)), ?, ?, ?, ?)", lines.iter().map(row).collect());
+    let mut scripts = for_rows(sql, "(CAST(? AS binary(32)), ?, ?, ?, ?)", lines.iter().map(row).collect());
     let sql = format!(
         "INSERT INTO #history ({LINE_COLUMNS}) SELECT {LINE_COLUMNS} FROM (...) AS v(ordinal, {LINE_COLUMNS}) \
          WHERE v.ordinal IS NOT NULL ORDER BY v.ordinal;"
     );
-    scripts.extend(for_rows(names, &sql, LINE_ROW, (0..).zip(lines).map(|(n, line)| line_row(n, line)).collect()));
+    scripts.extend(for_rows(&sql, LINE_ROW, (0..).zip(lines).map(|(n, line)| line_row(n, line)).collect()));
     scripts
 }
 
-fn send<'a>(names: &'a Names, outgoing: &[&'a OutgoingRow]) -> Vec<Script<'a>> {
+fn send<'a>(outgoing: &[&'a OutgoingRow]) -> Vec<Script<'a>> {
     let sql = format!(
         "INSERT INTO #outbox ({OUTGOING_COLUMNS}, created_at, tries, again_at, claimed_until) \
          SELECT {OUTGOING_COLUMNS}, {}, 0, 0, 0 FROM (...) AS v(ordinal, {OUTGOING_COLUMNS}) \
@@ -203,13 +201,12 @@ fn send<'a>(names: &'a Names, outgoing: &[&'a OutgoingRow]) -> Vec<Script<'a>> {
         let OutgoingRow { endpoint, entity, session, lane, message_id, event_id, header, body } = row;
         values![n, digest_key(endpoint.0.as_str()), endpoint, entity, session, lane, message_id, event_id, header, body]
     });
-    for_rows(names, &sql, OUTGOING_ROW, rows.collect())
+    for_rows(&sql, OUTGOING_ROW, rows.collect())
 }
 
 /// Adds messages to the outbox in the open transaction.
 pub(crate) async fn leave(connection: &mut Connection, outgoing: &[&OutgoingRow]) -> Result<(), Fault> {
-    let names = connection.names();
-    connection.all_rows(send(&names, outgoing)).await.map(drop)
+    connection.all_rows(send(outgoing)).await.map(drop)
 }
 
 /// Sets a deferred event to skipped if its row is as it was seen, and adds the line.
@@ -219,17 +216,16 @@ pub(crate) async fn skip_record(
     attempts: i64,
     line: &Line,
 ) -> Result<bool, Fault> {
-    let names = connection.names();
     connection.begin().await?;
     let result = async {
         let sql = "UPDATE #event SET outcome = 'skipped', reason = ?, error_kind = NULL, error_text = NULL, noted_at = ?, \
              kept_at = CASE WHEN kept_header IS NOT NULL THEN ? END \
              WHERE hash = CAST(? AS binary(32)) AND outcome = 'deferred' AND noted_at = ? AND attempts = ?";
         let values = values![&line.reason, line.at, line.at, &line.event, seen_at.0, attempts];
-        if connection.execute(Script::of(&names, sql, values)).await? == 0 {
+        if connection.execute(Script::of(sql, values)).await? == 0 {
             return Ok(false);
         }
-        connection.all_rows(add_lines(&names, &[line])).await?;
+        connection.all_rows(add_lines(&[line])).await?;
         Ok(true)
     }
     .await;
@@ -294,10 +290,9 @@ fn line_row(ordinal: i64, line: &Line) -> Vec<Value<'_>> {
     ]
 }
 
-fn end_action<'a>(names: &'a Names, end: &'a ActionEnd) -> Script<'a> {
+fn end_action(end: &ActionEnd) -> Script<'_> {
     let ActionEnd { id, state, text, at } = end;
     Script::of(
-        names,
         "UPDATE #action SET state = ?, end_text = ?, ended_at = ? WHERE id = ? AND state = 'open'; DELETE FROM #open_action WHERE action_id = ?;",
         vec![(*state).into(), text.into(), (*at).into(), (*id).into(), (*id).into()],
     )

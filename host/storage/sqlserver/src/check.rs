@@ -21,9 +21,8 @@ const QUESTION: &str = "(CAST(? AS bigint), CAST(? AS binary(32)), CAST(? AS bin
 
 /// Answers in the order of the questions. A row that cannot be read fails its own question only.
 pub(crate) async fn check(connection: &mut Connection, asked: &[&Asked]) -> Result<Vec<Result<Answer, Fault>>, Fault> {
-    let names = connection.names();
     let values = (0_i64..).zip(asked).map(|(n, it)| values![n, &it.own, &it.source, &it.event]).collect();
-    let rows = connection.all_rows(for_rows(&names, ASK, QUESTION, values)).await?;
+    let rows = connection.all_rows(for_rows(ASK, QUESTION, values)).await?;
     if rows.len() != asked.len() {
         return Err(Fault::Unreadable("an inbox check returned the wrong number of rows".to_owned()));
     }

@@ -88,6 +88,12 @@ impl Connection {
         }
     }
 
+    /// Sets the lock timeout, by default to the store's, if the server supports it.
+    pub(crate) async fn set_lock_timeout(&mut self, timeout: Option<Duration>) -> Result<(), Fault> {
+        let setting = self.bound_of_locks(timeout.map(|timeout| timeout.as_millis()));
+        if setting.is_empty() { Ok(()) } else { self.batch(setting.trim_end_matches("; ")).await }
+    }
+
     pub(crate) fn set_impersonating(&mut self, is_impersonating: bool) {
         self.is_impersonating = is_impersonating;
     }
@@ -117,10 +123,11 @@ impl Connection {
     pub(crate) async fn rows(&mut self, script: Script<'_>) -> Result<Vec<Row>, Fault> {
         let mut tries = 1;
         loop {
-            match self.rows_once(&script).await {
+            let (query, client) = (self.query(&script), &mut self.client);
+            match bounded(self.patience, async { query.query(client).await?.into_results().await }).await {
                 // Outside a transaction, a statement that lost a conflict has had no effect.
                 Err(fault) if fault.may_be_repeated() && !self.in_transaction && tries < TRIES => tries += 1,
-                other => return other,
+                result => return Ok(result?.into_iter().flatten().map(convert).collect()),
             }
         }
     }
@@ -134,12 +141,10 @@ impl Connection {
         Ok(rows)
     }
 
-    async fn rows_once(&mut self, script: &Script<'_>) -> Result<Vec<Row>, Fault> {
-        let query = query(script);
-        let client = &mut self.client;
-        bounded(self.patience, async { query.query(client).await?.into_results().await })
-            .await
-            .map(|answers| answers.into_iter().flatten().map(convert).collect())
+    fn query<'a>(&self, script: &Script<'a>) -> Query<'a> {
+        let mut query = Query::new(self.names.fill(&script.text));
+        query.bind_iter(script.values.iter().cloned());
+        query
     }
 
     pub(crate) async fn row(&mut self, script: Script<'_>) -> Result<Option<Row>, Fault> {
@@ -150,8 +155,7 @@ impl Connection {
     pub(crate) async fn execute(&mut self, script: Script<'_>) -> Result<u64, Fault> {
         let mut tries = 1;
         loop {
-            let query = query(&script);
-            let client = &mut self.client;
+            let (query, client) = (self.query(&script), &mut self.client);
             match bounded(self.patience, async { Ok(query.execute(client).await?.total()) }).await {
                 Err(fault) if fault.may_be_repeated() && !self.in_transaction && tries < TRIES => tries += 1,
                 other => return other,
@@ -161,24 +165,22 @@ impl Connection {
 
     /// Runs statements without parameters as a batch, as transaction control and DDL require.
     pub(crate) async fn batch(&mut self, text: &str) -> Result<(), Fault> {
-        self.batch_within(self.patience, text).await
+        self.batch_within(self.patience, text).await.map(drop)
     }
 
     /// The same for statements that may scan a whole table.
     pub(crate) async fn long_batch(&mut self, text: &str) -> Result<(), Fault> {
-        self.batch_within(sprag_sql::MIGRATION_TIMEOUT, text).await
+        self.batch_within(sprag_sql::MIGRATION_TIMEOUT, text).await.map(drop)
     }
 
-    async fn batch_within(&mut self, time: Duration, text: &str) -> Result<(), Fault> {
+    async fn batch_within(&mut self, time: Duration, text: &str) -> Result<Vec<Vec<tiberius::Row>>, Fault> {
         let client = &mut self.client;
-        bounded(time, async { client.simple_query(text).await?.into_results().await }).await.map(drop)
+        bounded(time, async { client.simple_query(text).await?.into_results().await }).await
     }
 
     /// The last row that a batch returns.
     pub(crate) async fn batch_row(&mut self, text: &str) -> Result<Option<Row>, Fault> {
-        let client = &mut self.client;
-        let answers = bounded(self.patience, async { client.simple_query(text).await?.into_results().await }).await?;
-        Ok(answers.into_iter().flatten().next_back().map(convert))
+        Ok(self.batch_within(self.patience, text).await?.into_iter().flatten().next_back().map(convert))
     }
 
     pub(crate) async fn begin(&mut self) -> Result<(), Fault> {
@@ -221,12 +223,6 @@ impl Connection {
             Err(fault) => Err(fault),
         }
     }
-}
-
-fn query<'a>(script: &Script<'a>) -> Query<'a> {
-    let mut query = Query::new(script.text.clone());
-    query.bind_iter(script.values.iter().cloned());
-    query
 }
 
 /// Drops the driver's log events, because the server's messages can contain data.

@@ -1,7 +1,5 @@
 //! Connects the SQL Server modules to the store's interface.
 
-use std::fmt;
-
 use sprag_sql::sql_store::{
     dialect::{Connection, Dialect, types::*},
     link::{Link, LinkSource},
@@ -32,14 +30,6 @@ impl Connection for Lease {
         &DIALECT
     }
 
-    async fn rows(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<Vec<Row>, Fault> {
-        driver::rows(self.connection(), text, parameters).await
-    }
-
-    async fn execute(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<u64, Fault> {
-        driver::execute(self.connection(), text, parameters).await
-    }
-
     async fn commit_transaction(&mut self) -> Result<(), Fault> {
         self.connection().end(Ok(())).await
     }
@@ -57,11 +47,5 @@ impl Connection for Lease {
 impl LinkSource for Connections {
     async fn link(&self) -> Result<Link, Error> {
         Ok(Box::new(self.lend_for_call().await?))
-    }
-}
-
-impl fmt::Debug for Connections {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.peer().fmt(f)
     }
 }

@@ -51,6 +51,11 @@ impl DriverError for SqlServerError {
         matches!(&self.0, tiberius::error::Error::Server(error) if error.class() < ENDS_CONNECTION)
     }
 
+    fn rejection(&self) -> Option<&str> {
+        let tiberius::error::Error::Server(error) = &self.0 else { return None };
+        (error.class() < ENDS_CONNECTION && outage(error.code()).is_none()).then(|| error.message())
+    }
+
     fn to_error(&self) -> Error {
         tracing::debug!(error = %self, "a call to the database failed");
         told(&self.0)
@@ -85,10 +90,7 @@ impl SqlServerFault for Fault {
     }
 
     fn is_outage(&self) -> bool {
-        match self.server_error() {
-            Some(error) => error.class() >= ENDS_CONNECTION || outage(error.code()).is_some(),
-            None => !self.leaves_connection_clean(),
-        }
+        self.rejection().is_none() && !self.leaves_connection_clean()
     }
 }
 

@@ -24,8 +24,8 @@ pub(super) const HOLD: &str = concat!(
 
 /// Returns key and token. `keys` are sorted and distinct, and at most 512.
 pub(crate) async fn take(connection: &mut Connection, keys: &[&Key]) -> Result<Vec<Row>, Fault> {
-    let (names, now) = (connection.names(), now!());
-    let mut script = Script::new(&names);
+    let now = now!();
+    let mut script = Script::default();
     let table = script.table("(CAST(? AS binary(32)), ?)", keys.iter().map(|key| vec![Value::from(*key), 1.into()]));
     let list = script.hashes(keys.iter().map(|key| Value::from(*key)));
     let [claim, full] = [CLAIM, FULL].map(|number| script.place(number.into()));
@@ -41,8 +41,7 @@ pub(crate) async fn take(connection: &mut Connection, keys: &[&Key]) -> Result<V
 
 /// Closes one claim per key. `keys` are sorted and distinct, and at most 512.
 pub(crate) async fn close(connection: &mut Connection, keys: &[&Key]) -> Result<(), Fault> {
-    let names = connection.names();
-    let mut script = Script::new(&names);
+    let mut script = Script::default();
     let list = script.hashes(keys.iter().map(|key| Value::from(*key)));
     let claim = script.place(CLAIM.into());
     script

@@ -18,7 +18,7 @@ use sprag_store::lease::Leased;
 use super::{
     connections::Connection,
     fault::Fault,
-    script::{Names, Script, bytes, now, optional_number, owned, repeated, rows_together},
+    script::{Script, bytes, now, optional_number, owned, repeated, rows_together},
 };
 
 pub(crate) const RENEW: &str = concat!(
@@ -43,14 +43,8 @@ fn hold_sql(leases: &str, rows: &str) -> String {
 /// Looks again for a lease that went between two statements; more often nobody's bad luck lasts.
 const LOOKS: u32 = 5;
 
-fn ask<'n>(
-    names: &'n Names,
-    endpoint: &EndpointName,
-    id: &MessageId,
-    owner: &LeaseOwner,
-    time: Duration,
-) -> Script<'n> {
-    let mut script = Script::new(names);
+fn ask(endpoint: &EndpointName, id: &MessageId, owner: &LeaseOwner, time: Duration) -> Script<'static> {
+    let mut script = Script::default();
     let hash = script.hash(message_key(endpoint, id).into());
     let owner_key = script.hash(digest_key(owner.as_str()).into());
     let endpoint_key = script.hash(digest_key(endpoint.as_str()).into());
@@ -85,9 +79,8 @@ pub(crate) async fn acquire(
     owner: LeaseOwner,
     time: Duration,
 ) -> Result<Leased, Fault> {
-    let names = connection.names();
     for _ in 0..LOOKS {
-        if let Some(row) = connection.row(ask(&names, &endpoint, &id, &owner, time)).await? {
+        if let Some(row) = connection.row(ask(&endpoint, &id, &owner, time)).await? {
             return read(&row, &owner);
         }
     }
@@ -95,15 +88,11 @@ pub(crate) async fn acquire(
 }
 
 /// Locks the leases that may end and returns their keys.
-pub(crate) async fn hold(
-    connection: &mut Connection,
-    names: &Names,
-    batch: &[&Prepared],
-) -> Result<HashSet<Key>, Fault> {
+pub(crate) async fn hold(connection: &mut Connection, batch: &[&Prepared]) -> Result<HashSet<Key>, Fault> {
     let ends: Vec<&LeaseRow> = batch.iter().filter_map(|write| write.lease.as_ref()).collect();
     let mut held = HashSet::new();
     for part in ends.chunks(rows_together(2)) {
-        let mut script = Script::new(names);
+        let mut script = Script::default();
         let (mut leases, mut rows) = (Vec::new(), Vec::new());
         for end in repeated(part, 2) {
             let owner = end.owner.as_ref().map(|owner| digest_key(owner.0.as_str()));

@@ -17,7 +17,7 @@ use super::{
     connections::Connection,
     fault::Fault,
     purge::passing,
-    script::{Names, Script, count, milliseconds_of, optional_number, owned, ticks_of, time},
+    script::{Script, count, milliseconds_of, optional_number, owned, ticks_of, time},
 };
 
 /// SQL Server ignores trailing spaces when it compares text, so the lengths are compared too.
@@ -75,8 +75,7 @@ pub(crate) async fn reach(
     let Some(range) = filter.scan_range(after.map(|(at, _)| *at)).filter(|_| filter.session.is_none()) else {
         return Ok(None);
     };
-    let names = connection.names();
-    let mut script = Script::new(&names);
+    let mut script = Script::default();
     let (from, since) = (script.place((*range.end()).into()), script.place((*range.start()).into()));
     let most = script.place(i64::from(EVENTS_READ).into());
     let walk = |outcome: Outcome| {
@@ -105,8 +104,7 @@ pub(crate) async fn newest_first(
     after: Option<&Position>,
     batch: i64,
 ) -> Result<Vec<Row>, Fault> {
-    let names = connection.names();
-    let mut script = Script::new(&names);
+    let mut script = Script::default();
     let mut text = conditions(&mut script, filter.conditions());
     if let Some((at, key)) = after {
         let (at, key) = (script.place((*at).into()), script.hash(key.clone().into()));
@@ -131,8 +129,7 @@ pub(crate) async fn newest_first(
 }
 
 pub(crate) async fn find_events(connection: &mut Connection, id: &str) -> Result<Vec<Row>, Fault> {
-    let names = connection.names();
-    let mut script = Script::new(&names);
+    let mut script = Script::default();
     let key = script.hash(digest_key(id).into());
     let sql = format!(
         "SELECT {EVENT} FROM #event AS e WHERE e.hash IN (SELECT a.hash FROM #event AS a WHERE a.id_key = {key} \
@@ -160,8 +157,7 @@ pub(crate) async fn alike(
     outcomes: &[Outcome],
 ) -> Result<Vec<Row>, Fault> {
     check_prefix("an event id", filter.id_prefix.as_ref())?;
-    let names = connection.names();
-    let mut script = Script::new(&names);
+    let mut script = Script::default();
     let conditions = conditions(&mut script, filter.conditions());
     let what = if filter.error_text.is_some() {
         "COALESCE(e.error_text, '')"
@@ -194,8 +190,7 @@ pub(crate) async fn inbox(
     page: &Page,
     (at, key): Position,
 ) -> Result<(Vec<Row>, Vec<Row>), Fault> {
-    let names = connection.names();
-    let mut script = Script::new(&names);
+    let mut script = Script::default();
     // Leases first: what ends between the two statements is shown twice, not lost.
     let leases = leases(connection, filter, page, (at, &key)).await?;
     let (at, key) = (script.place(time(at)), script.hash(key.into()));
@@ -222,12 +217,11 @@ async fn leases(
     page: &Page,
     (at, key): (i64, &Key),
 ) -> Result<Vec<Row>, Fault> {
-    let names = connection.names();
     // Records are placed by finer times: what was taken within the place's own millisecond comes after it, unless the place is at its start.
     let last = milliseconds_of(at);
     let before = if ticks_of(last) == at { last } else { last + 1 };
     let values = vec![page.rows_to_read()?.into(), last.into(), before.into(), key.into()];
-    let mut script = Script::of(&names, LEASES, values);
+    let mut script = Script::of(LEASES, values);
     match (&filter.endpoint, &filter.message_id) {
         (Some(endpoint), Some(id)) => {
             script.add(" AND hash = CAST(? AS binary(32))", vec![message_key(endpoint, id).into()]);
@@ -268,28 +262,23 @@ const INBOX_OLDEST: &str = inbox_end!("");
 
 pub(crate) async fn inbox_size(connection: &mut Connection, endpoint: EndpointName) -> Result<u64, Fault> {
     let names = connection.names();
-    let (looked_at, newest) = part_of(connection, &names, INBOX_NEWEST, &endpoint).await?;
+    let (looked_at, newest) = part_of(connection, INBOX_NEWEST, &endpoint).await?;
     if looked_at < SAMPLE {
         // These were all there are.
         return Ok(newest);
     }
     let table = vec![owned(&names.inbox_schema), owned(&names.inbox_table)];
-    let row = connection.row(Script::of(&names, INBOX_ROWS, table)).await?;
+    let row = connection.row(Script::of(INBOX_ROWS, table)).await?;
     let rows = row.map(|row| optional_number(&row, 0)).transpose()?.flatten();
     let rows = rows.and_then(|rows| u64::try_from(rows).ok()).unwrap_or_default().max(SAMPLE);
-    let (_, oldest) = part_of(connection, &names, INBOX_OLDEST, &endpoint).await?;
+    let (_, oldest) = part_of(connection, INBOX_OLDEST, &endpoint).await?;
     Ok(share(rows, newest, oldest))
 }
 
 /// How many records at one end were looked at, and how many of them are the endpoint's.
-async fn part_of(
-    connection: &mut Connection,
-    names: &Names,
-    sql: &str,
-    endpoint: &EndpointName,
-) -> Result<(u64, u64), Fault> {
+async fn part_of(connection: &mut Connection, sql: &str, endpoint: &EndpointName) -> Result<(u64, u64), Fault> {
     let values = vec![owned(endpoint.as_str()), owned(endpoint.as_str()), SAMPLE.cast_signed().into()];
-    let row = connection.row(Script::of(names, sql, values)).await?;
+    let row = connection.row(Script::of(sql, values)).await?;
     let row = row.ok_or_else(|| Fault::Unreadable("a count query returned no row".to_owned()))?;
     let own = optional_number(&row, 1)?.unwrap_or_default();
     Ok((count(&row, 0)?.into(), u64::try_from(own).unwrap_or_default()))
@@ -310,8 +299,7 @@ pub(crate) async fn audit(
     limit: i64,
 ) -> Result<Vec<Row>, Fault> {
     check_prefix("a target", filter.target.as_ref())?;
-    let names = connection.names();
-    let mut script = Script::of(&names, AUDIT, vec![limit.into(), below.into()]);
+    let mut script = Script::of(AUDIT, vec![limit.into(), below.into()]);
     let conditions = conditions(&mut script, filter.conditions());
     script.add(&format!("{conditions} ORDER BY id DESC"), vec![]);
     connection.rows(script).await

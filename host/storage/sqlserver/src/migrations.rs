@@ -18,8 +18,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A row lock also works on TDS servers without `sp_getapplock`. Running hosts do not read this row.
 const LOCK: &str = "UPDATE #schema_version SET version = version WHERE one = 2";
-const HAS_HISTORY: &str = "SELECT 1 FROM sys.tables AS t INNER JOIN sys.schemas AS s ON s.schema_id = t.schema_id \
-    WHERE LOWER(s.name) = LOWER(?) AND t.name = ?";
 const HISTORY: &str = "CREATE TABLE #sprag_migration \
     (name nvarchar(400) NOT NULL PRIMARY KEY, digest nvarchar(64) NOT NULL, applied_at bigint NOT NULL)";
 const INSERT: &str = concat!("INSERT INTO #sprag_migration (digest, name, applied_at) VALUES (?, ?, ", now!(), ")");
@@ -36,24 +34,6 @@ const AMBIGUOUS_NAMES: &str = "SELECT t.name, s.name, hs.name FROM sys.tables AS
     INNER JOIN sys.schemas AS hs ON hs.schema_id = h.schema_id \
     INNER JOIN sys.database_principals AS p ON p.default_schema_name = hs.name \
     WHERE p.name = ? AND s.name IN (SCHEMA_NAME(), 'dbo') AND hs.name <> SCHEMA_NAME()";
-
-/// Converts the errors of statements other than the file's own.
-struct Failure(MigrationError);
-
-impl From<MigrationError> for Failure {
-    fn from(error: MigrationError) -> Self {
-        Self(error)
-    }
-}
-
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Self {
-        Self(match fault.server_error().filter(|_| !fault.is_outage()) {
-            Some(error) => MigrationError::History(format!("cannot update the migration history: {}", error.message())),
-            None => MigrationError::Unavailable(fault.into_error().to_string()),
-        })
-    }
-}
 
 impl SqlServerStore {
     /// Returns the pending migrations. Changes nothing.
@@ -79,30 +59,22 @@ impl SqlServerStore {
         let result = async {
             let mut guard = connections.lend().await.map_err(Fault::from)?;
             let guard = guard.connection();
-            set_lock_timeout(guard, sprag_sql::MIGRATION_TIMEOUT).await?;
+            guard.set_lock_timeout(Some(sprag_sql::MIGRATION_TIMEOUT)).await?;
             guard.begin().await?;
             guard.long_batch(&guard.names().fill(LOCK)).await?;
             // Closing the connection releases the lock.
             migrate(&connections, options.sql_role.as_deref(), migrations).await
         };
-        Ok(result.await.map_err(|Failure(error)| error))
-    }
-}
-
-async fn set_lock_timeout(connection: &mut Connection, timeout: Duration) -> Result<(), Fault> {
-    match connection.bound_of_locks(Some(timeout.as_millis())).trim_end_matches([';', ' ']) {
-        "" => Ok(()),
-        setting => connection.batch(setting).await,
+        Ok(result.await)
     }
 }
 
 async fn history(connection: &mut Connection) -> Result<Option<History>, Fault> {
     let names = connection.names();
-    let table = vec![names.schema.as_str().into(), "sprag_migration".into()];
-    if connection.row(Script::of(&names, HAS_HISTORY, table)).await?.is_none() {
+    if !schema::has_table(connection, &names.schema, "sprag_migration").await? {
         return Ok(None);
     }
-    let rows = connection.rows(Script::of(&names, "SELECT name, digest FROM #sprag_migration", vec![])).await?;
+    let rows = connection.rows(Script::of("SELECT name, digest FROM #sprag_migration", vec![])).await?;
     rows.iter().map(|row| Ok((text(row, 0)?, text(row, 1)?))).collect::<Result<_, Fault>>().map(Some)
 }
 
@@ -111,7 +83,7 @@ async fn migrate(
     connections: &Connections,
     role: Option<&str>,
     migrations: &[Migration],
-) -> Result<Vec<usize>, Failure> {
+) -> Result<Vec<usize>, MigrationError> {
     let mut lease = connections.lend().await.map_err(Fault::from)?;
     let connection = lease.connection();
     let names = connection.names();
@@ -126,7 +98,7 @@ async fn migrate(
     let session = connection.batch_row("SELECT CAST(@@SPID AS bigint)").await?;
     let session = number(&session.ok_or(Fault::NoAnswer)?, 0)?;
     reject_ambiguous_names(connection, role, migration).await?;
-    set_lock_timeout(connection, LOCK_TIMEOUT).await?;
+    connection.set_lock_timeout(Some(LOCK_TIMEOUT)).await?;
     if script.in_transaction {
         connection.begin().await?;
     }
@@ -148,7 +120,7 @@ async fn migrate(
         reject_ambiguous_names(connection, role, migration).await?;
     } else if connection.batch_row("SELECT @@TRANCOUNT").await?.is_some_and(|row| number(&row, 0).is_ok_and(|n| n > 0))
     {
-        return Err(migration.incomplete(None, "the file leaves a transaction open; add COMMIT", "").into());
+        return Err(migration.incomplete(None, "the file leaves a transaction open; add COMMIT", ""));
     }
     record(connection, &mut history, migration, migration.checksum()).await?;
     if script.in_transaction {
@@ -164,21 +136,20 @@ async fn record(
     checksum: String,
 ) -> Result<(), Fault> {
     let sql = if history.insert(migration.name.clone(), checksum.clone()).is_some() { UPDATE } else { INSERT };
-    let (names, values) = (connection.names(), vec![checksum.as_str().into(), migration.name.as_str().into()]);
-    connection.execute(Script::of(&names, sql, values)).await.map(drop)
+    let values = vec![checksum.as_str().into(), migration.name.as_str().into()];
+    connection.execute(Script::of(sql, values)).await.map(drop)
 }
 
 async fn reject_ambiguous_names(
     connection: &mut Connection,
     role: Option<&str>,
     migration: &Migration,
-) -> Result<(), Failure> {
+) -> Result<(), MigrationError> {
     let Some(role) = role else { return Ok(()) };
-    let names = connection.names();
-    for row in connection.rows(Script::of(&names, AMBIGUOUS_NAMES, vec![role.into()])).await? {
+    for row in connection.rows(Script::of(AMBIGUOUS_NAMES, vec![role.into()])).await? {
         let name = text(&row, 0)?;
         if migration.script()?.mentions(&name) {
-            return Err(migration.ambiguous(&name, &text(&row, 1)?, &text(&row, 2)?).into());
+            return Err(migration.ambiguous(&name, &text(&row, 1)?, &text(&row, 2)?));
         }
     }
     Ok(())
@@ -204,8 +175,7 @@ async fn watch_blockers(
 
 async fn find_blocker(connections: &Connections, session: i64) -> Result<Option<String>, Fault> {
     let mut lease = connections.lend().await?;
-    let names = lease.connection().names();
-    let row = lease.connection().row(Script::of(&names, BLOCKER, vec![session.into()])).await?;
+    let row = lease.connection().row(Script::of(BLOCKER, vec![session.into()])).await?;
     lease.set_clean(true);
     let Some(row) = row else { return Ok(None) };
     let (login, program) = (optional_text(&row, 1)?.unwrap_or_default(), optional_text(&row, 2)?.unwrap_or_default());
@@ -218,12 +188,12 @@ fn describe(
     step: &Step,
     fault: Fault,
     blocker: Option<String>,
-) -> Failure {
+) -> MigrationError {
     let Some(error) = fault.server_error() else { return fault.into() };
     let line = Some(step.line + (error.line() as usize).saturating_sub(1));
     // Babelfish has no error number for a lock timeout.
     let is_blocked = fault.is_in_the_way() || error.code() == NO_NUMBER && error.message().contains("lock timeout");
-    Failure(match (in_transaction, blocker.filter(|_| is_blocked)) {
+    match (in_transaction, blocker.filter(|_| is_blocked)) {
         (true, blocker) if is_blocked => migration.blocked(line, blocker),
         (true, _) => migration.failed(line, error.message()),
         (false, blocker) => {
@@ -231,5 +201,5 @@ fn describe(
             let leftovers = format!("{blocker}; other statements of the batch at line {} may have run", step.line);
             migration.incomplete(line, error.message(), &leftovers)
         }
-    })
+    }
 }

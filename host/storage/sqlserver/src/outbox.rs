@@ -66,8 +66,7 @@ pub(crate) async fn claim(
     if endpoints.len() > rows_together(2) {
         return Err(Error::Invalid("a SQL Server store relays for at most 1000 endpoints".to_owned()).into());
     }
-    let names = connection.names();
-    let mut script = Script::new(&names);
+    let mut script = Script::default();
     let endpoints = script.hashes(endpoints.iter().map(|name| digest_key(name.as_str()).into()));
     let entities = if entities.is_empty() {
         String::new()

@@ -7,14 +7,16 @@
 use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_sql::common::{
     retention::Age,
+    row::keys,
     write::{Key, digest_key},
 };
 use sprag_store::{EventPurge, Retention};
 
 use super::{
     connections::Connection,
+    driver,
     fault::Fault,
-    script::{Names, Script, Value, bytes, number, owned, rows_together, ticks_of, time},
+    script::{Script, Value, number, owned, rows_together, ticks_of, time},
 };
 
 macro_rules! passing {
@@ -44,6 +46,10 @@ const LEASES: &str = concat!(
     passing!(),
     "WHERE endpoint_key = CAST(? AS binary(32)) AND taken_at < ? AND expires_at < ? ORDER BY taken_at)"
 );
+
+const ENDED_ACTIONS: &str = "DELETE FROM #action_key WHERE action_id IN \
+     (SELECT id FROM #action WHERE state <> 'open' AND audit IN (...)); \
+     DELETE FROM #action WHERE state <> 'open' AND audit IN (...);";
 
 /// What is old of a table, in the order of an index that has condition and time: nothing else of the table is read.
 #[derive(Debug, Clone, Copy)]
@@ -120,19 +126,17 @@ pub(crate) async fn inbox(
     before: Timestamp,
     limit: u32,
 ) -> Result<u32, Fault> {
-    let names = connection.names();
     let (name, ticks) = (|| owned(endpoint.as_str()), || time(ticks_of(before.0)));
-    let records = |most| Script::of(&names, INBOX, vec![ticks(), most, name(), name(), ticks()]);
-    let purged = in_batches(connection, &names, limit, With::Nothing, records).await?;
+    let records = |most| Script::of(INBOX, vec![ticks(), most, name(), name(), ticks()]);
+    let purged = in_batches(connection, limit, With::Nothing, records).await?;
     let (key, at) = (digest_key(endpoint.as_str()), || Value::from(before.0));
-    let leases = |most| Script::of(&names, LEASES, vec![at(), most, key.clone().into(), at(), at()]);
-    Ok(purged + in_batches(connection, &names, limit - purged, With::Nothing, leases).await?)
+    let leases = |most| Script::of(LEASES, vec![at(), most, key.clone().into(), at(), at()]);
+    Ok(purged + in_batches(connection, limit - purged, With::Nothing, leases).await?)
 }
 
 /// Purges up to `limit` rows, and returns their number. `script` is given the size of a batch.
 async fn in_batches<'a>(
     connection: &mut Connection,
-    names: &Names,
     limit: u32,
     with: With,
     script: impl Fn(Value<'a>) -> Script<'a>,
@@ -140,7 +144,7 @@ async fn in_batches<'a>(
     let mut room = limit;
     while room > 0 {
         let most = room.min(MOST);
-        let gone = purge(connection, names, script(i64::from(most).into()), with).await?;
+        let gone = purge(connection, script(i64::from(most).into()), with).await?;
         room = room.saturating_sub(gone);
         if gone < most {
             break;
@@ -154,12 +158,11 @@ fn small(count: u64) -> u32 {
 }
 
 pub(crate) async fn tracking(connection: &mut Connection, keep: Retention, limit: u32) -> Result<u32, Fault> {
-    let names = connection.names();
     let mut room = limit;
     for (old, with, age) in TRACKING {
         let before = || Value::from(age.cutoff(&keep).0);
-        let script = |most| Script::of(&names, &old.sql(), vec![before(), most, before()]);
-        room -= in_batches(connection, &names, room, with, script).await?;
+        let script = |most| Script::of(&old.sql(), vec![before(), most, before()]);
+        room -= in_batches(connection, room, with, script).await?;
     }
     Ok(limit - room)
 }
@@ -170,16 +173,15 @@ pub(crate) async fn selected(connection: &mut Connection, request: EventPurge, l
         true => (events(SELECTED), With::History),
         false => (Old { condition: SELECTED, ..BODIES }, With::Nothing),
     };
-    let names = connection.names();
     let endpoint = || owned(request.endpoint.as_str());
     let condition = || [endpoint(), endpoint(), owned(request.outcome.name()), request.before.0.into()];
     let values = condition().into_iter().chain([i64::from(limit.min(MOST)).into()]).chain(condition()).collect();
     // An operator's purge has no next round, so it waits for locked rows instead of skipping them.
     let sql = old.sql().replace(passing!(), " ");
-    purge(connection, &names, Script::of(&names, &sql, values), with).await
+    purge(connection, Script::of(&sql, values), with).await
 }
 
-async fn purge(connection: &mut Connection, names: &Names, script: Script<'_>, with: With) -> Result<u32, Fault> {
+async fn purge(connection: &mut Connection, script: Script<'_>, with: With) -> Result<u32, Fault> {
     if let With::Nothing = with {
         return Ok(small(connection.execute(script).await?));
     }
@@ -188,10 +190,9 @@ async fn purge(connection: &mut Connection, names: &Names, script: Script<'_>, w
         let gone = connection.rows(script).await?;
         if let With::Actions = with {
             let entries = gone.iter().map(|row| number(row, 0)).collect::<Result<Vec<_>, Fault>>()?;
-            ended_actions(connection, names, &entries).await?;
+            driver::execute(connection, ENDED_ACTIONS, vec![entries.into()]).await?;
         } else {
-            let events: Vec<Key> = gone.iter().map(|row| Ok(bytes(row, 0)?.to_vec())).collect::<Result<_, Fault>>()?;
-            delete_history(connection, names, &events).await?;
+            delete_history(connection, &keys(&gone)?).await?;
         }
         Ok(gone.len())
     }
@@ -200,10 +201,10 @@ async fn purge(connection: &mut Connection, names: &Names, script: Script<'_>, w
 }
 
 /// An event has any number of history rows, and a statement that takes 5,000 locks may lock the whole table.
-async fn delete_history(connection: &mut Connection, names: &Names, events: &[Key]) -> Result<(), Fault> {
+async fn delete_history(connection: &mut Connection, events: &[Key]) -> Result<(), Fault> {
     for part in events.chunks(rows_together(1)) {
         loop {
-            let mut script = Script::new(names);
+            let mut script = Script::default();
             let rows = format!("FROM #history WHERE event IN {}", script.hashes(part.iter().map(Value::from)));
             script.add(&format!("DELETE {rows} AND n IN (SELECT TOP ({MOST}) n {rows} ORDER BY event, n)"), vec![]);
             if connection.execute(script).await? < MOST.into() {
@@ -214,29 +215,13 @@ async fn delete_history(connection: &mut Connection, names: &Names, events: &[Ke
     Ok(())
 }
 
-async fn ended_actions(connection: &mut Connection, names: &Names, entries: &[i64]) -> Result<(), Fault> {
-    for part in entries.chunks(rows_together(1)) {
-        let mut script = Script::new(names);
-        let list = script.list(part.iter().map(|id| (*id).into()));
-        script.add(
-            &format!(
-                "DELETE FROM #action_key WHERE action_id IN (SELECT id FROM #action WHERE state <> 'open' AND audit IN {list}); \
-                 DELETE FROM #action WHERE state <> 'open' AND audit IN {list};"
-            ),
-            vec![],
-        );
-        connection.execute(script).await?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use sprag_core::outcome::Outcome;
     use sprag_testkit::databases::tds::Fake;
 
     use super::*;
-    use crate::Options;
+    use crate::{Options, script::Names};
 
     #[test]
     fn every_resolved_outcome_is_purged() {

@@ -105,11 +105,11 @@ pub(crate) async fn steps(connection: &mut Connection) -> Result<SchemaSteps, Op
     let found = version(connection, &names).await?;
     let mut batches = Vec::new();
     for schema in schemas(&names) {
-        if !has_schema(connection, &names, schema).await? {
+        if !has_schema(connection, schema).await? {
             batches.push(create(schema));
         }
     }
-    if !has_table(connection, &names, &names.inbox_schema, &names.inbox_table).await? {
+    if !has_table(connection, &names.inbox_schema, &names.inbox_table).await? {
         batches.extend(inbox(&names));
     }
     batches.extend(missing(&names, found));
@@ -215,12 +215,12 @@ const SCHEMA_IS_THERE: &str = "SELECT 1 FROM sys.schemas AS s WHERE LOWER(s.name
 
 /// 0: there are no tables yet. A newer version than this binary's is one that it can go on with.
 async fn version(connection: &mut Connection, names: &Names) -> Result<i32, OpenFault> {
-    if !has_table(connection, names, &names.schema, "schema_version").await? {
+    if !has_table(connection, &names.schema, "schema_version").await? {
         return Ok(0);
     }
-    let found = noted(connection, names, "SELECT version FROM #schema_version WHERE one = 1").await?.unwrap_or(0);
+    let found = noted(connection, "SELECT version FROM #schema_version WHERE one = 1").await?.unwrap_or(0);
     if found > VERSION {
-        let oldest = noted(connection, names, "SELECT version FROM #schema_version WHERE one = 2").await?;
+        let oldest = noted(connection, "SELECT version FROM #schema_version WHERE one = 2").await?;
         if oldest.is_none_or(|oldest| oldest > VERSION) {
             return Err(OpenError::Newer { found, known: VERSION }.into());
         }
@@ -228,14 +228,14 @@ async fn version(connection: &mut Connection, names: &Names) -> Result<i32, Open
     Ok(found)
 }
 
-async fn noted(connection: &mut Connection, names: &Names, sql: &'static str) -> Result<Option<i32>, Fault> {
-    let Some(row) = connection.row(Script::of(names, sql, vec![])).await? else { return Ok(None) };
+async fn noted(connection: &mut Connection, sql: &'static str) -> Result<Option<i32>, Fault> {
+    let Some(row) = connection.row(Script::of(sql, vec![])).await? else { return Ok(None) };
     let found = i32::try_from(number(&row, 0)?);
     found.map(Some).map_err(|_| Fault::Unreadable("the schema version is invalid".to_owned()))
 }
 
-async fn has_table(connection: &mut Connection, names: &Names, schema: &str, table: &str) -> Result<bool, Fault> {
-    Ok(connection.row(Script::of(names, TABLE_IS_THERE, vec![schema.into(), table.into()])).await?.is_some())
+pub(crate) async fn has_table(connection: &mut Connection, schema: &str, table: &str) -> Result<bool, Fault> {
+    Ok(connection.row(Script::of(TABLE_IS_THERE, vec![schema.into(), table.into()])).await?.is_some())
 }
 
 /// Makes what is missing, again where others were making it as well.
@@ -264,25 +264,25 @@ fn is_taken(fault: &Fault) -> bool {
     fault.may_be_repeated() || fault.number().is_some_and(|number| DUPLICATE_OBJECT.contains(&number))
 }
 
-async fn has_schema(connection: &mut Connection, names: &Names, schema: &str) -> Result<bool, Fault> {
-    Ok(connection.row(Script::of(names, SCHEMA_IS_THERE, vec![schema.into()])).await?.is_some())
+async fn has_schema(connection: &mut Connection, schema: &str) -> Result<bool, Fault> {
+    Ok(connection.row(Script::of(SCHEMA_IS_THERE, vec![schema.into()])).await?.is_some())
 }
 
 async fn in_transaction(connection: &mut Connection, names: &Names) -> Result<(), OpenFault> {
     for schema in schemas(names) {
-        if has_schema(connection, names, schema).await? {
+        if has_schema(connection, schema).await? {
             continue;
         }
         if let Err(fault) = connection.batch(&create(schema)).await {
             // Another host may have made it meanwhile, which engines tell by different numbers.
-            let is_there = fault.number().is_some() && has_schema(connection, names, schema).await?;
+            let is_there = fault.number().is_some() && has_schema(connection, schema).await?;
             if !is_there {
                 return Err(fault.into());
             }
         }
     }
     connection.begin().await?;
-    if !has_table(connection, names, &names.inbox_schema, &names.inbox_table).await? {
+    if !has_table(connection, &names.inbox_schema, &names.inbox_table).await? {
         for text in inbox(names) {
             connection.batch(&text).await?;
         }
@@ -294,7 +294,7 @@ async fn in_transaction(connection: &mut Connection, names: &Names) -> Result<()
     }
     // Nothing is missing any more when a newer host was here.
     let mut batches = missing(names, found);
-    if found == 0 && has_table(connection, names, &names.schema, "schema_version").await? {
+    if found == 0 && has_table(connection, &names.schema, "schema_version").await? {
         batches.remove(0);
     }
     for batch in batches {
@@ -306,15 +306,9 @@ async fn in_transaction(connection: &mut Connection, names: &Names) -> Result<()
 
 /// Waits for another host's migration, and excludes other migrations until the transaction ends.
 async fn lock_version(connection: &mut Connection, names: &Names) -> Result<(), Fault> {
-    let batches = [
-        connection.bound_of_locks(Some(sprag_sql::MIGRATION_TIMEOUT.as_millis())),
-        names.fill("UPDATE #schema_version SET version = version WHERE one = 1"),
-        connection.bound_of_locks(None),
-    ];
-    for batch in batches.iter().filter(|batch| !batch.is_empty()) {
-        connection.long_batch(batch.trim_end_matches("; ")).await?;
-    }
-    Ok(())
+    connection.set_lock_timeout(Some(sprag_sql::MIGRATION_TIMEOUT)).await?;
+    connection.long_batch(&names.fill("UPDATE #schema_version SET version = version WHERE one = 1")).await?;
+    connection.set_lock_timeout(None).await
 }
 
 #[derive(Debug)]
@@ -349,54 +343,45 @@ async fn problems(connection: &mut Connection, names: &Names) -> Result<Vec<Stri
     let mut problems = Vec::new();
     for (table, columns) in expected() {
         // Without this key, two hosts could both win a race.
-        let keys = &[if table == "history" { "event, n" } else { columns[0].0 }];
+        let key = if table == "history" { "event, n" } else { columns[0].0 };
         let (schema, name) = match table {
             "inbox" => (names.inbox_schema.as_str(), names.inbox_table.as_str()),
             own => (names.schema.as_str(), own),
         };
         let shown = format!("{schema}.{name}");
-        let found = columns_of(connection, names, schema, name).await?;
+        let found = columns_of(connection, schema, name).await?;
         if found.is_empty() {
             problems.push(format!("table {shown} is missing"));
             continue;
         }
         for (column, kind) in columns {
-            let mut problem = problem_of(&found, column, kind);
-            if problem.is_none() && kind.starts_with("nvarchar") && !is_binary(&found, column) {
-                let table = names.fill(&format!("#{table}"));
-                let apart = tells_letters_apart(connection, names, &table, column).await?;
-                problem = (!apart).then(|| concat!("must have ", binary!()).to_owned());
-            }
-            if let Some(problem) = problem {
-                problems.push(format!("column {shown}.{column} {problem}"));
-            }
+            let problem = match found.get(&column.to_ascii_lowercase()) {
+                None => format!("({kind}) is missing"),
+                Some(found) if !has_type(found, kind) => format!("is of type {} and must be {kind}", type_name(found)),
+                Some(found) if !kind.starts_with("nvarchar") || is_binary(found) => continue,
+                Some(_) if tells_letters_apart(connection, table, column).await? => continue,
+                Some(_) => concat!("must have ", binary!()).to_owned(),
+            };
+            problems.push(format!("column {shown}.{column} {problem}"));
         }
-        for key in missing_keys(connection, names, schema, name, keys).await? {
+        if !has_unique_key(connection, schema, name, key).await? {
             problems.push(format!("table {shown} has no unique key on ({key})"));
         }
     }
     Ok(problems)
 }
 
-fn problem_of(found: &BTreeMap<String, Column>, column: &str, kind: &str) -> Option<String> {
-    let Some(found) = found.get(&column.to_ascii_lowercase()) else {
-        return Some(format!("({kind}) is missing"));
-    };
-    if !has_type(found, kind) {
-        let found = match found.kind.as_str() {
-            plain @ ("bigint" | "datetime2" | "int") => plain.to_owned(),
-            sized if found.length < 0 => format!("{sized}(max)"),
-            sized => format!("{sized}({})", found.length),
-        };
-        return Some(format!("is of type {found} and must be {kind}"));
+fn type_name(column: &Column) -> String {
+    match column.kind.as_str() {
+        plain @ ("bigint" | "datetime2" | "int") => plain.to_owned(),
+        sized if column.length < 0 => format!("{sized}(max)"),
+        sized => format!("{sized}({})", column.length),
     }
-    None
 }
 
 /// Whether the column's collation has the name of one that compares by bytes.
-fn is_binary(found: &BTreeMap<String, Column>, column: &str) -> bool {
-    let name = found.get(&column.to_ascii_lowercase()).and_then(|found| found.collation.as_deref());
-    let name = name.unwrap_or_default().to_ascii_uppercase();
+fn is_binary(column: &Column) -> bool {
+    let name = column.collation.as_deref().unwrap_or_default().to_ascii_uppercase();
     name.ends_with("_BIN2") || name.ends_with("_BIN")
 }
 
@@ -405,26 +390,16 @@ const ALIKE: [&str; 7] = ["a", "A", "\u{e4}", "ss", "\u{df}", "", "\u{ad}"];
 
 /// Another equality of letters would make two ids one. Catalogues do not always name the collation that a column has, so the server is asked to compare with it: what is
 /// bound has none of its own, so the column's is that of the whole list.
-async fn tells_letters_apart(
-    connection: &mut Connection,
-    names: &Names,
-    table: &str,
-    column: &str,
-) -> Result<bool, Fault> {
+async fn tells_letters_apart(connection: &mut Connection, table: &str, column: &str) -> Result<bool, Fault> {
     let texts = " UNION SELECT ?".repeat(ALIKE.len());
-    let sql = format!("SELECT COUNT(*) FROM (SELECT {column} AS letters FROM {table} WHERE 1 = 0{texts}) AS found");
-    let row = connection.row(Script::of(names, &sql, ALIKE.map(Value::from).into())).await?;
+    let sql = format!("SELECT COUNT(*) FROM (SELECT {column} AS letters FROM #{table} WHERE 1 = 0{texts}) AS found");
+    let row = connection.row(Script::of(&sql, ALIKE.map(Value::from).into())).await?;
     Ok(row.map(|row| number(&row, 0)).transpose()? == Some(ALIKE.len() as i64))
 }
 
 /// By their names in lower case.
-async fn columns_of(
-    connection: &mut Connection,
-    names: &Names,
-    schema: &str,
-    table: &str,
-) -> Result<BTreeMap<String, Column>, Fault> {
-    let rows = connection.rows(Script::of(names, COLUMNS, vec![schema.into(), table.into()])).await?;
+async fn columns_of(connection: &mut Connection, schema: &str, table: &str) -> Result<BTreeMap<String, Column>, Fault> {
+    let rows = connection.rows(Script::of(COLUMNS, vec![schema.into(), table.into()])).await?;
     let mut columns = BTreeMap::new();
     for row in rows {
         let column = Column {
@@ -437,29 +412,19 @@ async fn columns_of(
     Ok(columns)
 }
 
-/// Which of the keys nothing makes unique.
-async fn missing_keys(
-    connection: &mut Connection,
-    names: &Names,
-    schema: &str,
-    table: &str,
-    keys: &[&'static str],
-) -> Result<Vec<&'static str>, Fault> {
-    let mut missing = keys.to_vec();
-    for place in [CONSTRAINTS, INDEXES] {
-        if missing.is_empty() {
-            break;
+/// Whether a constraint or an index makes the columns in `key` unique, in any order.
+async fn has_unique_key(connection: &mut Connection, schema: &str, table: &str, key: &str) -> Result<bool, Fault> {
+    let columns: BTreeSet<String> = key.split(", ").map(str::to_ascii_lowercase).collect();
+    for sql in [CONSTRAINTS, INDEXES] {
+        let mut keys: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for row in connection.rows(Script::of(sql, vec![schema.into(), table.into()])).await? {
+            keys.entry(text(&row, 0)?).or_default().insert(text(&row, 1)?.to_ascii_lowercase());
         }
-        let rows = connection.rows(Script::of(names, place, vec![schema.into(), table.into()])).await?;
-        let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for row in rows {
-            found.entry(text(&row, 0)?).or_default().insert(text(&row, 1)?.to_ascii_lowercase());
+        if keys.values().any(|found| *found == columns) {
+            return Ok(true);
         }
-        // In whatever order: two rows that differ in one do in the other.
-        let columns = |key: &str| key.split(", ").map(str::to_ascii_lowercase).collect::<BTreeSet<_>>();
-        missing.retain(|key| !found.values().any(|found| *found == columns(key)));
     }
-    Ok(missing)
+    Ok(false)
 }
 
 #[cfg(test)]

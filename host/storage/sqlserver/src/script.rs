@@ -26,11 +26,6 @@ const MOST_VALUES: usize = 2_000;
 /// Longer ones are declared as of any length.
 const MOST_SHORT_BYTES: usize = 8_000;
 
-/// Around the statements of a transaction that is sent as a whole. Any error ends all of it; without that setting the statements behind one that failed would be
-/// carried out, and committed.
-pub(crate) const BEGINS: &str = "SET XACT_ABORT ON; BEGIN TRANSACTION; ";
-pub(crate) const ENDS: &str = " COMMIT TRANSACTION;";
-
 /// `DATETIME2` counts days from the year 1 and parts of a day in 100 ns.
 pub(crate) const DAYS_TO_1970: i64 = 719_162;
 const LAST_DAY: i64 = 3_652_058;
@@ -108,46 +103,23 @@ impl<'a> IntoSql<'a> for Value<'a> {
     }
 }
 
-impl From<i64> for Value<'_> {
-    fn from(number: i64) -> Self {
-        Self(ColumnData::I64(Some(number)))
-    }
+macro_rules! values_from {
+    ($($type:ty => |$value:ident| $data:expr;)*) => {$(
+        impl<'a> From<$type> for Value<'a> {
+            fn from($value: $type) -> Self {
+                Self($data)
+            }
+        }
+    )*};
 }
-
-impl From<Option<i64>> for Value<'_> {
-    fn from(number: Option<i64>) -> Self {
-        Self(ColumnData::I64(number))
-    }
-}
-
-impl<'a> From<&'a [u8]> for Value<'a> {
-    fn from(bytes: &'a [u8]) -> Self {
-        Self(ColumnData::Binary(Some(Cow::Borrowed(bytes))))
-    }
-}
-
-impl<'a> From<&'a Vec<u8>> for Value<'a> {
-    fn from(bytes: &'a Vec<u8>) -> Self {
-        Self::from(bytes.as_slice())
-    }
-}
-
-impl From<Vec<u8>> for Value<'_> {
-    fn from(bytes: Vec<u8>) -> Self {
-        Self(ColumnData::Binary(Some(Cow::Owned(bytes))))
-    }
-}
-
-impl<'a> From<&'a Option<Vec<u8>>> for Value<'a> {
-    fn from(bytes: &'a Option<Vec<u8>>) -> Self {
-        Self(ColumnData::Binary(bytes.as_deref().map(Cow::Borrowed)))
-    }
-}
-
-impl From<Option<Vec<u8>>> for Value<'_> {
-    fn from(bytes: Option<Vec<u8>>) -> Self {
-        Self(ColumnData::Binary(bytes.map(Cow::Owned)))
-    }
+values_from! {
+    i64 => |number| ColumnData::I64(Some(number));
+    Option<i64> => |number| ColumnData::I64(number);
+    &'a [u8] => |bytes| ColumnData::Binary(Some(Cow::Borrowed(bytes)));
+    &'a Vec<u8> => |bytes| ColumnData::Binary(Some(Cow::Borrowed(bytes.as_slice())));
+    Vec<u8> => |bytes| ColumnData::Binary(Some(Cow::Owned(bytes)));
+    &'a Option<Vec<u8>> => |bytes| ColumnData::Binary(bytes.as_deref().map(Cow::Borrowed));
+    Option<Vec<u8>> => |bytes| ColumnData::Binary(bytes.map(Cow::Owned));
 }
 
 impl Value<'_> {
@@ -213,29 +185,24 @@ pub(crate) fn milliseconds_of(ticks: i64) -> i64 {
     ticks.div_euclid(TICKS_A_MILLISECOND)
 }
 
-/// Some statements that are sent together.
+/// Statements that are sent together. The connection fills in the names of their tables.
+#[derive(Default)]
 pub(crate) struct Script<'a> {
-    names: &'a Names,
     pub(crate) text: String,
     pub(crate) values: Vec<Value<'a>>,
 }
 
 impl<'a> Script<'a> {
-    pub(crate) fn new(names: &'a Names) -> Self {
-        Self { names, text: String::new(), values: Vec::new() }
-    }
-
     /// A statement of one text.
-    pub(crate) fn of(names: &'a Names, text: &str, values: Vec<Value<'a>>) -> Self {
-        let mut script = Self::new(names);
+    pub(crate) fn of(text: &str, values: Vec<Value<'a>>) -> Self {
+        let mut script = Self::default();
         script.add(text, values);
         script
     }
 
     /// Adds a statement, or a part of one.
     pub(crate) fn add(&mut self, text: &str, values: Vec<Value<'a>>) {
-        let text = self.names.fill(text);
-        let filled = self.fill(&text, values);
+        let filled = self.fill(text, values);
         self.text.push_str(&filled);
     }
 
@@ -267,8 +234,9 @@ impl<'a> Script<'a> {
     }
 
     /// The statements as one transaction that begins and ends at the server. A host that stops in the middle of it, as a process or a machine may, holds nobody up.
+    /// Without `XACT_ABORT`, the statements after a failed one would still run and commit.
     pub(crate) fn in_one_transaction(mut self) -> Self {
-        self.text = format!("{BEGINS}{}{ENDS}", self.text);
+        self.text = format!("SET XACT_ABORT ON; BEGIN TRANSACTION; {} COMMIT TRANSACTION;", self.text);
         self
     }
 
@@ -319,11 +287,6 @@ impl<'a> Script<'a> {
             let (length, nothing) = (filled(rows.len(), last.len()), last.iter().map(Value::of_nothing).collect());
             rows.resize(length, nothing);
         }
-        self.rows(row, rows)
-    }
-
-    /// `(VALUES (..), (..))` of these rows alone.
-    pub(crate) fn rows(&mut self, row: &str, rows: impl IntoIterator<Item = Vec<Value<'a>>>) -> String {
         let rows: Vec<String> = rows.into_iter().map(|values| self.fill(row, values)).collect();
         format!("(VALUES {})", rows.join(", "))
     }
@@ -342,9 +305,9 @@ pub(crate) fn together(scripts: Vec<Script<'_>>) -> Vec<Script<'_>> {
 }
 
 /// The statement for each chunk of `keys`, which replaces `(...)`.
-pub(crate) fn for_hashes<'a>(names: &'a Names, sql: &str, keys: &[impl AsRef<[u8]>]) -> Vec<Script<'a>> {
+pub(crate) fn for_hashes(sql: &str, keys: &[impl AsRef<[u8]>]) -> Vec<Script<'static>> {
     let scripts = keys.chunks(rows_together(1)).map(|chunk| {
-        let mut script = Script::new(names);
+        let mut script = Script::default();
         let list = script.hashes(chunk.iter().map(|key| key.as_ref().to_vec().into()));
         script.add(&sql.replace("(...)", &list), vec![]);
         script
@@ -353,9 +316,9 @@ pub(crate) fn for_hashes<'a>(names: &'a Names, sql: &str, keys: &[impl AsRef<[u8
 }
 
 /// The statement for each chunk of `rows`, whose [`Script::table`] replaces `(...)`.
-pub(crate) fn for_rows<'a>(names: &'a Names, sql: &str, row: &str, rows: Vec<Vec<Value<'a>>>) -> Vec<Script<'a>> {
+pub(crate) fn for_rows<'a>(sql: &str, row: &str, rows: Vec<Vec<Value<'a>>>) -> Vec<Script<'a>> {
     let scripts = rows.chunks(rows_together(row.matches('?').count())).map(|chunk| {
-        let mut script = Script::new(names);
+        let mut script = Script::default();
         let table = script.table(row, chunk.to_vec());
         script.add(&sql.replace("(...)", &table), vec![]);
         script
@@ -421,17 +384,12 @@ pub(crate) fn ticks_of_day(time: Time) -> i64 {
 mod tests {
     use super::*;
 
-    fn names() -> Names {
-        Names::new(&Options::new("")).unwrap()
-    }
-
     #[test]
     fn tables_and_places_are_named() {
-        let names = names();
-        let mut script = Script::of(&names, "SELECT 1 FROM #inbox WHERE a = ? AND b = ?;", vec![1.into(), "x".into()]);
+        let mut script = Script::of("SELECT 1 FROM #inbox WHERE a = ? AND b = ?;", vec![1.into(), "x".into()]);
         script.add("DELETE FROM #open_action WHERE a = ?", vec![2.into()]);
         assert_eq!(
-            script.text,
+            Names::new(&Options::new("")).unwrap().fill(&script.text),
             "SELECT 1 FROM [nimbus].[InboxMessages] WHERE a = @P1 AND b = @P2;DELETE FROM [sprag].[open_action] WHERE a = @P3"
         );
         let table = script.table("(CAST(? AS binary(32)), ?)", [vec![3.into(), 4.into()], vec![5.into(), 6.into()]]);
@@ -443,9 +401,8 @@ mod tests {
     /// Lists of any length have few texts, and what fills them up changes nothing.
     #[test]
     fn lists_have_few_lengths() {
-        let names = names();
         let text = |count: i64| {
-            let mut script = Script::new(&names);
+            let mut script = Script::default();
             let list = script.list((0..count).map(Value::from));
             let table = script.table("(?, ?)", (0..count).map(|n| vec![n.into(), "x".into()]));
             assert!(script.values.len() <= 3 * MOST_VALUES);
@@ -453,7 +410,7 @@ mod tests {
         };
         let texts: std::collections::BTreeSet<String> = (1..=1_000).map(text).collect();
         assert_eq!(texts.len(), 11);
-        let mut script = Script::new(&names);
+        let mut script = Script::default();
         script.list([1, 2, 3].map(Value::from));
         assert!(matches!(script.values.last(), Some(Value(ColumnData::I64(Some(3))))));
         script.table("(?, ?, ?)", vec![vec![Value::from(&[1_u8][..]), "x".into(), None::<i64>.into()]; 3]);
@@ -481,9 +438,7 @@ mod tests {
 
     #[test]
     fn statements_go_together_as_long_as_there_are_places() {
-        let names = names();
-        let script =
-            |count: usize| Script::of(&names, &"?;".repeat(count), (0..count as i64).map(Value::from).collect());
+        let script = |count: usize| Script::of(&"?;".repeat(count), (0..count as i64).map(Value::from).collect());
         let all = together(vec![script(2), script(2), script(MOST_VALUES - 4), script(1)]);
         assert_eq!(all.iter().map(|script| script.values.len()).collect::<Vec<_>>(), [MOST_VALUES, 1]);
         assert!(all[0].text.starts_with("@P1;@P2;@P3;@P4;@P5;"), "{}", &all[0].text[..40]);

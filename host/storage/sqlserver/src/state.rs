@@ -24,7 +24,7 @@ use super::{
     connections::Connection,
     fault::Fault,
     schema::{STATE_SLOT, STATE_SLOTS},
-    script::{Names, Script, Value, for_hashes, for_rows, now, values},
+    script::{Script, Value, for_hashes, for_rows, now, values},
 };
 
 /// As much of a key as the index on its order takes.
@@ -87,11 +87,11 @@ fn slots(batch: &[&Prepared]) -> BTreeSet<i64> {
 
 /// Locks the batch's keys and repeats its reads, without the values.
 pub(super) async fn lock(connection: &mut Connection, batch: &[&Prepared]) -> Result<Vec<Row>, Fault> {
-    let (names, slots) = (connection.names(), slots(batch));
+    let slots = slots(batch);
     if slots.is_empty() {
         return Ok(Vec::new());
     }
-    let mut script = Script::new(&names);
+    let mut script = Script::default();
     let slots = script.list(slots.into_iter().map(Value::from));
     script.add(&format!("UPDATE #gate SET passed = passed + 1 WHERE slot IN {slots};"), vec![]);
     let (mut scripts, mut keys) = (vec![script], Vec::new());
@@ -100,44 +100,43 @@ pub(super) async fn lock(connection: &mut Connection, batch: &[&Prepared]) -> Re
             StateRead::Key { key, .. } => keys.push((n, endpoint, key.as_str())),
             StateRead::Scan { prefix, after, limit, .. } => {
                 let range = key_range(prefix, after.as_deref(), escaped);
-                scripts.push(scan_script(&names, n, "", endpoint, range, *limit));
+                scripts.push(scan_script(n, "", endpoint, range, *limit));
             }
         }
     }
-    scripts.extend(get_scripts(&names, "", &keys));
+    scripts.extend(get_scripts("", &keys));
     state_rows(connection, scripts).await
 }
 
 /// A value is replaced by a new row, whose identity column is the new version.
-pub(super) fn apply<'a>(names: &'a Names, plan: &Plan<'a>) -> Vec<Script<'a>> {
+pub(super) fn apply<'a>(plan: &Plan<'a>) -> Vec<Script<'a>> {
     let hashes: Vec<Key> = plan.state.keys().map(|(endpoint, key)| hash(endpoint, key)).collect();
-    let mut scripts = for_hashes(names, "DELETE FROM #state WHERE hash IN (...);", &hashes);
+    let mut scripts = for_hashes("DELETE FROM #state WHERE hash IN (...);", &hashes);
     let rows = plan.state.iter().zip(hashes).filter_map(|(((endpoint, key), &write), hash)| {
         let (key, value) = (escaped(key.as_bytes()), write.value.as_deref()?);
         Some(values![1, hash, digest_key(endpoint.as_str()), start(&key), key, value, ttl_millis(write)])
     });
-    scripts.extend(for_rows(names, PUT, "(?, CAST(? AS binary(32)), ?, ?, ?, ?, ?)", rows.collect()));
+    scripts.extend(for_rows(PUT, "(?, CAST(? AS binary(32)), ?, ?, ?, ?, ?)", rows.collect()));
     scripts
 }
 
-fn get_scripts<'a>(names: &'a Names, more: &str, reads: &[KeyRead<'_>]) -> Vec<Script<'a>> {
+fn get_scripts(more: &str, reads: &[KeyRead<'_>]) -> Vec<Script<'static>> {
     let sql = format!(
         "SELECT q.n, state_key, version{more} FROM (...) AS q(n, wanted) \
          INNER JOIN #state AS s ON s.hash = q.wanted WHERE {IS_LIVE};"
     );
     let rows = reads.iter().map(|(n, endpoint, key)| values![*n, hash(endpoint, key)]);
-    for_rows(names, &sql, "(CAST(? AS bigint), CAST(? AS binary(32)))", rows.collect())
+    for_rows(&sql, "(CAST(? AS bigint), CAST(? AS binary(32)))", rows.collect())
 }
 
-fn scan_script<'a>(
-    names: &'a Names,
+fn scan_script(
     n: i64,
     more: &str,
     endpoint: &EndpointName,
     (from, below): (Vec<u8>, Vec<u8>),
     limit: u32,
-) -> Script<'a> {
-    let mut script = Script::new(names);
+) -> Script<'static> {
+    let mut script = Script::default();
     let rows = format!(
         "#state WHERE endpoint_key = {} AND key_start >= {} AND key_start <= {} AND state_key >= {} \
          AND state_key < {} AND {IS_LIVE}",
@@ -162,8 +161,7 @@ async fn state_rows(connection: &mut Connection, scripts: Vec<Script<'_>>) -> Re
 }
 
 pub(crate) async fn get(connection: &mut Connection, reads: &[KeyRead<'_>]) -> Result<Vec<Row>, Fault> {
-    let names = connection.names();
-    state_rows(connection, get_scripts(&names, VALUE, reads)).await
+    state_rows(connection, get_scripts(VALUE, reads)).await
 }
 
 pub(crate) async fn scan(
@@ -173,8 +171,8 @@ pub(crate) async fn scan(
     after: Option<&str>,
     limit: u32,
 ) -> Result<Vec<Row>, Fault> {
-    let (names, range) = (connection.names(), key_range(prefix, after, escaped));
-    state_rows(connection, vec![scan_script(&names, 0, VALUE, endpoint, range, limit)]).await
+    let range = key_range(prefix, after, escaped);
+    state_rows(connection, vec![scan_script(0, VALUE, endpoint, range, limit)]).await
 }
 
 #[cfg(test)]

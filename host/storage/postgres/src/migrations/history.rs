@@ -6,7 +6,6 @@
 
 use sprag_store::migrations::{History, Migration, MigrationError};
 
-use super::failure::Failure;
 use crate::{
     connections::Connection,
     driver::{ReadColumn as _, quoted},
@@ -53,7 +52,7 @@ impl HistoryTable {
         connection: Connection<'_>,
         options: &Options,
         migrations: &[Migration],
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, MigrationError> {
         let has_own_path = options.schema.is_some() || url_sets_path(connection).await?;
         let comment = Some(if has_own_path { FOR_URL_PATH } else { FOR_DEFAULT_PATH });
         let candidates = candidates(connection).await?;
@@ -69,7 +68,7 @@ impl HistoryTable {
         for other in on_path.iter().chain(rivals) {
             let mut names = migrations.iter().map(|migration| &migration.name);
             if let Some(name) = names.find(|name| other.rows.contains_key(*name) && !rows.contains_key(*name)) {
-                return Err(conflict(chosen.copied(), other, name).into());
+                return Err(conflict(chosen.copied(), other, name));
             }
         }
         let comment = comment.filter(|_| chosen.is_none_or(|table| table.is_owned && table.comment.is_none()));
@@ -92,7 +91,7 @@ impl HistoryTable {
         role: Option<&str>,
         name: &str,
         checksum: String,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), MigrationError> {
         let table = connection.row("SELECT oid::regclass::text FROM pg_class WHERE oid = $1", &[&self.oid]).await?;
         let table: String = table.map(|row| row.get(0)).ok_or_else(|| {
             MigrationError::History(format!("migration {name} drops the table sprag_migration; remove that statement"))

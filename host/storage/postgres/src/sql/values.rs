@@ -55,8 +55,8 @@ impl ToSql for Parameter<'_> {
 pub(crate) fn row(row: &Row, typed: bool) -> Result<Vec<Value>, String> {
     let value = |(i, column): (usize, &tokio_postgres::Column)| {
         let value = match typed {
-            true => row.try_get::<_, TypedCell>(i).map(|cell| cell.0),
-            false => row.try_get::<_, Cell>(i).map(|cell| cell.0),
+            true => row.try_get::<_, Cell<true>>(i).map(|cell| cell.0),
+            false => row.try_get::<_, Cell<false>>(i).map(|cell| cell.0),
         };
         value.map_err(|error| {
             if typed && let Some(cause) = error.source() {
@@ -75,54 +75,33 @@ pub(crate) fn row(row: &Row, typed: bool) -> Result<Vec<Value>, String> {
     row.columns().iter().enumerate().map(value).collect()
 }
 
-/// A value in the result of a typed statement.
-struct TypedCell(Value);
+/// A value in a result. A `TYPED` statement can also read arrays and domains, and has its own reals and dates.
+struct Cell<const TYPED: bool>(Value);
 
-impl<'a> FromSql<'a> for TypedCell {
+impl<'a, const TYPED: bool> FromSql<'a> for Cell<TYPED> {
     fn from_sql(kind: &Type, raw: &'a [u8]) -> Result<Self, Failure> {
-        Ok(Self(match (kind, kind.kind()) {
-            (_, Kind::Array(_)) => {
+        if TYPED && let Kind::Domain(base) = kind.kind() {
+            return Self::from_sql(base, raw);
+        }
+        Ok(Self(match *kind {
+            _ if TYPED && matches!(kind.kind(), Kind::Array(_)) => {
                 Value::Array(Vec::<Self>::from_sql(kind, raw)?.into_iter().map(|cell| cell.0).collect())
             }
-            (_, Kind::Domain(base)) => Self::from_sql(base, raw)?.0,
-            (&Type::FLOAT4, _) => Value::real(f32::from_sql(kind, raw)?),
-            (&Type::DATE, _) => match i32::from_be_bytes(raw.try_into()?) {
+            Type::FLOAT4 if TYPED => Value::real(f32::from_sql(kind, raw)?),
+            Type::DATE if TYPED => match i32::from_be_bytes(raw.try_into()?) {
                 days if DAYS_OF_YEARS_1_TO_9999.contains(&days) => Value::Date(date(days)),
                 _ => return Err("only dates in the years 1 to 9999 are supported".into()),
             },
-            _ => Cell::from_sql(kind, raw)?.0,
-        }))
-    }
-
-    fn from_sql_null(_: &Type) -> Result<Self, Failure> {
-        Ok(Self(Value::Null))
-    }
-
-    fn accepts(_: &Type) -> bool {
-        true
-    }
-}
-
-struct Cell(Value);
-
-impl<'a> FromSql<'a> for Cell {
-    fn from_sql(kind: &Type, raw: &'a [u8]) -> Result<Self, Failure> {
-        let integer = |raw: &[u8]| -> Result<i64, Failure> {
-            Ok(match raw.len() {
-                2 => i64::from(i16::from_be_bytes(raw.try_into()?)),
-                4 => i64::from(i32::from_be_bytes(raw.try_into()?)),
-                _ => i64::from_be_bytes(raw.try_into()?),
-            })
-        };
-        Ok(Self(match *kind {
             Type::BOOL => Value::Boolean(bool::from_sql(kind, raw)?),
-            Type::INT2 | Type::INT4 | Type::INT8 => Value::Integer(integer(raw)?),
+            Type::INT2 => Value::Integer(i16::from_be_bytes(raw.try_into()?).into()),
+            Type::INT4 => Value::Integer(i32::from_be_bytes(raw.try_into()?).into()),
+            Type::INT8 => Value::Integer(i64::from_be_bytes(raw.try_into()?)),
             Type::OID => Value::Integer(u32::from_be_bytes(raw.try_into()?).into()),
             Type::FLOAT4 => Value::Float(f32::from_sql(kind, raw)?.into()),
             Type::FLOAT8 => Value::Float(f64::from_sql(kind, raw)?),
             Type::NUMERIC => Value::Decimal(decimal(raw).ok_or("a decimal cannot be read")?),
             Type::BYTEA => Value::Bytes(Bytes::copy_from_slice(raw)),
-            Type::TIMESTAMP | Type::TIMESTAMPTZ => match integer(raw)? {
+            Type::TIMESTAMP | Type::TIMESTAMPTZ => match i64::from_be_bytes(raw.try_into()?) {
                 i64::MAX | i64::MIN => return Err("infinite timestamps are not supported".into()),
                 time => Value::Timestamp(time.checked_add(EPOCH).ok_or("the time is out of range")?),
             },

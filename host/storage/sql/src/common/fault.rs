@@ -2,7 +2,7 @@
 
 use std::any::Any;
 
-use sprag_store::{Error, codec};
+use sprag_store::{Error, codec, migrations::MigrationError};
 
 /// Attempts at a statement or transaction that keeps losing to other transactions.
 pub const TRIES: u32 = 5;
@@ -29,6 +29,9 @@ pub trait DriverError: std::error::Error + Any + Send + Sync {
     /// One of several coalesced calls may be the cause, so the others may succeed without it.
     fn is_of_one(&self) -> bool;
 
+    /// The server's message, if it rejected a statement and the cause is not an outage.
+    fn rejection(&self) -> Option<&str>;
+
     /// An error without statements. Only an unknown code comes with the server's message; other details go to the debug log.
     fn to_error(&self) -> Error;
 }
@@ -54,6 +57,10 @@ impl Fault {
         self.driver().map_or(self.leaves_connection_clean(), DriverError::is_of_one)
     }
 
+    pub fn rejection(&self) -> Option<&str> {
+        self.driver()?.rejection()
+    }
+
     /// The connection can go back to the pool.
     pub fn leaves_connection_clean(&self) -> bool {
         matches!(self, Self::Store(_) | Self::Unreadable(_))
@@ -76,5 +83,15 @@ impl From<codec::Error> for Fault {
 impl From<Fault> for Error {
     fn from(fault: Fault) -> Self {
         fault.into_error()
+    }
+}
+
+/// For the statements of a migration other than the file's own.
+impl From<Fault> for MigrationError {
+    fn from(fault: Fault) -> Self {
+        match fault.rejection() {
+            Some(message) => Self::History(format!("cannot update the migration history: {message}")),
+            None => Self::Unavailable(fault.into_error().to_string()),
+        }
     }
 }

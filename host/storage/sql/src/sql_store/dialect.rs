@@ -65,6 +65,11 @@ macro_rules! dialect_items {
                 list_outbox = listings::OUTBOX;
                 outbox_size = listings::OUTBOX_SIZE;
             }
+            /// Runs the [`Statements`]. `execute` returns the number of changed rows.
+            trait Driver {
+                rows = driver::rows(text: &str, parameters: Vec<Parameter>) -> Vec<Row>;
+                execute = driver::execute(text: &str, parameters: Vec<Parameter>) -> u64;
+            }
             /// The statements on the path of a message.
             trait MessagePath {
                 check = check::check(asked: &[&Asked]) -> Vec<Result<Answer, Fault>>;
@@ -136,7 +141,7 @@ macro_rules! declare_items {
 dialect_items!(declare_items);
 
 /// Defines `STATEMENTS`, and implements the traits for the caller's `Lease` by passing `lease.connection()` to each
-/// function. Call it as `dialect_items!(implement_dialect)`.
+/// function. The caller's `Connections` shows its `peer()` as `Debug`. Call it as `dialect_items!(implement_dialect)`.
 #[macro_export]
 macro_rules! implement_dialect {
     (
@@ -147,6 +152,12 @@ macro_rules! implement_dialect {
     ) => {
         const STATEMENTS: $crate::sql_store::dialect::Statements =
             $crate::sql_store::dialect::Statements { $($statement: $module::$constant,)* };
+
+        impl std::fmt::Debug for Connections {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                std::fmt::Debug::fmt(self.peer(), f)
+            }
+        }
 
         $(#[async_trait]
         impl $crate::sql_store::dialect::$trait for Lease {
@@ -175,13 +186,8 @@ pub struct Dialect {
 
 /// A pooled connection. Dropping it without [`Self::recycle`] closes it.
 #[async_trait]
-pub trait Connection: MessagePath + Maintenance + Listings + Send {
+pub trait Connection: Driver + MessagePath + Maintenance + Listings + Send {
     fn dialect(&self) -> &'static Dialect;
-
-    async fn rows(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<Vec<Row>, Fault>;
-
-    /// Returns the number of changed rows.
-    async fn execute(&mut self, text: &str, parameters: Vec<Parameter>) -> Result<u64, Fault>;
 
     /// Commits writes that only record ids. `None`: the dialect has no faster way than a transaction, and did nothing.
     async fn record(&mut self, _writes: &[&Prepared]) -> Result<Option<Locked>, Fault> {

@@ -8,7 +8,7 @@ use sprag_store::Error;
 use super::dialect::Connection;
 use crate::{common::fault::Fault, pool::Lender};
 
-/// Awaits [`Connection::rows`] or [`Connection::execute`] with one of the dialect's statements.
+/// Awaits a method of [`super::dialect::Driver`] with one of the dialect's statements.
 macro_rules! sql {
     ($link:ident.$method:ident($statement:ident $(, $value:expr)*)) => {{
         let text = $link.dialect().statements.$statement;

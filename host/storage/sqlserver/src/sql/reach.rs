@@ -218,7 +218,7 @@ impl Reach {
             Err(fault) => return Err(fault.into()),
         }
         let names = connection.names();
-        let row = connection.row(Script::of(&names, "SELECT SCHEMA_NAME()", vec![])).await?;
+        let row = connection.row(Script::of("SELECT SCHEMA_NAME()", vec![])).await?;
         let own = row.map(|row| optional_text(&row, 0)).transpose()?.flatten().unwrap_or_default();
         Self::new(&names, &own).map_err(refuse)
     }

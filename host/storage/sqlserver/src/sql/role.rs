@@ -94,7 +94,7 @@ pub(crate) async fn give_back(connection: &mut Connection, cookie: &Cookie) -> R
 pub(crate) async fn check(connection: &mut Connection, role: &str) -> Result<(), OpenFault> {
     let refuse = |problem: String| Err(OpenFault::Open(OpenError::Role { role: role.to_owned(), problem }));
     let names = connection.names();
-    let own = connection.row(Script::of(&names, "SELECT USER_NAME()", vec![])).await?;
+    let own = connection.row(Script::of("SELECT USER_NAME()", vec![])).await?;
     let own = own.map(|row| text(&row, 0)).transpose()?.unwrap_or_default();
     if own.eq_ignore_ascii_case(role) {
         return refuse("it must be a separate user: the store's user can access the host's tables".to_owned());
@@ -114,7 +114,7 @@ pub(crate) async fn check(connection: &mut Connection, role: &str) -> Result<(),
     };
     let mut reached = Vec::new();
     for table in schema::tables(&names) {
-        let asked = Script::of(&names, "SELECT HAS_PERMS_BY_NAME(?, 'OBJECT', 'ANY')", vec![table.as_str().into()]);
+        let asked = Script::of("SELECT HAS_PERMS_BY_NAME(?, 'OBJECT', 'ANY')", vec![table.as_str().into()]);
         let row = connection.row(asked).await?;
         if row.map(|row| optional_number(&row, 0)).transpose()?.flatten() == Some(1) {
             reached.push(table);

@@ -158,18 +158,8 @@ mod tests {
     use super::*;
 
     fn there_and_back(given: &Value) -> Value {
-        match parameter(given).unwrap() {
-            None => Value::Null,
-            Some(ColumnData::String(text)) => value(ColumnData::String(text.map(|it| Cow::Owned(it.into_owned())))),
-            Some(ColumnData::Binary(bytes)) => value(ColumnData::Binary(bytes.map(|it| Cow::Owned(it.into_owned())))),
-            Some(ColumnData::Bit(it)) => value(ColumnData::Bit(it)),
-            Some(ColumnData::I64(it)) => value(ColumnData::I64(it)),
-            Some(ColumnData::F64(it)) => value(ColumnData::F64(it)),
-            Some(ColumnData::Numeric(it)) => value(ColumnData::Numeric(it)),
-            Some(ColumnData::Guid(it)) => value(ColumnData::Guid(it)),
-            Some(ColumnData::DateTime2(it)) => value(ColumnData::DateTime2(it)),
-            other => panic!("{other:?}"),
-        }
+        // A parameter borrows its value, and a cell must not.
+        parameter(Box::leak(Box::new(given.clone()))).unwrap().map_or(Value::Null, value)
     }
 
     #[test]
