@@ -511,7 +511,8 @@ fn min_stored_size(value: &Value) -> usize {
     }
 }
 
-fn plain_scalar(json: Json) -> Result<Value, &'static str> {
+/// The AMQP value of a JSON scalar.
+pub fn plain_scalar(json: Json) -> Result<Value, &'static str> {
     match json {
         Json::Null => Ok(Value::Null),
         Json::Bool(value) => Ok(Value::Bool(value)),

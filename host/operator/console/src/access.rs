@@ -12,7 +12,6 @@ pub(crate) mod shared;
 mod stored;
 
 use std::{
-    cmp::Ordering,
     fs::Permissions,
     io::{self, Write as _},
     num::NonZeroU32,
@@ -32,6 +31,7 @@ use sprag_core::{
 };
 
 use crate::{
+    ingress::Encoding,
     limit::OF_A_TOKEN,
     problem::{FORBIDDEN, Problem},
 };
@@ -82,18 +82,6 @@ impl Role {
     /// Requests per second of a token that has no rate of its own. `None` is unlimited.
     pub fn default_rate(self) -> Option<NonZeroU32> {
         (self != Self::App).then_some(OF_A_TOKEN)
-    }
-}
-
-/// Orders roles by their permissions, so `Reader` and `App` are not comparable.
-impl PartialOrd for Role {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        match (self.includes(*other), other.includes(*self)) {
-            (true, true) => Some(Ordering::Equal),
-            (true, false) => Some(Ordering::Greater),
-            (false, true) => Some(Ordering::Less),
-            (false, false) => None,
-        }
     }
 }
 
@@ -506,7 +494,8 @@ fn read(path: &Path) -> Result<Vec<Entry>, String> {
     let kept: Vec<Kept> = serde_json::from_str(&text).map_err(|error| error.to_string())?;
     kept.into_iter()
         .map(|kept| {
-            let hash = unhex(&kept.sha256).ok_or_else(|| format!("the hash of {:?} is invalid", kept.line.name))?;
+            let hash = Encoding::Hex.decode(&kept.sha256).and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
+            let hash = hash.ok_or_else(|| format!("the hash of {:?} is invalid", kept.line.name))?;
             Ok(Entry { hash: Hash(hash), line: kept.line })
         })
         .collect()
@@ -524,17 +513,6 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
         let _ = write!(text, "{byte:02x}");
         text
     })
-}
-
-fn unhex(text: &str) -> Option<[u8; 32]> {
-    let mut bytes = [0; 32];
-    if text.len() != 64 || !text.is_ascii() {
-        return None;
-    }
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[at * 2..at * 2 + 2], 16).ok()?;
-    }
-    Some(bytes)
 }
 
 #[cfg(test)]

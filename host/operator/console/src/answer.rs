@@ -2,15 +2,15 @@
 
 use axum::{
     Json,
-    http::{HeaderMap, HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sprag_api::call::{Answer, CALLER, CallRequest, REPLY_TYPE_HEADER, Reply};
+use sprag_api::call::{Answer, CALLER, CallAccepted, CallRequest, REPLY_TYPE_HEADER, Reply};
 use sprag_core::{
     input::json,
     message::{Body, Message, Trace, property},
@@ -18,9 +18,9 @@ use sprag_core::{
 };
 
 use crate::{
-    access::{Access, Role},
+    access::Role,
     problem::{BAD_REQUEST, Problem},
-    routes::Shared,
+    routes::Context,
     wire::NewMessage,
 };
 
@@ -70,11 +70,11 @@ pub(crate) fn read_trace(headers: &HeaderMap) -> Option<Trace> {
 }
 
 /// 200 with the reply, 204 without one, or 422 with the failure.
-pub(crate) fn respond(shared: &Shared, access: &Access, answer: Answer) -> Response {
+pub(crate) fn respond(context: &Context, answer: Answer) -> Response {
     match answer {
         // An operator could otherwise read masked fields with a query, or in the answer to an application's call.
-        Answer::Completed(Some(reply)) if access.role == Role::Operator => {
-            respond_with_reply(shared.operations.mask_reply(reply))
+        Answer::Completed(Some(reply)) if context.access.role == Role::Operator => {
+            respond_with_reply(context.operations.mask_reply(reply))
         }
         Answer::Completed(Some(reply)) => respond_with_reply(reply),
         Answer::Completed(None) => StatusCode::NO_CONTENT.into_response(),
@@ -101,16 +101,22 @@ fn respond_with_reply(Reply { event_type, content_type, body }: Reply) -> Respon
     response
 }
 
-/// The OpenAPI responses of [`respond`]. With `accepted`, also those of a call: 202 and the message id header.
-pub(crate) fn describe_responses(
-    schemas: &mut SchemaGenerator,
-    accepted: Option<fn(&mut SchemaGenerator) -> Schema>,
-) -> Value {
-    let header = |description: &str| json!({ "description": description, "schema": { "type": "string" } });
-    let mut responses = json!({
+/// The OpenAPI request body of [`read_message`].
+pub(crate) fn describe_body(_: &mut SchemaGenerator) -> Value {
+    let content = json!({ "*/*": { "schema": {} }, "application/json": { "schema": {} } });
+    json!({ "description": "The message's body", "required": false, "content": content })
+}
+
+fn describe_header(description: &str) -> Value {
+    json!({ "description": description, "schema": { "type": "string" } })
+}
+
+/// The OpenAPI responses of [`respond`].
+pub(crate) fn describe_answer(schemas: &mut SchemaGenerator, _: &Method) -> Value {
+    json!({
         "200": {
             "description": "The handler's reply, with its content type",
-            "headers": { "Sprag-Reply-Type": header("The reply's type, percent-encoded") },
+            "headers": { "Sprag-Reply-Type": describe_header("The reply's type, percent-encoded") },
             "content": { "*/*": { "schema": {} } },
         },
         "204": { "description": "The handler completed without a reply" },
@@ -118,16 +124,19 @@ pub(crate) fn describe_responses(
             "description": "The message failed, or was discarded or skipped",
             "content": { "application/problem+json": { "schema": schemas.subschema_for::<FailureProblem>() } },
         },
+    })
+}
+
+/// Adds what only a call has: 202 and the message id header.
+pub(crate) fn describe_call(schemas: &mut SchemaGenerator, method: &Method) -> Value {
+    let mut responses = describe_answer(schemas, method);
+    responses["202"] = json!({
+        "description": "The message is stored, but has no answer yet",
+        "headers": { "Location": describe_header("Where to wait for the answer") },
+        "content": { "application/json": { "schema": schemas.subschema_for::<CallAccepted>() } },
     });
-    if let Some(accepted) = accepted {
-        responses["202"] = json!({
-            "description": "The message is stored, but has no answer yet",
-            "headers": { "Location": header("Where to wait for the answer") },
-            "content": { "application/json": { "schema": accepted(schemas) } },
-        });
-        for status in ["200", "202", "204", "422"] {
-            responses[status]["headers"]["Sprag-Message-Id"] = header("The call's id, percent-encoded");
-        }
+    for status in ["200", "202", "204", "422"] {
+        responses[status]["headers"]["Sprag-Message-Id"] = describe_header("The call's id, percent-encoded");
     }
     responses
 }

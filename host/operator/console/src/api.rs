@@ -1,261 +1,126 @@
-//! One table from which both the routes and the OpenAPI document are made, so that neither can say what the other does not do.
+//! Builds the router and the OpenAPI document from one list of routes, so that the two cannot disagree.
+//!
+//! A route's query, body and response are documented from the types in its handler's signature.
 
-use axum::{
-    Extension, Router,
-    extract::{Request, State},
-    handler::Handler,
-    http::Method,
-    middleware::{self, Next},
-    response::IntoResponse,
-    routing::{self, MethodRouter},
-};
 use std::sync::Arc;
 
-use schemars::{JsonSchema, SchemaGenerator, generate::SchemaSettings};
-use serde_json::{Map, Value as Json, json};
+use axum::{
+    Extension, Json, Router,
+    body::Body,
+    extract::{Request, State},
+    handler::Handler,
+    http::{HeaderMap, Method},
+    middleware::{self, Next},
+    response::{IntoResponse, Response},
+    routing::{self, MethodFilter, MethodRouter},
+};
+use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
+use serde_json::{Value, json};
 
 use crate::{
     access::{Access, Role},
     problem::{self, Problem},
-    routes::{Asked, Shared},
+    routes::Shared,
 };
 
-/// Nothing: no query, no body.
-#[derive(JsonSchema)]
-pub(crate) struct Nothing {}
-
-/// What a place is called and who may go there.
-pub(crate) struct Place {
+pub(crate) struct Route {
+    method: Method,
     pub path: &'static str,
-    /// The operation's id in the document.
-    pub id: &'static str,
-    pub says: &'static str,
     /// [`Role::App`] opens the route to applications and operators, and adds it to the application listener. Its
-    /// handler must then call [`Shared::authorize_entity`] or [`Shared::authorize_endpoint`].
+    /// handler must then call `authorize_entity` or `authorize_endpoint`.
     pub role: Role,
+    /// Includes the check of the role.
+    pub handler: MethodRouter<Arc<Shared>>,
+    id: &'static str,
+    summary: &'static str,
+    query: Option<fn(&mut SchemaGenerator) -> Schema>,
+    body: Option<fn(&mut SchemaGenerator) -> Value>,
+    responses: fn(&mut SchemaGenerator, &Method) -> Value,
 }
 
-#[derive(Default)]
-pub(crate) struct Routes {
-    pub all: Router<Arc<Shared>>,
-    /// The routes that are open to applications, by path.
-    pub applications: Vec<(&'static str, MethodRouter<Arc<Shared>>)>,
-}
-
-pub(crate) struct Api {
-    routes: Routes,
-    paths: Map<String, Json>,
-    schemas: SchemaGenerator,
-}
-
-impl Api {
-    pub(crate) fn new() -> Self {
-        let settings = SchemaSettings::draft2020_12().with(|settings| {
-            settings.definitions_path = "/components/schemas".into();
-            settings.meta_schema = None;
-        });
-        Self { routes: Routes::default(), paths: Map::new(), schemas: settings.into_generator() }
-    }
-
-    /// A place that is read: `Q` is its query, `A` its answer.
-    pub(crate) fn get<Q: JsonSchema, A: JsonSchema, H, T>(
-        self,
-        path: &'static str,
-        id: &'static str,
-        says: &'static str,
-        handler: H,
-    ) -> Self
-    where
-        H: Handler<T, Arc<Shared>>,
-        T: 'static,
-    {
-        self.read::<Q, A, H, T>(Place { path, id, says, role: Role::Reader }, handler)
-    }
-
-    /// [`Self::get`] with the query and response types taken from the handler's signature.
-    pub(crate) fn query<
-        Q: JsonSchema,
-        A: JsonSchema,
-        F: Future<Output = Result<axum::Json<A>, Problem>>,
-        T: 'static,
-    >(
-        self,
-        path: &'static str,
-        id: &'static str,
-        summary: &'static str,
-        handler: impl Handler<T, Arc<Shared>> + Fn(State<Arc<Shared>>, Extension<Access>, Asked<Q>) -> F,
-    ) -> Self {
-        self.get::<Q, A, _, T>(path, id, summary, handler)
-    }
-
-    /// The same for others than readers.
-    pub(crate) fn read<Q: JsonSchema, A: JsonSchema, H, T>(mut self, place: Place, handler: H) -> Self
-    where
-        H: Handler<T, Arc<Shared>>,
-        T: 'static,
-    {
-        let answer = self.schemas.subschema_for::<A>().to_value();
-        self.describe::<Q, Nothing>("get", &place, json!({ "200": answer_of(answer, "application/json") }));
-        self.add(place, routing::get(handler))
-    }
-
-    /// A place that changes something: `Q` is its query, `B` its body, `A` its answer. 202 means that what was accepted is not over yet.
-    pub(crate) fn post<Q: JsonSchema, B: JsonSchema, A: JsonSchema, H, T>(mut self, place: Place, handler: H) -> Self
-    where
-        H: Handler<T, Arc<Shared>>,
-        T: 'static,
-    {
-        let answer = self.schemas.subschema_for::<A>().to_value();
-        let answers = json!({
-            "200": answer_of(answer.clone(), "application/json"),
-            "202": answer_of(answer, "application/json"),
-        });
-        self.describe::<Q, B>("post", &place, answers);
-        self.add(place, routing::post(handler))
-    }
-
-    /// A route whose request body is a file of this media type.
-    pub(crate) fn upload<Q: JsonSchema, A: JsonSchema, H, T>(self, route: Place, media_type: &str, handler: H) -> Self
-    where
-        H: Handler<T, Arc<Shared>>,
-        T: 'static,
-    {
-        let path = format!("/api{}", route.path);
-        let mut api = self.post::<Q, Nothing, A, H, T>(route, handler);
-        let content = json!({ media_type: { "schema": { "type": "string", "format": "binary" } } });
-        api.paths[&path]["post"]["requestBody"] = json!({ "required": true, "content": content });
-        api
-    }
-
-    /// A route that responds with a handler's answer. The body of a POST request is the body of the message.
-    /// `accepted` is the body of a 202 response, if the route has one.
-    pub(crate) fn answer<Q: JsonSchema, H, T>(
-        mut self,
-        method: Method,
-        place: Place,
-        accepted: Option<fn(&mut SchemaGenerator) -> schemars::Schema>,
-        handler: H,
-    ) -> Self
-    where
-        H: Handler<T, Arc<Shared>>,
-        T: 'static,
-    {
-        let responses = crate::answer::describe_responses(&mut self.schemas, accepted);
-        if method == Method::GET {
-            self.describe::<Q, Nothing>("get", &place, responses);
-            return self.add(place, routing::get(handler));
+pub(crate) fn route<H, T: 'static, A>(method: Method, path: &'static str, role: Role, handler: H) -> Route
+where
+    H: Handler<T, Arc<Shared>> + Signature<A>,
+{
+    let authorize = move |Extension(access): Extension<Access>, request: Request, next: Next| async move {
+        match access.needs(role) {
+            Ok(()) if access.role == Role::App => problem::redact(next.run(request).await),
+            Ok(()) => next.run(request).await,
+            Err(problem) => problem.into_response(),
         }
-        self.describe::<Q, Nothing>("post", &place, responses);
-        let content = json!({ "*/*": { "schema": {} }, "application/json": { "schema": {} } });
-        self.paths[&format!("/api{}", place.path)]["post"]["requestBody"] =
-            json!({ "description": "The message's body", "required": false, "content": content });
-        self.add(place, routing::post(handler))
+    };
+    let filter = MethodFilter::try_from(method.clone()).expect("a standard method");
+    let handler = routing::on::<H, T, Arc<Shared>>(filter, handler).route_layer(middleware::from_fn(authorize));
+    let route = Route {
+        method,
+        path,
+        role,
+        handler,
+        id: "",
+        summary: "",
+        query: None,
+        body: None,
+        responses: |_, _| json!({}),
+    };
+    <H as Signature<A>>::document(route)
+}
+
+impl Route {
+    /// Sets the operation's id and summary in the OpenAPI document.
+    pub(crate) fn doc(self, id: &'static str, summary: &'static str) -> Self {
+        Self { id, summary, ..self }
     }
 
-    pub(crate) fn delete<A: JsonSchema, H, T>(mut self, place: Place, handler: H) -> Self
-    where
-        H: Handler<T, Arc<Shared>>,
-        T: 'static,
-    {
-        let answer = self.schemas.subschema_for::<A>().to_value();
-        let answers = json!({ "200": answer_of(answer, "application/json") });
-        self.describe::<Nothing, Nothing>("delete", &place, answers);
-        self.add(place, routing::delete(handler))
+    pub(crate) fn query<Q: JsonSchema>(self) -> Self {
+        Self { query: Some(Q::json_schema), ..self }
     }
 
-    /// A stream of server-sent events, each with `A` as its data.
-    pub(crate) fn stream<Q: JsonSchema, A: JsonSchema, H, T>(
-        mut self,
-        path: &'static str,
-        id: &'static str,
-        says: &'static str,
-        handler: H,
-    ) -> Self
-    where
-        H: Handler<T, Arc<Shared>>,
-        T: 'static,
-    {
-        let place = Place { path, id, says, role: Role::Reader };
-        // Named so that a reader of the document finds what the events are made of.
-        let _ = self.schemas.subschema_for::<A>();
-        let answers = json!({ "200": answer_of(json!({ "type": "string" }), "text/event-stream") });
-        self.describe::<Q, Nothing>("get", &place, answers);
-        self.add(place, routing::get(handler))
+    pub(crate) fn json_body<B: JsonSchema>(self) -> Self {
+        self.body(|schemas| {
+            let body = B::json_schema(schemas).to_value();
+            let required = body["type"] == "array" || body["required"].as_array().is_some_and(|it| !it.is_empty());
+            json!({ "required": required, "content": { "application/json": { "schema": schemas.subschema_for::<B>() } } })
+        })
     }
 
-    /// Bytes that are read.
-    pub(crate) fn bytes<H, T>(mut self, place: Place, handler: H) -> Self
-    where
-        H: Handler<T, Arc<Shared>>,
-        T: 'static,
-    {
-        let answers = json!({ "200": answer_of(json!({}), "application/octet-stream") });
-        self.describe::<Nothing, Nothing>("get", &place, answers);
-        self.add(place, routing::get(handler))
+    pub(crate) fn body(self, describe: fn(&mut SchemaGenerator) -> Value) -> Self {
+        Self { body: Some(describe), ..self }
     }
 
-    fn add(mut self, place: Place, method: MethodRouter<Arc<Shared>>) -> Self {
-        let role = place.role;
-        let method = method.route_layer(middleware::from_fn(
-            move |Extension(access): Extension<Access>, request: Request, next: Next| async move {
-                match access.needs(role) {
-                    Ok(()) if access.role == Role::App => problem::redact(next.run(request).await),
-                    Ok(()) => next.run(request).await,
-                    Err(problem) => problem.into_response(),
-                }
-            },
-        ));
-        if role == Role::App {
-            self.routes.applications.push((place.path, method.clone()));
+    /// A POST request can also get 202, if its action is still open.
+    pub(crate) fn returns<A: JsonSchema>(self) -> Self {
+        self.responses(|schemas, method| {
+            let response = success(schemas.subschema_for::<A>().to_value(), "application/json");
+            if *method == Method::POST {
+                json!({ "200": response, "202": response })
+            } else {
+                json!({ "200": response })
+            }
+        })
+    }
+
+    pub(crate) fn responses(self, responses: fn(&mut SchemaGenerator, &Method) -> Value) -> Self {
+        Self { responses, ..self }
+    }
+
+    /// The OpenAPI operation.
+    fn describe(&self, schemas: &mut SchemaGenerator) -> Value {
+        let mut responses = (self.responses)(schemas, &self.method);
+        let mut parameters = Vec::new();
+        for name in self.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')) {
+            let schema = match name {
+                "number" => json!({ "type": "integer", "format": "int64" }),
+                _ => json!({ "type": "string", "minLength": 1 }),
+            };
+            parameters.push(json!({ "name": name, "in": "path", "required": true, "schema": schema }));
         }
-        self.routes.all = self.routes.all.route(place.path, method);
-        self
-    }
-
-    fn describe<Q: JsonSchema, B: JsonSchema>(&mut self, method: &str, place: &Place, mut answers: Json) {
-        let mut parameters: Vec<Json> = place
-            .path
-            .split('/')
-            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
-            .map(|name| {
-                let number = name == "number";
-                let schema = if number {
-                    json!({ "type": "integer", "format": "int64" })
-                } else {
-                    json!({ "type": "string", "minLength": 1 })
-                };
-                json!({ "name": name, "in": "path", "required": true, "schema": schema })
-            })
-            .collect();
-        let query = Q::json_schema(&mut self.schemas).to_value();
-        let required = query["required"].as_array().cloned().unwrap_or_default();
+        let query = self.query.map_or(Value::Null, |query| query(schemas).to_value());
         for (name, schema) in query["properties"].as_object().into_iter().flatten() {
-            let needed = required.iter().any(|other| other == name);
-            parameters.push(json!({ "name": name, "in": "query", "required": needed, "schema": schema }));
+            let required = query["required"].as_array().into_iter().flatten().any(|other| other == name);
+            parameters.push(json!({ "name": name, "in": "query", "required": required, "schema": schema }));
         }
-        let problem = self.schemas.subschema_for::<Problem>().to_value();
-        answers["default"] = json!({
-            "description": "An error (RFC 9457). Run `sprag explain CODE` for details.",
-            "content": { "application/problem+json": { "schema": problem } },
-        });
-        let roles = if place.role == Role::App { "app or operator" } else { place.role.name() };
-        let mut operation = json!({
-            "operationId": place.id,
-            "summary": place.says,
-            "description": format!("Requires the {roles} role."),
-            "parameters": parameters,
-            "responses": answers,
-        });
-        let body = B::json_schema(&mut self.schemas).to_value();
-        let is_array = body["type"] == "array";
-        if is_array || body["properties"].as_object().is_some_and(|properties| !properties.is_empty()) {
-            let needed = is_array || body["required"].as_array().is_some_and(|required| !required.is_empty());
-            let schema = self.schemas.subschema_for::<B>().to_value();
-            operation["requestBody"] =
-                json!({ "required": needed, "content": { "application/json": { "schema": schema } } });
-        }
-        if method == "post" {
-            operation["parameters"].as_array_mut().expect("made above").push(json!({
+        if self.method == Method::POST {
+            parameters.push(json!({
                 "name": "Idempotency-Key",
                 "in": "header",
                 "required": false,
@@ -263,32 +128,116 @@ impl Api {
                 "schema": { "type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$" },
             }));
         }
-        let path = self.paths.entry(format!("/api{}", place.path)).or_insert_with(|| json!({}));
-        path[method] = operation;
-    }
-
-    /// The routes, and the document about them.
-    pub(crate) fn finish(mut self) -> (Routes, Json) {
-        let schemas = self.schemas.take_definitions(true);
-        let document = json!({
-            "openapi": "3.1.0",
-            "info": {
-                "title": "Sprag",
-                "version": env!("CARGO_PKG_VERSION"),
-                "description": "Send messages, inspect events and operate a Sprag host. Times are RFC 3339 in UTC. Unknown values \
-             are null, never omitted. To paginate, pass a page's `next` value as `after`.",
-            },
-            "security": [{ "token": [] }],
-            "paths": self.paths,
-            "components": {
-                "schemas": schemas,
-                "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
-            },
+        responses["default"] = json!({
+            "description": "An error (RFC 9457). Run `sprag explain CODE` for details.",
+            "content": { "application/problem+json": { "schema": schemas.subschema_for::<Problem>() } },
         });
-        (self.routes, document)
+        let roles = if self.role == Role::App { "app or operator" } else { self.role.name() };
+        let mut operation = json!({
+            "operationId": self.id,
+            "summary": self.summary,
+            "description": format!("Requires the {roles} role."),
+            "parameters": parameters,
+            "responses": responses,
+        });
+        if let Some(body) = self.body {
+            operation["requestBody"] = body(schemas);
+        }
+        operation
     }
 }
 
-fn answer_of(schema: Json, kind: &str) -> Json {
-    json!({ "description": "Success", "content": { kind: { "schema": schema } } })
+pub(crate) fn success(schema: Value, media_type: &str) -> Value {
+    json!({ "description": "Success", "content": { media_type: { "schema": schema } } })
 }
+
+pub(crate) fn router(routes: &[Route]) -> Router<Arc<Shared>> {
+    routes.iter().fold(Router::new(), |router, route| router.route(route.path, route.handler.clone()))
+}
+
+/// Schemas that share a name, such as `Listing`, are numbered in the order of `routes`.
+pub(crate) fn openapi(routes: &[Route]) -> Value {
+    let settings = SchemaSettings::draft2020_12().with(|settings| {
+        settings.definitions_path = "/components/schemas".into();
+        settings.meta_schema = None;
+    });
+    let (mut generator, mut paths) = (settings.into_generator(), json!({}));
+    for route in routes {
+        paths[format!("/api{}", route.path)][route.method.as_str().to_lowercase()] = route.describe(&mut generator);
+    }
+    let schemas = generator.take_definitions(true);
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Sprag",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": "Send messages, inspect events and operate a Sprag host. Times are RFC 3339 in UTC. Unknown values \
+                are null, never omitted. To paginate, pass a page's `next` value as `after`.",
+        },
+        "security": [{ "token": [] }],
+        "paths": paths,
+        "components": {
+            "schemas": schemas,
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
+        },
+    })
+}
+
+/// An argument or result of a handler, which may add a schema to its route.
+pub(crate) trait Documented {
+    fn document(route: Route) -> Route {
+        route
+    }
+}
+
+impl<S> Documented for State<S> {}
+impl<T> Documented for Extension<T> {}
+impl Documented for HeaderMap {}
+// A route whose handler has one of these types describes the content itself.
+impl Documented for Body {}
+impl Documented for Request {}
+impl Documented for Response {}
+
+impl<A: JsonSchema> Documented for Json<A> {
+    fn document(route: Route) -> Route {
+        route.returns::<A>()
+    }
+}
+
+impl<E, T: Documented> Documented for (Extension<E>, T) {
+    fn document(route: Route) -> Route {
+        T::document(route)
+    }
+}
+
+impl<T: Documented> Documented for Result<T, Problem> {
+    fn document(route: Route) -> Route {
+        T::document(route)
+    }
+}
+
+/// A handler whose arguments `A` and result are all [`Documented`].
+pub(crate) trait Signature<A> {
+    fn document(route: Route) -> Route;
+}
+
+macro_rules! signature {
+    ($($argument:ident),*) => {
+        impl<F, R, $($argument: Documented),*> Signature<($($argument,)*)> for F
+        where
+            F: Fn($($argument),*) -> R,
+            R: Future<Output: Documented>,
+        {
+            fn document(route: Route) -> Route {
+                $(let route = <$argument as Documented>::document(route);)*
+                <R::Output as Documented>::document(route)
+            }
+        }
+    };
+}
+
+signature!(A1);
+signature!(A1, A2);
+signature!(A1, A2, A3);
+signature!(A1, A2, A3, A4);
+signature!(A1, A2, A3, A4, A5);

@@ -112,7 +112,7 @@ async fn whose(shared: &Shared, shown: Option<&str>) -> Result<Access, Problem> 
     refreshed?;
     match &shared.identities {
         Some(identities) if oidc::is_one(token) => {
-            identities.whose(token, shared.now()).await.map_err(|refused| match refused {
+            identities.whose(token, sprag_clock::now()).await.map_err(|refused| match refused {
                 Refused::Token(text) => Problem::new(UNAUTHORIZED, text),
                 Refused::Role(text) => Problem::new(FORBIDDEN, text),
                 Refused::Unavailable(text) => sprag_api::Error::Unavailable(text).into(),
@@ -165,11 +165,8 @@ async fn tagged(response: Response, known: Option<HeaderValue>) -> Response {
             return Problem::new((StatusCode::INTERNAL_SERVER_ERROR, "SPR0299"), detail).into_response();
         }
     };
-    let tag = format!("\"{}\"", hex(&Sha256::digest(&body)[..16]));
-    let matches = known.as_ref().and_then(|value| value.to_str().ok()).is_some_and(|known| {
-        known.split(',').map(|one| one.trim().trim_start_matches("W/")).any(|one| one == tag || one == "*")
-    });
-    parts.headers.insert(header::ETAG, HeaderValue::from_str(&tag).expect("hex in quotes"));
+    let (tag, matches) = etag(&body, known.as_ref());
+    parts.headers.insert(header::ETAG, tag);
     if matches {
         parts.status = StatusCode::NOT_MODIFIED;
         parts.headers.remove(header::CONTENT_TYPE);
@@ -177,6 +174,15 @@ async fn tagged(response: Response, known: Option<HeaderValue>) -> Response {
         return Response::from_parts(parts, Body::empty());
     }
     Response::from_parts(parts, Body::from(body))
+}
+
+/// The ETag of a body, and whether `If-None-Match` lists it. Two bodies do not share half a SHA-256 by accident.
+pub(crate) fn etag(body: &[u8], if_none_match: Option<&HeaderValue>) -> (HeaderValue, bool) {
+    let tag = format!("\"{}\"", hex(&Sha256::digest(body)[..16]));
+    let matches = if_none_match.and_then(|value| value.to_str().ok()).is_some_and(|known| {
+        known.split(',').map(|one| one.trim().trim_start_matches("W/")).any(|one| one == tag || one == "*")
+    });
+    (HeaderValue::from_str(&tag).expect("hex in quotes"), matches)
 }
 
 /// Answers carry messages of others: a browser shall not guess, frame, cache or run anything in them.

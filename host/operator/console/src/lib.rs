@@ -237,8 +237,19 @@ impl Console {
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), Error> {
         let (stopping, stopped) = watch::channel(false);
-        let tokens = TokenStore::new(self.tokens, self.shared);
-        let state = routes::Shared::new(operations, &self.config, tokens, self.identities, self.address, stopped);
+        let state = Arc::new(routes::Shared {
+            operations,
+            tokens: Arc::clone(&self.tokens),
+            token_store: TokenStore::new(self.tokens, self.shared),
+            identities: self.identities,
+            limits: Default::default(),
+            address: self.address,
+            names: self.config.names,
+            reserved_id_prefixes: self.config.reserved_id_prefixes,
+            answers: Default::default(),
+            readiness: Default::default(),
+            stopped,
+        });
         let stop = async move {
             stop.await;
             // Nobody listens when no request waits.
@@ -253,7 +264,7 @@ impl Console {
         let server = axum::serve(self.listener, console.into_make_service()).with_graceful_shutdown(stop);
         let applications = async {
             if let Some(it) = self.applications {
-                listener::serve(it.socket, applications, state.stopped()).await;
+                listener::serve(it.socket, applications, state.stopped.clone()).await;
             }
         };
         tokio::select! {

@@ -53,7 +53,7 @@ async fn serve_connection(stream: impl AsyncRead + AsyncWrite + Unpin, router: R
     }
 }
 
-async fn wait_for_stop(mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn wait_for_stop(mut stopped: watch::Receiver<bool>) {
     // A closed channel also means that the host has stopped.
     let _ = stopped.wait_for(|stopped| *stopped).await;
 }

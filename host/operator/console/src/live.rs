@@ -7,13 +7,13 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    Extension,
-    extract::State,
+    http::Method,
     response::{
-        IntoResponse, Sse,
+        IntoResponse, Response, Sse,
         sse::{Event, KeepAlive},
     },
 };
+use serde_json::json;
 use sprag_api::{Live, Scope, view::LiveEvent};
 use sprag_core::ids::EndpointName;
 use tokio::{
@@ -22,26 +22,33 @@ use tokio::{
 };
 
 use crate::{
-    access::{Access, Tokens},
+    access::{Access, Role, Tokens},
+    api::{Route, route, success},
     problem::Problem,
-    routes::{Asked, Shared},
+    routes::{Asked, Context},
 };
 
 const KEPT_ALIVE: Duration = Duration::from_secs(15);
 
-pub(crate) async fn live(
-    State(shared): State<Arc<Shared>>,
-    Extension(access): Extension<Access>,
-    Asked(asked): Asked<Scope>,
-) -> Result<impl IntoResponse, Problem> {
-    let only = access.only(asked.endpoint)?;
-    let (tokens, live, stopped) = (Arc::clone(&shared.tokens), shared.operations.live(), shared.stopped());
-    let stream = Stream { live, only, stopped, tokens, access };
+pub(crate) fn routes() -> Vec<Route> {
+    let live =
+        route(Method::GET, "/live", Role::Reader, live).doc("live", "Stream LiveEvent objects as server-sent events");
+    vec![live.responses(|schemas, _| {
+        // Adds the schema of the events to the document.
+        let _ = schemas.subschema_for::<LiveEvent>();
+        json!({ "200": success(json!({ "type": "string" }), "text/event-stream") })
+    })]
+}
+
+async fn live(context: Context, Asked(asked): Asked<Scope>) -> Result<Response, Problem> {
+    let only = context.access.only(asked.endpoint)?;
+    let (tokens, live, stopped) = (Arc::clone(&context.tokens), context.operations.live(), context.stopped.clone());
+    let stream = Stream { live, only, stopped, tokens, access: context.access };
     let events = futures_util::stream::unfold(stream, |mut stream| async move {
         let event = stream.next().await?;
         Some((Event::default().json_data(&event), stream))
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEPT_ALIVE)))
+    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEPT_ALIVE)).into_response())
 }
 
 struct Stream {
@@ -82,7 +89,7 @@ mod tests {
     use sprag_core::time::Timestamp;
 
     use super::*;
-    use crate::access::{Grant, Role};
+    use crate::access::Grant;
 
     struct Nothing;
 

@@ -1,6 +1,6 @@
 //! What can be asked for, and how an answer is written.
 //!
-//! `listings` read, `actions` act, `tokens` are about who may. Each adds its places to one [`Api`], which makes the routes and the OpenAPI document.
+//! `listings` read, `actions` act, `tokens` are about who may. Each lists its routes, from which [`crate::api`] builds the router and the OpenAPI document.
 
 mod actions;
 mod applications;
@@ -19,38 +19,32 @@ mod state;
 mod storage;
 mod tokens;
 
-use std::{borrow::Cow, net::SocketAddr, sync::Arc};
+use std::{borrow::Cow, net::SocketAddr, ops::Deref, sync::Arc};
 
 use axum::{
-    Extension, Json, Router,
-    extract::{
-        FromRequest, FromRequestParts, Path, Query, Request, State,
-        rejection::{PathRejection, QueryRejection},
-    },
+    Json, Router,
+    extract::{FromRequest, FromRequestParts, Path, Query, Request, State},
     http::{StatusCode, request::Parts},
     middleware,
     response::{IntoResponse, Response},
     routing::{get, post},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
-use sprag_api::{Caller, Operations, view::LiveEvent};
-use sprag_core::{
-    ids::EntityName,
-    input::{json, text},
-    time::Timestamp,
-};
+use sprag_api::{Caller, Operations};
+use sprag_core::input::{json, text};
 use tokio::sync::watch;
 
 use crate::{
-    Config, MAX_REQUEST,
+    MAX_REQUEST,
     access::{Access, Tokens, shared::TokenStore},
-    api::Api,
+    api::{self, Documented, Route},
     body, gate,
     idempotency::{self, Answers},
     limit::Limits,
     live,
     oidc::Provider,
-    problem::{BAD_REQUEST, NO_SUCH_PLACE, Problem, WRONG_METHOD},
+    problem::{BAD_REQUEST, NO_SUCH_PLACE, Problem, UNAUTHORIZED, WRONG_METHOD},
     readiness::Readiness,
     web,
 };
@@ -73,86 +67,70 @@ pub(crate) struct Shared {
     pub names: Vec<String>,
     pub reserved_id_prefixes: Vec<String>,
     pub answers: Answers,
-    readiness: Readiness,
-    stopped: watch::Receiver<bool>,
-}
-
-impl Shared {
-    pub(crate) fn new(
-        operations: Arc<dyn Operations>,
-        config: &Config,
-        token_store: TokenStore,
-        identities: Option<Arc<Provider>>,
-        address: SocketAddr,
-        stopped: watch::Receiver<bool>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            operations,
-            tokens: token_store.local(),
-            token_store,
-            identities,
-            limits: Limits::default(),
-            address,
-            names: config.names.clone(),
-            reserved_id_prefixes: config.reserved_id_prefixes.clone(),
-            answers: Answers::default(),
-            readiness: Readiness::default(),
-            stopped,
-        })
-    }
-
-    pub(crate) fn now(&self) -> Timestamp {
-        sprag_clock::now()
-    }
-
+    pub readiness: Readiness,
     /// True when the host stops.
-    pub(crate) fn stopped(&self) -> watch::Receiver<bool> {
-        self.stopped.clone()
-    }
-
-    /// Refuses an entity that a token for one endpoint has nothing to do with: all but the endpoint's source.
-    async fn entity_of(&self, access: &Access, entity: &EntityName) -> Result<(), Problem> {
-        let Some(only) = &access.endpoint else { return Ok(()) };
-        let endpoints = self.operations.endpoints().await?;
-        let own = endpoints.items.iter().any(|line| line.endpoint == *only && line.source == *entity);
-        if own { Ok(()) } else { Err(access.limited(only, &format!("entity {entity}"))) }
-    }
+    pub stopped: watch::Receiver<bool>,
 }
 
 type Ops = State<Arc<Shared>>;
 type Answer<T> = Result<Json<T>, Problem>;
 
-/// Who acts, and under which key.
-pub(crate) struct By {
+/// The host's state, with the authenticated caller of one request.
+pub(crate) struct Context {
+    shared: Arc<Shared>,
     pub access: Access,
     pub caller: Caller,
 }
 
-impl FromRequestParts<Arc<Shared>> for By {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Problem> {
-        let Extension(access) = Extension::<Access>::from_request_parts(parts, shared)
-            .await
-            .map_err(|_| Problem::new(crate::problem::UNAUTHORIZED, "the request is not authenticated"))?;
-        Ok(Self::new(access, idempotency::key(&parts.headers)?))
+impl Context {
+    fn new(shared: Arc<Shared>, access: Access, idempotency_key: Option<String>) -> Self {
+        let caller = Caller { name: access.name.clone(), reason: None, idempotency_key };
+        Self { shared, access, caller }
     }
 }
 
+impl Deref for Context {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}
+
+impl FromRequestParts<Arc<Shared>> for Context {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Problem> {
+        let access = parts.extensions.get::<Access>().cloned();
+        let access = access.ok_or_else(|| Problem::new(UNAUTHORIZED, "the request is not authenticated"))?;
+        Ok(Self::new(Arc::clone(shared), access, idempotency::key(&parts.headers)?))
+    }
+}
+
+impl Documented for Context {}
+
 /// The routers of the console's listener and of the application listener.
 pub(crate) fn app(shared: Arc<Shared>) -> (Router, Router) {
-    let api = storage::add(backup::add(tokens::add(exchange::add(actions::add(listings::add(Api::new()))))));
-    let api = query::add(call::add(send::add(schedules::add(api))));
-    let (routes, document) = replay::add(state::add(handlers::add(entities::add(api))))
-        .stream::<sprag_api::Scope, LiveEvent, _, _>(
-            "/live",
-            "live",
-            "Stream LiveEvent objects as server-sent events",
-            live::live,
-        )
-        .finish();
-    let api = routes
-        .all
+    let resources = [
+        listings::routes(),
+        actions::routes(),
+        exchange::routes(),
+        tokens::routes(),
+        backup::routes(),
+        storage::routes(),
+        schedules::routes(),
+        send::routes(),
+        call::routes(),
+        query::routes(),
+        entities::routes(),
+        handlers::routes(),
+        state::routes(),
+        replay::routes(),
+        live::routes(),
+    ];
+    let routes: Vec<Route> = resources.into_iter().flatten().collect();
+    let document = api::openapi(&routes);
+    let api = api::router(&routes)
         .fallback(no_such_place)
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(shared.clone(), gate::api));
@@ -167,7 +145,7 @@ pub(crate) fn app(shared: Arc<Shared>) -> (Router, Router) {
         .layer(middleware::from_fn_with_state(shared.clone(), gate::protect))
         .merge(web::pages(&shared))
         .with_state(shared.clone());
-    (console, applications::router(routes.applications, shared))
+    (console, applications::router(routes, shared))
 }
 
 async fn no_such_place(request: Request) -> Problem {
@@ -199,6 +177,8 @@ impl<const LIMIT: usize> FromRequest<Arc<Shared>> for TextBody<LIMIT> {
     }
 }
 
+impl Documented for TextBody {}
+
 /// An empty body counts as `{}`.
 fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, Problem> {
     json::from_str(if text.trim().is_empty() { "{}" } else { text }).map_err(invalid_body)
@@ -219,6 +199,12 @@ impl<T: DeserializeOwned, const LIMIT: usize> FromRequest<Arc<Shared>> for Input
     }
 }
 
+impl<T: JsonSchema> Documented for Input<T> {
+    fn document(route: Route) -> Route {
+        route.json_body::<T>()
+    }
+}
+
 /// A part of the path whose mistakes are problems.
 struct Named<T>(T);
 
@@ -226,10 +212,12 @@ impl<T: DeserializeOwned + Send> FromRequestParts<Arc<Shared>> for Named<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Problem> {
-        let named: Result<Path<T>, PathRejection> = Path::from_request_parts(parts, shared).await;
+        let named = Path::<T>::from_request_parts(parts, shared).await;
         named.map(|Path(named)| Self(named)).map_err(|rejection| Problem::new(BAD_REQUEST, rejection.body_text()))
     }
 }
+
+impl<T> Documented for Named<T> {}
 
 /// Query parameters whose mistakes are problems.
 pub(crate) struct Asked<T>(pub(crate) T);
@@ -238,8 +226,14 @@ impl<T: DeserializeOwned> FromRequestParts<Arc<Shared>> for Asked<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Problem> {
-        let asked: Result<Query<T>, QueryRejection> = Query::from_request_parts(parts, shared).await;
+        let asked = Query::<T>::from_request_parts(parts, shared).await;
         asked.map(|Query(asked)| Self(asked)).map_err(|rejection| Problem::new(BAD_REQUEST, rejection.body_text()))
+    }
+}
+
+impl<T: JsonSchema> Documented for Asked<T> {
+    fn document(route: Route) -> Route {
+        route.query::<T>()
     }
 }
 

@@ -13,7 +13,6 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use sha2::{Digest, Sha256};
 
 use crate::{
     gate,
@@ -89,10 +88,7 @@ async fn file(Path(name): Path<String>, headers: HeaderMap) -> Response {
 
 /// Asked for each time, and answered with 304 while the host is the same.
 fn serve(file: &File, headers: &HeaderMap) -> Response {
-    let tag = tag(file.bytes);
-    let known = headers.get(header::IF_NONE_MATCH).and_then(|value| value.to_str().ok()).is_some_and(|tags| {
-        tags.split(',').any(|known| known.trim().trim_start_matches("W/") == tag || known.trim() == "*")
-    });
+    let (tag, known) = gate::etag(file.bytes, headers.get(header::IF_NONE_MATCH));
     let mut response = if known {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
@@ -102,23 +98,12 @@ fn serve(file: &File, headers: &HeaderMap) -> Response {
     for (name, value) in [
         (header::CACHE_CONTROL, "no-cache"),
         (header::CONTENT_SECURITY_POLICY, POLICY),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (header::X_FRAME_OPTIONS, "DENY"),
-        (header::REFERRER_POLICY, "no-referrer"),
         (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
-        (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    headers.insert(header::ETAG, HeaderValue::from_str(&tag).expect("hexadecimal digits in quotes"));
-    response
-}
-
-/// Half a SHA-256: two versions of a file do not share it by accident.
-fn tag(bytes: &[u8]) -> String {
-    let digest: [u8; 32] = Sha256::digest(bytes).into();
-    let digits: String = digest[..16].iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("\"{digits}\"")
+    headers.insert(header::ETAG, tag);
+    gate::add_security_headers(response)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, value::RawValue};
 pub(crate) use sprag_api::headers::read_headers;
 use sprag_api::{
+    exchange::plain_scalar,
     headers::{not_a_scalar, read_header},
     time::Time,
     view::{base64, base64_decode},
@@ -143,7 +144,7 @@ impl NewMessage {
         };
         for (name, json) in self.headers {
             may_be_sent(&name, json.as_str())?;
-            let value = header_value(&json).ok_or_else(|| not_a_scalar(&name))?;
+            let value = plain_scalar(json).map_err(|_| not_a_scalar(&name))?;
             message.properties.insert(name.into(), value);
         }
         if let Some(event_type) = self.event_type {
@@ -178,20 +179,6 @@ fn checked(what: &str, text: &str) -> Result<(), String> {
         }
         _ => Ok(()),
     }
-}
-
-fn header_value(json: &Json) -> Option<Value> {
-    Some(match json {
-        Json::Null => Value::Null,
-        Json::Bool(flag) => Value::Bool(*flag),
-        Json::Number(number) => match (number.as_i64(), number.as_u64()) {
-            (Some(n), _) => Value::Long(n),
-            (None, Some(n)) => Value::Ulong(n),
-            (None, None) => Value::Double(number.as_f64()?),
-        },
-        Json::String(text) => Value::string(text.as_str()),
-        Json::Array(_) | Json::Object(_) => return None,
-    })
 }
 
 fn text_body(text: &str) -> Box<RawValue> {

@@ -11,32 +11,42 @@ use sprag_core::{
 use super::{Access, Role};
 use crate::{
     problem::{FORBIDDEN, Problem},
-    routes::Shared,
+    routes::Context,
 };
 
-impl Shared {
+impl Context {
     /// Checks that the caller can send to or call `entity`.
-    pub(crate) fn authorize_entity(&self, access: &Access, entity: &EntityName) -> Result<(), Problem> {
-        if access.role == Role::App && !access.has_entity(entity.as_str()) {
-            return Err(access.out_of_scope(&format!("access entity {entity}")));
+    pub(crate) fn authorize_entity(&self, entity: &EntityName) -> Result<(), Problem> {
+        if self.access.role == Role::App && !self.access.has_entity(entity.as_str()) {
+            return Err(self.access.out_of_scope(&format!("access entity {entity}")));
         }
-        let Some(endpoint) = &access.endpoint else { return Ok(()) };
+        let Some(endpoint) = &self.access.endpoint else { return Ok(()) };
         match self.operations.endpoint_source(endpoint) {
             Some(source) if source == entity => Ok(()),
-            Some(source) if topic_of(source) == Some(entity.as_str()) => Err(access.limited(
+            Some(source) if topic_of(source) == Some(entity.as_str()) => Err(self.access.limited(
                 endpoint,
                 &format!(
                     "topic {entity}, which can also deliver to other endpoints; use an application token: \
                      `sprag token create NAME --role app --entity {entity}`"
                 ),
             )),
-            _ => Err(access.limited(endpoint, &format!("entity {entity}"))),
+            _ => Err(self.access.limited(endpoint, &format!("entity {entity}"))),
+        }
+    }
+
+    /// Refuses a token that is restricted to an endpoint, unless `entity` is that endpoint's source.
+    pub(crate) fn entity_of(&self, entity: &EntityName) -> Result<(), Problem> {
+        match &self.access.endpoint {
+            Some(only) if self.operations.endpoint_source(only) != Some(entity) => {
+                Err(self.access.limited(only, &format!("entity {entity}")))
+            }
+            _ => Ok(()),
         }
     }
 
     /// Keeps an application from posing as a webhook or a schedule, and from suppressing one by using its id first.
-    pub(crate) fn authorize_origin(&self, access: &Access, message: &Message) -> Result<(), Problem> {
-        if access.role != Role::App {
+    pub(crate) fn authorize_origin(&self, message: &Message) -> Result<(), Problem> {
+        if self.access.role != Role::App {
             return Ok(());
         }
         let id = message.message_id.as_ref().map_or("", |id| id.as_str());
@@ -53,26 +63,26 @@ impl Shared {
     /// Checks a call's entity and endpoint. Returns the endpoint that the request or the token selects.
     pub(crate) fn authorize_call(
         &self,
-        access: &Access,
         entity: &EntityName,
         endpoint: Option<EndpointName>,
     ) -> Result<Option<EndpointName>, Problem> {
-        self.authorize_entity(access, entity)?;
+        self.authorize_entity(entity)?;
         if let Some(endpoint) = &endpoint {
-            self.authorize_endpoint(access, endpoint)?;
+            self.authorize_endpoint(endpoint)?;
         }
-        access.only(endpoint)
+        self.access.only(endpoint)
     }
 
     /// Checks that the caller can query `endpoint` or read its replies.
-    pub(crate) fn authorize_endpoint(&self, access: &Access, endpoint: &EndpointName) -> Result<(), Problem> {
-        if access.role != Role::App {
-            return access.only(Some(endpoint.clone())).map(drop);
+    pub(crate) fn authorize_endpoint(&self, endpoint: &EndpointName) -> Result<(), Problem> {
+        if self.access.role != Role::App {
+            return self.access.only(Some(endpoint.clone())).map(drop);
         }
         let is_allowed = self.operations.endpoint_source(endpoint).is_some_and(|source| {
-            access.has_entity(source.as_str()) || topic_of(source).is_some_and(|topic| access.has_entity(topic))
+            self.access.has_entity(source.as_str())
+                || topic_of(source).is_some_and(|topic| self.access.has_entity(topic))
         });
-        if is_allowed { Ok(()) } else { Err(access.out_of_scope(&format!("access endpoint {endpoint}"))) }
+        if is_allowed { Ok(()) } else { Err(self.access.out_of_scope(&format!("access endpoint {endpoint}"))) }
     }
 }
 

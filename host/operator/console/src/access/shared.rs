@@ -52,10 +52,6 @@ impl TokenStore {
         Self { local, state, read_at: tokio::sync::Mutex::default() }
     }
 
-    pub(crate) fn local(&self) -> Arc<Tokens> {
-        Arc::clone(&self.local)
-    }
-
     /// Updates the host's copy. Concurrent callers share a query, so unauthenticated requests cannot flood the database.
     pub(crate) async fn refresh(&self) -> Result<()> {
         let Some(state) = &self.state else { return Ok(()) };

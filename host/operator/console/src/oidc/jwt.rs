@@ -89,6 +89,10 @@ impl Key {
     }
 
     fn has_signed(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
+        let curve_has_signed = |algorithm: &'static dyn VerificationAlgorithm| match self {
+            Self::Curve(point) => UnparsedPublicKey::new(algorithm, point).verify(message, signature).is_ok(),
+            Self::Rsa { .. } => false,
+        };
         let rsa: &'static check::RsaParameters = match algorithm {
             Algorithm::Rs256 => &check::RSA_PKCS1_2048_8192_SHA256,
             Algorithm::Rs384 => &check::RSA_PKCS1_2048_8192_SHA384,
@@ -96,24 +100,12 @@ impl Key {
             Algorithm::Ps256 => &check::RSA_PSS_2048_8192_SHA256,
             Algorithm::Ps384 => &check::RSA_PSS_2048_8192_SHA384,
             Algorithm::Ps512 => &check::RSA_PSS_2048_8192_SHA512,
-            Algorithm::Es256 => return self.curve_has_signed(&check::ECDSA_P256_SHA256_FIXED, message, signature),
-            Algorithm::Es384 => return self.curve_has_signed(&check::ECDSA_P384_SHA384_FIXED, message, signature),
+            Algorithm::Es256 => return curve_has_signed(&check::ECDSA_P256_SHA256_FIXED),
+            Algorithm::Es384 => return curve_has_signed(&check::ECDSA_P384_SHA384_FIXED),
         };
         match self {
             Self::Rsa { n, e } => check::RsaPublicKeyComponents { n, e }.verify(rsa, message, signature).is_ok(),
             Self::Curve(_) => false,
-        }
-    }
-
-    fn curve_has_signed(
-        &self,
-        algorithm: &'static dyn VerificationAlgorithm,
-        message: &[u8],
-        signature: &[u8],
-    ) -> bool {
-        match self {
-            Self::Curve(point) => UnparsedPublicKey::new(algorithm, point).verify(message, signature).is_ok(),
-            Self::Rsa { .. } => false,
         }
     }
 }

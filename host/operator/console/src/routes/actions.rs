@@ -1,11 +1,10 @@
 //! What can be done. Each needs a role, and a token for one endpoint acts on that endpoint alone.
 
-use std::{future::Future, time::Duration};
+use std::time::Duration;
 
 use axum::{
     Extension, Json,
-    extract::State,
-    http::StatusCode,
+    http::{Method, StatusCode},
     response::{IntoResponse, Response},
 };
 use schemars::JsonSchema;
@@ -21,11 +20,12 @@ use sprag_core::{
     ids::{ActionId, EndpointName, SequenceNumber},
 };
 
-use super::{Answer, Asked, By, Input, Named, Ops, Shared};
+use super::{Answer, Asked, Context, Input, Named, Shared};
 use crate::{
     access::Role,
-    api::{Api, Nothing, Place},
+    api::{Route, route},
     idempotency::Unkept,
+    listener::wait_for_stop,
     problem::{BAD_REQUEST, Problem},
     wire::NewMessage,
 };
@@ -33,79 +33,67 @@ use crate::{
 /// Longest that a request waits for an action.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
-/// A place of an operator's.
-fn place(path: &'static str, id: &'static str, says: &'static str) -> Place {
-    Place { path, id, says, role: Role::Operator }
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        on_event("/events/{id}/resubmit", ActionKind::Resubmit)
+            .doc("resubmitEvent", "Resubmit an event, optionally edited or to another endpoint")
+            .returns::<Resubmitted>(),
+        on_event("/events/{id}/skip", ActionKind::Skip).doc("skipEvent", "Skip an event").json_body::<SkipEventInput>(),
+        on_event("/events/{id}/handoff/complete", ActionKind::HandoffComplete)
+            .doc("completeHandoff", "Complete a handoff"),
+        on_event("/events/{id}/handoff/fail", ActionKind::HandoffFail).doc("failHandoff", "Fail a handoff"),
+        on_group("/groups/{key}/resubmit", ActionKind::Resubmit)
+            .doc("resubmitGroup", "Resubmit failure groups (comma-separated keys)"),
+        on_group("/groups/{key}/skip", ActionKind::Skip)
+            .doc("skipGroup", "Skip failure groups (comma-separated keys)")
+            .json_body::<SkipGroupInput>(),
+        route(Method::POST, "/sessions/{session}/skip", Role::Operator, skip_session)
+            .doc("skipSession", "Skip all waiting messages of a session")
+            .returns::<SessionSkip>(),
+        route(Method::POST, "/sessions/{session}/mend", Role::Operator, repair_session)
+            .doc("mendSession", "Rebuild a session's unreadable state")
+            .returns::<Action>(),
+        route(Method::GET, "/actions/{number}", Role::Reader, action).doc("getAction", "Get an action's status"),
+        route(Method::POST, "/scheduled/cancel", Role::Operator, cancel_scheduled)
+            .doc("cancelScheduled", "Cancel a scheduled message or retry"),
+        route(Method::POST, "/dead-letters/replay", Role::Operator, replay)
+            .doc("replayDeadLetters", "Replay dead letters"),
+        route(Method::POST, "/dead-letters/drop", Role::Operator, drop_letters)
+            .doc("dropDeadLetters", "Delete dead letters permanently"),
+        on_outbox("/outbox/{number}/retry", OutboxResolution::Retry)
+            .doc("retryOutbox", "Retry a poison outbox message"),
+        on_outbox("/outbox/{number}/drop", OutboxResolution::Drop)
+            .doc("dropOutbox", "Delete an outbox message without sending it"),
+        route(Method::POST, "/endpoints/{name}/pause", Role::Operator, pause_endpoint)
+            .doc("pauseEndpoint", "Pause an endpoint"),
+        route(Method::POST, "/endpoints/{name}/resume", Role::Operator, resume_endpoint)
+            .doc("resumeEndpoint", "Resume an endpoint and close its circuit breaker"),
+        route(Method::POST, "/inbox/purge", Role::Owner, purge_inbox)
+            .doc("purgeInbox", "Delete deduplication records; later duplicates are processed again"),
+    ]
 }
 
-pub(super) fn add(api: Api) -> Api {
-    api.post::<Wait, EventActionRequest, Resubmitted, _, _>(
-        place("/events/{id}/resubmit", "resubmitEvent", "Resubmit an event, optionally edited or to another endpoint"),
-        resubmit,
-    )
-    .post::<Wait, SkipEventInput, Action, _, _>(place("/events/{id}/skip", "skipEvent", "Skip an event"), skip)
-    .post::<Wait, EventActionRequest, Action, _, _>(
-        place("/events/{id}/handoff/complete", "completeHandoff", "Complete a handoff"),
-        handoff_complete,
-    )
-    .post::<Wait, EventActionRequest, Action, _, _>(
-        place("/events/{id}/handoff/fail", "failHandoff", "Fail a handoff"),
-        handoff_fail,
-    )
-    .post::<Nothing, GroupAction, GroupResult, _, _>(
-        place("/groups/{key}/resubmit", "resubmitGroup", "Resubmit failure groups (comma-separated keys)"),
-        group_resubmit,
-    )
-    .post::<Nothing, SkipGroupInput, GroupResult, _, _>(
-        place("/groups/{key}/skip", "skipGroup", "Skip failure groups (comma-separated keys)"),
-        group_skip,
-    )
-    .post::<Nothing, SkipSession, SessionSkip, _, _>(
-        place("/sessions/{session}/skip", "skipSession", "Skip all waiting messages of a session"),
-        skip_session,
-    )
-    .post::<Wait, RepairSession, Action, _, _>(
-        place("/sessions/{session}/mend", "mendSession", "Rebuild a session's unreadable state"),
-        repair_session,
-    )
-    .get::<Wait, Action, _, _>("/actions/{number}", "getAction", "Get an action's status", action)
-    .post::<Nothing, CancelScheduled, Done, _, _>(
-        place("/scheduled/cancel", "cancelScheduled", "Cancel a scheduled message or retry"),
-        cancel_scheduled,
-    )
-    .post::<Nothing, ReplayDeadLetters, Replayed, _, _>(
-        place("/dead-letters/replay", "replayDeadLetters", "Replay dead letters"),
-        replay,
-    )
-    .post::<Nothing, DropDeadLetters, Done, _, _>(
-        place("/dead-letters/drop", "dropDeadLetters", "Delete dead letters permanently"),
-        drop_letters,
-    )
-    .post::<Nothing, Reason, Done, _, _>(
-        place("/outbox/{number}/retry", "retryOutbox", "Retry a poison outbox message"),
-        outbox_retry,
-    )
-    .post::<Nothing, Reason, Done, _, _>(
-        place("/outbox/{number}/drop", "dropOutbox", "Delete an outbox message without sending it"),
-        outbox_drop,
-    )
-    .post::<Nothing, Pause, EndpointTurned, _, _>(
-        place("/endpoints/{name}/pause", "pauseEndpoint", "Pause an endpoint"),
-        pause_endpoint,
-    )
-    .post::<Nothing, Reason, EndpointTurned, _, _>(
-        place("/endpoints/{name}/resume", "resumeEndpoint", "Resume an endpoint and close its circuit breaker"),
-        resume_endpoint,
-    )
-    .post::<Nothing, PurgeInbox, Done, _, _>(
-        Place {
-            path: "/inbox/purge",
-            id: "purgeInbox",
-            says: "Delete deduplication records; later duplicates are processed again",
-            role: Role::Owner,
-        },
-        purge_inbox,
-    )
+fn on_event(path: &'static str, kind: ActionKind) -> Route {
+    let handler =
+        move |context: Context,
+              Named(event): Named<String>,
+              Asked(wait): Asked<Wait>,
+              Input(input): Input<EventActionRequest>| act(context, kind, event, input, wait);
+    route(Method::POST, path, Role::Operator, handler).returns::<Action>()
+}
+
+fn on_group(path: &'static str, kind: ActionKind) -> Route {
+    let handler = move |context: Context, Named(keys): Named<String>, Input(input): Input<GroupAction>| {
+        act_on_group(context, kind, keys, input)
+    };
+    route(Method::POST, path, Role::Operator, handler).returns::<GroupResult>()
+}
+
+fn on_outbox(path: &'static str, resolution: OutboxResolution) -> Route {
+    let handler = move |context: Context, Named(id): Named<i64>, Input(why): Input<Reason>| {
+        resolve_outbox(context, id, resolution, why)
+    };
+    route(Method::POST, path, Role::Operator, handler)
 }
 
 /// An event action with a required reason.
@@ -129,22 +117,15 @@ enum Resubmitted {
     Copied(Copied),
 }
 
-/// 202 while it is open; 200 when it has ended.
-fn accepted(action: Action) -> Response {
-    let status = if action.is_open() { StatusCode::ACCEPTED } else { StatusCode::OK };
-    (status, [("location", format!("/api/actions/{}", action.id))], Json(action)).into_response()
-}
-
 async fn act(
-    shared: &Shared,
-    by: By,
+    context: Context,
     kind: ActionKind,
     event: String,
     input: EventActionRequest,
     wait: Wait,
 ) -> Result<Response, Problem> {
     let wait = waiting(wait)?;
-    let endpoint = by.access.only(input.endpoint)?;
+    let endpoint = context.access.only(input.endpoint)?;
     let has_body = input.body.is_some() || input.body_base64.is_some();
     let is_other = has_body || !input.headers.is_empty() || input.original;
     if kind != ActionKind::Resubmit && (is_other || input.again || input.to.is_some()) {
@@ -159,9 +140,9 @@ async fn act(
             let detail = "`to` cannot be combined with `body`, `headers`, `original` or `again`";
             return Err(Problem::new(BAD_REQUEST, detail));
         }
-        by.access.only(Some(to.clone()))?;
-        let caller = by.because(input.reason);
-        return Ok(Json(shared.operations.copy_to(&event, endpoint.as_ref(), &to, &caller).await?).into_response());
+        context.access.only(Some(to.clone()))?;
+        let caller = context.caller.because(input.reason);
+        return Ok(Json(context.operations.copy_to(&event, endpoint.as_ref(), &to, &caller).await?).into_response());
     }
     let action = EventAction {
         kind,
@@ -174,37 +155,24 @@ async fn act(
         again: input.again,
         seen_attempts: input.seen_attempts,
     };
-    let action = shared.operations.act(action, &by.caller).await?;
-    followed(shared, action, wait).await
+    let action = context.operations.act(action, &context.caller).await?;
+    followed(&context, action, wait).await
 }
 
+/// 202 while the action is open, and 200 when it has ended.
 async fn followed(shared: &Shared, action: Action, wait: Duration) -> Result<Response, Problem> {
-    if wait.is_zero() || !action.is_open() {
-        Ok(accepted(action))
-    } else {
-        Ok(accepted(ended(shared, action.id, wait).await?))
-    }
+    let action = if wait.is_zero() || !action.is_open() { action } else { ended(shared, action.id, wait).await? };
+    let status = if action.is_open() { StatusCode::ACCEPTED } else { StatusCode::OK };
+    Ok((status, [("location", format!("/api/actions/{}", action.id))], Json(action)).into_response())
 }
 
 /// How the action stands when it has ended, `wait` has passed or the host stops.
 async fn ended(shared: &Shared, id: ActionId, wait: Duration) -> Result<Action, Problem> {
-    let mut stopped = shared.stopped();
-    let waited = shared.operations.action(id, wait);
-    let stop = async move {
-        // A closed channel means that the host has stopped.
-        let _ = stopped.wait_for(|stopped| *stopped).await;
-    };
-    match until(waited, stop).await {
-        Some(action) => Ok(action?),
-        None => Ok(shared.operations.action(id, Duration::ZERO).await?),
-    }
-}
-
-async fn until<T>(work: impl Future<Output = T>, stop: impl Future<Output = ()>) -> Option<T> {
     tokio::select! {
-        done = work => Some(done),
-        () = stop => None,
+        action = shared.operations.action(id, wait) => return Ok(action?),
+        () = wait_for_stop(shared.stopped.clone()) => {}
     }
+    Ok(shared.operations.action(id, Duration::ZERO).await?)
 }
 
 /// A number of seconds, or a duration.
@@ -213,24 +181,6 @@ fn waiting(wait: Wait) -> Result<Duration, Problem> {
     let wait = text.parse().map(Duration::from_secs).or_else(|_| crate::duration::parse(&text));
     Ok(wait.map_err(|error| Problem::new(BAD_REQUEST, format!("`wait`: {error}")))?.min(LONGEST_WAIT))
 }
-
-macro_rules! event_action {
-    ($name:ident, $kind:expr) => {
-        async fn $name(
-            State(shared): Ops,
-            Named(id): Named<String>,
-            Asked(wait): Asked<Wait>,
-            by: By,
-            Input(input): Input<EventActionRequest>,
-        ) -> Result<Response, Problem> {
-            act(&shared, by, $kind, id, input, wait).await
-        }
-    };
-}
-event_action!(resubmit, ActionKind::Resubmit);
-event_action!(skip, ActionKind::Skip);
-event_action!(handoff_complete, ActionKind::HandoffComplete);
-event_action!(handoff_fail, ActionKind::HandoffFail);
 
 /// A dry run is over with its answer; what was accepted is not.
 fn begun(is_dry_run: bool, result: impl Serialize) -> Response {
@@ -247,77 +197,56 @@ fn begun(is_dry_run: bool, result: impl Serialize) -> Response {
 struct SkipGroupInput(GroupAction);
 
 async fn act_on_group(
-    shared: &Shared,
-    by: By,
+    context: Context,
     kind: ActionKind,
     group: String,
     input: GroupAction,
 ) -> Result<Response, Problem> {
-    if let Some(only) = &by.access.endpoint {
+    if let Some(only) = &context.access.endpoint {
         for key in group.split(',') {
             let filter =
                 EventFilter { endpoint: Some(only.clone()), group: Some(key.to_owned()), ..EventFilter::default() };
-            if !shared.operations.groups(filter, Page::default()).await?.items.iter().any(|own| own.key == key) {
-                return Err(by.access.limited(only, "groups of other endpoints"));
+            if !context.operations.groups(filter, Page::default()).await?.items.iter().any(|own| own.key == key) {
+                return Err(context.access.limited(only, "groups of other endpoints"));
             }
         }
     }
-    let result = shared.operations.act_on_group(kind, &group, input, &by.caller).await?;
+    let result = context.operations.act_on_group(kind, &group, input, &context.caller).await?;
     Ok(begun(result.dry_run, result))
 }
 
-async fn group_resubmit(
-    State(shared): Ops,
-    Named(key): Named<String>,
-    by: By,
-    Input(input): Input<GroupAction>,
-) -> Result<Response, Problem> {
-    act_on_group(&shared, by, ActionKind::Resubmit, key, input).await
-}
-
-async fn group_skip(
-    State(shared): Ops,
-    Named(key): Named<String>,
-    by: By,
-    Input(input): Input<GroupAction>,
-) -> Result<Response, Problem> {
-    act_on_group(&shared, by, ActionKind::Skip, key, input).await
-}
-
 async fn skip_session(
-    State(shared): Ops,
+    context: Context,
     Named(session): Named<String>,
-    by: By,
     Input(mut input): Input<SkipSession>,
 ) -> Result<Response, Problem> {
-    input.endpoint = by.access.only(input.endpoint)?;
-    let result = shared.operations.skip_session(&session.into(), input, &by.caller).await?;
+    input.endpoint = context.access.only(input.endpoint)?;
+    let result = context.operations.skip_session(&session.into(), input, &context.caller).await?;
     Ok(begun(result.dry_run, result))
 }
 
 async fn repair_session(
-    State(shared): Ops,
+    context: Context,
     Named(session): Named<String>,
     Asked(wait): Asked<Wait>,
-    by: By,
     Input(mut input): Input<RepairSession>,
 ) -> Result<Response, Problem> {
     let wait = waiting(wait)?;
-    input.endpoint = by.access.only(input.endpoint)?;
-    let action = shared.operations.repair_session(&session.into(), input, &by.caller).await?;
-    followed(&shared, action, wait).await
+    input.endpoint = context.access.only(input.endpoint)?;
+    let action = context.operations.repair_session(&session.into(), input, &context.caller).await?;
+    followed(&context, action, wait).await
 }
 
-async fn action(State(shared): Ops, Named(id): Named<i64>, Asked(wait): Asked<Wait>, by: By) -> Answer<Action> {
+async fn action(context: Context, Named(id): Named<i64>, Asked(wait): Asked<Wait>) -> Answer<Action> {
     let wait = waiting(wait)?;
-    let action = ended(&shared, ActionId(id), wait).await?;
-    by.access.only(Some(action.endpoint.clone()))?;
+    let action = ended(&context, ActionId(id), wait).await?;
+    context.access.only(Some(action.endpoint.clone()))?;
     Ok(Json(action))
 }
 
-async fn cancel_scheduled(State(shared): Ops, by: By, Input(input): Input<CancelScheduled>) -> Answer<Done> {
-    shared.entity_of(&by.access, &input.entity).await?;
-    Ok(Json(shared.operations.cancel_scheduled(input, &by.caller).await?))
+async fn cancel_scheduled(context: Context, Input(input): Input<CancelScheduled>) -> Answer<Done> {
+    context.entity_of(&input.entity)?;
+    Ok(Json(context.operations.cancel_scheduled(input, &context.caller).await?))
 }
 
 /// None of the numbers means all of them, so that is said twice.
@@ -328,52 +257,42 @@ fn either(sequence_numbers: &[SequenceNumber], all: bool) -> Result<(), Problem>
     Err(Problem::new(BAD_REQUEST, "give either `sequence_numbers` or `all`"))
 }
 
-async fn replay(State(shared): Ops, by: By, Input(input): Input<ReplayDeadLetters>) -> Answer<Replayed> {
+async fn replay(context: Context, Input(input): Input<ReplayDeadLetters>) -> Answer<Replayed> {
     either(&input.sequence_numbers, input.all)?;
-    shared.entity_of(&by.access, &input.entity).await?;
-    Ok(Json(shared.operations.replay_dead_letters(input, &by.caller).await?))
+    context.entity_of(&input.entity)?;
+    Ok(Json(context.operations.replay_dead_letters(input, &context.caller).await?))
 }
 
-async fn drop_letters(State(shared): Ops, by: By, Input(input): Input<DropDeadLetters>) -> Answer<Done> {
+async fn drop_letters(context: Context, Input(input): Input<DropDeadLetters>) -> Answer<Done> {
     either(&input.sequence_numbers, input.all)?;
-    shared.entity_of(&by.access, &input.entity).await?;
-    Ok(Json(shared.operations.drop_dead_letters(input, &by.caller).await?))
+    context.entity_of(&input.entity)?;
+    Ok(Json(context.operations.drop_dead_letters(input, &context.caller).await?))
 }
 
-async fn purge_inbox(State(shared): Ops, by: By, Input(input): Input<PurgeInbox>) -> Answer<Done> {
-    by.access.only(Some(input.endpoint.clone()))?;
-    Ok(Json(shared.operations.purge_inbox(input, &by.caller).await?))
+async fn purge_inbox(context: Context, Input(input): Input<PurgeInbox>) -> Answer<Done> {
+    context.access.only(Some(input.endpoint.clone()))?;
+    Ok(Json(context.operations.purge_inbox(input, &context.caller).await?))
 }
 
-async fn resolve_outbox(shared: &Shared, by: By, id: i64, resolution: OutboxResolution, why: Reason) -> Answer<Done> {
-    by.access.unlimited("outbox messages by id")?;
-    Ok(Json(shared.operations.resolve_outbox(id, resolution, &by.because(why.reason)).await?))
-}
-
-async fn outbox_retry(State(shared): Ops, Named(id): Named<i64>, by: By, Input(why): Input<Reason>) -> Answer<Done> {
-    resolve_outbox(&shared, by, id, OutboxResolution::Retry, why).await
-}
-
-async fn outbox_drop(State(shared): Ops, Named(id): Named<i64>, by: By, Input(why): Input<Reason>) -> Answer<Done> {
-    resolve_outbox(&shared, by, id, OutboxResolution::Drop, why).await
+async fn resolve_outbox(context: Context, id: i64, resolution: OutboxResolution, why: Reason) -> Answer<Done> {
+    context.access.unlimited("outbox messages by id")?;
+    Ok(Json(context.operations.resolve_outbox(id, resolution, &context.caller.because(why.reason)).await?))
 }
 
 async fn pause_endpoint(
-    State(shared): Ops,
+    context: Context,
     Named(name): Named<EndpointName>,
-    by: By,
     Input(input): Input<Pause>,
 ) -> Answer<EndpointTurned> {
-    by.access.only(Some(name.clone()))?;
-    Ok(Json(shared.operations.pause_endpoint(&name, input, &by.caller).await?))
+    context.access.only(Some(name.clone()))?;
+    Ok(Json(context.operations.pause_endpoint(&name, input, &context.caller).await?))
 }
 
 async fn resume_endpoint(
-    State(shared): Ops,
+    context: Context,
     Named(name): Named<EndpointName>,
-    by: By,
     Input(input): Input<Reason>,
 ) -> Answer<EndpointTurned> {
-    by.access.only(Some(name.clone()))?;
-    Ok(Json(shared.operations.resume_endpoint(&name, input, &by.caller).await?))
+    context.access.only(Some(name.clone()))?;
+    Ok(Json(context.operations.resume_endpoint(&name, input, &context.caller).await?))
 }

@@ -7,23 +7,26 @@ use axum::{
     extract::{Request, State},
     http::StatusCode,
     middleware,
-    routing::{MethodRouter, get},
+    routing::get,
 };
 use serde_json::{Value, json};
 
 use super::{Ops, Shared, alive};
 use crate::{
+    access::Role,
+    api::Route,
     gate,
     problem::{NO_SUCH_PLACE, Problem},
 };
 
 /// Host names are not checked: DNS rebinding gains nothing where every route that acts needs a credential.
-pub(super) fn router(routes: Vec<(&str, MethodRouter<Arc<Shared>>)>, shared: Arc<Shared>) -> Router {
+pub(super) fn router(routes: Vec<Route>, shared: Arc<Shared>) -> Router {
     // Authenticating each route, not the router, makes everything else 404 with or without a token.
     let authenticate = middleware::from_fn_with_state(shared.clone(), gate::api);
     let api = routes
         .into_iter()
-        .fold(Router::new(), |api, (path, method)| api.route(path, method.route_layer(authenticate.clone())));
+        .filter(|route| route.role == Role::App)
+        .fold(Router::new(), |api, route| api.route(route.path, route.handler.route_layer(authenticate.clone())));
     Router::new()
         .nest("/api", api)
         .route("/healthz", get(alive))

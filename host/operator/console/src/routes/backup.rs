@@ -4,18 +4,18 @@ use std::{fs::File, time::Duration};
 
 use axum::{
     body::{Body, Bytes},
-    extract::State,
-    http::{HeaderValue, header},
+    http::{HeaderValue, Method, header},
     response::{IntoResponse as _, Response},
 };
+use serde_json::json;
 use sprag_api::TakenBackup;
 use tokio::{io::AsyncReadExt as _, sync::mpsc, time::timeout};
 
-use super::{By, Ops};
+use super::Context;
 use crate::{
     AUDIT_ERROR,
     access::Role,
-    api::{Api, Place},
+    api::{Route, route, success},
     problem::Problem,
 };
 
@@ -23,14 +23,17 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(60);
 const PART: usize = 256 << 10;
 
-pub(super) fn add(api: Api) -> Api {
-    let says = "Download a backup of the embedded database";
-    api.bytes(Place { path: "/backup", id: "takeBackup", says, role: Role::Owner }, take)
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route(Method::GET, "/backup", Role::Owner, take)
+            .doc("takeBackup", "Download a backup of the embedded database")
+            .responses(|_, _| json!({ "200": success(json!({}), "application/octet-stream") })),
+    ]
 }
 
-async fn take(State(shared): Ops, by: By) -> Result<Response, Problem> {
-    by.access.unlimited("backups")?;
-    let TakenBackup { file, audit_error } = shared.operations.take_backup(&by.caller).await?;
+async fn take(context: Context) -> Result<Response, Problem> {
+    context.access.unlimited("backups")?;
+    let TakenBackup { file, audit_error } = context.operations.take_backup(&context.caller).await?;
     let length = file.metadata().map_err(|error| sprag_api::Error::Unavailable(error.to_string()))?.len();
     // The length is what tells a whole backup from one that was cut off.
     let headers = [

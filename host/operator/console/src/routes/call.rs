@@ -5,11 +5,9 @@ use std::time::Duration;
 use axum::{
     Json,
     body::Body,
-    extract::State,
     http::{HeaderMap, Method, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use schemars::{Schema, SchemaGenerator};
 use sprag_api::{
     Error,
     call::{
@@ -23,13 +21,14 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::{Asked, By, Named, Ops, Shared};
+use super::{Asked, Context, Named};
 use crate::{
     MAX_REQUEST,
-    access::{Access, Role},
+    access::Role,
     answer::{self, encoded_header, percent_encode},
-    api::{Api, Place},
+    api::{Route, route},
     body, duration,
+    listener::wait_for_stop,
     problem::{BAD_REQUEST, Problem},
 };
 
@@ -42,60 +41,53 @@ static GET_SLOTS: Semaphore = Semaphore::const_new(MAX_WAITING);
 /// How long the read after the timeout may take before the response is 202.
 const LAST_READ: Duration = Duration::from_secs(1);
 
-pub(super) fn add(api: Api) -> Api {
-    let route = |id, says| Place { path: "/call/{entity}", id, says, role: Role::App };
-    let accepted: Option<fn(&mut SchemaGenerator) -> Schema> = Some(SchemaGenerator::subschema_for::<CallAccepted>);
-    api.answer::<CallRequest, _, _>(
-        Method::POST,
-        route("call", "Send a message and wait for the reply"),
-        accepted,
-        call,
-    )
-    .answer::<AnswerRequest, _, _>(
-        Method::GET,
-        route("awaitCall", "Wait for an earlier call"),
-        accepted,
-        await_call,
-    )
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route(Method::POST, "/call/{entity}", Role::App, call)
+            .doc("call", "Send a message and wait for the reply")
+            .body(answer::describe_body)
+            .responses(answer::describe_call),
+        route(Method::GET, "/call/{entity}", Role::App, await_call)
+            .doc("awaitCall", "Wait for an earlier call")
+            .responses(answer::describe_call),
+    ]
 }
 
 async fn call(
-    State(shared): Ops,
+    context: Context,
     Named(entity): Named<EntityName>,
     Asked(mut request): Asked<CallRequest>,
-    by: By,
     headers: HeaderMap,
     content: Body,
 ) -> Result<Response, Problem> {
-    let endpoint = shared.authorize_call(&by.access, &entity, request.endpoint.take())?;
+    let endpoint = context.authorize_call(&entity, request.endpoint.take())?;
     let content = body::read(&headers, content, MAX_REQUEST).await?;
     let deadline = deadline(request.timeout.as_deref())?;
-    request.id = request.id.or(by.caller.idempotency_key);
+    request.id = request.id.or(context.caller.idempotency_key.clone());
     let message = answer::read_message(request, &headers, content)?;
-    shared.authorize_origin(&by.access, &message)?;
+    context.authorize_origin(&message)?;
     let _slot = POST_SLOTS.try_acquire().map_err(too_many_waiting)?;
     let trace = answer::read_trace(&headers);
-    let is_allowed = |endpoint: &_| shared.authorize_endpoint(&by.access, endpoint).is_ok();
-    let call = shared.operations.call(&entity, endpoint.as_ref(), &is_allowed, message, trace.as_ref()).await?;
-    Ok(respond(&shared, &by.access, &entity, call, deadline, |status| status == CallStatus::Pending).await)
+    let is_allowed = |endpoint: &_| context.authorize_endpoint(endpoint).is_ok();
+    let call = context.operations.call(&entity, endpoint.as_ref(), &is_allowed, message, trace.as_ref()).await?;
+    Ok(respond(&context, &entity, call, deadline, |status| status == CallStatus::Pending).await)
 }
 
 async fn await_call(
-    State(shared): Ops,
+    context: Context,
     Named(entity): Named<EntityName>,
     Asked(request): Asked<AnswerRequest>,
-    by: By,
 ) -> Result<Response, Problem> {
     let deadline = deadline(request.timeout.as_deref())?;
     if identity::usable(Some(&request.id)).is_err() {
         let text = format!("`id` must not be blank or exceed {} UTF-16 units", identity::MAX_MESSAGE_ID);
         return Err(Problem::new(BAD_REQUEST, text));
     }
-    let endpoint = shared.authorize_call(&by.access, &entity, request.endpoint)?;
+    let endpoint = context.authorize_call(&entity, request.endpoint)?;
     let _slot = GET_SLOTS.try_acquire().map_err(too_many_waiting)?;
-    let is_allowed = |endpoint: &_| shared.authorize_endpoint(&by.access, endpoint).is_ok();
-    let call = shared.operations.open_call(&entity, endpoint.as_ref(), &is_allowed, request.id).await?;
-    Ok(respond(&shared, &by.access, &entity, call, deadline, |_| true).await)
+    let is_allowed = |endpoint: &_| context.authorize_endpoint(endpoint).is_ok();
+    let call = context.operations.open_call(&entity, endpoint.as_ref(), &is_allowed, request.id).await?;
+    Ok(respond(&context, &entity, call, deadline, |_| true).await)
 }
 
 fn deadline(timeout: Option<&str>) -> Result<Instant, Problem> {
@@ -116,17 +108,16 @@ fn too_many_waiting(_: TryAcquireError) -> Problem {
 
 /// Waits for the answer while `keeps_waiting` accepts the call's status, but not past the deadline or a shutdown.
 async fn respond(
-    shared: &Shared,
-    access: &Access,
+    context: &Context,
     entity: &EntityName,
     mut call: Box<dyn OpenCall>,
     deadline: Instant,
     keeps_waiting: fn(CallStatus) -> bool,
 ) -> Response {
-    let (mut status, mut stopped) = (CallStatus::Pending, shared.stopped());
+    let mut status = CallStatus::Pending;
     let waiting = async {
         loop {
-            let response = poll(shared, access, &mut *call, &mut status).await;
+            let response = poll(context, &mut *call, &mut status).await;
             if response.is_some() || !keeps_waiting(status) {
                 return response;
             }
@@ -137,11 +128,11 @@ async fn respond(
         biased;
         response = waiting => Some(response),
         () = sleep_until(deadline) => None,
-        _ = stopped.wait_for(|stopped| *stopped) => None,
+        () = wait_for_stop(context.stopped.clone()) => None,
     };
     let response = match finished {
         Some(response) => response,
-        None => timeout(LAST_READ, poll(shared, access, &mut *call, &mut status)).await.ok().flatten(),
+        None => timeout(LAST_READ, poll(context, &mut *call, &mut status)).await.ok().flatten(),
     };
     let mut response = response.unwrap_or_else(|| accepted(entity, &*call, status));
     response.headers_mut().insert(MESSAGE_ID_HEADER, encoded_header(call.message_id().as_str()));
@@ -149,9 +140,9 @@ async fn respond(
 }
 
 /// Returns the final response, or else updates `status`.
-async fn poll(shared: &Shared, access: &Access, call: &mut dyn OpenCall, status: &mut CallStatus) -> Option<Response> {
+async fn poll(context: &Context, call: &mut dyn OpenCall, status: &mut CallStatus) -> Option<Response> {
     match call.state().await {
-        Ok(CallState::Answered(answer)) => return Some(answer::respond(shared, access, answer)),
+        Ok(CallState::Answered(answer)) => return Some(answer::respond(context, answer)),
         Ok(CallState::Waiting(latest)) => *status = latest,
         // The message is stored, so its answer can still come once the store recovers.
         Err(Error::Unavailable(error)) => tracing::debug!(error, "cannot read the state of a call; still waiting"),

@@ -1,32 +1,35 @@
 //! Routes that list and delete the entities of the host's engine.
 
-use axum::{Extension, Json, extract::State};
+use axum::{Json, http::Method};
 use sprag_api::{
     entities::{DeleteEntity, Entity, EntityDeletion},
     view::Listing,
 };
 
-use super::{Answer, By, Input, Ops};
+use super::{Answer, Context, Input};
 use crate::{
-    access::{Access, Role},
-    api::{Api, Nothing, Place},
+    access::Role,
+    api::{Route, route},
 };
 
 const SCOPE: &str = "the engine's entities";
 
-pub(super) fn add(api: Api) -> Api {
-    let says = "Delete a queue, topic or subscription that no running host declares, with its messages";
-    let route = Place { path: "/entities/delete", id: "deleteEntity", says, role: Role::Owner };
-    api.get::<Nothing, Listing<Entity>, _, _>("/entities", "entities", "List queues, topics and subscriptions", list)
-        .post::<Nothing, DeleteEntity, EntityDeletion, _, _>(route, delete)
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route(Method::GET, "/entities", Role::Reader, list).doc("entities", "List queues, topics and subscriptions"),
+        route(Method::POST, "/entities/delete", Role::Owner, delete).doc(
+            "deleteEntity",
+            "Delete a queue, topic or subscription that no running host declares, with its messages",
+        ),
+    ]
 }
 
-async fn list(State(shared): Ops, Extension(access): Extension<Access>) -> Answer<Listing<Entity>> {
-    access.unlimited(SCOPE)?;
-    Ok(Json(shared.operations.entities().await?))
+async fn list(context: Context) -> Answer<Listing<Entity>> {
+    context.access.unlimited(SCOPE)?;
+    Ok(Json(context.operations.entities().await?))
 }
 
-async fn delete(State(shared): Ops, by: By, Input(input): Input<DeleteEntity>) -> Answer<EntityDeletion> {
-    by.access.unlimited(SCOPE)?;
-    Ok(Json(shared.operations.delete_entity(input, &by.caller).await?))
+async fn delete(context: Context, Input(input): Input<DeleteEntity>) -> Answer<EntityDeletion> {
+    context.access.unlimited(SCOPE)?;
+    Ok(Json(context.operations.delete_entity(input, &context.caller).await?))
 }

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use axum::{
-    Extension, Json,
-    extract::{FromRequestParts, Query, State},
-    handler::Handler,
+    extract::{FromRequestParts, Query},
     http::{Uri, request::Parts},
 };
 use schemars::JsonSchema;
@@ -14,8 +12,7 @@ use sprag_api::Page;
 
 use super::Shared;
 use crate::{
-    access::Access,
-    api::Api,
+    api::{Documented, Route},
     problem::{BAD_REQUEST, Problem},
 };
 
@@ -71,19 +68,9 @@ pub(super) fn check_limit(limit: u32) -> Result<(), Problem> {
     Err(Problem::new(BAD_REQUEST, format!("`limit` must be 1 to {}, not {limit}", Page::MAX)))
 }
 
-impl Api {
-    /// Adds a paged listing for readers. The filter and response types come from the handler's signature.
-    pub(super) fn list<F: JsonSchema, A: JsonSchema, R, T: 'static, const LIMIT: u32>(
-        self,
-        path: &'static str,
-        id: &'static str,
-        summary: &'static str,
-        handler: impl Handler<T, Arc<Shared>> + Fn(State<Arc<Shared>>, Extension<Access>, ListQuery<F, LIMIT>) -> R,
-    ) -> Self
-    where
-        R: Future<Output = Result<Json<A>, Problem>>,
-    {
-        self.get::<ListQuery<F>, A, _, T>(path, id, summary, handler)
+impl<F: JsonSchema, const LIMIT: u32> Documented for ListQuery<F, LIMIT> {
+    fn document(route: Route) -> Route {
+        route.query::<Self>()
     }
 }
 

@@ -9,20 +9,23 @@ use axum::{
 use sprag_api::{call::CallRequest, query::QueryRequest};
 use sprag_core::ids::EndpointName;
 
-use super::{Asked, Named, Ops};
+use super::{Asked, Context, Named, Ops};
 use crate::{
     MAX_REQUEST,
     access::{Access, Role},
     answer,
-    api::{Api, Place},
+    api::{Route, route},
     body,
     problem::Problem,
 };
 
-pub(super) fn add(api: Api) -> Api {
-    let says = "Run a read-only query and return the handler's reply";
-    let route = Place { path: "/query/{endpoint}", id: "query", says, role: Role::App };
-    api.answer::<QueryRequest, _, _>(Method::POST, route, None, query)
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route(Method::POST, "/query/{endpoint}", Role::App, query)
+            .doc("query", "Run a read-only query and return the handler's reply")
+            .body(answer::describe_body)
+            .responses(answer::describe_answer),
+    ]
 }
 
 async fn query(
@@ -32,11 +35,13 @@ async fn query(
     Asked(QueryRequest { event_type, session, headers }): Asked<QueryRequest>,
     request: Request,
 ) -> Result<Response, Problem> {
-    shared.authorize_endpoint(&access, &endpoint)?;
+    // A query ignores `Idempotency-Key`, even an invalid one.
+    let context = Context::new(shared, access, None);
+    context.authorize_endpoint(&endpoint)?;
     let (parts, content) = request.into_parts();
     let content = body::read(&parts.headers, content, MAX_REQUEST).await?;
     let parameters = CallRequest { event_type, session, headers, ..CallRequest::default() };
     let message = answer::read_message(parameters, &parts.headers, content)?;
-    let result = shared.operations.query(&endpoint, message, answer::read_trace(&parts.headers)).await?;
-    Ok(answer::respond(&shared, &access, result))
+    let result = context.operations.query(&endpoint, message, answer::read_trace(&parts.headers)).await?;
+    Ok(answer::respond(&context, result))
 }

@@ -1,33 +1,35 @@
 //! Routes that replay recorded attempts.
 
-use axum::{
-    Extension, Json,
-    extract::{Request, State},
-};
+use axum::{Extension, Json, extract::Request, http::Method};
+use serde_json::json;
 use sprag_api::{
     replay::{EventReplay, ReplayRequest},
     view::Listing,
 };
 
-use super::{Asked, By, Input, Ops, paging::check_limit};
+use super::{Asked, Context, Input, paging::check_limit};
 use crate::{
     MAX_COMPONENT,
     access::{Access, Role},
-    api::{Api, Nothing, Place},
+    api::{Route, route},
     idempotency::Unkept,
     problem::{BAD_REQUEST, Problem},
 };
 
 type Replays = Result<(Extension<Unkept>, Json<Listing<EventReplay>>), Problem>;
 
-pub(super) fn add(api: Api) -> Api {
-    let says = "Replay recorded attempts on the deployed version, committing nothing";
-    let on_deployed = Place { path: "/replay", id: "replayEvents", says, role: Role::Operator };
-    // An uploaded component reads unmasked data and can re-encode it, so no mask can restrict its author.
-    let says = "Replay recorded attempts on an uploaded component, committing nothing";
-    let on_upload = Place { path: "/replay/component", id: "replayOnComponent", says, role: Role::Owner };
-    api.post::<Nothing, ReplayRequest, Listing<EventReplay>, _, _>(on_deployed, deployed)
-        .upload::<ReplayRequest, Listing<EventReplay>, _, _>(on_upload, "application/octet-stream", uploaded)
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route(Method::POST, "/replay", Role::Operator, deployed)
+            .doc("replayEvents", "Replay recorded attempts on the deployed version, committing nothing"),
+        // An uploaded component reads unmasked data and can re-encode it, so no mask can restrict its author.
+        route(Method::POST, "/replay/component", Role::Owner, uploaded)
+            .doc("replayOnComponent", "Replay recorded attempts on an uploaded component, committing nothing")
+            .body(|_| {
+                let schema = json!({ "type": "string", "format": "binary" });
+                json!({ "required": true, "content": { "application/octet-stream": { "schema": schema } } })
+            }),
+    ]
 }
 
 /// Validates a request and restricts it to the token's endpoint.
@@ -41,15 +43,15 @@ fn admit(request: ReplayRequest, access: &Access) -> Result<ReplayRequest, Probl
     Ok(ReplayRequest { endpoint, ..request })
 }
 
-async fn deployed(State(shared): Ops, by: By, Input(request): Input<ReplayRequest>) -> Replays {
-    let request = admit(request, &by.access)?;
-    Ok((Extension(Unkept), Json(shared.operations.replay(request, None, &by.caller).await?)))
+async fn deployed(context: Context, Input(request): Input<ReplayRequest>) -> Replays {
+    let request = admit(request, &context.access)?;
+    Ok((Extension(Unkept), Json(context.operations.replay(request, None, &context.caller).await?)))
 }
 
-async fn uploaded(State(shared): Ops, by: By, Asked(request): Asked<ReplayRequest>, upload: Request) -> Replays {
-    by.access.unlimited("component uploads")?;
-    let request = admit(request, &by.access)?;
+async fn uploaded(context: Context, Asked(request): Asked<ReplayRequest>, upload: Request) -> Replays {
+    context.access.unlimited("component uploads")?;
+    let request = admit(request, &context.access)?;
     let (parts, content) = upload.into_parts();
     let component = crate::body::read(&parts.headers, content, MAX_COMPONENT).await?;
-    Ok((Extension(Unkept), Json(shared.operations.replay(request, Some(component), &by.caller).await?)))
+    Ok((Extension(Unkept), Json(context.operations.replay(request, Some(component), &context.caller).await?)))
 }

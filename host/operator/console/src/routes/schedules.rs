@@ -1,35 +1,35 @@
 //! Routes that list and trigger recurring schedules.
 
-use axum::{Extension, Json, extract::State};
+use axum::{Json, http::Method};
 use sprag_api::{
     schedules::{Schedule, ScheduleTrigger, TriggerSchedule},
     view::Listing,
 };
 
-use super::{Answer, By, Input, Named, Ops};
+use super::{Answer, Context, Input, Named};
 use crate::{
-    access::{Access, Role},
-    api::{Api, Nothing, Place},
+    access::Role,
+    api::{Route, route},
 };
 
-pub(super) fn add(api: Api) -> Api {
-    let says = "Send a recurring schedule's message now, without affecting its regular times";
-    let route = Place { path: "/schedules/{name}/trigger", id: "triggerSchedule", says, role: Role::Operator };
-    let summary = "List recurring schedules with their last and next times";
-    api.get::<Nothing, Listing<Schedule>, _, _>("/schedules", "schedules", summary, list)
-        .post::<Nothing, TriggerSchedule, ScheduleTrigger, _, _>(route, trigger)
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route(Method::GET, "/schedules", Role::Reader, list)
+            .doc("schedules", "List recurring schedules with their last and next times"),
+        route(Method::POST, "/schedules/{name}/trigger", Role::Operator, trigger)
+            .doc("triggerSchedule", "Send a recurring schedule's message now, without affecting its regular times"),
+    ]
 }
 
-async fn list(State(shared): Ops, Extension(access): Extension<Access>) -> Answer<Listing<Schedule>> {
-    Ok(Json(shared.operations.schedules(access.only(None)?.as_ref()).await?))
+async fn list(context: Context) -> Answer<Listing<Schedule>> {
+    Ok(Json(context.operations.schedules(context.access.only(None)?.as_ref()).await?))
 }
 
 async fn trigger(
-    State(shared): Ops,
+    context: Context,
     Named(name): Named<String>,
-    by: By,
     Input(request): Input<TriggerSchedule>,
 ) -> Answer<ScheduleTrigger> {
-    shared.entity_of(&by.access, &shared.operations.schedule_entity(&name)?).await?;
-    Ok(Json(shared.operations.trigger_schedule(&name, request, &by.caller).await?))
+    context.entity_of(&context.operations.schedule_entity(&name)?)?;
+    Ok(Json(context.operations.trigger_schedule(&name, request, &context.caller).await?))
 }

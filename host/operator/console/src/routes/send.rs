@@ -1,28 +1,33 @@
 //! Routes that send messages.
 
-use axum::{Json, extract::State, http::HeaderMap};
+use axum::{
+    Json,
+    http::{HeaderMap, Method},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use sprag_api::view::AllSent;
 use sprag_core::{ids::EntityName, message::Message};
 
-use super::{Answer, Asked, By, MAX_HEADERS, MOST_MESSAGES, Named, Ops, TextBody, invalid_body, parse};
+use super::{Answer, Asked, Context, MAX_HEADERS, MOST_MESSAGES, Named, TextBody, invalid_body, parse};
 use crate::{
     access::Role,
     answer::read_trace,
-    api::{Api, Nothing, Place},
+    api::{Route, route},
     problem::Problem,
     wire::{NewMessage, reader::MessageReader},
 };
 
-pub(super) fn add(api: Api) -> Api {
-    let place = |path, id, says| Place { path, id, says, role: Role::App };
-    api.post::<Nothing, SendInput<'_>, AllSent, _, _>(place("/send", "send", "Send messages atomically"), send)
-        .post::<Why, Vec<MessageInput>, AllSent, _, _>(
-            place("/send/{entity}", "sendFile", "Send a JSON array, a CloudEvents batch or JSON Lines atomically"),
-            send_file,
-        )
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route(Method::POST, "/send", Role::App, send)
+            .doc("send", "Send messages atomically")
+            .json_body::<SendInput<'static>>(),
+        route(Method::POST, "/send/{entity}", Role::App, send_file)
+            .doc("sendFile", "Send a JSON array, a CloudEvents batch or JSON Lines atomically")
+            .json_body::<Vec<MessageInput>>(),
+    ]
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -50,34 +55,42 @@ enum MessageInput {
     CloudEvent { specversion: String, id: String, source: String, r#type: String, data: Option<serde_json::Value> },
 }
 
-async fn send(State(shared): Ops, by: By, headers: HeaderMap, TextBody(text): TextBody) -> Answer<AllSent> {
+async fn send(context: Context, headers: HeaderMap, TextBody(text): TextBody) -> Answer<AllSent> {
     let SendInput { entity, reason, messages } = parse(&text)?;
-    shared.authorize_entity(&by.access, &entity)?;
-    let now = shared.operations.clock_skew(&entity).await.apply(shared.now());
+    context.authorize_entity(&entity)?;
+    let now = context.operations.clock_skew(&entity).await.apply(sprag_clock::now());
     let messages = read_batch(messages.into_iter().enumerate().map(|(index, raw)| {
         let message = NewMessage::from_json(raw).and_then(|message| message.sent_at(now).into_message());
         message.map_err(|error| format!("message {}: {error}", index + 1))
     }))?;
     drop(text);
-    messages.iter().try_for_each(|message| shared.authorize_origin(&by.access, message))?;
-    by.access.authorize_side_effects(&messages, reason.as_deref())?;
-    Ok(Json(shared.operations.send(&entity, messages, read_trace(&headers).as_ref(), &by.because(reason)).await?))
+    submit(&context, &entity, messages, reason, &headers).await
 }
 
 async fn send_file(
-    State(shared): Ops,
+    context: Context,
     Named(entity): Named<EntityName>,
     Asked(why): Asked<Why>,
-    by: By,
     headers: HeaderMap,
     TextBody(text): TextBody,
 ) -> Answer<AllSent> {
-    shared.authorize_entity(&by.access, &entity)?;
-    let messages = read_file(&text, shared.operations.clock_skew(&entity).await.apply(shared.now()))?;
+    context.authorize_entity(&entity)?;
+    let messages = read_file(&text, context.operations.clock_skew(&entity).await.apply(sprag_clock::now()))?;
     drop(text);
-    messages.iter().try_for_each(|message| shared.authorize_origin(&by.access, message))?;
-    by.access.authorize_side_effects(&messages, why.reason.as_deref())?;
-    Ok(Json(shared.operations.send(&entity, messages, read_trace(&headers).as_ref(), &by.because(why.reason)).await?))
+    submit(&context, &entity, messages, why.reason, &headers).await
+}
+
+async fn submit(
+    context: &Context,
+    entity: &EntityName,
+    messages: Vec<Message>,
+    reason: Option<String>,
+    headers: &HeaderMap,
+) -> Answer<AllSent> {
+    messages.iter().try_for_each(|message| context.authorize_origin(message))?;
+    context.access.authorize_side_effects(&messages, reason.as_deref())?;
+    let (trace, caller) = (read_trace(headers), context.caller.because(reason));
+    Ok(Json(context.operations.send(entity, messages, trace.as_ref(), &caller).await?))
 }
 
 fn read_file(text: &str, now: sprag_core::time::Timestamp) -> Result<Vec<Message>, Problem> {

@@ -1,50 +1,47 @@
 //! Routes for handlers' key-value state. Keys are not in the path, where clients would normalise `.` and `..`.
 
-use axum::{Extension, Json, extract::State};
+use axum::{Json, http::Method};
 use sprag_api::{
     state::{DeleteState, Expiry, GetState, SetState, StateEntry, StateFilter, StateKey, StateUpdate, StateValue},
     view::{Done, Listing, base64_decode},
 };
 
-use super::{Answer, Asked, By, Input, Ops, invalid_body, paging::ListQuery};
+use super::{Answer, Asked, Context, Input, invalid_body, paging::ListQuery};
 use crate::{
-    access::{Access, Role},
-    api::{Api, Nothing, Place},
+    access::Role,
+    api::{Route, route},
     duration,
 };
 
-pub(super) fn add(api: Api) -> Api {
-    // Like logs, values can hold credentials and copies of masked fields, so readers see only the keys.
-    let route = |path, id, says| Place { path, id, says, role: Role::Operator };
-    api.list("/state", "listState", "List state keys in byte order", list)
-        .read::<GetState, StateValue, _, _>(route("/state/value", "getState", "Get a state value and its version"), get)
-        .post::<Nothing, SetState, Done, _, _>(route("/state/set", "setState", "Create or replace a value"), set)
-        .post::<Nothing, DeleteState, Done, _, _>(route("/state/delete", "deleteState", "Delete a key"), delete)
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route(Method::GET, "/state", Role::Reader, list).doc("listState", "List state keys in byte order"),
+        // Like logs, values can hold credentials and copies of masked fields, so readers see only the keys.
+        route(Method::GET, "/state/value", Role::Operator, get).doc("getState", "Get a state value and its version"),
+        route(Method::POST, "/state/set", Role::Operator, set).doc("setState", "Create or replace a value"),
+        route(Method::POST, "/state/delete", Role::Operator, delete).doc("deleteState", "Delete a key"),
+    ]
 }
 
-async fn list(
-    State(shared): Ops,
-    Extension(access): Extension<Access>,
-    mut query: ListQuery<StateFilter>,
-) -> Answer<Listing<StateEntry>> {
-    query.filter.endpoint = access.only(query.filter.endpoint)?;
-    let mut listing = shared.operations.list_state(query.filter, query.page).await?;
-    if access.role < Role::Operator {
+async fn list(context: Context, mut query: ListQuery<StateFilter>) -> Answer<Listing<StateEntry>> {
+    query.filter.endpoint = context.access.only(query.filter.endpoint)?;
+    let mut listing = context.operations.list_state(query.filter, query.page).await?;
+    if !context.access.role.includes(Role::Operator) {
         listing.items.iter_mut().for_each(|entry| entry.preview = None);
     }
     Ok(Json(listing))
 }
 
-async fn get(State(shared): Ops, by: By, Asked(mut query): Asked<GetState>) -> Answer<StateValue> {
+async fn get(context: Context, Asked(mut query): Asked<GetState>) -> Answer<StateValue> {
     if query.unmasked {
-        by.access.needs(Role::Owner)?;
+        context.access.needs(Role::Owner)?;
     }
-    query.endpoint = by.access.only(query.endpoint)?;
-    Ok(Json(shared.operations.get_state(query, &by.caller).await?))
+    query.endpoint = context.access.only(query.endpoint)?;
+    Ok(Json(context.operations.get_state(query, &context.caller).await?))
 }
 
-async fn set(State(shared): Ops, by: By, Input(input): Input<SetState>) -> Answer<Done> {
-    let key = StateKey { endpoint: by.access.only(input.endpoint)?, key: input.key };
+async fn set(context: Context, Input(input): Input<SetState>) -> Answer<Done> {
+    let key = StateKey { endpoint: context.access.only(input.endpoint)?, key: input.key };
     let value = match (input.value, input.value_base64) {
         (Some(text), None) => text.into_bytes(),
         (None, Some(text)) => base64_decode(&text).ok_or_else(|| invalid_body("`value_base64` is not base64"))?,
@@ -56,11 +53,11 @@ async fn set(State(shared): Ops, by: By, Input(input): Input<SetState>) -> Answe
         Some(text) => Expiry::After(duration::parse(text).map_err(sprag_api::Error::Invalid)?),
     };
     let update = StateUpdate { key, version: input.version, value: Some(value.into()), expiry };
-    Ok(Json(shared.operations.update_state(update, &by.because(input.reason)).await?))
+    Ok(Json(context.operations.update_state(update, &context.caller.because(input.reason)).await?))
 }
 
-async fn delete(State(shared): Ops, by: By, Input(input): Input<DeleteState>) -> Answer<Done> {
-    let key = StateKey { endpoint: by.access.only(input.endpoint)?, key: input.key };
+async fn delete(context: Context, Input(input): Input<DeleteState>) -> Answer<Done> {
+    let key = StateKey { endpoint: context.access.only(input.endpoint)?, key: input.key };
     let update = StateUpdate { key, version: input.version, value: None, expiry: Expiry::Never };
-    Ok(Json(shared.operations.update_state(update, &by.because(input.reason)).await?))
+    Ok(Json(context.operations.update_state(update, &context.caller.because(input.reason)).await?))
 }

@@ -1,21 +1,22 @@
 //! Freeing storage.
 
-use axum::{Json, extract::State};
+use axum::{Json, http::Method};
 use sprag_api::{PurgeEvents, view::Done};
 
-use super::{Answer, By, Input, Ops};
+use super::{Answer, Context, Input};
 use crate::{
     access::Role,
-    api::{Api, Nothing, Place},
+    api::{Route, route},
 };
 
-pub(super) fn add(api: Api) -> Api {
-    let says = "Free storage by deleting the stored messages of completed and skipped events";
-    let route = Place { path: "/storage/purge", id: "purgeEvents", says, role: Role::Owner };
-    api.post::<Nothing, PurgeEvents, Done, _, _>(route, purge_events)
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route(Method::POST, "/storage/purge", Role::Owner, purge_events)
+            .doc("purgeEvents", "Free storage by deleting the stored messages of completed and skipped events"),
+    ]
 }
 
-async fn purge_events(State(shared): Ops, by: By, Input(mut request): Input<PurgeEvents>) -> Answer<Done> {
-    request.endpoint = by.access.only(request.endpoint)?;
-    Ok(Json(shared.operations.purge_events(request, &by.caller).await?))
+async fn purge_events(context: Context, Input(mut request): Input<PurgeEvents>) -> Answer<Done> {
+    request.endpoint = context.access.only(request.endpoint)?;
+    Ok(Json(context.operations.purge_events(request, &context.caller).await?))
 }

@@ -1,10 +1,11 @@
 //! What only owners do: tokens and one-time links, made, listed and revoked; backups.
 
-use std::{num::NonZeroU32, sync::Arc, time::Duration};
+use std::{num::NonZeroU32, time::Duration};
 
 use axum::{
     Extension, Json,
     extract::State,
+    http::Method,
     response::{IntoResponse, Response},
 };
 use schemars::JsonSchema;
@@ -12,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use sprag_api::view::{BackupDone, Listing};
 use sprag_core::ids::{EndpointName, EntityName};
 
-use super::{Answer, By, Input, Named, Ops, Shared};
+use super::{Answer, Context, Input, Named, Ops, Shared};
 use crate::{
-    access::{self, Access, Grant, NewToken, Revoked, Role, TokenLine, Tokens},
-    api::{Api, Nothing, Place},
+    access::{self, Grant, NewToken, Revoked, Role, TokenLine, Tokens},
+    api::{Route, route},
     gate::too_many,
     idempotency::Unkept,
     limit::MAX_RATE,
@@ -25,26 +26,18 @@ use crate::{
 /// Longest life that can be asked for: a hundred years.
 const LONGEST: u64 = 100 * 366 * 24 * 60 * 60;
 
-pub(super) fn add(api: Api) -> Api {
-    let place = |path, id, says| Place { path, id, says, role: Role::Owner };
-    // A reader does not learn who else has a key.
-    api.read::<Nothing, Listing<TokenLine>, _, _>(
-        place("/tokens", "listTokens", "List tokens without their secret values"),
-        list,
-    )
-    .post::<Nothing, TokenInput, NewToken, _, _>(
-        place("/tokens", "createToken", "Create a token; its value is returned only once"),
-        create,
-    )
-    .delete::<Revoked, _, _>(place("/tokens/{name}", "revokeToken", "Revoke a token immediately"), revoke)
-    .post::<Nothing, Nothing, Link, _, _>(
-        place("/links", "createLink", "Create a one-time console sign-in link for the caller"),
-        link,
-    )
-    .post::<Nothing, BackupInput, BackupDone, _, _>(
-        place("/backup", "backup", "Back up the embedded database to a file on the host"),
-        backup,
-    )
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        // A reader does not learn who else has a key.
+        route(Method::GET, "/tokens", Role::Owner, list).doc("listTokens", "List tokens without their secret values"),
+        route(Method::POST, "/tokens", Role::Owner, create)
+            .doc("createToken", "Create a token; its value is returned only once"),
+        route(Method::DELETE, "/tokens/{name}", Role::Owner, revoke).doc("revokeToken", "Revoke a token immediately"),
+        route(Method::POST, "/links", Role::Owner, link)
+            .doc("createLink", "Create a one-time console sign-in link for the caller"),
+        route(Method::POST, "/backup", Role::Owner, backup)
+            .doc("backup", "Back up the embedded database to a file on the host"),
+    ]
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -54,15 +47,15 @@ struct BackupInput {
     file: String,
 }
 
-async fn backup(State(shared): Ops, by: By, Input(input): Input<BackupInput>) -> Answer<BackupDone> {
-    by.access.unlimited("backups")?;
-    Ok(Json(shared.operations.backup(&input.file, &by.caller).await?))
+async fn backup(context: Context, Input(input): Input<BackupInput>) -> Answer<BackupDone> {
+    context.access.unlimited("backups")?;
+    Ok(Json(context.operations.backup(&input.file, &context.caller).await?))
 }
 
-async fn list(State(shared): Ops, by: By) -> Answer<Listing<TokenLine>> {
-    by.access.unlimited("tokens")?;
-    shared.token_store.refresh().await?;
-    Ok(Json(Listing::whole(shared.tokens.list())))
+async fn list(context: Context) -> Answer<Listing<TokenLine>> {
+    context.access.unlimited("tokens")?;
+    context.token_store.refresh().await?;
+    Ok(Json(Listing::whole(context.tokens.list())))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -113,11 +106,10 @@ async fn grant(shared: &Shared, input: &TokenInput) -> Result<Grant, Problem> {
 }
 
 async fn create(
-    State(shared): Ops,
-    by: By,
+    context: Context,
     Input(input): Input<TokenInput>,
 ) -> Result<(Extension<Unkept>, Json<NewToken>), Problem> {
-    by.access.only(input.endpoint.clone())?;
+    context.access.only(input.endpoint.clone())?;
     let lasts = match input.expires_in_s {
         Some(seconds) if !(1..=LONGEST).contains(&seconds) => {
             return Err(Problem::new(BAD_REQUEST, format!("`expires_in_s` must be 1 to {LONGEST}, not {seconds}")));
@@ -125,33 +117,33 @@ async fn create(
         seconds => seconds.map(Duration::from_secs),
     };
     if let Some(endpoint) = &input.endpoint
-        && shared.operations.endpoint_source(endpoint).is_none()
+        && context.operations.endpoint_source(endpoint).is_none()
     {
         return Err(Problem::new(BAD_REQUEST, format!("there is no endpoint {endpoint:?}")));
     }
-    by.access.unlimited("tokens")?;
-    let grant = grant(&shared, &input).await?;
-    let create = |tokens: &Tokens| tokens.create(&input.name, grant.clone(), lasts, &by.caller.name);
-    let (token, line) = shared.token_store.update(create).await?.map_err(|error| match error {
+    context.access.unlimited("tokens")?;
+    let grant = grant(&context, &input).await?;
+    let create = |tokens: &Tokens| tokens.create(&input.name, grant.clone(), lasts, &context.caller.name);
+    let (token, line) = context.token_store.update(create).await?.map_err(|error| match error {
         access::Error::Exists(_) => Problem::new(TAKEN, error.to_string()),
         access::Error::Name(_) | access::Error::Full => Problem::new(BAD_REQUEST, error.to_string()),
         access::Error::Write(..) => unwritten(&error),
     })?;
-    let audit_error = noted(&shared, &by, "token-create", &line.name).await;
+    let audit_error = noted(&context, "token-create", &line.name).await;
     Ok((Extension(Unkept), Json(NewToken { token, line, audit_error })))
 }
 
-async fn revoke(State(shared): Ops, by: By, Named(name): Named<String>) -> Answer<Revoked> {
-    by.access.unlimited("tokens")?;
-    let revoked = shared.token_store.update(|tokens| tokens.revoke(&name)).await?;
+async fn revoke(context: Context, Named(name): Named<String>) -> Answer<Revoked> {
+    context.access.unlimited("tokens")?;
+    let revoked = context.token_store.update(|tokens| tokens.revoke(&name)).await?;
     let Some(made) = revoked.map_err(|error| unwritten(&error))? else {
         return Err(Problem::new(NO_SUCH_PLACE, format!("there is no token {name:?}")));
     };
     // Application tokens are authenticated from this host's copy.
-    if let Err(error) = shared.token_store.refresh().await {
+    if let Err(error) = context.token_store.refresh().await {
         tracing::warn!(%error, name, "this host may accept the revoked token until it can read the database again");
     }
-    Ok(Json(Revoked { count: 1, made, audit_error: noted(&shared, &by, "token-revoke", &name).await }))
+    Ok(Json(Revoked { count: 1, made, audit_error: noted(&context, "token-revoke", &name).await }))
 }
 
 fn unwritten(error: &access::Error) -> Problem {
@@ -160,9 +152,9 @@ fn unwritten(error: &access::Error) -> Problem {
 }
 
 /// Why it is not in the audit trail, when it is not.
-async fn noted(shared: &Shared, by: &By, verb: &str, name: &str) -> Option<String> {
-    let error = shared.operations.note(verb, name, &by.caller).await.err()?;
-    tracing::error!(verb, name, by = %by.caller.name, %error, "the action succeeded but its audit entry could not be written");
+async fn noted(context: &Context, verb: &str, name: &str) -> Option<String> {
+    let error = context.operations.note(verb, name, &context.caller).await.err()?;
+    tracing::error!(verb, name, by = %context.caller.name, %error, "the action succeeded but its audit entry could not be written");
     Some(error.to_string())
 }
 
@@ -170,9 +162,8 @@ async fn noted(shared: &Shared, by: &By, verb: &str, name: &str) -> Option<Strin
 const AUDIT_WAIT: Duration = Duration::from_secs(1);
 
 /// As [`noted`], for the way in: who wants to see why a store does not answer must not wait for that store. Late is not lost.
-async fn noted_meanwhile(shared: &Arc<Shared>, by: By, verb: &'static str, link: String) -> Option<String> {
-    let shared = Arc::clone(shared);
-    let written = tokio::spawn(async move { noted(&shared, &by, verb, &link).await });
+async fn noted_meanwhile(context: Context, verb: &'static str, link: String) -> Option<String> {
+    let written = tokio::spawn(async move { noted(&context, verb, &link).await });
     tokio::time::timeout(AUDIT_WAIT, written).await.ok()?.ok()?
 }
 
@@ -184,10 +175,10 @@ struct Link {
     audit_error: Option<String>,
 }
 
-async fn link(State(shared): Ops, by: By) -> (Extension<Unkept>, Json<Link>) {
-    let (ticket, name) = shared.token_store.ticket(&by.access).await;
-    let url = crate::link(shared.address, &ticket);
-    let audit_error = noted_meanwhile(&shared, by, "link-create", name).await;
+async fn link(context: Context) -> (Extension<Unkept>, Json<Link>) {
+    let (ticket, name) = context.token_store.ticket(&context.access).await;
+    let url = crate::link(context.address, &ticket);
+    let audit_error = noted_meanwhile(context, "link-create", name).await;
     (Extension(Unkept), Json(Link { url, audit_error }))
 }
 
@@ -204,7 +195,7 @@ struct SignedIn {
 }
 
 /// Exchanges what a one-time link carried for a token. The caller has no token yet, so all attempts share one limit.
-pub(super) async fn exchange(State(shared): State<Arc<Shared>>, Input(input): Input<Ticket, 4_096>) -> Response {
+pub(super) async fn exchange(State(shared): Ops, Input(input): Input<Ticket, 4_096>) -> Response {
     if let Err(wait) = shared.limits.sign_in() {
         return too_many(wait, "too many failed authentication attempts");
     }
@@ -220,19 +211,6 @@ pub(super) async fn exchange(State(shared): State<Arc<Shared>>, Input(input): In
         .into_response();
     };
     let name = access.link.clone().unwrap_or_default();
-    let audit_error = noted_meanwhile(&shared, By::new(access, None), "link-use", name).await;
+    let audit_error = noted_meanwhile(Context::new(shared, access, None), "link-use", name).await;
     Json(SignedIn { token, audit_error }).into_response()
-}
-
-/// Who the token's holder is, for callers that act.
-impl By {
-    pub(super) fn new(access: Access, key: Option<String>) -> Self {
-        let caller = sprag_api::Caller { name: access.name.clone(), reason: None, idempotency_key: key };
-        Self { access, caller }
-    }
-
-    /// The caller with a reason, for what has none of its own.
-    pub(super) fn because(&self, reason: Option<String>) -> sprag_api::Caller {
-        sprag_api::Caller { reason, ..self.caller.clone() }
-    }
 }
