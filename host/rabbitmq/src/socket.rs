@@ -34,6 +34,7 @@ struct ReadAhead {
 }
 
 /// Controls a [`Socket`] that lapin's I/O thread owns.
+#[derive(Default)]
 pub(crate) struct SocketControl {
     bytes_read: AtomicU64,
     read_ahead: Mutex<Option<ReadAhead>>,
@@ -91,23 +92,16 @@ pub(crate) struct Socket {
 
 impl Socket {
     pub(crate) fn new(stream: Box<dyn Wire>) -> (Self, Arc<SocketControl>) {
-        let control = Arc::new(SocketControl {
-            bytes_read: 0.into(),
-            read_ahead: Mutex::new(None),
-            is_aborted: false.into(),
-            reader: AtomicWaker::new(),
-        });
-        (
-            Self {
-                stream,
-                control: Arc::clone(&control),
-                buffer: BytesMut::new(),
-                frame_rest: 0,
-                body_rest: 0,
-                owes_heartbeat: false,
-            },
-            control,
-        )
+        let control = Arc::<SocketControl>::default();
+        let socket = Self {
+            stream,
+            control: Arc::clone(&control),
+            buffer: BytesMut::new(),
+            frame_rest: 0,
+            body_rest: 0,
+            owes_heartbeat: false,
+        };
+        (socket, control)
     }
 
     /// A message is always read to its end, because lapin delivers only whole ones.

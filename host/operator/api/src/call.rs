@@ -29,27 +29,21 @@ pub struct CallRequest {
     #[arg(long = "type", value_name = "TYPE")]
     pub event_type: String,
     /// Session id
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "ID")]
     pub session: Option<String>,
     /// Message id. Repeating it returns the stored answer without another run. Default: a new id
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long)]
     pub id: Option<String>,
     /// How long to wait for the answer, at most 5m. Default: 30s
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "DURATION")]
     pub timeout: Option<String>,
     /// The endpoint whose answer counts, if several receive the message
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "NAME")]
     pub endpoint: Option<EndpointName>,
     /// Correlation id
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "ID")]
     pub correlation_id: Option<String>,
     /// Message headers, as a JSON object
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(skip)]
     pub headers: Option<String>,
 }
@@ -61,10 +55,8 @@ pub struct AnswerRequest {
     /// The call's message id
     pub id: MessageId,
     /// The endpoint whose answer counts, if several receive the message
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<EndpointName>,
     /// How long to wait for the answer, at most 5m. Default: 30s
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout: Option<String>,
 }
 

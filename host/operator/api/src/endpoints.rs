@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sprag_core::ids::{EndpointName, EventType, HandlerName};
+use sprag_core::ids::{EndpointName, EntityName, EventType, HandlerName};
 
 use crate::{
     Caller, Reason, Result,
@@ -15,6 +15,8 @@ use crate::{
 #[async_trait]
 pub trait Endpoints {
     async fn endpoints(&self) -> Result<Listing<Endpoint>>;
+    /// The queue or subscription that an endpoint reads. This does no I/O, so it can run for every request.
+    fn endpoint_source(&self, endpoint: &EndpointName) -> Option<&EntityName>;
     /// Stops receiving until the endpoint is resumed, even across restarts. Pausing again replaces the reason.
     async fn pause_endpoint(&self, name: &EndpointName, request: Pause, caller: &Caller) -> Result<EndpointTurned>;
     /// Ends a pause and closes the circuit breaker. Also succeeds if the endpoint is running.

@@ -11,6 +11,8 @@ use crate::{Caller, Result, args::parse_id, view::Listing};
 #[async_trait]
 pub trait Entities {
     async fn entities(&self) -> Result<Listing<Entity>>;
+    /// Fails with [`crate::Error::NotFound`] unless the engine or a remote broker has the entity.
+    async fn check_entity(&self, entity: &EntityName) -> Result<()>;
     /// Deletes an entity that no running host declares, with its messages; a topic also with its subscriptions.
     async fn delete_entity(&self, request: DeleteEntity, caller: &Caller) -> Result<EntityDeletion>;
 }

@@ -14,7 +14,7 @@ use serde_json::{Value as Json, json, value::RawValue};
 use super::{
     Caller,
     time::{self, Time},
-    view::{base64, base64_decode},
+    view::{base64, base64_decode, body_texts},
 };
 use sprag_core::{
     excerpt::excerpt,
@@ -217,17 +217,13 @@ impl From<&Message> for ExportedMessage {
                 || name == property::EVENT_ID
         };
         let headers = message.properties.iter().filter(|(name, _)| !own(name));
-        let data = |bytes: &[u8]| match std::str::from_utf8(bytes) {
-            Ok(text) => (Some(text.to_owned()), None, None),
-            Err(_) => (None, Some(base64(bytes)), None),
-        };
-        let (body, body_base64, body_value) = match &message.body {
-            Body::None => (None, None, None),
-            Body::Data(bytes) => data(bytes),
-            Body::Sections(parts) => data(&parts.concat()),
-            Body::Value(value) => (None, None, Some(written(value))),
+        let ((body, body_base64), body_value) = match &message.body {
+            Body::None => ((None, None), None),
+            Body::Data(bytes) => (body_texts(bytes), None),
+            Body::Sections(parts) => (body_texts(&parts.concat()), None),
+            Body::Value(value) => ((None, None), Some(written(value))),
             Body::Lists(lists) => {
-                (None, None, Some(typed("sequences", lists.iter().map(|list| all(list)).collect::<Vec<_>>().into())))
+                ((None, None), Some(typed("sequences", lists.iter().map(|list| all(list)).collect())))
             }
         };
         Self {

@@ -11,7 +11,6 @@ mod actions;
 pub mod args;
 mod audit;
 pub mod call;
-pub mod destinations;
 pub mod duration;
 mod endpoints;
 pub mod entities;
@@ -189,7 +188,6 @@ operations! {
     AuditLog,
     call::Calls,
     DeadLetters,
-    destinations::Destinations,
     Endpoints,
     Entities,
     Events,

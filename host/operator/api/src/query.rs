@@ -19,11 +19,9 @@ pub struct QueryRequest {
     #[arg(long = "type", value_name = "TYPE")]
     pub event_type: String,
     /// Session id that the handler sees
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "ID")]
     pub session: Option<String>,
     /// Message headers, as a JSON object
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(skip)]
     pub headers: Option<String>,
 }

@@ -94,17 +94,12 @@ pub struct DeleteState {
     pub reason: Option<String>,
 }
 
-#[derive(Debug, Clone)]
-pub struct StateKey {
-    /// Optional if the host has one endpoint, or only one endpoint has the key.
-    pub endpoint: Option<EndpointName>,
-    pub key: String,
-}
-
 /// A decoded [`SetState`] or [`DeleteState`]. It takes effect only while the key has `version`.
 #[derive(Debug, Clone)]
 pub struct StateUpdate {
-    pub key: StateKey,
+    /// Optional if the host has one endpoint, or only one endpoint has the key.
+    pub endpoint: Option<EndpointName>,
+    pub key: String,
     /// Zero: the key must not exist.
     pub version: i64,
     /// `None` deletes the key.

@@ -241,7 +241,7 @@ impl From<&Message> for MessageView {
     }
 }
 
-fn body_texts(bytes: &[u8]) -> (Option<String>, Option<String>) {
+pub(crate) fn body_texts(bytes: &[u8]) -> (Option<String>, Option<String>) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (Some(text.to_owned()), None),
         Err(_) => (None, Some(base64(bytes))),
@@ -535,7 +535,7 @@ pub struct Copied {
 }
 
 /// A lifecycle notification. It never includes a payload.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LiveEvent {
     pub at: Time,
     /// `received`, `session_blocked`, `duplicate_detected`, `circuit_changed`, `handler_reloaded`, an outcome in snake

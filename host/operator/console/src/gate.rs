@@ -18,18 +18,6 @@ use crate::{
     routes::Shared,
 };
 
-/// A page of another site can make a browser send requests here under its own name (DNS rebinding); such a name is refused.
-pub(crate) async fn right_host(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
-    if is_ours(request.headers(), request.uri(), shared.address, &shared.names) {
-        return next.run(request).await;
-    }
-    Problem::new(
-        WRONG_HOST,
-        format!("the Host header does not match {}; add the host name to `console_names`", shared.address),
-    )
-    .into_response()
-}
-
 fn is_ours(headers: &HeaderMap, uri: &Uri, address: SocketAddr, names: &[String]) -> bool {
     let named = headers
         .get(header::HOST)
@@ -87,7 +75,7 @@ pub(crate) async fn api(State(shared): State<Arc<Shared>>, mut request: Request,
         return refusal;
     }
     let asked = (request.method() == Method::GET).then(|| request.headers().get(header::IF_NONE_MATCH).cloned());
-    let response = crate::idempotency::once(State(shared), request, next).await;
+    let response = crate::idempotency::once(shared, request, next).await;
     let Some(known) = asked else { return response };
     tagged(response, known).await
 }
@@ -186,9 +174,14 @@ pub(crate) fn etag(body: &[u8], if_none_match: Option<&HeaderValue>) -> (HeaderV
 }
 
 /// Answers carry messages of others: a browser shall not guess, frame, cache or run anything in them.
-/// Includes [`right_host`].
-pub(crate) async fn protect(shared: State<Arc<Shared>>, request: Request, next: Next) -> Response {
-    add_security_headers(right_host(shared, request, next).await)
+///
+/// A page of another site can make a browser send requests here under its own name (DNS rebinding); such a name is refused.
+pub(crate) async fn protect(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
+    if is_ours(request.headers(), request.uri(), shared.address, &shared.names) {
+        return add_security_headers(next.run(request).await);
+    }
+    let detail = format!("the Host header does not match {}; add the host name to `console_names`", shared.address);
+    add_security_headers(Problem::new(WRONG_HOST, detail).into_response())
 }
 
 pub(crate) fn add_security_headers(mut response: Response) -> Response {

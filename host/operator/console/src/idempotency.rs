@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use axum::{
     body::{Body, HttpBody as _, to_bytes},
-    extract::{Request, State},
+    extract::Request,
     http::{HeaderMap, HeaderName, Method, StatusCode},
     middleware::Next,
     response::{IntoResponse, Response},
@@ -71,7 +71,7 @@ pub(crate) fn key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     }
 }
 
-pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
+pub(crate) async fn once(shared: Arc<Shared>, request: Request, next: Next) -> Response {
     // A repeated query must see the current data.
     if request.uri().path().starts_with("/query/") {
         return next.run(request).await;
@@ -91,13 +91,8 @@ pub(crate) async fn once(State(shared): State<Arc<Shared>>, request: Request, ne
         Ok(body) => body,
         Err(problem) => return problem.into_response(),
     };
-    let mut hash = Sha256::new();
-    hash.update(parts.method.as_str());
-    hash.update([0]);
-    hash.update(parts.uri.to_string());
-    hash.update([0]);
-    hash.update(&body);
-    let digest: [u8; 32] = hash.finalize().into();
+    let head = format!("{}\0{}\0", parts.method, parts.uri);
+    let digest: [u8; 32] = Sha256::new_with_prefix(head).chain_update(&body).finalize().into();
     let request = Request::from_parts(parts, Body::from(body));
     // A separate task finishes the request and saves its response even if the client disconnects.
     let result = tokio::spawn(async move {

@@ -26,7 +26,6 @@ pub mod wire;
 use std::{
     future::Future,
     net::SocketAddr,
-    os::fd::AsFd as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -80,64 +79,63 @@ pub enum Error {
 
 /// A bound API that does not serve yet.
 pub struct Console {
-    listener: TcpListener,
-    address: SocketAddr,
+    socket: Socket,
     config: Config,
     tokens: Arc<Tokens>,
     metrics: Option<Metrics>,
     ingress: axum::Router,
     shared: Option<SharedState>,
     identities: Option<Arc<oidc::Provider>>,
-    applications: Option<ApplicationSocket<TcpListener>>,
+    applications: Option<Socket>,
 }
 
-/// The socket of `[host] applications`.
-struct ApplicationSocket<S> {
-    socket: S,
+/// A listening socket: the console's, or that of `[host] applications`.
+struct Socket {
+    listener: std::net::TcpListener,
     /// Differs from `address` if its port is 0.
     configured: SocketAddr,
     address: SocketAddr,
 }
 
+impl Socket {
+    /// Binds `listen`, or reuses the previous socket if it is bound to it.
+    async fn open(listen: SocketAddr, previous: Option<&Self>) -> Result<Self, Error> {
+        if let Some(previous) = previous.filter(|previous| previous.configured == listen) {
+            return previous.try_clone();
+        }
+        let listener = TcpListener::bind(listen).await.and_then(TcpListener::into_std);
+        let listener = listener.map_err(|error| match error.kind() {
+            std::io::ErrorKind::AddrInUse => Error::PortTaken(listen),
+            _ => Error::Listen(listen, error),
+        })?;
+        let address = listener.local_addr().map_err(|error| Error::Listen(listen, error))?;
+        Ok(Self { listener, configured: listen, address })
+    }
+
+    fn try_clone(&self) -> Result<Self, Error> {
+        let listener = self.listener.try_clone().map_err(|error| Error::Listen(self.address, error))?;
+        Ok(Self { listener, ..*self })
+    }
+}
+
 /// Keeps a console's socket open during a restart, so that requests queue instead of being refused.
 pub struct Handover {
-    socket: std::net::TcpListener,
+    socket: Socket,
     config: Config,
     tokens: Arc<Tokens>,
-    applications: Option<ApplicationSocket<std::net::TcpListener>>,
+    applications: Option<Socket>,
 }
 
 impl Handover {
     /// Whether a socket holds the port of one of these addresses, and cannot be reused for it.
     pub fn obstructs(&self, console: SocketAddr, applications: Option<SocketAddr>) -> bool {
-        let obstructs = |socket: &std::net::TcpListener, is_reused: bool| {
-            let is_needed = |own: SocketAddr| applications.iter().chain([&console]).any(|it| it.port() == own.port());
-            !is_reused && socket.local_addr().is_ok_and(is_needed)
+        let obstructs = |socket: &Socket, wanted: Option<SocketAddr>| {
+            wanted != Some(socket.configured)
+                && applications.iter().chain([&console]).any(|it| it.port() == socket.address.port())
         };
-        obstructs(&self.socket, console == self.config.listen)
-            || self.applications.as_ref().is_some_and(|it| obstructs(&it.socket, applications == Some(it.configured)))
+        obstructs(&self.socket, Some(console))
+            || self.applications.as_ref().is_some_and(|it| obstructs(it, applications))
     }
-}
-
-/// Binds `listen`, or reuses the socket that is bound to it. Also returns the actual address.
-async fn open_socket(
-    listen: SocketAddr,
-    bound: Option<&std::net::TcpListener>,
-) -> Result<(TcpListener, SocketAddr), Error> {
-    let listener = match bound {
-        Some(socket) => socket.try_clone().and_then(TcpListener::from_std),
-        None => TcpListener::bind(listen).await,
-    };
-    let listener = listener.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AddrInUse => Error::PortTaken(listen),
-        _ => Error::Listen(listen, error),
-    })?;
-    let address = listener.local_addr().map_err(|error| Error::Listen(listen, error))?;
-    Ok((listener, address))
-}
-
-fn duplicate_socket(listener: &TcpListener, address: SocketAddr) -> Result<std::net::TcpListener, Error> {
-    listener.as_fd().try_clone_to_owned().map(Into::into).map_err(|error| Error::Listen(address, error))
 }
 
 /// What a browser opens to be signed in. The ticket is a fragment: it is never sent with a request, and stands in no log.
@@ -147,17 +145,12 @@ fn link(address: SocketAddr, ticket: &str) -> String {
 
 impl Console {
     /// Takes the port, so that one that is taken is known before anything else starts.
-    pub async fn bind(config: Config) -> Result<Self, Error> {
-        Self::rebind(config, None).await
-    }
-
-    /// Like [`Self::bind`], but reuses the socket and the sign-ins of a previous console where `config` allows it.
+    /// Reuses the socket and the sign-ins of a previous console where `config` allows it.
     pub async fn rebind(config: Config, previous: Option<&Handover>) -> Result<Self, Error> {
         if !config.listen.ip().is_loopback() && config.names.is_empty() {
             return Err(Error::NotLoopback(config.listen));
         }
-        let bound = previous.filter(|previous| previous.config.listen == config.listen);
-        let (listener, address) = open_socket(config.listen, bound.map(|previous| &previous.socket)).await?;
+        let socket = Socket::open(config.listen, previous.map(|previous| &previous.socket)).await?;
         let tokens = match previous.filter(|it| it.config.tokens == config.tokens && it.config.token == config.token) {
             Some(previous) => Arc::clone(&previous.tokens),
             None => Tokens::open(&config.token, &config.operator, config.tokens.clone())
@@ -165,8 +158,7 @@ impl Console {
                 .map_err(|(path, why)| Error::Tokens(path, why))?,
         };
         Ok(Self {
-            listener,
-            address,
+            socket,
             config,
             tokens,
             metrics: None,
@@ -179,20 +171,16 @@ impl Console {
 
     /// Binds a second listener, which serves only the routes that are open to applications.
     pub async fn with_applications(self, listen: SocketAddr, previous: Option<&Handover>) -> Result<Self, Error> {
-        let bound = previous.and_then(|it| it.applications.as_ref()).filter(|it| it.configured == listen);
-        let (socket, address) = open_socket(listen, bound.map(|it| &it.socket)).await?;
-        Ok(Self { applications: Some(ApplicationSocket { socket, configured: listen, address }), ..self })
+        let socket = Socket::open(listen, previous.and_then(|previous| previous.applications.as_ref())).await?;
+        Ok(Self { applications: Some(socket), ..self })
     }
 
     pub fn handover(&self) -> Result<Handover, Error> {
-        let applications = self.applications.as_ref().map(|&ApplicationSocket { ref socket, configured, address }| {
-            duplicate_socket(socket, address).map(|socket| ApplicationSocket { socket, configured, address })
-        });
         Ok(Handover {
-            socket: duplicate_socket(&self.listener, self.address)?,
+            socket: self.socket.try_clone()?,
             config: self.config.clone(),
             tokens: Arc::clone(&self.tokens),
-            applications: applications.transpose()?,
+            applications: self.applications.as_ref().map(Socket::try_clone).transpose()?,
         })
     }
 
@@ -201,12 +189,12 @@ impl Console {
     }
 
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.socket.address
     }
 
     /// A link that signs a browser in, once, within ten minutes, as who holds the host's own token.
     pub fn link(&self) -> String {
-        link(self.address, &self.tokens.ticket(&self.tokens.own()).0)
+        link(self.socket.address, &self.tokens.ticket(&self.tokens.own()).0)
     }
 
     /// What `/metrics` answers; without it there is no such place.
@@ -236,6 +224,8 @@ impl Console {
         operations: Arc<dyn Operations>,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), Error> {
+        let register = |socket: Socket| TcpListener::from_std(socket.listener).map_err(Error::Serve);
+        let application_listener = self.applications.map(register).transpose()?;
         let (stopping, stopped) = watch::channel(false);
         let state = Arc::new(routes::Shared {
             operations,
@@ -243,7 +233,7 @@ impl Console {
             token_store: TokenStore::new(self.tokens, self.shared),
             identities: self.identities,
             limits: Default::default(),
-            address: self.address,
+            address: self.socket.address,
             names: self.config.names,
             reserved_id_prefixes: self.config.reserved_id_prefixes,
             answers: Default::default(),
@@ -261,10 +251,10 @@ impl Console {
         let [console, applications] =
             [console, applications].map(|router| router.merge(self.ingress.clone()).with_state::<()>(()));
         // Served directly, the router would copy all routes and the OpenAPI document for each connection.
-        let server = axum::serve(self.listener, console.into_make_service()).with_graceful_shutdown(stop);
+        let server = axum::serve(register(self.socket)?, console.into_make_service()).with_graceful_shutdown(stop);
         let applications = async {
-            if let Some(it) = self.applications {
-                listener::serve(it.socket, applications, state.stopped.clone()).await;
+            if let Some(socket) = application_listener {
+                listener::serve(socket, applications, state.stopped.clone()).await;
             }
         };
         tokio::select! {

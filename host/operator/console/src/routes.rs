@@ -142,8 +142,8 @@ pub(crate) fn app(shared: Arc<Shared>) -> (Router, Router) {
         .route("/readyz", get(ready))
         .fallback(no_such_place)
         .method_not_allowed_fallback(wrong_method)
+        .merge(web::pages())
         .layer(middleware::from_fn_with_state(shared.clone(), gate::protect))
-        .merge(web::pages(&shared))
         .with_state(shared.clone());
     (console, applications::router(routes, shared))
 }

@@ -9,7 +9,6 @@ use axum::{
     Router,
     extract::Path,
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
-    middleware,
     response::{IntoResponse, Response},
     routing::get,
 };
@@ -71,12 +70,11 @@ const FILES: &[File] = files! {
     "icon.svg" "image/svg+xml",
 };
 
-/// `/` and `/app/…`. To be merged outside of the API's own headers: a page needs another policy than an answer.
-pub(crate) fn pages(shared: &Arc<Shared>) -> Router<Arc<Shared>> {
+/// `/` and `/app/…`. [`gate::protect`] adds the security headers that a page does not set itself.
+pub(crate) fn pages() -> Router<Arc<Shared>> {
     Router::new()
         .route("/", get(|headers: HeaderMap| async move { serve(&INDEX, &headers) }))
         .route("/app/{*name}", get(file))
-        .layer(middleware::from_fn_with_state(shared.clone(), gate::right_host))
 }
 
 async fn file(Path(name): Path<String>, headers: HeaderMap) -> Response {
@@ -103,7 +101,7 @@ fn serve(file: &File, headers: &HeaderMap) -> Response {
         headers.insert(name, HeaderValue::from_static(value));
     }
     headers.insert(header::ETAG, tag);
-    gate::add_security_headers(response)
+    response
 }
 
 #[cfg(test)]

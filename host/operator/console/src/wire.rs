@@ -109,23 +109,17 @@ impl NewMessage {
         let headers = self.headers.iter().map(|(name, value)| name.len() + value.as_str().map_or(1, str::len));
         limits::check_metadata(texts.into_iter().flatten().map(String::len).chain(headers).sum())?;
         let mut message = Message {
-            message_id: self.id.map(|id| checked("id", &id).map(|()| id.into())).transpose()?,
-            session_id: self
-                .session
-                .map(|session| checked("session", &session).map(|()| session.into()))
-                .transpose()?,
+            message_id: checked("id", self.id)?,
+            session_id: checked("session", self.session)?,
             subject: self.subject.map(Arc::from),
             content_type: self.content_type.map(Arc::from),
             correlation_id: self.correlation_id.map(Arc::from),
             reply_to: self.reply_to.map(Arc::from),
+            reply_to_session_id: checked("reply_to_session", self.reply_to_session)?,
             scheduled_for: self.at.map(|at| at.0),
             time_to_live: self.ttl_ms.map(Duration::from_millis),
             ..Message::default()
         };
-        if let Some(session) = self.reply_to_session {
-            checked("reply_to_session", &session)?;
-            message.reply_to_session_id = Some(session.into());
-        }
         if message.time_to_live == Some(Duration::ZERO) {
             return Err("`ttl_ms` must be greater than 0".to_owned());
         }
@@ -147,8 +141,7 @@ impl NewMessage {
             let value = plain_scalar(json).map_err(|_| not_a_scalar(&name))?;
             message.properties.insert(name.into(), value);
         }
-        if let Some(event_type) = self.event_type {
-            checked("type", &event_type)?;
+        if let Some(event_type) = checked::<String>("type", self.event_type)? {
             message.set_property(property::EVENT_TYPE_ID, Value::string(event_type));
         }
         Ok(message)
@@ -166,18 +159,19 @@ pub fn may_be_sent(name: &str, value: Option<&str>) -> Result<(), String> {
     if reserved { Err(format!("header {name:?} is reserved for the host")) } else { Ok(()) }
 }
 
-fn checked(what: &str, text: &str) -> Result<(), String> {
+fn checked<T: From<String>>(what: &str, text: Option<String>) -> Result<Option<T>, String> {
+    let Some(text) = text else { return Ok(None) };
     if text.trim().is_empty() {
         return Err(format!("`{what}` is blank"));
     }
     if text.chars().any(char::is_control) {
-        return Err(format!("`{what}` {:?} has control characters", excerpt(text, 200)));
+        return Err(format!("`{what}` {:?} has control characters", excerpt(&text, 200)));
     }
-    match identity::utf16_len(text) {
+    match identity::utf16_len(&text) {
         units if units > identity::MAX_MESSAGE_ID => {
             Err(format!("`{what}` has {units} UTF-16 units; at most {} are allowed", identity::MAX_MESSAGE_ID))
         }
-        _ => Ok(()),
+        _ => Ok(Some(text.into())),
     }
 }
 

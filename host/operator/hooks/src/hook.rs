@@ -224,23 +224,15 @@ pub(crate) async fn run(
 ) {
     let mut is_closing = false;
     loop {
-        let first = tokio::select! {
-            first = queue.recv() => match first {
-                Some(first) => first,
-                None => return,
-            },
+        let mut taken = Vec::new();
+        tokio::select! {
+            count = queue.recv_many(&mut taken, way.together()) => if count == 0 { return },
             // A sender that is gone says the same.
             _ = closing.wait_for(|closing| *closing), if !is_closing => {
                 is_closing = true;
                 queue.close();
                 continue;
             }
-        };
-        let mut taken = vec![first];
-        while taken.len() < way.together()
-            && let Ok(next) = queue.try_recv()
-        {
-            taken.push(next);
         }
         let count = taken.len() as u64;
         let told = taken.into_iter().map(|Waiting(signal, at)| Told::of(signal, at, hook.texts)).collect();

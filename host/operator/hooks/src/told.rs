@@ -62,11 +62,7 @@ impl Told {
 }
 
 fn fresh_id() -> String {
-    use std::fmt::Write as _;
     let mut bytes = [0_u8; 16];
     getrandom::fill(&mut bytes).expect("the system gives random bytes");
-    bytes.iter().fold("sig_".to_owned(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    format!("sig_{:032x}", u128::from_be_bytes(bytes))
 }

@@ -18,31 +18,24 @@ use sprag_core::{
     machine,
     message::{Message, MessageType, Trace, Value, property},
     outcome::{Outcome, kind},
+    session_state::SessionState,
     time::Timestamp,
 };
-use sprag_store::{ActionRefused, NewAction, query};
+use sprag_store::{
+    ActionRefused, NewAction,
+    query::{self, AuditEntry},
+};
 use sprag_transport::Transport;
 use tokio::time::Instant;
 
 use super::{
-    Host, convert, exchange, listings, needs_reason,
+    Host, exchange, listings, needs_reason,
     race::{self, RaceGuard, Snapshots},
-    sessions,
 };
 use sprag_worker::{
     config::EndpointConfig,
     trace::{self, Ending},
 };
-
-pub(super) async fn send(
-    host: &Host,
-    entity: &EntityName,
-    messages: Vec<Message>,
-    within: Option<&Trace>,
-) -> Result<Vec<view::Sent>> {
-    messages.iter().try_for_each(refuse_reserved)?;
-    send_unchecked(host, entity, messages, within).await
-}
 
 /// Sends messages that may have reserved properties.
 pub(super) async fn send_unchecked(
@@ -130,7 +123,7 @@ impl Actions for Host {
         let (index, row) = listings::find(self, &wish.event, wish.endpoint.as_ref()).await?;
         let endpoint = self.endpoint(&row.endpoint)?;
         // A repeated request is answered like the first, whatever has become of the event since.
-        if let Some(key) = idempotency_key(wish.kind, endpoint, &row.outcome.event_id, caller)
+        if let Some(key) = idempotency_key(wish.kind, endpoint, row.outcome.event_id.as_str(), caller)
             && let Some(first) = endpoint.store.action_of_key(&key).await?
         {
             return self.action(ActionId(self.public_id(index, first.0)), Duration::ZERO).await;
@@ -145,10 +138,10 @@ impl Actions for Host {
             Err(Error::Conflict(text)) => return Err(Error::Conflict(text + &guard.last_on_event(&row).await?)),
             checked => checked?,
         }
-        let new = new_action(self, index, &guard, &row, &wish, caller).await?;
+        let new = Draft { guard: &guard, row: &row, request: &wish, caller }.complete(index).await?;
         let target = row.outcome.event_id.to_string();
         let entry = self.audit_entry(Some(&endpoint.name), caller, wish.kind.name(), target, reason_of(&wish), 1);
-        self.action(create_one(self, endpoint, new, entry).await?, Duration::ZERO).await
+        self.action(guard.accept_one(new, entry).await?, Duration::ZERO).await
     }
 
     async fn act_on_group(
@@ -202,14 +195,14 @@ impl Actions for Host {
         let (mut events, mut bytes): (Vec<EventId>, _) = (Vec::new(), 0);
         for (_, row) in &found {
             if bytes >= GROUP_TRANSACTION_BYTES {
-                accept_group(self, endpoint, (&request, caller), take(&mut events), take(&mut actions), &mut result)
-                    .await?;
+                accept_group(&guard, (&request, caller), take(&mut events), take(&mut actions), &mut result).await?;
                 bytes = 0;
             }
             let event = EventAction::new(kind, row.outcome.event_id.as_str(), &row.endpoint);
             let event = EventAction { reason: request.reason.clone(), ..event };
+            let draft = Draft { guard: &guard, row, request: &event, caller };
             let made = match guard.check_event(row).await.and_then(|()| check_state(kind, row, false)) {
-                Ok(()) if !request.dry_run => new_action(self, store, &guard, row, &event, caller).await.map(Some),
+                Ok(()) if !request.dry_run => draft.complete(store).await.map(Some),
                 Ok(()) if kind == ActionKind::Resubmit && !row.has_message => Err(not_kept(row)),
                 Ok(()) => Ok(None),
                 Err(error) => Err(error),
@@ -233,7 +226,7 @@ impl Actions for Host {
             return Ok(result);
         }
         if !actions.is_empty() {
-            accept_group(self, endpoint, (&request, caller), events, actions, &mut result).await?;
+            accept_group(&guard, (&request, caller), events, actions, &mut result).await?;
         }
         Ok(result)
     }
@@ -282,7 +275,7 @@ impl Actions for Host {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
         loop {
             let action = store.action(ActionId(inner)).await?.ok_or_else(missing)?;
-            let action = convert::action(action, id.0);
+            let action = view::Action { id, ..action.into() };
             let left = until.saturating_duration_since(Instant::now());
             if !action.is_open() || left.is_zero() {
                 return Ok(action);
@@ -344,98 +337,93 @@ async fn ends_a_stuck_block(endpoint: &EndpointConfig, kind: ActionKind, row: &q
     };
     let found = endpoint.transport.session(&endpoint.source, id).await?;
     let Some(found) = found.filter(|found| found.is_state_known) else { return Ok(false) };
-    Ok(sessions::state_of(endpoint, &found)?.is_blocked_by(&row.outcome.event_id))
+    let state = SessionState::from_bytes(found.state.as_deref()).map_err(|error| {
+        Error::Conflict(format!("session {:?} of endpoint {:?}: {error}", id.as_str(), endpoint.name.as_str()))
+    })?;
+    Ok(state.is_blocked_by(&row.outcome.event_id))
 }
 
-/// One key may stand for a whole group, so the event is part of it.
-fn idempotency_key(kind: ActionKind, endpoint: &EndpointConfig, event_id: &EventId, caller: &Caller) -> Option<String> {
-    own_key(caller, &format!("{}|{}|{event_id}", kind.name(), endpoint.name))
+/// A key is its sender's, so that no caller gets another's result. One key may stand for a whole group, so it includes
+/// the event or session that is the `target`.
+pub(super) fn idempotency_key(
+    kind: ActionKind,
+    endpoint: &EndpointConfig,
+    target: &str,
+    by: &Caller,
+) -> Option<String> {
+    let (name, key) = (&by.name, by.idempotency_key.as_ref()?);
+    Some(format!("{}:{name}{}:{key}{}|{}|{target}", name.len(), key.len(), kind.name(), endpoint.name))
 }
 
-/// A key is its sender's: nobody is answered with what another one has asked for.
-pub(super) fn own_key(caller: &Caller, of: &str) -> Option<String> {
-    let Caller { name, idempotency_key, .. } = caller;
-    idempotency_key.as_ref().map(|key| format!("{}:{name}{}:{key}{of}", name.len(), key.len()))
+/// A checked request for an action on one event, which still needs its control message.
+pub(super) struct Draft<'a> {
+    pub(super) guard: &'a RaceGuard<'a>,
+    pub(super) row: &'a query::EventRow,
+    pub(super) request: &'a EventAction,
+    pub(super) caller: &'a Caller,
 }
 
-async fn new_action(
-    host: &Host,
-    store: usize,
-    guard: &RaceGuard<'_>,
-    row: &query::EventRow,
-    wish: &EventAction,
-    caller: &Caller,
-) -> Result<NewAction> {
-    if wish.kind == ActionKind::Resubmit {
-        let (store, event_id) = (&host.stores[store], &row.outcome.event_id);
-        let message = match wish.original {
-            true => store.original_message(&row.endpoint, event_id).await,
-            false => store.kept_message(&row.endpoint, event_id).await,
-        };
-        let message = message?;
-        if wish.original && message.is_none() {
-            let event = event_id.as_str();
-            return Err(Error::Conflict(format!(
-                "event {event:?} has no stored original message; resubmit it without --original"
-            )));
+impl Draft<'_> {
+    /// Reads the event's message from the store with this index, if the action needs it.
+    async fn complete(&self, store: usize) -> Result<NewAction> {
+        let Self { guard, row, request, .. } = *self;
+        let (store, event_id) = (&guard.host.stores[store], &row.outcome.event_id);
+        match request.kind {
+            ActionKind::Resubmit if request.original => match store.original_message(&row.endpoint, event_id).await? {
+                None => Err(Error::Conflict(format!(
+                    "event {:?} has no stored original message; resubmit it without --original",
+                    event_id.as_str()
+                ))),
+                original => self.resubmit(original),
+            },
+            ActionKind::Resubmit => self.resubmit(store.kept_message(&row.endpoint, event_id).await?),
+            // The retry of a failed handoff is made from this message, so it has to carry the event's body.
+            ActionKind::HandoffFail => match store.kept_message(&row.endpoint, event_id).await? {
+                None => self.carried_by(empty_message(row)),
+                kept => self.carried_by(resubmission(kept, row, request)?),
+            },
+            _ => self.carried_by(empty_message(row)),
         }
-        return resubmit_as(host, guard, row, wish, message, caller);
     }
-    // The retry of a failed handoff is made from this message, so it has to carry the event's body.
-    let kept = match wish.kind {
-        ActionKind::HandoffFail => host.stores[store].kept_message(&row.endpoint, &row.outcome.event_id).await?,
-        _ => None,
-    };
-    let control = if kept.is_some() { resubmission(kept, row, wish)? } else { empty_message(row) };
-    carried_by(control, host, guard, row, wish, caller)
-}
 
-/// A resubmission with this message of the event.
-pub(super) fn resubmit_as(
-    host: &Host,
-    guard: &RaceGuard<'_>,
-    row: &query::EventRow,
-    wish: &EventAction,
-    message: Option<Message>,
-    caller: &Caller,
-) -> Result<NewAction> {
-    let message = resubmission(message, row, wish)?;
-    if wish.body.is_some() || !wish.headers.is_empty() {
-        guard.endpoint.check_size(&guard.endpoint.source, &message).map_err(Error::Invalid)?;
+    /// A resubmission with this message of the event.
+    pub(super) fn resubmit(&self, message: Option<Message>) -> Result<NewAction> {
+        let message = resubmission(message, self.row, self.request)?;
+        if self.is_edit() {
+            self.guard.endpoint.check_size(&self.guard.endpoint.source, &message).map_err(Error::Invalid)?;
+        }
+        self.carried_by(message)
     }
-    carried_by(message, host, guard, row, wish, caller)
-}
 
-fn carried_by(
-    mut control: Message,
-    host: &Host,
-    guard: &RaceGuard<'_>,
-    row: &query::EventRow,
-    wish: &EventAction,
-    caller: &Caller,
-) -> Result<NewAction> {
-    let (endpoint, event_id) = (guard.endpoint, &row.outcome.event_id);
-    control.message_id = Some(fresh_id()?);
-    machine::set_kind(&mut control, wish.kind.message_type());
-    control.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
-    let source = row.outcome.source_id.as_ref().or(row.outcome.message_id.as_ref());
-    if let Some(source) = source.filter(|_| !wish.again) {
-        control.set_property(property::INBOX_MESSAGE_ID, Value::string(source.as_str()));
+    fn is_edit(&self) -> bool {
+        self.request.body.is_some() || !self.request.headers.is_empty()
     }
-    host.config.seal.sign(&mut control);
-    Ok(NewAction {
-        kind: wish.kind,
-        endpoint: endpoint.name.clone(),
-        event_id: Some(event_id.clone()),
-        session: row.outcome.session.clone(),
-        reason: reason_of(wish),
-        by: caller.name.clone(),
-        idempotency_key: idempotency_key(wish.kind, endpoint, event_id, caller),
-        is_edit: wish.body.is_some() || !wish.headers.is_empty(),
-        newest_seen: guard.newest_seen(),
-        control,
-        source: endpoint.source.clone(),
-    })
+
+    fn carried_by(&self, mut control: Message) -> Result<NewAction> {
+        let Self { guard, row, request, caller } = *self;
+        let (endpoint, event_id) = (guard.endpoint, &row.outcome.event_id);
+        control.message_id = Some(fresh_id()?);
+        machine::set_kind(&mut control, request.kind.message_type());
+        control.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
+        let source = row.outcome.source_id.as_ref().or(row.outcome.message_id.as_ref());
+        if let Some(source) = source.filter(|_| !request.again) {
+            control.set_property(property::INBOX_MESSAGE_ID, Value::string(source.as_str()));
+        }
+        guard.host.config.seal.sign(&mut control);
+        Ok(NewAction {
+            kind: request.kind,
+            endpoint: endpoint.name.clone(),
+            event_id: Some(event_id.clone()),
+            session: row.outcome.session.clone(),
+            reason: reason_of(request),
+            by: caller.name.clone(),
+            idempotency_key: idempotency_key(request.kind, endpoint, event_id.as_str(), caller),
+            is_edit: self.is_edit(),
+            newest_seen: guard.newest_seen(),
+            control,
+            source: endpoint.source.clone(),
+        })
+    }
 }
 
 /// A message with only the session and type of the event.
@@ -488,41 +476,27 @@ pub(super) fn fresh_id() -> Result<MessageId> {
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)).into())
 }
 
-/// Accepts actions at one endpoint; what is accepted is on its way to the endpoint's source. The ids in the answers are public ones.
-pub(super) async fn create(
-    host: &Host,
-    endpoint: &EndpointConfig,
-    actions: Vec<NewAction>,
-    entry: query::AuditEntry,
-) -> Result<Vec<std::result::Result<ActionId, ActionRefused>>> {
-    let answers = endpoint.store.create_actions(actions, entry).await?;
-    endpoint.outbox.send_replace(());
-    let index = host.store_index(endpoint);
-    Ok(answers.into_iter().map(|answer| answer.map(|id| ActionId(host.public_id(index, id.0)))).collect())
-}
+impl RaceGuard<'_> {
+    /// Stores actions, whose control messages then go to the endpoint's source. Returns each one's public id or refusal.
+    pub(super) async fn accept(&self, actions: Vec<NewAction>, entry: AuditEntry) -> Result<Vec<Result<ActionId>>> {
+        let results = self.endpoint.store.create_actions(actions, entry).await?;
+        self.endpoint.outbox.send_replace(());
+        let public = |id: ActionId| ActionId(self.host.public_id(self.host.store_index(self.endpoint), id.0));
+        let refusal = |refused| match refused {
+            ActionRefused::Open { id, kind, by } => {
+                Error::Conflict(format!("action {} ({}) by {by} is already open", public(id), kind.name()))
+            }
+            ActionRefused::Superseded { id, kind, by } => {
+                Error::Conflict(format!("action {} ({}) by {by} was accepted first", public(id), kind.name()))
+            }
+            ActionRefused::NoSuchEvent => Error::NotFound("the event no longer exists".to_owned()),
+        };
+        Ok(results.into_iter().map(|result| result.map(public).map_err(refusal)).collect())
+    }
 
-pub(super) async fn create_one(
-    host: &Host,
-    endpoint: &EndpointConfig,
-    action: NewAction,
-    entry: query::AuditEntry,
-) -> Result<ActionId> {
-    let result = create(host, endpoint, vec![action], entry).await?.pop();
-    let result = result.ok_or_else(|| Error::Unavailable("the store returned no result for the action".to_owned()))?;
-    result.map_err(|refused| refusal(host, host.store_index(endpoint), refused))
-}
-
-pub(super) fn refusal(host: &Host, store: usize, refused: ActionRefused) -> Error {
-    match refused {
-        ActionRefused::Open { id, kind, by } => {
-            Error::Conflict(format!("action {} ({}) by {by} is already open", host.public_id(store, id.0), kind.name()))
-        }
-        ActionRefused::Superseded { id, kind, by } => Error::Conflict(format!(
-            "action {} ({}) by {by} was accepted first",
-            host.public_id(store, id.0),
-            kind.name()
-        )),
-        ActionRefused::NoSuchEvent => Error::NotFound("the event no longer exists".to_owned()),
+    pub(super) async fn accept_one(&self, action: NewAction, entry: AuditEntry) -> Result<ActionId> {
+        let result = self.accept(vec![action], entry).await?.pop();
+        result.ok_or_else(|| Error::Unavailable("the store returned no result for the action".to_owned()))?
     }
 }
 
@@ -574,29 +548,19 @@ const GROUP_TRANSACTION_BYTES: usize = 64 << 20;
 
 /// One transaction: after a crash either all are open or none is (A39).
 async fn accept_group(
-    host: &Host,
-    endpoint: &EndpointConfig,
+    guard: &RaceGuard<'_>,
     (wish, caller): (&GroupAction, &Caller),
     events: Vec<EventId>,
     actions: Vec<NewAction>,
     result: &mut view::GroupResult,
 ) -> Result<()> {
-    let store = host.store_index(endpoint);
-    let verb = format!("{}-group", result.kind.name());
-    let entry = host.audit_entry(
-        Some(&endpoint.name),
-        caller,
-        &verb,
-        group_target(&result.group, wish),
-        wish.reason.clone(),
-        actions.len() as u64,
-    );
-    for (event_id, answer) in events.into_iter().zip(create(host, endpoint, actions, entry).await?) {
+    let (verb, target) = (format!("{}-group", result.kind.name()), group_target(&result.group, wish));
+    let (name, count) = (Some(&guard.endpoint.name), actions.len() as u64);
+    let entry = guard.host.audit_entry(name, caller, &verb, target, wish.reason.clone(), count);
+    for (event_id, answer) in events.into_iter().zip(guard.accept(actions, entry).await?) {
         match answer {
             Ok(id) => result.actions.push(id),
-            Err(refused) => {
-                result.refused.push(view::Refused { event_id, text: refusal(host, store, refused).to_string() })
-            }
+            Err(refusal) => result.refused.push(view::Refused { event_id, text: refusal.to_string() }),
         }
     }
     result.accepted = result.actions.len() as u64;

@@ -17,6 +17,6 @@ impl AuditLog for Host {
     }
 
     async fn note(&self, verb: &str, target: &str, caller: &Caller) -> Result<()> {
-        self.audit(None, caller, verb, target.to_owned(), None, 1).await
+        self.audit(None, caller, verb, target.to_owned()).await
     }
 }

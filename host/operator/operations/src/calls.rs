@@ -21,7 +21,7 @@ use sprag_store::Question;
 use sprag_transport::{CallSupport, Destination, Subscription};
 use sprag_worker::{EndpointConfig, calls::read_record};
 
-use crate::{Host, actions, state};
+use crate::{Host, actions, race, state};
 
 /// Commits wake the caller. These reads only cover a notification that is lost: its host crashed after the commit, or
 /// a pooler does not pass it on.
@@ -231,9 +231,8 @@ impl Subscriber {
     /// Both bypass the worker, so they do not update the record.
     async fn read_failure(&self, event_id: &EventId) -> Result<Option<Answer>> {
         let EndpointConfig { name, store, .. } = &self.endpoint;
-        let rows = store.find_events(event_id.as_str()).await?;
+        let row = race::find_row(&self.endpoint, event_id).await?;
         let history = store.history(name, event_id).await?;
-        let row = rows.iter().find(|row| row.endpoint == *name && row.outcome.event_id == *event_id);
         let line = history.iter().rfind(|line| line.kind != HistoryKind::Duplicate);
         let (Some(row), Some(line)) = (row, line) else { return Ok(None) };
         let is_by_operator = line.kind == HistoryKind::Action && line.outcome == Some(row.outcome.outcome);

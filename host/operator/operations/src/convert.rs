@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use sprag_api::{Error, Part, view};
 use sprag_core::{
-    action::{Action, ActionState},
+    action::ActionState,
     message::{Message, MessageType, property},
     time::Timestamp,
 };
@@ -117,10 +117,6 @@ pub(super) fn outbox(row: query::OutboxListRow, id: i64) -> view::OutboxLine {
         error: row.error,
         poison: row.poison,
     }
-}
-
-pub(super) fn action(action: Action, id: i64) -> view::Action {
-    view::Action { id: sprag_core::ids::ActionId(id), ..action.into() }
 }
 
 pub(super) fn part(part: Part) -> transport::Part {

@@ -140,18 +140,12 @@ impl Relations<'_> {
             return Ok(None);
         }
         self.left -= 1;
-        let mut found = Vec::new();
-        for store in &self.host.stores {
-            let rows = store.find_events(id).await?;
-            let other = |row: &EventRow| {
-                (&row.endpoint, &row.outcome.event_id) != (&self.row.endpoint, &self.row.outcome.event_id)
-            };
-            found.extend(rows.into_iter().filter(other).map(reference));
-        }
-        Ok(Some(found))
+        let found = self.host.find_events(id).await?.into_iter().map(|(_, row)| view::EventRef {
+            event_id: row.outcome.event_id,
+            endpoint: row.endpoint,
+            outcome: row.outcome.outcome,
+        });
+        let shown = (&self.row.endpoint, &self.row.outcome.event_id);
+        Ok(Some(found.filter(|it| (&it.endpoint, &it.event_id) != shown).collect()))
     }
-}
-
-fn reference(row: EventRow) -> view::EventRef {
-    view::EventRef { event_id: row.outcome.event_id, endpoint: row.endpoint, outcome: row.outcome.outcome }
 }

@@ -117,6 +117,10 @@ impl Entities for Host {
         Ok(Listing::whole(self.inventory().await?.entities.into_iter().map(|(_, entity)| entity).collect()))
     }
 
+    async fn check_entity(&self, entity: &EntityName) -> Result<()> {
+        self.transport_of(entity).await.map(drop)
+    }
+
     async fn delete_entity(&self, request: DeleteEntity, caller: &Caller) -> Result<EntityDeletion> {
         let DeleteEntity { entity: ref name, dry_run, reason } = request;
         let Inventory { entities, has_old_host } = self.inventory().await?;

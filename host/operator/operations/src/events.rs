@@ -1,11 +1,14 @@
 //! Lists events and failure groups.
 
 use async_trait::async_trait;
-use sprag_api::{Error, EventFilter, Events, Page, Result, view};
+use sprag_api::{EventFilter, Events, Page, Result, view};
 use sprag_core::ids::EndpointName;
 use sprag_store::query;
 
-use crate::{Host, convert, detail, listings::across};
+use crate::{
+    Host, convert, detail,
+    listings::{across, invalid_cursor},
+};
 
 /// Starts the cursors of a search whose first page had the exact matches of the id. Later pages omit them.
 const AFTER_EXACT: char = '~';
@@ -49,22 +52,18 @@ impl Events for Host {
     /// The cursor is the count and the key of the last group.
     async fn groups(&self, filter: EventFilter, page: Page) -> Result<view::Listing<view::Group>> {
         let filter = query::EventFilter::from(filter);
-        let wrong = |text: &String| Error::Invalid(format!("{text:?} is not a cursor of this listing"));
-        let place = |text: &String| {
+        let parse = |text: &str| {
             text.split_once(':').and_then(|(count, key)| Some((count.parse::<u64>().ok()?, key.to_owned())))
         };
-        let after: Option<(u64, String)> =
-            page.after.as_ref().map(|text| place(text).ok_or_else(|| wrong(text))).transpose()?;
+        let after = page.after.as_deref().map(|text| parse(text).ok_or_else(|| invalid_cursor(text))).transpose()?;
         let mut groups = Vec::new();
         for store in &self.stores {
             groups.extend(store.failure_groups(&filter).await?.into_iter().map(convert::group));
         }
         groups.sort_by(|left, right| right.count.cmp(&left.count).then_with(|| left.key.cmp(&right.key)));
-        groups.retain(|group| {
-            after
-                .as_ref()
-                .is_none_or(|(count, key)| group.count < *count || (group.count == *count && group.key > *key))
-        });
+        if let Some((count, key)) = after {
+            groups.retain(|group| group.count < count || (group.count == count && group.key > key));
+        }
         let more = groups.len() > page.limit as usize;
         groups.truncate(page.limit as usize);
         let next = groups.last().filter(|_| more).map(|last| format!("{}:{}", last.count, last.key));
@@ -78,11 +77,8 @@ async fn scan(host: &Host, filter: &query::EventFilter, page: Page) -> Result<vi
 
 /// The events with exactly this id that match the filter, most recently changed first.
 async fn exact_matches(host: &Host, filter: &query::EventFilter, id: &str) -> Result<Vec<view::Event>> {
-    let mut found = Vec::new();
-    for store in &host.stores {
-        let rows = store.find_events(id).await?;
-        found.extend(rows.into_iter().filter(|row| row.outcome.event_id.as_str() == id && filter.takes(row)));
-    }
-    found.sort_by_key(|row| std::cmp::Reverse(row.outcome.at));
-    Ok(found.into_iter().map(convert::event).collect())
+    let mut found = host.find_events(id).await?;
+    found.retain(|(_, row)| row.outcome.event_id.as_str() == id && filter.takes(row));
+    found.sort_by_key(|(_, row)| std::cmp::Reverse(row.outcome.at));
+    Ok(found.into_iter().map(|(_, row)| convert::event(row)).collect())
 }

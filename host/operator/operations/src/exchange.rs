@@ -57,7 +57,7 @@ impl Exchange for Host {
         }
         // Before it is shown: what is shown cannot be taken back.
         let (target, verb) = (row.outcome.event_id.to_string(), if unmasked { "export-unmasked" } else { "export" });
-        self.audit(Some(&row.endpoint), caller, verb, target, None, 1).await?;
+        self.audit(Some(&row.endpoint), caller, verb, target).await?;
         Ok(ExportedEvent {
             sprag_event: VERSION,
             exported_at: self.now().into(),

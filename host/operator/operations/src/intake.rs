@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use sprag_api::{Caller, Endpoints, Pause, Reason, Result, view};
-use sprag_core::{circuit::State, ids::EndpointName, outcome::clip};
+use sprag_core::{
+    circuit::State,
+    ids::{EndpointName, EntityName},
+    outcome::clip,
+};
 
 use super::{Host, needs_reason};
 use sprag_worker::{
@@ -20,6 +24,10 @@ impl Endpoints for Host {
             items.push(describe(self, endpoint).await);
         }
         Ok(view::Listing::whole(items))
+    }
+
+    fn endpoint_source(&self, endpoint: &EndpointName) -> Option<&EntityName> {
+        self.config.endpoints.iter().find(|config| config.name == *endpoint).map(|config| &config.source)
     }
 
     async fn pause_endpoint(

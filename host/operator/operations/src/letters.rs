@@ -23,7 +23,7 @@ use super::{
     Host, actions, listings, needs_reason,
     race::{RaceGuard, Snapshots},
 };
-use sprag_worker::{config::EndpointConfig, dead_letters};
+use sprag_worker::dead_letters;
 
 /// Letters that are taken together.
 const AT_ONCE: usize = 200;
@@ -100,8 +100,17 @@ impl DeadLetters for Host {
                     },
                 }
             }
-            if let Some(endpoint) = endpoint.filter(|_| !actions.is_empty()) {
-                let accepted = resubmit(self, endpoint, entity, actions, &mut stay, caller).await?;
+            if let Some(guard) = guard.as_ref().filter(|_| !actions.is_empty()) {
+                let (replayed, actions): (Vec<_>, Vec<_>) = actions.into_iter().unzip();
+                let count = actions.len() as u64;
+                let entry = self.audit_entry(Some(&guard.endpoint.name), caller, VERB, entity.to_string(), None, count);
+                let mut accepted = Vec::new();
+                for (number, result) in replayed.into_iter().zip(guard.accept(actions, entry).await?) {
+                    match result {
+                        Ok(_) => accepted.push(number),
+                        Err(refusal) => stay.push(refusal.to_string()),
+                    }
+                }
                 resubmitted += accepted.len() as u64;
                 // Should this fail, a second replay finds them done.
                 transport.remove_dead_letters(entity, &accepted).await?;
@@ -140,13 +149,9 @@ impl DeadLetters for Host {
         let transport = self.transport_of(entity).await?;
         let mut count = 0;
         if sequences.is_empty() {
-            let mut from = SequenceNumber(0);
-            loop {
-                let peeked = transport.peek(entity, Part::DeadLetters, None, from, AT_ONCE).await;
-                let numbers: Vec<_> = peeked?.into_iter().map(|letter| letter.sequence).collect();
-                let Some(last) = numbers.iter().max() else { break };
-                count += transport.remove_dead_letters(entity, &numbers).await?;
-                from = SequenceNumber(last.0.saturating_add(1));
+            let all = Vec::from_iter(there_now(&**transport, entity).await?);
+            for numbers in all.chunks(AT_ONCE) {
+                count += transport.remove_dead_letters(entity, numbers).await?;
             }
         } else {
             count = transport.remove_dead_letters(entity, sequences).await?;
@@ -232,35 +237,10 @@ async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller
     let wish = EventAction::new(ActionKind::Resubmit, event, &endpoint.name);
     match guard.check_event(&row).await.and_then(|()| actions::check_state(wish.kind, &row, false)) {
         Ok(()) => {
-            let action = actions::resubmit_as(host, guard, &row, &wish, Some(letter.message), caller)?;
+            let action = actions::Draft { guard, row: &row, request: &wish, caller }.resubmit(Some(letter.message))?;
             Ok(Way::Resubmitted(Box::new(action)))
         }
         Err(Error::Conflict(why)) => Ok(Way::Stays(why)),
         Err(error) => Err(error),
     }
-}
-
-/// The letters whose events are to run again.
-async fn resubmit(
-    host: &Host,
-    endpoint: &EndpointConfig,
-    entity: &EntityName,
-    wishes: Vec<(SequenceNumber, NewAction)>,
-    stay: &mut Vec<String>,
-    caller: &Caller,
-) -> Result<Vec<SequenceNumber>> {
-    let (numbers, wishes): (Vec<_>, Vec<_>) = wishes.into_iter().unzip();
-    let count = wishes.len() as u64;
-    let entry = host.audit_entry(Some(&endpoint.name), caller, VERB, entity.to_string(), None, count);
-    let answers = actions::create(host, endpoint, wishes, entry).await?;
-    let mut accepted = Vec::with_capacity(numbers.len());
-    for (number, answer) in numbers.into_iter().zip(answers) {
-        match answer {
-            Ok(_) => accepted.push(number),
-            Err(refused) => {
-                stay.push(actions::refusal(host, host.store_index(endpoint), refused).to_string());
-            }
-        }
-    }
-    Ok(accepted)
 }

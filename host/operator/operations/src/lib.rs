@@ -9,7 +9,6 @@ mod audit;
 mod calls;
 mod cluster;
 mod convert;
-mod destinations;
 mod detail;
 pub mod entities;
 mod events;
@@ -122,7 +121,7 @@ pub struct Host {
     inboxes: Vec<Named<dyn Inbox>>,
     cluster: Option<Arc<Cluster>>,
     /// Empty unless a [`Watchdog`] runs.
-    report: watchdog::SharedReport,
+    report: parking_lot::Mutex<watchdog::Report>,
     entities: Option<Arc<dyn entities::EntityStore>>,
     scheduler: Option<Arc<schedules::Scheduler>>,
 }
@@ -210,23 +209,23 @@ impl Host {
         self.stores.iter().position(is_its).expect("made of every endpoint's records")
     }
 
-    async fn audit(
-        &self,
-        endpoint: Option<&EndpointName>,
-        caller: &Caller,
-        verb: &str,
-        target: String,
-        reason: Option<String>,
-        count: u64,
-    ) -> Result<()> {
-        let store = match endpoint {
-            Some(name) => &self.endpoint(name)?.records,
-            None => match self.stores.first() {
-                Some(store) => store,
-                None => return Ok(()),
-            },
-        };
-        Ok(store.add_audit(self.audit_entry(endpoint, caller, verb, target, reason, count)).await?)
+    /// Logs an action on one item. An action that reveals data calls this first, so that it fails without an entry.
+    async fn audit(&self, endpoint: Option<&EndpointName>, caller: &Caller, verb: &str, target: String) -> Result<()> {
+        self.write_audit(self.audit_entry(endpoint, caller, verb, target, None, 1)).await
+    }
+
+    async fn write_audit(&self, entry: query::AuditEntry) -> Result<()> {
+        let Some(endpoint) = self.selected(entry.endpoint.as_ref())?.first() else { return Ok(()) };
+        Ok(endpoint.records.add_audit(entry).await?)
+    }
+
+    /// The events of all stores that have this event id or message id, each with the index of its store.
+    async fn find_events(&self, id: &str) -> Result<Vec<(usize, query::EventRow)>> {
+        let mut found = Vec::new();
+        for (index, store) in self.stores.iter().enumerate() {
+            found.extend(store.find_events(id).await?.into_iter().map(|row| (index, row)));
+        }
+        Ok(found)
     }
 
     fn audit_entry(
@@ -260,13 +259,11 @@ impl Host {
         reason: Option<String>,
         count: u64,
     ) -> view::Done {
-        let audit_error = match self.audit(endpoint, caller, verb, target.clone(), reason, count).await {
-            Ok(()) => None,
-            Err(error) => {
-                tracing::error!(verb, by = %caller.name, %target, %error, "the action succeeded but is not in the audit log");
-                Some(error.to_string())
-            }
-        };
+        let entry = self.audit_entry(endpoint, caller, verb, target.clone(), reason, count);
+        let audit_error = self.write_audit(entry).await.err().map(|error| error.to_string());
+        if let Some(error) = &audit_error {
+            tracing::error!(verb, by = %caller.name, %target, %error, "the action succeeded but is not in the audit log");
+        }
         view::Done { count, audit_error }
     }
 }

@@ -22,16 +22,17 @@ pub(super) struct Cursor {
 
 pub(super) fn cursor(page: &Page) -> Result<Cursor> {
     let Some(text) = &page.after else { return Ok(Cursor { place: 0, within: None }) };
-    let wrong = || Error::Invalid(format!("{text:?} is not a cursor of this listing"));
+    let wrong = || invalid_cursor(text);
     let (place, within) = text.split_once(':').ok_or_else(wrong)?;
     Ok(Cursor { place: place.parse().map_err(|_| wrong())?, within: (!within.is_empty()).then(|| within.to_owned()) })
 }
 
 fn number(within: Option<&str>) -> Result<i64> {
-    match within {
-        None => Ok(0),
-        Some(text) => text.parse().map_err(|_| Error::Invalid(format!("{text:?} is not a cursor of this listing"))),
-    }
+    within.map_or(Ok(0), |text| text.parse().map_err(|_| invalid_cursor(text)))
+}
+
+pub(super) fn invalid_cursor(text: &str) -> Error {
+    Error::Invalid(format!("{text:?} is not a cursor of this listing"))
 }
 
 /// Asks one of the stores after another, or of the inboxes, and gives what fills the page.
@@ -65,13 +66,8 @@ pub(super) async fn find(host: &Host, id: &str, endpoint: Option<&EndpointName>)
     if let Some(name) = endpoint {
         host.endpoint(name)?;
     }
-    let mut found = Vec::new();
-    for (index, store) in host.stores.iter().enumerate() {
-        let rows = store.find_events(id).await?;
-        found.extend(
-            rows.into_iter().filter(|row| endpoint.is_none_or(|name| row.endpoint == *name)).map(|row| (index, row)),
-        );
-    }
+    let mut found = host.find_events(id).await?;
+    found.retain(|(_, row)| endpoint.is_none_or(|name| row.endpoint == *name));
     if found.iter().any(|(_, row)| row.outcome.event_id.as_str() == id) {
         found.retain(|(_, row)| row.outcome.event_id.as_str() == id);
     }
@@ -97,17 +93,12 @@ pub(super) async fn find(host: &Host, id: &str, endpoint: Option<&EndpointName>)
 pub(super) struct Place<'h> {
     transport: &'h Arc<dyn Transport>,
     entity: EntityName,
-    pub(super) endpoint: Option<EndpointName>,
+    pub(super) endpoint: Option<&'h EndpointConfig>,
 }
 
 impl<'h> Place<'h> {
-    fn labeller<'a>(&'a self, host: &'a Host) -> Result<Labeller<'a>> {
-        let endpoint = self.endpoint.as_ref().map(|name| host.endpoint(name)).transpose()?;
-        Ok(Labeller::new(host, &self.entity, endpoint))
-    }
-
     fn of(endpoint: &'h EndpointConfig) -> Self {
-        Self { transport: &endpoint.transport, entity: endpoint.source.clone(), endpoint: Some(endpoint.name.clone()) }
+        Self { transport: &endpoint.transport, entity: endpoint.source.clone(), endpoint: Some(endpoint) }
     }
 }
 
@@ -150,7 +141,7 @@ pub(super) async fn places<'h>(
 /// The place, and the one beside it for what could not be forwarded.
 fn with_transfers(place: Place<'_>) -> impl Iterator<Item = Place<'_>> {
     let letters = place.transport.transfer_dead_letters(&place.entity);
-    let beside = letters.map(|entity| Place { entity, endpoint: place.endpoint.clone(), ..place });
+    let beside = letters.map(|entity| Place { entity, ..place });
     std::iter::once(place).chain(beside)
 }
 
@@ -193,7 +184,7 @@ pub(super) async fn peek_places<T>(
     }
     for (place, at) in places.iter().enumerate().skip(from.place) {
         let Place { transport, entity, endpoint } = at;
-        let mut labeller = at.labeller(host)?;
+        let mut labeller = Labeller::new(host, entity, *endpoint);
         let mut examined = 0;
         loop {
             let left = limit - items.len();
@@ -216,7 +207,7 @@ pub(super) async fn peek_places<T>(
                 if takes(filter, &labeller, &message) {
                     let label = labeller.label(&message).await;
                     body_bytes += message.message.body.len();
-                    items.extend(make(entity, endpoint.as_ref(), label, message));
+                    items.extend(make(entity, endpoint.map(|it| &it.name), label, message));
                 }
             }
             if let Some(resume_at) = resume_at {
@@ -281,7 +272,7 @@ impl Queues for Host {
         let (mut position, end) = (0, skip.saturating_add(page.limit as usize));
         for at in places {
             let Place { transport, entity, endpoint } = &at;
-            let mut labeller = at.labeller(self)?;
+            let mut labeller = Labeller::new(self, entity, *endpoint);
             let read = async |from| {
                 let part = sprag_transport::Part::Parked;
                 let page = transport.peek(entity, part, filter.session.as_ref(), from, MOST_IN_SESSION).await?;
@@ -304,7 +295,7 @@ impl Queues for Host {
             {
                 for message in page.into_iter().filter(|it| wanted.contains(&it.sequence)) {
                     let label = labeller.label(&message).await;
-                    lines.extend(line(entity, endpoint.as_ref(), label, message));
+                    lines.extend(line(entity, endpoint.map(|it| &it.name), label, message));
                 }
                 wanted = wanted.split_off(&next);
             }

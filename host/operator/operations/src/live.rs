@@ -38,57 +38,32 @@ impl Live for Listener {
 
 /// So many events were not told to this listener.
 pub fn missed(count: u64, at: Timestamp) -> LiveEvent {
-    LiveEvent { text: Some(count.to_string()), ..blank("missed", at) }
-}
-
-fn blank(kind: &str, at: Timestamp) -> LiveEvent {
-    LiveEvent {
-        at: at.into(),
-        kind: kind.to_owned(),
-        endpoint: None,
-        session: None,
-        event_id: None,
-        event_type: None,
-        handler: None,
-        attempt: 0,
-        took_ms: None,
-        error: None,
-        text: None,
-        retry_in_ms: None,
-    }
+    LiveEvent { at: at.into(), kind: "missed".to_owned(), text: Some(count.to_string()), ..LiveEvent::default() }
 }
 
 /// A signal as whoever watches sees it, and whoever is told by a hook.
 pub fn event(signal: Signal, at: Timestamp) -> LiveEvent {
     let millis = |time: std::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let mut event = blank("", at);
-    match signal.kind {
-        SignalKind::Outcome { outcome, reason, error, retry_in } => {
-            event.kind = outcome.name().replace('-', "_");
-            (event.text, event.error, event.retry_in_ms) = (reason, error, retry_in.map(millis));
-        }
-        SignalKind::Received => "received".clone_into(&mut event.kind),
+    let (kind, text, error, retry_in) = match signal.kind {
+        SignalKind::Outcome { outcome, reason, error, retry_in } => (outcome.name(), reason, error, retry_in),
+        SignalKind::Received => ("received", None, None, None),
         SignalKind::SessionBlocked { by, error, retry_in } => {
-            "session_blocked".clone_into(&mut event.kind);
-            (event.text, event.error, event.retry_in_ms) = (Some(by.name().to_owned()), error, retry_in.map(millis));
+            ("session_blocked", Some(by.name().to_owned()), error, retry_in)
         }
-        SignalKind::DuplicateDetected => "duplicate_detected".clone_into(&mut event.kind),
-        SignalKind::PutBack { text, pause } => {
-            "put_back".clone_into(&mut event.kind);
-            (event.text, event.retry_in_ms) = (Some(text), Some(millis(pause)));
-        }
+        SignalKind::DuplicateDetected => ("duplicate_detected", None, None, None),
+        SignalKind::PutBack { text, pause } => ("put_back", Some(text), None, Some(pause)),
         SignalKind::CircuitChanged { from, to, reason } => {
-            "circuit_changed".clone_into(&mut event.kind);
-            event.text = Some(format!("{} to {}: {reason}", from.name(), to.name()));
+            ("circuit_changed", Some(format!("{} to {}: {reason}", from.name(), to.name())), None, None)
         }
         SignalKind::HandlerReloaded { digest, before } => {
-            "handler_reloaded".clone_into(&mut event.kind);
             let before = before.map(|before| format!(" (was {})", before.short())).unwrap_or_default();
-            event.text = Some(format!("{}{before}", digest.short()));
+            ("handler_reloaded", Some(format!("{}{before}", digest.short())), None, None)
         }
-    }
+    };
     let about_an_event = !signal.event_id.as_str().is_empty();
     LiveEvent {
+        at: at.into(),
+        kind: kind.replace('-', "_"),
         endpoint: Some(signal.endpoint).filter(|endpoint| !endpoint.as_str().is_empty()),
         session: signal.session,
         event_id: about_an_event.then_some(signal.event_id),
@@ -96,6 +71,8 @@ pub fn event(signal: Signal, at: Timestamp) -> LiveEvent {
         handler: signal.handler,
         attempt: signal.attempt,
         took_ms: signal.took.map(millis),
-        ..event
+        error,
+        text,
+        retry_in_ms: retry_in.map(millis),
     }
 }

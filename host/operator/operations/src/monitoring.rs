@@ -1,6 +1,6 @@
 //! Health checks, statistics and live events.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use async_trait::async_trait;
 use sprag_api::{Live, Monitoring, Result, view};
@@ -33,28 +33,13 @@ impl Monitoring for Host {
         let mut note = |name: String, reason: Option<String>| {
             checks.push(view::HealthCheck { name, ok: reason.is_none(), needed: true, reason });
         };
-        let late = || Some(format!("no response within {} s", CHECK.as_secs()));
         for endpoint in &self.config.endpoints {
-            note(
-                format!("source {}", endpoint.source),
-                match tokio::time::timeout(CHECK, endpoint.transport.settings(&endpoint.source)).await {
-                    Ok(Ok(_)) => None,
-                    Ok(Err(error)) => Some(error.to_string()),
-                    Err(_) => late(),
-                },
-            );
+            note(format!("source {}", endpoint.source), failure(endpoint.transport.settings(&endpoint.source)).await);
         }
         let names: BTreeSet<_> =
             self.stores.iter().map(|it| &it.name).chain(self.inboxes.iter().map(|it| &it.name)).collect();
         for name in names {
-            note(
-                format!("store {name}"),
-                match tokio::time::timeout(CHECK, probe_store(self, name)).await {
-                    Ok(Ok(())) => None,
-                    Ok(Err(error)) => Some(error.to_string()),
-                    Err(_) => late(),
-                },
-            );
+            note(format!("store {name}"), failure(probe_store(self, name)).await);
         }
         for endpoint in &self.config.endpoints {
             let reason = (!self.config.handlers.is_ready(&endpoint.name)).then(|| {
@@ -76,6 +61,14 @@ impl Monitoring for Host {
         let report = self.report.lock().clone();
         checks.extend(report.checks);
         view::Health { stalls: report.stalls, clock_skew_ms: self.engine_skew().0, ..view::Health::of(checks) }
+    }
+}
+
+/// Why a probe failed, if it did.
+async fn failure<T, E: Display>(probe: impl Future<Output = std::result::Result<T, E>>) -> Option<String> {
+    match tokio::time::timeout(CHECK, probe).await {
+        Ok(result) => result.err().map(|error| error.to_string()),
+        Err(_) => Some(format!("no response within {} s", CHECK.as_secs())),
     }
 }
 

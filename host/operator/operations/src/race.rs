@@ -61,7 +61,7 @@ impl Snapshots {
 
 /// Checks one request against the earlier actions at its endpoint.
 pub(super) struct RaceGuard<'h> {
-    host: &'h Host,
+    pub(super) host: &'h Host,
     pub(super) endpoint: &'h EndpointConfig,
     started: Timestamp,
     snapshot: ActionSnapshot,
@@ -97,7 +97,7 @@ impl RaceGuard<'_> {
     /// Refuses to skip a session that another action is already unblocking.
     pub(super) async fn check_session(&self, line: &view::SessionLine) -> Result<()> {
         if let Some(winner) = self.open_skip(&line.session) {
-            let (session, winner) = (line.session.as_str(), self.name(winner));
+            let (session, winner) = (line.session.as_str(), name(self.host, self.endpoint, winner));
             return Err(Error::Conflict(format!("session {session:?} has an open action already: {winner}")));
         }
         let Some(view::BlockedBy { event_id: Some(event), since: Some(since), .. }) = &line.blocked_by else {
@@ -156,10 +156,8 @@ impl RaceGuard<'_> {
     }
 
     async fn last_operator_entry(&self, row: &EventRow) -> Result<Option<HistoryLine>> {
-        Ok(history(self.endpoint, &row.outcome.event_id)
-            .await?
-            .into_iter()
-            .rfind(|entry| entry.by.is_some() && entry.outcome.is_some()))
+        let history = self.endpoint.store.history(&self.endpoint.name, &row.outcome.event_id).await?;
+        Ok(history.into_iter().rfind(|entry| entry.by.is_some() && entry.outcome.is_some()))
     }
 
     /// The action that is open now, or was when the request started: it may have run and failed again since.
@@ -182,25 +180,19 @@ impl RaceGuard<'_> {
         self.host.now().since(action.at) < RACE_WINDOW
     }
 
-    fn name(&self, action: &Action) -> String {
-        name(self.host, self.endpoint, action)
-    }
-
     fn already_open(&self, row: &EventRow, winner: &Action) -> Error {
-        let event = row.outcome.event_id.as_str();
-        Error::Conflict(format!("event {event:?} has an open action already: {}", self.name(winner)))
+        let (event, winner) = (row.outcome.event_id.as_str(), name(self.host, self.endpoint, winner));
+        Error::Conflict(format!("event {event:?} has an open action already: {winner}"))
     }
 }
 
 /// The end of a refusal that names the last action in a session. Empty if there was none lately.
 pub(super) async fn last_in_session(host: &Host, only: Option<&EndpointName>, session: &SessionId) -> Result<String> {
     let mut winners = Vec::new();
-    for endpoint in &host.config.endpoints {
-        if only.is_none_or(|name| *name == endpoint.name) {
-            let last =
-                effective(recent_audit(host, endpoint).await?).find(|action| action.session.as_ref() == Some(session));
-            winners.extend(last.map(|action| (action.at, came_first(host, endpoint, &action))));
-        }
+    for endpoint in host.selected(only)? {
+        let last =
+            effective(recent_audit(host, endpoint).await?).find(|action| action.session.as_ref() == Some(session));
+        winners.extend(last.map(|action| (action.at, came_first(host, endpoint, &action))));
     }
     Ok(winners.into_iter().max().map(|(_, text)| text).unwrap_or_default())
 }
@@ -242,19 +234,15 @@ async fn affected_events(endpoint: &EndpointConfig, action: &Action) -> Result<V
 /// A resolved event has lost its error, so its former groups are derived from its history.
 async fn was_in_group(endpoint: &EndpointConfig, row: EventRow, group: &str) -> Result<bool> {
     let mut event = row.outcome;
-    Ok(history(endpoint, &event.event_id).await?.into_iter().any(|entry| {
+    Ok(endpoint.store.history(&endpoint.name, &event.event_id).await?.into_iter().any(|entry| {
         (event.outcome, event.error) = (entry.outcome.unwrap_or(Outcome::Pending), entry.error);
         FailureGroup::key_of_event(&endpoint.name, &event).is_some_and(|key| key == group)
     }))
 }
 
-async fn find_row(endpoint: &EndpointConfig, event: &EventId) -> Result<Option<EventRow>> {
+pub(super) async fn find_row(endpoint: &EndpointConfig, event: &EventId) -> Result<Option<EventRow>> {
     let rows = endpoint.store.find_events(event.as_str()).await?;
     Ok(rows.into_iter().find(|row| row.endpoint == endpoint.name && row.outcome.event_id == *event))
-}
-
-async fn history(endpoint: &EndpointConfig, event: &EventId) -> Result<Vec<HistoryLine>> {
-    endpoint.store.history(&endpoint.name, event).await.map_err(Error::from)
 }
 
 /// Newest first.

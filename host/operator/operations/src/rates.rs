@@ -137,39 +137,30 @@ fn counted(counters: &CountersByEndpoint) -> ByEndpoint {
 }
 
 fn sum(by: &ByEndpoint) -> Counted {
-    by.values().fold(Counted::default(), add)
+    by.values().fold(Counted::default(), |sum, counted| combine(sum, *counted, u64::saturating_add))
 }
 
 fn accumulate(totals: &mut ByEndpoint, counts: &ByEndpoint) {
     for (endpoint, counted) in counts {
         let total = totals.entry(endpoint.clone()).or_default();
-        *total = add(*total, counted);
+        *total = combine(*total, *counted, u64::saturating_add);
     }
 }
 
-fn add(sum: Counted, counted: &Counted) -> Counted {
+fn combine(left: Counted, right: Counted, operation: fn(u64, u64) -> u64) -> Counted {
     Counted {
-        received: sum.received + counted.received,
-        completed: sum.completed + counted.completed,
-        failed: sum.failed + counted.failed,
-        parked: sum.parked + counted.parked,
-        duplicates: sum.duplicates + counted.duplicates,
+        received: operation(left.received, right.received),
+        completed: operation(left.completed, right.completed),
+        failed: operation(left.failed, right.failed),
+        parked: operation(left.parked, right.parked),
+        duplicates: operation(left.duplicates, right.duplicates),
     }
 }
 
 /// What was counted from one mark to the next, at every endpoint that the later one knows.
 fn between(from: &ByEndpoint, to: &ByEndpoint) -> ByEndpoint {
-    let since = |endpoint: &EndpointName, to: &Counted| {
-        let from = from.get(endpoint).copied().unwrap_or_default();
-        Counted {
-            received: to.received.saturating_sub(from.received),
-            completed: to.completed.saturating_sub(from.completed),
-            failed: to.failed.saturating_sub(from.failed),
-            parked: to.parked.saturating_sub(from.parked),
-            duplicates: to.duplicates.saturating_sub(from.duplicates),
-        }
-    };
-    to.iter().map(|(endpoint, to)| (endpoint.clone(), since(endpoint, to))).collect()
+    let before = |endpoint: &EndpointName| from.get(endpoint).copied().unwrap_or_default();
+    to.iter().map(|(name, to)| (name.clone(), combine(*to, before(name), u64::saturating_sub))).collect()
 }
 
 #[cfg(test)]

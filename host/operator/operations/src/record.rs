@@ -19,7 +19,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::query::EventRow;
-use sprag_transport::{Part, Peeked, Place, SCAN_LIMIT, Scan, Transport};
+use sprag_transport::{Part, Peeked, Place, SCAN_LIMIT, Scan};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Host, convert, listings, needs_reason};
@@ -79,8 +79,17 @@ async fn inspect(host: &Host, index: usize, row: EventRow) -> Result<RecordCheck
     let endpoint = host.endpoint(&row.endpoint)?;
     let now = host.now_at(endpoint);
     let history = host.stores[index].history(&row.endpoint, &row.outcome.event_id).await?;
-    let places =
-        look(&*endpoint.transport, endpoint.transport.places(&endpoint.source), Wanted::of(host, endpoint, &row)).await;
+    let (wanted, until) = (Wanted::of(host, endpoint, &row), Instant::now() + LOOK_BUDGET);
+    let mut places = Vec::new();
+    for place in endpoint.transport.places(&endpoint.source) {
+        let mut result = LookedAt::new(place.entity.clone(), convert::view_part(place.part));
+        match timeout_at(until, walk(&place, &wanted, &mut result)).await {
+            Ok(Ok(found)) => result.found = found.map(|peeked| peeked.sequence),
+            Ok(Err(error)) => result.unknown = Some(error.to_string()),
+            Err(_) => result.unknown = Some(format!("the search timed out after {} s", LOOK_BUDGET.as_secs())),
+        }
+        places.push(result);
+    }
     let message = if places.iter().any(|place| place.found.is_some()) {
         Presence::Found
     } else if places.iter().any(|place| place.unknown.is_some()) {
@@ -144,39 +153,16 @@ pub(super) async fn find_message(host: &Host, row: &EventRow, with_dead_letters:
             continue;
         }
         let mut result = LookedAt::new(place.entity.clone(), convert::view_part(place.part));
-        match timeout_at(until, walk(&*endpoint.transport, &place, &wanted, &mut result)).await {
-            Ok(Ok(Some(peeked))) => {
-                let arrival = dead_letters::read(endpoint, &host.config.seal, &peeked);
-                return Ok(Some(without_host_properties(Message::clone(&arrival.message))));
-            }
-            Ok(Ok(None)) => {}
-            Ok(Err(sprag_transport::Error::NoSuchEntity(_))) if place.is_optional => {}
-            Ok(Err(error)) => return Err(Error::from(error)),
-            Err(_) => return Ok(None),
+        let Ok(found) = timeout_at(until, walk(&place, &wanted, &mut result)).await else { break };
+        if let Some(peeked) = found? {
+            let arrival = dead_letters::read(endpoint, &host.config.seal, &peeked);
+            return Ok(Some(without_host_properties(Message::clone(&arrival.message))));
         }
     }
     Ok(None)
 }
 
-/// Looks at one place after another until the time for all of them is over.
-async fn look(transport: &dyn Transport, places: Vec<Place>, wanted: Wanted<'_>) -> Vec<LookedAt> {
-    let until = Instant::now() + LOOK_BUDGET;
-    let mut looked = Vec::with_capacity(places.len());
-    for place in places {
-        let mut result = LookedAt::new(place.entity.clone(), convert::view_part(place.part));
-        match timeout_at(until, walk(transport, &place, &wanted, &mut result)).await {
-            Ok(Ok(found)) => result.found = found.map(|peeked| peeked.sequence),
-            Ok(Err(sprag_transport::Error::NoSuchEntity(_))) if place.is_optional => {}
-            Ok(Err(error)) => result.unknown = Some(error.to_string()),
-            Err(_) => result.unknown = Some(format!("the search timed out after {} s", LOOK_BUDGET.as_secs())),
-        }
-        looked.push(result);
-    }
-    looked
-}
-
 async fn walk(
-    transport: &dyn Transport,
     place: &Place,
     wanted: &Wanted<'_>,
     result: &mut LookedAt,
@@ -186,8 +172,11 @@ async fn walk(
     let session = wanted.event.session.as_ref().filter(|_| by_session);
     let mut from = SequenceNumber(0);
     loop {
-        let Scan { messages: found, resume_at } =
-            transport.peek_bounded(&place.entity, place.part, session, from, AT_ONCE).await?;
+        let scan = wanted.endpoint.transport.peek_bounded(&place.entity, place.part, session, from, AT_ONCE).await;
+        let Scan { messages: found, resume_at } = match scan {
+            Err(sprag_transport::Error::NoSuchEntity(_)) if place.is_optional => return Ok(None),
+            scan => scan?,
+        };
         let after_last = found.iter().map(|peeked| SequenceNumber(peeked.sequence.0.saturating_add(1))).max();
         let Some(next) = resume_at.or(after_last) else { return Ok(None) };
         result.messages += if resume_at.is_some() { SCAN_LIMIT } else { found.len() } as u64;

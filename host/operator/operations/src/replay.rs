@@ -46,7 +46,7 @@ impl Replays for Host {
             // The component reads unmasked data, so it does not run without an audit entry.
             let scope = request.event.as_deref().or(request.group.as_deref()).unwrap_or("recent events");
             let target = format!("{scope} on {}", Digest::of(component));
-            self.audit(request.endpoint.as_ref(), caller, "replay-component", target, None, 1).await?;
+            self.audit(request.endpoint.as_ref(), caller, "replay-component", target).await?;
         }
         let mut replayer = Replayer { host: self, request, component, sandboxes: HashMap::new() };
         let (mut items, mut bytes, started) = (Vec::new(), 0, Instant::now());

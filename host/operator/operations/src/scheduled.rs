@@ -7,39 +7,32 @@ use sprag_core::{
     machine::Arrival,
     message::MessageType,
     outcome::clip,
+    time::Timestamp,
 };
-use sprag_store::query::EventRow;
-use sprag_transport::{Part, Peeked};
+use sprag_transport::Part;
 
-use super::{Host, convert, listings::peek_places};
+use super::{Host, convert, listings::peek_places, race};
 use sprag_worker::{config::EndpointConfig, dead_letters};
 
 #[async_trait]
 impl ScheduledMessages for Host {
     async fn scheduled(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::ScheduledMessage>> {
-        peek_places(
-            self,
-            &filter,
-            true,
-            sprag_api::Part::Scheduled,
-            page,
-            usize::MAX,
-            |entity, endpoint, label, peeked| {
-                Some(view::ScheduledMessage {
-                    entity: entity.clone(),
-                    endpoint: endpoint.cloned(),
-                    sequence_number: peeked.sequence,
-                    kind: convert::scheduled_kind(&peeked.message).to_owned(),
-                    event_id: label.event_id,
-                    message_id: peeked.message.message_id.clone(),
-                    event_type: label.event_type,
-                    session: peeked.message.session_id.clone(),
-                    attempt: convert::attempt(&peeked.message),
-                    due_at: peeked.message.scheduled_for.map(Into::into),
-                    enqueued_at: peeked.enqueued_at.into(),
-                })
-            },
-        )
+        let part = sprag_api::Part::Scheduled;
+        peek_places(self, &filter, true, part, page, usize::MAX, |entity, endpoint, label, peeked| {
+            Some(view::ScheduledMessage {
+                entity: entity.clone(),
+                endpoint: endpoint.cloned(),
+                sequence_number: peeked.sequence,
+                kind: convert::scheduled_kind(&peeked.message).to_owned(),
+                event_id: label.event_id,
+                message_id: peeked.message.message_id.clone(),
+                event_type: label.event_type,
+                session: peeked.message.session_id.clone(),
+                attempt: convert::attempt(&peeked.message),
+                due_at: peeked.message.scheduled_for.map(Into::into),
+                enqueued_at: peeked.enqueued_at.into(),
+            })
+        })
         .await
     }
 
@@ -48,15 +41,10 @@ impl ScheduledMessages for Host {
         let transport = self.transport_of(entity).await?;
         let endpoint = self.reader_of(entity);
         // Once it is gone, nothing tells what it was.
-        let found = match endpoint {
-            Some(_) => {
-                let scan = transport.peek_bounded(entity, Part::Scheduled, None, sequence, 1).await;
-                scan?.messages
-            }
-            None => Vec::new(),
-        };
+        let mut cancelled = None;
         if let Some(endpoint) = endpoint
-            && let Some(peeked) = found.iter().find(|peeked| peeked.sequence == sequence)
+            && let scan = transport.peek_bounded(entity, Part::Scheduled, None, sequence, 1).await?
+            && let Some(peeked) = scan.messages.iter().find(|peeked| peeked.sequence == sequence)
         {
             let arrival = dead_letters::read(endpoint, &self.config.seal, peeked);
             if arrival.kind == MessageType::DrainTrigger {
@@ -70,49 +58,41 @@ impl ScheduledMessages for Host {
                     StoreWrite { action: Some(ActionWrite { id, result, at: self.now() }), ..StoreWrite::default() };
                 endpoint.store.write(&endpoint.name, write).await?;
             }
+            cancelled = Some((endpoint, arrival, peeked.message.scheduled_for));
         }
         transport.cancel_scheduled(entity, sequence).await?;
-        if let Some(endpoint) = endpoint
-            && let Some(cancelled) = found.into_iter().find(|peeked| peeked.sequence == sequence)
+        if let Some((endpoint, arrival, due)) = cancelled
+            && let Err(error) = note(self, endpoint, &arrival, due, caller).await
         {
-            tell(self, endpoint, &cancelled, caller).await;
+            let (endpoint, event) = (&endpoint.name, &arrival.event_id);
+            tracing::warn!(%endpoint, %event, %error, "cannot record a cancellation in the event's history");
         }
         let target = format!("{entity}#{sequence}");
         Ok(self.audited(endpoint.map(|it| &it.name), caller, "scheduled-cancel", target, None, 1).await)
     }
 }
 
-/// The event that waits for it learns that it does not come.
-async fn tell(host: &Host, endpoint: &EndpointConfig, cancelled: &Peeked, caller: &Caller) {
-    let arrival = dead_letters::read(endpoint, &host.config.seal, cancelled);
-    let what = match arrival.kind {
-        MessageType::Retry => "its retry",
-        MessageType::HandoffExpired => "its deadline",
-        _ => return,
-    };
-    let due = cancelled.message.scheduled_for.map(|at| format!(", due {at},")).unwrap_or_default();
-    let why = caller.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-    if let Err(error) = note(host, endpoint, &arrival, clip(&format!("{what}{due} was cancelled{why}")), caller).await {
-        let (endpoint, event) = (&endpoint.name, &arrival.event_id);
-        tracing::warn!(%endpoint, %event, %error, "{what} was cancelled, but the history could not be updated");
-    }
-}
-
+/// Adds a cancelled retry or deadline to the history of its event.
 async fn note(
     host: &Host,
     endpoint: &EndpointConfig,
     arrival: &Arrival,
-    reason: String,
+    due: Option<Timestamp>,
     caller: &Caller,
-) -> std::result::Result<(), sprag_store::Error> {
-    let events = endpoint.store.find_events(arrival.event_id.as_str()).await?;
-    let is_its = |row: &EventRow| row.endpoint == endpoint.name && row.outcome.event_id == arrival.event_id;
-    let Some(event) = events.into_iter().find(is_its) else { return Ok(()) };
+) -> Result<()> {
+    let what = match arrival.kind {
+        MessageType::Retry => "its retry",
+        MessageType::HandoffExpired => "its deadline",
+        _ => return Ok(()),
+    };
+    let Some(event) = race::find_row(endpoint, &arrival.event_id).await? else { return Ok(()) };
+    let due = due.map(|at| format!(", due {at},")).unwrap_or_default();
+    let why = caller.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
     let line = HistoryLine {
         // It stays as it is, until an operator does something.
         outcome: Some(event.outcome.outcome),
         attempt: arrival.follows,
-        reason: Some(reason),
+        reason: Some(clip(&format!("{what}{due} was cancelled{why}"))),
         by: Some(caller.name.clone()),
         ..HistoryLine::new(arrival.event_id.clone(), HistoryKind::Action, host.now())
     };

@@ -98,10 +98,8 @@ impl Host {
         only: Option<&EndpointName>,
     ) -> Result<Option<ScheduleRun>> {
         let Some(Sent { time, message_id }) = sent else { return Ok(None) };
-        let mut events = Vec::new();
-        for store in &self.stores {
-            events.extend(store.find_events(message_id.as_str()).await?.into_iter().map(convert::event));
-        }
+        let found = self.find_events(message_id.as_str()).await?;
+        let mut events = Vec::from_iter(found.into_iter().map(|(_, row)| convert::event(row)));
         events.retain(|event| only.is_none_or(|only| event.endpoint == *only));
         events.sort_by(|one, other| one.endpoint.cmp(&other.endpoint));
         Ok(Some(ScheduleRun { time: time_view(schedule, time.0), message_id, events }))

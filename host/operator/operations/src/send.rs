@@ -24,7 +24,8 @@ impl Sending for Host {
         within: Option<&Trace>,
         caller: &Caller,
     ) -> Result<view::AllSent> {
-        let sent = actions::send(self, entity, messages, within).await?;
+        messages.iter().try_for_each(actions::refuse_reserved)?;
+        let sent = actions::send_unchecked(self, entity, messages, within).await?;
         // A send without a reason is ordinary traffic, which would flood the audit log.
         let audit_error = match caller.reason {
             Some(_) => self.audit_send(entity, sent.len() as u64, caller).await,

@@ -15,7 +15,7 @@ use sprag_transport::SessionInfo;
 
 use super::{
     Host,
-    actions::{create_one, fresh_id, own_key},
+    actions::{fresh_id, idempotency_key},
     listings::{self, Cursor},
     needs_reason,
     race::{self, RaceGuard, Snapshots},
@@ -37,10 +37,9 @@ impl Sessions for Host {
         let mut after = within.map(SessionId::from);
         let places = listings::places(self, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await?;
         for (place, at) in places.into_iter().enumerate().skip(first) {
-            let Some(name) = at.endpoint else { continue };
-            let endpoint = self.endpoint(&name)?;
+            let Some(endpoint) = at.endpoint else { continue };
             // Without sessions there are none to list.
-            if !has_sessions(endpoint).await? {
+            if !endpoint.engine.settings().await?.requires_session {
                 continue;
             }
             if let Some(metered) = endpoint.transport.metered().filter(|_| filter.session.is_none()) {
@@ -61,7 +60,7 @@ impl Sessions for Host {
             }
             loop {
                 let found = match &filter.session {
-                    Some(session) => look(endpoint, session).await?.into_iter().collect(),
+                    Some(session) => endpoint.transport.session(&endpoint.source, session).await?.into_iter().collect(),
                     None => endpoint.transport.sessions(&endpoint.source, after.as_ref(), batch).await?,
                 };
                 let whole = found.len() < batch;
@@ -161,7 +160,7 @@ impl Sessions for Host {
             return Ok(result);
         }
         // A repeated request does not compete with its own action.
-        if let Some(key) = idempotency_key(ActionKind::SkipSession, endpoint, session, caller)
+        if let Some(key) = idempotency_key(ActionKind::SkipSession, endpoint, session.as_str(), caller)
             && let Some(first) = endpoint.store.action_of_key(&key).await?
         {
             result.action = Some(ActionId(self.public_id(self.store_index(endpoint), first.0)));
@@ -171,7 +170,7 @@ impl Sessions for Host {
         guard.check_session(&line).await?;
         // What is queued before the action's message is parked before the loop comes to it: the message is the cut-off.
         let count = u64::from(result.blocked_by.is_some()) + result.parked + result.queued;
-        let id = accept(self, &guard, ActionKind::SkipSession, session, &request.reason, count, caller).await?;
+        let id = accept(&guard, ActionKind::SkipSession, session, &request.reason, count, caller).await?;
         result.action = Some(id);
         Ok(result)
     }
@@ -204,27 +203,9 @@ impl Sessions for Host {
             });
         };
         let guard = snapshots.at(self, endpoint)?;
-        let id = accept(self, &guard, ActionKind::MendSession, session, reason, 1, caller).await?;
+        let id = accept(&guard, ActionKind::MendSession, session, reason, 1, caller).await?;
         self.action(id, Duration::ZERO).await
     }
-}
-
-async fn has_sessions(endpoint: &EndpointConfig) -> Result<bool> {
-    Ok(endpoint.engine.settings().await?.requires_session)
-}
-
-async fn look(endpoint: &EndpointConfig, session: &SessionId) -> Result<Option<SessionInfo>> {
-    endpoint.transport.session(&endpoint.source, session).await.map_err(Error::from)
-}
-
-pub(super) fn state_of(endpoint: &EndpointConfig, info: &SessionInfo) -> Result<SessionState> {
-    SessionState::from_bytes(info.state.as_deref()).map_err(|error| {
-        Error::Conflict(format!(
-            "session {:?} of endpoint {:?}: {error}",
-            info.session.as_str(),
-            endpoint.name.as_str()
-        ))
-    })
 }
 
 async fn line(endpoint: &EndpointConfig, info: SessionInfo) -> Result<view::SessionLine> {
@@ -265,8 +246,8 @@ async fn everywhere<'h>(
 ) -> Result<Vec<(&'h EndpointConfig, view::SessionLine, u64)>> {
     let mut found = Vec::new();
     for endpoint in host.selected(endpoint)? {
-        if has_sessions(endpoint).await?
-            && let Some(info) = look(endpoint, session).await?
+        if endpoint.engine.settings().await?.requires_session
+            && let Some(info) = endpoint.transport.session(&endpoint.source, session).await?
         {
             let queued = info.active;
             found.push((endpoint, line(endpoint, info).await?, queued));
@@ -280,18 +261,8 @@ fn ambiguous(session: &SessionId, found: &[(&EndpointConfig, view::SessionLine, 
     Error::Ambiguous { id: session.to_string(), choices }
 }
 
-fn idempotency_key(
-    kind: ActionKind,
-    endpoint: &EndpointConfig,
-    session: &SessionId,
-    caller: &Caller,
-) -> Option<String> {
-    own_key(caller, &format!("{}|{}|{session}", kind.name(), endpoint.name))
-}
-
 /// Accepts an action on a whole session.
 async fn accept(
-    host: &Host,
     guard: &RaceGuard<'_>,
     kind: ActionKind,
     session: &SessionId,
@@ -299,7 +270,7 @@ async fn accept(
     count: u64,
     caller: &Caller,
 ) -> Result<ActionId> {
-    let endpoint = guard.endpoint;
+    let (host, endpoint) = (guard.host, guard.endpoint);
     let mut control =
         Message { message_id: Some(fresh_id()?), session_id: Some(session.clone()), ..Message::default() };
     control.set_property(property::MESSAGE_TYPE, Value::string(kind.message_type().name()));
@@ -311,19 +282,13 @@ async fn accept(
         session: Some(session.clone()),
         reason: Some(reason.to_owned()),
         by: caller.name.clone(),
-        idempotency_key: idempotency_key(kind, endpoint, session, caller),
+        idempotency_key: idempotency_key(kind, endpoint, session.as_str(), caller),
         is_edit: false,
         newest_seen: guard.newest_seen(),
         control,
         source: endpoint.source.clone(),
     };
-    let entry = host.audit_entry(
-        Some(&endpoint.name),
-        caller,
-        kind.name(),
-        session.to_string(),
-        Some(reason.to_owned()),
-        count,
-    );
-    create_one(host, endpoint, new, entry).await
+    let (target, reason) = (session.to_string(), new.reason.clone());
+    let entry = host.audit_entry(Some(&endpoint.name), caller, kind.name(), target, reason, count);
+    guard.accept_one(new, entry).await
 }

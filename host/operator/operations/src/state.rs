@@ -10,12 +10,13 @@ use bytes::Bytes;
 use sprag_api::{
     Caller, Error, HandlerState, Page, Result,
     mask::{HIDDEN, Masks},
-    state::{Expiry, GetState, StateEntry, StateFilter, StateKey, StateUpdate, StateValue},
+    state::{Expiry, GetState, StateEntry, StateFilter, StateUpdate, StateValue},
     view::{Done, Listing, MessageView},
 };
 use sprag_core::{
     call,
     effect::StoreWrite,
+    ids::EndpointName,
     message::{Body, Message},
     run::{StateRead, StateWrite, UnitOfWork, Version},
     timer,
@@ -71,27 +72,27 @@ impl HandlerState for Host {
     }
 
     async fn get_state(&self, request: GetState, caller: &Caller) -> Result<StateValue> {
-        let target = &StateKey { endpoint: request.endpoint, key: request.key };
-        let (endpoint, stored) = find(self, target).await?.ok_or_else(|| missing(target))?;
+        let (name, key) = (request.endpoint.as_ref(), &request.key);
+        let (endpoint, stored) = find(self, name, key).await?.ok_or_else(|| missing(name, key))?;
         if !request.unmasked {
-            return Ok(view(endpoint, &target.key, stored, &self.config.masks));
+            return Ok(view(endpoint, key, stored, &self.config.masks));
         }
-        self.audit(Some(&endpoint.name), caller, "state-get-unmasked", target.key.clone(), None, 1).await?;
-        Ok(view(endpoint, &target.key, stored, &Masks::default()))
+        self.audit(Some(&endpoint.name), caller, "state-get-unmasked", key.clone()).await?;
+        Ok(view(endpoint, key, stored, &Masks::default()))
     }
 
     async fn update_state(&self, update: StateUpdate, caller: &Caller) -> Result<Done> {
         validate(&update, &self.config.masks).map_err(Error::Invalid)?;
-        let StateUpdate { key: target, version, value, expiry } = update;
-        let key = &target.key;
+        let StateUpdate { endpoint: name, ref key, version, value, expiry } = update;
+        let name = name.as_ref();
         let conflict = |cause: &str| Err(Error::Conflict(format!("key {key:?} {cause}; nothing was changed")));
-        let (endpoint, expires_at) = match (find(self, &target).await?, self.selected(target.endpoint.as_ref())?) {
+        let (endpoint, expires_at) = match (find(self, name, key).await?, self.selected(name)?) {
             (Some((endpoint, stored)), _) if stored.version.0 == version => (endpoint, stored.expires_at),
             (Some((_, stored)), _) if version == 0 => {
                 return conflict(&format!("exists with version {}", stored.version.0));
             }
             (Some((_, stored)), _) => return conflict(&format!("has version {}, not {version}", stored.version.0)),
-            (None, _) if value.is_none() => return Err(missing(&target)),
+            (None, _) if value.is_none() => return Err(missing(name, key)),
             (None, _) if version != 0 => return conflict("was deleted or has expired"),
             (None, []) => return Err(Error::NotFound("this host has no endpoints".to_owned())),
             (None, [endpoint]) => (endpoint, None),
@@ -120,7 +121,7 @@ impl HandlerState for Host {
 }
 
 fn validate(update: &StateUpdate, masks: &Masks) -> std::result::Result<(), String> {
-    let (key, Some(value)) = (&update.key.key, &update.value) else { return Ok(()) };
+    let (key, Some(value)) = (&update.key, &update.value) else { return Ok(()) };
     if timer::is_key(key) {
         return Err(format!("keys that start with {} are timers, which can only be deleted", timer::KEY_PREFIX));
     }
@@ -141,25 +142,29 @@ fn validate(update: &StateUpdate, masks: &Masks) -> std::result::Result<(), Stri
     Ok(())
 }
 
-async fn find<'h>(host: &'h Host, target: &StateKey) -> Result<Option<(&'h EndpointConfig, Versioned)>> {
+async fn find<'h>(
+    host: &'h Host,
+    name: Option<&EndpointName>,
+    key: &str,
+) -> Result<Option<(&'h EndpointConfig, Versioned)>> {
     // Masks cannot be applied to these values.
-    if call::is_key(&target.key) {
+    if call::is_key(key) {
         return Err(Error::Invalid(format!("keys that start with {} hold the answers of calls", call::KEY_PREFIX)));
     }
     let mut found = Vec::new();
-    for endpoint in host.selected(target.endpoint.as_ref())? {
-        found.extend(endpoint.records.state_get(&endpoint.name, &target.key).await?.map(|stored| (endpoint, stored)));
+    for endpoint in host.selected(name)? {
+        found.extend(endpoint.records.state_get(&endpoint.name, key).await?.map(|stored| (endpoint, stored)));
     }
     if found.len() > 1 {
         let choices = found.iter().map(|(endpoint, _)| endpoint.name.to_string()).collect();
-        return Err(Error::Ambiguous { id: target.key.clone(), choices });
+        return Err(Error::Ambiguous { id: key.to_owned(), choices });
     }
     Ok(found.pop())
 }
 
-fn missing(target: &StateKey) -> Error {
-    let at = target.endpoint.as_ref().map(|name| format!(" at endpoint {name}")).unwrap_or_default();
-    Error::NotFound(format!("there is no key {:?}{at}", target.key))
+fn missing(name: Option<&EndpointName>, key: &str) -> Error {
+    let at = name.map(|name| format!(" at endpoint {name}")).unwrap_or_default();
+    Error::NotFound(format!("there is no key {key:?}{at}"))
 }
 
 /// Masks apply to a value as they do to a message body.

@@ -15,10 +15,7 @@ const BATCH: u32 = 1_000;
 #[async_trait]
 impl Storage for Host {
     async fn purge_events(&self, request: PurgeEvents, caller: &Caller) -> Result<view::Done> {
-        let endpoints = match &request.endpoint {
-            Some(name) => std::slice::from_ref(self.endpoint(name)?),
-            None => &self.config.endpoints[..],
-        };
+        let endpoints = self.selected(request.endpoint.as_ref())?;
         // With a cut-off in the future, the purge of a busy endpoint would not end.
         let now = self.now().after(Duration::from_millis(1));
         let before = request.before.map_or(now, |before| before.0.min(now));

@@ -13,7 +13,6 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use sprag_api::view::{HealthCheck, Stall, StallKind};
 use sprag_core::time::Skew;
 use sprag_store::{Store, query};
@@ -38,8 +37,6 @@ pub(crate) struct Report {
     pub(crate) checks: Vec<HealthCheck>,
     pub(crate) stalls: Vec<Stall>,
 }
-
-pub(crate) type SharedReport = Mutex<Report>;
 
 pub struct Watchdog {
     host: Arc<Host>,

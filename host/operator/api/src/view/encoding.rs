@@ -4,7 +4,7 @@ use base64::{
     Engine as _, alphabet,
     engine::general_purpose::{GeneralPurpose, NO_PAD, STANDARD},
 };
-use sprag_core::message::Value;
+use sprag_core::message::{Value, uuid_text};
 
 /// A property's value in JSON. Bytes are base64; what JSON has no type for is its text.
 pub fn value_json(value: &Value) -> serde_json::Value {
@@ -24,7 +24,7 @@ pub fn value_json(value: &Value) -> serde_json::Value {
         Value::Double(n) => (*n).into(),
         Value::Char(c) => c.to_string().into(),
         Value::Timestamp(at) => at.to_string().into(),
-        Value::Uuid(bytes) => uuid(bytes).into(),
+        Value::Uuid(bytes) => uuid_text(bytes).into(),
         Value::Binary(bytes) | Value::Decimal(bytes) => base64(bytes).into(),
         Value::Described(described) => value_json(&described.1),
         Value::String(text) | Value::Symbol(text) => text.as_ref().into(),
@@ -38,17 +38,6 @@ pub fn value_json(value: &Value) -> serde_json::Value {
                 .collect(),
         ),
     }
-}
-
-fn uuid(bytes: &[u8; 16]) -> String {
-    let mut text = String::with_capacity(36);
-    for (index, byte) in bytes.iter().enumerate() {
-        if matches!(index, 4 | 6 | 8 | 10) {
-            text.push('-');
-        }
-        text.push_str(&format!("{byte:02x}"));
-    }
-    text
 }
 
 /// RFC 4648, with padding.

@@ -2,7 +2,7 @@
 
 use axum::{Json, http::Method};
 use sprag_api::{
-    state::{DeleteState, Expiry, GetState, SetState, StateEntry, StateFilter, StateKey, StateUpdate, StateValue},
+    state::{DeleteState, Expiry, GetState, SetState, StateEntry, StateFilter, StateUpdate, StateValue},
     view::{Done, Listing, base64_decode},
 };
 
@@ -41,7 +41,7 @@ async fn get(context: Context, Asked(mut query): Asked<GetState>) -> Answer<Stat
 }
 
 async fn set(context: Context, Input(input): Input<SetState>) -> Answer<Done> {
-    let key = StateKey { endpoint: context.access.only(input.endpoint)?, key: input.key };
+    let (endpoint, key) = (context.access.only(input.endpoint)?, input.key);
     let value = match (input.value, input.value_base64) {
         (Some(text), None) => text.into_bytes(),
         (None, Some(text)) => base64_decode(&text).ok_or_else(|| invalid_body("`value_base64` is not base64"))?,
@@ -52,12 +52,12 @@ async fn set(context: Context, Input(input): Input<SetState>) -> Answer<Done> {
         Some("none") => Expiry::Never,
         Some(text) => Expiry::After(duration::parse(text).map_err(sprag_api::Error::Invalid)?),
     };
-    let update = StateUpdate { key, version: input.version, value: Some(value.into()), expiry };
+    let update = StateUpdate { endpoint, key, version: input.version, value: Some(value.into()), expiry };
     Ok(Json(context.operations.update_state(update, &context.caller.because(input.reason)).await?))
 }
 
 async fn delete(context: Context, Input(input): Input<DeleteState>) -> Answer<Done> {
-    let key = StateKey { endpoint: context.access.only(input.endpoint)?, key: input.key };
-    let update = StateUpdate { key, version: input.version, value: None, expiry: Expiry::Never };
+    let (endpoint, key) = (context.access.only(input.endpoint)?, input.key);
+    let update = StateUpdate { endpoint, key, version: input.version, value: None, expiry: Expiry::Never };
     Ok(Json(context.operations.update_state(update, &context.caller.because(input.reason)).await?))
 }

@@ -37,14 +37,12 @@ struct Pending {
     dropped: u64,
 }
 
-struct Recorder {
-    pending: Mutex<Pending>,
-}
+struct Recorder(Mutex<Pending>);
 
 impl Observer for Recorder {
     fn signal(&self, signal: &Signal, _: Option<Timestamp>) {
         let entry = (signal.clone(), sprag_clock::now());
-        let mut pending = self.pending.lock();
+        let mut pending = self.0.lock();
         if pending.signals.len() == MAX_BATCH {
             pending.signals.pop_front();
             pending.dropped += 1;
@@ -69,7 +67,7 @@ fn batch_key(host: &str, end: u64) -> String {
 
 impl Feed {
     pub(super) fn new(signals: &Signals) -> Self {
-        let recorder = Arc::new(Recorder { pending: Mutex::default() });
+        let recorder = Arc::new(Recorder(Mutex::default()));
         signals.observe(recorder.clone());
         let (written, cursors) = Default::default();
         Self { signals: signals.clone(), recorder, _attention: None, next_event: 0, written, cursors }
@@ -80,12 +78,12 @@ impl Feed {
         self._attention = is_wanted.then(|| self.signals.attention());
         if !is_wanted {
             let oldest = sprag_clock::now().before(BACKLOG);
-            let mut pending = self.recorder.pending.lock();
+            let mut pending = self.recorder.0.lock();
             pending.signals.retain(|(_, at)| *at >= oldest);
             pending.dropped = 0;
             return Ok(self.next_event);
         }
-        let Pending { signals, dropped } = std::mem::take(&mut *self.recorder.pending.lock());
+        let Pending { signals, dropped } = std::mem::take(&mut *self.recorder.0.lock());
         if !signals.is_empty() {
             self.next_event += dropped + signals.len() as u64;
             let events = signals.into_iter().map(|(signal, at)| live::event(signal, at)).collect();
