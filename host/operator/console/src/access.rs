@@ -268,14 +268,19 @@ struct Browser {
     access: Access,
 }
 
+#[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
+struct Credentials {
+    entries: Vec<Entry>,
+    tickets: Vec<Ticket>,
+    browsers: Vec<Browser>,
+}
+
 /// All tokens of a host.
 pub(crate) struct Tokens {
     own: Hash,
     operator: String,
     file: Option<PathBuf>,
-    entries: Mutex<Vec<Entry>>,
-    tickets: Mutex<Vec<Ticket>>,
-    browsers: Mutex<Vec<Browser>>,
+    credentials: Mutex<Credentials>,
     /// A copy of the sessions that are valid on every host.
     shared_browsers: Mutex<Vec<Browser>>,
 }
@@ -300,13 +305,12 @@ impl Tokens {
             Some(path) => read(path).map_err(|why| (path.clone(), why))?,
             None => Vec::new(),
         };
+        let credentials = Mutex::new(Credentials { entries, ..Credentials::default() });
         Ok(Self {
             own: Hash::of(own),
             operator: operator.to_owned(),
             file,
-            entries: Mutex::new(entries),
-            tickets: Mutex::default(),
-            browsers: Mutex::default(),
+            credentials,
             shared_browsers: Mutex::default(),
         })
     }
@@ -333,26 +337,19 @@ impl Tokens {
             return Some(self.own());
         }
         // All are looked at, so that the time says nothing about which one it is.
-        let kept = self
-            .entries
-            .lock()
-            .iter()
-            .fold(None, |found, entry| if entry.hash == shown { Some(entry.access()) } else { found });
-        let browser = self
-            .browsers
-            .lock()
-            .iter()
-            .chain(self.shared_browsers.lock().iter())
-            .fold(None, |found, browser| if browser.hash == shown { Some(browser.access.clone()) } else { found });
-        kept.or(browser.map(|access| Access { rate: self.rate_of(&access), ..access }))
-            .filter(|access| self.holds(access))
-    }
-
-    /// A browser session has the rate of the token that created it.
-    fn rate_of(&self, session: &Access) -> Option<NonZeroU32> {
-        let entries = self.entries.lock();
-        let token = entries.iter().find(|entry| session.ground == Ground::Kept(entry.hash));
-        token.map_or(session.role.default_rate(), |entry| entry.line.rate)
+        let access = {
+            let (own, shared) = (self.credentials.lock(), self.shared_browsers.lock());
+            let kept =
+                own.entries.iter().fold(None, |found, entry| if entry.hash == shown { Some(entry) } else { found });
+            let browsers = own.browsers.iter().chain(shared.iter());
+            let browser = browsers.fold(None, |found, it| if it.hash == shown { Some(&it.access) } else { found });
+            kept.map(Entry::access).or(browser.map(|session| {
+                // A browser session has the rate of the token that created it.
+                let token = own.entries.iter().find(|entry| session.ground == Ground::Kept(entry.hash));
+                Access { rate: token.map_or(session.role.default_rate(), |entry| entry.line.rate), ..session.clone() }
+            }))
+        };
+        access.filter(|access| self.holds(access))
     }
 
     /// Whether an access that was right once still is.
@@ -361,13 +358,13 @@ impl Tokens {
         access.expires_at.is_none_or(|until| now < until.0)
             && match access.ground {
                 Ground::Host | Ground::Provider => true,
-                Ground::Kept(hash) => self.entries.lock().iter().any(|entry| entry.hash == hash),
+                Ground::Kept(hash) => self.credentials.lock().entries.iter().any(|entry| entry.hash == hash),
             }
     }
 
     /// Those that are kept, without themselves.
     pub(crate) fn list(&self) -> Vec<TokenLine> {
-        self.entries.lock().iter().map(|entry| entry.line.clone()).collect()
+        self.credentials.lock().entries.iter().map(|entry| entry.line.clone()).collect()
     }
 
     pub(crate) fn create(
@@ -393,7 +390,7 @@ impl Tokens {
             created_by: by.to_owned(),
             expires_at: lasts.map(|lasts| now.after(lasts).into()),
         };
-        let mut entries = self.entries.lock();
+        let entries = &mut self.credentials.lock().entries;
         entries.retain(|entry| entry.line.expires_at.is_none_or(|until| now < until.0));
         if entries.iter().any(|entry| entry.line.name == name) {
             return Err(Error::Exists(name.to_owned()));
@@ -402,7 +399,7 @@ impl Tokens {
             return Err(Error::Full);
         }
         entries.push(Entry { hash: Hash::of(&token), line: line.clone() });
-        if let Err(error) = self.write(&entries) {
+        if let Err(error) = self.write(entries) {
             entries.pop();
             return Err(error);
         }
@@ -411,12 +408,12 @@ impl Tokens {
 
     /// Answers which tokens were made under its name; None: there is no such token.
     pub(crate) fn revoke(&self, name: &str) -> Result<Option<Vec<String>>, Error> {
-        let mut entries = self.entries.lock();
+        let entries = &mut self.credentials.lock().entries;
         let Some(at) = entries.iter().position(|entry| entry.line.name == name) else {
             return Ok(None);
         };
         let revoked = entries.remove(at);
-        if let Err(error) = self.write(&entries) {
+        if let Err(error) = self.write(entries) {
             entries.insert(at, revoked);
             return Err(error);
         }
@@ -429,7 +426,7 @@ impl Tokens {
         let ticket = random("");
         let (hash, now) = (Hash::of(&ticket), sprag_clock::now());
         let link = hex(&hash.0[..4]);
-        let mut tickets = self.tickets.lock();
+        let tickets = &mut self.credentials.lock().tickets;
         tickets.retain(|ticket| now < ticket.until);
         if tickets.len() >= MOST {
             tickets.remove(0);
@@ -444,7 +441,7 @@ impl Tokens {
         let shown = Hash::of(ticket);
         let now = sprag_clock::now();
         let ticket = {
-            let mut tickets = self.tickets.lock();
+            let tickets = &mut self.credentials.lock().tickets;
             let at = tickets.iter().position(|ticket| ticket.hash == shown && now < ticket.until)?;
             tickets.remove(at)
         };
@@ -455,7 +452,7 @@ impl Tokens {
         let expires_at = Some(ticket.access.expires_at.map_or(until, |makers| makers.min(until)));
         let access = Access { expires_at, ..ticket.access };
         let token = random("sprag-browser-");
-        let mut browsers = self.browsers.lock();
+        let browsers = &mut self.credentials.lock().browsers;
         browsers.retain(|browser| browser.access.expires_at.is_none_or(|until| now < until.0));
         if browsers.len() >= MOST {
             browsers.remove(0);
@@ -508,11 +505,7 @@ fn random(prefix: &str) -> String {
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

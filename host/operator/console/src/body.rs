@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use axum::{
-    body::{Body, HttpBody as _},
+    body::{Body, HttpBody as _, to_bytes},
     http::{HeaderMap, header},
+    response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 
 use crate::{
     listener::READ_TIMEOUT,
-    problem::{BAD_REQUEST, Problem, TIMED_OUT, TOO_LARGE},
+    problem::{BAD_REQUEST, INTERNAL, Problem, TIMED_OUT, TOO_LARGE},
 };
 
 /// How long the rest of a refused body is discarded. Many clients read the response only after they have sent all of it.
@@ -61,4 +62,16 @@ pub(crate) async fn read_metered(
     }
     let limit = if limit >> 20 > 0 { format!("{} MiB", limit >> 20) } else { format!("{limit} bytes") };
     Err(Problem::new(TOO_LARGE, format!("the request exceeds the limit of {limit}")))
+}
+
+/// Copies a response's body, if it is already in memory and has at most `limit` bytes. A stream has no known length.
+pub(crate) async fn copy(response: Response, limit: usize) -> (Response, Option<Bytes>) {
+    if response.body().size_hint().exact().is_none_or(|length| length > limit as u64) {
+        return (response, None);
+    }
+    let (parts, body) = response.into_parts();
+    match to_bytes(body, limit).await {
+        Ok(body) => (Response::from_parts(parts, Body::from(body.clone())), Some(body)),
+        Err(error) => (Problem::new(INTERNAL, format!("cannot read the response body: {error}")).into_response(), None),
+    }
 }

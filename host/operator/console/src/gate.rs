@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
-    body::{Body, HttpBody as _, to_bytes},
+    body::Body,
     extract::{Request, State},
     http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header},
     middleware::Next,
@@ -75,7 +75,7 @@ pub(crate) async fn api(State(shared): State<Arc<Shared>>, mut request: Request,
         return refusal;
     }
     let asked = (request.method() == Method::GET).then(|| request.headers().get(header::IF_NONE_MATCH).cloned());
-    let response = crate::idempotency::once(shared, request, next).await;
+    let response = crate::idempotency::once(shared, request, next).await.into_response();
     let Some(known) = asked else { return response };
     tagged(response, known).await
 }
@@ -140,28 +140,20 @@ const LARGEST_TAGGED: usize = 64 << 20;
 /// Gives what is read an ETag, and says "not modified" to who has it already.
 async fn tagged(response: Response, known: Option<HeaderValue>) -> Response {
     let json = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
-    // Only what is in memory already: a stream has no end, and no length.
-    let whole = response.body().size_hint().exact().is_some_and(|length| length <= LARGEST_TAGGED as u64);
-    if response.status() != StatusCode::OK || !json || !whole {
+    if response.status() != StatusCode::OK || !json {
         return response;
     }
-    let (mut parts, body) = response.into_parts();
-    let body = match to_bytes(body, LARGEST_TAGGED).await {
-        Ok(body) => body,
-        Err(error) => {
-            let detail = format!("cannot read the response body: {error}");
-            return Problem::new((StatusCode::INTERNAL_SERVER_ERROR, "SPR0299"), detail).into_response();
-        }
-    };
+    let (mut response, body) = crate::body::copy(response, LARGEST_TAGGED).await;
+    let Some(body) = body else { return response };
     let (tag, matches) = etag(&body, known.as_ref());
-    parts.headers.insert(header::ETAG, tag);
+    response.headers_mut().insert(header::ETAG, tag);
     if matches {
-        parts.status = StatusCode::NOT_MODIFIED;
-        parts.headers.remove(header::CONTENT_TYPE);
-        parts.headers.remove(header::CONTENT_LENGTH);
-        return Response::from_parts(parts, Body::empty());
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+        *response.body_mut() = Body::empty();
+        response.headers_mut().remove(header::CONTENT_TYPE);
+        response.headers_mut().remove(header::CONTENT_LENGTH);
     }
-    Response::from_parts(parts, Body::from(body))
+    response
 }
 
 /// The ETag of a body, and whether `If-None-Match` lists it. Two bodies do not share half a SHA-256 by accident.

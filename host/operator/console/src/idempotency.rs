@@ -10,7 +10,7 @@ mod shared;
 use std::sync::Arc;
 
 use axum::{
-    body::{Body, HttpBody as _, to_bytes},
+    body::Body,
     extract::Request,
     http::{HeaderMap, HeaderName, Method, StatusCode},
     middleware::Next,
@@ -71,26 +71,19 @@ pub(crate) fn key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     }
 }
 
-pub(crate) async fn once(shared: Arc<Shared>, request: Request, next: Next) -> Response {
+pub(crate) async fn once(shared: Arc<Shared>, request: Request, next: Next) -> Result<Response, Problem> {
     // A repeated query must see the current data.
     if request.uri().path().starts_with("/query/") {
-        return next.run(request).await;
+        return Ok(next.run(request).await);
     }
-    let key = match key(request.headers()) {
-        // A call's key is its message id, and the endpoint stores its answer.
-        Ok(_) if request.uri().path().starts_with("/call/") => return next.run(request).await,
-        Ok(Some(key)) if request.method() != Method::GET => key,
-        Ok(_) => return next.run(request).await,
-        Err(problem) => return problem.into_response(),
-    };
+    // A call's key is its message id, and the endpoint stores its answer.
+    let applies = request.method() != Method::GET && !request.uri().path().starts_with("/call/");
+    let Some(key) = key(request.headers())?.filter(|_| applies) else { return Ok(next.run(request).await) };
     // A key is its sender's own: another's request with the same one has another answer.
     let sender = request.extensions().get::<Access>().map_or("", |access| access.name.as_str());
     let key = format!("{sender} {key}");
     let (parts, body) = request.into_parts();
-    let body = match crate::body::read(&parts.headers, body, MAX_REQUEST).await {
-        Ok(body) => body,
-        Err(problem) => return problem.into_response(),
-    };
+    let body = crate::body::read(&parts.headers, body, MAX_REQUEST).await?;
     let head = format!("{}\0{}\0", parts.method, parts.uri);
     let digest: [u8; 32] = Sha256::new_with_prefix(head).chain_update(&body).finalize().into();
     let request = Request::from_parts(parts, Body::from(body));
@@ -103,21 +96,16 @@ pub(crate) async fn once(shared: Arc<Shared>, request: Request, next: Next) -> R
         }
     });
     let result = result.await.unwrap_or_else(|error| Err(sprag_api::Error::Unavailable(error.to_string())));
-    result.map_err(Problem::from).into_response()
+    Ok(result?)
 }
 
 /// Returns the response, and a copy if a repeated request should get the same one.
 async fn capture(response: Response) -> (Response, Option<SavedResponse>) {
-    let is_small = response.body().size_hint().exact().is_some_and(|length| length <= LARGEST_ANSWER as u64);
     // A server's failure is no answer to keep: the repeat may do better.
-    if !is_small || response.status().is_server_error() || response.extensions().get::<Unkept>().is_some() {
+    if response.status().is_server_error() || response.extensions().get::<Unkept>().is_some() {
         return (response, None);
     }
-    let (parts, body) = response.into_parts();
-    let Ok(body) = to_bytes(body, LARGEST_ANSWER).await else {
-        let problem = Problem::new((StatusCode::INTERNAL_SERVER_ERROR, "SPR0299"), "cannot read the response body");
-        return (problem.into_response(), None);
-    };
-    let saved = (parts.status, parts.headers.clone(), body.clone());
-    (Response::from_parts(parts, Body::from(body)), Some(saved))
+    let (response, body) = crate::body::copy(response, LARGEST_ANSWER).await;
+    let saved = body.map(|body| (response.status(), response.headers().clone(), body));
+    (response, saved)
 }

@@ -36,6 +36,7 @@ pub(crate) const TOO_MANY: (StatusCode, &str) = (StatusCode::TOO_MANY_REQUESTS, 
 /// As the conflict of an action: it does not go together with what is there.
 pub(crate) const TAKEN: (StatusCode, &str) = (StatusCode::CONFLICT, "SPR0203");
 pub(crate) const FORBIDDEN: (StatusCode, &str) = (StatusCode::FORBIDDEN, "SPR0219");
+pub(crate) const INTERNAL: (StatusCode, &str) = (StatusCode::INTERNAL_SERVER_ERROR, "SPR0299");
 
 impl Problem {
     pub(crate) fn new((status, code): (StatusCode, &str), detail: impl Into<String>) -> Self {

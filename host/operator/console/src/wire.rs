@@ -7,7 +7,10 @@ mod utf8;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value as Json, value::RawValue};
+use serde_json::{
+    Value as Json,
+    value::{RawValue, to_raw_value},
+};
 pub(crate) use sprag_api::headers::read_headers;
 use sprag_api::{
     exchange::plain_scalar,
@@ -87,7 +90,7 @@ impl NewMessage {
     /// Text as text, anything else as base64.
     pub fn set_body(&mut self, bytes: Vec<u8>) {
         match String::from_utf8(bytes) {
-            Ok(text) => self.body = Some(text_body(&text)),
+            Ok(text) => self.body = Some(to_raw_value(&text).expect("a string is valid JSON")),
             Err(error) => self.body_base64 = Some(base64(error.as_bytes())),
         }
     }
@@ -173,10 +176,6 @@ fn checked<T: From<String>>(what: &str, text: Option<String>) -> Result<Option<T
         }
         _ => Ok(Some(text.into())),
     }
-}
-
-fn text_body(text: &str) -> Box<RawValue> {
-    serde_json::value::to_raw_value(text).expect("a string is valid JSON")
 }
 
 /// Reuses the text's buffer, so that a large body is not held a third time.

@@ -191,13 +191,6 @@ impl Way {
         })
     }
 
-    fn together(&self) -> usize {
-        match self {
-            Self::Web(_) => 1,
-            Self::Entity { .. } => TOGETHER,
-        }
-    }
-
     async fn send(&self, told: &Arc<[Told]>, hook: &Hook) -> Result<(), Fault> {
         match self {
             Self::Web(post) => {
@@ -222,11 +215,12 @@ pub(crate) async fn run(
     way: Way,
     mut closing: watch::Receiver<bool>,
 ) {
+    let together = if matches!(way, Way::Web(_)) { 1 } else { TOGETHER };
     let mut is_closing = false;
     loop {
         let mut taken = Vec::new();
         tokio::select! {
-            count = queue.recv_many(&mut taken, way.together()) => if count == 0 { return },
+            count = queue.recv_many(&mut taken, together) => if count == 0 { return },
             // A sender that is gone says the same.
             _ = closing.wait_for(|closing| *closing), if !is_closing => {
                 is_closing = true;

@@ -33,7 +33,6 @@ pub use post::Address;
 pub use signature::Secret;
 
 /// One hook.
-#[derive(Debug)]
 pub struct Config {
     pub name: String,
     pub signals: BTreeSet<Lifecycle>,
@@ -64,15 +63,6 @@ pub enum To {
         /// The endpoints that read it: nothing is told about them, or their circuits would fill it with themselves.
         readers: BTreeSet<EndpointName>,
     },
-}
-
-impl std::fmt::Debug for To {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Web { address, .. } => write!(f, "{address}"),
-            Self::Entity { entity, .. } => write!(f, "{entity}"),
-        }
-    }
 }
 
 #[derive(Debug, thiserror::Error)]

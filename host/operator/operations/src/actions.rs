@@ -25,17 +25,13 @@ use sprag_store::{
     ActionRefused, NewAction,
     query::{self, AuditEntry},
 };
-use sprag_transport::Transport;
 use tokio::time::Instant;
 
 use super::{
     Host, exchange, listings, needs_reason,
     race::{self, RaceGuard, Snapshots},
 };
-use sprag_worker::{
-    config::EndpointConfig,
-    trace::{self, Ending},
-};
+use sprag_worker::{config::EndpointConfig, trace};
 
 /// Sends messages that may have reserved properties.
 pub(super) async fn send_unchecked(
@@ -46,7 +42,14 @@ pub(super) async fn send_unchecked(
 ) -> Result<Vec<view::Sent>> {
     let ids: Vec<Option<MessageId>> = messages.iter().map(|message| message.message_id.clone()).collect();
     let transport = host.transport_of(entity).await?;
-    let traced = trace_sent(host, transport, entity, &mut messages, within);
+    // A message without a trace context gets a span of its own or, if tracing is off, its sender's context.
+    let mut traced = None;
+    if let Some(tracer) = host.config.signals.tracer() {
+        let reader = host.config.endpoints.iter().find(|endpoint| Arc::ptr_eq(&endpoint.transport, transport));
+        traced = tracer.sends(reader.map(|endpoint| &endpoint.name), entity, &mut messages, within);
+    } else if let Some(within) = within {
+        messages.iter_mut().filter(|message| message.trace().is_none()).for_each(|message| message.set_trace(within));
+    }
     let began = Instant::now();
     let sent = transport.send_with_receipts(entity, messages).await;
     trace::tell(traced, began.elapsed(), sent.as_ref().err());
@@ -57,23 +60,6 @@ pub(super) async fn send_unchecked(
         view::Sent { message_id, sequence_number, unmatched: unmatched == Some(true) }
     };
     Ok(ids.into_iter().map(confirm).collect())
-}
-
-/// Messages that carry no trace context get one: a span of their own, or, where nobody makes spans, what their sender is within.
-fn trace_sent(
-    host: &Host,
-    transport: &Arc<dyn Transport>,
-    entity: &EntityName,
-    messages: &mut [Message],
-    within: Option<&Trace>,
-) -> Option<Ending> {
-    if let Some(tracer) = host.config.signals.tracer() {
-        let reader = host.config.endpoints.iter().find(|endpoint| Arc::ptr_eq(&endpoint.transport, transport));
-        return tracer.sends(reader.map(|endpoint| &endpoint.name), entity, messages, within);
-    }
-    let within = within?;
-    messages.iter_mut().filter(|message| message.trace().is_none()).for_each(|message| message.set_trace(within));
-    None
 }
 
 /// Only the host may write these (P31).
@@ -260,8 +246,7 @@ impl Actions for Host {
         exchange::link(self, &row.endpoint, &row.outcome.event_id, format!("a copy was sent to {to}"), copy, caller)
             .await;
         let target = format!("{} to {to}", row.outcome.event_id);
-        let view::Done { audit_error, .. } =
-            self.audited(Some(&row.endpoint), caller, "resubmit-to", target, None, 1).await;
+        let audit_error = self.audited(Some(&row.endpoint), caller, "resubmit-to", target, None, 1).await.audit_error;
         Ok(view::Copied {
             sent: view::Sent { message_id: Some(id), sequence_number: None, unmatched: false },
             audit_error,

@@ -32,10 +32,6 @@ pub(super) async fn entity_error(error: transport::Error, transports: &[Arc<dyn 
     })
 }
 
-pub(super) fn store_page(page: &sprag_api::Page) -> query::Page {
-    query::Page { after: page.after.clone(), limit: page.limit.clamp(1, sprag_api::Page::MAX) }
-}
-
 pub(super) fn event(row: query::EventRow) -> view::Event {
     let query::EventRow { endpoint, outcome, .. } = row;
     view::Event {

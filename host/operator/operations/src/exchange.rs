@@ -4,7 +4,6 @@ use async_trait::async_trait;
 use sprag_api::{
     Caller, Error, Exchange, Result,
     exchange::{Export, ExportedEvent, ExportedFrom, ExportedMessage, Import, ImportError, Imported, VERSION},
-    view,
 };
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, Published, StoreWrite},
@@ -123,8 +122,7 @@ impl Exchange for Host {
             link(self, &file.event.endpoint, &file.event.event_id, format!("imported to {to}"), left, caller).await;
         }
         let target = format!("{} to {}", file.event.event_id, endpoint.name);
-        let view::Done { audit_error, .. } =
-            self.audited(Some(&endpoint.name), caller, "import", target, None, 1).await;
+        let audit_error = self.audited(Some(&endpoint.name), caller, "import", target, None, 1).await.audit_error;
         Ok(Imported { endpoint: endpoint.name.clone(), event_id, message_id, audit_error })
     }
 }

@@ -105,7 +105,7 @@ async fn turned(
     if let Some(cluster) = &host.cluster {
         cluster.announce_intake_change(name);
     }
-    let view::Done { audit_error, .. } = host.audited(Some(name), caller, verb, name.to_string(), reason, 1).await;
+    let audit_error = host.audited(Some(name), caller, verb, name.to_string(), reason, 1).await.audit_error;
     Ok(view::EndpointTurned { endpoint: describe(host, endpoint).await, audit_error })
 }
 

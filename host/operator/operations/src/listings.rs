@@ -48,7 +48,7 @@ macro_rules! across {
                 next = Some(format!("{}:", $index));
                 break;
             }
-            let page = convert::store_page(&Page { after: within.take(), limit: left });
+            let page = query::Page { after: within.take(), limit: left.min(Page::MAX) };
             let listing = store.$method($($filter,)* &page).await?;
             items.extend(listing.items.into_iter().map(|$row| $convert));
             if let Some(inner) = listing.next {

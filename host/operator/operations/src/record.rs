@@ -62,8 +62,7 @@ impl Records for Host {
             )));
         }
         let (verb, target) = ("skip-record", seen.event_id.to_string());
-        let view::Done { audit_error, .. } =
-            self.audited(Some(&name), caller, verb, target, Some(clip(reason)), 1).await;
+        let audit_error = self.audited(Some(&name), caller, verb, target, Some(clip(reason)), 1).await.audit_error;
         let event = view::Event {
             outcome: Outcome::Skipped,
             reason: said,

@@ -48,14 +48,14 @@ impl Storage for Host {
             return Err(Error::Invalid(format!("{file:?} is not an absolute path on the host's machine")));
         }
         let bytes = self.config.backup.backup(path).await?;
-        let view::Done { audit_error, .. } = self.audited(None, caller, "backup", file.to_owned(), None, 1).await;
+        let audit_error = self.audited(None, caller, "backup", file.to_owned(), None, 1).await.audit_error;
         Ok(view::BackupDone { file: file.to_owned(), bytes, audit_error })
     }
 
     async fn take_backup(&self, caller: &Caller) -> Result<TakenBackup> {
         let file = self.config.backup.take().await?;
         let target = "download".to_owned();
-        let view::Done { audit_error, .. } = self.audited(None, caller, "backup", target, None, 1).await;
+        let audit_error = self.audited(None, caller, "backup", target, None, 1).await.audit_error;
         Ok(TakenBackup { file, audit_error })
     }
 }

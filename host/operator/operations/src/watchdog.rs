@@ -207,13 +207,8 @@ pub fn describe_skew(skew: Skew) -> Option<String> {
 }
 
 /// Since when each key has been in every sample.
+#[derive(Default)]
 struct FirstSeen<K>(HashMap<K, Instant>);
-
-impl<K> Default for FirstSeen<K> {
-    fn default() -> Self {
-        Self(HashMap::new())
-    }
-}
 
 impl<K: Eq + Hash> FirstSeen<K> {
     /// Returns the age of each key of a new sample.

@@ -7,19 +7,12 @@ use serde::{Deserialize, Serialize};
 use sprag_api::{Error, Result, shared::SharedState};
 use tokio::time::{Instant, timeout};
 
-use super::{Access, Browser, Entry, Ground, Ticket, Tokens};
+use super::{Access, Credentials, Ground, Tokens};
 
 const KEY: &str = "tokens";
 /// Operators need the console during a database outage, so authentication then uses the last copy.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-#[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
-struct Credentials {
-    entries: Vec<Entry>,
-    tickets: Vec<Ticket>,
-    browsers: Vec<Browser>,
-}
 
 /// Unlike the API's form of [`Access`], this includes the token that the access depends on.
 #[derive(Serialize, Deserialize)]
@@ -61,7 +54,7 @@ impl TokenStore {
             if read_at.is_none_or(|at| at <= requested_at) {
                 let started = Instant::now();
                 let stored: Credentials = state.get(KEY).await?.0.unwrap_or_default();
-                *self.local.entries.lock() = stored.entries;
+                self.local.credentials.lock().entries = stored.entries;
                 *self.local.shared_browsers.lock() = stored.browsers;
                 *read_at = Some(started);
             }
@@ -91,17 +84,11 @@ impl TokenStore {
                 own: self.local.own,
                 operator: self.local.operator.clone(),
                 file: None,
-                entries: Mutex::new(before.entries.clone()),
-                tickets: Mutex::new(before.tickets.clone()),
-                browsers: Mutex::new(before.browsers.clone()),
+                credentials: Mutex::new(before.clone()),
                 shared_browsers: Mutex::default(),
             };
             let result = change(&draft);
-            let after = Credentials {
-                entries: draft.entries.into_inner(),
-                tickets: draft.tickets.into_inner(),
-                browsers: draft.browsers.into_inner(),
-            };
+            let after = draft.credentials.into_inner();
             if after == before || state.compare_and_set(KEY, version, &after, None).await? {
                 return Ok(result);
             }

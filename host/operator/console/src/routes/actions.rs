@@ -75,24 +75,17 @@ pub(super) fn routes() -> Vec<Route> {
 
 fn on_event(path: &'static str, kind: ActionKind) -> Route {
     let handler =
-        move |context: Context,
-              Named(event): Named<String>,
-              Asked(wait): Asked<Wait>,
-              Input(input): Input<EventActionRequest>| act(context, kind, event, input, wait);
+        move |context, Named(event), Asked(wait), Input(input): Input<_>| act(context, kind, event, input, wait);
     route(Method::POST, path, Role::Operator, handler).returns::<Action>()
 }
 
 fn on_group(path: &'static str, kind: ActionKind) -> Route {
-    let handler = move |context: Context, Named(keys): Named<String>, Input(input): Input<GroupAction>| {
-        act_on_group(context, kind, keys, input)
-    };
+    let handler = move |context, Named(keys), Input(input): Input<_>| act_on_group(context, kind, keys, input);
     route(Method::POST, path, Role::Operator, handler).returns::<GroupResult>()
 }
 
 fn on_outbox(path: &'static str, resolution: OutboxResolution) -> Route {
-    let handler = move |context: Context, Named(id): Named<i64>, Input(why): Input<Reason>| {
-        resolve_outbox(context, id, resolution, why)
-    };
+    let handler = move |context, Named(id), Input(why): Input<_>| resolve_outbox(context, id, resolution, why);
     route(Method::POST, path, Role::Operator, handler)
 }
 

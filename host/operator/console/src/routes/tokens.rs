@@ -195,22 +195,16 @@ struct SignedIn {
 }
 
 /// Exchanges what a one-time link carried for a token. The caller has no token yet, so all attempts share one limit.
-pub(super) async fn exchange(State(shared): Ops, Input(input): Input<Ticket, 4_096>) -> Response {
+pub(super) async fn exchange(State(shared): Ops, Input(input): Input<Ticket, 4_096>) -> Result<Response, Problem> {
     if let Err(wait) = shared.limits.sign_in() {
-        return too_many(wait, "too many failed authentication attempts");
+        return Ok(too_many(wait, "too many failed authentication attempts"));
     }
-    let session = match shared.token_store.exchange(&input.ticket).await {
-        Ok(session) => session,
-        Err(error) => return Problem::from(error).into_response(),
-    };
-    let Some((token, access)) = session else {
-        return Problem::new(
-            UNAUTHORIZED,
-            "the link is used or expired, or its token is no longer valid; create a new link with `sprag console`",
-        )
-        .into_response();
+    let Some((token, access)) = shared.token_store.exchange(&input.ticket).await? else {
+        let detail =
+            "the link is used or expired, or its token is no longer valid; create a new link with `sprag console`";
+        return Err(Problem::new(UNAUTHORIZED, detail));
     };
     let name = access.link.clone().unwrap_or_default();
     let audit_error = noted_meanwhile(Context::new(shared, access, None), "link-use", name).await;
-    Json(SignedIn { token, audit_error }).into_response()
+    Ok(Json(SignedIn { token, audit_error }).into_response())
 }
