@@ -62,6 +62,8 @@ pub(crate) async fn open(config: &Config) -> Result<Engine, Failure> {
 /// What endpoints are put together from: transports and stores, each once.
 pub(crate) struct Parts {
     pub(super) engine: HostEngine,
+    /// The engine's transport. Listings and relays recognise a shared transport by its pointer.
+    local: Arc<dyn ReceivingTransport>,
     remote: BTreeMap<String, Arc<dyn ReceivingTransport>>,
     memory: Arc<dyn Store>,
     databases: BTreeMap<String, Opened>,
@@ -86,6 +88,7 @@ impl Parts {
             databases.insert(name.clone(), opened);
         }
         Ok(Self {
+            local: engine.transport(),
             memory: Arc::new(MemoryStore::new()),
             engine: engine.clone(),
             remote,
@@ -102,12 +105,12 @@ impl Parts {
 
     /// The host's engine first: it is asked first where an entity is.
     pub(super) fn transports(&self) -> Vec<Arc<dyn Transport>> {
-        std::iter::once(self.engine.transport()).chain(self.remote.values().cloned()).map(|it| it as _).collect()
+        std::iter::once(&self.local).chain(self.remote.values()).map(|it| Arc::clone(it) as _).collect()
     }
 
     /// By the NAME of a [servicebus.NAME]; none is the host's engine. The reader of the configuration has refused other names.
     pub(super) fn transport(&self, name: Option<&str>) -> Arc<dyn ReceivingTransport> {
-        name.map_or_else(|| self.engine.transport(), |name| Arc::clone(&self.remote[name]))
+        Arc::clone(name.map_or(&self.local, |name| &self.remote[name]))
     }
 
     pub(crate) fn endpoint(&self, endpoint: &config::Endpoint, config: &Config) -> EndpointConfig {

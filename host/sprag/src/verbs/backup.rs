@@ -73,7 +73,8 @@ pub(crate) fn backup(args: &BackupArgs) -> Outcome {
     };
     output::unaudited(taken.audit_error.as_deref());
     let text = format!("written: {} ({bytes} bytes)", args.file.display());
-    let file = std::path::absolute(&args.file).map_err(failed)?.display().to_string();
+    let file = if is_piped { args.file.clone() } else { std::path::absolute(&args.file).map_err(failed)? };
+    let file = file.display().to_string();
     output::confirm(args.json, &BackupDone { file, bytes, audit_error: taken.audit_error }, &text)
 }
 

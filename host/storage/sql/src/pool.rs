@@ -81,6 +81,7 @@ pub struct ConnectionPool<M: Manager> {
     freed: Notify,
     /// The number of connections that are [pinned](Pooled::pin).
     pinned: AtomicUsize,
+    lent: AtomicUsize,
 }
 
 /// The last of a series of failed connection attempts.
@@ -110,8 +111,8 @@ impl<M: Manager> ConnectionPool<M> {
             .runtime(Runtime::Tokio1)
             .build()
             .expect("building fails only without a runtime");
-        let (outage, full, freed, pinned) = Default::default();
-        let pool = Arc::new(Self { pool, wait, outage, full, freed, pinned });
+        let (outage, full, freed, pinned, lent) = Default::default();
+        let pool = Arc::new(Self { pool, wait, outage, full, freed, pinned, lent });
         tokio::spawn(Self::close_idle(Arc::downgrade(&pool)));
         pool
     }
@@ -160,19 +161,24 @@ impl<M: Manager> ConnectionPool<M> {
         self.pool.status().size > self.pinned.load(Relaxed)
     }
 
+    /// `deadpool`'s own count of available connections also subtracts the callers that are logging in.
+    fn has_idle(&self) -> bool {
+        self.pool.status().size > self.lent.load(Relaxed)
+    }
+
     /// A full server is no outage: this waits until a connection is returned, here or by another host.
     async fn get(self: &Arc<Self>) -> Result<Pooled<M>, PoolError<M::Error>> {
         let deadline = Instant::now() + self.wait;
         loop {
-            let status = self.pool.status();
             let left = deadline.saturating_duration_since(Instant::now());
-            if status.available > 0 || self.may_grow(status.size) {
+            if self.has_idle() || self.may_grow(self.pool.status().size) {
                 let timeouts = Timeouts { wait: Some(left), create: None, recycle: None };
                 match self.pool.timeout_get(&timeouts).await {
                     Ok(object) => {
                         if Object::metrics(&object).recycle_count == 0 {
                             *self.full.lock() = None;
                         }
+                        self.lent.fetch_add(1, Relaxed);
                         let (object, pool) = (Some(object), Arc::clone(self));
                         return Ok(Pooled { object, pool, is_clean: false, is_pinned: false });
                     }
@@ -191,7 +197,7 @@ impl<M: Manager> ConnectionPool<M> {
                 }
             }
             // After the deadline, only a connection that has been returned meanwhile is worth another round.
-            if Instant::now() >= deadline && self.pool.status().available == 0 {
+            if Instant::now() >= deadline && !self.has_idle() {
                 let refusal = self.full.lock().clone().map(|(_, text)| M::unavailable(text));
                 return Err(refusal.map_or(PoolError::Timeout(TimeoutType::Wait), PoolError::Backend));
             }
@@ -262,6 +268,7 @@ impl<M: Manager> Drop for Pooled<M> {
                 drop(Object::take(object));
             }
         }
+        self.pool.lent.fetch_sub(1, Relaxed);
         if self.is_pinned {
             self.pool.pinned.fetch_sub(1, Relaxed);
         }

@@ -87,3 +87,20 @@ async fn idle_time_counts_from_the_return() {
     sleep(Duration::from_secs(6)).await;
     assert!(pool.lend().await.is_err(), "the connection was closed, and the server refuses another");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_returned_connection_is_used_after_the_deadline_while_another_login_runs() {
+    let pool = ConnectionPool::new(Server::new(Duration::from_millis(12_500)), 3, WAIT);
+    let mut busy = pool.lend().await.unwrap();
+    let later = async {
+        sleep(Duration::from_secs(1)).await;
+        pool.lend().await.is_ok()
+    };
+    let returning = async {
+        sleep(Duration::from_millis(12_200)).await;
+        busy.set_clean(true);
+        drop(busy);
+    };
+    let (first, second, ()) = tokio::join!(pool.lend(), later, returning);
+    assert!(first.is_ok() && !second);
+}

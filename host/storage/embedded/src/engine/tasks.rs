@@ -53,9 +53,12 @@ impl Tasks {
             // If the caller has none, it also runs the timer, on a second thread because a busy writer never yields.
             let current = Handle::try_current();
             let mut builder = if current.is_ok() { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+            let clock = VirtualClock::current();
+            let timer_clock = clock.clone();
+            builder.on_thread_start(move || std::mem::forget(timer_clock.clone().map(VirtualClock::inject)));
             let own = builder.worker_threads(1).enable_time().build()?;
             let runtime = current.unwrap_or_else(|_| own.handle().clone());
-            let (callers_runtime, clock) = (runtime.clone(), VirtualClock::current());
+            let callers_runtime = runtime.clone();
             tasks.spawn("sprag-writer", move |shared| {
                 let _clock = clock.map(VirtualClock::inject);
                 shared.stats.name_writer();
