@@ -89,7 +89,7 @@ impl<'a> Call<'a> {
         let Some(record) = self.new_record().filter(|_| !self.is_recorded()) else { return Ok(false) };
         let mut write = StoreWrite::default();
         self.add_write(&mut write, record.to_write(self.key.clone(), self.retention()));
-        match self.config.store.write(&self.config.name, write).await {
+        match self.config.store.reserve_call(&self.config.name, write).await {
             Ok(_) | Err(Error::StateConflict) => Ok(true),
             Err(error) => Err(error),
         }

@@ -78,6 +78,8 @@ pub trait OpenCall: Send + Sync {
     async fn state(&mut self) -> Result<CallState>;
     /// Returns when the state may have changed since the call was opened, or since this last returned.
     async fn changed(&mut self);
+    /// Makes the call durable. This must succeed before a caller without an answer is told that it is stored.
+    async fn sync(&self) -> Result<()>;
 }
 
 /// Whether the caller may read the answers of an endpoint. Forwarding can take a call to one that it may not.

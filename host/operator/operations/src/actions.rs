@@ -25,6 +25,7 @@ use sprag_store::{
     ActionRefused, NewAction,
     query::{self, AuditEntry},
 };
+use sprag_transport::Transport;
 use tokio::time::Instant;
 
 use super::{
@@ -42,14 +43,7 @@ pub(super) async fn send_unchecked(
 ) -> Result<Vec<view::Sent>> {
     let ids: Vec<Option<MessageId>> = messages.iter().map(|message| message.message_id.clone()).collect();
     let transport = host.transport_of(entity).await?;
-    // A message without a trace context gets a span of its own or, if tracing is off, its sender's context.
-    let mut traced = None;
-    if let Some(tracer) = host.config.signals.tracer() {
-        let reader = host.config.endpoints.iter().find(|endpoint| Arc::ptr_eq(&endpoint.transport, transport));
-        traced = tracer.sends(reader.map(|endpoint| &endpoint.name), entity, &mut messages, within);
-    } else if let Some(within) = within {
-        messages.iter_mut().filter(|message| message.trace().is_none()).for_each(|message| message.set_trace(within));
-    }
+    let traced = trace_sends(host, transport, entity, &mut messages, within);
     let began = Instant::now();
     let sent = transport.send_with_receipts(entity, messages).await;
     trace::tell(traced, began.elapsed(), sent.as_ref().err());
@@ -60,6 +54,23 @@ pub(super) async fn send_unchecked(
         view::Sent { message_id, sequence_number, unmatched: unmatched == Some(true) }
     };
     Ok(ids.into_iter().map(confirm).collect())
+}
+
+/// A message without a trace context gets a span of its own or, if tracing is off, its sender's context.
+pub(super) fn trace_sends(
+    host: &Host,
+    transport: &Arc<dyn Transport>,
+    entity: &EntityName,
+    messages: &mut [Message],
+    within: Option<&Trace>,
+) -> Option<trace::Ending> {
+    if let Some(tracer) = host.config.signals.tracer() {
+        let reader = host.config.endpoints.iter().find(|endpoint| Arc::ptr_eq(&endpoint.transport, transport));
+        return tracer.sends(reader.map(|endpoint| &endpoint.name), entity, messages, within);
+    }
+    let within = within?;
+    messages.iter_mut().filter(|message| message.trace().is_none()).for_each(|message| message.set_trace(within));
+    None
 }
 
 /// Only the host may write these (P31).

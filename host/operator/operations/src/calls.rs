@@ -1,6 +1,6 @@
 //! Sends calls and reads their answers. The worker writes the answers: see [`sprag_worker::calls`].
 
-use std::time::Duration;
+use std::{slice::from_mut, time::Duration};
 
 use async_trait::async_trait;
 use sprag_api::{
@@ -8,7 +8,7 @@ use sprag_api::{
     call::{Answer, CallState, CallStatus, Calls, EndpointFilter, OpenCall, Reply},
     mask::HIDDEN,
 };
-use sprag_clock::Backoff;
+use sprag_clock::{Backoff, Instant};
 use sprag_core::{
     call::{self, Progress, Record, Ticket},
     effect::HistoryKind,
@@ -45,7 +45,11 @@ impl Calls for Host {
         call.check_id(&message)?;
         let recorded = if given_id.is_some() { call.read().await? } else { None };
         if recorded.is_none() {
-            actions::send_unchecked(self, entity, vec![message], trace).await?;
+            let span = actions::trace_sends(self, &call.endpoint.transport, entity, from_mut(&mut message), trace);
+            let began = Instant::now();
+            let sent = call.support()?.send_call(entity, &call.endpoint.name, message).await;
+            sprag_worker::trace::tell(span, began.elapsed(), sent.as_ref().err());
+            sent?;
         }
         call.initial = Some(recorded.unwrap_or(CallState::Waiting(CallStatus::Pending)));
         Ok(Box::new(call))
@@ -165,6 +169,11 @@ struct Subscriber {
 }
 
 impl Subscriber {
+    fn support(&self) -> Result<&dyn CallSupport> {
+        let EndpointConfig { name, transport, .. } = &self.endpoint;
+        transport.call_support().ok_or_else(|| Error::Invalid(format!("endpoint {name} cannot answer calls")))
+    }
+
     /// The inbox records a call under the call's id. Under another id, a send of the same message would also run.
     fn check_id(&self, message: &Message) -> Result<()> {
         let EndpointConfig { name, inbox, formats, .. } = &self.endpoint;
@@ -263,6 +272,10 @@ impl OpenCall for Subscriber {
             return Ok(state);
         }
         Ok(self.read().await?.unwrap_or(CallState::Waiting(CallStatus::Pending)))
+    }
+
+    async fn sync(&self) -> Result<()> {
+        Ok(self.support()?.sync_calls().await?)
     }
 
     async fn changed(&mut self) {

@@ -1,15 +1,49 @@
 //! [`CallSupport`] on the embedded engine, whose callers all wait in this process.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
-use sprag_core::{ids::EntityName, message::Message};
+use sprag_core::{
+    ids::{EndpointName, EntityName},
+    message::Message,
+};
+use sprag_entities::Prepared;
 use sprag_transport::{CallSupport, Callers, Destination, Error};
 
-use crate::Engine;
+use crate::{Engine, messages};
 
 #[async_trait]
 impl CallSupport for Engine {
     async fn destinations(&self, entity: &EntityName, message: Option<&Message>) -> Result<Vec<Destination>, Error> {
         self.shared.topology().destinations(entity, message)
+    }
+
+    async fn send_call(&self, entity: &EntityName, endpoint: &EndpointName, message: Message) -> Result<(), Error> {
+        let at = self.position(entity)?;
+        let batch = self.prepare(at, vec![message])?;
+        // Other subscribers, and a store in another database, must not keep the effects of a message that is then lost.
+        if self.shared.topology().entities[at].spec.passes_on() || !self.shared.served.read().contains(endpoint) {
+            self.send_prepared(at, batch).await?;
+        } else {
+            let bytes = batch.iter().map(Prepared::bytes).sum();
+            self.shared.write_provisional(bytes, move |tx| messages::send_all(tx, at, &batch)).await?;
+        }
+        Ok(())
+    }
+
+    async fn sync_calls(&self) -> Result<(), Error> {
+        if !self.shared.wal.has_unsynced() {
+            return Ok(());
+        }
+        let shared = Arc::clone(&self.shared);
+        let sync = move || {
+            shared.wal.sync(|error| {
+                tracing::error!(%error, "syncing the log failed; writes are disabled until the host restarts");
+                shared.close(error.to_string());
+            });
+        };
+        tokio::task::spawn_blocking(sync).await.map_err(|error| Error::Unavailable(error.to_string()))?;
+        Ok(self.shared.refuse_when_closed()?)
     }
 
     fn callers(&self) -> &Callers {

@@ -40,6 +40,7 @@ mod stats;
 mod store;
 mod tier;
 mod tracking;
+mod wal;
 mod writer;
 
 use sprag_entities as entity;

@@ -60,9 +60,14 @@ impl Options {
         }
     }
 
+    /// Whether commits are synced.
+    pub(crate) fn is_durable(&self) -> bool {
+        !self.simulated && !self.inline
+    }
+
     /// The value of SQLite's `synchronous` pragma.
     pub(crate) fn synchronous(&self) -> &'static str {
-        if self.simulated || self.inline { "OFF" } else { "FULL" }
+        if self.is_durable() { "FULL" } else { "OFF" }
     }
 }
 

@@ -14,6 +14,7 @@ use crate::{
     memory::Memory,
     messages,
     stats::Counters,
+    wal::Wal,
     writer::{Queue, Queued, Tx},
 };
 
@@ -24,6 +25,7 @@ const MAX_SNAPSHOTS: usize = 64;
 pub(crate) struct Shared {
     memory: Memory,
     pub(crate) file: PathBuf,
+    pub(crate) wal: Wal,
     pub(crate) queue: Queue,
     pub(crate) stats: Counters,
     /// The row ids of endpoints, for readers.
@@ -43,10 +45,10 @@ impl Deref for Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(memory: Memory, file: PathBuf) -> Self {
+    pub(crate) fn new(memory: Memory, file: PathBuf, wal: Wal) -> Self {
         let (queue, snapshots) = (Queue::new(memory.options.queue.max(1)), Arc::new(Semaphore::new(MAX_SNAPSHOTS)));
         let (stats, endpoints, readers, next_tick, next_tick_changed) = Default::default();
-        Self { memory, file, queue, stats, endpoints, snapshots, readers, next_tick, next_tick_changed }
+        Self { memory, file, wal, queue, stats, endpoints, snapshots, readers, next_tick, next_tick_changed }
     }
 
     /// Gives the index the current time and runs `work`. Then plans the next tick and queues the index's maintenance.
@@ -100,8 +102,22 @@ impl Shared {
         bytes: usize,
         apply: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send + 'static,
     ) -> Result<T, Stop> {
+        self.submit(Queued::new(bytes, apply)).await
+    }
+
+    /// Like [`Self::write`], but the commit need not be [synced](Wal). The command may take one number per counter.
+    pub(crate) async fn write_provisional<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        apply: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send + 'static,
+    ) -> Result<T, Stop> {
+        let (mut queued, reply) = Queued::new(bytes, apply);
+        queued.is_provisional = true;
+        self.submit((queued, reply)).await
+    }
+
+    async fn submit<T>(&self, (queued, reply): (Queued, oneshot::Receiver<Result<T, Stop>>)) -> Result<T, Stop> {
         self.refuse_when_closed()?;
-        let (queued, reply) = Queued::new(bytes, apply);
         self.queue.push(queued).await;
         self.result(reply).await
     }

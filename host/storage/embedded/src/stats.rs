@@ -19,6 +19,8 @@ pub struct Stats {
     /// Commands that wait for the writer.
     pub queued: usize,
     pub commits: u64,
+    /// The commits that were not synced at once.
+    pub provisional_commits: u64,
     pub commands: u64,
     pub largest_group: u64,
     /// Of the last group: how long it took, and how long of that its commit (one `fsync`).
@@ -35,6 +37,7 @@ pub struct Stats {
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     commits: AtomicU64,
+    provisional_commits: AtomicU64,
     commands: AtomicU64,
     largest_group: AtomicU64,
     last_group: AtomicU64,
@@ -58,10 +61,15 @@ impl Counters {
         }
     }
 
-    pub(crate) fn group(&self, commands: usize, took: Duration, commit: Duration) {
+    /// `commit` is `None` if it was provisional.
+    pub(crate) fn group(&self, commands: usize, took: Duration, commit: Option<Duration>) {
         self.commits.fetch_add(1, Relaxed);
         self.commands.fetch_add(commands as u64, Relaxed);
         self.largest_group.fetch_max(commands as u64, Relaxed);
+        let Some(commit) = commit else {
+            self.provisional_commits.fetch_add(1, Relaxed);
+            return;
+        };
         self.last_group.store(nanos(took), Relaxed);
         self.last_commit.store(nanos(commit), Relaxed);
     }
@@ -79,6 +87,7 @@ impl Counters {
         });
         Stats {
             commits: self.commits.load(Relaxed),
+            provisional_commits: self.provisional_commits.load(Relaxed),
             commands: self.commands.load(Relaxed),
             largest_group: self.largest_group.load(Relaxed),
             last_group: duration(&self.last_group),

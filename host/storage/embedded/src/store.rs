@@ -149,6 +149,16 @@ impl Records for Engine {
         })
     }
 
+    async fn reserve_call(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error> {
+        let endpoint = endpoint.clone();
+        let prepared = PreparedWrite::new(write, true).map_err(|error| Error::Invalid(error.to_string()))?;
+        let written = self.shared.write_provisional(prepared.bytes(), move |tx| {
+            let standing = tracking::examine(tx, &endpoint, &prepared, false)?;
+            tracking::write(tx, &endpoint, &prepared, standing, false)
+        });
+        Ok(written.await?.written)
+    }
+
     async fn write_all(&self, endpoint: &EndpointName, writes: Vec<StoreWrite>) -> Result<(), Error> {
         let endpoint = endpoint.clone();
         let batch: Result<Vec<_>, _> = writes.into_iter().map(|write| PreparedWrite::new(write, true)).collect();

@@ -4,6 +4,7 @@ mod support;
 
 mod batches;
 mod behaviour;
+mod calls;
 mod client;
 mod counts;
 mod crash;

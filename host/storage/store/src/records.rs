@@ -75,6 +75,12 @@ pub trait Records: Send + Sync + 'static {
 
     async fn write(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error>;
 
+    /// Writes one state key: the record of a call that is about to run. A power failure may undo this until the next
+    /// write is durable.
+    async fn reserve_call(&self, endpoint: &EndpointName, write: StoreWrite) -> Result<Written, Error> {
+        self.write(endpoint, write).await
+    }
+
     /// Writes all or none, in one transaction: see [`crate::rules::admit_to_batch`]. The writes have distinct ids and
     /// no SQL transaction, lease or action. Only the first has state reads and writes. A fence on any guards all.
     async fn write_all(&self, endpoint: &EndpointName, writes: Vec<StoreWrite>) -> Result<(), Error>;

@@ -4,7 +4,10 @@ use std::{collections::HashMap, sync::Arc};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use sprag_core::{ids::EntityName, message::Message};
+use sprag_core::{
+    ids::{EndpointName, EntityName},
+    message::Message,
+};
 use tokio::sync::watch;
 
 use crate::Error;
@@ -21,6 +24,15 @@ pub struct Destination {
 pub trait CallSupport: Send + Sync {
     /// Where filters and forwarding take a message that is sent to `entity`. Without one: where they can take any.
     async fn destinations(&self, entity: &EntityName, message: Option<&Message>) -> Result<Vec<Destination>, Error>;
+
+    /// Sends a call that `endpoint` will answer. A power failure may lose it until its answer has committed or
+    /// [`Self::sync_calls`] has returned.
+    async fn send_call(&self, entity: &EntityName, endpoint: &EndpointName, message: Message) -> Result<(), Error>;
+
+    /// Makes all calls durable that have been sent.
+    async fn sync_calls(&self) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// The callers that wait on this host.
     fn callers(&self) -> &Callers;

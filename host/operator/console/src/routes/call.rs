@@ -134,7 +134,10 @@ async fn respond(
         Some(response) => response,
         None => timeout(LAST_READ, poll(context, &mut *call, &mut status)).await.ok().flatten(),
     };
-    let mut response = response.unwrap_or_else(|| accepted(entity, &*call, status));
+    let mut response = match response {
+        Some(response) => response,
+        None => accepted(entity, &*call, status).await.into_response(),
+    };
     response.headers_mut().insert(MESSAGE_ID_HEADER, encoded_header(call.message_id().as_str()));
     response
 }
@@ -151,10 +154,11 @@ async fn poll(context: &Context, call: &mut dyn OpenCall, status: &mut CallStatu
     None
 }
 
-fn accepted(entity: &EntityName, call: &dyn OpenCall, status: CallStatus) -> Response {
+async fn accepted(entity: &EntityName, call: &dyn OpenCall, status: CallStatus) -> Result<Response, Problem> {
+    call.sync().await?;
     let [entity, id, endpoint] =
         [entity.as_str(), call.message_id().as_str(), call.endpoint().as_str()].map(percent_encode);
     let location = format!("/api/call/{entity}?id={id}&endpoint={endpoint}");
     let body = CallAccepted { status, message_id: call.message_id().clone(), location: location.clone() };
-    (StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(body)).into_response()
+    Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(body)).into_response())
 }

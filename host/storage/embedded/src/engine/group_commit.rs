@@ -1,4 +1,4 @@
-//! The single writer. It commits the commands that are waiting in one transaction, with one `fsync`.
+//! The single writer. It commits the commands that are waiting in one transaction, with at most one `fsync`.
 //!
 //! The index changes after the commit, and then the callers get their results. If SQLite fails in a group, the group
 //! is rolled back and its commands run one by one, so that only the faulty one fails. After a full disk or a failed
@@ -37,6 +37,8 @@ pub(super) struct Writer {
     log_pages: Arc<AtomicU32>,
     /// Pages in the log at the last checkpoint.
     checkpointed_at: u32,
+    /// The connection is set not to sync its commits.
+    is_provisional: bool,
 }
 
 /// The writer is also dropped when a command panics. No caller may then wait forever.
@@ -55,7 +57,8 @@ impl Writer {
             pages.store(u32::try_from(count).unwrap_or(0), Relaxed);
             Ok(())
         }))?;
-        let writer = Self { local: Local::load(&connection)?, connection, shared, log_pages, checkpointed_at: 0 };
+        let local = Local::load(&connection)?;
+        let writer = Self { local, connection, shared, log_pages, checkpointed_at: 0, is_provisional: false };
         writer.measure()?;
         Ok(writer)
     }
@@ -117,6 +120,7 @@ impl Writer {
     async fn transact(&mut self, group: &mut [Queued], mut now: Timestamp) -> Result<(), Stop> {
         let (started, topology) = (real::instant(), self.shared.topology());
         let is_busy = group.iter().map(|queued| queued.pins.len().max(1)).sum::<usize>() > BUSY_FROM;
+        self.choose_durability(group)?;
         self.connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         for queued in group.iter_mut() {
             let (connection, shared, local) = (&mut self.connection, &**self.shared, &mut self.local);
@@ -136,11 +140,36 @@ impl Writer {
         }
         messages::sweep(&self.connection, &mut self.local, is_busy)?;
         self.local.save(&self.connection)?;
+        let wal = &self.shared.wal;
+        if self.is_provisional {
+            wal.set_unsynced(true);
+        } else if wal.has_unsynced() {
+            // SQLite syncs only a commit that writes, but one that does not can rely on a provisional commit: a send
+            // that is dropped as its duplicate does.
+            let sql =
+                "INSERT INTO counter (name, value) VALUES ('syncs', 1) ON CONFLICT DO UPDATE SET value = value + 1";
+            self.connection.prepare_cached(sql)?.execute([])?;
+        }
         let syncing = real::instant();
         self.connection.prepare_cached("COMMIT")?.execute([])?;
         let ended = real::instant();
+        wal.set_unsynced(self.is_provisional);
         self.shared.state.lock().update(self.local.state_writes.drain(..));
-        self.shared.stats.group(group.len(), ended - started, ended - syncing);
+        self.shared.stats.group(group.len(), ended - started, (!self.is_provisional).then(|| ended - syncing));
+        Ok(())
+    }
+
+    /// A group of provisional commands is not synced, unless a power failure could then make a counter go back.
+    fn choose_durability(&mut self, group: &[Queued]) -> rusqlite::Result<()> {
+        let is_provisional = self.shared.options.is_durable()
+            && !group.is_empty()
+            && group.iter().all(|queued| queued.is_provisional)
+            && self.local.has_reserved(group.len());
+        if is_provisional != self.is_provisional {
+            // Unlike OFF, NORMAL still syncs around checkpoints, so a power failure cannot corrupt the file.
+            self.connection.pragma_update(None, "synchronous", if is_provisional { "NORMAL" } else { "FULL" })?;
+            self.is_provisional = is_provisional;
+        }
         Ok(())
     }
 

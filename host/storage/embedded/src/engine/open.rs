@@ -30,6 +30,7 @@ use crate::{
     schema,
     shared::Shared,
     sql::transaction::Transactions,
+    wal::Wal,
 };
 
 impl Engine {
@@ -62,7 +63,8 @@ impl Engine {
         let mut index = load_index(&connection, &topology).map_err(failed)?;
         index.expires_sessions = options.emulate.is_some();
         let meter = Meter::new(options.credits_per_second.or_else(|| options.emulate?.credits_per_second()));
-        let shared = Arc::new(Shared::new(Memory::new(options, topology, index), file.clone()));
+        let wal = Wal::open(&connection, options.is_durable()).map_err(|error| bad_file(&error))?;
+        let shared = Arc::new(Shared::new(Memory::new(options, topology, index), file.clone(), wal));
         // An inline engine does without the filter, which takes a thread and half a megabyte.
         if !shared.options.inline {
             shared.known.start(&connection).map_err(failed)?;

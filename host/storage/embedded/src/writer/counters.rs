@@ -84,6 +84,12 @@ impl Local {
         self.state_version.next()
     }
 
+    /// Whether the file already covers so many more numbers of each counter.
+    pub(crate) fn has_reserved(&self, count: usize) -> bool {
+        let covers = |counter: Counter| usize::try_from(counter.saved - counter.next).is_ok_and(|left| left >= count);
+        covers(self.sequence) && covers(self.state_version)
+    }
+
     /// Before a commit: numbers given since the last one are covered by the file.
     pub(crate) fn save(&mut self, connection: &Connection) -> rusqlite::Result<()> {
         self.sequence.save(connection)?;

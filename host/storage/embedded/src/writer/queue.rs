@@ -57,6 +57,8 @@ pub(crate) struct Queued {
     pub(crate) undo: Vec<Change>,
     pub(crate) outcome: Result<Effects, Stop>,
     pub(crate) holds_permit: bool,
+    /// Its caller acknowledges nothing yet, so its commit need not be synced.
+    pub(crate) is_provisional: bool,
     bytes: usize,
 }
 
@@ -75,10 +77,8 @@ impl Queued {
     ) -> (Self, oneshot::Receiver<Result<T, Stop>>) {
         let (reply, result) = oneshot::channel();
         let (command, outcome) = (Box::new(Call { apply, value: None, reply }), Ok(Effects::default()));
-        (
-            Self { command, pins: Vec::new(), late_pin: None, undo: Vec::new(), outcome, holds_permit: false, bytes },
-            result,
-        )
+        let (pins, late_pin, undo, holds_permit, is_provisional) = Default::default();
+        (Self { command, pins, late_pin, undo, outcome, holds_permit, is_provisional, bytes }, result)
     }
 
     pub(crate) fn with_pins(self, pins: Vec<Pin>) -> Self {

@@ -1,8 +1,11 @@
 //! [`CallSupport`] on the PostgreSQL engine, where one host can run a call for which another has the caller.
 
 use async_trait::async_trait;
-use sprag_core::{ids::EntityName, message::Message};
-use sprag_transport::{CallSupport, Callers, Destination, Error};
+use sprag_core::{
+    ids::{EndpointName, EntityName},
+    message::Message,
+};
+use sprag_transport::{CallSupport, Callers, Destination, Error, MessageSender as _};
 
 use super::handle::PostgresEngine;
 
@@ -12,6 +15,10 @@ impl CallSupport for PostgresEngine {
         // Reloads the catalog if another host has declared the entity since.
         self.queues.entity(entity).await?;
         self.queues.catalog().topology.destinations(entity, message)
+    }
+
+    async fn send_call(&self, entity: &EntityName, _: &EndpointName, message: Message) -> Result<(), Error> {
+        self.send(entity, vec![message]).await.map(drop)
     }
 
     fn callers(&self) -> &Callers {
