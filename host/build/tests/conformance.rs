@@ -506,7 +506,7 @@ fn answer_to(request: &str) -> Option<String> {
         "/gone" => ("410 Gone", String::new()),
         _ => return None,
     };
-    Some(format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{text}", text.len()))
+    Some(format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{text}", text.len()))
 }
 
 async fn what_is_no_command_is_dead_lettered(guest: &Guest) {

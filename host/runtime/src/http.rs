@@ -1,15 +1,17 @@
 //! Requests that a handler makes over HTTP (`wasi:http`), to the hosts that it is granted.
 //!
-//! Each has a connection of its own, which ends with the run at the latest. What was sent is not undone when the run fails or comes again: the one
-//! thing here that a commit does not hold back.
+//! A request ends with its run at the latest. Its connection outlives the run only if it has returned to the [`pool`].
+//! Requests bypass the commit: a run that fails or is repeated does not undo them.
 //!
 //! Start reading at [`Calls::send_request`]. [`grant`] says what is allowed.
 
 mod capture;
 mod coding;
+mod connection;
 mod decompress;
 mod grant;
 mod length;
+mod pool;
 mod stub;
 
 use std::{
@@ -26,7 +28,6 @@ use http_body_util::BodyExt as _;
 use hyper::{
     Method, Request, Response, Uri,
     body::{Body, Frame, Incoming, SizeHint},
-    client::conn::http1,
     header::{HOST, HeaderName, HeaderValue, USER_AGENT},
     http::uri::Scheme,
 };
@@ -38,18 +39,18 @@ use tokio::{
     time::{Sleep, timeout_at},
 };
 use wasmtime::component::{Linker, Resource};
-use wasmtime_wasi::runtime::spawn;
 use wasmtime_wasi_http::{
     Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpHooks, WasiHttpView,
-    io::TokioIo,
     p2::bindings::http::{outgoing_handler::Host as _, types},
 };
 
 pub use self::grant::HttpGrant;
 use self::{
     capture::Traffic,
+    connection::Connection,
     decompress::Client,
     grant::{Allowed, Wanted},
+    pool::{Lease, Origin, Pool},
 };
 use crate::{
     component::LoadError,
@@ -66,10 +67,6 @@ use crate::{
 const MAX_FIELDS: usize = 32 << 10;
 /// ... and a piece of a body on its way out.
 const PIECE: usize = 16 << 10;
-/// Read ahead on one connection; an answer's header has to fit.
-const READ_AHEAD: usize = 64 << 10;
-/// The default of 100 is too low for responses with many cookies.
-const MAX_RESPONSE_FIELDS: usize = 2_000;
 
 /// Some servers, such as GitHub's API, refuse requests without a user agent.
 const DEFAULT_USER_AGENT: &str = concat!("sprag/", env!("CARGO_PKG_VERSION"));
@@ -114,6 +111,10 @@ fn only_reads(method: &types::Method) -> bool {
 pub(crate) struct Outbound {
     allowed: Allowed,
     connector: Connector,
+    /// Holds only connections that `connector` opened to addresses that `allowed` accepted for their origin. Neither
+    /// field ever changes, so that check, the proxy and the CA certificates hold for every request on a connection.
+    /// New settings get a new `Outbound`, and must not inherit the pool.
+    pool: Pool,
     warned_types: Mutex<HashSet<EventType>>,
 }
 
@@ -122,7 +123,7 @@ impl Outbound {
         let allowed = Allowed::of(config).map_err(LoadError::Http)?;
         let connector = Connector::new(&config.authorities)
             .map_err(|error| LoadError::Http(format!("the handler's ca_files: {error}")))?;
-        Ok(Self { allowed, connector, warned_types: Mutex::default() })
+        Ok(Self { allowed, connector, pool: Pool::default(), warned_types: Mutex::default() })
     }
 }
 
@@ -177,7 +178,7 @@ impl Http {
         self.calls.traffic.take().map(Traffic::finish).unwrap_or_default()
     }
 
-    /// Ends what is still under way: an instance that is kept takes no connection into its next run.
+    /// Ends the requests in flight and closes their connections, even if the instance is kept.
     pub(crate) fn end(&mut self) {
         self.calls.run = None;
     }
@@ -318,41 +319,56 @@ impl Call {
         if let Some(environment) = self.stub.clone() {
             return self.stub(&*environment, request).await;
         }
-        let wire = timeout_at(self.by(options.connect_timeout).into(), self.connect()).await;
-        let wire = wire.unwrap_or_else(|_| Err(self.failed("the connection timed out", Error::ConnectionTimeout)))?;
-
         self.complete(&mut request);
-        let request = length::declare_if_empty(request).await;
-        let (mut sender, traffic) = http1::Builder::new()
-            .max_buf_size(READ_AHEAD)
-            .max_headers(MAX_RESPONSE_FIELDS)
-            // RFC 9112, section 5.2, requires this of clients.
-            .allow_obsolete_multiline_headers_in_responses(true)
-            .handshake(TokioIo::new(wire))
-            .await
-            .map_err(|error| self.broken(&error))?;
-        let worker = spawn(keep_going(traffic, self.until, self.over.clone()));
-        let answer = timeout_at(self.by(options.first_byte_timeout).into(), sender.send_request(request)).await;
-        let answer = match answer {
-            Ok(answer) => answer.map_err(|error| self.broken(&error))?,
-            Err(_) => return Err(self.failed("no response in time", Error::ConnectionReadTimeout)),
+        let (response, lease) = self.send(length::declare_if_empty(request).await, &options).await?;
+        if response.body().is_end_stream() {
+            lease.release();
+        }
+        let (driven, until, mut over) = (lease.clone(), self.until, self.over.clone());
+        let worker = async move {
+            driven.drive(timeout_at(until.into(), over.changed())).await;
+            Ok(())
         };
-        let answer = answer.map(|body| {
+        let response = response.map(|body| {
             let pause = options.between_bytes_timeout;
             let timer = Box::pin(tokio::time::sleep_until(self.by(pause).into()));
-            Answer { body, left: self.shared.config.limits.http_bytes, pause, timer, call: self }.boxed_unsync()
+            Answer { body, lease, left: self.shared.config.limits.http_bytes, pause, timer, call: self }.boxed_unsync()
         });
-        Ok((
-            answer,
-            Box::new(async move {
-                worker.await;
-                Ok(())
-            }),
-        ))
+        Ok((response, Box::new(worker)))
     }
 
-    async fn connect(&self) -> Result<Box<dyn Wire>, Error> {
-        let Outbound { allowed, connector, .. } = self.shared.http.as_ref().ok_or(Error::HttpRequestDenied)?;
+    /// Sends the request at most once, on an idle connection if there is one.
+    async fn send(
+        &self,
+        mut request: Request<WasiBody>,
+        options: &RequestOptions,
+    ) -> Result<(Response<Incoming>, Arc<Lease>), Error> {
+        let outbound = self.shared.http.as_ref().ok_or(Error::HttpRequestDenied)?;
+        let origin = Origin::from(&self.to);
+        loop {
+            let (mut connection, is_reused) = match outbound.pool.take(&origin) {
+                Some(connection) => (connection, true),
+                // Boxed, so that requests on idle connections do not carry the state of a TLS handshake.
+                None => (Box::pin(self.open(outbound, options.connect_timeout)).await?, false),
+            };
+            let sent = timeout_at(self.by(options.first_byte_timeout).into(), connection.send(request)).await;
+            match sent.map_err(|_| self.failed("no response in time", Error::ConnectionReadTimeout))? {
+                Ok(response) => return Ok((response, outbound.pool.lease(origin, connection))),
+                Err(mut error) => match error.take_message() {
+                    Some(unwritten) if is_reused => request = unwritten,
+                    _ => return Err(self.broken(error.error())),
+                },
+            }
+        }
+    }
+
+    async fn open(&self, outbound: &Outbound, timeout: Option<Duration>) -> Result<Connection, Error> {
+        let wire = timeout_at(self.by(timeout).into(), self.connect(outbound)).await;
+        let wire = wire.unwrap_or_else(|_| Err(self.failed("the connection timed out", Error::ConnectionTimeout)))?;
+        Connection::new(wire).await.map_err(|error| self.broken(&error))
+    }
+
+    async fn connect(&self, Outbound { allowed, connector, .. }: &Outbound) -> Result<Box<dyn Wire>, Error> {
         connector.connect(&self.to, |address| allowed.leads(&self.to, address)).await.map_err(|fault| {
             let error = match &fault {
                 Fault::Lookup(problem) => Error::DnsError { rcode: Some(problem.clone()), info_code: None },
@@ -419,21 +435,10 @@ impl Call {
     }
 }
 
-async fn keep_going(
-    traffic: http1::Connection<TokioIo<Box<dyn Wire>>, WasiBody>,
-    until: Instant,
-    mut over: watch::Receiver<()>,
-) {
-    tokio::select! {
-        _ = over.changed() => {}
-        // What breaks it is told to who waits for the answer, or reads it.
-        _ = timeout_at(until.into(), traffic) => {}
-    }
-}
-
 /// An answer's body, as far as the limit goes.
 struct Answer {
     body: Incoming,
+    lease: Arc<Lease>,
     left: usize,
     pause: Option<Duration>,
     /// Ends the wait for the next piece.
@@ -450,7 +455,10 @@ impl Body for Answer {
             ready!(self.timer.as_mut().poll(context));
             return Poll::Ready(Some(Err(self.call.failed("the response stalled", Error::ConnectionReadTimeout))));
         };
-        let Some(frame) = frame else { return Poll::Ready(None) };
+        let Some(frame) = frame else {
+            self.lease.release();
+            return Poll::Ready(None);
+        };
         let frame = match frame {
             Ok(frame) => frame,
             Err(error) => {
@@ -465,6 +473,10 @@ impl Body for Answer {
             return Poll::Ready(Some(Err(self.call.failed(&why, Error::InternalError(Some(why.clone()))))));
         };
         self.left = left;
+        // Readers may stop at the trailers or the declared length without polling for the end.
+        if frame.is_trailers() || self.body.is_end_stream() {
+            self.lease.release();
+        }
         let next = self.call.by(self.pause);
         self.timer.as_mut().reset(next.into());
         Poll::Ready(Some(Ok(frame)))

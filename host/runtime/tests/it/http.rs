@@ -29,7 +29,7 @@ use crate::support::*;
 const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// Certificates of an authority that nobody knows, for `localhost`.
-fn certificate(name: &str) -> PathBuf {
+pub(crate) fn certificate(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/tls").join(name)
 }
 
@@ -84,7 +84,7 @@ impl Server {
     }
 }
 
-fn acceptor() -> TlsAcceptor {
+pub(crate) fn acceptor() -> TlsAcceptor {
     let chain = vec![CertificateDer::from_pem_file(certificate("server.pem")).unwrap()];
     let key = PrivateKeyDer::from_pem_file(certificate("server-key.pem")).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -119,6 +119,7 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, got: &Mutex<Vec<
         "never" => String::new(),
         other => panic!("{other}"),
     };
+    let answer = answer.replacen("\r\n", "\r\nConnection: close\r\n", 1);
     stream.write_all(answer.as_bytes()).await.ok()?;
     stream.flush().await.ok()?;
     if what == "half" || what == "never" {
@@ -130,7 +131,7 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, got: &Mutex<Vec<
 }
 
 /// A request whose body has a length.
-async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
+pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
     let mut bytes = Vec::new();
     loop {
         let text = String::from_utf8_lossy(&bytes);

@@ -61,7 +61,7 @@ impl Fixture {
 
     fn serve(&self, status: u16, fields: impl AsRef<[u8]>, hex_body: &str) {
         let body = from_hex(hex_body);
-        let start = format!("HTTP/1.1 {status} \r\nContent-Length: {}\r\n", body.len());
+        let start = format!("HTTP/1.1 {status} \r\nConnection: close\r\nContent-Length: {}\r\n", body.len());
         *self.response.lock() = [start.as_bytes(), fields.as_ref(), b"\r\n\r\n", &body].concat();
     }
 
@@ -181,7 +181,7 @@ async fn headers_may_have_every_form_of_the_rfcs() {
         "Padding: 1\r\n".repeat(150).as_bytes(),
         b"X:\r\nx: \t a, b \r\nX: caf\xe9\r\nX: caf\xc3\xa9\r\nX: one\r\n two\r\n",
         b"Set-Cookie: a=1; Expires=Wed, 21 Oct 2015 07:28:00 GMT\r\nSET-COOKIE: b=2\r\n",
-        b"Content-Encoding: deflate\r\nTransfer-Encoding: chunked\r\n\r\nA;name=value\r\n",
+        b"Connection: close\r\nContent-Encoding: deflate\r\nTransfer-Encoding: chunked\r\n\r\nA;name=value\r\n",
         &from_hex(RAW_DEFLATE),
         b"\r\n0\r\nX: trailer\r\n\r\n",
     ]
