@@ -2,6 +2,7 @@
 
 mod cloud_event;
 pub mod reader;
+pub(crate) mod strict;
 mod utf8;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

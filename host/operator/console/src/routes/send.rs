@@ -1,22 +1,29 @@
 //! Routes that send messages.
 
+use std::convert::Infallible;
+
 use axum::{
     Json,
-    http::{HeaderMap, Method},
+    extract::FromRequestParts,
+    http::{Method, request::Parts},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use sprag_api::view::AllSent;
-use sprag_core::{ids::EntityName, message::Message};
+use sprag_core::{
+    ids::EntityName,
+    message::{Message, Trace},
+    time::Timestamp,
+};
 
 use super::{Answer, Asked, Context, MAX_HEADERS, MOST_MESSAGES, Named, TextBody, invalid_body, parse};
 use crate::{
     access::Role,
     answer::read_trace,
-    api::{Route, route},
+    api::{Documented, Route, route},
     problem::Problem,
-    wire::{NewMessage, reader::MessageReader},
+    wire::{NewMessage, reader::MessageReader, strict},
 };
 
 pub(super) fn routes() -> Vec<Route> {
@@ -55,45 +62,82 @@ enum MessageInput {
     CloudEvent { specversion: String, id: String, source: String, r#type: String, data: Option<serde_json::Value> },
 }
 
-async fn send(context: Context, headers: HeaderMap, TextBody(text): TextBody) -> Answer<AllSent> {
-    let SendInput { entity, reason, messages } = parse(&text)?;
-    context.authorize_entity(&entity)?;
-    let now = context.operations.clock_skew(&entity).await.apply(sprag_clock::now());
-    let messages = read_batch(messages.into_iter().enumerate().map(|(index, raw)| {
-        let message = NewMessage::from_json(raw).and_then(|message| message.sent_at(now).into_message());
-        message.map_err(|error| format!("message {}: {error}", index + 1))
-    }))?;
+/// The request's trace context. Extracting a `HeaderMap` would copy all headers.
+struct Traced(Option<Trace>);
+
+impl<S: Sync> FromRequestParts<S> for Traced {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(Self(read_trace(&parts.headers)))
+    }
+}
+
+impl Documented for Traced {}
+
+async fn send(context: Context, Traced(trace): Traced, TextBody(text): TextBody) -> Answer<AllSent> {
+    let (entity, reason, messages) = match strict::parse_envelope(&text) {
+        Some(strict::Envelope { entity, reason, messages }) => {
+            let now = begin_send(&context, &entity).await?;
+            (entity, reason, read_list(messages.into_iter().map(Ok), now)?)
+        }
+        None => {
+            let SendInput { entity, reason, messages } = parse(&text)?;
+            let now = begin_send(&context, &entity).await?;
+            (entity, reason, read_list(messages.into_iter().map(NewMessage::from_json), now)?)
+        }
+    };
     drop(text);
-    submit(&context, &entity, messages, reason, &headers).await
+    submit(context, &entity, messages, reason, trace).await
 }
 
 async fn send_file(
     context: Context,
     Named(entity): Named<EntityName>,
     Asked(why): Asked<Why>,
-    headers: HeaderMap,
+    Traced(trace): Traced,
     TextBody(text): TextBody,
 ) -> Answer<AllSent> {
-    context.authorize_entity(&entity)?;
-    let messages = read_file(&text, context.operations.clock_skew(&entity).await.apply(sprag_clock::now()))?;
+    let now = begin_send(&context, &entity).await?;
+    let messages = match strict::parse_list(&text).map(|messages| read_list(messages.into_iter().map(Ok), now)) {
+        Some(Ok(messages)) => messages,
+        // Only the file reader can name the line of an invalid message.
+        Some(Err(_)) | None => read_file(&text, now)?,
+    };
     drop(text);
-    submit(&context, &entity, messages, why.reason, &headers).await
+    submit(context, &entity, messages, why.reason, trace).await
+}
+
+/// Checks that the caller can send to `entity`, and returns the time on the clock of its broker.
+async fn begin_send(context: &Context, entity: &EntityName) -> Result<Timestamp, Problem> {
+    context.authorize_entity(entity)?;
+    Ok(context.operations.clock_skew(entity).await.apply(sprag_clock::now()))
 }
 
 async fn submit(
-    context: &Context,
+    mut context: Context,
     entity: &EntityName,
     messages: Vec<Message>,
     reason: Option<String>,
-    headers: &HeaderMap,
+    trace: Option<Trace>,
 ) -> Answer<AllSent> {
     messages.iter().try_for_each(|message| context.authorize_origin(message))?;
     context.access.authorize_side_effects(&messages, reason.as_deref())?;
-    let (trace, caller) = (read_trace(headers), context.caller.because(reason));
-    Ok(Json(context.operations.send(entity, messages, trace.as_ref(), &caller).await?))
+    context.caller.reason = reason;
+    Ok(Json(context.operations.send(entity, messages, trace.as_ref(), &context.caller).await?))
 }
 
-fn read_file(text: &str, now: sprag_core::time::Timestamp) -> Result<Vec<Message>, Problem> {
+fn read_list(
+    messages: impl Iterator<Item = Result<NewMessage, String>>,
+    now: Timestamp,
+) -> Result<Vec<Message>, Problem> {
+    read_batch(messages.enumerate().map(|(index, message)| {
+        let message = message.and_then(|message| message.sent_at(now).into_message());
+        message.map_err(|error| format!("message {}: {error}", index + 1))
+    }))
+}
+
+fn read_file(text: &str, now: Timestamp) -> Result<Vec<Message>, Problem> {
     let mut reader = MessageReader::in_memory(text);
     read_batch(std::iter::from_fn(|| reader.read().transpose()).map(|record| {
         let record = record?;
