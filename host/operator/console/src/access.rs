@@ -245,8 +245,17 @@ struct Entry {
 
 impl Entry {
     fn access(&self) -> Access {
-        let TokenLine { name, role, endpoint, entities, rate, expires_at, .. } = self.line.clone();
-        Access { name, role, endpoint, expires_at, link: None, ground: Ground::Kept(self.hash), entities, rate }
+        let line = &self.line;
+        Access {
+            name: line.name.clone(),
+            role: line.role,
+            endpoint: line.endpoint.clone(),
+            expires_at: line.expires_at,
+            link: None,
+            ground: Ground::Kept(self.hash),
+            entities: line.entities.clone(),
+            rate: line.rate,
+        }
     }
 }
 

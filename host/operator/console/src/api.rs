@@ -10,16 +10,16 @@ use axum::{
     extract::{Request, State},
     handler::Handler,
     http::{HeaderMap, Method},
-    middleware::{self, Next},
-    response::{IntoResponse, Response},
-    routing::{self, MethodFilter, MethodRouter},
+    response::Response,
+    routing::{self, MethodFilter},
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Value, json};
 
 use crate::{
-    access::{Access, Role},
-    problem::{self, Problem},
+    access::Role,
+    gate::{Gate, ResponseFuture},
+    problem::Problem,
     routes::Shared,
 };
 
@@ -29,8 +29,7 @@ pub(crate) struct Route {
     /// [`Role::App`] opens the route to applications and operators, and adds it to the application listener. Its
     /// handler must then call `authorize_entity` or `authorize_endpoint`.
     pub role: Role,
-    /// Includes the check of the role.
-    pub handler: MethodRouter<Arc<Shared>>,
+    gate: Gate,
     id: &'static str,
     summary: &'static str,
     query: Option<fn(&mut SchemaGenerator) -> Schema>,
@@ -40,22 +39,13 @@ pub(crate) struct Route {
 
 pub(crate) fn route<H, T: 'static, A>(method: Method, path: &'static str, role: Role, handler: H) -> Route
 where
-    H: Handler<T, Arc<Shared>> + Signature<A>,
+    H: Handler<T, Arc<Shared>, Future = ResponseFuture> + Signature<A>,
 {
-    let authorize = move |Extension(access): Extension<Access>, request: Request, next: Next| async move {
-        match access.needs(role) {
-            Ok(()) if access.role == Role::App => problem::redact(next.run(request).await),
-            Ok(()) => next.run(request).await,
-            Err(problem) => problem.into_response(),
-        }
-    };
-    let filter = MethodFilter::try_from(method.clone()).expect("a standard method");
-    let handler = routing::on::<H, T, Arc<Shared>>(filter, handler).route_layer(middleware::from_fn(authorize));
     let route = Route {
         method,
         path,
         role,
-        handler,
+        gate: Gate::new::<H, T>(Some(role), handler),
         id: "",
         summary: "",
         query: None,
@@ -69,6 +59,10 @@ impl Route {
     /// Sets the operation's id and summary in the OpenAPI document.
     pub(crate) fn doc(self, id: &'static str, summary: &'static str) -> Self {
         Self { id, summary, ..self }
+    }
+
+    pub(crate) fn for_any_host(self) -> Self {
+        Self { gate: self.gate.for_any_host(), ..self }
     }
 
     pub(crate) fn query<Q: JsonSchema>(self) -> Self {
@@ -151,8 +145,12 @@ pub(crate) fn success(schema: Value, media_type: &str) -> Value {
     json!({ "description": "Success", "content": { media_type: { "schema": schema } } })
 }
 
+/// The routes under `/api`. They are not nested, because nesting rewrites the URI of every request.
 pub(crate) fn router(routes: &[Route]) -> Router<Arc<Shared>> {
-    routes.iter().fold(Router::new(), |router, route| router.route(route.path, route.handler.clone()))
+    routes.iter().fold(Router::new(), |router, route| {
+        let filter = MethodFilter::try_from(route.method.clone()).expect("a standard method");
+        router.route(&format!("/api{}", route.path), routing::on::<Gate, (), Arc<Shared>>(filter, route.gate.clone()))
+    })
 }
 
 /// Schemas that share a name, such as `Listing`, are numbered in the order of `routes`.

@@ -1,20 +1,22 @@
 //! Who may come in: the right host name, the right token. And what every answer says to a browser.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
     extract::{Request, State},
+    handler::Handler,
     http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header},
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use futures_util::FutureExt as _;
 use sha2::{Digest, Sha256};
 
 use crate::{
     access::{APP_PREFIX, Access, Role, hex},
     oidc::{self, Refused},
-    problem::{FORBIDDEN, Problem, TOO_MANY, UNAUTHORIZED, WRONG_HOST},
+    problem::{self, FORBIDDEN, Problem, TOO_MANY, UNAUTHORIZED, WRONG_HOST},
     routes::Shared,
 };
 
@@ -41,9 +43,9 @@ fn is_ours(headers: &HeaderMap, uri: &Uri, address: SocketAddr, names: &[String]
             || bare.parse() == Ok(address.ip()))
 }
 
-/// Finds out who asks, and holds back those who ask too often. Adds an [`Access`], or returns the refusal.
-async fn authenticate(shared: &Shared, request: &mut Request) -> Option<Response> {
-    let shown = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()).and_then(|value| {
+/// Finds out who asks, and holds back those who ask too often. The error is the refusal.
+async fn authenticate(shared: &Shared, headers: &HeaderMap) -> Result<Access, Box<Response>> {
+    let shown = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()).and_then(|value| {
         let (scheme, token) = value.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
     });
@@ -53,31 +55,85 @@ async fn authenticate(shared: &Shared, request: &mut Request) -> Option<Response
             if let Some(rate) = access.rate.filter(|_| !access.is_local())
                 && let Err(wait) = shared.limits.token(&access.name, rate)
             {
-                return Some(too_many(
-                    wait,
-                    &format!("the token {:?} makes more than {rate} requests a second", access.name),
-                ));
+                let detail = format!("the token {:?} makes more than {rate} requests a second", access.name);
+                return Err(Box::new(too_many(wait, &detail)));
             }
-            request.extensions_mut().insert(access);
-            return None;
+            return Ok(access);
         }
         Err(problem) => problem,
     };
-    Some(match shared.limits.unknown() {
+    Err(Box::new(match shared.limits.unknown() {
         Err(wait) => too_many(wait, "too many failed authentication attempts"),
         Ok(()) => problem.into_response(),
-    })
+    }))
 }
 
-/// Authentication, ETags and idempotency. They are one layer because each layer clones all inner ones per request.
-pub(crate) async fn api(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
-    if let Some(refusal) = authenticate(&shared, &mut request).await {
-        return refusal;
+pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
+
+/// An API handler with its checks: host name, authentication, idempotency, role, ETag and security headers.
+///
+/// These are not middleware layers, because axum clones and boxes each layer and all inner ones for every request.
+#[derive(Clone)]
+pub(crate) struct Gate {
+    handler: Arc<dyn Fn(Request, Arc<Shared>) -> ResponseFuture + Send + Sync>,
+    /// `None` admits every authenticated caller.
+    role: Option<Role>,
+    checks_host: bool,
+}
+
+impl Gate {
+    pub(crate) fn new<H, T: 'static>(role: Option<Role>, handler: H) -> Self
+    where
+        H: Handler<T, Arc<Shared>, Future = ResponseFuture>,
+    {
+        let call = move |request: Request, shared: Arc<Shared>| {
+            <H as Handler<T, Arc<Shared>>>::call(handler.clone(), request, shared)
+        };
+        Self { handler: Arc::new(call), role, checks_host: true }
     }
-    let asked = (request.method() == Method::GET).then(|| request.headers().get(header::IF_NONE_MATCH).cloned());
-    let response = crate::idempotency::once(shared, request, next).await.into_response();
-    let Some(known) = asked else { return response };
-    tagged(response, known).await
+
+    pub(crate) fn for_any_host(self) -> Self {
+        Self { checks_host: false, ..self }
+    }
+
+    async fn respond(self, mut request: Request, shared: Arc<Shared>) -> Response {
+        if self.checks_host && !is_ours(request.headers(), request.uri(), shared.address, &shared.names) {
+            return wrong_host(shared.address);
+        }
+        let access = match authenticate(&shared, request.headers()).await {
+            Ok(access) => access,
+            Err(refusal) => return *refusal,
+        };
+        let refusal = self.role.and_then(|role| access.needs(role).err());
+        let is_application = access.role == Role::App && self.role.is_some();
+        request.extensions_mut().insert(access);
+        let asked = (request.method() == Method::GET).then(|| request.headers().get(header::IF_NONE_MATCH).cloned());
+        let handler = self.handler;
+        let run = move |request: Request, shared: Arc<Shared>| {
+            let started = match refusal {
+                Some(problem) => Err(problem),
+                None => Ok(handler(request, shared)),
+            };
+            async move {
+                match started {
+                    Ok(running) if is_application => problem::redact(running.await),
+                    Ok(running) => running.await,
+                    Err(problem) => problem.into_response(),
+                }
+            }
+        };
+        let response = crate::idempotency::once(shared, request, run).await.into_response();
+        let Some(known) = asked else { return response };
+        tagged(response, known).await
+    }
+}
+
+impl Handler<(), Arc<Shared>> for Gate {
+    type Future = ResponseFuture;
+
+    fn call(self, request: Request, shared: Arc<Shared>) -> ResponseFuture {
+        Box::pin(self.respond(request, shared).map(add_security_headers))
+    }
 }
 
 /// The host's own tokens first: they need nobody else.
@@ -111,18 +167,15 @@ async fn whose(shared: &Shared, shown: Option<&str>) -> Result<Access, Problem> 
 }
 
 /// Lets everybody in who reaches a host on loopback; one that may be called by other names asks who comes.
-pub(crate) async fn known_beyond_loopback(
-    State(shared): State<Arc<Shared>>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    if !shared.names.is_empty()
-        && let Some(refusal) = authenticate(&shared, &mut request).await
-    {
-        return refusal;
-    }
-    if let Some(Err(problem)) = request.extensions().get::<Access>().map(|access| access.needs(Role::Reader)) {
-        return problem.into_response();
+pub(crate) async fn known_beyond_loopback(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
+    if !shared.names.is_empty() {
+        let access = match authenticate(&shared, request.headers()).await {
+            Ok(access) => access,
+            Err(refusal) => return *refusal,
+        };
+        if let Err(problem) = access.needs(Role::Reader) {
+            return problem.into_response();
+        }
     }
     next.run(request).await
 }
@@ -172,21 +225,30 @@ pub(crate) async fn protect(State(shared): State<Arc<Shared>>, request: Request,
     if is_ours(request.headers(), request.uri(), shared.address, &shared.names) {
         return add_security_headers(next.run(request).await);
     }
-    let detail = format!("the Host header does not match {}; add the host name to `console_names`", shared.address);
-    add_security_headers(Problem::new(WRONG_HOST, detail).into_response())
+    add_security_headers(wrong_host(shared.address))
 }
 
+fn wrong_host(address: SocketAddr) -> Response {
+    let detail = format!("the Host header does not match {address}; add the host name to `console_names`");
+    Problem::new(WRONG_HOST, detail).into_response()
+}
+
+static SECURITY_HEADERS: [(HeaderName, HeaderValue); 6] = [
+    (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+    (header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY")),
+    (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+    (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
+    (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; frame-ancestors 'none'")),
+    (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
+];
+
 pub(crate) fn add_security_headers(mut response: Response) -> Response {
-    for (name, value) in [
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (header::X_FRAME_OPTIONS, "DENY"),
-        (header::CACHE_CONTROL, "no-store"),
-        (header::REFERRER_POLICY, "no-referrer"),
-        (header::CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'"),
-        (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
-    ] {
+    let headers = response.headers_mut();
+    // The router adds `Content-Length` afterwards.
+    headers.reserve(SECURITY_HEADERS.len() + 1);
+    for (name, value) in &SECURITY_HEADERS {
         // A page brings its own policy.
-        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+        headers.entry(name).or_insert_with(|| value.clone());
     }
     response
 }

@@ -13,7 +13,6 @@ use axum::{
     body::Body,
     extract::Request,
     http::{HeaderMap, HeaderName, Method, StatusCode},
-    middleware::Next,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -71,28 +70,37 @@ pub(crate) fn key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     }
 }
 
-pub(crate) async fn once(shared: Arc<Shared>, request: Request, next: Next) -> Result<Response, Problem> {
+pub(crate) async fn once<F: Future<Output = Response> + Send + 'static>(
+    shared: Arc<Shared>,
+    request: Request,
+    run: impl FnOnce(Request, Arc<Shared>) -> F,
+) -> Result<Response, Problem> {
     // A repeated query must see the current data.
-    if request.uri().path().starts_with("/query/") {
-        return Ok(next.run(request).await);
+    if request.uri().path().starts_with("/api/query/") {
+        return Ok(run(request, shared).await);
     }
     // A call's key is its message id, and the endpoint stores its answer.
-    let applies = request.method() != Method::GET && !request.uri().path().starts_with("/call/");
-    let Some(key) = key(request.headers())?.filter(|_| applies) else { return Ok(next.run(request).await) };
+    let applies = request.method() != Method::GET && !request.uri().path().starts_with("/api/call/");
+    let Some(key) = key(request.headers())?.filter(|_| applies) else { return Ok(run(request, shared).await) };
     // A key is its sender's own: another's request with the same one has another answer.
     let sender = request.extensions().get::<Access>().map_or("", |access| access.name.as_str());
     let key = format!("{sender} {key}");
     let (parts, body) = request.into_parts();
     let body = crate::body::read(&parts.headers, body, MAX_REQUEST).await?;
-    let head = format!("{}\0{}\0", parts.method, parts.uri);
+    // Hosts of different releases compare these digests, which cover the path without `/api`.
+    let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
+    let target = target.strip_prefix("/api").unwrap_or(target);
+    let head = format!("{}\0{target}\0", parts.method);
+    // Sign-in links are never saved, and must work during a database outage.
+    let state = shared.token_store.state.clone().filter(|_| parts.uri.path() != "/api/links");
     let digest: [u8; 32] = Sha256::new_with_prefix(head).chain_update(&body).finalize().into();
-    let request = Request::from_parts(parts, Body::from(body));
+    // The handler starts only when this future is polled.
+    let run = run(Request::from_parts(parts, Body::from(body)), Arc::clone(&shared));
     // A separate task finishes the request and saves its response even if the client disconnects.
     let result = tokio::spawn(async move {
-        // Sign-in links are never saved, and must work during a database outage.
-        match shared.token_store.state.clone().filter(|_| request.uri().path() != "/links") {
-            Some(state) => shared::run_once(state, key, digest, request, next).await,
-            None => Ok(shared.answers.run_once(key, digest, next.run(request)).await),
+        match state {
+            Some(state) => shared::run_once(state, key, digest, run).await,
+            None => Ok(shared.answers.run_once(key, digest, run).await),
         }
     });
     let result = result.await.unwrap_or_else(|error| Err(sprag_api::Error::Unavailable(error.to_string())));

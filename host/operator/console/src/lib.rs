@@ -24,7 +24,6 @@ mod web;
 pub mod wire;
 
 use std::{
-    future::Future,
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
@@ -32,6 +31,8 @@ use std::{
 
 pub use access::{Access, NewToken, Revoked, Role, TokenLine};
 use access::{Tokens, shared::TokenStore};
+use axum::serve::ListenerExt as _;
+use futures_util::future::BoxFuture;
 pub use sprag_api::duration;
 use sprag_api::{Operations, shared::SharedState};
 use tokio::{net::TcpListener, sync::watch};
@@ -219,11 +220,17 @@ impl Console {
     }
 
     /// Serves until `stop`, then finishes the requests that have begun. Those that wait for an action stop waiting.
-    pub async fn serve(
+    ///
+    /// The futures are boxed so that the HTTP server is compiled in this crate, and not in one that is optimised for size.
+    pub fn serve(
         self,
         operations: Arc<dyn Operations>,
-        stop: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<(), Error> {
+        stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(self.run(operations, stop))
+    }
+
+    async fn run(self, operations: Arc<dyn Operations>, stop: BoxFuture<'static, ()>) -> Result<(), Error> {
         let register = |socket: Socket| TcpListener::from_std(socket.listener).map_err(Error::Serve);
         let application_listener = self.applications.map(register).transpose()?;
         let (stopping, stopped) = watch::channel(false);
@@ -250,8 +257,9 @@ impl Console {
         // Merged last, so that the host name check and authentication do not apply to webhooks.
         let [console, applications] =
             [console, applications].map(|router| router.merge(self.ingress.clone()).with_state::<()>(()));
+        let socket = register(self.socket)?.tap_io(listener::set_nodelay);
         // Served directly, the router would copy all routes and the OpenAPI document for each connection.
-        let server = axum::serve(register(self.socket)?, console.into_make_service()).with_graceful_shutdown(stop);
+        let server = axum::serve(socket, console.into_make_service()).with_graceful_shutdown(stop);
         let applications = async {
             if let Some(socket) = application_listener {
                 listener::serve(socket, applications, state.stopped.clone()).await;

@@ -10,7 +10,7 @@ use hyper_util::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
 };
@@ -26,7 +26,8 @@ pub(crate) async fn serve(mut listener: TcpListener, router: Router, stopped: wa
     loop {
         tokio::select! {
             // Unlike the inherent method, this backs off and retries when the process has no file descriptors left.
-            (stream, _) = Listener::accept(&mut listener) => {
+            (mut stream, _) = Listener::accept(&mut listener) => {
+                set_nodelay(&mut stream);
                 connections.spawn(serve_connection(stream, router.clone(), stopped.clone()));
             }
             Some(_) = connections.join_next() => {}
@@ -35,6 +36,13 @@ pub(crate) async fn serve(mut listener: TcpListener, router: Router, stopped: wa
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
+}
+
+/// Otherwise the end of a response that takes several writes can wait for the client's delayed ACK.
+pub(crate) fn set_nodelay(stream: &mut TcpStream) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "cannot set TCP_NODELAY on a connection");
+    }
 }
 
 async fn serve_connection(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, stopped: watch::Receiver<bool>) {

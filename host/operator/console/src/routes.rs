@@ -39,7 +39,8 @@ use crate::{
     MAX_REQUEST,
     access::{Access, Tokens, shared::TokenStore},
     api::{self, Documented, Route},
-    body, gate,
+    body,
+    gate::{self, Gate},
     idempotency::{self, Answers},
     limit::Limits,
     live,
@@ -101,7 +102,7 @@ impl FromRequestParts<Arc<Shared>> for Context {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Problem> {
-        let access = parts.extensions.get::<Access>().cloned();
+        let access = parts.extensions.remove::<Access>();
         let access = access.ok_or_else(|| Problem::new(UNAUTHORIZED, "the request is not authenticated"))?;
         Ok(Self::new(Arc::clone(shared), access, idempotency::key(&parts.headers)?))
     }
@@ -130,12 +131,9 @@ pub(crate) fn app(shared: Arc<Shared>) -> (Router, Router) {
     ];
     let routes: Vec<Route> = resources.into_iter().flatten().collect();
     let document = api::openapi(&routes);
-    let api = api::router(&routes)
-        .fallback(no_such_place)
-        .method_not_allowed_fallback(wrong_method)
-        .layer(middleware::from_fn_with_state(shared.clone(), gate::api));
+    let api = api::router(&routes).method_not_allowed_fallback::<Gate, ()>(Gate::new(None, wrong_method));
     let console = Router::new()
-        .nest("/api", api)
+        .nest("/api", Router::new().fallback::<Gate, ()>(Gate::new(None, no_such_place)))
         .route("/api/session", post(tokens::exchange))
         .route("/api/openapi.json", get(move || async move { Json(document) }))
         .route("/healthz", get(alive))
@@ -144,6 +142,8 @@ pub(crate) fn app(shared: Arc<Shared>) -> (Router, Router) {
         .method_not_allowed_fallback(wrong_method)
         .merge(web::pages())
         .layer(middleware::from_fn_with_state(shared.clone(), gate::protect))
+        // Merged after the layer, because each gate checks the host name itself.
+        .merge(api)
         .with_state(shared.clone());
     (console, applications::router(routes, shared))
 }

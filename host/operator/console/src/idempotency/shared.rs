@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use axum::{
-    extract::Request,
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode},
-    middleware::Next,
     response::Response,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -54,8 +52,7 @@ pub(super) async fn run_once(
     state: SharedState,
     key: String,
     digest: [u8; 32],
-    request: Request,
-    next: Next,
+    run: impl Future<Output = Response> + Send + 'static,
 ) -> Result<Response> {
     let key = format!("request/{}", hex(&Sha256::digest(key)));
     let mut record = Record { request: digest, response: None };
@@ -64,7 +61,7 @@ pub(super) async fn run_once(
         let answer = answer.map_err(|error| Error::Unavailable(format!("the saved response is invalid: {error}")))?;
         return Ok(Entry { request: first.request, answer }.respond(digest));
     }
-    let mut running = tokio::spawn(next.run(request));
+    let mut running = tokio::spawn(run);
     let response = loop {
         if let Ok(result) = tokio::time::timeout(LEASE / 3, &mut running).await {
             break result.map_err(|error| Error::Unavailable(error.to_string()))?;

@@ -7,6 +7,7 @@ use axum::{
     extract::{Request, State},
     http::StatusCode,
     middleware,
+    response::{IntoResponse as _, Response},
     routing::get,
 };
 use serde_json::{Value, json};
@@ -14,35 +15,32 @@ use serde_json::{Value, json};
 use super::{Ops, Shared, alive};
 use crate::{
     access::Role,
-    api::Route,
+    api::{self, Route},
     gate,
     problem::{NO_SUCH_PLACE, Problem},
 };
 
 /// Host names are not checked: DNS rebinding gains nothing where every route that acts needs a credential.
 pub(super) fn router(routes: Vec<Route>, shared: Arc<Shared>) -> Router {
-    // Authenticating each route, not the router, makes everything else 404 with or without a token.
-    let authenticate = middleware::from_fn_with_state(shared.clone(), gate::api);
-    let api = routes
-        .into_iter()
-        .filter(|route| route.role == Role::App)
-        .fold(Router::new(), |api, route| api.route(route.path, route.handler.route_layer(authenticate.clone())));
+    let routes = Vec::from_iter(routes.into_iter().filter(|route| route.role == Role::App).map(Route::for_any_host));
+    // Only these routes authenticate, so everything else is 404 with or without a token.
+    let api = api::router(&routes);
     Router::new()
-        .nest("/api", api)
         .route("/healthz", get(alive))
         .route("/readyz", get(ready))
-        .fallback(not_found)
         .method_not_allowed_fallback(not_found)
         .layer(middleware::map_response(|response| async { gate::add_security_headers(response) }))
+        .fallback(not_found)
+        .merge(api.method_not_allowed_fallback(not_found))
         .with_state(shared)
 }
 
-async fn not_found(request: Request) -> Problem {
+async fn not_found(request: Request) -> Response {
     let detail = format!(
         "no route matches this {} request; this address serves only sends, calls, queries and incoming webhooks",
         request.method()
     );
-    Problem::new(NO_SUCH_PLACE, detail)
+    gate::add_security_headers(Problem::new(NO_SUCH_PLACE, detail).into_response())
 }
 
 /// Omits the checks, which name endpoints and stores.
