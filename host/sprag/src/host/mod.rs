@@ -427,7 +427,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let network = network.serve(engine.embedded(), &stopped);
     connectors.start(engine.ingress(), &stopped);
     scheduler.start(&stopped);
-    let served = tokio::spawn(console.serve(operations, async move { stopped.wait().await }));
+    let served = tokio::spawn(console.serve(operations, Box::pin(async move { stopped.wait().await })));
     let in_flight = worker.running();
     let running = tokio::spawn(worker.run(plan.config.host.shutdown_grace));
     let file = HostFile {
