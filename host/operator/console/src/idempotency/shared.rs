@@ -10,6 +10,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use sprag_api::{Error, Result, shared::SharedState};
+use sprag_core::run::Version;
 
 use super::{Entry, SavedResponse, capture};
 use crate::access::hex;
@@ -56,7 +57,10 @@ pub(super) async fn run_once(
 ) -> Result<Response> {
     let key = format!("request/{}", hex(&Sha256::digest(key)));
     let mut record = Record { request: digest, response: None };
-    if let Some(first) = state.insert(&key, &record, Some(LEASE)).await? {
+    // Almost every key is new, so it is read only after the write has failed.
+    if !state.compare_and_set(&key, Version::default(), &record, Some(LEASE)).await?
+        && let Some(first) = state.insert(&key, &record, Some(LEASE)).await?
+    {
         let answer = first.response.map(EncodedResponse::decode).transpose();
         let answer = answer.map_err(|error| Error::Unavailable(format!("the saved response is invalid: {error}")))?;
         return Ok(Entry { request: first.request, answer }.respond(digest));
