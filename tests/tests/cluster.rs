@@ -129,27 +129,6 @@ fn credentials_and_idempotency_keys_hold_on_every_host() {
 }
 
 #[test]
-fn calls_use_a_cached_token_but_never_after_its_revocation_is_confirmed() {
-    let (runtime, database, places) = cluster();
-    let [a, b] = places.each_ref().map(Place::run);
-    // The missing id is refused right after authentication, so the request spends none of the lease on a commit.
-    let call = |token: &str| a.api().with_token(token).get("/api/call/work").expect("a response").status;
-    let (client, mut created) = (runtime.block_on(database.client()), 0);
-    until("a call is authenticated without a query", PATIENCE, || {
-        created += 1;
-        let token = create_token(&b, &format!("brief-{created}"));
-        assert_eq!(call(&token), 400);
-        flow::execute(&runtime, &client, "DELETE FROM sprag_state WHERE key = 'tokens'");
-        (call(&token) == 400).then_some(())
-    });
-
-    let token = create_token(&b, "revoked");
-    assert_eq!(call(&token), 400);
-    b.api().delete("/api/tokens/revoked").expect("a response").ok();
-    assert_eq!(call(&token), 401);
-}
-
-#[test]
 fn a_host_that_runs_nothing_shows_and_controls_the_work_of_another() {
     let (runtime, database, [working, idle]) = cluster();
     let a = working.run();

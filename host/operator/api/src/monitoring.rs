@@ -16,8 +16,6 @@ pub trait Monitoring {
     async fn overview(&self, endpoint: Option<&EndpointName>) -> Result<Overview>;
     /// The results of the health checks.
     async fn health(&self) -> Health;
-    /// Whether all other hosts are known to wait for cached tokens to expire before they confirm a revocation.
-    fn peers_honour_token_leases(&self) -> bool;
 }
 
 #[async_trait]

@@ -44,12 +44,12 @@ fn is_ours(headers: &HeaderMap, uri: &Uri, address: SocketAddr, names: &[String]
 }
 
 /// Finds out who asks, and holds back those who ask too often. The error is the refusal.
-async fn authenticate(shared: &Shared, headers: &HeaderMap, role: Option<Role>) -> Result<Access, Box<Response>> {
+async fn authenticate(shared: &Shared, headers: &HeaderMap) -> Result<Access, Box<Response>> {
     let shown = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()).and_then(|value| {
         let (scheme, token) = value.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
     });
-    let problem = match whose(shared, shown, role).await {
+    let problem = match whose(shared, shown).await {
         Ok(access) => {
             // Who holds the host's own token can stop the host, so a limit would protect nobody from them.
             if let Some(rate) = access.rate.filter(|_| !access.is_local())
@@ -100,7 +100,7 @@ impl Gate {
         if self.checks_host && !is_ours(request.headers(), request.uri(), shared.address, &shared.names) {
             return wrong_host(shared.address);
         }
-        let access = match authenticate(&shared, request.headers(), self.role).await {
+        let access = match authenticate(&shared, request.headers()).await {
             Ok(access) => access,
             Err(refusal) => return *refusal,
         };
@@ -137,16 +137,13 @@ impl Handler<(), Arc<Shared>> for Gate {
 }
 
 /// The host's own tokens first: they need nobody else.
-async fn whose(shared: &Shared, shown: Option<&str>, needed: Option<Role>) -> Result<Access, Problem> {
+async fn whose(shared: &Shared, shown: Option<&str>) -> Result<Access, Problem> {
     let Some(token) = shown else {
         let detail = "send the header `Authorization: Bearer TOKEN`; the host's own token is in .sprag/host.json, and `sprag token create` creates more";
         return Err(Problem::new(UNAUTHORIZED, detail));
     };
     // Applications are too frequent for a query each. Polling removes a revoked token from this host's copy.
-    // Other tokens can use the copy on the same routes, but only while a revocation would wait for it.
-    let is_leased =
-        || needed == Some(Role::App) && shared.token_store.is_leased() && shared.operations.peers_honour_token_leases();
-    if (token.starts_with(APP_PREFIX) || is_leased())
+    if token.starts_with(APP_PREFIX)
         && let Some(access) = shared.tokens.whose(token)
     {
         return Ok(access);
@@ -172,7 +169,7 @@ async fn whose(shared: &Shared, shown: Option<&str>, needed: Option<Role>) -> Re
 /// Lets everybody in who reaches a host on loopback; one that may be called by other names asks who comes.
 pub(crate) async fn known_beyond_loopback(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     if !shared.names.is_empty() {
-        let access = match authenticate(&shared, request.headers(), Some(Role::Reader)).await {
+        let access = match authenticate(&shared, request.headers()).await {
             Ok(access) => access,
             Err(refusal) => return *refusal,
         };

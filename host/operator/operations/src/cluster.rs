@@ -45,8 +45,6 @@ struct HostStatus {
     endpoints: BTreeMap<EndpointName, EndpointStatus>,
     /// The entities in this host's configuration. Release 0.2.0 does not report them.
     entities: Option<BTreeSet<EntityName>>,
-    /// This host confirms a revocation only after the other hosts' cached tokens have expired. Release 0.2.0 does not.
-    honours_token_leases: bool,
 }
 
 #[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -139,7 +137,6 @@ impl Cluster {
             next_event: published.feed.publish(&self.state, &self.id, is_wanted).await?,
             endpoints,
             entities: Some(if is_serving { self.entities.clone() } else { BTreeSet::new() }),
-            honours_token_leases: true,
         };
         if status != published.status || Instant::now() >= published.next_heartbeat {
             self.state.set(&format!("{HOSTS}{}", self.id), &status, STATUS_TTL).await?;
@@ -167,11 +164,6 @@ impl Cluster {
 
     pub(crate) fn announce_intake_change(&self, endpoint: &EndpointName) {
         *self.intake_changes.lock().entry(endpoint.clone()).or_default() += 1;
-    }
-
-    /// False while the last poll has failed, because the list of peers may then be incomplete.
-    pub(crate) fn peers_honour_token_leases(&self) -> bool {
-        self.error.lock().is_none() && self.peers.lock().values().all(|peer| peer.honours_token_leases)
     }
 
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<LiveEvent> {

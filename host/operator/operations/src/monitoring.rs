@@ -28,10 +28,6 @@ impl Monitoring for Host {
         })
     }
 
-    fn peers_honour_token_leases(&self) -> bool {
-        self.cluster.as_deref().is_some_and(Cluster::peers_honour_token_leases)
-    }
-
     async fn health(&self) -> view::Health {
         let mut checks = Vec::new();
         let mut note = |name: String, reason: Option<String>| {

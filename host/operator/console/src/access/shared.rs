@@ -13,10 +13,6 @@ const KEY: &str = "tokens";
 /// Operators need the console during a database outage, so authentication then uses the last copy.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after the start of a read its result may authenticate sends, calls and queries.
-const LEASE: Duration = Duration::from_millis(100);
-/// Exceeds [`LEASE`], because the clocks of two hosts can run at different rates.
-const LEASE_WAIT: Duration = Duration::from_millis(125);
 
 /// Unlike the API's form of [`Access`], this includes the token that the access depends on.
 #[derive(Serialize, Deserialize)]
@@ -41,26 +37,12 @@ pub(crate) struct TokenStore {
     local: Arc<Tokens>,
     pub(crate) state: Option<SharedState>,
     /// When the last successful read began.
-    read_at: Mutex<Option<Instant>>,
-    /// Held during a read, so that an older result never replaces a newer one.
-    reading: tokio::sync::Mutex<()>,
+    read_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl TokenStore {
     pub(crate) fn new(local: Arc<Tokens>, state: Option<SharedState>) -> Self {
-        Self { local, state, read_at: Mutex::default(), reading: tokio::sync::Mutex::default() }
-    }
-
-    /// Whether the host's copy reflects every revocation that has been confirmed: see [`Self::wait_for_leases`].
-    pub(crate) fn is_leased(&self) -> bool {
-        self.read_at.lock().is_some_and(|at| at.elapsed() < LEASE)
-    }
-
-    /// Returns once no host trusts a copy that it read before this call. A revocation is confirmed only afterwards.
-    pub(crate) async fn wait_for_leases(&self) {
-        if self.state.is_some() {
-            tokio::time::sleep(LEASE_WAIT).await;
-        }
+        Self { local, state, read_at: tokio::sync::Mutex::default() }
     }
 
     /// Updates the host's copy. Concurrent callers share a query, so unauthenticated requests cannot flood the database.
@@ -68,14 +50,13 @@ impl TokenStore {
         let Some(state) = &self.state else { return Ok(()) };
         let requested_at = Instant::now();
         with_timeout(async {
-            let _reading = self.reading.lock().await;
-            let is_outdated = self.read_at.lock().is_none_or(|at| at <= requested_at);
-            if is_outdated {
+            let mut read_at = self.read_at.lock().await;
+            if read_at.is_none_or(|at| at <= requested_at) {
                 let started = Instant::now();
                 let stored: Credentials = state.get(KEY).await?.0.unwrap_or_default();
                 self.local.credentials.lock().entries = stored.entries;
                 *self.local.shared_browsers.lock() = stored.browsers;
-                *self.read_at.lock() = Some(started);
+                *read_at = Some(started);
             }
             Ok(())
         })

@@ -136,8 +136,6 @@ async fn create(
 async fn revoke(context: Context, Named(name): Named<String>) -> Answer<Revoked> {
     context.access.unlimited("tokens")?;
     let revoked = context.token_store.update(|tokens| tokens.revoke(&name)).await?;
-    // A 404 waits too, because it can be the response to a retry of a revocation that has just committed.
-    context.token_store.wait_for_leases().await;
     let Some(made) = revoked.map_err(|error| unwritten(&error))? else {
         return Err(Problem::new(NO_SUCH_PLACE, format!("there is no token {name:?}")));
     };
