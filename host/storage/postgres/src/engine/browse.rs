@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
-    message::{Body, Message, Origin},
+    message::{Body, Message},
     time::Timestamp,
 };
 use sprag_entities::{Letters, check_session};
@@ -66,13 +66,6 @@ const PEEK_ACTIVE: &str = select_page!("lane = $3 AND part = 0", "seq");
 const PEEK_PARKED: &str = select_page!("lane = $3 AND part = 2", "parked_as, seq");
 const READ_DEAD: &str =
     select_messages!("sprag_message m WHERE entity = $1 AND part = $2 AND seq = ANY ($3::bigint[]) ORDER BY seq");
-
-/// The bytes that the next fetch from a lane reads. A fetch of active messages ends with the one that reaches 512 KiB.
-const ACTIVE_SIZE: &str = "SELECT coalesce(sum(size), 0)::bigint FROM (SELECT size, \
-     sum(size) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) - size AS before FROM sprag_message \
-     WHERE lane = $1 AND part = 0 AND seq >= $2 ORDER BY seq LIMIT 1024) m WHERE before < 524288";
-const PARKED_SIZE: &str =
-    "SELECT coalesce((SELECT size FROM sprag_message WHERE lane = $1 AND part = 2 ORDER BY parked_as, seq LIMIT 1), 0)";
 
 const DEPTH: &str =
     "SELECT entity, part, sum(messages)::bigint FROM sprag_depth WHERE entity = ANY ($1::int[]) GROUP BY entity, part";
@@ -197,14 +190,6 @@ pub(super) async fn peek(
         ),
     };
     read_all(&query(queues, sql, values).await?, |row| read_message(row, part))
-}
-
-pub(super) async fn next_fetch_size(queues: &Queues, lane: &Lane, head: i64, origin: Origin) -> Result<u64, Error> {
-    let rows = match origin {
-        Origin::Main => query(queues, ACTIVE_SIZE, vec![Box::new(lane.0.clone()), Box::new(head)]).await?,
-        Origin::Parked => query(queues, PARKED_SIZE, vec![Box::new(lane.0.clone())]).await?,
-    };
-    Ok(read_all::<_, Vec<_>>(&rows, |row| Ok(count(row.read(0)?)))?.into_iter().sum())
 }
 
 pub(super) async fn describe(queues: &Queues, entities: &[Arc<Entity>]) -> Result<Vec<EntityInfo>, Error> {

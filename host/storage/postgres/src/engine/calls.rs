@@ -57,6 +57,16 @@ pub(super) const FETCH_PARKED: &str = concat!(
     " FROM sprag_message WHERE lane = $1 AND part = 2 ORDER BY parked_as, seq LIMIT 1"
 );
 
+/// The most bytes that [`FETCH`] reads from each lane. With a constant limit, the planner may read and sort the whole
+/// lane instead of following the index.
+const FETCH_SIZE: &str = "SELECT (SELECT coalesce(sum(size::int), 0) FROM (SELECT size, \
+     sum(size::int) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) - size AS before FROM sprag_message \
+     WHERE lane = q.lane AND part = 0 AND seq >= q.head ORDER BY seq LIMIT (SELECT 1024)) m WHERE before < 524288) \
+     FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[])) WITH ORDINALITY AS q(lane, head, n) ORDER BY n";
+
+pub(super) const PARKED_SIZE: &str =
+    "SELECT coalesce((SELECT size FROM sprag_message WHERE lane = $1 AND part = 2 ORDER BY parked_as, seq LIMIT 1), 0)";
+
 pub(super) struct Fetch {
     pub(super) lane: Lane,
     pub(super) head: i64,
@@ -81,6 +91,29 @@ impl Call for Fetch {
             found.entry(row.read(9)?).or_default().push(row);
         }
         Ok((1..).take(calls.len()).map(|n| Ok(found.remove(&n).unwrap_or_default())).collect())
+    }
+}
+
+/// Precedes every [`Fetch`] from a source that accepts large messages, as RabbitMQ sources do by default.
+pub(super) struct FetchSize {
+    pub(super) lane: Lane,
+    pub(super) head: i64,
+}
+
+#[async_trait]
+impl Call for FetchSize {
+    type Pool = Connections;
+    type Output = u64;
+
+    fn weight(&self) -> usize {
+        4
+    }
+
+    async fn run(lease: &mut Lease, calls: &[Self]) -> Results<u64> {
+        let calls = Vec::from_iter(calls);
+        let values = [column(&calls, |it| &it.lane.0), column(&calls, |it| it.head)];
+        let rows = lease.connection().rows(FETCH_SIZE, &borrowed(&values)).await?;
+        rows.iter().map(|row| Ok(Ok(row.read::<i64>(0)?.unsigned_abs()))).collect()
     }
 }
 

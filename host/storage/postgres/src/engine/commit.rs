@@ -93,7 +93,7 @@ impl Claim for LaneClaim {
     }
 
     async fn next_fetch_size(&self, origin: sprag_core::message::Origin) -> Result<u64, Error> {
-        super::browse::next_fetch_size(&self.lease.queues, &self.lease.lane, self.lease.head(), origin).await
+        self.lease.next_fetch_size(origin).await
     }
 
     fn provenance(&self, delivery: &Delivery) -> Provenance {

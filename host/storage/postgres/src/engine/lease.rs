@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::Row;
 
 use super::{
-    calls::{FETCH_PARKED, Fetch, Release, Renew, Update},
+    calls::{FETCH_PARKED, Fetch, FetchSize, PARKED_SIZE, Release, Renew, Update},
     catalog::Entity,
     change::{Change, EXHAUSTED, EXPIRED, Move, Target},
     lane::{Lane, part, unique},
@@ -158,6 +158,16 @@ impl Lease {
         let oldest = self.read(Origin::Parked, 1).await?.pop();
         self.held()?.unsettled.extend(oldest.clone());
         Ok(oldest.map_or(Parked::Empty { certain: true }, Parked::Copy))
+    }
+
+    /// The most bytes that the next [`Self::fetch`] or [`Self::fetch_parked`] reads.
+    pub(super) async fn next_fetch_size(&self, origin: Origin) -> Result<u64, Error> {
+        let (inner, lane) = (&self.queues.0, self.lane.clone());
+        let size = match origin {
+            Origin::Main => FetchSize { lane, head: self.head() }.submit(&inner.fetch_sizes, &inner.pool).await,
+            Origin::Parked => self.queues.count(PARKED_SIZE, vec![Box::new(lane.0)]).await,
+        };
+        size.map_err(transport_error)
     }
 
     /// Disposes of expired, exhausted and unreadable messages on the way.

@@ -20,7 +20,7 @@ use sprag_store::Error;
 use tokio_postgres::Row;
 
 use super::{
-    calls::{Fetch, Insert, Release, Renew},
+    calls::{Fetch, FetchSize, Insert, Release, Renew},
     catalog::{Catalog, Entity},
     status::{ReadStatus, Status},
     wake::Wake,
@@ -44,6 +44,7 @@ pub(super) struct Inner {
     pub(super) wake: Wake,
     pub(super) inserts: Together<Insert>,
     pub(super) fetches: Together<Fetch>,
+    pub(super) fetch_sizes: Together<FetchSize>,
     pub(super) renewals: Together<Renew>,
     pub(super) releases: Together<Release>,
     statuses: Together<ReadStatus>,
@@ -66,6 +67,7 @@ impl Queues {
             pool,
             inserts: Together::new(2),
             fetches: Together::new(2),
+            fetch_sizes: Together::new(2),
             renewals: Together::new(2),
             releases: Together::new(2),
             statuses: Together::new(1),
