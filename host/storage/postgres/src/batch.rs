@@ -1,5 +1,8 @@
 //! The statements of the write transaction, in two pipelined round trips: [`lock`] begins it and [`commit`] ends it.
 //! Each statement covers all writes of the batch.
+//!
+//! Statements with a row per message call `unnest` in the select list, which yields the rows in array order. In `FROM`,
+//! the server would first copy each array into a tuple store. Where the order of locks matters, the host sorts the rows.
 
 use std::collections::HashSet;
 
@@ -38,23 +41,23 @@ const CLAIM: &str = concat!(
     " FROM unnest($10::bytea[], $11::text[], $12::text[], $13::bytea[]) AS f(hash, endpoint, id, decision) \
      WHERE f.decision IS NULL OR f.decision IN (SELECT hash FROM decided) \
      ORDER BY f.hash ON CONFLICT (hash) DO NOTHING) \
-     SELECT true, hash FROM decided UNION ALL SELECT false, hash FROM recorded",
+     SELECT hash, true FROM decided UNION ALL SELECT hash, false FROM recorded",
 );
 
 /// The ids to record, in the order of their keys.
 macro_rules! record {
     ($conflict:expr) => {
         concat!(
-            "INSERT INTO sprag_inbox (hash, endpoint, message_id, recorded_at) SELECT r.hash, r.endpoint, r.id, ",
+            "INSERT INTO sprag_inbox (hash, endpoint, message_id, recorded_at) \
+             SELECT unnest($1::bytea[]), unnest($2::text[]), unnest($3::text[]), ",
             now!(once),
-            " FROM unnest($1::bytea[], $2::text[], $3::text[]) AS r(hash, endpoint, id)",
             $conflict
         )
     };
 }
 const RECORD_NEW: &str = record!("");
-/// Answers those that were new.
-const RECORD: &str = record!(" ON CONFLICT (hash) DO NOTHING RETURNING hash");
+/// Returns the ids that were new, in the form of [`CLAIM`].
+const RECORD: &str = record!(" ON CONFLICT (hash) DO NOTHING RETURNING hash, false");
 
 /// What the new outcome leaves unsaid stays.
 ///
@@ -65,9 +68,11 @@ macro_rules! put_events {
         concat!(
             "INSERT INTO sprag_event AS e (hash, endpoint, event_id, message_id, source_id, session, event_type, outcome, reason, error_kind, \
              error_text, attempts, handler, digest, enqueued_at, at, kept_session, kept_header, kept_body, recording) \
-             SELECT * FROM unnest($1::bytea[], $2::text[], $3::text[], $4::text[], $5::text[], $6::text[], $7::text[], $8::text[], $9::text[], \
-             $10::text[], $11::text[], $12::bigint[], $13::text[], $14::bytea[], $15::bigint[], $16::bigint[], $17::text[], $18::bytea[], $19::bytea[], $20::bytea[]) \
-             AS v(hash) ORDER BY v.hash \
+             SELECT unnest($1::bytea[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]), \
+             unnest($6::text[]), unnest($7::text[]), unnest($8::text[]), unnest($9::text[]), unnest($10::text[]), \
+             unnest($11::text[]), unnest($12::bigint[]), unnest($13::text[]), unnest($14::bytea[]), \
+             unnest($15::bigint[]), unnest($16::bigint[]), unnest($17::text[]), unnest($18::bytea[]), \
+             unnest($19::bytea[]), unnest($20::bytea[]) \
              ON CONFLICT (hash) DO UPDATE SET message_id = coalesce(EXCLUDED.message_id, e.message_id), \
              source_id = coalesce(EXCLUDED.source_id, e.source_id), session = coalesce(EXCLUDED.session, e.session), \
              event_type = CASE WHEN EXCLUDED.event_type = '' THEN e.event_type ELSE EXCLUDED.event_type END, \
@@ -102,9 +107,11 @@ const PUT_STUBS: &str = "INSERT INTO sprag_event AS e (hash, endpoint, event_id,
      ORDER BY s.hash ON CONFLICT (hash) DO UPDATE SET at = greatest(e.at, EXCLUDED.at) WHERE e.outcome IS NULL";
 
 const ADD_LINES: &str = "INSERT INTO sprag_history (event, kind, at, message_id, outcome, attempt, started_at, took, handler, digest, reason, \
-     error_kind, error_text, by_whom, queued, cause, published, retry_at) SELECT * FROM unnest($1::bytea[], $2::text[], $3::bigint[], $4::text[], $5::text[], \
-     $6::bigint[], $7::bigint[], $8::bigint[], $9::text[], $10::bytea[], $11::text[], $12::text[], $13::text[], $14::text[], $15::bigint[], $16::text[], \
-     $17::text[], $18::bigint[])";
+     error_kind, error_text, by_whom, queued, cause, published, retry_at) \
+     SELECT unnest($1::bytea[]), unnest($2::text[]), unnest($3::bigint[]), unnest($4::text[]), unnest($5::text[]), \
+     unnest($6::bigint[]), unnest($7::bigint[]), unnest($8::bigint[]), unnest($9::text[]), unnest($10::bytea[]), \
+     unnest($11::text[]), unnest($12::text[]), unnest($13::text[]), unnest($14::text[]), unnest($15::bigint[]), \
+     unnest($16::text[]), unnest($17::text[]), unnest($18::bigint[])";
 
 const SEND: &str = concat!(
     "INSERT INTO sprag_outbox (endpoint, entity, session, lane, message_id, event_id, header, body, created_at) \
@@ -129,8 +136,7 @@ macro_rules! columns {
 
 /// Commits a batch that only records ids. They were checked before their runs, so a plain insert usually succeeds.
 pub(crate) async fn record(connection: Connection<'_>, batch: &[&Prepared]) -> Result<Locked, Fault> {
-    let mut rows: Vec<&IdRow> = batch.iter().flat_map(|write| &write.records).collect();
-    rows.sort_unstable_by_key(|row| &row.hash);
+    let rows = sorted_records(batch);
     let values = columns!(&rows, hash, endpoint, message_id);
     let new = match connection.execute(RECORD_NEW, &borrowed(&values)).await {
         Ok(_) => rows.iter().map(|row| row.hash.clone()).collect(),
@@ -140,6 +146,12 @@ pub(crate) async fn record(connection: Connection<'_>, batch: &[&Prepared]) -> R
         Err(fault) => return Err(fault),
     };
     Ok(Locked { records: HashSet::from_iter(new), ..Locked::default() })
+}
+
+fn sorted_records<'a>(batch: &[&'a Prepared]) -> Vec<&'a IdRow> {
+    let mut rows: Vec<&IdRow> = batch.iter().flat_map(|write| &write.records).collect();
+    rows.sort_unstable_by_key(|row| &row.hash);
+    rows
 }
 
 fn send<'a>(outgoing: &[&'a OutgoingRow]) -> Step<'a> {
@@ -166,13 +178,16 @@ pub(crate) async fn lock(connection: Connection<'_>, batch: &[&Prepared], begin:
     ];
     let are_sent = locks.each_ref().map(Option::is_some);
     let steps: Vec<_> = locks.into_iter().flatten().chain(state::reread(batch)).collect();
-    let mut answers = connection.together(if begin { Around::Begin } else { Around::Nothing }, &steps).await?;
+    // The best plans for state scans and leases depend on their values. The other statements look up single keys.
+    let needs_custom_plans = batch.iter().any(|write| write.has_scanned() || write.lease.is_some());
+    let start = if needs_custom_plans { Around::Begin } else { Around::BeginWithGenericPlans };
+    let mut answers = connection.together(if begin { start } else { Around::Nothing }, &steps).await?;
     let [fences, leases, claimed, _] = are_sent.map(|is_sent| if is_sent { answers.remove(0) } else { Vec::new() });
     let mut locked = Locked { fences: convert(fences)?, state: convert(answers.concat())?, ..Locked::default() };
     locked.leases.extend(keys(&convert(leases)?)?);
     for row in claimed {
-        let set = if row.read(0)? { &mut locked.decisions } else { &mut locked.records };
-        set.insert(row.read(1)?);
+        let set = if row.read(1)? { &mut locked.decisions } else { &mut locked.records };
+        set.insert(row.read(0)?);
     }
     Ok(locked)
 }
@@ -193,7 +208,8 @@ pub(super) fn steps<'a>(plan: &'a Plan<'a>) -> Vec<Step<'a>> {
         steps.extend((!keys.is_empty()).then(|| Step { sql, values: vec![Box::new(keys)] }));
     }
     for (guard, sql) in PUT_EVENTS {
-        let some: Vec<&Event> = events.iter().copied().filter(|event| event.guard == guard).collect();
+        let mut some: Vec<&Event> = events.iter().copied().filter(|event| event.guard == guard).collect();
+        some.sort_unstable_by_key(|event| &event.hash);
         if !some.is_empty() {
             let claims: Vec<&Event> = some.iter().copied().filter(|event| event.is_claim).collect();
             let mut values = event_columns(&some);
@@ -229,12 +245,16 @@ fn is_lost_claim(error: &DbError) -> bool {
 
 fn claim<'a>(batch: &[&'a Prepared]) -> Option<Step<'a>> {
     let decisions: Vec<_> = batch.iter().filter_map(|write| write.decision.as_ref()).collect();
-    let records: Vec<_> = batch.iter().flat_map(|write| &write.records).collect();
+    let records = sorted_records(batch);
     let finals: Vec<_> = batch.iter().flat_map(|write| &write.finals).collect();
+    if decisions.is_empty() && finals.is_empty() {
+        return (!records.is_empty())
+            .then(|| Step { sql: RECORD, values: columns!(&records, hash, endpoint, message_id) });
+    }
     let mut values = columns!(&decisions, hash, endpoint, message_id, outcome, rest);
     values.extend(columns!(&records, hash, endpoint, message_id, decision));
     values.extend(columns!(&finals, hash, endpoint, message_id, decision));
-    (decisions.len() + records.len() + finals.len() > 0).then_some(Step { sql: CLAIM, values })
+    Some(Step { sql: CLAIM, values })
 }
 
 fn event_columns<'a>(events: &[&'a Event]) -> Vec<Value<'a>> {

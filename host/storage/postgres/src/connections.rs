@@ -39,6 +39,9 @@ pub(crate) enum OpenFault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Around {
     Begin,
+    /// The transaction's statements are planned once per connection. By default the server also plans each of the first
+    /// five executions, and a burst of work starts on new connections because the pool closes idle ones.
+    BeginWithGenericPlans,
     Nothing,
     Commit,
     Both,
@@ -154,7 +157,12 @@ impl<'c> Connection<'c> {
         for step in steps {
             statements.push(self.bounded(self.client.prepare_cached(step.sql)).await?);
         }
-        let begin = self.send_if(matches!(around, Around::Begin | Around::Both), "BEGIN");
+        let begin = match around {
+            Around::BeginWithGenericPlans => {
+                self.send_if(true, "BEGIN; SET LOCAL plan_cache_mode = force_generic_plan")
+            }
+            _ => self.send_if(matches!(around, Around::Begin | Around::Both), "BEGIN"),
+        };
         let commit = self.send_if(matches!(around, Around::Commit | Around::Both), "COMMIT");
         let values: Vec<Vec<&(dyn ToSql + Sync)>> = steps.iter().map(|step| borrowed(&step.values)).collect();
         let queries = values.iter().zip(&statements).map(|(values, statement)| self.client.query(statement, values));

@@ -251,6 +251,7 @@ impl Catalog {
     }
 }
 
+/// `unnest` is in a select list, because in `FROM` it would copy the bodies into a tuple store.
 const INSERT: &str = concat!(
     "WITH drawn AS MATERIALIZED (SELECT sprag_number($3, $4, $5) AS numbers, ",
     now!(),
@@ -260,11 +261,13 @@ const INSERT: &str = concat!(
      SELECT entity, part, id_assigned, numbers[n], now, length(header) + length(body), CASE WHEN part = 1 THEN due END, \
      least(coalesce(due, now), 1::bigint << 62) + ttl, CASE WHEN part > 2 THEN now END, lane, \
      id_hash, session, reason, description, header, body \
-     FROM drawn, unnest((SELECT $6::bigint[]), (SELECT $7::bytea[]), (SELECT $8::bool[]), (SELECT $9::int[]), \
-     (SELECT $10::smallint[]), (SELECT $11::bool[]), (SELECT $12::bigint[]), (SELECT $13::bigint[]), \
-     (SELECT $14::bytea[]), (SELECT $15::text[]), (SELECT $16::text[]), (SELECT $17::text[]), (SELECT $18::bytea[]), \
-     (SELECT $19::bytea[])) \
-     AS q(n, id_hash, is_unique, entity, part, id_assigned, due, ttl, lane, session, reason, description, header, body) \
+     FROM drawn, (SELECT unnest((SELECT $6::bigint[])) AS n, unnest((SELECT $7::bytea[])) AS id_hash, \
+     unnest((SELECT $8::bool[])) AS is_unique, unnest((SELECT $9::int[])) AS entity, \
+     unnest((SELECT $10::smallint[])) AS part, unnest((SELECT $11::bool[])) AS id_assigned, \
+     unnest((SELECT $12::bigint[])) AS due, unnest((SELECT $13::bigint[])) AS ttl, \
+     unnest((SELECT $14::bytea[])) AS lane, unnest((SELECT $15::text[])) AS session, \
+     unnest((SELECT $16::text[])) AS reason, unnest((SELECT $17::text[])) AS description, \
+     unnest((SELECT $18::bytea[])) AS header, unnest((SELECT $19::bytea[])) AS body) q \
      WHERE numbers[n] > 0 AND (NOT is_unique \
      OR (SELECT 1 FROM sprag_message WHERE id_hash = q.id_hash AND part + 0 <= 2 LIMIT 1) IS NULL)) \
      SELECT numbers FROM drawn"

@@ -3,6 +3,7 @@
 mod browsing;
 mod conformance;
 mod hosts;
+mod statements;
 
 use std::{sync::Arc, time::Duration};
 
