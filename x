@@ -26,7 +26,7 @@ usage() {
 ./x test FILTER...            Run matching Rust tests of any tier; the arguments go to cargo nextest
 ./x check                     The same as ./x test lint
 ./x soak                      Run long forms, further back ends, all libraries, long fuzzing and mutation testing
-./x bench [--quick] [--json FILE] [--only PART]
+./x bench [--quick] [--json FILE] [--only PART [--language rust|javascript|python]]
                               Run the benchmarks of docs/performance.md
 ./x package [--profile NAME]  Write the tarball, the .deb, the SDKs and the clients to dist/ (default profile: release)
 ./x screenshots               Regenerate docs/screenshots

@@ -1,28 +1,32 @@
 # `./x bench`: selects the benchmarks of docs/performance.md and prepares what they need.
 
 run_bench() {
-  local options=() part=''
+  local options=() part='' language=''
   while [ $# -gt 0 ]; do
     case $1 in
       # `cargo bench` runs in the package's directory.
       --json) [ $# -ge 2 ] || die "bench: --json needs a file"; options+=(--json "$(realpath -m "$2")"); shift ;;
       --only) [ $# -ge 2 ] || die "bench: --only needs a part"; part=$2; options+=("$1") ;;
+      --language) [ $# -ge 2 ] || die "bench: --language needs a language"; language=$2; options+=("$1") ;;
       *) options+=("$1") ;;
     esac
     shift
   done
+  if [[ -n $language && ! $part =~ ^(reload|restate|calls|job-queues|outgoing)$ ]]; then
+    die "bench: --language needs --only with reload, restate, calls, job-queues or outgoing"
+  fi
   if [ "$part" = clients ]; then
     install_tools openssl
     step 'Benchmark: Service Bus clients' cargo bench "${optional_features[@]}" --bench clients -- "${options[@]}"
     return
   fi
   sprag="$target/release/sprag"
-  local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate'
-  local shapes='servicebus|backlog|recording|rabbitmq|scale-out|million|steady|refusals|large'
+  local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate|calls'
+  local shapes='servicebus|backlog|recording|outgoing|job-queues|rabbitmq|scale-out|million|steady|refusals|large'
   local bench=(cargo bench --workspace --bench) tools=(compilers)
   [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || tools+=(rabbitmq)
-  [[ ! $part =~ ^(|restate)$ ]] || tools+=(wrk)
+  [[ ! $part =~ ^(|restate|calls)$ ]] || tools+=(wrk)
   install_tools "${tools[@]}"
   build_all --release --bin rabbitmq-peer
   # The first benchmark creates the JSON file and the others add to it.

@@ -1,9 +1,17 @@
--- A script for wrk. REQUEST holds four lines: path, header name, header value and body. The argument makes ids unique.
-local path, header, value, body = os.getenv("REQUEST"):match("(.-)\n(.-)\n(.-)\n(.*)")
+-- A script for wrk. REQUEST holds a path, a body and any number of headers, one per line. $KEY and $ID in them are
+-- replaced in each request. The argument makes ids unique. With PAUSE_MS, a connection waits between its requests.
+local path, body, header_lines = os.getenv("REQUEST"):match("(.-)\n(.-)\n(.*)")
+local pause = tonumber(os.getenv("PAUSE_MS"))
 local round, sent = "", 0
 
 function init(arguments)
   round = arguments[1]
+end
+
+if pause > 0 then
+  function delay()
+    return pause
+  end
 end
 
 -- Splits a template once, so that the load generator takes little CPU from the server.
@@ -20,12 +28,14 @@ local function compile(template)
   end
 end
 
-path, value, body = compile(path), compile(value), compile(body)
+path, body = compile(path), compile(body)
+local header_templates = {}
+for name, value in header_lines:gmatch("([^\n:]+): ([^\n]*)") do header_templates[name] = compile(value) end
 
 function request()
   sent = sent + 1
-  local values = { KEY = "k" .. sent % 512, ID = string.format("m%s-%08d", round, sent) }
-  local headers = { ["content-type"] = "application/json", [header] = value(values) }
+  local values, headers = { KEY = "k" .. sent % 512, ID = string.format("m%s-%08d", round, sent) }, {}
+  for name, value in pairs(header_templates) do headers[name] = value(values) end
   return wrk.format("POST", path(values), headers, body(values))
 end
 

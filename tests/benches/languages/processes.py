@@ -12,9 +12,15 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
+CONFORMANCE_CONFIG = """
+queue = [{ name = "q", requires_session = true }]
+endpoint = [{ name = "q", source = { queue = "q" }, inbox = {} }]
+handler.h = { grant = ["state", "http:127.0.0.1"], config = {} }
+"""
 _CLIENT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -24,8 +30,8 @@ def free_port() -> int:
         return int(listener.getsockname()[1])
 
 
-def request(port: int, path: str, body: object = None, token: str = "") -> str:
-    headers = {"content-type": "application/json"} | ({"authorization": f"Bearer {token}"} if token else {})
+def request(port: int, path: str, body: object = None, token: str = "", content_type: str = "application/json") -> str:
+    headers = {"content-type": content_type} | ({"authorization": f"Bearer {token}"} if token else {})
     data = None if body is None else json.dumps(body).encode()
     with _CLIENT.open(urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers), timeout=60) as response:
         return str(response.read().decode())
@@ -99,6 +105,35 @@ def run_host(sprag: Path, config: str, handler: str | None, **environment: str) 
         with start_host([sprag, "run", "--config", directory / "sprag.toml"], directory, **environment) as host:
             host.server.wait_until(lambda: request(host.port, "/readyz", token=host.token))
             yield host
+
+
+@cache
+def fill_code_cache(sprag: Path, handler: str) -> None:
+    with run_host(sprag, CONFORMANCE_CONFIG, handler) as host:
+        host.wait_for_handler("Conformance")
+
+
+@contextmanager
+def run_conformance_host(sprag: Path, config: str, language: str, **environment: str) -> Iterator[Host]:
+    """An earlier host compiles the handler, so that peak memory does not depend on the state of the code cache."""
+    handler = f"conformance-{language}"
+    fill_code_cache(sprag, handler)
+    with run_host(sprag, config, handler, **environment) as host:
+        host.wait_for_handler("Conformance")
+        yield host
+
+
+def install_node() -> Path:
+    """Returns Node.js 22.18 or newer, which the baselines' packages need."""
+    version = subprocess.check_output(["node", "--version"], text=True)
+    if tuple(map(int, re.findall(r"\d+", version))) >= (22, 18):
+        return Path("node")
+    prefix = ROOT / ".work/node"
+    if not (prefix / "bin/node").exists():
+        if not shutil.which("micromamba"):
+            raise SystemExit("the baselines need Node.js 22.18 or newer: install it, or install micromamba")
+        subprocess.run(["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", "nodejs=22"], check=True)
+    return prefix / "bin/node"
 
 
 def install_packages(directory: Path, packages: list[str]) -> None:

@@ -1,10 +1,13 @@
 """Time from saving a source file under `sprag dev` until the new code has completed a message."""
 
 import subprocess
+import tempfile
 import time
+from argparse import Namespace
 from pathlib import Path
 
 from processes import ROOT, Host, request, start_host
+from report import Report, select_languages
 
 # The imports are those of the shop sample, so that its prepared interpreters shorten the unmeasured first build.
 PROJECTS = {
@@ -48,3 +51,12 @@ def process_message(host: Host, queue: str, event_type: str) -> None:
     message = {"type": event_type, "session": "s", "body": {"name": "World"}}
     request(host.port, "/api/send", {"entity": queue, "messages": [message]}, host.token)
     host.server.wait_until(lambda: host.completed() > before)
+
+
+def compare(options: Namespace, report: Report) -> None:
+    with tempfile.TemporaryDirectory() as name:
+        for language in select_languages(options, *PROJECTS):
+            times = measure(options.sprag, Path(name), language, options.rounds)
+            report.values(f"save_to_serving_{language}", times, 2, "s")
+            if language == "rust":
+                report.values("invoke_rust", measure_invoke(options.sprag, Path(name)), 1, "ms")

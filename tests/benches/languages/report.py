@@ -2,6 +2,7 @@
 
 import argparse
 import json
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -19,11 +20,17 @@ def parse_options(description: str | None, parts: list[str]) -> argparse.Namespa
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("sprag", type=lambda path: Path(path).resolve(), help="the binary to measure")
     parser.add_argument("--only", choices=parts)
+    languages = ["rust", "javascript", "python"]
+    parser.add_argument("--language", choices=languages, help="in parts that compare languages, measure only this one")
     parser.add_argument("--quick", action="store_true", help="a shorter run, with one round instead of three")
     parser.add_argument("--json", type=Path, help="add the results to this file")
     options = parser.parse_args()
     options.rounds = 1 if options.quick else 3
     return options
+
+
+def select_languages(options: argparse.Namespace, *defaults: str) -> tuple[str, ...]:
+    return (options.language,) if options.language else defaults
 
 
 class Report:
@@ -50,3 +57,21 @@ class Report:
         fields = ("p50_ms", "p99_ms", "peak_mib")
         p50, p99, peak = (self.save(f"{name}_{field}", [getattr(one, field) for one in rounds]) for field in fields)
         self.values(name, rates, 0, f"{text}; p50 {p50:.1f} ms, p99 {p99:.1f} ms; peak {peak:.0f} MiB")
+
+    def latencies(self, name: str, rounds: list[Round], baseline: tuple[str, list[Round]] | None = None) -> None:
+        """For rounds whose rate is set by the client. A ratio below 1 is faster than the baseline."""
+        medians, text = [one.p50_ms for one in rounds], "ms p50"
+        if baseline:
+            reference = median(one.p50_ms for one in baseline[1])
+            ratio = self.save(f"{name}_ratio", [p50 / reference for p50 in medians])
+            text += f", {ratio:.2f} x {baseline[0]}'s time"
+        p99 = self.save(f"{name}_p99_ms", [one.p99_ms for one in rounds])
+        peak = self.save(f"{name}_peak_mib", [one.peak_mib for one in rounds])
+        self.values(name, medians, 2, f"{text}; p99 {p99:.2f} ms; peak {peak:.0f} MiB")
+
+
+def run_parts(description: str | None, parts: Mapping[str, Callable[[argparse.Namespace, Report], None]]) -> None:
+    options = parse_options(description, list(parts))
+    for name, part in parts.items():
+        if options.only in (None, name):
+            part(options, Report(options.json))

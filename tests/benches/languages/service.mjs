@@ -9,11 +9,13 @@ import { createEndpointHandler, object } from "@restatedev/restate-sdk";
 const [servicePort, counterPort] = process.argv.slice(2).map(Number);
 let completed = 0;
 
-/** @type {(context: { get(key: string): Promise<unknown>, set(key: string, value: string): void }) => Promise<void>} */
+/** @typedef {{ get(key: string): Promise<unknown>, set(key: string, value: string): void }} Context */
+/** @type {(context: Context) => Promise<string>} */
 async function update(context) {
   await context.get("key");
   context.set("key", "v");
   completed += 1;
+  return "ok";
 }
 
 const services = [object({ name: "bench", handlers: { update } })];

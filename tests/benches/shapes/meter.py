@@ -15,7 +15,7 @@ from report import Report
 
 SESSIONS = 512
 SPRAG_COUNTERS = """(
-    SELECT numbers[1]::bigint AS applied, numbers[2]::bigint AS misplaced
+    SELECT key AS session, numbers[1]::bigint AS applied, numbers[2]::bigint AS misplaced
     FROM sprag_state, string_to_array(convert_from(value, 'UTF8'), ' ') numbers WHERE endpoint = 'q') counters"""
 
 
@@ -51,7 +51,7 @@ class Database:
 
 @contextmanager
 def start_database(counters: str = SPRAG_COUNTERS) -> Iterator[Database]:
-    """`counters` is a relation with the columns `applied` and `misplaced`, and a row per session."""
+    """`counters` is a relation with the columns `session`, `applied` and `misplaced`, and a row per session."""
     with start_postgres() as url:
         command = ["psql", "--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1", url]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as psql:
@@ -75,6 +75,7 @@ class Sample:
     rate: float
     cpu_us_per_message: dict[str, float]
     peak_mib: float
+    idle_p50_p99_ms: tuple[float, float] | None = None
 
 
 class Meter:
@@ -106,6 +107,10 @@ def report_samples(
         reference = median(sample.rate for sample in baseline[1])
         ratio = report.save(f"{name}_ratio", [rate / reference for rate in rates])
         text += f", {ratio:.2f} x {baseline[0]}"
+    if latencies := [sample.idle_p50_p99_ms for sample in samples if sample.idle_p50_p99_ms]:
+        p50 = report.save(f"{name}_p50_ms", [p50 for p50, _ in latencies])
+        p99 = report.save(f"{name}_p99_ms", [p99 for _, p99 in latencies])
+        text += f"; p50 {p50:.1f} ms, p99 {p99:.1f} ms"
     for process in samples[0].cpu_us_per_message:
         cost = report.save(f"{name}_{process}_cpu_us", [sample.cpu_us_per_message[process] for sample in samples])
         costs.append(f"{process} {cost:.0f}")

@@ -8,13 +8,17 @@ import time
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from cluster import ENGINE
 from meter import SESSIONS, Database, Meter, Sample, report_samples, start_database
 from processes import ROOT, Host, Server, run_host, serve
 from report import Report
+from workload import measure_latency
 
+# Debian installs pika for the system's Python only.
+PUBLISHER = ["/usr/bin/python3", str(Path(__file__).resolve().with_name("publisher.py"))]
 PEER_WORKERS = (4, 16, 64)
 PEER_TABLES = """
     CREATE TABLE inbox (message_id text COLLATE "C" PRIMARY KEY, received_at timestamptz NOT NULL DEFAULT now());
@@ -63,45 +67,63 @@ def start_rabbitmq() -> Iterator[tuple[Server, str]]:
         yield server, f"amqp://guest:guest@127.0.0.1:{port}/%2F"
 
 
-def drain(queue: Queue, database: Database, consumer: AbstractContextManager[Server | Host]) -> Sample:
-    """Times from the start of the consumer's process until it has committed every message."""
+def measure_idle(queue: Queue, database: Database, consumer: Server, probes: int) -> tuple[float, float]:
+    """One message at a time, from the start of its publication until the consumer has committed it."""
+    command, environment = [*PUBLISHER, queue.name, str(SESSIONS)], os.environ | queue.environment
+    with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, text=True) as publisher:
+
+        def probe(index: int) -> None:
+            position, session = divmod(queue.published + index, SESSIONS)
+            print(queue.published + index, file=publisher.stdin, flush=True)
+            query = f"SELECT applied FROM {database.counters} WHERE session = 's{session}'"
+            consumer.wait_until(lambda: publisher.poll() is not None or database.query(query)[0] > position, 0.0002)
+            if publisher.returncode is not None:
+                raise SystemExit("the publisher failed; it needs the package python3-pika")
+
+        return measure_latency(probe, probes)
+
+
+def drain(queue: Queue, database: Database, consumer: AbstractContextManager[Server | Host], probes: int) -> Sample:
+    """Times from the start of the consumer's process until it has committed every message, and then any probes."""
     meter = Meter(database, [], queue.server)
     with consumer as running:
         server = running.server if isinstance(running, Host) else running
         meter.consumers.append(server)
         database.verify(queue.published, server)
-        return meter.sample()
+        sample = meter.sample()
+        return replace(sample, idle_p50_p99_ms=measure_idle(queue, database, server, probes)) if probes else sample
 
 
-def measure_peer(queue: Queue, total: int, workers: int) -> Sample:
+def measure_peer(queue: Queue, total: int, workers: int, probes: int = 0) -> Sample:
     with start_database("state") as database:
         database.query(f"{PEER_TABLES} SELECT 1")
         queue.publish(total)
         log, environment = queue.server.log.with_name("peer.log"), queue.environment | {"DATABASE": database.url}
-        return drain(queue, database, serve([queue.peer, "consume", queue.name, workers], log, environment))
+        return drain(queue, database, serve([queue.peer, "consume", queue.name, workers], log, environment), probes)
 
 
-def measure_sprag(queue: Queue, total: int) -> Sample:
+def measure_sprag(queue: Queue, total: int, probes: int) -> Sample:
     with start_database() as database:
         # A first start creates the tables and compiles the handler. Stopping in order releases the connector's lease.
         with queue.start_host(database) as host:
             host.server.process.terminate()
             host.server.process.wait()
         queue.publish(total)
-        return drain(queue, database, queue.start_host(database))
+        return drain(queue, database, queue.start_host(database), probes)
 
 
 def compare(options: Namespace, report: Report) -> None:
-    total = SESSIONS * (12 if options.quick else 120)
+    total, probes = (SESSIONS * 12, 20) if options.quick else (SESSIONS * 120, 200)
     with start_rabbitmq() as broker:
         for kind in ("quorum", "classic"):
             rates, peer, sprag = {}, [], []
             for workers in PEER_WORKERS:
                 rates[workers] = round(measure_peer(Queue(options.sprag, *broker, kind), total // 2, workers).rate)
             print(f"baseline messages/s by number of workers: {rates}", flush=True)
+            fastest = max(rates, key=rates.__getitem__)
             for _ in range(options.rounds):
-                peer.append(measure_peer(Queue(options.sprag, *broker, kind), total, max(rates, key=rates.__getitem__)))
-                sprag.append(measure_sprag(Queue(options.sprag, *broker, kind), total))
+                peer.append(measure_peer(Queue(options.sprag, *broker, kind), total, fastest, probes))
+                sprag.append(measure_sprag(Queue(options.sprag, *broker, kind), total, probes))
             report_samples(report, f"rabbitmq_{kind}_baseline", peer)
             report_samples(report, f"rabbitmq_{kind}", sprag, ("baseline", peer))
 

@@ -4,13 +4,16 @@ The rate is that of draining a backlog. Latency is measured afterwards, one mess
 HTTP send until the broker has committed the completion.
 """
 
+import json
+import os
 import sqlite3
+import subprocess
 import time
 from collections.abc import Callable
 from contextlib import closing
 from statistics import quantiles
 
-from processes import Host, Server, request
+from processes import Host, Server, install_node, request
 from report import Round
 
 BATCH = 1000
@@ -35,23 +38,22 @@ class Workload:
             request(broker.port, "/api/send", {"entity": "q", "messages": messages}, broker.token)
 
     def latency(self, broker: Host, consumer: Server) -> tuple[float, float]:
-        """Returns p50 and p99 in milliseconds. The first probe only shows that the consumer is connected."""
-        times = []
         with closing(open_file(broker)) as file:
-            for number in range(self.total, self.total + self.probes + 1):
-                time.sleep(PROBE_GAP_SECONDS)
-                started = time.monotonic()
-                self.send(broker, range(number, number + 1))
-                consumer.wait_until(lambda: is_empty(file), 0.0002)
-                times.append((time.monotonic() - started) * 1000)
-        percentiles = quantiles(times[1:], n=100, method="inclusive")
-        return percentiles[49], percentiles[98]
 
-    def measure(self, broker: Host, host: Host) -> Round:
+            def probe(index: int) -> None:
+                self.send(broker, range(self.total + index, self.total + index + 1))
+                consumer.wait_until(lambda: is_empty(file), 0.0002)
+
+            return measure_latency(probe, self.probes)
+
+    def fill_paused(self, broker: Host, host: Host) -> None:
         request(host.port, "/api/endpoints/q/pause", {"reason": "filling"}, host.token)
         self.send(broker, range(self.total))
         if host.completed():
             raise SystemExit("the endpoint processed messages while it was paused")
+
+    def measure(self, broker: Host, host: Host) -> Round:
+        self.fill_paused(broker, host)
         with closing(open_file(broker)) as file:
             started = time.monotonic()
             request(host.port, "/api/endpoints/q/resume", {}, host.token)
@@ -60,6 +62,30 @@ class Workload:
         p50, p99 = self.latency(broker, host.server)
         host.server.wait_until(lambda: host.completed() == self.total + self.probes + 1)
         return Round(rate, p50, p99, host.server.peak_mib())
+
+
+def measure_latency(probe: Callable[[int], None], count: int) -> tuple[float, float]:
+    """Returns p50 and p99 in milliseconds. An additional first probe only shows that the consumer is connected."""
+    times = []
+    for index in range(count + 1):
+        time.sleep(PROBE_GAP_SECONDS)
+        started = time.monotonic()
+        probe(index)
+        times.append((time.monotonic() - started) * 1000)
+    return percentiles(times[1:])
+
+
+def percentiles(times: list[float]) -> tuple[float, float]:
+    cuts = quantiles(times, n=100, method="inclusive")
+    return cuts[49], cuts[98]
+
+
+def measure_node(script: list[object], environment: dict[str, str]) -> Round:
+    """Runs a baseline that times itself with measure.mjs."""
+    command = list(map(str, [install_node(), *script]))
+    output = subprocess.check_output(command, env=os.environ | environment, text=True, timeout=600)
+    result = json.loads(output.splitlines()[-1])
+    return Round(result["rate"], *percentiles(result["times"]), result["peak_mib"])
 
 
 def open_file(broker: Host) -> sqlite3.Connection:
