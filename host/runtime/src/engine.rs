@@ -16,6 +16,7 @@ use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAlloc
 use crate::{
     cache::{self, Cache},
     config::{PoolMode, RuntimeConfig},
+    instances::RestoredQueue,
     snapshot::memory::{self, ImageMemories},
 };
 
@@ -91,6 +92,7 @@ pub(crate) struct Inner {
     pub(crate) query_turns: Semaphore,
     /// A place for each instance that is kept.
     pub(crate) kept: Arc<Semaphore>,
+    pub(crate) restored: RestoredQueue,
     /// Threads of runs that were abandoned while blocked in file I/O.
     pub(crate) stuck_threads: Mutex<Vec<(HandlerName, JoinHandle<()>)>>,
     /// Dropping it stops the ticker.
@@ -114,6 +116,7 @@ impl Runtime {
             kept: Arc::new(Semaphore::new(config.max_kept as usize)),
             engines: Mutex::new(BTreeMap::from([(stack, engine)])),
             snapshot_engines: Mutex::default(),
+            restored: RestoredQueue::default(),
             config,
             mode,
             cache,

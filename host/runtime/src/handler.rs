@@ -40,7 +40,7 @@ use crate::{
     engine::Runtime,
     http::{Http, Outbound},
     input::{Destinations, NoState, RunInput, RunOutput},
-    instances::{Kept, Key, Live},
+    instances::{Kept, Key, Live, Restored},
     log::{Pipe, Sink, Stdio},
     recording::Redactor,
     run_state::{MAX_HANDLES, RunState, Wasi},
@@ -85,8 +85,7 @@ pub struct Handler {
     pre: EverythingPre<RunState>,
     image: Option<Arc<Image>>,
     kept: Kept,
-    /// Instances that are back in their initial state.
-    restored: Kept,
+    restored: Restored,
     running: AtomicUsize,
     /// Created by the first query.
     query_handler: parking_lot::Mutex<Option<Arc<Self>>>,
@@ -166,8 +165,7 @@ impl Runtime {
         });
         shared.config.folders.iter().try_for_each(check_folder)?;
 
-        let Compiled { component, image, cached } =
-            self.compile(&whole, shared.config.limits.stack, needs_snapshot, progress)?;
+        let Compiled { component, image, cached } = self.compile(&whole, &shared.config, needs_snapshot, progress)?;
         progress(Compile::Ready { took: started.elapsed(), cached });
 
         Ok(Handler {
@@ -182,7 +180,7 @@ impl Runtime {
             pre: link(component.engine(), &component, &outside)?,
             image,
             kept: Kept::new(self.inner.kept.clone()),
-            restored: Kept::for_restored(),
+            restored: Restored::new(self.inner.restored.clone()),
             running: AtomicUsize::new(0),
             query_handler: Default::default(),
             shared,
@@ -302,6 +300,11 @@ impl Handler {
         self.running.load(Ordering::Relaxed)
     }
 
+    /// Idle instances that were restored to their initial state, and wait for the next messages.
+    pub fn restored_instances(&self) -> usize {
+        self.restored.count()
+    }
+
     pub fn runtime(&self) -> &Runtime {
         &self.runtime
     }
@@ -345,15 +348,21 @@ impl Handler {
         let key = Key::of(self.shared.config.isolation, &input);
         let idle = match &key {
             Some(key) => self.kept.take(key),
-            None => self.image.as_ref().and_then(|_| self.restored.take(&Key::Any)),
+            None => self.image.as_ref().and_then(|_| self.restored.take()),
         };
         if let Some(mut live) = idle {
             live.store.data_mut().begin(input.clone(), deadline);
+            live.store.data_mut().begin_http();
             live.store.set_epoch_deadline(1);
             let parts = Parts::of(&input, &self.info.event_types, self.reads_envelopes);
             let properties = properties(&parts);
             let message = to_guest(&input, &parts, &properties);
-            let call = tokio::time::timeout(limit, live.exports.call_handle(&mut live.store, message));
+            let call = tokio::time::timeout(limit, async {
+                if key.is_none() {
+                    restore::restart(&mut live.store).await?;
+                }
+                live.exports.call_handle(&mut live.store, message).await
+            });
             let (called, faults) =
                 if key.is_none() { watch_faults(call).await } else { (call.await, PageFaults::Possible) };
             let came = match called {

@@ -4,8 +4,11 @@
 //! entered again (A63). How many are kept is bounded over all handlers; the longest unused one makes room.
 
 use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
+    collections::{BTreeMap, HashMap, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
@@ -17,6 +20,8 @@ use crate::{bindings::Everything, config::Isolation, input::RunInput, run_state:
 
 /// Runs after which an instance is retired: a store frees some of what a run took only when it is dropped.
 const MAX_RUNS: u32 = 10_000;
+/// Idle restored instances of all handlers together. They use no pool slots, so they have a bound of their own.
+const MAX_RESTORED: usize = 256;
 
 /// An instance that can be called.
 pub(crate) struct Live {
@@ -69,11 +74,6 @@ impl Kept {
         Self { places, idle: Mutex::default() }
     }
 
-    /// For restored instances. They use no pool slots, so they have a bound of their own.
-    pub(crate) fn for_restored() -> Self {
-        Self::new(Arc::new(Semaphore::new(crate::snapshot::memory::MAX_IDLE)))
-    }
-
     pub(crate) fn take(&self, key: &Key) -> Option<Live> {
         let mut idle = self.idle.lock();
         let stack = idle.live.get_mut(key)?;
@@ -119,5 +119,50 @@ impl Idle {
             self.live.remove(&key);
         }
         live.place.take()
+    }
+}
+
+/// The idle restored instances of a runtime, each with the id of its [`Restored`], least recently used first.
+pub(crate) type RestoredQueue = Arc<Mutex<VecDeque<(u64, Live)>>>;
+
+/// One handler's instances that are back in their initial state.
+pub(crate) struct Restored {
+    id: u64,
+    queue: RestoredQueue,
+}
+
+impl Restored {
+    pub(crate) fn new(queue: RestoredQueue) -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        Self { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), queue }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.queue.lock().iter().filter(|(id, _)| *id == self.id).count()
+    }
+
+    pub(crate) fn take(&self) -> Option<Live> {
+        let mut queue = self.queue.lock();
+        let position = queue.iter().rposition(|(id, _)| *id == self.id)?;
+        queue.remove(position).map(|(_, live)| live)
+    }
+
+    pub(crate) fn put(&self, mut live: Live) {
+        live.runs += 1;
+        if live.runs >= MAX_RUNS {
+            return;
+        }
+        let mut queue = self.queue.lock();
+        let evicted = if queue.len() >= MAX_RESTORED { queue.pop_front() } else { None };
+        queue.push_back((self.id, live));
+        // Dropping an instance makes system calls, which other runs should not wait for.
+        drop(queue);
+        drop(evicted);
+    }
+}
+
+impl Drop for Restored {
+    fn drop(&mut self) {
+        while self.take().is_some() {}
     }
 }

@@ -1,7 +1,7 @@
 //! Runs handlers: WebAssembly components behind the contract in `wit/`.
 //!
 //! A handler is somebody's file. It may be half written, made for another version, spin for ever, ask for all memory or lie about
-//! what it was told; none of that may cost more than its own run. So this crate gives every run a fresh instance, limits and a
+//! what it was told; none of that may cost more than its own run. So this crate gives every run a fresh or restored instance, limits and a
 //! named end, and keeps what the run wants to change as values ([`sprag_core::run::UnitOfWork`]) that somebody else commits.
 //!
 //! Start reading at [`Handler::run`] (`handler.rs`), then `host.rs` (what a guest can call), `ends.rs` (how an end gets its name) and

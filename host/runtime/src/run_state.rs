@@ -177,7 +177,6 @@ impl RunState {
         self.deadline = deadline;
         self.faults = Faults::default();
         self.work = Work::default();
-        self.begin_http();
     }
 
     /// Precedes each external call. Traps a speculative run, so that the handler cannot catch the abort.
@@ -223,6 +222,11 @@ pub(crate) struct Limiter {
 impl Limiter {
     fn new(limits: &Limits) -> Self {
         Self { memory: 0, max_memory: limits.memory, elements: 0, max_elements: limits.tables, denied: None }
+    }
+
+    /// Forgets the growth of an instance that was restored to this size.
+    pub(crate) fn set_memory(&mut self, size: usize) {
+        self.memory = size;
     }
 
     /// Whether another run has a fair chance with what is left: an instance that has grown close to its limit, or was denied more,

@@ -1,9 +1,9 @@
-//! Components that consist of an interpreter and a snapshot of its memory, as JavaScript and Python handlers do.
+//! Separates a component's code from its initial memory, so that the host can supply the memory itself.
 //!
-//! Editing such a handler changes only the snapshot. The host therefore compiles the code without it, which lets all
-//! versions share one cache entry, and supplies the linear memory itself. Owning the memory also lets it restore a used
-//! instance, which is much cheaper than instantiating an interpreter.
+//! Owning the memory lets the host restore a used instance, which is much cheaper than creating a new one. Editing a
+//! JavaScript or Python handler changes only the snapshot of its interpreter, so all versions share one cache entry.
 
+pub(crate) mod handles;
 pub(crate) mod memory;
 pub(crate) mod pagemap;
 mod reset;
@@ -20,11 +20,11 @@ use wasmparser::{
 use wasmtime::{Result, bail, ensure};
 
 use self::reset::CoreModule;
-pub(crate) use self::reset::{RESET_GLOBALS, RESET_WASI};
+pub(crate) use self::reset::{RESET, RESET_WASI, START};
 
 const WASM_PAGE: usize = 64 << 10;
 const HEADER: usize = 8;
-/// Wasmtime's instance pool is fast enough for components with less data.
+/// Wasmtime's pool instantiates a component with less data faster than a snapshot engine does.
 const MIN_DATA: usize = 1 << 20;
 /// With these features, running code can change memory and globals but not tables, segments or task state.
 const FEATURES: WasmFeatures = WasmFeatures::LIME1.union(WasmFeatures::SIMD).union(WasmFeatures::COMPONENT_MODEL);
@@ -122,10 +122,12 @@ pub(crate) struct Split<'a> {
     /// The memory size that `code` declares.
     pub(crate) declared_size: usize,
     pub(crate) data: Data<'a>,
+    /// Whether instantiation ends with a start function, which a restored instance must run again.
+    pub(crate) has_start: bool,
 }
 
 impl<'a> Split<'a> {
-    /// Fails for a component that has little data, or state that a restore would miss.
+    /// Fails for a component that has state that a restore would miss.
     pub(crate) fn new(component: &'a [u8]) -> Result<Self> {
         let (mut memories, mut modules, mut instances) = (Vec::new(), Vec::new(), Vec::new());
         for (id, section) in sections(component)? {
@@ -143,15 +145,23 @@ impl<'a> Split<'a> {
         }
         let Ok([(owner, data)]) = <[_; 1]>::try_from(memories) else { bail!("not exactly one memory") };
         ensure!(instances.iter().filter(|module| **module == Some(owner)).count() == 1, "not exactly one memory");
-        ensure!(data.segments.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() >= MIN_DATA, "little data");
 
         let (types, declared_size) = inspect(component)?;
         ensure!(types.module_count() == modules.len(), "a module is imported or aliased");
         let stripped = Data { size: declared_size, ..Data::default() }.write_into(component)?;
-        let mut code = map_modules(&stripped, reset::export_globals)?;
-        let instances = (0..).zip(instances).filter_map(|(index, module)| Some((index, &modules[module?])));
-        reset::append_functions(&mut code, types.as_ref(), &instances.collect::<Vec<_>>());
-        Ok(Self { code, declared_size, data })
+        let mut code = map_modules(&stripped, reset::export_state)?;
+        let instances: Vec<_> =
+            (0..).zip(instances).filter_map(|(index, module)| Some((index, &modules[module?]))).collect();
+        // An earlier start function sees tables that later modules have not filled yet, which cannot be repeated.
+        let start = instances.iter().position(|(_, module)| module.start.is_some());
+        ensure!(start.is_none_or(|start| start + 1 == instances.len()), "a start function precedes another module");
+        reset::append_functions(&mut code, types.as_ref(), &instances);
+        Ok(Self { code, declared_size, data, has_start: start.is_some() })
+    }
+
+    /// Whether the component has as much data as an interpreter.
+    pub(crate) fn is_large(&self) -> bool {
+        self.data.segments.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() >= MIN_DATA
     }
 
     /// Checks the function bodies, which `new` skips because cached code has already passed.
@@ -174,7 +184,6 @@ fn inspect(component: &[u8]) -> Result<(wasmparser::types::Types, usize)> {
             ValidPayload::Ok | ValidPayload::Func(..) => {}
         }
         match payload {
-            Payload::StartSection { .. } => bail!("a start function changes the initial state"),
             Payload::InstanceSection(_) if depth > 0 => bail!("a nested component has core instances"),
             Payload::ComponentCanonicalSection(functions) => {
                 for function in functions {

@@ -8,8 +8,9 @@ use wasmtime::{Engine, component::Component};
 use super::{Compile, invalid};
 use crate::{
     component::LoadError,
+    config::{HandlerConfig, Isolation},
     engine::{Mode, Runtime},
-    snapshot::{Split, memory::Image},
+    snapshot::{Split, memory::Image, pagemap},
 };
 
 pub(super) struct Compiled {
@@ -23,21 +24,27 @@ impl Runtime {
     pub(super) fn compile(
         &self,
         bytes: &[u8],
-        stack: usize,
+        config: &HandlerConfig,
         needs_snapshot: bool,
         progress: &dyn Fn(Compile),
     ) -> Result<Compiled, LoadError> {
+        let stack = config.limits.stack;
         let engine = self.engine(stack).map_err(|error| LoadError::Limits(error.to_string()))?;
         let announce = || {
             progress(Compile::Started { bytes: bytes.len() });
             Ok(())
         };
         if needs_snapshot {
-            return self.compile_snapshot(bytes, stack, announce).map_err(|error| invalid(&error));
+            let compiled = Split::new(bytes).and_then(|split| self.compile_snapshot(&split, stack, announce));
+            return compiled.map_err(|error| invalid(&error));
         }
         // Snapshot memories need as much address space as pool slots do.
         if matches!(self.mode(), Mode::Pool { .. }) {
-            match self.compile_snapshot(bytes, stack, announce) {
+            let compiled = Split::new(bytes).and_then(|split| {
+                wasmtime::ensure!(split.is_large() || restores_quickly(config), "the instance pool is faster");
+                self.compile_snapshot(&split, stack, announce)
+            });
+            match compiled {
                 Ok(compiled) => return Ok(compiled),
                 Err(reason) => tracing::debug!("the component is compiled together with its data: {reason:#}"),
             }
@@ -47,12 +54,11 @@ impl Runtime {
 
     fn compile_snapshot(
         &self,
-        bytes: &[u8],
+        split: &Split<'_>,
         stack: usize,
         announce: impl FnOnce() -> wasmtime::Result<()>,
     ) -> wasmtime::Result<Compiled> {
-        let split = Split::new(bytes)?;
-        let image = Some(Image::new(&split)?);
+        let image = Some(Image::new(split)?);
         // No ordinary component has this key, so a cache hit proves that the code was validated.
         let key = Digest::of(format!("snapshot {}", Digest::of(&split.code)).as_bytes());
         let _lock = self.inner.cache.as_ref().and_then(|cache| cache.lock(key));
@@ -78,4 +84,9 @@ impl Runtime {
         }
         Ok(Compiled { component, image: None, cached: false })
     }
+}
+
+/// Whether the handler's instances would be restored after each run, without discarding their pages.
+fn restores_quickly(config: &HandlerConfig) -> bool {
+    config.isolation == Isolation::Message && config.folders.is_empty() && pagemap::is_supported()
 }

@@ -6,7 +6,13 @@ use std::{
 };
 
 use super::{Handler, Shared};
-use crate::{component::LoadError, config::HandlerConfig, http::Outbound, instances::Kept, recording::Redactor};
+use crate::{
+    component::LoadError,
+    config::HandlerConfig,
+    http::Outbound,
+    instances::{Kept, Restored},
+    recording::Redactor,
+};
 
 impl Handler {
     /// Returns the same code with these `config` values and freshly read CA files. Reusable instances are not carried
@@ -42,7 +48,7 @@ impl Handler {
             pre: self.pre.clone(),
             kept: Kept::new(self.runtime.inner.kept.clone()),
             image: self.image.clone(),
-            restored: Kept::for_restored(),
+            restored: Restored::new(self.runtime.inner.restored.clone()),
             running: AtomicUsize::new(0),
             query_handler: Default::default(),
             ..*self

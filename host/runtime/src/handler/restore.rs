@@ -1,10 +1,13 @@
 //! Creates instances from a snapshot, returns used ones to it, and takes new snapshots.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use wasmtime::{
     ResourceLimiter as _, Result, Store, bail,
-    component::{Instance, ResourceTable},
+    component::{Instance, ResourceTable, TypedFunc},
     ensure,
 };
 
@@ -13,17 +16,26 @@ use crate::{
     bindings::Everything,
     config::HandlerConfig,
     engine::Runtime,
-    instances::{Key, Live},
+    input::RunInput,
+    instances::Live,
+    log::Sink,
     run_state::RunState,
-    snapshot::{Data, RESET_GLOBALS, RESET_WASI, memory::GuestMemory, pagemap::PageFaults},
+    snapshot::{Data, RESET, RESET_WASI, START, handles::HandleRange, memory::GuestMemory, pagemap::PageFaults},
 };
 
 const CANCEL_POLL: Duration = Duration::from_millis(100);
+/// An instance that held this many resources at a time is dropped, because its handle table would stay that large.
+const MAX_RESOURCES: u32 = 1_000;
+
+/// The input of an idle instance.
+static NO_INPUT: LazyLock<Arc<RunInput>> = LazyLock::new(|| Arc::new(nothing()));
 
 /// The parts of an instance that a restore needs. It lives in the instance's store.
 pub(crate) struct SnapshotInstance {
     instance: Instance,
     memory: Arc<GuestMemory>,
+    reset: TypedFunc<(HandleRange,), (HandleRange,)>,
+    start: Option<TypedFunc<(), ()>>,
 }
 
 impl Handler {
@@ -33,35 +45,49 @@ impl Handler {
         let fits = store.data_mut().limiter.memory_growing(image.declared_size, image.size, None)?;
         ensure!(fits, "the snapshot exceeds limits.memory");
         let (instance, memory) = image.instantiate(self.pre.instance_pre().instantiate_async(&mut *store)).await?;
-        store.data_mut().snapshot = Some(SnapshotInstance { instance, memory });
+        let reset = instance.get_typed_func(&mut *store, RESET)?;
+        let start = image.has_start.then(|| instance.get_typed_func(&mut *store, START)).transpose()?;
+        store.data_mut().snapshot = Some(SnapshotInstance { instance, memory, reset, start });
         Everything::new(store, &instance)
     }
 
     /// Keeps an instance whose call has returned, if it can be made indistinguishable from a new one.
     pub(super) async fn restore(&self, mut live: Live, faults: PageFaults) {
-        let state = live.store.data_mut();
-        let Some(snapshot) = state.snapshot.take() else { return };
-        // Wasmtime can neither shrink a memory nor clear an instance's handle table. Granted directories are reopened
-        // for each run.
-        if snapshot.memory.has_grown()
-            || state.wasi.as_mut().is_some_and(|wasi| was_used(&mut wasi.table))
-            || !self.config().folders.is_empty()
-        {
-            return;
-        }
-        // Releases the message and its transaction.
-        state.begin(Arc::new(nothing()), state.deadline);
-        state.end_http();
-        let reset = snapshot.call(&mut live.store, RESET_GLOBALS).await;
-        #[expect(unsafe_code, reason = "writes to the guest's memory")]
-        // SAFETY: this function owns the instance's store, and no call is in progress.
-        match reset.and_then(|()| Ok(unsafe { snapshot.memory.restore(faults) }?)) {
-            Ok(()) => {
-                live.store.data_mut().snapshot = Some(snapshot);
-                self.restored.put(Key::Any, live);
-            }
+        match self.reset(&mut live.store, faults).await {
+            Ok(true) => self.restored.put(live),
+            Ok(false) => {}
             Err(error) => tracing::warn!("discarding an instance of {} that cannot be restored: {error}", self.name()),
         }
+    }
+
+    /// Returns false if the instance is not worth restoring.
+    async fn reset(&self, store: &mut Store<RunState>, faults: PageFaults) -> Result<bool> {
+        let state = store.data_mut();
+        let (Some(image), Some(snapshot)) = (&self.image, &state.snapshot) else { return Ok(false) };
+        let resources = state.wasi.as_mut().map_or(0, |wasi| peak_resources(&mut wasi.table));
+        // Granted directories are reopened for each run.
+        if resources >= MAX_RESOURCES || !self.config().folders.is_empty() {
+            return Ok(false);
+        }
+        let reset = snapshot.reset;
+        #[expect(unsafe_code, reason = "writes to the guest's memory")]
+        // SAFETY: the store is borrowed exclusively, and the caller drops it unless the call to `reset` succeeds.
+        unsafe { snapshot.memory.restore(faults) }?;
+        state.limiter.set_memory(image.size);
+        // Releases the message and its transaction.
+        state.begin(NO_INPUT.clone(), state.deadline);
+        let mut handles = HandleRange(0);
+        if resources > 0 {
+            // Dropping the old context closes the run's streams and aborts its tasks. A task that is still being
+            // polled on another thread keeps the old sink, so it cannot write to the next message's log.
+            state.sink = Sink::new(self.name().clone(), NO_INPUT.clone(), 0);
+            state.wasi = Some(Box::new(self.wasi(&state.sink)?));
+            // Each handle refers to a resource of its own, and both tables reuse free slots before they grow.
+            handles = HandleRange(resources + 1);
+        }
+        suspend_deadline(store);
+        reset.call_async(store, (handles,)).await?;
+        Ok(true)
     }
 
     async fn snapshot_after_describe(&self, component: &[u8]) -> Result<Vec<u8>> {
@@ -72,29 +98,36 @@ impl Handler {
         };
         ensure!(errors.is_empty(), "{}", errors.join("\n"));
         let Some(snapshot) = store.data_mut().snapshot.take() else { bail!("the component has no usable snapshot") };
-        snapshot.call(&mut store, RESET_WASI).await?;
+        ensure!(snapshot.start.is_none(), "a start function would run again on the snapshot");
+        suspend_deadline(&mut store);
+        snapshot.instance.get_typed_func::<(), ()>(&mut store, RESET_WASI)?.call_async(&mut store, ()).await?;
         #[expect(unsafe_code, reason = "reads the guest's memory")]
         // SAFETY: the instance is not called again.
         Data::from_memory(unsafe { snapshot.memory.contents() }).write_into(component)
     }
 }
 
-impl SnapshotInstance {
-    async fn call(&self, store: &mut Store<RunState>, name: &str) -> Result<()> {
-        // The run's deadline does not apply to the host's own short functions.
-        store.set_epoch_deadline(u32::MAX.into());
-        self.instance.get_typed_func::<(), ()>(&mut *store, name)?.call_async(store, ()).await
+/// Completes a restore. The start function belongs to the next run, because it can call the host.
+pub(super) async fn restart(store: &mut Store<RunState>) -> Result<()> {
+    match store.data().snapshot.as_ref().and_then(|snapshot| snapshot.start) {
+        Some(start) => start.call_async(store, ()).await,
+        None => Ok(()),
     }
 }
 
-/// Whether the table has ever held a resource. Even closed handles determine the numbers of later ones.
-fn was_used(table: &mut ResourceTable) -> bool {
+/// The run's deadline does not apply to the host's own short functions.
+fn suspend_deadline(store: &mut Store<RunState>) {
+    store.set_epoch_deadline(u32::MAX.into());
+}
+
+/// The most resources that the table has held at a time. Unless that is zero, the table is unusable afterwards.
+fn peak_resources(table: &mut ResourceTable) -> u32 {
     let capacity = table.max_capacity();
     table.set_max_capacity(0);
     // Without capacity, a push succeeds only by reusing a freed entry.
-    let was_used = !table.is_empty() || table.push(()).is_ok();
+    while table.push(()).is_ok() {}
     table.set_max_capacity(capacity);
-    was_used
+    u32::try_from(table.iter_mut().count()).unwrap_or(u32::MAX)
 }
 
 impl Runtime {

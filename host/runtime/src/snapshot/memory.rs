@@ -10,7 +10,7 @@ use std::{
     ptr,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -29,8 +29,10 @@ use super::{
 /// All that a 32-bit guest can address. With the guard after it, compiled code needs no bounds checks.
 pub(crate) const RESERVATION: usize = 4 << 30;
 pub(crate) const GUARD: usize = 32 << 20;
-/// Unused memories, and unused instances, that one handler keeps.
-pub(crate) const MAX_IDLE: usize = 128;
+/// Memories of dropped instances that one handler keeps for its next new instances.
+const MAX_IDLE: usize = 16;
+/// How much of a memory's growth is zeroed and stays resident, which saves the next run its page faults.
+const MAX_RESIDENT_GROWTH: usize = 1 << 20;
 /// A memory with more modified bytes than this is returned to the kernel instead of being overwritten.
 const MAX_RESIDENT: usize = 4 << 20;
 /// An overwritten page still counts as modified, so one large message would otherwise slow all later restores.
@@ -74,6 +76,7 @@ impl Drop for Mapping {
 pub(crate) struct Image {
     pub(crate) size: usize,
     pub(crate) declared_size: usize,
+    pub(crate) has_start: bool,
     file: File,
     original: Mapping,
     /// Restored mappings, whose pages are already resident.
@@ -89,7 +92,8 @@ impl Image {
             file.write_all_at(bytes, *offset as u64)?;
         }
         let original = Mapping::new(&file, size, ProtFlags::READ)?;
-        Ok(Arc::new(Self { size, declared_size: split.declared_size, file, original, idle: Mutex::default() }))
+        let Split { declared_size, has_start, .. } = *split;
+        Ok(Arc::new(Self { size, declared_size, has_start, file, original, idle: Mutex::default() }))
     }
 
     /// Awaits `instantiation`, and gives the instance that it creates a copy of this image as its memory.
@@ -105,6 +109,7 @@ impl Image {
             mapping: Some(mapping),
             size: self.size.into(),
             modified: Mutex::default(),
+            is_damaged: false.into(),
         });
         Ok((NEXT_MEMORY.scope(Mutex::new(Some(memory.clone())), instantiation).await?, memory))
     }
@@ -117,15 +122,13 @@ pub(crate) struct GuestMemory {
     size: AtomicUsize,
     /// The ranges that the previous restore overwrote.
     modified: Mutex<Option<Vec<Range<usize>>>>,
+    /// A restore failed halfway, so the protection of the pages is unknown.
+    is_damaged: AtomicBool,
 }
 
 impl GuestMemory {
     fn mapping(&self) -> &Mapping {
         self.mapping.as_ref().expect("the mapping is taken only on drop")
-    }
-
-    pub(crate) fn has_grown(&self) -> bool {
-        self.size.load(Relaxed) != self.image.size
     }
 
     /// # Safety
@@ -135,11 +138,21 @@ impl GuestMemory {
         unsafe { std::slice::from_raw_parts(self.mapping().at(0), self.size.load(Relaxed)) }
     }
 
-    /// Undoes all writes within the image's size. `faults` must cover all writes since the previous restore.
+    /// Undoes all writes and growth. `faults` must cover all writes since the previous restore.
     ///
     /// # Safety
-    /// The instance must not be running, and its memory must not be borrowed.
+    /// The instance must not be running, and its memory must not be borrowed. Wasmtime still has the previous size, so
+    /// the next call into the instance must be the reset function.
     pub(crate) unsafe fn restore(&self, faults: PageFaults) -> io::Result<()> {
+        // SAFETY: the caller gives the same guarantees.
+        let restored = unsafe { self.shrink().and_then(|()| self.undo_writes(faults)) };
+        self.is_damaged.store(restored.is_err(), Relaxed);
+        restored
+    }
+
+    /// # Safety
+    /// As for [`Self::restore`].
+    unsafe fn undo_writes(&self, faults: PageFaults) -> io::Result<()> {
         let (mapping, image) = (self.mapping(), &self.image);
         let known = self.modified.lock().take().filter(|_| faults == PageFaults::None);
         if !mapping.restores.fetch_add(1, Relaxed).is_multiple_of(DISCARD_INTERVAL)
@@ -159,22 +172,41 @@ impl GuestMemory {
         Ok(unsafe { mm::madvise(mapping.at(0), image.size, Advice::LinuxDontNeed) }?)
     }
 
-    fn shrink_and_restore(&mut self) -> io::Result<()> {
-        if self.has_grown() {
-            let (start, grown) = (self.mapping().at(self.image.size), self.size.load(Relaxed) - self.image.size);
-            let flags = MapFlags::PRIVATE | MapFlags::NORESERVE | MapFlags::FIXED;
-            // SAFETY: the range belongs to this mapping, and exclusive access shows that the instance is gone.
-            unsafe { mm::mmap_anonymous(start, grown, ProtFlags::empty(), flags)? };
+    /// Makes the memory beyond the image's size zero and inaccessible.
+    ///
+    /// # Safety
+    /// As for [`Self::restore`].
+    unsafe fn shrink(&self) -> io::Result<()> {
+        let (mapping, start) = (self.mapping(), self.image.size);
+        let grown = self.size.swap(start, Relaxed) - start;
+        if grown == 0 {
+            return Ok(());
         }
-        // SAFETY: the instance is gone.
-        unsafe { self.restore(PageFaults::Possible) }
+        let mut resident = grown.min(MAX_RESIDENT_GROWTH);
+        match pagemap::modified_ranges(mapping.base + start, resident) {
+            // SAFETY: the ranges lie within the growth, which is writable and not in use.
+            Some(ranges) => unsafe {
+                for range in ranges {
+                    mapping.at::<u8>(start + range.start).write_bytes(0, range.len());
+                }
+                mm::mprotect(mapping.at(start), resident, MprotectFlags::empty())?;
+            },
+            None => resident = 0,
+        }
+        if grown > resident {
+            let flags = MapFlags::PRIVATE | MapFlags::NORESERVE | MapFlags::FIXED;
+            // SAFETY: the range belongs to this mapping, and is not in use.
+            unsafe { mm::mmap_anonymous(mapping.at(start + resident), grown - resident, ProtFlags::empty(), flags)? };
+        }
+        Ok(())
     }
 }
 
 impl Drop for GuestMemory {
     fn drop(&mut self) {
         // A mapping that cannot be restored is unmapped.
-        if self.shrink_and_restore().is_ok() {
+        // SAFETY: exclusive access shows that the instance is gone.
+        if !self.is_damaged.load(Relaxed) && unsafe { self.restore(PageFaults::Possible) }.is_ok() {
             let mut idle = self.image.idle.lock();
             if idle.len() < MAX_IDLE {
                 idle.extend(self.mapping.take());

@@ -32,7 +32,13 @@ struct ScanArguments {
     return_mask: u64,
 }
 
-/// The offsets of all pages that the file no longer backs. None if the kernel cannot tell, or there are too many.
+/// Whether the kernel has the scan. Without it, every restore would discard the memory's pages.
+pub(crate) fn is_supported() -> bool {
+    // No page is mapped at address 0. This length is a multiple of every page size.
+    modified_ranges(0, 64 << 10).is_some()
+}
+
+/// The offsets of all pages that no file backs. None if the kernel cannot tell, or there are too many.
 pub(super) fn modified_ranges(address: usize, size: usize) -> Option<Vec<Range<usize>>> {
     // Each is a `struct page_region`: start, end and categories.
     let mut regions = [[0_u64; 3]; MAX_RANGES];

@@ -11,13 +11,19 @@ use wasm_encoder::{
 use wasmparser::{BinaryReader, Operator, Parser, Payload, TypeRef, types::TypesRef};
 use wasmtime::{Result, bail};
 
-use super::{constant, sections};
+use super::{constant, memory_type, sections};
 
-/// Sets every mutable global to its initial value.
-pub(crate) const RESET_GLOBALS: &str = "sprag-reset-globals";
+/// Sets every mutable global to its initial value, and makes Wasmtime read the memory's size again. Returns its
+/// argument, whose conversions empty the handle table (see `HandleRange`).
+pub(crate) const RESET: &str = "sprag-reset";
+/// Runs the start function, if there is one.
+pub(crate) const START: &str = "sprag-start";
 /// Makes wasi-libc and the preview 1 adapter forget their handles, which are not valid in another instance.
 pub(crate) const RESET_WASI: &str = "sprag-reset-wasi";
 const WASI_HOOKS: [&str; 2] = ["reset_adapter_state", "__wasilibc_reset_preopens"];
+const PLACEHOLDER: &str = "sprag-placeholder";
+const MEMORY_EXPORT: &str = "sprag:memory";
+const START_EXPORT: &str = "sprag:start";
 
 struct MutableGlobal {
     index: u32,
@@ -35,6 +41,8 @@ impl MutableGlobal {
 pub(super) struct CoreModule<'a> {
     globals: Vec<MutableGlobal>,
     wasi_hooks: Vec<&'a str>,
+    defines_memory: bool,
+    pub(super) start: Option<u32>,
 }
 
 impl<'a> CoreModule<'a> {
@@ -65,6 +73,8 @@ impl<'a> CoreModule<'a> {
                         module.wasi_hooks.extend(Some(export?.name).filter(|name| WASI_HOOKS.contains(name)));
                     }
                 }
+                Payload::MemorySection(memories) => module.defines_memory = memories.count() > 0,
+                Payload::StartSection { func, .. } => module.start = Some(func),
                 Payload::CodeSectionStart { .. } => break,
                 _ => {}
             }
@@ -73,46 +83,62 @@ impl<'a> CoreModule<'a> {
     }
 }
 
-/// Adds the module's mutable globals to its export section. Without such a section, validation fails later.
-pub(super) fn export_globals(module: &[u8]) -> Result<Cow<'_, [u8]>> {
-    let globals = CoreModule::parse(module)?.globals;
-    if globals.is_empty() {
-        return Ok(module.into());
+/// Exports the module's mutable globals, memory and start function.
+pub(super) fn export_state(bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
+    let module = CoreModule::parse(bytes)?;
+    let mut added: Vec<_> =
+        module.globals.iter().map(|global| (global.export_name(), ExportKind::Global, global.index)).collect();
+    added.extend(module.defines_memory.then(|| (MEMORY_EXPORT.to_owned(), ExportKind::Memory, 0)));
+    added.extend(module.start.map(|index| (START_EXPORT.to_owned(), ExportKind::Func, index)));
+    if added.is_empty() {
+        return Ok(bytes.into());
     }
+    let mut sections = sections(bytes)?;
+    let from_exports = SectionId::Export as u8..=SectionId::DataCount as u8;
+    let position = sections.iter().position(|(id, _)| from_exports.contains(id)).unwrap_or(sections.len());
+    let has_exports = sections.get(position).is_some_and(|(id, _)| *id == SectionId::Export as u8);
+    let existing: &[u8] = if has_exports { sections.remove(position).1 } else { &[0] };
+
+    let (mut reader, mut exports) = (BinaryReader::new(existing, 0), Vec::new());
+    (reader.read_var_u32()? as usize + added.len()).encode(&mut exports);
+    exports.extend(&existing[reader.current_position()..]);
+    for (name, kind, index) in added {
+        name.encode(&mut exports);
+        kind.encode(&mut exports);
+        index.encode(&mut exports);
+    }
+    sections.insert(position, (SectionId::Export as u8, &exports));
     let mut output = Module::new();
-    for (id, data) in sections(module)? {
-        if id != SectionId::Export as u8 {
-            output.section(&RawSection { id, data });
-            continue;
-        }
-        let (mut reader, mut exports) = (BinaryReader::new(data, 0), Vec::new());
-        (reader.read_var_u32()? as usize + globals.len()).encode(&mut exports);
-        exports.extend(&data[reader.current_position()..]);
-        for global in &globals {
-            global.export_name().encode(&mut exports);
-            ExportKind::Global.encode(&mut exports);
-            global.index.encode(&mut exports);
-        }
-        output.section(&RawSection { id, data: &exports });
+    for (id, data) in sections {
+        output.section(&RawSection { id, data });
     }
     Ok(output.finish().into())
 }
 
-/// Appends the exports [`RESET_GLOBALS`] and [`RESET_WASI`]. Appending leaves all existing indices valid.
+/// Appends the exports [`RESET`], [`RESET_WASI`] and [`START`]. Appending leaves all existing indices valid.
 pub(super) fn append_functions(component: &mut Vec<u8>, types: TypesRef<'_>, instances: &[(u32, &CoreModule<'_>)]) {
     ModuleSection(&reset_module(instances)).append_to_component(component);
     let arguments = instances.iter().map(|(index, _)| (index.to_string(), ModuleArg::Instance(*index)));
     InstanceSection::new().instantiate(types.module_count(), arguments).append_to_component(component);
-    let mut signature = ComponentTypeSection::new();
-    signature.function().params::<_, ComponentValType>([]).result(None);
-    signature.append_to_component(component);
+
+    let [resource, exported, handle, reset_type, plain_type] =
+        [0, 1, 2, 3, 4].map(|offset| types.component_type_count() + offset);
+    ComponentTypeSection::new().resource(ValType::I32, None).append_to_component(component);
+    ComponentExportSection::new()
+        .export(PLACEHOLDER, ComponentExportKind::Type, resource, None)
+        .append_to_component(component);
+    let (mut signatures, handle) = (ComponentTypeSection::new(), ComponentValType::Type(handle));
+    signatures.defined_type().own(exported);
+    signatures.function().params([("handles", handle)]).result(Some(handle));
+    signatures.function().params::<_, ComponentValType>([]).result(None);
+    signatures.append_to_component(component);
 
     let mut exports = ComponentExportSection::new();
-    for (offset, name) in (0..).zip([RESET_GLOBALS, RESET_WASI]) {
+    for (offset, (name, signature)) in (0..).zip([(RESET, reset_type), (RESET_WASI, plain_type), (START, plain_type)]) {
         let alias = Alias::CoreInstanceExport { instance: types.core_instance_count(), kind: ExportKind::Func, name };
         ComponentAliasSection::new().alias(alias).append_to_component(component);
         CanonicalFunctionSection::new()
-            .lift(types.function_count() + offset, types.component_type_count(), [])
+            .lift(types.function_count() + offset, signature, [])
             .append_to_component(component);
         exports.export(name, ComponentExportKind::Func, types.component_function_count() + offset, None);
     }
@@ -121,29 +147,44 @@ pub(super) fn append_functions(component: &mut Vec<u8>, types: TypesRef<'_>, ins
 
 fn reset_module(instances: &[(u32, &CoreModule<'_>)]) -> Module {
     let mut imports = ImportSection::new();
-    let (mut reset_globals, mut reset_wasi) = (Function::new([]), Function::new([]));
+    let (mut reset, mut reset_wasi, mut start) = (Function::new([]), Function::new([]), Function::new([]));
     let (mut globals, mut functions) = (0, 0);
     for (index, module) in instances {
+        let instance = index.to_string();
         for global in &module.globals {
             let global_type = GlobalType { val_type: global.val_type, mutable: true, shared: false };
-            imports.import(&index.to_string(), &global.export_name(), global_type);
-            reset_globals.instruction(&global.initial).instruction(&Instruction::GlobalSet(globals));
+            imports.import(&instance, &global.export_name(), global_type);
+            reset.instruction(&global.initial).instruction(&Instruction::GlobalSet(globals));
             globals += 1;
         }
-        for hook in &module.wasi_hooks {
-            imports.import(&index.to_string(), hook, EntityType::Function(0));
-            reset_wasi.instruction(&Instruction::Call(functions));
+        if module.defines_memory {
+            imports.import(&instance, MEMORY_EXPORT, memory_type(0));
+            // Wasmtime caches the size, and refreshes it after every `memory.grow`, even one by zero pages.
+            reset.instructions().i32_const(0).memory_grow(0).drop();
+        }
+        let mut add_call = |caller: &mut Function, name: &str| {
+            imports.import(&instance, name, EntityType::Function(0));
+            caller.instruction(&Instruction::Call(functions));
             functions += 1;
+        };
+        for hook in &module.wasi_hooks {
+            add_call(&mut reset_wasi, hook);
+        }
+        if module.start.is_some() {
+            add_call(&mut start, START_EXPORT);
         }
     }
+    reset.instruction(&Instruction::LocalGet(0));
+
     let (mut types, mut exports, mut code) = (TypeSection::new(), ExportSection::new(), CodeSection::new());
     types.ty().function([], []);
-    for (index, (name, mut body)) in (functions..).zip([(RESET_GLOBALS, reset_globals), (RESET_WASI, reset_wasi)]) {
+    types.ty().function([ValType::I32], [ValType::I32]);
+    for (index, (name, mut body)) in (functions..).zip([(RESET, reset), (RESET_WASI, reset_wasi), (START, start)]) {
         exports.export(name, ExportKind::Func, index);
         code.function(body.instruction(&Instruction::End));
     }
     let mut module = Module::new();
-    module.section(&types).section(&imports).section(FunctionSection::new().function(0).function(0));
+    module.section(&types).section(&imports).section(FunctionSection::new().function(1).function(0).function(0));
     module.section(&exports).section(&code);
     module
 }

@@ -10,6 +10,7 @@ use wasm_encoder::{
 use wasmtime::{Store, component::Linker};
 
 use super::{
+    handles::HandleRange,
     memory::{GuestMemory, Image},
     *,
 };
@@ -66,6 +67,13 @@ impl Guest {
         let run = self.instance.get_typed_func::<(u32,), (u32,)>(&mut self.store, "run")?;
         Ok(run.call(&mut self.store, (argument.try_into()?,))?.0)
     }
+
+    fn restore(&mut self) {
+        // SAFETY: no call is in progress, and the reset function follows.
+        unsafe { self.memory.restore(pagemap::PageFaults::Possible) }.unwrap();
+        let reset = self.instance.get_typed_func::<(HandleRange,), (HandleRange,)>(&mut self.store, RESET).unwrap();
+        reset.call(&mut self.store, (HandleRange(0),)).unwrap();
+    }
 }
 
 #[test]
@@ -91,8 +99,7 @@ async fn private_globals_are_reset() {
     let split = Split::new(&component).unwrap();
     let mut guest = Guest::new(&split, &Image::new(&split).unwrap()).await;
     assert_eq!([guest.run(8).unwrap(), guest.run(9).unwrap()], [7, 8]);
-    let reset = guest.instance.get_typed_func::<(), ()>(&mut guest.store, RESET_GLOBALS).unwrap();
-    reset.call(&mut guest.store, ()).unwrap();
+    guest.restore();
     assert_eq!(guest.run(0).unwrap(), 7);
 }
 
@@ -130,4 +137,19 @@ async fn a_recycled_memory_loses_its_growth() {
     }
     let error = Guest::new(&split, &image).await.run(MIN_DATA + WASM_PAGE).unwrap_err();
     assert_eq!(error.downcast_ref(), Some(&wasmtime::Trap::MemoryOutOfBounds));
+}
+
+#[tokio::test]
+async fn a_restored_instance_loses_its_growth() {
+    // Grows by the given pages, then returns the previous size plus the last byte, which it overwrites.
+    let last_byte = [MemorySize(0), I32Const(16), I32Shl, I32Const(1), I32Sub];
+    let (grow, read, write) = ([LocalGet(0), MemoryGrow(0)], [I32Load8U(BYTE), I32Add], [I32Const(9), I32Store8(BYTE)]);
+    let component = component(&vec![0; WASM_PAGE], &[&grow[..], &last_byte, &read, &last_byte, &write].concat());
+    let split = Split::new(&component).unwrap();
+    let mut guest = Guest::new(&split, &Image::new(&split).unwrap()).await;
+    // Less and more growth than stays resident.
+    for pages in [2, 2, 0, 40, 40, 2] {
+        assert_eq!(guest.run(pages).unwrap(), 1, "{pages} pages");
+        guest.restore();
+    }
 }

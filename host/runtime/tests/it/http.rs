@@ -39,7 +39,7 @@ pub(crate) struct Server {
     /// Each request as it came, from its first line to the end of its body.
     got: Arc<Mutex<Vec<String>>>,
     /// Told when the other side of a connection that gets no answer has gone.
-    left: Arc<Notify>,
+    pub(crate) left: Arc<Notify>,
 }
 
 impl Server {

@@ -14,6 +14,7 @@ mod pool;
 mod registry;
 mod reload;
 mod replay;
+mod restore;
 mod speculation;
 mod state;
 mod support;
