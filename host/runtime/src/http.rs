@@ -321,9 +321,8 @@ impl Call {
         }
         self.complete(&mut request);
         let (response, lease) = self.send(length::declare_if_empty(request).await, &options).await?;
-        if response.body().is_end_stream() {
-            lease.release();
-        }
+        // A small body may have arrived with the head. The connection is then free even if the handler ignores it.
+        lease.release();
         let (driven, until, mut over) = (lease.clone(), self.until, self.over.clone());
         let worker = async move {
             driven.drive(timeout_at(until.into(), over.changed())).await;

@@ -79,7 +79,7 @@ impl Lease {
         *self.connection.lock() = None;
     }
 
-    /// Call at the end of the response. A connection that is still sending its request stays with [`Self::drive`].
+    /// Returns the connection if its request and response are complete. Otherwise it stays with [`Self::drive`].
     pub(super) fn release(&self) {
         let Some(connection) = self.connection.lock().take_if(|connection| connection.is_idle()) else { return };
         let (Some(pool), Ok(slot), false) = (self.pool.upgrade(), IDLE_SLOTS.try_acquire(), connection.is_expired())

@@ -146,6 +146,7 @@ async fn requests_of_all_runs_share_a_connection() {
         "large /ok 300000",
         "stream /empty body",
         "header /ok Authorization=Bearer token",
+        "leave /ok",
         "each /ok /chunked /ok",
     ] {
         server.call(&handler, command).await;
@@ -189,7 +190,7 @@ async fn a_connection_that_is_unsafe_to_reuse_is_closed() {
         "get /timeout/1",
         "get /large",
         "leave /half",
-        "together /ok",
+        "together /half",
         "header /ok Authorization=NTLM abc",
         "header /ok Authorization=negotiate abc",
     ]
