@@ -134,6 +134,9 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
     if error.is::<PoolConcurrencyLimitError>() {
         return End::transient(format!("the instance pool is full: {error}"));
     }
+    if error.is::<crate::snapshot::memory::NoMemory>() {
+        return End::transient(error.to_string());
+    }
     let causes: Vec<String> = error.chain().map(ToString::to_string).collect();
     let says = |what: &str| causes.iter().any(|cause| cause.contains(what));
     if let Some(text) = denied {

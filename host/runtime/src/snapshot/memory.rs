@@ -19,6 +19,7 @@ use rustix::{
     fs::{MemfdFlags, memfd_create},
     mm::{self, Advice, MapFlags, MprotectFlags, ProtFlags},
 };
+use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
 use super::{
@@ -29,8 +30,8 @@ use super::{
 /// All that a 32-bit guest can address. With the guard after it, compiled code needs no bounds checks.
 pub(crate) const RESERVATION: usize = 4 << 30;
 pub(crate) const GUARD: usize = 32 << 20;
-/// Memories of dropped instances that one handler keeps for its next new instances.
-const MAX_IDLE: usize = 16;
+/// Bounds the memories of dropped instances that all handlers keep for their next new instances.
+static IDLE_SLOTS: Semaphore = Semaphore::const_new(64);
 /// How much of a memory's growth is zeroed and stays resident, which saves the next run its page faults.
 const MAX_RESIDENT_GROWTH: usize = 1 << 20;
 /// A memory with more modified bytes than this is returned to the kernel instead of being overwritten.
@@ -72,6 +73,11 @@ impl Drop for Mapping {
     }
 }
 
+/// The system refused the address space for an instance.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot map the memory of an instance: {0}")]
+pub(crate) struct NoMemory(io::Error);
+
 /// The initial memory of one handler. It never changes.
 pub(crate) struct Image {
     pub(crate) size: usize,
@@ -80,7 +86,7 @@ pub(crate) struct Image {
     file: File,
     original: Mapping,
     /// Restored mappings, whose pages are already resident.
-    idle: Mutex<Vec<Mapping>>,
+    idle: Mutex<Vec<(Mapping, SemaphorePermit<'static>)>>,
 }
 
 impl Image {
@@ -101,9 +107,10 @@ impl Image {
         self: &Arc<Self>,
         instantiation: impl Future<Output = wasmtime::Result<T>>,
     ) -> wasmtime::Result<(T, Arc<GuestMemory>)> {
-        let idle = self.idle.lock().pop();
-        let mapping =
-            idle.map_or_else(|| Mapping::new(&self.file, self.size, ProtFlags::READ | ProtFlags::WRITE), Ok)?;
+        let idle = self.idle.lock().pop().map(|(mapping, _slot)| mapping);
+        let mapping = idle
+            .map_or_else(|| Mapping::new(&self.file, self.size, ProtFlags::READ | ProtFlags::WRITE), Ok)
+            .map_err(NoMemory)?;
         let memory = Arc::new(GuestMemory {
             image: self.clone(),
             mapping: Some(mapping),
@@ -206,11 +213,10 @@ impl Drop for GuestMemory {
     fn drop(&mut self) {
         // A mapping that cannot be restored is unmapped.
         // SAFETY: exclusive access shows that the instance is gone.
-        if !self.is_damaged.load(Relaxed) && unsafe { self.restore(PageFaults::Possible) }.is_ok() {
-            let mut idle = self.image.idle.lock();
-            if idle.len() < MAX_IDLE {
-                idle.extend(self.mapping.take());
-            }
+        if let (false, Ok(slot)) = (self.is_damaged.load(Relaxed), IDLE_SLOTS.try_acquire())
+            && unsafe { self.restore(PageFaults::Possible) }.is_ok()
+        {
+            self.image.idle.lock().extend(self.mapping.take().map(|mapping| (mapping, slot)));
         }
     }
 }

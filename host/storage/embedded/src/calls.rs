@@ -1,7 +1,5 @@
 //! [`CallSupport`] on the embedded engine, whose callers all wait in this process.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use sprag_core::{
     ids::{EndpointName, EntityName},
@@ -32,18 +30,11 @@ impl CallSupport for Engine {
     }
 
     async fn sync_calls(&self) -> Result<(), Error> {
-        if !self.shared.wal.has_unsynced() {
-            return Ok(());
-        }
-        let shared = Arc::clone(&self.shared);
-        let sync = move || {
-            shared.wal.sync(|error| {
-                tracing::error!(%error, "syncing the log failed; writes are disabled until the host restarts");
-                shared.close(error.to_string());
-            });
-        };
-        tokio::task::spawn_blocking(sync).await.map_err(|error| Error::Unavailable(error.to_string()))?;
-        Ok(self.shared.refuse_when_closed()?)
+        self.shared.wal.sync().await.map_err(|error| {
+            tracing::error!(error, "syncing the log failed; writes are disabled until the host restarts");
+            self.shared.close(error.clone());
+            Error::Unavailable(format!("the call may not be on disk: {error}"))
+        })
     }
 
     fn callers(&self) -> &Callers {

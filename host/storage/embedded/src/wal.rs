@@ -7,17 +7,23 @@ use std::{
     fs::File,
     io,
     os::unix::ffi::OsStrExt as _,
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
 };
 
-use parking_lot::Mutex;
 use rusqlite::Connection;
+use tokio::sync::Mutex;
 
 pub(crate) struct Wal {
     /// Open from the start, because a descriptor does not see the write errors from before it was opened. SQLite has no
-    /// locks on this file, so closing it releases none.
-    file: Mutex<File>,
-    has_unsynced: AtomicBool,
+    /// locks on this file, so closing it releases none. The system reports an error only once, so it replaces the file.
+    file: Arc<Mutex<Result<File, String>>>,
+    /// How many provisional commits have begun, have been written, and have been synced.
+    begun: AtomicU64,
+    written: AtomicU64,
+    synced: AtomicU64,
 }
 
 impl Wal {
@@ -31,23 +37,49 @@ impl Wal {
             // A process that was killed may have left provisional commits.
             file.sync_data()?;
         }
-        Ok(Self { file: file.into(), has_unsynced: AtomicBool::new(false) })
+        let (begun, written, synced) = Default::default();
+        Ok(Self { file: Arc::new(Mutex::new(Ok(file))), begun, written, synced })
     }
 
     pub(crate) fn has_unsynced(&self) -> bool {
-        self.has_unsynced.load(SeqCst)
+        self.synced.load(SeqCst) < self.begun.load(SeqCst)
     }
 
-    /// The writer sets this before a provisional commit, and clears it after a synced one.
-    pub(crate) fn set_unsynced(&self, has_unsynced: bool) {
-        self.has_unsynced.store(has_unsynced, SeqCst);
+    /// Commits the writer's transaction. The connection must be set to sync it, unless it is provisional.
+    pub(crate) fn commit(&self, connection: &Connection, is_provisional: bool) -> rusqlite::Result<()> {
+        if is_provisional {
+            // First, because readers can see the commit before it returns.
+            self.begun.fetch_add(1, SeqCst);
+        } else if self.has_unsynced() {
+            // SQLite syncs only a commit that writes, but one that does not can rely on a provisional commit: a send
+            // that is dropped as its duplicate does.
+            let sql = "INSERT INTO counter VALUES ('syncs', 1) ON CONFLICT DO UPDATE SET value = value + 1";
+            connection.prepare_cached(sql)?.execute([])?;
+        }
+        connection.prepare_cached("COMMIT")?.execute([])?;
+        let progress = if is_provisional { &self.written } else { &self.synced };
+        progress.fetch_max(self.begun.load(SeqCst), SeqCst);
+        Ok(())
     }
 
-    /// Makes all finished commits durable. It does not wait for the writer, which a handler's SQL can occupy.
-    ///
-    /// The system reports a failure only once, so `on_failure` runs before another call can return.
-    pub(crate) fn sync(&self, on_failure: impl FnOnce(io::Error)) {
-        let file = self.file.lock();
-        file.sync_data().unwrap_or_else(on_failure);
+    /// Makes all visible commits durable, without waiting for the writer, which a handler's SQL can occupy. Concurrent
+    /// callers share an `fsync`.
+    pub(crate) async fn sync(&self) -> Result<(), String> {
+        let needed = self.begun.load(SeqCst);
+        let mut file = Arc::clone(&self.file).lock_owned().await;
+        if self.synced.load(SeqCst) >= needed {
+            return Ok(());
+        }
+        let covered = self.written.load(SeqCst);
+        let syncing = tokio::task::spawn_blocking(move || {
+            if let Some(error) = file.as_ref().ok().and_then(|file| file.sync_data().err()) {
+                *file = Err(error.to_string());
+            }
+            file
+        });
+        let file = syncing.await.map_err(|error| error.to_string())?;
+        file.as_ref().map_err(String::clone)?;
+        self.synced.fetch_max(covered, SeqCst);
+        Ok(())
     }
 }

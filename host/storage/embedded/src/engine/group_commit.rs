@@ -140,20 +140,9 @@ impl Writer {
         }
         messages::sweep(&self.connection, &mut self.local, is_busy)?;
         self.local.save(&self.connection)?;
-        let wal = &self.shared.wal;
-        if self.is_provisional {
-            wal.set_unsynced(true);
-        } else if wal.has_unsynced() {
-            // SQLite syncs only a commit that writes, but one that does not can rely on a provisional commit: a send
-            // that is dropped as its duplicate does.
-            let sql =
-                "INSERT INTO counter (name, value) VALUES ('syncs', 1) ON CONFLICT DO UPDATE SET value = value + 1";
-            self.connection.prepare_cached(sql)?.execute([])?;
-        }
         let syncing = real::instant();
-        self.connection.prepare_cached("COMMIT")?.execute([])?;
+        self.shared.wal.commit(&self.connection, self.is_provisional)?;
         let ended = real::instant();
-        wal.set_unsynced(self.is_provisional);
         self.shared.state.lock().update(self.local.state_writes.drain(..));
         self.shared.stats.group(group.len(), ended - started, (!self.is_provisional).then(|| ended - syncing));
         Ok(())
