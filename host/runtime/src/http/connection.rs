@@ -33,10 +33,12 @@ const CONNECTION_AUTH_SCHEMES: [&str; 3] = ["NTLM", "Negotiate", "Kerberos"];
 /// Contains the request only if none of it was written.
 pub(super) type SendError = Box<TrySendError<Request<WasiBody>>>;
 
+type Driver = http1::Connection<TokioIo<Box<dyn Wire>>, WasiBody>;
+
 pub(super) struct Connection {
     sender: http1::SendRequest<WasiBody>,
     /// `None` once the connection is closed.
-    driver: Option<Box<http1::Connection<TokioIo<Box<dyn Wire>>, WasiBody>>>,
+    driver: Option<Box<Driver>>,
     opened_at: Instant,
     /// No request may start on the connection from then on. Each response moves it.
     expires_at: Instant,

@@ -85,7 +85,8 @@ pub(crate) fn tracking(tx: &mut Tx<'_>, keep: &Retention, limit: u32) -> Result<
         && let Some(key) =
             tx.first(expired, [keep.now.0], |row| Ok((row.get::<_, i64>(0)?, row.get::<_, String>(1)?)))?
     {
-        tx.execute("DELETE FROM state WHERE endpoint = ?1 AND key = ?2", key)?;
+        tx.execute("DELETE FROM state WHERE endpoint = ?1 AND key = ?2", (key.0, &key.1))?;
+        tx.local.state_writes.push((key.0, key.1, None));
         room -= 1;
     }
     Ok(limit - u32::try_from(room).unwrap_or(0))

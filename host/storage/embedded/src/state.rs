@@ -13,7 +13,7 @@ const LARGEST_CACHED: usize = 64 << 10;
 /// Recently written values, by endpoint number and key, so that reading one needs no transaction.
 ///
 /// Only the writer changes it: it removes a key before writing it and inserts it after the commit, so a hit always
-/// equals the file. Keys with an expiry are left out, because the purge deletes them without naming them.
+/// equals the file.
 #[derive(Default)]
 pub(crate) struct StateCache {
     values: HashMap<i64, HashMap<String, Versioned>>,
@@ -25,8 +25,8 @@ fn cost(key: &str, entry: &Versioned) -> usize {
 }
 
 impl StateCache {
-    pub(crate) fn get(&self, endpoint: i64, key: &str) -> Option<Versioned> {
-        self.values.get(&endpoint)?.get(key).cloned()
+    pub(crate) fn get(&self, endpoint: i64, key: &str, now: Timestamp) -> Option<Versioned> {
+        self.values.get(&endpoint)?.get(key).filter(|entry| rules::is_live(entry.expires_at, now)).cloned()
     }
 
     pub(crate) fn remove(&mut self, endpoint: i64, key: &str) {
@@ -39,7 +39,7 @@ impl StateCache {
     pub(crate) fn update(&mut self, writes: impl Iterator<Item = (i64, String, Option<Versioned>)>) {
         for (endpoint, key, entry) in writes {
             self.remove(endpoint, &key);
-            let Some(entry) = entry.filter(|it| it.expires_at.is_none() && it.value.len() <= LARGEST_CACHED) else {
+            let Some(entry) = entry.filter(|it| it.value.len() <= LARGEST_CACHED) else {
                 continue;
             };
             if self.bytes > CACHE_BYTES {

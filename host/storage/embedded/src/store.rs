@@ -195,8 +195,9 @@ impl State for Engine {
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
         let found = self.shared.read(|connection| match self.shared.endpoint(connection, endpoint)? {
             Some(endpoint) => {
-                let cached = self.shared.state.lock().get(endpoint, key);
-                Ok(if cached.is_some() { cached } else { state::get(connection, endpoint, key, sprag_clock::now())? })
+                let now = sprag_clock::now();
+                let cached = self.shared.state.lock().get(endpoint, key, now);
+                Ok(if cached.is_some() { cached } else { state::get(connection, endpoint, key, now)? })
             }
             None => Ok(None),
         });

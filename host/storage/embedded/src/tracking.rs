@@ -328,7 +328,7 @@ pub(crate) fn decision_done(tx: &mut Tx<'_>, name: &EndpointName, id: &MessageId
 fn still_holds(tx: &Tx<'_>, endpoint: i64, read: &StateRead) -> Result<bool, Stop> {
     Ok(match read {
         StateRead::Key { key, .. } => {
-            let cached = tx.shared.state.lock().get(endpoint, key);
+            let cached = tx.shared.state.lock().get(endpoint, key, tx.now);
             let found = if cached.is_some() { cached } else { state::get(tx.connection, endpoint, key, tx.now)? };
             rules::read_holds(read, found.map(|found| (key.as_str(), found.version)))
         }
