@@ -38,7 +38,7 @@ const warmUp = (imports) => `
     const bind = bindExports;
     bindExports = (name) => {
       bind(name);
-      // Free heap space spares most messages from growing the memory, which prevents restoring their instance.
+      // Free heap space spares most messages from growing the memory, which makes their restore slower.
       $dealloc($realloc(0, 0, 8, 3 << 20));
       const real = [handle, ${imports}];
       ${imports.map((name) => `${name} = zeros;`).join(" ")}

@@ -99,5 +99,5 @@ class WitWorld:
             empty_result = sys.modules["componentize_py_types"].Ok(None)
             _host.call_import = lambda *_: empty_result
             warm_up()
-        # Free heap space spares most messages from growing the memory, which prevents restoring their instance.
+        # Free heap space spares most messages from growing the memory, which makes their restore slower.
         bytes(2 << 20)
