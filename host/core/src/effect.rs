@@ -194,7 +194,7 @@ named_enum! {
         Decided = "decided",
         /// An operator's action.
         Action = "action",
-        /// An end that decided nothing: the delivery comes again.
+        /// A run that ended without a decision, so the message is redelivered.
         Transient = "transient",
     }
 }

@@ -313,7 +313,7 @@ named_enum! {
         HandoffExpired = "HandoffExpired",
         /// `SkipSessionRequest`: an operator gives up on a whole session.
         SkipSession = "SkipSessionRequest",
-        /// `MendSessionRequest`: an operator has the session's state made anew.
+        /// `MendSessionRequest`: an operator asks to rebuild the session's state.
         MendSession = "MendSessionRequest",
         /// `ProcessDeferredRequest`: drain what is parked in this session (P20).
         DrainTrigger = "ProcessDeferredRequest",

@@ -14,7 +14,7 @@ use crate::{
 };
 
 composite! {
-    /// What went wrong, as it is told to the peer or by the peer.
+    /// An error that is sent to the peer or received from it.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct AmqpError as ERROR {
         pub condition as "condition": Symbol,
