@@ -224,3 +224,8 @@ function using(resource, use) {
     resource[dispose]();
   }
 }
+
+// `sprag build` runs this against a fake host.
+globalThis[Symbol.for('sprag.runtime')]?.warmUps?.push(() =>
+  post('https://a/b', { headers: { c: 'd' }, json: {} }).success().json(),
+);

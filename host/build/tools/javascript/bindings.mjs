@@ -2,6 +2,7 @@
 // snapshot.
 
 import { installGuards } from "./top-level/guards.mjs";
+import { warmUp } from "./warm-up.mjs";
 
 /** Starts each line that the guards print. */
 export const REPORT_MARKER = "sprag-top-level ";
@@ -20,37 +21,43 @@ const REPLACEMENTS = [
      new Uint8Array(memory.buffer, ptr, len).set(bytes);
      return { ptr, len }; }`,
   ],
+  // The engine captures a stack whenever it creates or settles a promise, so a synchronous handler gets none.
+  [
+    /^async (function export_handle[^]*?)let ret;\s*try \{\s*const \w+ = await handle\((\{[^}]*\})\);[^]*?getErrorPayload.*\s*\}/m,
+    "$1 return callHandler($2, arg1); }\nfunction storeResult(ret, arg1) {",
+  ],
 ];
 
-/**
- * The engine creates built-ins, object shapes and inline caches on first use, which every message would repeat. This
- * code runs the SDK's warm-up function against fake imports before the snapshot. It never calls the author's handler.
- * @type {(imports: string[]) => string}
- */
-const warmUp = (imports) => `
-  {
-    // In the canonical ABI, zeros are an empty message, and a successful result with an empty value.
-    const zeros = () => {
-      const address = $realloc(0, 0, 8, 256);
-      new Uint8Array($memory.buffer, address, 256).fill(0);
-      return address;
-    };
-    const bind = bindExports;
-    bindExports = (name) => {
-      bind(name);
-      // Free heap space spares most messages from growing the memory, which makes their restore slower.
-      $dealloc($realloc(0, 0, 8, 3 << 20));
-      const real = [handle, ${imports}];
-      ${imports.map((name) => `${name} = zeros;`).join(" ")}
-      // The promise never settles, so no continuation is left in the job queue.
-      handle = (message) => {
-        contentGlobal[Symbol.for("sprag.runtime")]?.runWarmUp(message);
-        return new Promise(() => {});
-      };
-      for (let round = 0; round < 20; round++) export_handle(zeros(), zeros());
-      [handle, ${imports}] = real;
-    };
-  }`;
+/** @type {[RegExp, string][]} These apply to worlds with resources, such as those of HTTP. */
+const RESOURCE_REPLACEMENTS = [
+  // The engine never calls a finalizer, and registering one is slow. The SDK disposes of its resources.
+  [/^\s*finalizationRegistry_[\w$]+\.(un)?register\(.*\);$/gm, ""],
+  [
+    /Object\.defineProperty\((\w+), symbolRscHandle, \{ writable: true, value: (\w+)\}\);/g,
+    "$1[symbolRscHandle] = $2;",
+  ],
+  // Every response ends with this error, and a new one would capture the stack.
+  [/^const hasOwnProperty =/m, 'const STREAM_CLOSED = new ComponentError({ tag: "closed" });\n$&'],
+  [/throw (new ComponentError\(retCopy\.val\))/g, 'throw retCopy.val?.tag === "closed" ? STREAM_CLOSED : $1'],
+];
+
+/** The engine expects a promise from every export. */
+const CALL_HANDLER = `
+  const FINISHED = Promise.resolve();
+  function callHandler(message, address) {
+    const succeed = (val) => storeResult(val?.tag === "ok" || val?.tag === "err" ? val : { tag: "ok", val }, address);
+    const fail = (error) => storeResult({ tag: "err", val: getErrorPayload(error) }, address);
+    let result;
+    try {
+      result = handle(message);
+    } catch (error) {
+      return Promise.reject(error).catch(fail);
+    }
+    if (typeof result?.then === "function") return Promise.resolve(result).then(succeed, fail);
+    succeed(result);
+    return FINISHED;
+  }
+`;
 
 /** Shares the imports with Sprag's scripts in the bundle, which cannot know whether the world has an interface. */
 const HOST = `
@@ -87,11 +94,12 @@ const refuseImports = (imports) => `
 
 /** @type {(bindings: string) => string} */
 export function tuneBindings(bindings) {
-  for (const [pattern, replacement] of REPLACEMENTS) {
+  const hasResources = bindings.includes("$resource_import$");
+  for (const [pattern, replacement] of [...REPLACEMENTS, ...(hasResources ? RESOURCE_REPLACEMENTS : [])]) {
     if (bindings.search(pattern) < 0) throw new Error(`the generated bindings do not contain ${pattern}`);
     bindings = bindings.replace(pattern, replacement);
   }
   const imports = [...new Set(bindings.match(/\$import_[\w$]+/g))];
-  const spragImports = imports.filter((name) => name.startsWith("$import_sprag_"));
-  return HOST + bindings + warmUp(spragImports) + refuseImports(imports);
+  const destructors = new Set(bindings.match(/\$resource_import\$[\w$]+/g));
+  return HOST + CALL_HANDLER + bindings + warmUp([...imports, ...destructors]) + refuseImports(imports);
 }
