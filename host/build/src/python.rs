@@ -25,13 +25,14 @@ use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, componen
 
 const TIME_ZONES: &str = "tzdata==2026.6";
 const IMPORT_TIME: Duration = Duration::from_secs(300);
-const BUNDLER: [embedded::File; 10] = [
+const BUNDLER: [embedded::File; 11] = [
     // The file overlay comes first, because some standard modules keep their own reference to `open`.
     ("_sprag_start.py", "import _sprag_files\nfrom _sprag_main import WitWorld\n"),
     ("_sprag_main.py", include_str!("../tools/python/_sprag_main.py")),
     ("_sprag_files.py", include_str!("../tools/python/_sprag_files.py")),
     ("_sprag_bundle.py", include_str!("../tools/python/_sprag_bundle.py")),
     ("_sprag_extensions.py", include_str!("../tools/python/_sprag_extensions.py")),
+    ("_sprag_freeze.py", include_str!("../tools/python/_sprag_freeze.py")),
     ("_sprag_network.py", include_str!("../tools/python/_sprag_network.py")),
     ("_sprag_packages.py", include_str!("../tools/python/_sprag_packages.py")),
     ("_sprag_stdlib.py", include_str!("../tools/python/_sprag_stdlib.py")),
@@ -115,7 +116,7 @@ impl Componentizer {
                 limits: Limits { time: IMPORT_TIME, memory: usize::MAX, ..Limits::default() },
                 ..HandlerConfig::named(name.as_str())
             };
-            let component = import_handler(&interpreter, config, toolbox);
+            let component = import_handler(&interpreter, config, &build, toolbox);
             let found: ImportReport = serde_json::from_slice(&read_binary(&build.join("report.json"))?)
                 .map_err(|error| Error::Step { step: step.clone(), output: format!("its import report: {error}") })?;
             if extensions.compile(found.missing, &tools, report)?
@@ -159,11 +160,29 @@ fn componentize(tools: &Path, wit: &Wit, python_path: &[&PathBuf], module: &str,
     command
 }
 
-fn import_handler(interpreter: &[u8], config: HandlerConfig, toolbox: &Toolbox) -> Result<Vec<u8>, String> {
+fn import_handler(
+    interpreter: &[u8],
+    config: HandlerConfig,
+    build: &Path,
+    toolbox: &Toolbox,
+) -> Result<Vec<u8>, String> {
     // This is the host's cache, and the finished handler has the same code, so the host need not compile it again.
     let cache_dir = sprag_runtime::default_cache_dir();
     let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() });
-    runtime.map_err(|error| error.to_string())?.preinitialize(interpreter, config, || toolbox.is_over())
+    let edit = |memory: &mut [u8]| make_immortal(memory, &build.join("immortal.bin"));
+    runtime.map_err(|error| error.to_string())?.preinitialize(interpreter, config, edit, || toolbox.is_over())
+}
+
+/// Makes the objects that `_sprag_freeze.py` listed immortal (PEP 683), which Python code cannot do.
+fn make_immortal(memory: &mut [u8], list: &Path) -> Result<(), String> {
+    /// `_Py_IMMORTAL_INITIAL_REFCNT` of a 32-bit CPython 3.14. The count is an object's first field.
+    const IMMORTAL: u32 = 5 << 28;
+    for address in read_binary(list).map_err(|error| error.to_string())?.as_chunks().0 {
+        let object = memory.get_mut(u32::from_le_bytes(*address) as usize..).and_then(<[u8]>::first_chunk_mut);
+        let count = object.ok_or("the interpreter listed an object outside its memory")?;
+        *count = u32::from_le_bytes(*count).max(IMMORTAL).to_le_bytes();
+    }
+    Ok(())
 }
 
 /// Keeps the handler's own traceback. componentize-py wraps it in its own, repeats it, and adds a native backtrace.

@@ -4,7 +4,6 @@ componentize-py imports this module once per world. Each build then resumes the 
 the handler, and saves the memory as the new component.
 """
 
-import gc
 import importlib
 import json
 import os
@@ -15,6 +14,7 @@ from typing import Any, NoReturn
 
 import _sprag_bundle
 import _sprag_extensions
+import _sprag_freeze
 import _sprag_packages
 import _sprag_stdlib
 import _sprag_top_level
@@ -92,9 +92,7 @@ class WitWorld:
         WitWorld._handler, WitWorld._unseeded = module.WitWorld(), list(observer.unseeded.values())
         _sprag_packages.installed.cache_clear()
         _sprag_unavailable.unload()
-        # A collection at run time would write to every object in the snapshot.
-        gc.collect()
-        gc.freeze()
+        _sprag_freeze.freeze()
         if warm_up := getattr(self._handler, "_warm_up", None):
             empty_result = sys.modules["componentize_py_types"].Ok(None)
             _host.call_import = lambda *_: empty_result

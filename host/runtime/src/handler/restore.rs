@@ -90,7 +90,7 @@ impl Handler {
         Ok(true)
     }
 
-    async fn snapshot_after_describe(&self, component: &[u8]) -> Result<Vec<u8>> {
+    async fn memory_after_describe(&self) -> Result<Vec<u8>> {
         let mut store = self.store(Arc::new(nothing()), sprag_clock::real::instant() + self.config().limits.time)?;
         let errors = match self.instantiate(&mut store).await?.call_describe(&mut store).await {
             Ok(info) => info.event_types,
@@ -103,7 +103,7 @@ impl Handler {
         snapshot.instance.get_typed_func::<(), ()>(&mut store, RESET_WASI)?.call_async(&mut store, ()).await?;
         #[expect(unsafe_code, reason = "reads the guest's memory")]
         // SAFETY: the instance is not called again.
-        Data::from_memory(unsafe { snapshot.memory.contents() }).write_into(component)
+        Ok(unsafe { snapshot.memory.contents() }.to_vec())
     }
 }
 
@@ -134,11 +134,13 @@ impl Runtime {
     /// Calls `describe` on an interpreter, and returns the component with the memory that the call left behind.
     ///
     /// The interpreter uses this call to load a program from `config.folders`. It returns error messages in place of
-    /// event types, and must leave its globals as it found them. Blocks, and does not check grants.
+    /// event types, and must leave its globals as it found them. `edit` can change the memory before it is saved.
+    /// Blocks, and does not check grants.
     pub fn preinitialize(
         &self,
         component: &[u8],
         config: HandlerConfig,
+        edit: impl FnOnce(&mut [u8]) -> Result<(), String>,
         is_cancelled: impl Fn() -> bool + Sync,
     ) -> Result<Vec<u8>, String> {
         let limit = config.limits.time;
@@ -155,12 +157,15 @@ impl Runtime {
                     biased;
                     () = cancelled() => bail!("the build was cancelled"),
                     () = tokio::time::sleep(limit) => bail!("top-level code ran for more than {limit:?}"),
-                    snapshot = handler.snapshot_after_describe(component) => snapshot,
+                    memory = handler.memory_after_describe() => memory,
                 }
             })
         };
         // The caller may be a task, which must not block on another executor.
         let result = std::thread::scope(|scope| scope.spawn(run).join());
-        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map_err(|error| format!("{error:#}"))
+        let result = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let mut memory = result.map_err(|error| format!("{error:#}"))?;
+        edit(&mut memory)?;
+        Data::from_memory(&memory).write_into(component).map_err(|error| format!("{error:#}"))
     }
 }
