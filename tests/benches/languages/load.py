@@ -46,7 +46,8 @@ def run_wrk(target: Target, connections: int, seconds: int, pause_ms: int = 0) -
     target.servers[0].wait_until(lambda: target.completed() - before >= sent)
     rate = sent / (time.monotonic() - started)
     p50, p99 = map(float, re.findall(r"percentiles (\S+) (\S+)", output)[0])
-    return Round(rate, p50, p99, sum(server.peak_mib() for server in target.servers))
+    peak, pss = (sum(map(measure, target.servers)) for measure in (Server.peak_mib, Server.pss_mib))
+    return Round(rate, p50, p99, peak, pss)
 
 
 def measure_saturated(target: Target, rounds: int) -> list[Round]:

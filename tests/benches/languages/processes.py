@@ -44,6 +44,10 @@ class Server:
     def peak_mib(self) -> float:
         return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) / 1024
 
+    def pss_mib(self) -> float:
+        """Unlike RSS, this counts the interpreter that a handler's instances share only once. It has no peak."""
+        return int(re.findall(r"\nPss:\s+(\d+)", Path(f"/proc/{self.process.pid}/smaps_rollup").read_text())[0]) / 1024
+
     def wait_until(self, condition: Callable[[], object], interval: float = 0.05) -> None:
         deadline, problem = time.monotonic() + 600, "the condition was not met"
         while time.monotonic() < deadline and self.process.poll() is None:

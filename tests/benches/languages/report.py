@@ -14,6 +14,7 @@ class Round:
     p50_ms: float
     p99_ms: float
     peak_mib: float
+    pss_mib: float | None = None
 
 
 def parse_options(description: str | None, parts: list[str]) -> argparse.Namespace:
@@ -56,7 +57,10 @@ class Report:
             text += f", {ratio:.2f} x {baseline[0]}"
         fields = ("p50_ms", "p99_ms", "peak_mib")
         p50, p99, peak = (self.save(f"{name}_{field}", [getattr(one, field) for one in rounds]) for field in fields)
-        self.values(name, rates, 0, f"{text}; p50 {p50:.1f} ms, p99 {p99:.1f} ms; peak {peak:.0f} MiB")
+        text += f"; p50 {p50:.1f} ms, p99 {p99:.1f} ms; peak {peak:.0f} MiB"
+        if sizes := [one.pss_mib for one in rounds if one.pss_mib]:
+            text += f", PSS {self.save(f'{name}_pss_mib', sizes):.0f} MiB"
+        self.values(name, rates, 0, text)
 
     def latencies(self, name: str, rounds: list[Round], baseline: tuple[str, list[Round]] | None = None) -> None:
         """For rounds whose rate is set by the client. A ratio below 1 is faster than the baseline."""

@@ -64,7 +64,7 @@ def measure_sprag(options: Namespace, language: str) -> Round:
         request(host.port, "/api/endpoints/q/resume", {}, host.token)
         host.server.wait_until(lambda: host.completed() >= workload.total)
         rate = workload.total / (time.monotonic() - started)
-        return Round(rate, *measure_latency(probe, workload.probes), host.server.peak_mib())
+        return Round(rate, *measure_latency(probe, workload.probes), host.server.peak_mib(), host.server.pss_mib())
 
 
 def compare(options: Namespace, report: Report) -> None:

@@ -59,9 +59,10 @@ class Workload:
             request(host.port, "/api/endpoints/q/resume", {}, host.token)
             host.server.wait_until(lambda: is_empty(file), 0.005)
             rate = self.total / (time.monotonic() - started)
+        pss = host.server.pss_mib()
         p50, p99 = self.latency(broker, host.server)
         host.server.wait_until(lambda: host.completed() == self.total + self.probes + 1)
-        return Round(rate, p50, p99, host.server.peak_mib())
+        return Round(rate, p50, p99, host.server.peak_mib(), pss)
 
 
 def measure_latency(probe: Callable[[int], None], count: int) -> tuple[float, float]:
