@@ -24,6 +24,7 @@ mod outbox;
 pub mod query;
 mod queues;
 pub mod record;
+pub mod releases;
 pub mod replay;
 pub mod schedules;
 mod sessions;
@@ -200,6 +201,7 @@ operations! {
     query::Queries,
     Queues,
     Records,
+    releases::Releases,
     Replays,
     ScheduledMessages,
     schedules::Schedules,

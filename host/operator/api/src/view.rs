@@ -382,6 +382,12 @@ pub struct Handler {
     pub file: Option<String>,
     /// The loaded version, if any.
     pub digest: Option<String>,
+    /// Its number in the handler's history; null until it has been recorded.
+    #[serde(default)]
+    pub version: Option<u32>,
+    /// `shadow` or `canary` while a candidate is on trial.
+    #[serde(default)]
+    pub trial: Option<crate::releases::VersionState>,
     pub event_types: Vec<String>,
     pub endpoints: Vec<EndpointName>,
     /// `serving`, `loading`, `refused`, `retired` or `missing`.
