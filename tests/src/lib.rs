@@ -6,6 +6,7 @@ pub mod gate;
 pub mod host;
 pub mod ledger;
 pub mod machine;
+pub mod orders;
 pub mod proxy;
 pub mod random;
 pub mod receiver;
