@@ -56,5 +56,6 @@ mod tidy;
 mod tokens;
 mod topology;
 mod upgrade;
+mod versions;
 mod walk;
 mod webhooks;
