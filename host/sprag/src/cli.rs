@@ -8,6 +8,7 @@ use sprag_api::{
     AuditFilter, EventActionRequest, EventFilter, GroupAction, InboxFilter, OutboxFilter, PeekFilter, PlaceFilter,
     PurgeInbox, RepairSession, Scope, SessionFilter, SkipSession,
     args::{moment, parse_id},
+    releases::{Promote, Rollback},
 };
 
 use crate::{
@@ -16,6 +17,7 @@ use crate::{
     verbs::{
         entities::EntitiesCommand,
         exchange::ParkedVerb,
+        releases::{DeployArgs, SwitchArgs},
         schedules::SchedulesCommand,
         state::{KeyListArgs, StateCommand},
     },
@@ -68,6 +70,19 @@ pub(crate) enum Verb {
     Dev(DevArgs),
     /// Run a production host
     Run(RunArgs),
+    /// Release handler versions to all hosts, or try them on live messages
+    Deploy(DeployArgs),
+    /// Make the candidate of a shadow or canary trial the live version
+    #[command(after_help = "Example:\n  sprag promote payments --reason 'no differences in a day'")]
+    Promote(SwitchArgs<Promote>),
+    /// End a handler's trial, or switch it back to an earlier version
+    #[command(after_help = "\
+During a trial, and without --to, this withdraws the candidate and keeps the live version.
+
+Examples:
+  sprag rollback payments --reason 'wrong totals'
+  sprag rollback payments --to 3")]
+    Rollback(SwitchArgs<Rollback>),
     /// Validate the configuration, handlers and grants
     Check(CheckArgs),
     /// Inspect or create the Service Bus and RabbitMQ entities that endpoints need
@@ -110,8 +125,8 @@ Examples:
     /// List deduplication records
     #[command(after_help = "Example:\n  sprag inbox --message order-17")]
     Inbox(ListArgs<InboxFilter>),
-    /// List handlers and their load errors; retire or restore a handler
-    #[command(after_help = "Example:\n  sprag handlers --type OrderPlaced")]
+    /// List handlers; show a handler's history or shadow report; retire or restore it
+    #[command(after_help = "Examples:\n  sprag handlers --type OrderPlaced\n  sprag handlers history payments")]
     Handlers(HandlersArgs),
     /// List, pause or resume endpoints
     #[command(after_help = "Examples:\n  sprag endpoints\n  sprag endpoints pause billing --reason maintenance")]

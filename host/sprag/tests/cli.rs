@@ -6,6 +6,8 @@ mod behind_tls;
 mod invoke;
 #[path = "cli/manual.rs"]
 mod manual;
+#[path = "cli/releases.rs"]
+mod releases;
 mod support;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};

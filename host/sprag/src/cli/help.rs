@@ -11,7 +11,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Send", "send call query export import"),
     ("Inspect", "console events tail sessions parked peek scheduled state inbox audit"),
     ("Resolve failures", "replay resubmit skip skip-session repair-session handoff dead-letters outbox"),
-    ("Deploy", "run check topology schema migrate"),
+    ("Deploy", "run deploy promote rollback check topology schema migrate"),
     ("Administer", "endpoints entities handlers schedules token backup restore purge-inbox purge-events"),
     ("Get help", "doctor explain completions man"),
 ];

@@ -110,6 +110,15 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
         names.push(name);
     }
     found.extend(unreadable.map(|text| Found::coded("warning", "SPR0403", text)));
+    // Such a host may get all of its handlers from deployments, and must be able to start before the first one.
+    if !config.endpoints.is_empty() && has_no_components(&config.host.handlers) {
+        found.push(Found::warning(format!(
+            "{} has no components, so only handlers from `sprag deploy` will run, and `check` does not load those; \
+             `sprag handlers` shows what a running host serves",
+            config.host.handlers.display()
+        )));
+        return Ok(found);
+    }
     found.extend(host::unused_settings(config, &names).into_iter().map(Found::warning));
     for endpoint in &config.endpoints {
         if let Err(why) = registry.ready(&endpoint.name) {
@@ -129,6 +138,15 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
         }
     }
     Ok(found)
+}
+
+/// False for a folder that exists but cannot be read.
+fn has_no_components(folder: &std::path::Path) -> bool {
+    let is_other_file = |entry: std::fs::DirEntry| !super::releases::is_component_file(&entry.path());
+    match std::fs::read_dir(folder) {
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(is_other_file)),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
 }
 
 /// What is not on this machine: whether it can be reached, and whether what endpoints need is there.

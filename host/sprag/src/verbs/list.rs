@@ -296,7 +296,7 @@ fn show_relations(detail: &EventDetail) -> Result<(), Failure> {
     Ok(())
 }
 
-fn short(digest: Option<&str>) -> String {
+pub(super) fn short(digest: Option<&str>) -> String {
     digest.and_then(|digest| digest.get(..12)).unwrap_or_default().to_owned()
 }
 
@@ -408,7 +408,9 @@ pub(crate) fn handlers(args: &HandlersArgs) -> Outcome {
     let columns: &[Column<Handler>] = &[
         ("HANDLER", |handler| id_cell(&handler.name)),
         ("STATE", |handler| state_cell(&handler.state)),
-        ("VERSION", |handler| Cell::from(handler.digest.as_deref().map(|digest| short(Some(digest))))),
+        ("VERSION", |handler| Cell::from(handler.version)),
+        ("DIGEST", |handler| Cell::from(handler.digest.as_deref().map(|digest| short(Some(digest))))),
+        ("TRIAL", |handler| Cell::from(handler.trial.map(super::releases::state_name))),
         ("TYPES", |handler| cell(handler.event_types.join(" "))),
         ("ENDPOINTS", |handler| cell(handler.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))),
         ("GRANTS", |handler| cell(handler.grants.join(", "))),
@@ -421,7 +423,7 @@ pub(crate) fn handlers(args: &HandlersArgs) -> Outcome {
     list(
         &args.plain,
         &with_query("handlers", &args.filter),
-        "no handlers; build one with `sprag build PROJECT --out handlers`",
+        "no handlers; build one with `sprag build PROJECT --out handlers`, or upload one with `sprag deploy`",
         columns,
     )
 }

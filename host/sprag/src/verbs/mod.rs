@@ -15,6 +15,7 @@ pub(crate) mod manual;
 pub(crate) mod migrate;
 mod project;
 pub(crate) mod purge;
+pub(crate) mod releases;
 pub(crate) mod replay;
 pub(crate) mod retire;
 pub(crate) mod schedules;
@@ -45,6 +46,9 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::State(args) => state::run(args.or(state::StateCommand::List)),
         Verb::Dev(args) => serve::dev(&args),
         Verb::Run(args) => serve::run(&args),
+        Verb::Deploy(args) => releases::deploy(&args),
+        Verb::Promote(args) => releases::promote(&args),
+        Verb::Rollback(args) => releases::rollback(&args),
         Verb::Check(args) => check::check(&args),
         Verb::Topology(verb) => topology::topology(&verb),
         Verb::Schema(args) => schema::schema(&args),

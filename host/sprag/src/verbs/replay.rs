@@ -79,7 +79,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Outcome {
     outcome
 }
 
-fn read_component(path: &Path) -> Result<Vec<u8>, Failure> {
+pub(super) fn read_component(path: &Path) -> Result<Vec<u8>, Failure> {
     let (mut bytes, name) = (Vec::new(), path.display());
     File::open(path)
         .and_then(|file| file.take(MAX_COMPONENT as u64 + 1).read_to_end(&mut bytes))

@@ -1,8 +1,9 @@
-//! `handlers retire` and `handlers restore`.
+//! The subcommands of `sprag handlers`.
 
 use clap::{Args, Subcommand};
 use sprag_api::{Reason, view::Done};
 
+use super::releases::{ReportArgs, history, shadow};
 use crate::{
     cli::PlainArgs,
     client::{Client, encode},
@@ -12,6 +13,12 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum HandlersCommand {
+    /// Show a handler's versions, its trial, and the version that each host serves
+    #[command(after_help = "Example:\n  sprag handlers history payments")]
+    History(ReportArgs),
+    /// Show what the candidate of a shadow trial would do differently
+    #[command(after_help = "Example:\n  sprag handlers shadow payments")]
+    Shadow(ReportArgs),
     /// Stop serving a handler and waiting for its file
     ///
     /// Its event types go to the `*` handler, or become unsupported. If the file is still in the folder, that version
@@ -36,6 +43,8 @@ pub(crate) struct RetirementArgs {
 
 pub(crate) fn run(command: &HandlersCommand) -> Outcome {
     let (args, action, result) = match command {
+        HandlersCommand::History(args) => return history::run(args),
+        HandlersCommand::Shadow(args) => return shadow::run(args),
         HandlersCommand::Retire(args) => (args, "retire", "retired"),
         HandlersCommand::Restore(args) => (args, "restore", "restored"),
     };

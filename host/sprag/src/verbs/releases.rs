@@ -1,0 +1,204 @@
+//! `sprag deploy`, `sprag rollback` and `sprag promote`.
+
+mod bundle;
+pub(super) mod history;
+mod rollout;
+pub(super) mod shadow;
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Args, builder::NonEmptyStringValueParser};
+use serde::Serialize;
+use serde_json::json;
+use sprag_api::releases::{Deploy, Promote, Released, ReleasedHandler, Rollback, VersionState};
+
+use self::bundle::Bundle;
+pub(super) use self::bundle::is_component_file;
+use super::list::short;
+use crate::{
+    cli::PlainArgs,
+    client::{Client, encode, set_fields, with_query},
+    config::{self, Config},
+    failure::{Exit, Failure, Outcome},
+    host::migrations,
+    output,
+};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Requires the deployer or owner role. Exits with 1 if the deployment is refused or a host cannot load it, and with 75
+if it is saved but a host has not switched in time.
+
+Examples:
+  sprag build --out dist
+  sprag deploy dist --label v1.4
+  sprag deploy dist/payments.wasm --shadow
+  sprag deploy dist/payments.wasm --canary 10%")]
+pub(crate) struct DeployArgs {
+    /// Components, or directories of .wasm files. All are deployed, or none
+    #[arg(required = true, value_name = "FILE|DIRECTORY")]
+    paths: Vec<PathBuf>,
+    /// Handler name, for a single component [default: the file's name without its extension]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    name: Option<String>,
+    #[command(flatten)]
+    request: Deploy,
+    /// Configuration whose migrations must have been applied [default: the nearest sprag.toml, if any]
+    #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// A change to one handler's stored versions.
+#[derive(Debug, Args)]
+pub(crate) struct SwitchArgs<R: Args> {
+    /// The handler's name, as `sprag handlers` lists it
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+    #[command(flatten)]
+    request: R,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, Args)]
+struct WaitArgs {
+    /// Return when the change is saved, without waiting for the hosts to switch
+    #[arg(long)]
+    no_wait: bool,
+    /// How long to wait for all hosts to compile and switch
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = config::parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    plain: PlainArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReportArgs {
+    /// The handler's name, as `sprag handlers` lists it
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+    #[command(flatten)]
+    plain: PlainArgs,
+}
+
+pub(crate) fn deploy(args: &DeployArgs) -> Outcome {
+    #[derive(Serialize)]
+    struct Query {
+        handlers: String,
+        sizes: String,
+        #[serde(flatten)]
+        request: Deploy,
+    }
+    let Bundle { names, sizes, bytes } = Bundle::read(&args.paths, args.name.as_deref())?;
+    let query = Query {
+        handlers: names.join(","),
+        sizes: Vec::from_iter(sizes.iter().map(usize::to_string)).join(","),
+        request: Deploy { migrations: needed_migrations(args)?, ..args.request.clone() },
+    };
+    let client = Client::connect(&args.wait.plain.host)?;
+    if !args.wait.plain.json {
+        let size = bytesize::ByteSize(bytes.len() as u64).display().iec();
+        anstream::eprintln!("uploading and compiling {} ({size})", inline(&names.join(", ")));
+    }
+    let released = client.upload(&with_query("deployments", &query), "application/octet-stream", &bytes)?;
+    finish(&client, &released, &args.wait, suggest_next)
+}
+
+/// Reads the configuration without its secrets, which a CI job does not have.
+fn needed_migrations(args: &DeployArgs) -> Result<Option<String>, Failure> {
+    let directory = &args.wait.plain.host.dir;
+    let directory = directory
+        .canonicalize()
+        .map_err(|error| Failure::usage(format!("cannot read {}: {error}", directory.display())))?;
+    let nearest = || directory.ancestors().map(|parent| parent.join(config::FILE)).find(|file| file.is_file());
+    match args.config.clone().or_else(nearest) {
+        Some(file) => migrations::needed(&Config::load_offline(&file)?),
+        None => Ok(None),
+    }
+}
+
+pub(crate) fn rollback(args: &SwitchArgs<Rollback>) -> Outcome {
+    // Suggesting another rollback would lead back to the version that has just been rejected.
+    switch(args, "rollback", |_| None)
+}
+
+pub(crate) fn promote(args: &SwitchArgs<Promote>) -> Outcome {
+    switch(args, "promote", suggest_next)
+}
+
+type Suggest = fn(&ReleasedHandler) -> Option<String>;
+
+fn switch<R: Args + Serialize>(args: &SwitchArgs<R>, action: &str, suggest: Suggest) -> Outcome {
+    let client = Client::connect(&args.wait.plain.host)?;
+    let path = format!("handlers/{}/{action}", encode(&args.name));
+    // An upload has no time limit, and the host may have to compile the version to check it.
+    let body = json!(set_fields(&args.request)).to_string();
+    let released = client.upload(&path, "application/json", body.as_bytes())?;
+    finish(&client, &released, &args.wait, suggest)
+}
+
+/// Prints a saved change and waits for the hosts to apply it.
+fn finish(client: &Client, released: &Released, args: &WaitArgs, suggest: Suggest) -> Outcome {
+    output::unaudited(released.audit_error.as_deref());
+    released.warnings.iter().for_each(|warning| output::warn(warning));
+    let changes = Vec::from_iter(released.handlers.iter().map(describe_change));
+    output::result(args.plain.json, released, &changes.join("\n"))?;
+    if !args.no_wait {
+        rollout::wait(client, &released.handlers, args.timeout, args.plain.json)?;
+    }
+    for suggestion in released.handlers.iter().filter(|_| !args.plain.json).filter_map(suggest) {
+        anstream::eprintln!("{suggestion}");
+    }
+    Ok(Exit::Done)
+}
+
+fn describe_change(handler: &ReleasedHandler) -> String {
+    let ReleasedHandler { name, version, digest, state, before, withdrawn } = handler;
+    let change = match (state, before) {
+        (VersionState::Live, Some(before)) if before != version => format!("replaces version {before}"),
+        (VersionState::Live, Some(_)) => "stays live".to_owned(),
+        (VersionState::Live, None) => "is live".to_owned(),
+        (_, Some(before)) => format!("is on trial as a {}; version {before} stays live", state_name(*state)),
+        (_, None) => format!("is on trial as a {}", state_name(*state)),
+    };
+    let ended = withdrawn.map(|number| format!("; version {number} is withdrawn")).unwrap_or_default();
+    format!("{}: version {version} ({}) {change}{ended}", output::id(name.as_str()), short(Some(digest)))
+}
+
+fn suggest_next(handler: &ReleasedHandler) -> Option<String> {
+    let name = output::id(handler.name.as_str());
+    let decide = format!("then `sprag promote {name}` or `sprag rollback {name}`");
+    match handler.state {
+        VersionState::Shadow => Some(format!("next: `sprag handlers shadow {name}`, {decide}")),
+        VersionState::Canary => Some(format!("next: `sprag handlers history {name}`, {decide}")),
+        _ => handler
+            .before
+            .filter(|before| *before != handler.version)
+            .map(|_| format!("to undo: `sprag rollback {name}`")),
+    }
+}
+
+pub(super) fn state_name(state: VersionState) -> &'static str {
+    match state {
+        VersionState::Live => "live",
+        VersionState::Shadow => "shadow",
+        VersionState::Canary => "canary",
+        VersionState::Withdrawn => "withdrawn",
+        VersionState::Inactive => "inactive",
+    }
+}
+
+/// Users' text on one line, at full length.
+fn inline(text: &str) -> String {
+    text.replace(output::is_control, " ")
+}
+
+/// A count with thousands separators.
+fn grouped(count: u64) -> String {
+    match count {
+        0..1_000 => count.to_string(),
+        _ => format!("{},{:03}", grouped(count / 1_000), count % 1_000),
+    }
+}
