@@ -6,6 +6,7 @@ import { actions } from "./actions.mjs";
 import { call } from "./call.mjs";
 import { HANG_GUARD, Host, browse } from "./host.mjs";
 import { pages } from "./pages.mjs";
+import { releases } from "./releases.mjs";
 import { repair } from "./repair.mjs";
 import { safety } from "./safety.mjs";
 import { schedules } from "./schedules.mjs";
@@ -75,6 +76,7 @@ after(async () => {
 
 pages(world);
 actions(world);
+releases(world);
 repair(world);
 safety(world);
 schedules(world);

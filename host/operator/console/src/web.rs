@@ -58,6 +58,7 @@ const FILES: &[File] = files! {
     "pages/call.js" SCRIPT,
     "pages/event.js" SCRIPT,
     "pages/events.js" SCRIPT,
+    "pages/handler.js" SCRIPT,
     "pages/host.js" SCRIPT,
     "pages/live.js" SCRIPT,
     "pages/overview.js" SCRIPT,

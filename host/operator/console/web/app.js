@@ -6,6 +6,7 @@ import { keys } from "./keys.js";
 import { call } from "./pages/call.js";
 import { event } from "./pages/event.js";
 import { events } from "./pages/events.js";
+import { handler } from "./pages/handler.js";
 import { endpoints, handlers } from "./pages/host.js";
 import { live } from "./pages/live.js";
 import { overview } from "./pages/overview.js";
@@ -88,8 +89,8 @@ function route() {
   const [path, search] = location.hash.replace(/^#\/?/, "").split(/\?(.*)/s);
   const query = Object.fromEntries(new URLSearchParams(search ?? ""));
   const [name, ...rest] = path.split("/");
-  if (name === "events" && rest.length) {
-    const page = { title: "Event", path: "events", render: event };
+  if (["events", "handlers"].includes(name) && rest.length) {
+    const page = { path: name, render: name === "events" ? event : handler };
     let id = rest.join("/");
     try { id = decodeURIComponent(id); } catch { /* as it is */ }
     return { page, query, id };

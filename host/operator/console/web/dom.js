@@ -90,6 +90,7 @@ const TONES = {
   completed: "good", serving: "good", running: "good", applied: "good", received: "plain",
   failed: "bad", "dead-lettered": "bad", dead_lettered: "bad", session_blocked: "bad", conflict: "bad", refused: "bad", missing: "bad", stopped: "bad", failure: "bad", unreadable: "bad",
   deferred: "warn", parked: "warn", paused: "warn", open: "warn", "circuit-open": "warn", unknown: "warn", "not-found": "warn", found: "good", missed: "warn", circuit_changed: "warn", put_back: "warn", loading: "warn",
+  live: "good", current: "good", shadow: "info", canary: "info", switching: "warn", withdrawn: "bad",
   fixed: "good", "still-fails": "bad", broken: "bad",
   handoff: "info", "handed-off": "info", retrying: "info", pending: "info", retry: "info", "in-progress": "info",
 };

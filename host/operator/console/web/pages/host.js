@@ -62,7 +62,7 @@ export function endpoints(main, _route, life) {
   main.append(heading("Endpoints", "The state and backlog of each endpoint."), place);
 }
 
-export const NO_HANDLER = ["No handlers", "Copy a component into handlers/, or build one: sprag new, then sprag build."];
+export const NO_HANDLER = ["No handlers", "Copy a component into handlers/, or build one: sprag new, then sprag build. Or upload one: sprag deploy."];
 
 const list = (items, none) => (items.length ? items.join(", ") : none);
 
@@ -71,16 +71,16 @@ export function handlers(main, _route, life) {
   life.refresh = async () => {
     const { items } = await get("handlers");
     redraw(place, items.length === 0 ? empty(...NO_HANDLER) : items.map((it) => h("article", { class: "card" },
-      h("h2", {}, it.name, " ", badge(it.state)),
+      h("h2", { class: "break" }, link(`handlers/${segment(it.name)}`, {}, it.name), " ", badge(it.state), it.trial && [" ", badge(it.trial)]),
       it.error && h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, it.digest ? "The new file was refused; the previous version keeps serving" : "The file was refused"), h("pre", {}, it.error)),
       facts([
         ["Endpoints", it.endpoints.map((endpoint, n) => [n ? ", " : "", link("events", { endpoint }, endpoint)])],
         ["Event types", list(it.event_types, text(null))],
         ["Grants", list(it.grants, "none")],
         it.running?.length > 0 && ["Running now", it.running.map(({ digest: version, runs }, n) => [n ? ", " : "", number(runs), version !== it.digest && h("span", {}, " on ", digest(version))])],
-        ["Isolation", text(it.isolation)], ["Loaded", time(it.loaded_at)], ["File", code(it.file)], ["Version", digest(it.digest)],
+        ["Isolation", text(it.isolation)], ["Loaded", time(it.loaded_at)], ["File", code(it.file)], ["Version", [it.version && `${it.version} · `, digest(it.digest)]],
         it.limits && Object.keys(it.limits).length > 0 && ["Limits", h("ul", { class: "limits" }, Object.entries(it.limits).map(([name, value]) => h("li", {}, `${name} `, h("b", {}, String(value)))))],
       ]))));
   };
-  main.append(heading("Handlers", "Loaded components with their versions, grants and limits."), place);
+  main.append(heading("Handlers", "Loaded components with their versions, grants and limits. Select a handler for its history and trials."), place);
 }

@@ -1,0 +1,288 @@
+// One handler: its versions, hosts, trial and shadow report, with rollback and promotion.
+
+import { tellDone } from "../actions.js";
+import { ApiError, get, me, post } from "../api.js";
+import { MAY_SAY_WHY, ask, notify } from "../dialog.js";
+import {
+  badge,
+  button,
+  digest,
+  empty,
+  eventLink,
+  facts,
+  h,
+  heading,
+  number,
+  parts,
+  plural,
+  redraw,
+  segment,
+  text,
+  time,
+} from "../dom.js";
+import { table } from "../table.js";
+
+/** @typedef {{ runs: number, failures: number }} Counts */
+/**
+ * @typedef {object} VersionFields
+ * @property {number} number
+ * @property {string} digest
+ * @property {string | null} label
+ * @property {string | null} by
+ * @property {string} at
+ * @property {string} state
+ * @property {string | null} withdrawn_because
+ */
+/** @typedef {VersionFields & Counts} Version */
+/**
+ * @typedef {object} Trial
+ * @property {number} version
+ * @property {string} state
+ * @property {number} percent
+ * @property {string} started_at
+ * @property {boolean} is_active
+ * @property {Counts} live
+ * @property {Counts} candidate
+ */
+/** @typedef {{ host: string, version: number | null, is_current: boolean, error: string | null }} Host */
+/** @typedef {{ event_id: string, endpoint: string, live: string | null, candidate: string | null }} Example */
+/** @typedef {{ area: string, subject: string, field: string | null, count: number, examples: Example[] }} Difference */
+/**
+ * @typedef {object} ShadowType
+ * @property {string} event_type
+ * @property {number} compared
+ * @property {number} different
+ * @property {number} inconclusive
+ * @property {Difference[]} differences
+ */
+/** @typedef {{ version: number, started_at: string, dropped: number, types: ShadowType[] }} Report */
+/**
+ * @typedef {object} Change
+ * @property {"rollback" | "promote"} action
+ * @property {string} title
+ * @property {string} about
+ * @property {number} [to]
+ */
+/** @typedef {(label: string, change: Change) => HTMLElement} ChangeButton */
+
+// `ask` has no type annotations, and its inferred type allows no fields.
+const prompt = /** @type {(options: object) => Promise<any>} */ (ask);
+
+/** @param {...unknown} content */
+const hint = (...content) => h("div", { class: "hint break" }, ...content);
+
+/** @param {string} title @param {...unknown} content */
+const section = (title, ...content) => h("section", { "aria-label": title }, h("h2", {}, title), ...content);
+
+/** @param {Counts} counts */
+function failureRate({ runs, failures }) {
+  if (failures === 0 || runs === 0) return number(failures);
+  const percent = (100 * failures) / runs;
+  return `${number(failures)} (${percent < 0.1 ? "<0.1" : percent.toFixed(1)}%)`;
+}
+
+/**
+ * Confirms and sends a change. After a refusal, a second dialog shows the cause and offers to force it.
+ * @param {string} name
+ * @param {Change} change
+ */
+async function confirmChange(name, { action, title, about, to }) {
+  const verb = action === "promote" ? "Promote" : "Roll back";
+  /** @param {string} reason @param {boolean} force */
+  const send = (reason, force) => post(`handlers/${segment(name)}/${action}`, { to, force, reason: reason || null });
+  const first = await prompt({
+    title,
+    about,
+    verb,
+    fields: [MAY_SAY_WHY],
+    run: (/** @type {{ reason: string }} */ { reason }) =>
+      send(reason, false).catch((error) => {
+        if (error instanceof ApiError && error.status === 409) return { refusal: error.message, reason };
+        throw error;
+      }),
+  });
+  if (!first?.refusal) return first;
+  return prompt({
+    title: "The change was refused",
+    about: [h("pre", {}, first.refusal), hint("Forcing overrides the checks for waiting messages and migrations.")],
+    verb: `${verb} anyway`,
+    danger: true,
+    fields: [{ ...MAY_SAY_WHY, value: first.reason }],
+    run: (/** @type {{ reason: string }} */ { reason }) => send(reason, true),
+  });
+}
+
+/** @param {Trial} trial @param {ChangeButton} changeButton */
+function trialCard(
+  { version, state, percent, started_at: started, is_active: isActive, live, candidate },
+  changeButton,
+) {
+  const isCanary = state === "canary";
+  /** @param {Counts} counts */
+  const failed = (counts) => `${failureRate(counts)} of ${plural(counts.runs, "run")}`;
+  return h(
+    "section",
+    { class: "card", "aria-label": "Trial" },
+    h("h2", {}, `Version ${version} is on trial `, badge(state)),
+    facts([
+      ["Share", isCanary ? `${percent}% of the sessions` : `up to ${percent}% of the messages`],
+      ["Started", time(started)],
+      isCanary && isActive && ["Canary failures", failed(candidate)],
+      isCanary && isActive && ["Live failures", failed(live)],
+    ]),
+    isCanary && !isActive && hint("The canary gets its share once all hosts have compiled it."),
+    h(
+      "div",
+      { class: "actions" },
+      changeButton("Promote", {
+        action: "promote",
+        title: `Promote version ${version}?`,
+        about: "It becomes the live version on all hosts, for all sessions.",
+      }),
+      changeButton("Roll back", {
+        action: "rollback",
+        title: `Withdraw version ${version}?`,
+        about: isCanary
+          ? "Its sessions return to the live version, and its failed events are resubmitted."
+          : "The shadow trial ends.",
+      }),
+    ),
+  );
+}
+
+/** @param {Version[]} versions @param {Trial | null} trial @param {ChangeButton} changeButton */
+function versionTable(versions, trial, changeButton) {
+  /** @param {Version} version */
+  const rollBack = ({ number: to, state }) =>
+    ["inactive", "withdrawn"].includes(state) &&
+    changeButton(`Roll back to ${to}`, {
+      action: "rollback",
+      to,
+      title: `Roll back to version ${to}?`,
+      about: ["All hosts switch to it. State and tables stay as they are.", trial && " The current trial ends."],
+    });
+  /** @type {[string, (version: Version) => unknown, string?][]} */
+  const columns = [
+    ["Version", (it) => h("b", {}, it.number)],
+    ["Digest", (it) => digest(it.digest)],
+    ["State", (it) => h("div", {}, badge(it.state), it.withdrawn_because && hint(it.withdrawn_because))],
+    ["Label", (it) => (it.label ? h("span", { class: "break" }, it.label) : text(null))],
+    ["By", (it) => (it.by ? h("span", { class: "break" }, it.by) : hint("handlers folder"))],
+    ["When", (it) => time(it.at)],
+    ["Runs", (it) => number(it.runs), "count"],
+    ["Failed", failureRate, "count when"],
+    ["", rollBack, "act"],
+  ];
+  return table("Versions", columns, versions);
+}
+
+/** @param {Host[]} hosts */
+function hostTable(hosts) {
+  if (hosts.length === 0) return empty("No hosts", "No running host has an endpoint for this handler.");
+  /** @param {Host} host */
+  const status = ({ is_current: isCurrent, error }) =>
+    isCurrent ? h("div", {}, badge(error ? "failed" : "current"), error && hint(error)) : badge("switching");
+  /** @type {[string, (host: Host) => unknown][]} */
+  const columns = [
+    ["Host", (it) => h("span", { class: "break" }, it.host)],
+    ["Version", (it) => text(it.version)],
+    ["Status", status],
+  ];
+  return table("Hosts", columns, hosts);
+}
+
+/** The children of a `details` element. @param {Difference} difference */
+function differenceDetails({ area, subject, field, count, examples }) {
+  /** @param {string | null} value */
+  const side = (value) => (value === null ? hint("none") : h("code", { class: "break" }, value));
+  /** @type {[string, (example: Example) => unknown, string?][]} */
+  const columns = [
+    ["Event", (it) => eventLink(it.event_id, it.endpoint), "id"],
+    ["Live", (it) => side(it.live)],
+    ["Candidate", (it) => side(it.candidate)],
+  ];
+  return [
+    h(
+      "summary",
+      { class: "break" },
+      `${plural(count, "message")}: `,
+      field && [h("code", {}, field), " in "],
+      `${area} ${subject}`,
+    ),
+    table("Examples", columns, examples),
+  ];
+}
+
+/**
+ * @param {Report} report
+ * @param {ReturnType<typeof parts>} part
+ */
+function shadowSection({ version, started_at: started, dropped, types }, part) {
+  /** @param {ShadowType} type */
+  const card = ({ event_type: type, compared, different, inconclusive, differences }) =>
+    h(
+      "div",
+      { class: "card" },
+      h("b", { class: "break" }, type),
+      hint(`${number(compared)} compared, ${number(different)} different, ${number(inconclusive)} inconclusive`),
+      differences.map((difference) => {
+        // The element survives a refresh, so that its examples stay open while the count rises.
+        const key = JSON.stringify([version, type, difference.area, difference.subject, difference.field]);
+        const details = part(key, null, () => h("details", {}));
+        details.replaceChildren(...differenceDetails(difference));
+        return details;
+      }),
+    );
+  return section(
+    `Shadow report of version ${version}`,
+    h(
+      "div",
+      { class: "cards" },
+      hint("Started ", time(started), `. Dropped because a host was busy: ${number(dropped)}.`),
+      types.length ? types.map(card) : empty("No message has been compared yet"),
+    ),
+  );
+}
+
+/**
+ * @param {HTMLElement} main
+ * @param {{ id: string }} route
+ * @param {{ refresh: (() => Promise<void>) | null, again: () => Promise<void> }} life
+ */
+export function handler(main, { id: name }, life) {
+  const content = h("div", { class: "stack" });
+  const part = parts();
+  const access = ["owner", "deployer"].includes(String(me.role))
+    ? {}
+    : { disabled: true, title: "Requires the deployer or owner role" };
+  /** @type {ChangeButton} */
+  const changeButton = (label, change) => {
+    const run = async () => {
+      const released = await confirmChange(name, change);
+      if (released === undefined) return;
+      tellDone(released, `${name}: version ${released.handlers[0].version} is live`);
+      for (const warning of released.warnings) notify("bad", warning);
+      await life.again();
+    };
+    return button(label, run, access);
+  };
+  /** @param {unknown} error */
+  const unlessNotFound = (error) => {
+    if (!(error instanceof ApiError && error.status === 404)) throw error;
+  };
+  life.refresh = async () => {
+    const path = `handlers/${segment(name)}`;
+    const [{ versions, trial, hosts }, report] = await Promise.all([
+      get(`${path}/history`),
+      get(`${path}/shadow`).catch(unlessNotFound),
+    ]);
+    redraw(
+      content,
+      trial && trialCard(trial, changeButton),
+      section("Versions", versionTable(versions, trial, changeButton)),
+      section("Hosts", hostTable(hosts)),
+      report && shadowSection(report, part),
+    );
+  };
+  main.append(heading(name, "The handler's stored versions, and the version that each host serves."), content);
+}
