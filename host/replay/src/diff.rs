@@ -1,5 +1,7 @@
 //! Compares the effects of two runs.
 
+mod fields;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
@@ -9,6 +11,7 @@ use std::{
 use serde::Serialize;
 use sprag_core::timer;
 
+pub use self::fields::{FieldDifference, diff_fields};
 use crate::{Effects, HttpRequest, Published, SqlStatement, StateChange};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -116,37 +119,55 @@ fn pair(before: &[Item], after: &[Item]) -> Vec<Option<usize>> {
     pairs
 }
 
+/// The effects of one area, each with its counterpart in the other run.
+struct Matched<'a> {
+    items: Vec<[Option<&'a Item>; 2]>,
+    /// The positions of the common effects in each run, if their order has changed.
+    order: Option<[String; 2]>,
+}
+
+impl<'a> Matched<'a> {
+    fn new(area: &str, before: &'a [Item], after: &'a [Item]) -> Self {
+        let pairs = pair(before, after);
+        let order: Vec<usize> = pairs.iter().flatten().copied().collect();
+        let mut sorted = order.clone();
+        sorted.sort_unstable();
+        let removed = before.iter().enumerate().filter(|(index, _)| sorted.binary_search(index).is_err());
+        let others = after.iter().zip(pairs).map(|(new, index)| [index.map(|index| &before[index]), Some(new)]);
+        let positions = |indexes: &[usize]| format!("{:?}", indexes.iter().map(|index| index + 1).collect::<Vec<_>>());
+        Self {
+            items: removed.map(|(_, old)| [Some(old), None]).chain(others).collect(),
+            // State writes commit together, so only the other effects have an order.
+            order: (area != "state" && order != sorted).then(|| [positions(&sorted), positions(&order)]),
+        }
+    }
+}
+
+/// The name and both values of each detail that differs.
+fn changed_details<'a>(old: &'a Item, new: &'a Item) -> impl Iterator<Item = (&'a String, [Option<String>; 2])> {
+    let names = old.details.keys().chain(new.details.keys().filter(move |name| !old.details.contains_key(*name)));
+    let changed = names.filter(move |name| old.details.get(*name) != new.details.get(*name));
+    changed.map(move |name| (name, [old, new].map(|item| item.details.get(name).cloned())))
+}
+
 fn diff_area(area: &'static str, before: &[Item], after: &[Item]) -> Vec<Difference> {
     let mut differences = Vec::new();
-    let mut compare = |subject: &str, before: Option<&String>, after: Option<&String>| {
-        if before != after {
-            differences.push(Difference {
-                area,
-                subject: subject.into(),
-                before: before.cloned(),
-                after: after.cloned(),
-            });
-        }
+    let mut add = |subject: String, [before, after]: [Option<String>; 2]| {
+        differences.push(Difference { area, subject, before, after });
     };
-    let pairs = pair(before, after);
-    let order: Vec<usize> = pairs.iter().flatten().copied().collect();
-    let mut sorted = order.clone();
-    sorted.sort_unstable();
-    for (_, old) in before.iter().enumerate().filter(|(index, _)| sorted.binary_search(index).is_err()) {
-        compare(&old.subject, Some(&old.value), None);
-    }
-    for (new, index) in after.iter().zip(pairs) {
-        let old = index.map(|index| &before[index]);
-        compare(&new.subject, old.map(|old| &old.value), Some(&new.value));
-        let Some(old) = old else { continue };
-        for name in old.details.keys().chain(new.details.keys().filter(|name| !old.details.contains_key(*name))) {
-            compare(&format!("{}, {name}", new.subject), old.details.get(name), new.details.get(name));
+    let Matched { items, order } = Matched::new(area, before, after);
+    for [old, new] in items {
+        let Some(Item { subject, .. }) = old.or(new) else { continue };
+        let values = [old, new].map(|item| item.map(|item| item.value.clone()));
+        if values[0] != values[1] {
+            add(subject.clone(), values);
+        }
+        for (name, values) in old.zip(new).into_iter().flat_map(|(old, new)| changed_details(old, new)) {
+            add(format!("{subject}, {name}"), values);
         }
     }
-    // State writes commit together, so only the other effects have an order.
-    if area != "state" {
-        let positions = |indexes: &[usize]| format!("{:?}", indexes.iter().map(|index| index + 1).collect::<Vec<_>>());
-        compare("order", Some(&positions(&sorted)), Some(&positions(&order)));
+    if let Some(order) = order {
+        add("order".to_owned(), order.map(Some));
     }
     differences
 }

@@ -53,6 +53,11 @@ impl Sandbox {
         })
     }
 
+    /// For a new version of a deployed handler. An event type that it has dropped replays as a failure.
+    pub fn candidate(handler: &Handler) -> Result<Self, LoadError> {
+        Ok(Self { is_new_version: true, ..Self::new(handler)? })
+    }
+
     /// Loads an untrusted version of a deployed handler. It gets the grants and limits, but no secrets and no folders.
     pub async fn load(deployed: &Handler, bytes: Vec<u8>) -> Result<Self, LoadError> {
         let mut config = HandlerConfig { folders: Vec::new(), ..deployed.config().clone() };
