@@ -12,8 +12,8 @@ run_bench() {
     esac
     shift
   done
-  if [[ -n $language && ! $part =~ ^(reload|restate|calls|job-queues|outgoing)$ ]]; then
-    die "bench: --language needs --only with reload, restate, calls, job-queues or outgoing"
+  if [[ -n $language && ! $part =~ ^(reload|restate|calls|job-queues|outgoing|shadow)$ ]]; then
+    die "bench: --language needs --only with reload, restate, calls, job-queues, outgoing or shadow"
   fi
   if [ "$part" = clients ]; then
     install_tools openssl
@@ -22,7 +22,8 @@ run_bench() {
   fi
   sprag="$target/release/sprag"
   local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate|calls'
-  local shapes='servicebus|backlog|recording|outgoing|job-queues|rabbitmq|scale-out|million|steady|refusals|large'
+  local shapes='servicebus|backlog|recording|shadow|outgoing|job-queues|rabbitmq|scale-out|million|steady|refusals'
+  shapes+='|large'
   local bench=(cargo bench --workspace --bench) tools=(compilers)
   [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || tools+=(rabbitmq)
