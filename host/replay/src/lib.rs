@@ -8,11 +8,12 @@ mod playback;
 mod report;
 mod sandbox;
 mod state;
+pub mod stub;
 
 pub use sprag_runtime::recording::*;
 
 pub use self::{
-    diff::{Difference, diff},
+    diff::{Difference, FieldDifference, diff, diff_fields},
     report::{Replay, Report, Verdict},
     sandbox::{LogLine, NotHandled, Run, Sandbox},
     state::FixedState,

@@ -14,9 +14,11 @@ use sprag_core::{
     outcome::Outcome,
     time::Timestamp,
 };
+pub(crate) use sprag_replay::stub::Json;
+use sprag_replay::stub::Stub;
 use toml::Spanned;
 
-use crate::{Problem, http::Stub};
+use crate::Problem;
 
 /// 2030-01-01T00:00:00Z.
 const DEFAULT_START: Timestamp = Timestamp(1_893_456_000_000);
@@ -139,42 +141,6 @@ impl TryFrom<Json> for Delay {
             return Err(format!("{} is longer than 100 years", value.0));
         }
         parsed.map(Self).map_err(|_| format!("{} is not a duration such as \"500ms\", \"15m\" or \"2d\"", value.0))
-    }
-}
-
-/// A TOML value as JSON.
-#[derive(Deserialize, Clone)]
-#[serde(try_from = "toml::Value")]
-pub(crate) struct Json(pub Value);
-
-impl Json {
-    /// A string as it is, and anything else as JSON.
-    pub(crate) fn text(&self) -> String {
-        self.0.as_str().map_or_else(|| self.0.to_string(), str::to_owned)
-    }
-
-    pub(crate) fn is_json(&self) -> bool {
-        serde_json::from_str::<Value>(&self.text()).is_ok()
-    }
-}
-
-impl TryFrom<toml::Value> for Json {
-    type Error = String;
-
-    fn try_from(value: toml::Value) -> Result<Self, String> {
-        let convert = |value| Self::try_from(value).map(|json| json.0);
-        Ok(Self(match value {
-            toml::Value::String(text) => text.into(),
-            toml::Value::Integer(number) => number.into(),
-            toml::Value::Float(number) if !number.is_finite() => return Err(format!("JSON has no number {number}")),
-            toml::Value::Float(number) => number.into(),
-            toml::Value::Boolean(flag) => flag.into(),
-            toml::Value::Datetime(time) => time.to_string().into(),
-            toml::Value::Array(items) => items.into_iter().map(convert).collect::<Result<_, _>>()?,
-            toml::Value::Table(table) => {
-                table.into_iter().map(|(key, value)| Ok((key, convert(value)?))).collect::<Result<_, String>>()?
-            }
-        }))
     }
 }
 
